@@ -16,32 +16,35 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_chunks::{pack_image, wire};
+use lockkeeper_chunks::{pack_image_into_chunks, wire};
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, Settings};
 use lockkeeper_core::{
     channel::index::ChunkIndex,
-    images::SlotName,
+    images::ImageSlotName,
     packages::{
-        choice::Origins,
+        choice::AllowedOrigins,
         plan::{PlanId, SystemImage},
     },
 };
 use lockkeeper_download::{
-    chunks::download_chunks,
+    chunks::download_image_chunks,
     remote::{DownloadOptions, MirrorTransport},
 };
 use lockkeeper_executor::{
     UpdateSettings,
-    packages::{check::check, stage::stage, transaction::run_transaction},
+    packages::{
+        check::check_for_package_updates, stage::stage_plan_packages,
+        transaction::run_and_record_package_transaction,
+    },
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
-use lockkeeper_packages::apt::plans::{self, Direction, TransactionOutcome};
+use lockkeeper_packages::apt::plans::{self, TransactionDirection, TransactionOutcome};
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let layout = Layout::system(Path::new("/var/lib/lockkeeper-executor"));
+    let layout = SystemPathLayout::for_running_system(Path::new("/var/lib/lockkeeper-executor"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -65,12 +68,12 @@ fn report_failure(why: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn run_step(layout: &Layout, args: &[&str]) -> Result<String, String> {
+async fn run_step(layout: &SystemPathLayout, args: &[&str]) -> Result<String, String> {
     let plan = |id: &str| PlanId::parse(id).map_err(|error| error.to_string());
     match args {
         ["check"] => {
             let Settings { packages, containers, download, .. } = Settings::default();
-            let packages = PackageSettings { origins: Origins::All, ..packages };
+            let packages = PackageSettings { origins: AllowedOrigins::All, ..packages };
             let (follow, choice) = (None, String::new());
             let rules = UpdateSettings {
                 packages,
@@ -80,20 +83,25 @@ async fn run_step(layout: &Layout, args: &[&str]) -> Result<String, String> {
                 channel: None,
                 download,
             };
-            let report =
-                check(layout, &rules, None, None).await.map_err(|error| error.to_string())?;
+            let report = check_for_package_updates(layout, &rules, None, None)
+                .await
+                .map_err(|error| error.to_string())?;
             Ok(report.plan.map_or("nothing".to_owned(), |plan| plan.id.to_string()))
         }
         ["stage", id] => {
-            let done = stage(layout, &plan(id)?, NoRollbackPolicy::Allow).await;
+            let done = stage_plan_packages(layout, &plan(id)?, NoRollbackPolicy::Allow).await;
             done.map(|()| "staged".to_owned()).map_err(|error| error.to_string())
         }
         [verb @ ("apply" | "roll-back"), id] => {
             let id = plan(id)?;
-            let direction = if *verb == "apply" { Direction::Apply } else { Direction::Rollback };
-            let counted = plans::set_attempts(layout, &id, direction, 1);
+            let direction = if *verb == "apply" {
+                TransactionDirection::Apply
+            } else {
+                TransactionDirection::Rollback
+            };
+            let counted = plans::store_transaction_attempts(layout, &id, direction, 1);
             counted.map_err(|error| error.to_string())?;
-            match run_transaction(layout, &id, direction, Duration::ZERO).await {
+            match run_and_record_package_transaction(layout, &id, direction, Duration::ZERO).await {
                 Ok(TransactionOutcome::Complete) => Ok("complete".to_owned()),
                 other => Err(format!("{other:?}")),
             }
@@ -118,7 +126,8 @@ impl PackedImageDir {
     fn create(image: &Path, dir: &Path) -> Result<String, String> {
         let write_files = || {
             let mut data = File::create(dir.join("data"))?;
-            let packed = pack_image(&mut BufReader::new(File::open(image)?), &mut data)?;
+            let packed =
+                pack_image_into_chunks(&mut BufReader::new(File::open(image)?), &mut data)?;
             fs::write(dir.join("index"), packed.index.to_bytes())?;
             fs::write(dir.join("sha256"), &packed.sha256)?;
             Ok(format!("{} bytes", packed.index.data_file_size()))
@@ -137,8 +146,9 @@ impl PackedImageDir {
     /// The executor's first step: lists the chunks that a slot of the system at `root` is missing.
     fn list_missing_chunks(&self, root: &Path) -> Result<String, String> {
         let storage = SlotStorage::at_root(root);
-        let incoming = IncomingImage::new(&storage, SlotName::A, &self.image, &self.index);
-        let missing = incoming.and_then(|incoming| incoming.missing_chunks(&incoming.begin()?));
+        let incoming = IncomingImage::new(&storage, ImageSlotName::A, &self.image, &self.index);
+        let missing = incoming
+            .and_then(|incoming| incoming.missing_chunks(&incoming.begin_or_resume_download()?));
         let missing = missing.map_err(|error| error.to_string())?;
         serde_json::to_string(&missing).map_err(|error| error.to_string())
     }
@@ -151,8 +161,9 @@ impl PackedImageDir {
         let remote = MirrorTransport::new(&[url], None, DownloadOptions::default())
             .map_err(|error| error.to_string())?;
         let out = io::stdout().as_fd().try_clone_to_owned().map_err(|error| error.to_string())?;
-        let mut sink = wire::pipe_sender(out).map_err(|error| error.to_string())?;
-        let downloaded = download_chunks(&remote, "data", &self.index, &ranges, &mut sink).await;
+        let mut sink = wire::chunk_pipe_sender(out).map_err(|error| error.to_string())?;
+        let downloaded =
+            download_image_chunks(&remote, "data", &self.index, &ranges, &mut sink).await;
         downloaded.map(|bytes| eprintln!("{bytes}")).map_err(|error| error.to_string())?;
         Ok(String::new())
     }
@@ -160,8 +171,13 @@ impl PackedImageDir {
     /// The executor's second step: writes the chunks from stdin into the slot.
     fn receive(&self, root: &Path) -> Result<String, String> {
         let storage = SlotStorage::at_root(root);
-        let taken = IncomingImage::new(&storage, SlotName::A, &self.image, &self.index)
-            .and_then(|incoming| incoming.receive(&incoming.open()?, io::stdin().lock()));
+        let taken = IncomingImage::new(&storage, ImageSlotName::A, &self.image, &self.index)
+            .and_then(|incoming| {
+                incoming.receive_and_verify_chunks(
+                    &incoming.open_started_download()?,
+                    io::stdin().lock(),
+                )
+            });
         taken.map(|_| "taken".to_owned()).map_err(|error| error.to_string())
     }
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use lockkeeper_core::lock::semaphore::Holder;
+use lockkeeper_core::lock::semaphore::LockSlotHolder;
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 
 use crate::Lock;
@@ -19,17 +19,17 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Node {
     store: SlotStore,
     groups: [String; 1],
-    claim: Holder,
+    claim: LockSlotHolder,
 }
 
 impl Node {
     pub async fn connect(url: &str, group: &str, node: &str) -> Result<Self> {
-        let access = EtcdAccess::insecure(&[url.to_owned()], REQUEST_TIMEOUT);
+        let access = EtcdConnectionSettings::insecure(&[url.to_owned()], REQUEST_TIMEOUT);
         let store = EtcdStore::new(&access, "/lockkeeper/v1");
         let store = SlotStore::Etcd(store);
         let groups = [group.to_owned()];
-        store.view(&groups).await?;
-        let claim = Holder {
+        store.view_groups(&groups).await?;
+        let claim = LockSlotHolder {
             node: node.to_owned(),
             name: format!("host-{node}"),
             nonce: format!("nonce-{node}"),
@@ -46,13 +46,13 @@ impl Node {
 
 impl Lock for Node {
     async fn acquire(&mut self) -> Result<()> {
-        self.store.acquire(&self.groups, &self.claim, |_| ()).await?;
+        self.store.acquire_slots(&self.groups, &self.claim, |_| ()).await?;
         Ok(())
     }
 
     async fn release(&mut self) -> Result<()> {
-        let Holder { node, nonce, .. } = &self.claim;
-        self.store.release(&self.groups, node, nonce, Duration::ZERO).await?;
+        let LockSlotHolder { node, nonce, .. } = &self.claim;
+        self.store.release_slots(&self.groups, node, nonce, Duration::ZERO).await?;
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::thread;
 use anyhow::{Result, bail};
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire,
 };
 use reqwest::StatusCode;
@@ -17,8 +17,10 @@ use crate::{Lock, agent_lock::REQUEST_TIMEOUT};
 /// Starts a hub backed by the etcd at `endpoint` and returns its URL. The hub runs until the
 /// process exits.
 pub async fn start_hub(endpoint: &str) -> Result<String> {
-    let store =
-        EtcdStore::new(&EtcdAccess::insecure(&[endpoint.to_owned()], REQUEST_TIMEOUT), "/hub");
+    let store = EtcdStore::new(
+        &EtcdConnectionSettings::insecure(&[endpoint.to_owned()], REQUEST_TIMEOUT),
+        "/hub",
+    );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (url_tx, url_rx) = tokio::sync::oneshot::channel();
     thread::spawn(move || {
@@ -48,7 +50,7 @@ impl Client {
 
     /// Requests a slot that another node holds, and expects a refusal.
     pub async fn expect_refusal(&mut self) -> Result<()> {
-        match self.post(wire::PRE_REBOOT_PATH).await? {
+        match self.post(wire::PRE_REBOOT_LOCK_URL_PATH).await? {
             StatusCode::LOCKED => Ok(()),
             status => bail!("expected a refusal of the held lock, got {status}"),
         }
@@ -66,14 +68,14 @@ impl Client {
 
 impl Lock for Client {
     async fn acquire(&mut self) -> Result<()> {
-        match self.post(wire::PRE_REBOOT_PATH).await? {
+        match self.post(wire::PRE_REBOOT_LOCK_URL_PATH).await? {
             StatusCode::OK => Ok(()),
             status => bail!("lock: {status}"),
         }
     }
 
     async fn release(&mut self) -> Result<()> {
-        match self.post(wire::STEADY_STATE_PATH).await? {
+        match self.post(wire::STEADY_STATE_UNLOCK_URL_PATH).await? {
             StatusCode::OK => Ok(()),
             status => bail!("unlock: {status}"),
         }

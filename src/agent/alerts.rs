@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use lockkeeper_config::settings::AlertSettings;
 use lockkeeper_core::{
-    error::chain,
-    fleet::metrics::ALERT_PREFIX,
-    glob::any_matches,
-    text::{Replacement, sanitized_prefix},
+    error::format_error_chain,
+    fleet::metrics::PROMETHEUS_ALERT_PREFIX,
+    glob::matches_any_glob,
+    text::{ControlCharReplacement, sanitized_prefix},
     workloads::health::Evidence,
 };
 use lockkeeper_http::{self as http, HttpClientOptions};
 use serde::Deserialize;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+const PROMETHEUS_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_ALERTS_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// At most this many alerts are listed by name; the rest are only counted.
 const MAX_LISTED_ALERTS: usize = 5;
 /// Length limits for alert labels and error messages. They keep the text that we display, store and
 /// publish short, whatever the server sends.
-const MAX_LABEL_CHARS: usize = 100;
-const MAX_ERROR_CHARS: usize = 200;
+const MAX_ALERT_LABEL_CHARS: usize = 100;
+const MAX_ALERTS_ERROR_CHARS: usize = 200;
 
 #[derive(Deserialize)]
 struct AlertsResponse {
@@ -55,7 +55,7 @@ struct AlertLabels {
 #[derive(Debug, thiserror::Error)]
 pub enum AlertsResponseError {
     /// The response body is not a Prometheus API document.
-    #[error("not a valid Prometheus response: {}", chain(.0))]
+    #[error("not a valid Prometheus response: {}", format_error_chain(.0))]
     Malformed(serde_json::Error),
     /// The response reports an error, or contains no data.
     #[error("the server responded with status {status:?}: {error}")]
@@ -64,15 +64,15 @@ pub enum AlertsResponseError {
 
 /// Checks whether any alert is firing that is not on the ignore list. Returns *unknown* if the
 /// server does not respond.
-pub async fn check_firing(alerts: &AlertSettings) -> Evidence {
+pub async fn check_firing_alerts(alerts: &AlertSettings) -> Evidence {
     let evidence = fetch_alerts(alerts).await.and_then(|text| {
-        evaluate_response(&text, &alerts.ignore).map_err(|error| error.to_string())
+        evaluate_alerts_response(&text, &alerts.ignore).map_err(|error| error.to_string())
     });
     evidence.unwrap_or_else(|why| Evidence::Unknown {
         why: format!(
             "{}: {}",
             alerts.url,
-            sanitized_prefix(&why, Replacement::Nothing, MAX_ERROR_CHARS)
+            sanitized_prefix(&why, ControlCharReplacement::Nothing, MAX_ALERTS_ERROR_CHARS)
         ),
     })
 }
@@ -81,18 +81,21 @@ async fn fetch_alerts(alerts: &AlertSettings) -> Result<Vec<u8>, String> {
     let peer = HttpClientOptions {
         ca_file: alerts.ca_file.as_deref(),
         identity: None,
-        timeout: REQUEST_TIMEOUT,
+        timeout: PROMETHEUS_REQUEST_TIMEOUT,
     };
     let url = format!("{}/api/v1/alerts", alerts.url.trim_end_matches('/'));
-    let mut request = http::build_client(&peer).map_err(|error| error.to_string())?.get(url);
+    let mut request =
+        http::build_single_server_client(&peer).map_err(|error| error.to_string())?.get(url);
     if let Some(path) = &alerts.token_file {
-        request = request.bearer_auth(http::read_token(path).map_err(|error| error.to_string())?);
+        request = request
+            .bearer_auth(http::read_newest_bearer_token(path).map_err(|error| error.to_string())?);
     }
     let response = request.send().await.map_err(|error| http::describe_request_error(&error))?;
     let status = response.status();
-    let body =
-        http::read_body(response, MAX_RESPONSE_BYTES).await.map_err(|error| error.to_string())?;
-    if status.is_success() || is_api_error(&body) {
+    let body = http::read_size_limited_body(response, MAX_ALERTS_RESPONSE_BYTES)
+        .await
+        .map_err(|error| error.to_string())?;
+    if status.is_success() || is_prometheus_api_error(&body) {
         Ok(body)
     } else {
         Err(format!("the server responded with {status}"))
@@ -101,13 +104,16 @@ async fn fetch_alerts(alerts: &AlertSettings) -> Result<Vec<u8>, String> {
 
 /// Returns whether `body` is a Prometheus API error document, which explains the failure better
 /// than the HTTP status. A document with the status `success` does not count.
-fn is_api_error(body: &[u8]) -> bool {
+fn is_prometheus_api_error(body: &[u8]) -> bool {
     serde_json::from_slice::<AlertsResponse>(body)
         .is_ok_and(|response| response.status != "success")
 }
 
 /// Parses a Prometheus response, and returns the firing alerts that do not match `ignore`.
-pub fn evaluate_response(text: &[u8], ignore: &[String]) -> Result<Evidence, AlertsResponseError> {
+pub fn evaluate_alerts_response(
+    text: &[u8],
+    ignore: &[String],
+) -> Result<Evidence, AlertsResponseError> {
     let response: AlertsResponse =
         serde_json::from_slice(text).map_err(AlertsResponseError::Malformed)?;
     let ("success", Some(data)) = (response.status.as_str(), response.data) else {
@@ -121,8 +127,8 @@ pub fn evaluate_response(text: &[u8], ignore: &[String]) -> Result<Evidence, Ale
         !matches!(alert.state.as_str(), "pending" | "inactive")
             // lockkeeper's own alerts report stuck updates, so they must not block updates
             // themselves.
-&& !alert.labels.alertname.starts_with(ALERT_PREFIX)
-&& !any_matches(ignore, &alert.labels.alertname)
+&& !alert.labels.alertname.starts_with(PROMETHEUS_ALERT_PREFIX)
+&& !matches_any_glob(ignore, &alert.labels.alertname)
     };
     let firing: Vec<&Alert> = data.alerts.iter().filter(is_blocking).collect();
     let mut reasons: Vec<String> =
@@ -135,8 +141,8 @@ pub fn evaluate_response(text: &[u8], ignore: &[String]) -> Result<Evidence, Ale
 
 fn describe_alert(Alert { labels, .. }: &Alert) -> String {
     let (name, instance) = (
-        sanitized_prefix(&labels.alertname, Replacement::Nothing, MAX_LABEL_CHARS),
-        sanitized_prefix(&labels.instance, Replacement::Nothing, MAX_LABEL_CHARS),
+        sanitized_prefix(&labels.alertname, ControlCharReplacement::Nothing, MAX_ALERT_LABEL_CHARS),
+        sanitized_prefix(&labels.instance, ControlCharReplacement::Nothing, MAX_ALERT_LABEL_CHARS),
     );
     if instance.is_empty() {
         format!("alert {name} is firing")
@@ -149,10 +155,10 @@ fn describe_alert(Alert { labels, .. }: &Alert) -> String {
 mod tests {
     use super::*;
 
-    fn evaluate(alerts: &str, ignore: &[&str]) -> Result<Evidence, String> {
+    fn evaluate_sample_alerts(alerts: &str, ignore: &[&str]) -> Result<Evidence, String> {
         let ignore: Vec<String> = ignore.iter().map(|name| (*name).to_owned()).collect();
         let text = format!(r#"{{"status":"success","data":{{"alerts":[{alerts}]}}}}"#);
-        evaluate_response(text.as_bytes(), &ignore).map_err(|error| error.to_string())
+        evaluate_alerts_response(text.as_bytes(), &ignore).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -161,17 +167,20 @@ mod tests {
         let watchdog = r#"{"labels":{"alertname":"Watchdog"},"state":"firing"}"#;
         let soon = r#"{"labels":{"alertname":"Soon"},"state":"pending"}"#;
         let yes = |reason: &str| Ok(Evidence::Yes { reasons: vec![reason.to_owned()] });
-        assert_eq!(evaluate("", &[]), Ok(Evidence::No));
-        assert_eq!(evaluate(soon, &[]), Ok(Evidence::No));
-        assert_eq!(evaluate(disk, &[]), yes("alert DiskFull is firing (db-1)"));
-        assert_eq!(evaluate(watchdog, &["Watch*"]), Ok(Evidence::No));
-        assert_eq!(evaluate(&format!("{watchdog},{disk}"), &["Watchdog"]), evaluate(disk, &[]));
+        assert_eq!(evaluate_sample_alerts("", &[]), Ok(Evidence::No));
+        assert_eq!(evaluate_sample_alerts(soon, &[]), Ok(Evidence::No));
+        assert_eq!(evaluate_sample_alerts(disk, &[]), yes("alert DiskFull is firing (db-1)"));
+        assert_eq!(evaluate_sample_alerts(watchdog, &["Watch*"]), Ok(Evidence::No));
+        assert_eq!(
+            evaluate_sample_alerts(&format!("{watchdog},{disk}"), &["Watchdog"]),
+            evaluate_sample_alerts(disk, &[])
+        );
         let many = [watchdog; 7].join(",");
-        let Ok(Evidence::Yes { reasons }) = evaluate(&many, &[]) else {
+        let Ok(Evidence::Yes { reasons }) = evaluate_sample_alerts(&many, &[]) else {
             panic!("expected firing alerts")
         };
         assert_eq!((reasons.len(), reasons[5].as_str()), (6, "2 more alerts"));
-        assert_ne!(evaluate(r#"{"state":"odd"}"#, &[]), Ok(Evidence::No));
+        assert_ne!(evaluate_sample_alerts(r#"{"state":"odd"}"#, &[]), Ok(Evidence::No));
     }
 
     #[test]
@@ -179,15 +188,15 @@ mod tests {
         for text in
             ["", "<html>", "{}", r#"{"status":"success"}"#, r#"{"status":"error","error":"x"}"#]
         {
-            assert!(evaluate_response(text.as_bytes(), &[]).is_err(), "{text}");
+            assert!(evaluate_alerts_response(text.as_bytes(), &[]).is_err(), "{text}");
         }
     }
 
     #[test]
     fn success_document_is_not_an_api_error() {
-        assert!(is_api_error(br#"{"status":"error","error":"too many"}"#));
+        assert!(is_prometheus_api_error(br#"{"status":"error","error":"too many"}"#));
         for body in [r#"{"status":"success","data":{"alerts":[]}}"#, "<html>", ""] {
-            assert!(!is_api_error(body.as_bytes()), "{body}");
+            assert!(!is_prometheus_api_error(body.as_bytes()), "{body}");
         }
     }
 
@@ -211,7 +220,7 @@ mod tests {
                 token_file: None,
                 ca_file: None,
             };
-            let Evidence::Unknown { why } = check_firing(&alerts).await else {
+            let Evidence::Unknown { why } = check_firing_alerts(&alerts).await else {
                 panic!("expected unknown evidence")
             };
             assert!(why.starts_with(&url) && why.len() < 300, "{} bytes", why.len());

@@ -10,15 +10,17 @@ use std::{
 use lockkeeper_config::settings::CanarySettings;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
-    error::chain,
-    packages::canary::{CanaryRecord, SCHEMA, SoakTracker, SoakedVersions},
+    error::format_error_chain,
+    packages::canary::{
+        CANARY_RECORD_SCHEMA, CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions,
+    },
 };
 use lockkeeper_host::{
     clock,
-    layout::Layout,
+    layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_packages::{PackageError, database::PackageDatabase};
 use lockkeeper_systemd::SystemdError;
 use tracing::warn;
@@ -27,7 +29,7 @@ use tracing::warn;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CanaryError {
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] LockStoreError),
     #[error(transparent)]
     Packages(#[from] PackageError),
     #[error(transparent)]
@@ -50,7 +52,7 @@ pub(super) struct CanaryPublisher(Arc<Mutex<Option<CanaryPublication>>>);
 
 /// The groups that a canary record was published for, the record itself, and how often the lock
 /// store had lost its data by then.
-type CanaryPublication = (Vec<String>, CanaryRecord, u64);
+type CanaryPublication = (Vec<String>, CanaryVerifiedVersions, u64);
 
 impl CanaryPublisher {
     /// Publishes `verified` for the followers of `groups`, unless the same record was already
@@ -60,7 +62,7 @@ impl CanaryPublisher {
         store: &SlotStore,
         groups: &[String],
         node: &str,
-        verified: CanaryRecord,
+        verified: CanaryVerifiedVersions,
         loss_count: u64,
     ) -> Result<(), CanaryError> {
         let publication = (groups.to_vec(), verified, loss_count);
@@ -68,7 +70,7 @@ impl CanaryPublisher {
             return Ok(());
         }
         for group in groups {
-            store.publish_verified(group, node, &publication.1).await?;
+            store.publish_canary_record(group, node, &publication.1).await?;
         }
         *self.last_published() = Some(publication);
         Ok(())
@@ -81,29 +83,35 @@ impl CanaryPublisher {
 
 /// Adds the installed packages to this canary's record in `state_dir`, and returns the record.
 /// Returns `None` until the canary has been healthy once. Fails if a package is broken.
-pub(super) async fn update_verified(
+pub(super) async fn update_verified_versions(
     state_dir: &Path,
     name: &str,
     health: CanaryHealth,
-) -> Result<Option<CanaryRecord>, CanaryError> {
+) -> Result<Option<CanaryVerifiedVersions>, CanaryError> {
     let healthy = health == CanaryHealth::Healthy;
     let file = state_dir.join("verified.json");
-    let before = state_file::read::<CanaryRecord>(&file, SCHEMA).unwrap_or_else(|error| {
-        warn!("the versions that this canary verified earlier are lost: {}", chain(&error));
-        None
-    });
+    let before = state_file::read_state_file::<CanaryVerifiedVersions>(&file, CANARY_RECORD_SCHEMA)
+        .unwrap_or_else(|error| {
+            warn!(
+                "the versions that this canary verified earlier are lost: {}",
+                format_error_chain(&error)
+            );
+            None
+        });
     if before.is_none() && !healthy {
         return Ok(None);
     }
     // Only the package database is read, so the state directory is not needed.
-    let layout = Layout::system(Path::new("/nonexistent"));
+    let layout = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
     let database = PackageDatabase::detect(&layout)?;
     let installed = database.installed_versions(&layout).await?;
-    let mut verified = before.clone().unwrap_or_else(|| CanaryRecord::new(name));
+    let mut verified = before.clone().unwrap_or_else(|| CanaryVerifiedVersions::new(name));
     name.clone_into(&mut verified.name);
-    verified.update(installed, healthy, |version, than| database.is_newer(version, than));
+    verified.update_from_installed(installed, healthy, |version, than| {
+        database.is_newer(version, than)
+    });
     if before.as_ref() != Some(&verified) {
-        state_file::write(&file, &verified)?;
+        state_file::write_state_file(&file, &verified)?;
     }
     Ok(Some(verified))
 }
@@ -117,18 +125,20 @@ pub(super) async fn load_soaked_versions(
     state_dir: &Path,
 ) -> Result<Option<(SoakedVersions, Option<Verdict>)>, CanaryError> {
     let Some(group) = &canary.follow else { return Ok(None) };
-    let verified = store.verified_packages(group).await?;
-    let views = store.view(std::slice::from_ref(group)).await?;
+    let verified = store.canary_records(group).await?;
+    let views = store.view_groups(std::slice::from_ref(group)).await?;
     let alive = store.has_live_canary(group).await?;
     let file = soak_file_path(state_dir);
     let mut soaking = load_soak_tracker(&file, group);
-    let now = clock::wall();
-    soaking.observe_records(&verified, now);
+    let now = clock::wall_clock_now();
+    soaking.observe_canary_versions(&verified, now);
     let no_canary_verdict = soaking.record_liveness(alive, now);
-    state_file::write(&file, &soaking)?;
+    state_file::write_state_file(&file, &soaking)?;
     let halt = views.get(group).and_then(|view| view.slots.halt.as_ref());
     let soaked = match halt {
-        Some(halt) => SoakedVersions::halted(format!("{} ({})", halt.reason, halt.by)),
+        Some(halt) => {
+            SoakedVersions::for_halted_canary_group(format!("{} ({})", halt.reason, halt.by))
+        }
         None => soaking.soaked_versions(canary.soak, now),
     };
     Ok(Some((soaked, no_canary_verdict)))
@@ -136,15 +146,16 @@ pub(super) async fn load_soaked_versions(
 
 /// Loads the soak times. An unreadable file counts as empty, so every version starts its soak
 /// period again.
-fn load_soak_tracker(file: &Path, group: &str) -> SoakTracker {
-    let known = state_file::read::<SoakTracker>(file, SCHEMA).unwrap_or_else(|error| {
-        warn!(
-            "cannot read the soak times, so every version starts its soak period again: {}",
-            chain(&error)
-        );
-        None
-    });
-    known.filter(|known| known.group == group).unwrap_or_else(|| SoakTracker::new(group))
+fn load_soak_tracker(file: &Path, group: &str) -> CanarySoakTracker {
+    let known = state_file::read_state_file::<CanarySoakTracker>(file, CANARY_RECORD_SCHEMA)
+        .unwrap_or_else(|error| {
+            warn!(
+                "cannot read the soak times, so every version starts its soak period again: {}",
+                format_error_chain(&error)
+            );
+            None
+        });
+    known.filter(|known| known.group == group).unwrap_or_else(|| CanarySoakTracker::new(group))
 }
 
 fn soak_file_path(state_dir: &Path) -> PathBuf {

@@ -8,10 +8,10 @@ use std::{path::PathBuf, time::Duration};
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        state::{PhaseTask, PreparationTask, State},
+        state::{PhaseEffectStatus, PreparationTask, State},
         verdict::{Verdict, VerdictCode},
     },
-    error::chain,
+    error::format_error_chain,
 };
 use lockkeeper_host::{
     mounts::mount_point,
@@ -20,61 +20,70 @@ use lockkeeper_host::{
 use tracing::{info, warn};
 
 /// Delay between attempts to write the state to a full disk.
-pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_secs(5);
+pub(super) const STATE_WRITE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Whether a step has changed the part of the state that must survive a restart.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum StateChange {
+pub(super) enum PersistentStateChange {
     Changed,
     Unchanged,
 }
 
 /// Writes the state file, and holds back effects until the write has succeeded.
 #[derive(Debug)]
-pub(super) struct StateWriter {
+pub(super) struct StateFileWriter {
     path: PathBuf,
     problem: Option<Verdict>,
     deferred_effects: Vec<(EffectId, Effect)>,
 }
 
-impl StateWriter {
+impl StateFileWriter {
     pub fn new(path: PathBuf) -> Self {
         Self { path, problem: None, deferred_effects: Vec::new() }
     }
 
     /// Returns the `disk-full` verdict while the state cannot be written.
-    pub fn problem(&self) -> Option<&Verdict> {
+    pub fn disk_full_verdict(&self) -> Option<&Verdict> {
         self.problem.as_ref()
     }
 
     /// Writes `state` if it has changed, the last write failed, or the file is missing. A full disk
     /// is not an error: it sets [`Self::problem`].
-    pub fn save(&mut self, state: &State, change: StateChange) -> Result<(), StateFileError> {
-        if change == StateChange::Unchanged && self.problem.is_none() && self.path.exists() {
+    pub fn save(
+        &mut self,
+        state: &State,
+        change: PersistentStateChange,
+    ) -> Result<(), StateFileError> {
+        if change == PersistentStateChange::Unchanged
+            && self.problem.is_none()
+            && self.path.exists()
+        {
             return Ok(());
         }
-        match state_file::write_in_place(&self.path, state) {
+        match state_file::write_state_file_in_place(&self.path, state) {
             Ok(()) => {
                 if self.problem.take().is_some() {
                     info!("the agent's state can be written again");
                 }
                 // Reserve space for the other files in this directory, such as the local lock.
                 if let Some(dir) = self.path.parent() {
-                    state_file::reserve_space(dir);
+                    state_file::reserve_emergency_disk_space(dir);
                 }
                 Ok(())
             }
-            Err(error) if error.is_full() => {
+            Err(error) if error.is_disk_full_or_read_only() => {
                 if self.problem.is_none() {
                     let mount = mount_point(&self.path);
                     let text = format!(
                         "no new work is started on this machine: {}; free some disk space (df -h {})",
-                        chain(&error),
+                        format_error_chain(&error),
                         mount.display()
                     );
                     warn!("{text}");
-                    self.problem =
-                        Some(Verdict::new(VerdictCode::DiskFull, text).since(state.entered.wall));
+                    self.problem = Some(
+                        Verdict::new(VerdictCode::DiskFull, text)
+                            .with_start_time(state.entered.wall),
+                    );
                 }
                 Ok(())
             }
@@ -94,12 +103,16 @@ impl StateWriter {
             return Vec::new();
         }
         let deferred = std::mem::take(&mut self.deferred_effects);
-        deferred.into_iter().filter(|(id, _)| is_awaited(state, *id)).chain(new_effects).collect()
+        deferred
+            .into_iter()
+            .filter(|(id, _)| is_effect_awaited(state, *id))
+            .chain(new_effects)
+            .collect()
     }
 }
 
-fn is_awaited(state: &State, effect: EffectId) -> bool {
-    let by_cycle = matches!(&state.task, PhaseTask::Running { id, .. } if *id == effect);
+fn is_effect_awaited(state: &State, effect: EffectId) -> bool {
+    let by_cycle = matches!(&state.task, PhaseEffectStatus::Running { id, .. } if *id == effect);
     by_cycle
         || match &state.preparation.task {
             PreparationTask::Idle => false,
@@ -118,20 +131,20 @@ mod tests {
     fn effects_are_deferred_on_a_full_disk_and_start_later_if_still_awaited() {
         let now = Now { wall: Timestamp::UNIX_EPOCH, mono: MonotonicTime(0) };
         let mut state = State::new("nonce".to_owned(), BootId("boot".to_owned()), now);
-        state.task = PhaseTask::Running { id: EffectId(2), tries: 0, since: None };
+        state.task = PhaseEffectStatus::Running { id: EffectId(2), tries: 0, since: None };
         let dir = tempfile::tempdir().unwrap();
-        let mut disk = StateWriter::new(dir.path().join("state.json"));
+        let mut disk = StateFileWriter::new(dir.path().join("state.json"));
         // Every write to /dev/full fails with ENOSPC.
         std::os::unix::fs::symlink("/dev/full", dir.path().join("state.json.spare")).unwrap();
-        disk.save(&state, StateChange::Changed).unwrap();
-        let why = disk.problem().unwrap().text.clone();
+        disk.save(&state, PersistentStateChange::Changed).unwrap();
+        let why = disk.disk_full_verdict().unwrap().text.clone();
         assert!(why.contains("No space left") && why.contains("free some disk space"), "{why}");
         let old = vec![(EffectId(1), Effect::Record)];
         assert_eq!(disk.take_ready_effects(&state, old), []);
         assert_eq!(disk.take_ready_effects(&state, vec![(EffectId(2), Effect::Release)]), []);
 
-        disk.save(&state, StateChange::Unchanged).unwrap();
-        assert_eq!(disk.problem(), None);
+        disk.save(&state, PersistentStateChange::Unchanged).unwrap();
+        assert_eq!(disk.disk_full_verdict(), None);
         assert_eq!(disk.take_ready_effects(&state, Vec::new()), [(EffectId(2), Effect::Release)]);
         assert_eq!(disk.take_ready_effects(&state, Vec::new()), []);
     }

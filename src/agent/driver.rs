@@ -15,58 +15,58 @@ use lockkeeper_core::{
     channel::release_state,
     container_images::pull,
     cycle::{
-        adopt::{joins_queue, renew_nonce},
+        adopt::{renew_slot_request_nonce, starts_new_slot_request},
         event::{AdminRequest, Event},
-        identity::Fingerprint,
+        identity::MachineFingerprint,
         invariants,
         policy::Policy,
-        progress::Progress,
-        resume::resume,
-        state::{Phase, STATE_FILE_NAME, State},
+        progress::UpdateTaskProgress,
+        resume::resume_from_stored_state,
+        state::{AGENT_STATE_FILE_NAME, Phase, State},
         step::{Step, next_wakeup, step},
         verdict::{Verdict, VerdictCode},
     },
-    error::chain,
+    error::format_error_chain,
     fleet::duplicates,
     lock::{
-        change::{AdminOp, SemaphoreChange},
+        change::{SemaphoreAdminOp, SemaphoreChange},
         halts::HaltExpiryTracker,
-        overdue::OverdueTracker,
+        overdue::OverdueHolderTracker,
         semaphore::GroupViews,
     },
-    reboot::{reboot_kind, stale::StaleReport},
+    reboot::{reboot_kind, stale::StaleUnitsReport},
     time::{MonotonicTime, Now},
 };
 use lockkeeper_host::{boot::boot_id, node};
 use lockkeeper_lock::{SlotStore, configured};
-use lockkeeper_systemd::{Systemd, this_boot::BootError};
+use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
 use sd_notify::NotifyState;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
 use super::{
-    disk::{self, StateChange, StateWriter},
+    disk::{self, PersistentStateChange, StateFileWriter},
     error::AgentError,
     identity,
-    input::{DriverInput, now},
+    input::{DriverInput, read_clocks},
     last_good, lock_switch, notes, notifications,
     paths::AgentPaths,
     policy,
-    publisher::RecordPublisher,
-    reporter::StatusReporter,
+    publisher::NodeRecordPublisher,
+    reporter::TimelineAndMetricsWriter,
     run_effect::EffectRunner,
-    service::serve,
+    service::serve_dbus,
     snapshot::AgentSnapshot,
 };
 
 mod reload;
 
 /// How often the fleet's lock store is polled in the background.
-const STORE_POLL_INTERVAL: Duration = Duration::from_secs(60);
+const LOCK_STORE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often the time zone and host name are polled, because the agent is not notified when they
 /// change.
-const HOST_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const ZONE_AND_HOST_NAME_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The running agent: its settings, its state, and the handles of its background tasks.
 #[derive(Debug)]
@@ -85,19 +85,19 @@ pub struct Agent {
     state: State,
     store: Arc<SlotStore>,
     last_store_poll: Option<MonotonicTime>,
-    overdue: OverdueTracker,
+    overdue: OverdueHolderTracker,
     halts: HaltExpiryTracker,
     runner: EffectRunner,
-    publisher: RecordPublisher,
-    reporter: StatusReporter,
-    stale_report: StaleReport,
-    pull_report: pull::PullReport,
-    channel_report: release_state::ChannelReport,
+    publisher: NodeRecordPublisher,
+    reporter: TimelineAndMetricsWriter,
+    stale_report: StaleUnitsReport,
+    pull_report: pull::ImagePullReport,
+    channel_report: release_state::ChannelCheckReport,
     notes: Vec<Verdict>,
     duplicate_id: Option<Verdict>,
     stalled_script: Option<Verdict>,
-    state_writer: StateWriter,
-    progress: Option<Progress>,
+    state_writer: StateFileWriter,
+    progress: Option<UpdateTaskProgress>,
     snapshots: watch::Sender<AgentSnapshot>,
     inputs: mpsc::UnboundedReceiver<DriverInput>,
     sender: mpsc::UnboundedSender<DriverInput>,
@@ -107,24 +107,27 @@ impl Agent {
     /// Loads the configuration and the saved state, and acquires the agent's D-Bus name.
     pub async fn start(paths: AgentPaths) -> Result<Self, AgentError> {
         let (LoadedConfig { settings: loaded, sources, .. }, config_problem) =
-            last_good::load(&paths).map_err(AgentError::Config)?;
-        let (node, name) = (node::id()?, node::host_name()?);
+            last_good::load_config_or_last_good(&paths).map_err(AgentError::Config)?;
+        let (node, name) = (node::read_own_node_id()?, node::host_name()?);
         let bus = zbus::Connection::system().await?;
         // Only systemd soft-reboots, so without it (see sd_booted(3)) the soft-reboot count is
         // zero.
         let boot = match sd_notify::booted() {
-            Ok(false) => reboot_kind::compose_boot_id(&boot_id().map_err(BootError::from)?, 0),
+            Ok(false) => {
+                reboot_kind::compose_boot_id(&boot_id().map_err(CurrentBootIdError::from)?, 0)
+            }
             Ok(true) | Err(_) => Systemd::new(bus.clone()).current_boot_id().await?,
         };
-        let now = now();
-        let (stored, state) = identity::load_state(&paths.state_dir, &loaded, &boot, now).await?;
+        let now = read_clocks();
+        let (stored, state) =
+            identity::load_agent_state(&paths.state_dir, &loaded, &boot, now).await?;
         let settings = lock_switch::startup_settings(&paths, &state, loaded.clone())?;
         let pending_settings = (settings != loaded).then_some(loaded);
-        let mut policy = policy::from_settings(&settings, &node, &name);
+        let mut policy = policy::policy_from_settings(&settings, &node, &name);
         policy.may_act &= pending_settings.is_none();
-        let store = Arc::new(configured::store_from_settings(&settings, &paths.state_dir));
+        let store = Arc::new(configured::lock_store_from_settings(&settings, &paths.state_dir));
         let (sender, inputs) = mpsc::unbounded_channel();
-        let publisher = RecordPublisher::start(node.clone(), sender.clone());
+        let publisher = NodeRecordPublisher::start(node.clone(), sender.clone());
         let runner = EffectRunner::new(
             bus.clone(),
             sender.clone(),
@@ -133,7 +136,7 @@ impl Agent {
             name,
             paths.state_dir.clone(),
         );
-        let resumed = resume(state.clone(), &boot, &policy, now);
+        let resumed = resume_from_stored_state(state.clone(), &boot, &policy, now);
         info!(
             "starting in phase {}, resuming as {}",
             state.phase.name(),
@@ -147,11 +150,11 @@ impl Agent {
             None,
             &store,
         ));
-        let state_writer = StateWriter::new(state_path(&paths));
-        let outbox = paths.state_dir.join(notifications::OUTBOX_FILE);
+        let state_writer = StateFileWriter::new(state_file_path(&paths));
+        let outbox = paths.state_dir.join(notifications::NOTIFICATION_OUTBOX_FILE);
         let mut agent = Self {
-            reporter: StatusReporter::new(&paths.state_dir),
-            notes: notes::load(&paths.state_dir),
+            reporter: TimelineAndMetricsWriter::new(&paths.state_dir),
+            notes: notes::load_verdict_notes(&paths.state_dir),
             paths,
             bus: bus.clone(),
             settings,
@@ -162,13 +165,13 @@ impl Agent {
             state: stored.unwrap_or(state),
             store,
             last_store_poll: None,
-            overdue: OverdueTracker::default(),
+            overdue: OverdueHolderTracker::default(),
             halts: HaltExpiryTracker::default(),
             runner,
             publisher,
-            stale_report: StaleReport::default(),
-            pull_report: pull::PullReport::default(),
-            channel_report: release_state::ChannelReport::default(),
+            stale_report: StaleUnitsReport::default(),
+            pull_report: pull::ImagePullReport::default(),
+            channel_report: release_state::ChannelCheckReport::default(),
             duplicate_id: None,
             stalled_script: None,
             state_writer,
@@ -177,8 +180,8 @@ impl Agent {
             inputs,
             sender: sender.clone(),
         };
-        agent.commit_step(resumed, now)?;
-        serve(&bus, snapshot_rx, sender, outbox).await?;
+        agent.commit_state_machine_step(resumed, now)?;
+        serve_dbus(&bus, snapshot_rx, sender, outbox).await?;
         Ok(agent)
     }
 
@@ -193,14 +196,15 @@ impl Agent {
         let bus = self.bus.clone();
         let root = self.paths.config_root.clone();
         let mut zone = last_good::time_zone_fingerprint(&root);
-        let mut host_poll = tokio::time::interval(HOST_POLL_INTERVAL);
+        let mut host_poll = tokio::time::interval(ZONE_AND_HOST_NAME_POLL_INTERVAL);
         loop {
             self.apply_pending_settings()?;
-            Box::pin(self.release_stale_slot()).await;
-            let at = now().mono;
-            let wake = next_wakeup(&self.state, now()).since(at).max(Duration::from_millis(1));
-            let wake = if self.state_writer.problem().is_some() {
-                wake.min(disk::WRITE_RETRY_DELAY)
+            Box::pin(self.release_stale_lock_slot()).await;
+            let at = read_clocks().mono;
+            let wake =
+                next_wakeup(&self.state, read_clocks()).since(at).max(Duration::from_millis(1));
+            let wake = if self.state_writer.disk_full_verdict().is_some() {
+                wake.min(disk::STATE_WRITE_RETRY_DELAY)
             } else {
                 wake
             };
@@ -213,39 +217,39 @@ impl Agent {
                     }
                     Some(DriverInput::StaleProcesses(report)) => {
                         self.stale_report = report;
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::ImagesPulled(report)) => {
                         self.pull_report = report;
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::ChannelStatus(report)) => {
                         self.channel_report = report;
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::CheckNotes(notes)) => {
-                        notes::store(&self.paths.state_dir, &notes);
+                        notes::save_verdict_notes(&self.paths.state_dir, &notes);
                         self.notes = notes;
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::DuplicateNodeId(names)) => {
-                        let text = duplicates::duplicate_id_message(&names);
+                        let text = duplicates::duplicate_machine_id_message(&names);
                         self.duplicate_id = text.map(|text| Verdict::new(VerdictCode::DuplicateMachineId, text));
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::Progress(progress)) => {
                         self.progress = progress;
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::StalledScript(verdict)) => {
                         self.stalled_script = verdict;
-                        self.publish_snapshot(&self.state.clone(), now());
+                        self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::StorePolled(views, reply)) => {
                         // Pending settings have already set their own message, which must not be
                         // overwritten.
                         if self.pending_settings.is_none() {
-                            self.config_problem = last_good::describe_unapplied_changes(&root, &self.settings);
+                            self.config_problem = last_good::describe_unapplied_config(&root, &self.settings);
                         }
                         self.handle_event(Event::Store(views))?;
                         let _ = reply.send(());
@@ -262,20 +266,20 @@ impl Agent {
                         self.apply_time_zone_change()?;
                     }
                 }
-                _ = reload.recv() => self.reload()?,
+                _ = reload.recv() => self.reload_config()?,
                 _ = stop.recv() => return Ok(()),
                 _ = interrupt.recv() => return Ok(()),
                 () = bus.closed() => return Err(AgentError::BusClosed),
             }
-            self.poll_store_if_due();
+            self.poll_lock_store_if_due();
         }
     }
 
     /// Runs one step of the state machine. If the event was ignored, returns the reason.
     fn handle_event(&mut self, event: Event) -> Result<Option<String>, AgentError> {
-        let now = now();
+        let now = read_clocks();
         if let Event::Store(Ok(views)) = &event {
-            self.mark_overdue(views, now.mono);
+            self.mark_overdue_holders(views, now.mono);
             self.end_expired_halts(views, now.mono);
         }
         let is_effect_done = matches!(event, Event::Done { .. });
@@ -285,7 +289,7 @@ impl Agent {
         if let Some(why) = &ignored {
             debug!("event ignored: {why}");
         }
-        self.commit_step(step, now)?;
+        self.commit_state_machine_step(step, now)?;
         Ok(ignored)
     }
 
@@ -311,19 +315,22 @@ impl Agent {
     }
 
     /// Saves the new state of a step, publishes it, and only then starts the step's effects.
-    fn commit_step(&mut self, step: Step, now: Now) -> Result<(), AgentError> {
+    fn commit_state_machine_step(&mut self, step: Step, now: Now) -> Result<(), AgentError> {
         let old = std::mem::replace(&mut self.state, step.state);
-        if joins_queue(&old, &self.state) {
+        if starts_new_slot_request(&old, &self.state) {
             // The slot is requested under the node id that the agent started with, even if
             // /etc/machine-id has changed since.
-            let fingerprint =
-                Fingerprint { node: self.policy.node.clone(), ..node::fingerprint()? };
-            renew_nonce(&mut self.state, node::nonce()?, fingerprint);
+            let fingerprint = MachineFingerprint {
+                node: self.policy.node.clone(),
+                ..node::machine_fingerprint()?
+            };
+            renew_slot_request_nonce(&mut self.state, node::random_hex_nonce()?, fingerprint);
         }
         let same = persistent_state(&old) == persistent_state(&self.state);
-        let change = if same { StateChange::Unchanged } else { StateChange::Changed };
+        let change =
+            if same { PersistentStateChange::Unchanged } else { PersistentStateChange::Changed };
         self.state_writer.save(&self.state, change)?;
-        self.runner.report_progress(&old, &self.state, &self.settings);
+        self.runner.report_progress_to_omaha(&old, &self.state, &self.settings);
         self.publish_snapshot(&old, now);
         for (id, effect) in self.state_writer.take_ready_effects(&self.state, step.effects) {
             debug!("effect {}: {}", id.0, effect.name());
@@ -342,15 +349,20 @@ impl Agent {
             problem,
             &self.store,
         )
-        .with_stale_report(&self.stale_report)
-        .with_pull_report(&self.pull_report)
+        .with_stale_process_report(&self.stale_report)
+        .with_container_pull_report(&self.pull_report)
         .with_channel_report(&self.channel_report)
-        .with_notes(
-            self.state_writer.problem().into_iter().chain(&self.notes).chain(&self.duplicate_id),
+        .with_informational_verdicts(
+            self.state_writer
+                .disk_full_verdict()
+                .into_iter()
+                .chain(&self.notes)
+                .chain(&self.duplicate_id),
         )
-        .with_notes(self.stalled_script.iter())
+        .with_informational_verdicts(self.stalled_script.iter())
         .with_progress(self.progress.clone());
-        snapshot.record = self.reporter.update_record(&snapshot, &self.policy, &self.settings, now);
+        snapshot.record =
+            self.reporter.write_and_build_node_record(&snapshot, &self.policy, &self.settings, now);
         let before = self.snapshots.borrow().explanation.verdict.clone();
         let verdict = &snapshot.explanation.verdict;
         if old.phase.name() != self.state.phase.name() {
@@ -365,7 +377,7 @@ impl Agent {
                 warn!("{}: {}", also.code, also.text);
             }
         }
-        self.publisher.set_record(&self.store, snapshot.record.clone());
+        self.publisher.queue_record(&self.store, snapshot.record.clone());
         notify_systemd(NotifyState::Status(&format!(
             "{}: {}",
             self.state.phase.name(),
@@ -384,14 +396,15 @@ impl Agent {
             info!("the host name is now {name}");
             self.runner.set_host_name(name.clone());
             self.policy.name = name;
-            self.publish_snapshot(&self.state.clone(), now());
+            self.publish_snapshot(&self.state.clone(), read_clocks());
         }
     }
 
     /// Polls the fleet's lock store periodically, so that problems show up before a slot is needed.
-    fn poll_store_if_due(&mut self) {
-        let at = now().mono;
-        let due = self.last_store_poll.is_none_or(|last| at.since(last) >= STORE_POLL_INTERVAL);
+    fn poll_lock_store_if_due(&mut self) {
+        let at = read_clocks().mono;
+        let due =
+            self.last_store_poll.is_none_or(|last| at.since(last) >= LOCK_STORE_POLL_INTERVAL);
         // Without etcd, poll only after a failure, to notice when the group is resumed.
         let has_failed = matches!(self.state.phase, Phase::Failed { .. });
         if (self.settings.strategy == Strategy::EtcdLock || has_failed) && due {
@@ -399,21 +412,22 @@ impl Agent {
             let (store, sender) = (Arc::clone(&self.store), self.sender.clone());
             let groups = self.settings.lock_groups();
             tokio::spawn(async move {
-                let views = store.view(&groups).await.map_err(|error| chain(&error));
+                let views =
+                    store.view_groups(&groups).await.map_err(|error| format_error_chain(&error));
                 let _ = sender.send(DriverInput::Event(Event::Store(views)));
             });
         }
     }
 
     /// Marks slot holders as overdue in the lock store once they exceed their expected duration.
-    fn mark_overdue(&mut self, views: &GroupViews, now: MonotonicTime) {
+    fn mark_overdue_holders(&mut self, views: &GroupViews, now: MonotonicTime) {
         for (group, holder) in self.overdue.find_overdue(views, now) {
             let (name, secs) = (&holder.name, holder.expected_secs);
             warn!(
                 "{name} has held its slot in group {group} for longer than the expected {secs} s"
             );
             let change = SemaphoreChange {
-                op: AdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
+                op: SemaphoreAdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
                 by: self.policy.name.clone(),
                 reason: format!("expected to need {secs} s"),
             };
@@ -429,7 +443,7 @@ impl Agent {
             let reason = "the halt has expired".to_owned();
             self.spawn_lock_change(
                 group,
-                SemaphoreChange { op: AdminOp::EndHalt(halt), by, reason },
+                SemaphoreChange { op: SemaphoreAdminOp::EndHalt(halt), by, reason },
             );
         }
     }
@@ -439,8 +453,8 @@ impl Agent {
     fn spawn_lock_change(&self, group: String, change: SemaphoreChange) {
         let store = Arc::clone(&self.store);
         tokio::spawn(async move {
-            if let Err(error) = store.apply_change(&group, &change).await {
-                debug!("group {group} could not be changed: {}", chain(&error));
+            if let Err(error) = store.apply_semaphore_change(&group, &change).await {
+                debug!("group {group} could not be changed: {}", format_error_chain(&error));
             }
         });
     }
@@ -453,8 +467,8 @@ fn notify_systemd(state: NotifyState<'_>) {
     }
 }
 
-fn state_path(paths: &AgentPaths) -> PathBuf {
-    Path::join(&paths.state_dir, STATE_FILE_NAME)
+fn state_file_path(paths: &AgentPaths) -> PathBuf {
+    Path::join(&paths.state_dir, AGENT_STATE_FILE_NAME)
 }
 
 /// Returns the part of the state that must survive a restart.

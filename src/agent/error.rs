@@ -3,7 +3,7 @@
 use lockkeeper_config as config;
 use lockkeeper_core::cycle::invariants::InvariantViolation;
 use lockkeeper_host::{node::NodeError, state_file::StateFileError};
-use lockkeeper_systemd::this_boot::BootError;
+use lockkeeper_systemd::this_boot::CurrentBootIdError;
 
 /// Why the agent could not start, or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -15,7 +15,7 @@ pub enum AgentError {
     #[error("this node's identity cannot be read")]
     Node(#[from] NodeError),
     #[error("the boot id cannot be read")]
-    Boot(#[from] BootError),
+    Boot(#[from] CurrentBootIdError),
     #[error("the system bus cannot be used")]
     Bus(#[from] zbus::Error),
     /// The connection to the system bus was lost. systemd restarts the agent.

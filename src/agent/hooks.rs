@@ -10,10 +10,10 @@ use lockkeeper_core::cycle::{
     state::{FailureCause, Job, Phase, State},
 };
 
-use super::executor_calls::{CallError, parse_response};
+use super::executor_calls::{ExecutorCallError, parse_executor_response};
 
 /// Builds the description of the current cycle that is passed to hooks.
-pub(super) fn cycle_info(state: &State) -> HookCycleInfo {
+pub(super) fn build_hook_cycle_info(state: &State) -> HookCycleInfo {
     let failure = match &state.phase {
         Phase::Failed { cause, reason, .. } | Phase::Undoing { cause, reason, .. } => {
             Some((*cause, reason.clone()))
@@ -38,20 +38,20 @@ pub(super) fn cycle_info(state: &State) -> HookCycleInfo {
 
 /// Runs the hooks for `point` and waits for them. The call has no timeout, because each hook has
 /// its own. If a hook refuses, returns its reason.
-pub(super) async fn run(
+pub(super) async fn run_hooks_via_executor(
     executor: &ExecutorProxy<'_>,
     point: HookPoint,
     cycle: &HookCycleInfo,
-) -> Result<Option<String>, CallError> {
-    let cycle = Json::new(cycle).map_err(CallError::Argument)?;
+) -> Result<Option<String>, ExecutorCallError> {
+    let cycle = Json::new(cycle).map_err(ExecutorCallError::Argument)?;
     let report = match executor.run_hooks(point.name(), cycle).await {
-        Ok(report) => parse_response(&report)?,
+        Ok(report) => parse_executor_response(&report)?,
         // An executor from before an upgrade may still be running and lack this method. In that
         // case no post-boot hooks are due.
         Err(error) if point == HookPoint::PostBoot && is_unknown_method(&error) => {
             HooksReport::Done
         }
-        Err(error) => return Err(CallError::Reply(error)),
+        Err(error) => return Err(ExecutorCallError::Reply(error)),
     };
     Ok(match report {
         HooksReport::Done => None,

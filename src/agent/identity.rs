@@ -6,11 +6,11 @@ use std::{path::Path, time::Duration};
 use lockkeeper_config::settings::{Settings, Strategy};
 use lockkeeper_core::{
     cycle::{
-        adopt::{StartupFacts, adopt_state, state_origin},
-        identity::StateOrigin,
-        state::{SCHEMA, STATE_FILE_NAME, State},
+        adopt::{AgentStartupFacts, adopt_state, determine_state_file_origin},
+        identity::StateFileOrigin,
+        state::{AGENT_STATE_FILE_NAME, AGENT_STATE_SCHEMA_VERSION, State},
     },
-    error::chain,
+    error::format_error_chain,
     time::{BootId, Now},
 };
 use lockkeeper_host::{node, state_file};
@@ -20,49 +20,56 @@ use tracing::warn;
 use super::{error::AgentError, reporter};
 
 /// Returns the state stored in `dir`, if any, and the state to resume from.
-pub(super) async fn load_state(
+pub(super) async fn load_agent_state(
     dir: &Path,
     settings: &Settings,
     boot: &BootId,
     now: Now,
 ) -> Result<(Option<State>, State), AgentError> {
-    let startup = StartupFacts {
-        fingerprint: node::fingerprint()?,
+    let startup = AgentStartupFacts {
+        fingerprint: node::machine_fingerprint()?,
         boot: boot.clone(),
-        random: node::nonce()?,
+        random: node::random_hex_nonce()?,
         cloud_instance: node::cloud_instance_id().is_some(),
         in_fleet: matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock),
         now,
     };
-    let stored = state_file::read::<State>(&dir.join(STATE_FILE_NAME), SCHEMA)?;
+    let stored = state_file::read_state_file::<State>(
+        &dir.join(AGENT_STATE_FILE_NAME),
+        AGENT_STATE_SCHEMA_VERSION,
+    )?;
     if let Some(template) = &stored
-        && state_origin(template, &startup.fingerprint, boot) == Some(StateOrigin::AnotherMachine)
+        && determine_state_file_origin(template, &startup.fingerprint, boot)
+            == Some(StateFileOrigin::AnotherMachine)
     {
         warn!("the agent's state was copied from another machine: starting as a new installation");
         // Remove the template's files before writing the new state, so that the removal is repeated
         // after a power cut.
-        discard_template_files(dir, settings, template).await?;
+        discard_vm_template_files(dir, settings, template).await?;
     }
     Ok((stored.clone(), adopt_state(stored, &startup)))
 }
 
-async fn discard_template_files(
+async fn discard_vm_template_files(
     dir: &Path,
     settings: &Settings,
     template: &State,
 ) -> Result<(), AgentError> {
     for file in [reporter::TIMELINE_FILE, fleetlock::RETAINED_SLOT_FILE] {
-        state_file::remove(&dir.join(file))?;
+        state_file::remove_state_file(&dir.join(file))?;
     }
     // A local lock was copied with the disk. The template machine releases its slot only in its own
     // copy, so release it here too.
     if let (store @ SlotStore::Local(_), Some(identity)) =
-        (configured::store_from_settings(settings, dir), &template.identity)
+        (configured::lock_store_from_settings(settings, dir), &template.identity)
     {
         let (groups, node) = (settings.lock_groups(), &identity.fingerprint.node);
-        let release = Box::pin(store.release(&groups, node, &template.nonce, Duration::ZERO));
+        let release = Box::pin(store.release_slots(&groups, node, &template.nonce, Duration::ZERO));
         if let Err(error) = release.await {
-            warn!("cannot release the copied slot of the local lock: {}", chain(&error));
+            warn!(
+                "cannot release the copied slot of the local lock: {}",
+                format_error_chain(&error)
+            );
         }
     }
     Ok(())

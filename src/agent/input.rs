@@ -4,9 +4,9 @@
 use lockkeeper_core::{
     channel::release_state,
     container_images::pull,
-    cycle::{event::Event, progress::Progress, verdict::Verdict},
+    cycle::{event::Event, progress::UpdateTaskProgress, verdict::Verdict},
     lock::semaphore::GroupViews,
-    reboot::stale::StaleReport,
+    reboot::stale::StaleUnitsReport,
     time::{MonotonicTime, Now},
 };
 use lockkeeper_host::clock;
@@ -21,17 +21,17 @@ pub(super) enum DriverInput {
     /// it.
     StorePolled(Result<GroupViews, String>, oneshot::Sender<()>),
     /// The processes that still use replaced files. For display only.
-    StaleProcesses(StaleReport),
+    StaleProcesses(StaleUnitsReport),
     /// The result of pulling container images.
-    ImagesPulled(pull::PullReport),
+    ImagesPulled(pull::ImagePullReport),
     /// The release that the channel offers to this node, or why it offers none.
-    ChannelStatus(release_state::ChannelReport),
+    ChannelStatus(release_state::ChannelCheckReport),
     /// Informational verdicts from an update check, which affect no decision.
     CheckNotes(Vec<Verdict>),
     /// The host names of all machines that use this node id, if there is more than one.
     DuplicateNodeId(Vec<String>),
     /// The progress of the running effect, or `None` when the effect has ended.
-    Progress(Option<Progress>),
+    Progress(Option<UpdateTaskProgress>),
     /// A warning that a maintainer script seems to hang, or `None` to clear the warning.
     StalledScript(Option<Verdict>),
     /// An administrator's request. The reply says whether it was accepted.
@@ -39,8 +39,8 @@ pub(super) enum DriverInput {
 }
 
 /// Reads the wall clock and the monotonic clock.
-pub(super) fn now() -> Now {
-    let since_boot = clock::since_boot();
+pub(super) fn read_clocks() -> Now {
+    let since_boot = clock::time_since_boot();
     let mono = MonotonicTime(u64::try_from(since_boot.as_millis()).unwrap_or(u64::MAX));
-    Now { wall: clock::wall(), mono }
+    Now { wall: clock::wall_clock_now(), mono }
 }

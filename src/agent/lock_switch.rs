@@ -6,10 +6,12 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_config::settings::{LOCK_FILE, LOCK_SCHEMA, LockSelection, Settings, Strategy};
+use lockkeeper_config::settings::{
+    LOCK_SELECTION_FILE, LOCK_SELECTION_SCHEMA, LockSelection, Settings, Strategy,
+};
 use lockkeeper_core::{
-    cycle::state::{Phase, PhaseTask, State},
-    error::chain,
+    cycle::state::{Phase, PhaseEffectStatus, State},
+    error::format_error_chain,
 };
 use lockkeeper_host::{node, state_file};
 use lockkeeper_lock::configured;
@@ -20,19 +22,21 @@ use super::{error::AgentError, paths::AgentPaths};
 
 /// How many attempts to leave the queue or release the slot must fail before the agent abandons an
 /// unreachable lock store for a newly configured one.
-pub(super) const MAX_LEAVE_ATTEMPTS: u32 = 3;
+pub(super) const MAX_LOCK_LEAVE_ATTEMPTS: u32 = 3;
 /// Timeout for removing this machine's record from etcd.
-const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(30);
+const ETCD_DEREGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns whether the node holds no lock slot, and no queue ticket other than one that expires by
 /// itself.
-pub(super) fn is_free_of_lock(state: &State) -> bool {
+pub(super) fn holds_no_lock_slot_or_ticket(state: &State) -> bool {
     match (&state.phase, &state.task) {
         (Phase::Steady | Phase::Probing { .. }, _) => true,
         // The store is gone or never existed, and the ticket expires with its lease. If a slot was
         // granted without our noticing, it stays taken until an admin unlocks it, which is safe and
         // easy to notice.
-        (Phase::Leaving, PhaseTask::Later { tries, .. }) => *tries >= MAX_LEAVE_ATTEMPTS,
+        (Phase::Leaving, PhaseEffectStatus::Later { tries, .. }) => {
+            *tries >= MAX_LOCK_LEAVE_ATTEMPTS
+        }
         _ => false,
     }
 }
@@ -44,21 +48,34 @@ pub(super) fn startup_settings(
     state: &State,
     loaded: Settings,
 ) -> Result<Settings, AgentError> {
-    let previous = state_file::read::<LockSelection>(&lock_choice_path(paths), LOCK_SCHEMA)?;
+    let previous = state_file::read_state_file::<LockSelection>(
+        &lock_selection_path(paths),
+        LOCK_SELECTION_SCHEMA,
+    )?;
     let configured_lock = loaded.lock_selection();
     match previous {
-        Some(previous) if !is_free_of_lock(state) && !previous.is_same_lock(&configured_lock) => {
-            Ok(loaded.with_lock(previous))
+        Some(previous)
+            if !holds_no_lock_slot_or_ticket(state) && !previous.is_same_lock(&configured_lock) =>
+        {
+            Ok(loaded.with_lock_selection(previous))
         }
         Some(previous) if previous == configured_lock => Ok(loaded),
-        previous => match (state_file::write(&lock_choice_path(paths), &configured_lock), previous)
-        {
+        previous => match (
+            state_file::write_state_file(&lock_selection_path(paths), &configured_lock),
+            previous,
+        ) {
             // The disk is full: keep the previous lock until the switch can be saved.
-            (Err(error), Some(previous)) if error.is_full() => Ok(loaded.with_lock(previous)),
+            (Err(error), Some(previous)) if error.is_disk_full_or_read_only() => {
+                Ok(loaded.with_lock_selection(previous))
+            }
             (written, previous) => {
                 written?;
                 if let Some(previous) = previous {
-                    leave_fleet_if_needed(paths, &loaded.clone().with_lock(previous), &loaded);
+                    leave_fleet_if_needed(
+                        paths,
+                        &loaded.clone().with_lock_selection(previous),
+                        &loaded,
+                    );
                 }
                 Ok(loaded)
             }
@@ -74,16 +91,16 @@ pub(super) fn leave_fleet_if_needed(paths: &AgentPaths, old: &Settings, new: &Se
     if old.strategy != Strategy::EtcdLock || !reboots_without_etcd {
         return;
     }
-    let store = configured::store_from_settings(old, &paths.state_dir);
-    let Ok(node) = node::id() else { return };
+    let store = configured::lock_store_from_settings(old, &paths.state_dir);
+    let Ok(node) = node::read_own_node_id() else { return };
     tokio::spawn(async move {
-        let why = match timeout(DEREGISTER_TIMEOUT, store.deregister_node(&node)).await {
+        let why = match timeout(ETCD_DEREGISTER_TIMEOUT, store.deregister_node(&node)).await {
             Ok(Ok(())) => {
                 return warn!(
                     "this machine was removed from its fleet in etcd, and so from its load balancers"
                 );
             }
-            Ok(Err(error)) => chain(&error),
+            Ok(Err(error)) => format_error_chain(&error),
             Err(elapsed) => elapsed.to_string(),
         };
         warn!(
@@ -92,6 +109,6 @@ pub(super) fn leave_fleet_if_needed(paths: &AgentPaths, old: &Settings, new: &Se
     });
 }
 
-pub(super) fn lock_choice_path(paths: &AgentPaths) -> PathBuf {
-    Path::join(&paths.state_dir, LOCK_FILE)
+pub(super) fn lock_selection_path(paths: &AgentPaths) -> PathBuf {
+    Path::join(&paths.state_dir, LOCK_SELECTION_FILE)
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use lockkeeper_api::executor::ExecutorProxy;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     fleet::missing::{
-        MissingMachineAction, MissingMachinePolicy, Silence, decide_missing_machine_action,
+        MachineSilence, MissingMachineAction, MissingMachinePolicy, decide_missing_machine_action,
     },
-    lock::semaphore::{GroupViews, Holder},
+    lock::semaphore::{GroupViews, LockSlotHolder},
 };
-use lockkeeper_lock::{NodeRecord, SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
 use tokio::{
     sync::{OnceCell, watch},
     time::timeout,
@@ -22,7 +22,7 @@ use zbus::Connection;
 use super::snapshot::AgentSnapshot;
 
 /// Scans periodically for machines without a heartbeat, until the agent exits.
-pub(super) async fn scan_periodically(
+pub(super) async fn watch_for_missing_machines(
     bus: Connection,
     mut snapshots: watch::Receiver<AgentSnapshot>,
 ) {
@@ -41,7 +41,7 @@ pub(super) async fn scan_periodically(
         let records = OnceCell::new();
         let scan = MissingMachineScan { bus: &bus, store: &store, records, rules, own_name: &name };
         if let Err(error) = scan.run().await {
-            debug!("cannot scan for missing machines: {}", chain(&error));
+            debug!("cannot scan for missing machines: {}", format_error_chain(&error));
         }
     }
 }
@@ -57,17 +57,17 @@ struct MissingMachineScan<'a> {
 }
 
 impl MissingMachineScan<'_> {
-    async fn run(&self) -> Result<(), StoreError> {
+    async fn run(&self) -> Result<(), LockStoreError> {
         let Some(missed) = self.store.scan_missing_nodes(self.rules.scan_interval()).await? else {
             return Ok(());
         };
         if missed.machines().is_empty() {
             return Ok(());
         }
-        let views = self.store.view(&self.store.groups().await?).await?;
+        let views = self.store.view_groups(&self.store.group_names().await?).await?;
         for (node, silence) in missed.machines() {
-            let held = held_slots(&views, node);
-            let holders: Vec<&Holder> = held.iter().map(|(_, holder)| *holder).collect();
+            let held = lock_slots_held_by(&views, node);
+            let holders: Vec<&LockSlotHolder> = held.iter().map(|(_, holder)| *holder).collect();
             let groups: Vec<String> = held.iter().map(|(group, _)| (*group).clone()).collect();
             match decide_missing_machine_action(&self.rules, silence.secs, &holders) {
                 MissingMachineAction::Keep => {}
@@ -82,11 +82,13 @@ impl MissingMachineScan<'_> {
                 MissingMachineAction::ReleaseSlots => {
                     let why =
                         format!("has not reported for {} s (fleet.free_slots_after)", silence.secs);
-                    self.release_slots(node, silence, &groups, &why).await?;
+                    self.release_lock_slots(node, silence, &groups, &why).await?;
                 }
                 MissingMachineAction::CheckIfGone => {
-                    let Some(why) = self.confirm_gone(node, &holders).await? else { continue };
-                    if self.release_slots(node, silence, &groups, &why).await? {
+                    let Some(why) = self.ask_if_permanently_gone(node, &holders).await? else {
+                        continue;
+                    };
+                    if self.release_lock_slots(node, silence, &groups, &why).await? {
                         self.store.forget_missing_node_now(node, silence).await?;
                     }
                 }
@@ -95,13 +97,13 @@ impl MissingMachineScan<'_> {
         Ok(())
     }
 
-    async fn release_slots(
+    async fn release_lock_slots(
         &self,
         node: &str,
-        silence: &Silence,
+        silence: &MachineSilence,
         groups: &[String],
         why: &str,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         let freed =
             self.store.free_missing_node_slots(groups, node, silence, (self.own_name, why)).await?;
         if freed {
@@ -112,11 +114,11 @@ impl MissingMachineScan<'_> {
 
     /// Asks the executor's `gone.d` programs whether a machine is permanently gone. Returns their
     /// explanation if it is, and `None` if that is not known.
-    async fn confirm_gone(
+    async fn ask_if_permanently_gone(
         &self,
         node: &str,
-        held: &[&Holder],
-    ) -> Result<Option<String>, StoreError> {
+        held: &[&LockSlotHolder],
+    ) -> Result<Option<String>, LockStoreError> {
         let records = self.records.get_or_try_init(|| self.store.node_records()).await?;
         let Some(NodeRecord { instance: Some(instance), .. }) = records.get(node) else {
             return Ok(None);
@@ -126,7 +128,7 @@ impl MissingMachineScan<'_> {
             let executor = ExecutorProxy::new(self.bus).await?;
             executor.gone(node, name, instance).await
         };
-        let response = response.await.map_err(|error| chain(&error));
+        let response = response.await.map_err(|error| format_error_chain(&error));
         let known =
             response.and_then(|response| response.parse().map_err(|error| error.to_string()));
         Ok(known.unwrap_or_else(|why| {
@@ -137,7 +139,10 @@ impl MissingMachineScan<'_> {
 }
 
 /// Returns the lock slots that `node` holds, each with the name of its group.
-fn held_slots<'a>(views: &'a GroupViews, node: &str) -> Vec<(&'a String, &'a Holder)> {
+fn lock_slots_held_by<'a>(
+    views: &'a GroupViews,
+    node: &str,
+) -> Vec<(&'a String, &'a LockSlotHolder)> {
     let held = views.iter().map(|(group, view)| Some((group, view.slots.holder(node)?)));
     held.flatten().collect()
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 use zbus::{Connection, fdo, names::BusName, proxy::CacheProperties};
 
-const NETWORK_MANAGER: &str = "org.freedesktop.NetworkManager";
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+const NETWORK_MANAGER_BUS_NAME: &str = "org.freedesktop.NetworkManager";
+const METERED_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of `org.freedesktop.NetworkManager(5)` that the agent uses.
 #[zbus::proxy(
@@ -22,7 +22,7 @@ trait NetworkManager {
 
 /// Why the query to `NetworkManager` failed.
 #[derive(Debug, thiserror::Error)]
-pub enum NetworkError {
+pub enum MeteredQueryError {
     #[error("no answer")]
     Timeout,
     /// The bus daemon could not report whether `NetworkManager` is running.
@@ -35,13 +35,15 @@ pub enum NetworkError {
 
 /// Returns whether the default connection is metered. Returns `false` if `NetworkManager` is not
 /// running or does not know. Does not start `NetworkManager`.
-pub async fn is_metered(bus: &Connection) -> Result<bool, NetworkError> {
-    timeout(QUERY_TIMEOUT, query_metered(bus)).await.unwrap_or(Err(NetworkError::Timeout))
+pub async fn is_connection_metered(bus: &Connection) -> Result<bool, MeteredQueryError> {
+    timeout(METERED_QUERY_TIMEOUT, query_connection_metered(bus))
+        .await
+        .unwrap_or(Err(MeteredQueryError::Timeout))
 }
 
-async fn query_metered(bus: &Connection) -> Result<bool, NetworkError> {
+async fn query_connection_metered(bus: &Connection) -> Result<bool, MeteredQueryError> {
     let daemon = fdo::DBusProxy::new(bus).await?;
-    let name = BusName::try_from(NETWORK_MANAGER)?;
+    let name = BusName::try_from(NETWORK_MANAGER_BUS_NAME)?;
     if !daemon.name_has_owner(name).await? {
         return Ok(false);
     }
@@ -51,8 +53,8 @@ async fn query_metered(bus: &Connection) -> Result<bool, NetworkError> {
         .build()
         .await?;
     let metered = manager.metered().await?;
-    Ok(METERED_VALUES.contains(&metered))
+    Ok(NM_METERED_VALUES.contains(&metered))
 }
 
 /// `NM_METERED_YES` and `NM_METERED_GUESS_YES`.
-const METERED_VALUES: [u32; 2] = [1, 3];
+const NM_METERED_VALUES: [u32; 2] = [1, 3];

@@ -11,20 +11,26 @@ use tokio::sync::watch;
 use super::snapshot::AgentSnapshot;
 
 /// File name of the notification outbox in the state directory.
-pub(super) const OUTBOX_FILE: &str = "outbox.json";
+pub(super) const NOTIFICATION_OUTBOX_FILE: &str = "outbox.json";
 
-pub(super) fn delivery_client(snapshot: &AgentSnapshot) -> DeliveryClient {
+pub(super) fn notification_client(snapshot: &AgentSnapshot) -> DeliveryClient {
     DeliveryClient { notify: snapshot.notify.clone(), mail_socket: "/run/lockkeeper-mail.socket" }
 }
 
 /// Sends notifications until the agent exits.
-pub(super) async fn run_sender(file: PathBuf, mut snapshots: watch::Receiver<AgentSnapshot>) {
+pub(super) async fn run_notification_sender(
+    file: PathBuf,
+    mut snapshots: watch::Receiver<AgentSnapshot>,
+) {
     let newest = snapshots.clone();
     let local_fleet = || {
         let snapshot = newest.borrow();
         Fleet {
-            machines: [(snapshot.node.clone(), FleetMachine::reporting(snapshot.record.clone()))]
-                .into(),
+            machines: [(
+                snapshot.node.clone(),
+                FleetMachine::new_reporting(snapshot.record.clone()),
+            )]
+            .into(),
             ..Fleet::default()
         }
     };
@@ -32,7 +38,7 @@ pub(super) async fn run_sender(file: PathBuf, mut snapshots: watch::Receiver<Age
         let initial = snapshots.borrow().clone();
         let sender = NotificationSender {
             store: SlotStore::clone(&initial.store),
-            delivery: delivery_client(&initial),
+            delivery: notification_client(&initial),
             outbox_file: file.clone(),
             name: initial.name.clone(),
         };

@@ -9,28 +9,28 @@ use lockkeeper_config::settings::{ChannelSettings, Settings, Strategy};
 use lockkeeper_core::{
     channel::{
         omaha::{
-            progress::{UpdateProgress, progress_between},
-            timing::UpdateCheckTiming,
+            progress::{OmahaUpdateProgress, omaha_progress_between_states},
+            timing::OmahaCheckTiming,
         },
         pacing::PacerResponse,
-        release_state::{ChannelReport, NodeReleaseState},
+        release_state::{ChannelCheckReport, NodeReleaseState},
     },
     cycle::state::State,
-    error::chain,
+    error::format_error_chain,
 };
 use lockkeeper_download::{
-    PacerError,
-    omaha::{OmahaClient, OmahaServer, UpdateDemand},
+    PacingServerError,
+    omaha::{NodeUpdateDemand, OmahaClient, OmahaServer},
 };
 use lockkeeper_host::clock;
 use semver::Version;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{debug, warn};
 
-use super::executor_calls::parse_response;
+use super::executor_calls::parse_executor_response;
 
 /// Timeout for asking the executor which release is installed.
-const RELEASE_QUERY_TIMEOUT: Duration = Duration::from_secs(120);
+const INSTALLED_RELEASE_QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Handle for querying the Omaha server and queueing reports to it.
 #[derive(Clone, Debug)]
@@ -38,13 +38,13 @@ pub(super) struct OmahaHandle {
     client: Arc<OmahaClient>,
     queue: UnboundedSender<(OmahaServer, QueuedOmahaReport)>,
     /// Whether the server may be asked for an update now or only later.
-    timing: UpdateCheckTiming,
+    timing: OmahaCheckTiming,
 }
 
 /// A queued report for the Omaha server.
 #[derive(Debug)]
 enum QueuedOmahaReport {
-    Progress(UpdateProgress),
+    Progress(OmahaUpdateProgress),
     /// The result of checking the release channel.
     ChannelChecked {
         current: Option<Version>,
@@ -57,18 +57,18 @@ impl OmahaHandle {
     pub fn start(bus: zbus::Connection, node: String, name: String, state_dir: &Path) -> Self {
         let (queue, reports) = unbounded_channel();
         let client = Arc::new(OmahaClient::new(node, name, state_dir.join("channel/omaha.json")));
-        tokio::spawn(send_reports(bus, Arc::clone(&client), reports));
-        Self { client, queue, timing: UpdateCheckTiming::Later(None) }
+        tokio::spawn(send_omaha_reports(bus, Arc::clone(&client), reports));
+        Self { client, queue, timing: OmahaCheckTiming::Later(None) }
     }
 
     /// Returns a copy of the handle whose update-check timing follows `settings` at the current
     /// time.
-    pub fn with_settings(&self, settings: &Settings) -> Self {
+    pub fn with_check_timing_from(&self, settings: &Settings) -> Self {
         let may_act = settings.strategy != Strategy::Off;
         Self {
-            timing: UpdateCheckTiming::from_schedule(
+            timing: OmahaCheckTiming::from_schedule(
                 may_act.then_some(&settings.schedule),
-                clock::wall(),
+                clock::wall_clock_now(),
             ),
             ..self.clone()
         }
@@ -82,7 +82,7 @@ impl OmahaHandle {
 
     /// Queues a report for each step of update progress between the states `old` and `new`.
     pub fn report_progress(&self, channel: Option<&ChannelSettings>, old: &State, new: &State) {
-        for news in progress_between(old, new) {
+        for news in omaha_progress_between_states(old, new) {
             self.enqueue(channel, QueuedOmahaReport::Progress(news));
         }
     }
@@ -92,7 +92,7 @@ impl OmahaHandle {
     pub fn report_channel_check(
         &self,
         channel: Option<&ChannelSettings>,
-        report: Option<&ChannelReport>,
+        report: Option<&ChannelCheckReport>,
     ) {
         let Some(report) = report.filter(|report| report.problem.is_none()) else { return };
         let (current, target) = (report.current.clone(), report.target.clone());
@@ -112,8 +112,8 @@ impl OmahaHandle {
         &self,
         channel: &ChannelSettings,
         current: Option<&Version>,
-        update: UpdateDemand,
-    ) -> Result<PacerResponse, PacerError> {
+        update: NodeUpdateDemand,
+    ) -> Result<PacerResponse, PacingServerError> {
         let Some(server) = OmahaServer::from_settings(channel) else {
             return Ok(PacerResponse::default());
         };
@@ -121,7 +121,7 @@ impl OmahaHandle {
     }
 }
 
-async fn send_reports(
+async fn send_omaha_reports(
     bus: zbus::Connection,
     client: Arc<OmahaClient>,
     mut reports: UnboundedReceiver<(OmahaServer, QueuedOmahaReport)>,
@@ -129,16 +129,17 @@ async fn send_reports(
     let mut last_failed = false;
     while let Some((server, report)) = reports.recv().await {
         let result = match report {
-            QueuedOmahaReport::Progress(UpdateProgress::Healthy) => {
-                report_healthy(&bus, &client, &server).await
+            QueuedOmahaReport::Progress(OmahaUpdateProgress::Healthy) => {
+                report_healthy_to_omaha(&bus, &client, &server).await
             }
-            QueuedOmahaReport::Progress(news) => {
-                client.report_progress(&server, news).await.map_err(|error| chain(&error))
-            }
-            QueuedOmahaReport::ChannelChecked { current, target } => client
-                .report_channel_check(&server, current.as_ref(), target.as_ref())
+            QueuedOmahaReport::Progress(news) => client
+                .report_progress(&server, news)
                 .await
-                .map_err(|error| chain(&error)),
+                .map_err(|error| format_error_chain(&error)),
+            QueuedOmahaReport::ChannelChecked { current, target } => client
+                .report_offer_if_abandoned(&server, current.as_ref(), target.as_ref())
+                .await
+                .map_err(|error| format_error_chain(&error)),
         };
         match &result {
             Ok(()) => {}
@@ -151,18 +152,19 @@ async fn send_reports(
     }
 }
 
-async fn report_healthy(
+async fn report_healthy_to_omaha(
     bus: &zbus::Connection,
     client: &OmahaClient,
     server: &OmahaServer,
 ) -> Result<(), String> {
-    let executor = ExecutorProxy::new(bus).await.map_err(|error| chain(&error))?;
-    let response = tokio::time::timeout(RELEASE_QUERY_TIMEOUT, executor.releases()).await;
+    let executor = ExecutorProxy::new(bus).await.map_err(|error| format_error_chain(&error))?;
+    let response = tokio::time::timeout(INSTALLED_RELEASE_QUERY_TIMEOUT, executor.releases()).await;
     let response = response.map_err(|_| "the executor does not answer".to_owned())?;
     let release_state: NodeReleaseState =
-        parse_response(&response.map_err(|error| chain(&error))?).map_err(|error| chain(&error))?;
+        parse_executor_response(&response.map_err(|error| format_error_chain(&error))?)
+            .map_err(|error| format_error_chain(&error))?;
     client
-        .report_healthy(server, release_state.current.as_ref())
+        .report_update_success(server, release_state.current.as_ref())
         .await
-        .map_err(|error| chain(&error))
+        .map_err(|error| format_error_chain(&error))
 }

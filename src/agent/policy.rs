@@ -4,7 +4,7 @@ use lockkeeper_config::settings::{ApplyMode, OnFailure, Settings, Strategy};
 use lockkeeper_core::cycle::policy::Policy;
 
 /// Extracts the settings that the state machine's decisions depend on.
-pub fn from_settings(settings: &Settings, node: &str, name: &str) -> Policy {
+pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Policy {
     Policy {
         may_act: settings.strategy != Strategy::Off,
         schedule: settings.schedule.clone(),
@@ -14,7 +14,7 @@ pub fn from_settings(settings: &Settings, node: &str, name: &str) -> Policy {
         reboot_timeout: settings.reboot.timeout,
         verify_settle: settings.verify.settle,
         verify_timeout: settings.verify.timeout,
-        selection_rules_id: settings.selection_rules_id(),
+        selection_rules_id: settings.package_selection_hash(),
         at_boot: settings.packages.apply == ApplyMode::Offline,
         roll_back: settings.packages.on_failure == OnFailure::RollBack,
         node: node.to_owned(),

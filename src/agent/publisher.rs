@@ -12,7 +12,7 @@ use super::input::DriverInput;
 
 /// A node record that is waiting to be published.
 #[derive(Clone, Debug)]
-pub struct PendingRecord {
+pub struct PendingNodeRecord {
     /// Sequence number, incremented for each new record.
     pub sequence: u64,
     pub store: Arc<SlotStore>,
@@ -22,7 +22,7 @@ pub struct PendingRecord {
 /// The sequence number of the last published record, and the error of the last attempt if it
 /// failed.
 #[derive(Debug, Default)]
-struct PublishStatus {
+struct NodeRecordPublishStatus {
     sequence: u64,
     failure: Option<String>,
 }
@@ -30,26 +30,26 @@ struct PublishStatus {
 /// Handle for the task that publishes this node's record. There is a single writer, and the lock
 /// store ensures that an older record never overwrites a newer one.
 #[derive(Clone, Debug)]
-pub struct RecordPublisher {
+pub struct NodeRecordPublisher {
     /// This machine's cloud instance id.
     instance: Option<String>,
-    pending: watch::Sender<Option<PendingRecord>>,
-    status: watch::Receiver<PublishStatus>,
+    pending: watch::Sender<Option<PendingNodeRecord>>,
+    status: watch::Receiver<NodeRecordPublishStatus>,
     losses: watch::Receiver<u64>,
 }
 
-impl RecordPublisher {
+impl NodeRecordPublisher {
     /// Starts the background task that publishes the record of `node`.
     pub(super) fn start(node: String, inputs: UnboundedSender<DriverInput>) -> Self {
         let (pending, pending_rx) = watch::channel(None);
-        let (status_tx, status) = watch::channel(PublishStatus::default());
+        let (status_tx, status) = watch::channel(NodeRecordPublishStatus::default());
         let (losses_tx, losses) = watch::channel(0);
-        tokio::spawn(run_publisher(node, pending_rx, status_tx, losses_tx, inputs));
+        tokio::spawn(run_node_record_publisher(node, pending_rx, status_tx, losses_tx, inputs));
         Self { instance: node::cloud_instance_id(), pending, status, losses }
     }
 
     /// Queues `record` for publication, unless it is identical to the previous one.
-    pub fn set_record(&self, store: &Arc<SlotStore>, record: NodeRecord) {
+    pub fn queue_record(&self, store: &Arc<SlotStore>, record: NodeRecord) {
         let record = NodeRecord { instance: self.instance.clone(), ..record };
         self.pending.send_if_modified(|item| {
             let same = item
@@ -57,7 +57,7 @@ impl RecordPublisher {
                 .is_some_and(|old| old.record == record && Arc::ptr_eq(&old.store, store));
             if !same {
                 let sequence = item.as_ref().map_or(1, |old| old.sequence + 1);
-                *item = Some(PendingRecord { sequence, store: Arc::clone(store), record });
+                *item = Some(PendingNodeRecord { sequence, store: Arc::clone(store), record });
             }
             !same
         });
@@ -65,14 +65,14 @@ impl RecordPublisher {
 
     /// Returns how often the lock store has lost this node's data. When the count rises, everything
     /// published earlier must be published again.
-    pub(crate) fn loss_count(&self) -> u64 {
+    pub(crate) fn store_data_loss_count(&self) -> u64 {
         *self.losses.borrow()
     }
 
     /// Waits until the most recently queued record has been published.
     pub(crate) async fn wait_until_published(&self) {
         // On a FleetLock server the record is only informational, so a cycle does not wait for it.
-        let awaited = |item: &&PendingRecord| !matches!(*item.store, SlotStore::FleetLock(_));
+        let awaited = |item: &&PendingNodeRecord| !matches!(*item.store, SlotStore::FleetLock(_));
         let sequence =
             self.pending.borrow().as_ref().filter(awaited).map_or(0, |item| item.sequence);
         let mut status = self.status.clone();
@@ -86,10 +86,10 @@ impl RecordPublisher {
     }
 }
 
-async fn run_publisher(
+async fn run_node_record_publisher(
     node: String,
-    mut pending: watch::Receiver<Option<PendingRecord>>,
-    status: watch::Sender<PublishStatus>,
+    mut pending: watch::Receiver<Option<PendingNodeRecord>>,
+    status: watch::Sender<NodeRecordPublishStatus>,
     losses: watch::Sender<u64>,
     inputs: UnboundedSender<DriverInput>,
 ) {
@@ -101,27 +101,31 @@ async fn run_publisher(
             }
             continue;
         };
-        let pause = match item.store.publish_record(&node, &item.record).await {
+        let pause = match item.store.publish_node_record(&node, &item.record).await {
             Ok(duplicates) => {
                 if duplicates != known_duplicates {
                     known_duplicates.clone_from(&duplicates);
                     let _ = inputs.send(DriverInput::DuplicateNodeId(duplicates));
                 }
                 tries = 0;
-                let _ = status.send(PublishStatus { sequence: item.sequence, failure: None });
+                let _ =
+                    status.send(NodeRecordPublishStatus { sequence: item.sequence, failure: None });
                 None
             }
             Err(error) => {
                 tries += 1;
                 status.send_modify(|status| status.failure = Some(error.to_string()));
                 debug!("publishing this node's record failed: {error}");
-                Some(lockkeeper_core::time::backoff(tries).min(Duration::from_secs(15)))
+                Some(
+                    lockkeeper_core::time::exponential_backoff_delay(tries)
+                        .min(Duration::from_secs(15)),
+                )
             }
         };
         let changed = match pause {
             None => tokio::select! {
                 changed = pending.changed() => changed,
-                () = item.store.wait_until_record_stale() => {
+                () = item.store.wait_until_node_record_stale() => {
                     info!("this node's record in the lock store is lost or out of date; publishing it again");
                     losses.send_modify(|count| *count += 1);
                     Ok(())

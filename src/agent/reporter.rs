@@ -12,12 +12,12 @@ use std::{
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::policy::Policy,
-    error::chain,
+    error::format_error_chain,
     fleet::{
-        describe::{RecordInputs, build_node_record},
+        describe::{NodeRecordInputs, build_node_record},
         metrics,
         record::{NodeRecord, NodeTimings},
-        timeline::{SCHEMA, Timeline},
+        timeline::{CYCLE_TIMING_HISTORY_SCHEMA, CycleTimingHistory},
     },
     time::Now,
 };
@@ -36,44 +36,49 @@ pub(super) const TIMELINE_FILE: &str = "timeline.json";
 /// Maintains the timeline and the metrics file. Write errors are only logged, and never stop the
 /// agent.
 #[derive(Debug)]
-pub(super) struct StatusReporter {
+pub(super) struct TimelineAndMetricsWriter {
     timeline_path: PathBuf,
-    timeline: Timeline,
+    timeline: CycleTimingHistory,
     /// The text last written to the metrics file.
     metrics: String,
 }
 
-impl StatusReporter {
+impl TimelineAndMetricsWriter {
     pub(super) fn new(state_dir: &Path) -> Self {
         let timeline_path = state_dir.join(TIMELINE_FILE);
-        let timeline = state_file::read(&timeline_path, SCHEMA).ok().flatten().unwrap_or_default();
+        let timeline = state_file::read_state_file(&timeline_path, CYCLE_TIMING_HISTORY_SCHEMA)
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         Self { timeline_path, timeline, metrics: String::new() }
     }
 
     /// Updates the timeline and the metrics file, and returns this node's record for the fleet.
-    pub(super) fn update_record(
+    pub(super) fn write_and_build_node_record(
         &mut self,
         snapshot: &AgentSnapshot,
         policy: &Policy,
         settings: &Settings,
         now: Now,
     ) -> NodeRecord {
-        let timeline = self.timeline.updated(&snapshot.state, policy, now.wall);
+        let timeline = self.timeline.updated_for_agent_state(&snapshot.state, policy, now.wall);
         if timeline != self.timeline {
             self.timeline = timeline;
-            if let Err(error) = state_file::write_in_place(&self.timeline_path, &self.timeline) {
-                debug!("{}", chain(&error));
+            if let Err(error) =
+                state_file::write_state_file_in_place(&self.timeline_path, &self.timeline)
+            {
+                debug!("{}", format_error_chain(&error));
             }
         }
         let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
-        let source = RecordInputs {
+        let source = NodeRecordInputs {
             state: &snapshot.state,
             policy,
             explanation: &snapshot.explanation,
             timeline: &self.timeline,
-            kept_back: &snapshot.kept_back(),
+            kept_back: &snapshot.kept_back_packages(),
             groups: &snapshot.groups,
-            versions: &node::versions(),
+            versions: &node::running_software_versions(),
             pace: NodeTimings {
                 median_cycle_secs: None,
                 expected: secs(settings.lock.expected),

@@ -8,12 +8,12 @@ use lockkeeper_core::{cycle::rollback::RollbackRequest, packages::plan::PlanId, 
 use lockkeeper_host::clock;
 use zbus::Connection;
 
-use super::executor_calls::{CallError, call_with_timeout, parse_response};
+use super::executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response};
 
 /// The preview hashes all saved packages, perhaps on a slow disk.
-const PREVIEW_TIMEOUT: Duration = Duration::from_secs(600);
+const ROLLBACK_PREVIEW_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most packages that are listed by name in the reason of a rollback cycle.
-const MAX_NAMED_PACKAGES: usize = 5;
+const MAX_PACKAGES_IN_ROLLBACK_REASON: usize = 5;
 
 /// Why a plan cannot be rolled back.
 #[derive(Debug, thiserror::Error)]
@@ -28,13 +28,20 @@ pub(super) enum RollbackRefusal {
 }
 
 /// Asks the executor which changes a rollback would make.
-pub(super) async fn preview(bus: &Connection) -> Result<RollbackPreview, CallError> {
+pub(super) async fn fetch_rollback_preview(
+    bus: &Connection,
+) -> Result<RollbackPreview, ExecutorCallError> {
     let executor = ExecutorProxy::new(bus).await?;
-    parse_response(&call_with_timeout(PREVIEW_TIMEOUT, executor.preview_rollback()).await?)
+    parse_executor_response(
+        &call_with_timeout(ROLLBACK_PREVIEW_TIMEOUT, executor.preview_rollback()).await?,
+    )
 }
 
 /// Returns the reason why `plan` cannot be rolled back, if there is one.
-pub(super) fn find_refusal(preview: &RollbackPreview, plan: &str) -> Option<RollbackRefusal> {
+pub(super) fn find_rollback_refusal(
+    preview: &RollbackPreview,
+    plan: &str,
+) -> Option<RollbackRefusal> {
     let other = preview.plan.as_ref().filter(|kept| kept.as_str() != plan);
     other
         .cloned()
@@ -43,20 +50,20 @@ pub(super) fn find_refusal(preview: &RollbackPreview, plan: &str) -> Option<Roll
 }
 
 /// Builds the request of user `by` to roll back `plan`. Fails if that plan cannot be rolled back.
-pub(super) fn build_request(
+pub(super) fn build_rollback_request(
     preview: RollbackPreview,
     plan: &str,
     now: bool,
     by: &str,
 ) -> Result<RollbackRequest, RollbackRefusal> {
-    if let Some(why) = find_refusal(&preview, plan) {
+    if let Some(why) = find_rollback_refusal(&preview, plan) {
         return Err(why);
     }
     let (plan, until) = preview.plan.zip(preview.until).ok_or(RollbackRefusal::NothingKept)?;
     let names = text::abbreviated_list(
         preview.packages.iter().map(|package| package.name.as_str()),
-        MAX_NAMED_PACKAGES,
+        MAX_PACKAGES_IN_ROLLBACK_REASON,
     );
     let reason = format!("rollback of {names}, requested by {by}");
-    Ok(RollbackRequest { plan, reason, at: clock::wall(), until, now, refused: None })
+    Ok(RollbackRequest { plan, reason, at: clock::wall_clock_now(), until, now, refused: None })
 }

@@ -4,29 +4,30 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use lockkeeper_api::{
-    AGENT_NAME, AGENT_PATH, Gate, Json,
+    AGENT_BUS_NAME, AGENT_OBJECT_PATH, CallAuthorizer, Json,
     agent::{
-        AcceptRequest, AcceptedDoc, ControlMethods, ControlObject, LockDoc, PreparationDoc,
-        StatusDoc, StatusMethods, StatusObject, StatusObjectSignals as _, TurnDoc,
+        AcceptFailuresRequest, AcceptedFailuresDoc, AgentStatusDoc, CheckAndStageDoc,
+        CommandTurnDoc, ControlMethods, ControlObject, LockGroupDoc, StatusMethods, StatusObject,
+        StatusObjectSignals as _,
     },
-    executor::{Changelog, ExecutorProxy, PlanDetails},
+    executor::{Changelog, ExecutorProxy, StagedPlanDetails},
     rollback::RollbackPreview,
 };
 use lockkeeper_core::{
     cycle::{
-        command::{Command, CommandCaller, CommandEvent},
+        command::{Command, RunCommandCallerId, RunCommandEvent},
         event::{AdminRequest, Event},
-        explain::Explanation,
-        progress::Progress,
+        explain::AgentExplanation,
+        progress::UpdateTaskProgress,
     },
-    error::chain,
+    error::format_error_chain,
     fleet::{messages::outbox::TransportTestResult, metrics, overview::Fleet},
-    lock::{change::SemaphoreChange, history::HistoryEntry},
+    lock::{change::SemaphoreChange, history::LockHistoryEntry},
     packages::{denied::DenialsToLift, plan::PlanId},
     workloads::outlook::RebootOutlook,
 };
 use lockkeeper_host::node;
-use lockkeeper_lock::{NodeRecord, SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
 use lockkeeper_notify as notify;
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 use tracing::debug;
@@ -34,57 +35,57 @@ use zbus::{Connection, fdo, message::Header, names::UniqueName, object_server::S
 
 use super::{
     accept,
-    input::{DriverInput, now},
+    input::{DriverInput, read_clocks},
     missing_machines, notifications, rollback, run_command,
     snapshot::AgentSnapshot,
 };
 
 /// How long `Status` waits for the lock store.
-const STORE_READ_TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_STORE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Exports the `Status` and `Control` interfaces, and starts the background tasks that run
 /// alongside the driver.
-pub(super) async fn serve(
+pub(super) async fn serve_dbus(
     bus: &Connection,
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
     outbox: PathBuf,
 ) -> zbus::Result<()> {
-    tokio::spawn(notifications::run_sender(outbox.clone(), snapshots.clone()));
-    let server = AgentService { snapshots: snapshots.clone(), inputs: inputs.clone(), outbox };
-    bus.object_server().at(AGENT_PATH, StatusObject(server.clone())).await?;
-    bus.object_server().at(AGENT_PATH, ControlObject(server)).await?;
-    tokio::spawn(signal_progress(bus.clone(), snapshots.clone()));
-    tokio::spawn(run_command::watch_caller(bus.clone(), snapshots.clone(), inputs));
-    tokio::spawn(missing_machines::scan_periodically(bus.clone(), snapshots));
-    bus.request_name(AGENT_NAME).await
+    tokio::spawn(notifications::run_notification_sender(outbox.clone(), snapshots.clone()));
+    let server = AgentDbusService { snapshots: snapshots.clone(), inputs: inputs.clone(), outbox };
+    bus.object_server().at(AGENT_OBJECT_PATH, StatusObject(server.clone())).await?;
+    bus.object_server().at(AGENT_OBJECT_PATH, ControlObject(server)).await?;
+    tokio::spawn(emit_progress_signals(bus.clone(), snapshots.clone()));
+    tokio::spawn(run_command::watch_for_caller_disconnect(bus.clone(), snapshots.clone(), inputs));
+    tokio::spawn(missing_machines::watch_for_missing_machines(bus.clone(), snapshots));
+    bus.request_name(AGENT_BUS_NAME).await
 }
 
-/// The state shared by both D-Bus interfaces. It creates an `AgentCall` for each incoming method
+/// The state shared by both D-Bus interfaces. It creates an `AgentCallContext` for each incoming method
 /// call.
 #[derive(Clone)]
-struct AgentService {
+struct AgentDbusService {
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
     outbox: PathBuf,
 }
 
-impl Gate for AgentService {
-    type Call = AgentCall;
+impl CallAuthorizer for AgentDbusService {
+    type Call = AgentCallContext;
     type Error = fdo::Error;
 
     /// Accepts every call, because the bus has already checked the caller's permissions. Its policy
     /// (`org.lockkeeper1.conf`) opens `Status` to everyone, and `Control` to root and the group
     /// `lockkeeper`.
-    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> fdo::Result<AgentCall> {
+    async fn admit(&self, bus: &Connection, header: &Header<'_>) -> fdo::Result<AgentCallContext> {
         let Self { snapshots, inputs, outbox } = self.clone();
         let sender = header.sender().map(UniqueName::to_owned);
-        Ok(AgentCall { snapshots, inputs, outbox, bus: bus.clone(), sender })
+        Ok(AgentCallContext { snapshots, inputs, outbox, bus: bus.clone(), sender })
     }
 }
 
 /// The context of one D-Bus method call to the agent.
-struct AgentCall {
+struct AgentCallContext {
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
     outbox: PathBuf,
@@ -92,19 +93,21 @@ struct AgentCall {
     sender: Option<UniqueName<'static>>,
 }
 
-impl AgentCall {
+impl AgentCallContext {
     /// Reads the lock store, and waits until the driver has processed the result. Returns the
     /// records of all nodes.
-    async fn refresh_from_store(&self) -> BTreeMap<String, NodeRecord> {
+    async fn refresh_from_lock_store(&self) -> BTreeMap<String, NodeRecord> {
         let (store, groups) = {
             let snapshot = self.snapshots.borrow();
             (snapshot.store.clone(), snapshot.lock_groups.clone())
         };
-        let read_store = async { tokio::join!(store.view(&groups), store.node_records()) };
-        let (views, nodes) = match tokio::time::timeout(STORE_READ_TIMEOUT, read_store).await {
-            Ok((view, nodes)) => (view.map_err(|e| chain(&e)), nodes.unwrap_or_default()),
+        let read_store = async { tokio::join!(store.view_groups(&groups), store.node_records()) };
+        let (views, nodes) = match tokio::time::timeout(LOCK_STORE_READ_TIMEOUT, read_store).await {
+            Ok((view, nodes)) => {
+                (view.map_err(|e| format_error_chain(&e)), nodes.unwrap_or_default())
+            }
             Err(_) => (
-                Err(format!("no answer within {} s", STORE_READ_TIMEOUT.as_secs())),
+                Err(format!("no answer within {} s", LOCK_STORE_READ_TIMEOUT.as_secs())),
                 BTreeMap::new(),
             ),
         };
@@ -115,8 +118,8 @@ impl AgentCall {
         nodes
     }
 
-    async fn send_request(&self, request: AdminRequest) -> fdo::Result<()> {
-        self.send_event(Event::Admin(request)).await
+    async fn send_admin_request(&self, request: AdminRequest) -> fdo::Result<()> {
+        self.send_event_to_driver(Event::Admin(request)).await
     }
 
     fn refuse_during_cycle(&self) -> fdo::Result<()> {
@@ -130,10 +133,12 @@ impl AgentCall {
 
     async fn rollback_preview(&self) -> fdo::Result<RollbackPreview> {
         self.refuse_during_cycle()?;
-        rollback::preview(&self.bus).await.map_err(|error| dbus_failure(chain(&error)))
+        rollback::fetch_rollback_preview(&self.bus)
+            .await
+            .map_err(|error| dbus_failure(format_error_chain(&error)))
     }
 
-    async fn send_event(&self, event: Event) -> fdo::Result<()> {
+    async fn send_event_to_driver(&self, event: Event) -> fdo::Result<()> {
         let (reply, response) = oneshot::channel();
         let stopping = |_| dbus_failure("the agent is stopping");
         self.inputs
@@ -149,49 +154,51 @@ impl AgentCall {
             daemon.get_connection_unix_user(self.sender.clone()?.into()).await.ok()
         };
         match user.await {
-            Some(id) => node::user_name(id).unwrap_or_else(|| format!("user {id}")),
+            Some(id) => node::user_name_of_uid(id).unwrap_or_else(|| format!("user {id}")),
             None => "an unknown user".to_owned(),
         }
     }
 
-    fn caller(&self) -> fdo::Result<CommandCaller> {
-        run_command::identify_caller(&self.bus, self.sender.as_ref())
+    fn command_caller(&self) -> fdo::Result<RunCommandCallerId> {
+        run_command::identify_dbus_caller(&self.bus, self.sender.as_ref())
     }
 }
 
-impl StatusMethods for AgentCall {
-    async fn status(&self) -> fdo::Result<Json<StatusDoc>> {
-        let nodes = self.refresh_from_store().await;
-        to_json(&self.snapshots.borrow().status(&nodes))
+impl StatusMethods for AgentCallContext {
+    async fn status(&self) -> fdo::Result<Json<AgentStatusDoc>> {
+        let nodes = self.refresh_from_lock_store().await;
+        to_json_reply(&self.snapshots.borrow().status_doc(&nodes))
     }
 
-    async fn explain(&self) -> fdo::Result<Json<Explanation>> {
-        self.refresh_from_store().await;
-        to_json(&self.snapshots.borrow().explanation)
+    async fn explain(&self) -> fdo::Result<Json<AgentExplanation>> {
+        self.refresh_from_lock_store().await;
+        to_json_reply(&self.snapshots.borrow().explanation)
     }
 
-    async fn progress(&self) -> fdo::Result<Json<Option<Progress>>> {
-        to_json(&self.snapshots.borrow().progress)
+    async fn progress(&self) -> fdo::Result<Json<Option<UpdateTaskProgress>>> {
+        to_json_reply(&self.snapshots.borrow().progress)
     }
 
     async fn nodes(&self) -> fdo::Result<Json<BTreeMap<String, NodeRecord>>> {
         let store = self.snapshots.borrow().store.clone();
-        to_json(&store.node_records().await.map_err(|error| store_error_to_dbus(&error))?)
+        to_json_reply(
+            &store.node_records().await.map_err(|error| lock_store_error_to_dbus(&error))?,
+        )
     }
 
     async fn silent(&self) -> fdo::Result<Json<BTreeMap<String, u64>>> {
         let store = self.snapshots.borrow().store.clone();
-        let fleet = store.fleet().await.map_err(|error| store_error_to_dbus(&error))?;
+        let fleet = store.read_fleet().await.map_err(|error| lock_store_error_to_dbus(&error))?;
         let silent = fleet
             .machines
             .into_iter()
             .filter_map(|(node, machine)| Some((node, machine.silent_secs?)));
-        to_json(&silent.collect())
+        to_json_reply(&silent.collect())
     }
 
     async fn fleet(&self) -> fdo::Result<Json<Fleet>> {
         let store = self.snapshots.borrow().store.clone();
-        to_json(&store.fleet().await.map_err(|error| store_error_to_dbus(&error))?)
+        to_json_reply(&store.read_fleet().await.map_err(|error| lock_store_error_to_dbus(&error))?)
     }
 
     async fn metrics(&self) -> fdo::Result<String> {
@@ -204,39 +211,47 @@ impl StatusMethods for AgentCall {
         let problems =
             notify::delivery_problems(&store, sends_notifications.then_some(self.outbox.as_path()))
                 .await;
-        to_json(&problems.map_err(|error| store_error_to_dbus(&error))?)
+        to_json_reply(&problems.map_err(|error| lock_store_error_to_dbus(&error))?)
     }
 
-    async fn details(&self) -> fdo::Result<Json<Option<PlanDetails>>> {
-        let Some(plan) = staged_plan_id(&self.snapshots) else { return to_json(&None) };
+    async fn details(&self) -> fdo::Result<Json<Option<StagedPlanDetails>>> {
+        let Some(plan) = staged_plan_id(&self.snapshots) else { return to_json_reply(&None) };
         match ExecutorProxy::new(&self.bus).await?.describe(plan.as_str()).await {
             // The plan was removed in the meantime.
-            Err(error) if is_unknown_plan(&error) => to_json(&None),
-            response => response.map(Json::into_some).map_err(|error| dbus_failure(chain(&error))),
+            Err(error) if is_unknown_plan_error(&error) => to_json_reply(&None),
+            response => response
+                .map(Json::into_some)
+                .map_err(|error| dbus_failure(format_error_chain(&error))),
         }
     }
 
-    async fn history(&self, group: &str) -> fdo::Result<Json<Vec<HistoryEntry>>> {
-        let (store, group) = store_and_group(&self.snapshots, group);
-        to_json(&store.history(&group).await.map_err(|error| store_error_to_dbus(&error))?)
+    async fn history(&self, group: &str) -> fdo::Result<Json<Vec<LockHistoryEntry>>> {
+        let (store, group) = lock_store_and_group(&self.snapshots, group);
+        to_json_reply(
+            &store.group_history(&group).await.map_err(|error| lock_store_error_to_dbus(&error))?,
+        )
     }
 }
 
 /// Emits a D-Bus signal whenever the progress of staging or installing changes. Runs until the
 /// agent exits.
-async fn signal_progress(bus: zbus::Connection, mut snapshots: watch::Receiver<AgentSnapshot>) {
-    let Ok(emitter) = SignalEmitter::new(&bus, AGENT_PATH) else { return };
+async fn emit_progress_signals(
+    bus: zbus::Connection,
+    mut snapshots: watch::Receiver<AgentSnapshot>,
+) {
+    let Ok(emitter) = SignalEmitter::new(&bus, AGENT_OBJECT_PATH) else { return };
     let mut last_signalled = None;
     while snapshots.changed().await.is_ok() {
         let current = snapshots.borrow_and_update().progress.clone();
         if current == last_signalled {
             continue;
         }
-        let Progress { doing, percent, step } = current.clone().unwrap_or(Progress {
-            doing: String::new(),
-            percent: 100,
-            step: String::new(),
-        });
+        let UpdateTaskProgress { doing, percent, step } =
+            current.clone().unwrap_or(UpdateTaskProgress {
+                doing: String::new(),
+                percent: 100,
+                step: String::new(),
+            });
         if let Err(error) = emitter.progressed(&doing, percent, &step).await {
             debug!("cannot emit the progress signal: {error}");
         }
@@ -244,22 +259,25 @@ async fn signal_progress(bus: zbus::Connection, mut snapshots: watch::Receiver<A
     }
 }
 
-impl ControlMethods for AgentCall {
-    async fn check(&self) -> fdo::Result<Json<PreparationDoc>> {
+impl ControlMethods for AgentCallContext {
+    async fn check(&self) -> fdo::Result<Json<CheckAndStageDoc>> {
         let mut snapshots = self.snapshots.clone();
         let stopping = |_| dbus_failure("the agent is stopping");
         let checks_started_before = snapshots.borrow().state.preparation.checks;
-        self.send_request(AdminRequest::Check).await?;
-        let ended =
-            |s: &AgentSnapshot| !s.state.may_check() || s.finished_checks() > checks_started_before;
+        self.send_admin_request(AdminRequest::Check).await?;
+        let ended = |s: &AgentSnapshot| {
+            !s.state.may_check_for_updates()
+                || s.finished_update_check_count() > checks_started_before
+        };
         let ended = snapshots.wait_for(ended).await.map_err(stopping)?;
-        match ended.state.phase.job_holding_slot().filter(|_| !ended.state.may_check()) {
+        match ended.state.phase.job_holding_slot().filter(|_| !ended.state.may_check_for_updates())
+        {
             Some(job) => Err(dbus_failure(format!(
                 "a cycle is under way ({}, {}); the next check follows it",
                 ended.state.phase.name(),
                 job.reason
             ))),
-            None => to_json(&ended.preparation_doc()),
+            None => to_json_reply(&ended.update_check_reply()),
         }
     }
 
@@ -268,120 +286,140 @@ impl ControlMethods for AgentCall {
             staged_plan_id(&self.snapshots).ok_or_else(|| dbus_failure("nothing is staged"))?;
         let response =
             ExecutorProxy::new(&self.bus).await?.changelogs(plan.as_str(), package).await;
-        response.map_err(|error| dbus_failure(chain(&error)))
+        response.map_err(|error| dbus_failure(format_error_chain(&error)))
     }
 
     async fn workloads(&self) -> fdo::Result<Json<RebootOutlook>> {
         let response = ExecutorProxy::new(&self.bus).await?.workloads().await;
-        response.map_err(|error| dbus_failure(chain(&error)))
+        response.map_err(|error| dbus_failure(format_error_chain(&error)))
     }
 
     async fn apply(&self) -> fdo::Result<()> {
-        self.send_request(AdminRequest::Apply).await
+        self.send_admin_request(AdminRequest::Apply).await
     }
 
     async fn preview_rollback(&self) -> fdo::Result<Json<RollbackPreview>> {
-        to_json(&self.rollback_preview().await?)
+        to_json_reply(&self.rollback_preview().await?)
     }
 
     async fn roll_back(&self, plan: &str, now: bool) -> fdo::Result<()> {
         let (preview, by) = (self.rollback_preview().await?, self.caller_user_name().await);
-        let request = rollback::build_request(preview, plan, now, &by)
-            .map_err(|error| dbus_failure(chain(&error)))?;
-        self.send_event(Event::RollBack(request)).await
+        let request = rollback::build_rollback_request(preview, plan, now, &by)
+            .map_err(|error| dbus_failure(format_error_chain(&error)))?;
+        self.send_event_to_driver(Event::RollBack(request)).await
     }
 
     async fn reboot(&self, now: bool) -> fdo::Result<()> {
-        self.send_request(AdminRequest::Reboot { now }).await
+        self.send_admin_request(AdminRequest::Reboot { now }).await
     }
 
     async fn rehearse(&self, now: bool) -> fdo::Result<()> {
-        self.send_request(AdminRequest::Rehearse { now }).await
+        self.send_admin_request(AdminRequest::Rehearse { now }).await
     }
 
-    async fn accept(&self, request: Json<AcceptRequest>) -> fdo::Result<Json<AcceptedDoc>> {
+    async fn accept(
+        &self,
+        request: Json<AcceptFailuresRequest>,
+    ) -> fdo::Result<Json<AcceptedFailuresDoc>> {
         let request = request
             .parse()
             .map_err(|error| fdo::Error::InvalidArgs(format!("invalid request: {error}")))?;
         let by = self.caller_user_name().await;
         let snapshot = self.snapshots.borrow().clone();
-        let (event, doc) = accept::accept_failures(&self.bus, &snapshot, by, request)
+        let (event, doc) = accept::accept_workload_failures(&self.bus, &snapshot, by, request)
             .await
-            .map_err(|error| dbus_failure(chain(&error)))?;
-        let Some(event) = event else { return to_json(&doc) };
-        self.send_event(event).await?;
-        to_json(&AcceptedDoc {
+            .map_err(|error| dbus_failure(format_error_chain(&error)))?;
+        let Some(event) = event else { return to_json_reply(&doc) };
+        self.send_event_to_driver(event).await?;
+        to_json_reply(&AcceptedFailuresDoc {
             resumed: accept::lift_own_halts(&snapshot)
                 .await
-                .map_err(|error| dbus_failure(chain(&error)))?,
+                .map_err(|error| dbus_failure(format_error_chain(&error)))?,
             ..doc
         })
     }
 
     async fn begin_turn(&self, reason: &str) -> fdo::Result<()> {
-        let reason = run_command::format_reason(reason, &self.caller_user_name().await)?;
-        let caller = self.caller()?;
-        self.send_event(Event::Command(CommandEvent::Requested(Command { caller, reason }))).await
+        let reason = run_command::format_command_reason(reason, &self.caller_user_name().await)?;
+        let caller = self.command_caller()?;
+        self.send_event_to_driver(Event::Command(RunCommandEvent::Requested(Command {
+            caller,
+            reason,
+        })))
+        .await
     }
 
-    async fn turn(&self) -> fdo::Result<Json<TurnDoc>> {
-        to_json(&run_command::turn_status(&self.snapshots.borrow(), &self.caller()?))
+    async fn turn(&self) -> fdo::Result<Json<CommandTurnDoc>> {
+        to_json_reply(&run_command::command_turn_status(
+            &self.snapshots.borrow(),
+            &self.command_caller()?,
+        ))
     }
 
-    async fn end_turn(&self) -> fdo::Result<Json<TurnDoc>> {
-        self.send_event(Event::Command(CommandEvent::Ended(self.caller()?))).await?;
+    async fn end_turn(&self) -> fdo::Result<Json<CommandTurnDoc>> {
+        self.send_event_to_driver(Event::Command(RunCommandEvent::Ended(self.command_caller()?)))
+            .await?;
         self.turn().await
     }
 
     async fn notify_test(&self) -> fdo::Result<Json<Vec<TransportTestResult>>> {
         let snapshot = self.snapshots.borrow().clone();
-        let tested = notifications::delivery_client(&snapshot).send_test(&snapshot.name).await;
-        to_json(&tested.map_err(|error| dbus_failure(error.to_string()))?)
+        let tested = notifications::notification_client(&snapshot)
+            .send_test_notification(&snapshot.name)
+            .await;
+        to_json_reply(&tested.map_err(|error| dbus_failure(error.to_string()))?)
     }
 
     async fn cancel(&self) -> fdo::Result<()> {
-        self.send_request(AdminRequest::Cancel).await
+        self.send_admin_request(AdminRequest::Cancel).await
     }
 
     async fn allow(&self, name: &str) -> fdo::Result<Json<DenialsToLift>> {
         self.refuse_during_cycle()?;
         let plans = self.snapshots.borrow().state.denied.keys().cloned().collect();
         let executor = ExecutorProxy::new(&self.bus).await?;
-        let response = executor.denied().await.map_err(|error| dbus_failure(chain(&error)))?;
+        let response =
+            executor.denied().await.map_err(|error| dbus_failure(format_error_chain(&error)))?;
         let denials = response.parse().map_err(|e| dbus_failure(e.to_string()))?;
         let by = self.caller_user_name().await;
         let lift = DenialsToLift {
             by,
-            ..denials.resolve_name(&plans, name).map_err(|e| dbus_failure(e.to_string()))?
+            ..denials.find_denials_to_lift(&plans, name).map_err(|e| dbus_failure(e.to_string()))?
         };
         // Call the executor first, because it may fail. In the other order, a failure would leave
         // the plans allowed but their release still denied.
-        executor.allow(to_json(&lift)?).await.map_err(|error| dbus_failure(chain(&error)))?;
+        executor
+            .allow(to_json_reply(&lift)?)
+            .await
+            .map_err(|error| dbus_failure(format_error_chain(&error)))?;
         for plan in &lift.plans {
-            self.send_event(Event::Allow(plan.clone())).await?;
+            self.send_event_to_driver(Event::Allow(plan.clone())).await?;
         }
-        self.send_request(AdminRequest::Check).await?;
-        to_json(&lift)
+        self.send_admin_request(AdminRequest::Check).await?;
+        to_json_reply(&lift)
     }
 
     async fn admin(
         &self,
         group: &str,
         change: Json<SemaphoreChange>,
-    ) -> fdo::Result<Json<(LockDoc, LockDoc)>> {
+    ) -> fdo::Result<Json<(LockGroupDoc, LockGroupDoc)>> {
         let change = change.parse().map_err(|error| {
             fdo::Error::InvalidArgs(format!("invalid change to the lock: {error}"))
         })?;
-        let (store, group) = store_and_group(&self.snapshots, group);
-        let before = store.view(std::slice::from_ref(&group)).await;
-        let before = before.map_err(|error| store_error_to_dbus(&error))?.remove(&group);
+        let (store, group) = lock_store_and_group(&self.snapshots, group);
+        let before = store.view_groups(std::slice::from_ref(&group)).await;
+        let before = before.map_err(|error| lock_store_error_to_dbus(&error))?.remove(&group);
         let after = store
-            .apply_change(&group, &change)
+            .apply_semaphore_change(&group, &change)
             .await
-            .map_err(|error| store_error_to_dbus(&error))?;
-        let documents = [before.unwrap_or_default(), after]
-            .map(|view| LockDoc::from_view(&group, &view, Some(now().wall), |_| String::new()));
-        to_json(&documents.into())
+            .map_err(|error| lock_store_error_to_dbus(&error))?;
+        let documents = [before.unwrap_or_default(), after].map(|view| {
+            LockGroupDoc::from_group_view(&group, &view, Some(read_clocks().wall), |_| {
+                String::new()
+            })
+        });
+        to_json_reply(&documents.into())
     }
 }
 
@@ -389,13 +427,13 @@ fn staged_plan_id(snapshots: &watch::Receiver<AgentSnapshot>) -> Option<PlanId> 
     snapshots.borrow().state.staged.as_ref().map(|staged| staged.plan.id.clone())
 }
 
-fn is_unknown_plan(error: &zbus::Error) -> bool {
+fn is_unknown_plan_error(error: &zbus::Error) -> bool {
     matches!(error, zbus::Error::MethodError(name, ..) if name.ends_with(".UnknownPlan"))
 }
 
 /// Returns the active lock store and the group to use. An empty `group` means this node's first
 /// group.
-fn store_and_group(
+fn lock_store_and_group(
     snapshots: &watch::Receiver<AgentSnapshot>,
     group: &str,
 ) -> (Arc<SlotStore>, String) {
@@ -405,17 +443,17 @@ fn store_and_group(
     (snapshot.store.clone(), group)
 }
 
-fn to_json<T: serde::Serialize>(document: &T) -> fdo::Result<Json<T>> {
+fn to_json_reply<T: serde::Serialize>(document: &T) -> fdo::Result<Json<T>> {
     Json::new(document).map_err(|error| dbus_failure(error.to_string()))
 }
 
 /// Converts a lock store error for D-Bus. A refusal becomes `Failed` and an unusable store
 /// `IOError`, so that `rebootctl` can exit with different codes.
-fn store_error_to_dbus(error: &StoreError) -> fdo::Error {
+fn lock_store_error_to_dbus(error: &LockStoreError) -> fdo::Error {
     match error {
-        StoreError::Refused(_) => dbus_failure(chain(error)),
-        StoreError::Unreachable { .. } | StoreError::Unusable { .. } => {
-            fdo::Error::IOError(chain(error))
+        LockStoreError::Refused(_) => dbus_failure(format_error_chain(error)),
+        LockStoreError::Unreachable { .. } | LockStoreError::Unusable { .. } => {
+            fdo::Error::IOError(format_error_chain(error))
         }
     }
 }

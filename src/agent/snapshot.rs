@@ -3,25 +3,27 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use lockkeeper_api::agent::{LockDoc, LockError, PreparationDoc, SCHEMA, StatusDoc};
+use lockkeeper_api::agent::{
+    AgentStatusDoc, CheckAndStageDoc, LockGroupDoc, LockStoreReadFailure, STATUS_DOC_SCHEMA,
+};
 use lockkeeper_config::{notify::NotifySettings, settings::Settings};
 use lockkeeper_core::{
     channel::release_state,
     container_images::pull,
     cycle::{
-        explain::{Explanation, explain},
+        explain::{AgentExplanation, explain_agent_state},
         gate,
         policy::Policy,
-        progress::Progress,
+        progress::UpdateTaskProgress,
         state::{PreparationTask, State},
         verdict::{Verdict, VerdictCode},
     },
     fleet::missing::MissingMachinePolicy,
-    lock::semaphore::GroupView,
-    packages::{choice::KeptBack, plan::PlanId},
-    reboot::stale::StaleReport,
+    lock::semaphore::LockGroupView,
+    packages::{choice::KeptBackPackage, plan::PlanId},
+    reboot::stale::StaleUnitsReport,
     time::Now,
-    window::{WindowStatus, WindowWaitReason},
+    window::{MaintenanceWindowStatus, WindowWaitReason},
     workloads::health::Evidence,
 };
 use lockkeeper_lock::{NodeRecord, SlotStore};
@@ -31,7 +33,7 @@ use lockkeeper_lock::{NodeRecord, SlotStore};
 pub struct AgentSnapshot {
     pub state: State,
     /// The verdicts that `rebootctl explain` shows.
-    pub explanation: Explanation,
+    pub explanation: AgentExplanation,
     /// Whether a maintenance window is open and when the next one starts, as text.
     pub window: String,
     /// The name of the configured strategy.
@@ -55,7 +57,7 @@ pub struct AgentSnapshot {
     /// The active lock store.
     pub store: Arc<SlotStore>,
     /// The progress of staging or installing.
-    pub progress: Option<Progress>,
+    pub progress: Option<UpdateTaskProgress>,
 }
 
 impl AgentSnapshot {
@@ -67,7 +69,7 @@ impl AgentSnapshot {
         config_problem: Option<&str>,
         store: &Arc<SlotStore>,
     ) -> Self {
-        let mut explanation = explain(state, policy, now);
+        let mut explanation = explain_agent_state(state, policy, now);
         explanation.also.extend(config_problem.map(|why| {
             let text = format!("the changed configuration is not in force: {why}");
             Verdict::new(VerdictCode::ConfigurationPending, text)
@@ -75,7 +77,7 @@ impl AgentSnapshot {
         Self {
             state: state.clone(),
             explanation,
-            window: describe_window(state, policy, now),
+            window: describe_maintenance_window(state, policy, now),
             strategy: settings.strategy.name(),
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
@@ -92,51 +94,57 @@ impl AgentSnapshot {
 
     /// Adds the verdicts about processes that still use replaced files.
     #[must_use]
-    pub(crate) fn with_stale_report(mut self, report: &StaleReport) -> Self {
+    pub(crate) fn with_stale_process_report(mut self, report: &StaleUnitsReport) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
     /// Adds the verdicts about pulling container images.
     #[must_use]
-    pub(crate) fn with_pull_report(mut self, report: &pull::PullReport) -> Self {
+    pub(crate) fn with_container_pull_report(mut self, report: &pull::ImagePullReport) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
     /// Adds the verdicts about the release that the channel offers to this node.
     #[must_use]
-    pub(crate) fn with_channel_report(mut self, report: &release_state::ChannelReport) -> Self {
+    pub(crate) fn with_channel_report(
+        mut self,
+        report: &release_state::ChannelCheckReport,
+    ) -> Self {
         self.explanation.also.extend(report.verdicts());
         self
     }
 
     /// Adds informational verdicts, which affect no decision.
     #[must_use]
-    pub(crate) fn with_notes<'a>(mut self, notes: impl Iterator<Item = &'a Verdict>) -> Self {
+    pub(crate) fn with_informational_verdicts<'a>(
+        mut self,
+        notes: impl Iterator<Item = &'a Verdict>,
+    ) -> Self {
         notes.for_each(|note| self.explanation.add_note(note.clone()));
         self
     }
 
     #[must_use]
-    pub(crate) fn with_progress(self, progress: Option<Progress>) -> Self {
+    pub(crate) fn with_progress(self, progress: Option<UpdateTaskProgress>) -> Self {
         Self { progress, ..self }
     }
 
     /// Returns how many update checks have finished, including the staging that followed them.
-    pub(crate) fn finished_checks(&self) -> u64 {
+    pub(crate) fn finished_update_check_count(&self) -> u64 {
         let running = self.state.preparation.task != PreparationTask::Idle;
         self.state.preparation.checks.saturating_sub(running.into())
     }
 
     /// Builds the response to the D-Bus method `Check`.
-    pub(crate) fn preparation_doc(&self) -> PreparationDoc {
-        let Explanation { verdict, also } = &self.explanation;
+    pub(crate) fn update_check_reply(&self) -> CheckAndStageDoc {
+        let AgentExplanation { verdict, also } = &self.explanation;
         let broken_source =
             Some(verdict).filter(|verdict| verdict.has_code(VerdictCode::SourceSilent));
-        PreparationDoc {
+        CheckAndStageDoc {
             staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
-            kept_back: self.kept_back(),
+            kept_back: self.kept_back_packages(),
             problem: self.state.preparation.problem.clone(),
             also: broken_source.into_iter().chain(also).cloned().collect(),
             details: None,
@@ -145,7 +153,7 @@ impl AgentSnapshot {
 
     /// Returns the packages that are kept back, including those of a refused update until an update
     /// is staged again.
-    pub fn kept_back(&self) -> Vec<KeptBack> {
+    pub fn kept_back_packages(&self) -> Vec<KeptBackPackage> {
         let refused = self.state.refused.iter().filter(|_| self.state.staged.is_none());
         let refused = refused.flat_map(|refused| refused.packages.iter());
         self.state.preparation.kept_back.iter().chain(refused).cloned().collect()
@@ -153,9 +161,9 @@ impl AgentSnapshot {
 
     /// Builds the response to the D-Bus method `Status`. `nodes` holds the fleet's records, and is
     /// empty if they could not be read.
-    pub fn status(&self, nodes: &BTreeMap<String, NodeRecord>) -> StatusDoc {
-        StatusDoc {
-            schema: SCHEMA,
+    pub fn status_doc(&self, nodes: &BTreeMap<String, NodeRecord>) -> AgentStatusDoc {
+        AgentStatusDoc {
+            schema: STATUS_DOC_SCHEMA,
             agent: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.node.clone(),
             name: self.name.clone(),
@@ -166,7 +174,7 @@ impl AgentSnapshot {
             also: self.explanation.also.clone(),
             boot_id: self.state.boot_id.0.clone(),
             staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
-            kept_back: self.kept_back(),
+            kept_back: self.kept_back_packages(),
             reboot_needed: match &self.state.reboot_needed {
                 Evidence::Yes { reasons } => reasons.clone(),
                 Evidence::No | Evidence::Unknown { .. } => Vec::new(),
@@ -178,48 +186,55 @@ impl AgentSnapshot {
             progress: self.progress.clone(),
             window: self.window.clone(),
             config_problem: self.config_problem.clone(),
-            locks: self.lock_docs(nodes),
+            locks: self.lock_group_docs(nodes),
         }
     }
 
-    fn lock_docs(&self, nodes: &BTreeMap<String, NodeRecord>) -> Vec<LockDoc> {
+    fn lock_group_docs(&self, nodes: &BTreeMap<String, NodeRecord>) -> Vec<LockGroupDoc> {
         let phase = |node: &str| nodes.get(node).map(|r| r.phase.clone()).unwrap_or_default();
         let store = &self.state.store;
         let error = store
             .error
             .as_ref()
-            .map(|(text, since)| LockError { text: text.clone(), since: Some(*since) });
+            .map(|(text, since)| LockStoreReadFailure { text: text.clone(), since: Some(*since) });
         let view = |group: &String| store.view.as_ref().and_then(|views| views.get(group));
         let lock = |group: &String| {
             let doc = match view(group) {
-                Some(view) => LockDoc::from_view(group, view, store.at, phase),
-                None => LockDoc { group: group.clone(), ..LockDoc::default() },
+                Some(view) => LockGroupDoc::from_group_view(group, view, store.at, phase),
+                None => LockGroupDoc { group: group.clone(), ..LockGroupDoc::default() },
             };
-            LockDoc { error: error.clone(), ..doc }
+            LockGroupDoc { error: error.clone(), ..doc }
         };
         // Omit the group for etcd members while no node uses it.
         let used = |group: &&String| {
-            self.groups.contains(group) || view(group).is_some_and(|v| *v != GroupView::default())
+            self.groups.contains(group)
+                || view(group).is_some_and(|v| *v != LockGroupView::default())
         };
         self.lock_groups.iter().filter(used).map(lock).collect()
     }
 }
 
-fn describe_window(state: &State, policy: &Policy, now: Now) -> String {
+fn describe_maintenance_window(state: &State, policy: &Policy, now: Now) -> String {
     let plan = gate::pending_job(state, policy).and_then(|job| job.plan);
-    let place = policy.spread_position(plan.as_ref().map_or("", PlanId::as_str));
+    let place = policy.staggered_start_position(plan.as_ref().map_or("", PlanId::as_str));
     let next = |at: Option<jiff::Timestamp>| at.map_or("never".to_owned(), |at| format!("at {at}"));
     match policy.schedule.status_at(now.wall, place) {
-        WindowStatus::Open { closes: None } => "always open".to_owned(),
-        WindowStatus::Open { closes: Some(at) } => format!("now, closes at {at}"),
-        WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, next: at, .. } => {
+        MaintenanceWindowStatus::Open { closes: None } => "always open".to_owned(),
+        MaintenanceWindowStatus::Open { closes: Some(at) } => format!("now, closes at {at}"),
+        MaintenanceWindowStatus::OpenButWaiting {
+            why: WindowWaitReason::Spread, next: at, ..
+        } => {
             format!("now; this node's turn comes {}", next(at))
         }
-        WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, next: at, .. } => {
+        MaintenanceWindowStatus::OpenButWaiting {
+            why: WindowWaitReason::TooShort,
+            next: at,
+            ..
+        } => {
             format!("now, but too little time is left; next {}", next(at))
         }
-        WindowStatus::Closed { next: at } => format!("closed; next {}", next(at)),
-        WindowStatus::Frozen { reason, next: at } => {
+        MaintenanceWindowStatus::Closed { next: at } => format!("closed; next {}", next(at)),
+        MaintenanceWindowStatus::Frozen { reason, next: at } => {
             format!("frozen ({reason}); next {}", next(at))
         }
     }

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
-        command::CommandTurn, explain::Explanation, progress::Progress, state::LastCycle,
-        verdict::Verdict,
+        command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
+        state::LastCycle, verdict::Verdict,
     },
     fleet::{messages::outbox::TransportTestResult, overview::Fleet, record::NodeRecord},
     lock::{
         change::SemaphoreChange,
-        history::HistoryEntry,
-        semaphore::{GroupView, Halt, Ticket},
+        history::LockHistoryEntry,
+        semaphore::{GroupHalt, LockGroupView, LockQueueTicket},
     },
-    packages::{choice::KeptBack, denied::DenialsToLift, plan::Plan},
+    packages::{choice::KeptBackPackage, denied::DenialsToLift, plan::Plan},
     workloads::outlook::RebootOutlook,
 };
 use serde::{Deserialize, Serialize};
@@ -25,18 +25,18 @@ use zbus::fdo;
 
 use crate::{
     Json,
-    executor::{Changelog, PlanDetails},
+    executor::{Changelog, StagedPlanDetails},
     interface::interface,
     rollback::RollbackPreview,
 };
 
-/// The format version of [`StatusDoc`].
-pub const SCHEMA: u32 = 1;
+/// The format version of [`AgentStatusDoc`].
+pub const STATUS_DOC_SCHEMA: u32 = 1;
 
 /// The reply to `Status`, which `rebootctl status --json` prints.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StatusDoc {
-    /// The format version of this document ([`SCHEMA`]).
+pub struct AgentStatusDoc {
+    /// The format version of this document ([`STATUS_DOC_SCHEMA`]).
     pub schema: u32,
     /// The agent's version number.
     pub agent: String,
@@ -58,7 +58,7 @@ pub struct StatusDoc {
     /// The plan that is downloaded and ready to install.
     pub staged: Option<Plan>,
     /// Packages that have a newer version but are not being upgraded.
-    pub kept_back: Vec<KeptBack>,
+    pub kept_back: Vec<KeptBackPackage>,
     /// The reasons why a reboot is pending. Empty if none is.
     pub reboot_needed: Vec<String>,
     /// Whether an administrator has requested a reboot.
@@ -71,53 +71,53 @@ pub struct StatusDoc {
     #[serde(default)]
     pub last_reboot: Option<Timestamp>,
     /// The progress of staging or installation, while either is running.
-    pub progress: Option<Progress>,
+    pub progress: Option<UpdateTaskProgress>,
     /// A human-readable description of the current maintenance window status.
     pub window: String,
     /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
     /// The lock of each group, in the order of `groups`. The lock for etcd members comes last, if
     /// it is in use.
-    pub locks: Vec<LockDoc>,
+    pub locks: Vec<LockGroupDoc>,
 }
 
 /// The reply to `Turn`: the progress of a `rebootctl run` request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TurnDoc {
-    pub turn: CommandTurn,
+pub struct CommandTurnDoc {
+    pub turn: RunCommandProgress,
     /// Why the request is waiting, or why it has ended.
     pub why: Verdict,
 }
 
 /// The state of one group's reboot lock, as this node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct LockDoc {
+pub struct LockGroupDoc {
     pub group: String,
     /// The number of free lock slots.
     pub available: u32,
     /// The total number of lock slots.
     pub max: u32,
     /// The nodes that hold a lock slot.
-    pub holders: Vec<HolderDoc>,
+    pub holders: Vec<LockHolderDoc>,
     /// The nodes that are waiting for a lock slot, in queue order.
-    pub queue: Vec<QueuedDoc>,
+    pub queue: Vec<QueuedNodeDoc>,
     /// Set if the group is halted, so that no node gets a lock slot.
-    pub halt: Option<Halt>,
+    pub halt: Option<GroupHalt>,
     /// The group's other halts, which expire no later than `halt`.
     #[serde(default)]
-    pub more_halts: Vec<Halt>,
+    pub more_halts: Vec<GroupHalt>,
     /// Whether the group is pausing after an unlock. No lock slot is granted meanwhile.
     pub settling: bool,
     /// Why the lock store cannot be read. If set, the other fields show the last successful read,
     /// or are empty.
-    pub error: Option<LockError>,
+    pub error: Option<LockStoreReadFailure>,
     /// When the lock store was read.
     pub seen: Option<Timestamp>,
 }
 
 /// A node that holds a lock slot, with the status that it has published.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct HolderDoc {
+pub struct LockHolderDoc {
     /// The holder's node id.
     pub node: String,
     /// The holder's host name.
@@ -136,7 +136,7 @@ pub struct HolderDoc {
 
 /// A node that is waiting in the queue for a lock slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct QueuedDoc {
+pub struct QueuedNodeDoc {
     /// The waiting node's id.
     pub node: String,
     /// The waiting node's host name.
@@ -147,7 +147,7 @@ pub struct QueuedDoc {
 
 /// A failure to read the lock store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LockError {
+pub struct LockStoreReadFailure {
     pub text: String,
     /// When the lock store first became unreadable.
     pub since: Option<Timestamp>,
@@ -155,11 +155,11 @@ pub struct LockError {
 
 /// The reply to `Check`: the result of checking for updates and staging them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PreparationDoc {
+pub struct CheckAndStageDoc {
     /// The plan that is staged after the check.
     pub staged: Option<Plan>,
     /// Packages that have a newer version but are not being upgraded.
-    pub kept_back: Vec<KeptBack>,
+    pub kept_back: Vec<KeptBackPackage>,
     /// Why the check or the staging failed, if it did.
     pub problem: Option<Verdict>,
     /// Additional verdicts, for example that the offered plan is denied, or that the need for a
@@ -167,12 +167,12 @@ pub struct PreparationDoc {
     pub also: Vec<Verdict>,
     /// Details of the staged plan. Filled in by `rebootctl`, not by the agent.
     #[serde(default)]
-    pub details: Option<PlanDetails>,
+    pub details: Option<StagedPlanDetails>,
 }
 
 /// The argument of `Accept`, with which an administrator accepts a machine despite failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AcceptRequest {
+pub struct AcceptFailuresRequest {
     /// The workloads or checks to accept. If empty, all missing or failing ones are accepted.
     #[serde(default)]
     pub names: Vec<String>,
@@ -186,7 +186,7 @@ pub struct AcceptRequest {
 
 /// The reply to `Accept`, which `rebootctl accept --json` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AcceptedDoc {
+pub struct AcceptedFailuresDoc {
     /// The failures that no longer count against this machine: as sentences, or as the names given
     /// in the request.
     pub accepted: Vec<String>,
@@ -196,18 +196,18 @@ pub struct AcceptedDoc {
     pub resumed: Vec<String>,
 }
 
-impl LockDoc {
+impl LockGroupDoc {
     /// Returns all halts of the group.
-    pub fn halts(&self) -> impl Iterator<Item = &Halt> {
+    pub fn halts(&self) -> impl Iterator<Item = &GroupHalt> {
         self.halt.iter().chain(&self.more_halts)
     }
 
     /// Builds the document from a snapshot of a lock group. `phase` maps a holder's node id to the
     /// name of its phase.
     #[must_use]
-    pub fn from_view(
+    pub fn from_group_view(
         group: &str,
-        view: &GroupView,
+        view: &LockGroupView,
         seen: Option<Timestamp>,
         phase: impl Fn(&str) -> String,
     ) -> Self {
@@ -219,7 +219,7 @@ impl LockDoc {
                 .slots
                 .holders
                 .iter()
-                .map(|h| HolderDoc {
+                .map(|h| LockHolderDoc {
                     node: h.node.clone(),
                     name: h.name.clone(),
                     since: h.since,
@@ -232,7 +232,7 @@ impl LockDoc {
             queue: view
                 .queue
                 .iter()
-                .map(|Ticket { node, name, reason, .. }| QueuedDoc {
+                .map(|LockQueueTicket { node, name, reason, .. }| QueuedNodeDoc {
                     node: node.clone(),
                     name: name.clone(),
                     reason: reason.clone(),
@@ -252,13 +252,13 @@ interface! {
     error: fdo::Error, client: Status, methods: StatusMethods, object: StatusObject;
 
     /// Returns the status of this node and of its lock groups.
-    fn status() -> Json<StatusDoc>;
+    fn status() -> Json<AgentStatusDoc>;
     /// Returns why the agent is acting or waiting.
-    fn explain() -> Json<Explanation>;
+    fn explain() -> Json<AgentExplanation>;
     /// Returns details of the staged plan.
-    fn details() -> Json<Option<PlanDetails>>;
+    fn details() -> Json<Option<StagedPlanDetails>>;
     /// Returns the progress of staging or installation. Cheap enough to poll.
-    fn progress() -> Json<Option<Progress>>;
+    fn progress() -> Json<Option<UpdateTaskProgress>>;
     /// Returns the status record that each node has published, by node id.
     fn nodes() -> Json<BTreeMap<String, NodeRecord>>;
     /// Returns the nodes that have stopped reporting, each with a lower bound on the seconds since
@@ -273,7 +273,7 @@ interface! {
     fn message_problems() -> Json<Vec<String>>;
     /// Returns the history of a lock group, oldest entry first. An empty `group` selects this
     /// node's first group.
-    fn history(group: &str) -> Json<Vec<HistoryEntry>>;
+    fn history(group: &str) -> Json<Vec<LockHistoryEntry>>;
 
     signals {
         /// Reports the progress of staging or installation, at most once a second. `doing` is empty
@@ -292,7 +292,7 @@ interface! {
     /// Predicts what a reboot would do to each running workload.
     fn workloads() -> Json<RebootOutlook>;
     /// Checks for updates and stages them. Returns when both are done.
-    fn check() -> Json<PreparationDoc>;
+    fn check() -> Json<CheckAndStageDoc>;
     /// Requests immediate installation of the staged plan, with a reboot only if one is needed.
     fn apply();
     /// Previews the rollback of the last confirmed update.
@@ -305,15 +305,15 @@ interface! {
     /// Requests a reboot without any update, to test whether all workloads come back.
     fn rehearse(now: bool);
     /// Accepts this machine's current state after a failed update or reboot.
-    fn accept(request: Json<AcceptRequest>) -> Json<AcceptedDoc>;
+    fn accept(request: Json<AcceptFailuresRequest>) -> Json<AcceptedFailuresDoc>;
     /// Requests a lock slot and a drain, so that the caller can run a command. The request is tied
     /// to the caller's D-Bus connection.
     fn begin_turn(reason: &str);
     /// Returns the progress of the caller's `BeginTurn` request. Cheap enough to poll.
-    fn turn() -> Json<TurnDoc>;
+    fn turn() -> Json<CommandTurnDoc>;
     /// Reports that the caller's command has ended, or will not be started. Returns the same
     /// document as `Turn`.
-    fn end_turn() -> Json<TurnDoc>;
+    fn end_turn() -> Json<CommandTurnDoc>;
     /// Cancels a requested reboot or rollback.
     fn cancel();
     /// Sends a test notification to every configured destination.
@@ -323,5 +323,5 @@ interface! {
     fn allow(name: &str) -> Json<DenialsToLift>;
     /// Applies an administrative change to a lock group, and returns the lock's state before and
     /// after. An empty `group` selects this node's first group.
-    fn admin(group: &str, change: Json<SemaphoreChange>) -> Json<(LockDoc, LockDoc)>;
+    fn admin(group: &str, change: Json<SemaphoreChange>) -> Json<(LockGroupDoc, LockGroupDoc)>;
 }

@@ -3,7 +3,7 @@
 
 use std::error::Error as StdError;
 
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 
 /// A D-Bus error reply. Its name is `org.lockkeeper1.Error.` followed by the variant's name.
 #[derive(Debug, zbus::DBusError)]
@@ -30,13 +30,13 @@ impl Error {
     /// Builds an [`Error::Failed`] from `error` and all its causes.
     #[must_use]
     pub fn failed(error: &(dyn StdError + 'static)) -> Self {
-        Self::Failed(chain(error))
+        Self::Failed(format_error_chain(error))
     }
 
     /// Builds an [`Error::InvalidArgument`] from `error` and all its causes.
     #[must_use]
     pub fn invalid_argument(error: &(dyn StdError + 'static)) -> Self {
-        Self::InvalidArgument(chain(error))
+        Self::InvalidArgument(format_error_chain(error))
     }
 }
 

@@ -6,17 +6,17 @@
 use lockkeeper_core::{
     channel::{pacing::PacerResponse, release_state},
     container_images::pull,
-    cycle::{progress::Progress, state::FailureCause, verdict::Verdict},
-    images::SlotName,
+    cycle::{progress::UpdateTaskProgress, state::FailureCause, verdict::Verdict},
+    images::ImageSlotName,
     packages::{
         canary::SoakedVersions,
-        choice::KeptBack,
-        denied::{Denials, DenialsToLift},
+        choice::KeptBackPackage,
+        denied::{DenialsToLift, DeniedUpdates},
         plan::{Plan, PlanId},
-        stalled::ScriptSample,
+        stalled::MaintainerScriptSample,
         unfinished::UnfinishedPackages,
     },
-    reboot::stale::StaleReport,
+    reboot::stale::StaleUnitsReport,
     workloads::{
         health::{Evidence, HealthReport, StartingWorkload},
         outlook::RebootOutlook,
@@ -29,21 +29,21 @@ use crate::{Json, JsonOrEmpty, error::Error, interface::interface, rollback::Rol
 
 /// The reply to the executor's `Check`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckReport {
+pub struct UpdateCheckReport {
     /// The update to install, or `None` if the node is up to date.
     pub plan: Option<Plan>,
     /// Packages that have a newer version but are not being upgraded.
-    pub kept_back: Vec<KeptBack>,
+    pub kept_back: Vec<KeptBackPackage>,
     /// Whether a reboot is already pending, for any reason.
     pub reboot: Evidence,
     /// Identifies the package selection rules that produced the plan.
     pub choice: String,
     /// The services that still use replaced files, or `None` if that could not be determined.
     #[serde(default)]
-    pub stale: Option<StaleReport>,
+    pub stale: Option<StaleUnitsReport>,
     /// The release channel's offer for this node, if the node follows a channel.
     #[serde(default)]
-    pub release: Option<release_state::ChannelReport>,
+    pub release: Option<release_state::ChannelCheckReport>,
     /// Informational verdicts for administrators. They affect no decision.
     #[serde(default)]
     pub notes: Vec<Verdict>,
@@ -51,14 +51,14 @@ pub struct CheckReport {
 
 /// The reply to `Describe`: the details that were gathered while a plan was staged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanDetails {
+pub struct StagedPlanDetails {
     pub id: PlanId,
     /// The channel release that the plan installs, if any.
     #[serde(default)]
     pub release: Option<Version>,
     /// The image slot that holds the plan's system image, if it has one.
     #[serde(default)]
-    pub slot: Option<SlotName>,
+    pub slot: Option<ImageSlotName>,
     /// The details of each package, in the plan's order.
     pub packages: Vec<PackageDetails>,
     /// The packages that cannot be rolled back, each with its version and the reason.
@@ -84,13 +84,13 @@ pub struct PackageDetails {
     pub asks_for_reboot: bool,
     /// How the package would be rolled back, or `None` if that is not, or no longer, known.
     #[serde(rename = "way_back")]
-    pub rollback: Option<PackageRollback>,
+    pub rollback: Option<PackageRollbackMethod>,
 }
 
 /// How a package would be rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "by")]
-pub enum PackageRollback {
+pub enum PackageRollbackMethod {
     /// The rollback removes the package, because it was not installed before.
     Remove,
     /// The rollback installs the previous version as downloaded from the archive.
@@ -117,7 +117,7 @@ pub struct Changelog {
 /// The reply to `Apply` and `FinishApplyAtBoot`: how an installation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "outcome")]
-pub enum ApplyReport {
+pub enum InstallReport {
     /// Every package of the plan is installed and configured.
     Applied,
     /// Nothing was changed, for example because the staged files are missing or damaged, or another
@@ -264,11 +264,11 @@ interface! {
     /// Refreshes the executor's private package lists, and returns the update to install.
     /// `verified` lists the versions that the canary group allows, if the node follows one. `paced`
     /// is the release that an update server offers next, if one is configured.
-    fn check(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<CheckReport>;
+    fn check(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<UpdateCheckReport>;
     /// Returns the executor's stored state about channel releases.
     fn releases() -> Json<release_state::NodeReleaseState>;
     /// Returns the updates that failed on this machine and are not retried.
-    fn denied() -> Json<Denials>;
+    fn denied() -> Json<DeniedUpdates>;
     /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids
     /// in `lift`.
     fn allow(lift: Json<DenialsToLift>);
@@ -276,7 +276,7 @@ interface! {
     /// that `Verify` reports.
     fn excuse(names: Vec<&str>);
     /// Returns the details that were gathered while `plan` was staged.
-    fn describe(plan: &str) -> Json<PlanDetails>;
+    fn describe(plan: &str) -> Json<StagedPlanDetails>;
     /// Returns the new changelog entries of `package` in a plan, or of all its packages if
     /// `package` is empty.
     fn changelogs(plan: &str, package: &str) -> Json<Vec<Changelog>>;
@@ -290,15 +290,15 @@ interface! {
     fn take_image(plan: &str, pieces: zbus::OwnedFd);
     /// Pulls newer images for the running containers, as far as the configuration allows. Local
     /// tags keep pointing to the same images.
-    fn pull_images() -> Json<pull::PullReport>;
+    fn pull_images() -> Json<pull::ImagePullReport>;
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
     /// have stopped. Also waits for `MissingImageData`, and for `TakeImage`, which ends when its pipe is closed.
     fn cancel_downloads();
     /// Returns the progress of staging, installing or rolling back a plan.
-    fn progress(plan: &str) -> Json<Option<Progress>>;
+    fn progress(plan: &str) -> Json<Option<UpdateTaskProgress>>;
     /// Returns the maintainer script that an installation, a rollback or a repair is currently
     /// running.
-    fn running_script() -> Json<Option<ScriptSample>>;
+    fn running_script() -> Json<Option<MaintainerScriptSample>>;
     /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
     /// `plan` is empty, returns why the state of the image slots forbids a reboot. Otherwise
     /// returns the failing configuration tests of the services that the plan or reboot would stop.
@@ -310,12 +310,12 @@ interface! {
     fn repair();
     /// Installs exactly the staged plan in a transient unit, and waits for the result. A repeated
     /// call attaches to the running installation, or returns the result of the finished one.
-    fn apply(plan: &str) -> Json<ApplyReport>;
+    fn apply(plan: &str) -> Json<InstallReport>;
     /// Like `Reboot`, but the next boot installs the staged plan offline and then reboots again.
     fn apply_at_boot(plan: &str, boot_id: &str) -> Json<RebootReport>;
     /// Returns the result of an installation during boot. An interrupted installation is first
     /// completed, as by `Apply`.
-    fn finish(plan: &str) -> Json<ApplyReport>;
+    fn finish(plan: &str) -> Json<InstallReport>;
     /// Rolls back a plan to exactly the packages that were installed before it. Runs in a transient
     /// unit, like `Apply`.
     fn undo(plan: &str) -> Json<RollbackReply>;
@@ -341,7 +341,7 @@ interface! {
     /// Restarts the services that use files replaced by `plan`, after an update without a reboot.
     /// Waits for each restart, and restarts the agent last. Returns the services that are still
     /// stale.
-    fn restart_stale(plan: &str) -> Json<StaleReport>;
+    fn restart_stale(plan: &str) -> Json<StaleUnitsReport>;
     /// Starts the recorded workloads that are not running, waits for each, and returns their names.
     /// First gives systemd and the container engines `grace_secs` seconds to start them.
     fn restore(grace_secs: u64) -> Json<Vec<String>>;

@@ -6,7 +6,7 @@ use zbus::{Connection, message::Header};
 ///
 /// The methods are implemented on [`Gate::Call`], so none of them can run for a caller who was not
 /// admitted.
-pub trait Gate: Send + Sync + 'static {
+pub trait CallAuthorizer: Send + Sync + 'static {
     /// An authorised method call. It is dropped when the method returns.
     type Call: Send + Sync;
     /// The D-Bus error that is returned to a rejected caller.
@@ -56,7 +56,7 @@ macro_rules! interface {
         pub struct $object<G>(pub G);
 
         #[zbus::interface(name = $name, introspection_docs = false)]
-        impl<G: $crate::Gate<Call: $methods, Error = $error>> $object<G> {
+        impl<G: $crate::CallAuthorizer<Call: $methods, Error = $error>> $object<G> {
             $(
                 async fn $method(
                     &self,

@@ -87,25 +87,28 @@ mod tests {
 
     use super::*;
 
-    fn round_trip<B: Serialize + Type, R: DeserializeOwned + Type>(body: &B) -> R {
+    fn round_trip_through_dbus<B: Serialize + Type, R: DeserializeOwned + Type>(body: &B) -> R {
         let message = Message::method_call("/", "Test").build(body).unwrap();
         message.body().deserialize().unwrap()
     }
 
     #[test]
     fn a_document_is_a_plain_string_on_the_bus() {
-        assert_eq!(round_trip::<_, String>(&Json::new(&vec![1, 2]).unwrap()), "[1,2]");
-        assert_eq!(round_trip::<_, String>(&Json::new(&None::<u8>).unwrap()), "null");
-        assert_eq!(round_trip::<_, String>(&JsonOrEmpty::<u8>::new(None).unwrap()), "");
-        assert_eq!(round_trip::<_, JsonOrEmpty<u8>>(&"").parse().unwrap(), None);
-        assert_eq!(round_trip::<_, JsonOrEmpty<u8>>(&"7").parse().unwrap(), Some(7));
+        assert_eq!(round_trip_through_dbus::<_, String>(&Json::new(&vec![1, 2]).unwrap()), "[1,2]");
+        assert_eq!(round_trip_through_dbus::<_, String>(&Json::new(&None::<u8>).unwrap()), "null");
+        assert_eq!(
+            round_trip_through_dbus::<_, String>(&JsonOrEmpty::<u8>::new(None).unwrap()),
+            ""
+        );
+        assert_eq!(round_trip_through_dbus::<_, JsonOrEmpty<u8>>(&"").parse().unwrap(), None);
+        assert_eq!(round_trip_through_dbus::<_, JsonOrEmpty<u8>>(&"7").parse().unwrap(), Some(7));
     }
 
     #[test]
     fn a_document_of_another_version_is_received_and_forwarded_unchanged() {
         let text = r#"{"z": 1, "a": 2}"#;
-        let received: Json<u8> = round_trip(&text);
+        let received: Json<u8> = round_trip_through_dbus(&text);
         assert!(received.parse().is_err());
-        assert_eq!(round_trip::<_, String>(&received.into_some()), text);
+        assert_eq!(round_trip_through_dbus::<_, String>(&received.into_some()), text);
     }
 }

@@ -2,22 +2,22 @@
 //! services and their clients.
 
 pub use self::{
-    interface::Gate,
+    interface::CallAuthorizer,
     json::{Json, JsonOrEmpty},
 };
 
 /// The agent's well-known D-Bus name.
-pub const AGENT_NAME: &str = "org.lockkeeper1";
+pub const AGENT_BUS_NAME: &str = "org.lockkeeper1";
 /// The agent's D-Bus object path.
-pub const AGENT_PATH: &str = "/org/lockkeeper1";
+pub const AGENT_OBJECT_PATH: &str = "/org/lockkeeper1";
 /// The executor's well-known D-Bus name.
-pub const EXECUTOR_NAME: &str = "org.lockkeeper1.Executor";
+pub const EXECUTOR_BUS_NAME: &str = "org.lockkeeper1.Executor";
 /// The executor's D-Bus object path.
-pub const EXECUTOR_PATH: &str = "/org/lockkeeper1/Executor";
+pub const EXECUTOR_OBJECT_PATH: &str = "/org/lockkeeper1/Executor";
 /// The exit status of `rebootctl probe` if the service gave a wrong response, or none.
-pub const PROBE_FAILED: u8 = 1;
+pub const PROBE_FAILED_EXIT_CODE: u8 = 1;
 /// The exit status of `rebootctl probe` if no request was sent.
-pub const PROBE_NOT_RUN: u8 = 3;
+pub const PROBE_NOT_RUN_EXIT_CODE: u8 = 3;
 
 #[allow(
     unused_parens,

@@ -14,7 +14,7 @@ pub struct RollbackPreview {
     /// When the packages that were saved for the rollback expire.
     pub until: Option<Timestamp>,
     /// The packages that would be downgraded, removed or installed again.
-    pub packages: Vec<RollbackChange>,
+    pub packages: Vec<RollbackPackageChange>,
     /// Packages that the update added and the rollback keeps, because the running kernel needs
     /// them.
     pub staying: Vec<String>,
@@ -28,7 +28,7 @@ pub struct RollbackPreview {
 
 /// One package's versions before and after a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RollbackChange {
+pub struct RollbackPackageChange {
     /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
@@ -39,7 +39,7 @@ pub struct RollbackChange {
     pub to: Option<String>,
 }
 
-impl RollbackChange {
+impl RollbackPackageChange {
     /// Returns the package changes that would roll back `plan`.
     #[must_use]
     pub fn for_plan(plan: &Plan) -> Vec<Self> {

@@ -10,15 +10,15 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
-use lockkeeper_api::PROBE_NOT_RUN;
+use lockkeeper_api::PROBE_NOT_RUN_EXIT_CODE;
 use lockkeeper_config::{
     self as config,
     settings::{ServiceRestartSettings, Settings, WorkloadSettings},
 };
 use lockkeeper_core::{
     digest::is_sha256,
-    error::chain,
-    images::{FailedImagePolicy, SlotName},
+    error::format_error_chain,
+    images::{FailedImagePolicy, ImageSlotName},
     packages::plan::PlanId,
     reboot::stale::StaleRestartMode,
 };
@@ -29,12 +29,12 @@ use lockkeeper_executor::{
     serve,
     workloads::{as_user, network_probe},
 };
-use lockkeeper_host::layout::{EXECUTOR_STATE_DIR, Layout};
-use lockkeeper_images::{image_plan::TrialCommand, slots::ImageSlots};
+use lockkeeper_host::layout::{EXECUTOR_STATE_DIR, SystemPathLayout};
+use lockkeeper_images::{image_plan::ImageTrialCommand, slots::ImageSlots};
 use lockkeeper_logging as logging;
 use lockkeeper_packages::{
     apt::saved_packages,
-    plans::{Direction, TransactionOutcome},
+    plans::{TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};
@@ -45,20 +45,26 @@ const CONFIG_ROOT: &str = "/";
 const DBUS_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    if let Err(error) = logging::init() {
-        eprintln!("lockkeeper-executor: {}", chain(&error));
+    if let Err(error) = logging::init_logging() {
+        eprintln!("lockkeeper-executor: {}", format_error_chain(&error));
         return ExitCode::from(2);
     }
     let args: Vec<String> = std::env::args().skip(1).collect();
-    match run(&args) {
+    match dispatch_subcommand(&args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(_) if args.first().is_some_and(|verb| verb == helper::CONNECT_SUBCOMMAND) => {
-            ExitCode::from(helper::EXIT_NO_ANSWER)
+        Err(_)
+            if args
+                .first()
+                .is_some_and(|verb| verb == helper::CONTAINER_CONNECT_TEST_SUBCOMMAND) =>
+        {
+            ExitCode::from(helper::EXIT_ADDRESS_NOT_ANSWERING)
         }
         // Print the error instead of logging it, because the caller reads standard error.
-        Err(error) if args.first().is_some_and(|verb| verb == network_probe::SUBCOMMAND) => {
+        Err(error)
+            if args.first().is_some_and(|verb| verb == network_probe::NETWORK_PROBE_SUBCOMMAND) =>
+        {
             eprintln!("{error:#}");
-            ExitCode::from(PROBE_NOT_RUN)
+            ExitCode::from(PROBE_NOT_RUN_EXIT_CODE)
         }
         Err(error) if args.first().is_some_and(|verb| verb == "slots") => {
             eprintln!("{error:#}");
@@ -71,40 +77,47 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: &[String]) -> anyhow::Result<()> {
+fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match args[..] {
-        ["slots", ref verb @ ..] => runtime.block_on(run_slots_command(verb)),
-        [] => runtime.block_on(serve()),
-        [verb, plan] if verb == Direction::Apply.subcommand() => {
-            runtime.block_on(run_transaction(&PlanId::parse(plan)?, Direction::Apply))
-        }
-        [verb, plan] if verb == Direction::Rollback.subcommand() => {
-            runtime.block_on(run_transaction(&PlanId::parse(plan)?, Direction::Rollback))
-        }
-        [network_probe::SUBCOMMAND, probe, ref root @ ..] if root.len() < 2 => {
+        ["slots", ref verb @ ..] => runtime.block_on(run_image_slots_command(verb)),
+        [] => runtime.block_on(serve_dbus()),
+        [verb, plan] if verb == TransactionDirection::Apply.executor_subcommand() => runtime
+            .block_on(run_package_transaction(&PlanId::parse(plan)?, TransactionDirection::Apply)),
+        [verb, plan] if verb == TransactionDirection::Rollback.executor_subcommand() => runtime
+            .block_on(run_package_transaction(
+                &PlanId::parse(plan)?,
+                TransactionDirection::Rollback,
+            )),
+        [network_probe::NETWORK_PROBE_SUBCOMMAND, probe, ref root @ ..] if root.len() < 2 => {
             Err(network_probe::exec_rebootctl_probe(probe, root.first().unwrap_or(&CONFIG_ROOT)))
                 .context("cannot start rebootctl")
         }
-        [verb] if verb == as_user::SUBCOMMAND => Ok(runtime.block_on(as_user::main())?),
-        [helper::SUBCOMMAND] => Ok(runtime.block_on(helper::main())?),
-        [helper::CONNECT_SUBCOMMAND] => Ok(()),
-        [helper::CONNECT_SUBCOMMAND, address] => {
-            ensure!(runtime.block_on(helper::is_answering(address.parse()?)), "no answer");
+        [verb] if verb == as_user::USER_HELPER_SUBCOMMAND => Ok(runtime.block_on(as_user::main())?),
+        [helper::INSPECT_NETWORK_SUBCOMMAND] => Ok(runtime.block_on(helper::main())?),
+        [helper::CONTAINER_CONNECT_TEST_SUBCOMMAND] => Ok(()),
+        [helper::CONTAINER_CONNECT_TEST_SUBCOMMAND, address] => {
+            ensure!(
+                runtime.block_on(helper::is_address_answering_tcp(address.parse()?)),
+                "no answer"
+            );
             Ok(())
         }
-        [saved_packages::SAVE_SUBCOMMAND, plan] => {
-            Ok(runtime
-                .block_on(saved_packages::save_in_process(&layout(), &PlanId::parse(plan)?))?)
+        [saved_packages::SAVE_PREVIOUS_VERSIONS_SUBCOMMAND, plan] => {
+            Ok(runtime.block_on(saved_packages::save_previous_versions_in_process(
+                &system_path_layout(),
+                &PlanId::parse(plan)?,
+            ))?)
         }
-        [repair::SUBCOMMAND] => Ok(runtime.block_on(repair::main(&layout(), lock_wait()))?),
-        [old_kernels::SUBCOMMAND] => {
-            Ok(runtime.block_on(old_kernels::main(&layout(), lock_wait()))?)
-        }
-        ["link-update"] => Ok(at_boot::create_update_link(&layout())?),
-        ["unlink-update"] => Ok(at_boot::remove_update_link(&layout())?),
-        ["system-update"] => Ok(runtime.block_on(at_boot::main(&layout(), lock_wait()))?),
+        [repair::DPKG_REPAIR_SUBCOMMAND] => Ok(runtime
+            .block_on(repair::main(&system_path_layout(), package_manager_lock_timeout()))?),
+        [old_kernels::REMOVE_OLD_KERNELS_SUBCOMMAND] => Ok(runtime
+            .block_on(old_kernels::main(&system_path_layout(), package_manager_lock_timeout()))?),
+        ["link-update"] => Ok(at_boot::create_update_link(&system_path_layout())?),
+        ["unlink-update"] => Ok(at_boot::remove_update_link(&system_path_layout())?),
+        ["system-update"] => Ok(runtime
+            .block_on(at_boot::main(&system_path_layout(), package_manager_lock_timeout()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | run-repair | run-old-kernels | \
              system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | slots VERB] (started by D-Bus and systemd)"
@@ -113,20 +126,20 @@ fn run(args: &[String]) -> anyhow::Result<()> {
 }
 
 /// Runs a `rebootctl slots` subcommand as root. Prints text, or JSON for `list`.
-async fn run_slots_command(verb: &[&str]) -> anyhow::Result<()> {
+async fn run_image_slots_command(verb: &[&str]) -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!("managing image slots requires root");
     }
-    let loaded = config::load(CONFIG_ROOT.as_ref());
+    let loaded = config::load_config(CONFIG_ROOT.as_ref());
     let settings = loaded.map_err(|errors| anyhow::anyhow!("{errors}")).map(|found| found.settings);
     if let [word, image] = *verb
-        && let Some(verb) = TrialCommand::parse(word)
+        && let Some(verb) = ImageTrialCommand::parse(word)
         && is_sha256(image)
     {
         // Only starting a trial needs a valid configuration. A trial in progress must be able to
         // finish even if the configuration has become invalid.
         let settings =
-            if verb == TrialCommand::Arm { settings? } else { settings.unwrap_or_default() };
+            if verb == ImageTrialCommand::Arm { settings? } else { settings.unwrap_or_default() };
         writeln!(io::stdout(), "{}", verb.execute(settings, image).await?)?;
         return Ok(());
     }
@@ -138,33 +151,33 @@ async fn run_slots_command(verb: &[&str]) -> anyhow::Result<()> {
         all => (all, FailedImagePolicy::Refuse),
     };
     let name =
-        |text: &str| SlotName::parse(text).with_context(|| format!("there is no slot {text}"));
+        |text: &str| ImageSlotName::parse(text).with_context(|| format!("there is no slot {text}"));
     let output = match *verb {
-        ["list"] => serde_json::to_string(&slots.report()?)?,
+        ["list"] => serde_json::to_string(&slots.status_report()?)?,
         ["plan"] => slots.describe_adoption().await?,
-        ["adopt"] => slots.adopt().await?,
+        ["adopt"] => slots.adopt_machine_for_slots().await?,
         ["abandon"] => {
-            slots.unload_kexec(None).await?;
-            slots.abandon().await?
+            slots.unload_kexec_and_cancel_trial(None).await?;
+            slots.undo_adoption_and_delete_slots().await?
         }
-        ["stage", file, sha256] => slots.stage(file.as_ref(), sha256, retry).await?,
+        ["stage", file, sha256] => slots.stage_image_file(file.as_ref(), sha256, retry).await?,
         ["try", ref slot @ ..] if slot.len() < 2 => {
             let slot = slot.first().map(|slot| name(slot)).transpose()?;
-            let output = slots.arm(slot, retry)?;
-            slots.load_for_kexec().await?.unwrap_or(output)
+            let output = slots.arm_for_trial_boot(slot, retry)?;
+            slots.load_armed_kernel_for_kexec().await?.unwrap_or(output)
         }
         ["offer", ..] if has_channel => {
             bail!(
                 "cannot offer a slot: this machine follows a channel, which decides what it runs ([channel])"
             )
         }
-        ["offer"] => slots.offer(None)?,
-        ["offer", slot] => slots.offer(Some(name(slot)?))?,
+        ["offer"] => slots.offer_to_update_cycle(None)?,
+        ["offer", slot] => slots.offer_to_update_cycle(Some(name(slot)?))?,
         ["withdraw"] => slots.withdraw_offer()?,
-        ["confirm"] => slots.confirm()?,
+        ["confirm"] => slots.confirm_running_slot()?,
         ["leave"] => {
-            slots.unload_kexec(None).await?;
-            slots.leave()?
+            slots.unload_kexec_and_cancel_trial(None).await?;
+            slots.make_base_system_default()?
         }
         ["lacks", plan] => slots.write_missing_chunks(&PlanId::parse(plan)?)?,
         ["take", plan] => slots.receive_image(&PlanId::parse(plan)?, io::stdin().lock()).await?,
@@ -174,7 +187,7 @@ async fn run_slots_command(verb: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn serve() -> anyhow::Result<()> {
+async fn serve_dbus() -> anyhow::Result<()> {
     let bus = zbus::connection::Builder::system().method_timeout(DBUS_TIMEOUT).build().await;
     let bus = bus.context("cannot reach the system bus")?;
     let mut stop = signal(SignalKind::terminate())?;
@@ -182,18 +195,19 @@ async fn serve() -> anyhow::Result<()> {
     let (workloads, services) = load_workload_settings();
     let context =
         ExecutorContext::new(state, Systemd::new(bus.clone()), Vec::new(), CONFIG_ROOT.as_ref());
-    let context = context.with_services(services).with_workloads(workloads);
+    let context = context.with_service_restart_settings(services).with_workload_settings(workloads);
     let stop = async move {
         stop.recv().await;
     };
-    serve::serve(&bus, context, serve::allowed_uids(), serve::IDLE_TIMEOUT, stop).await?;
+    serve::serve_dbus_until_idle(&bus, context, serve::allowed_uids(), serve::IDLE_TIMEOUT, stop)
+        .await?;
     Ok(())
 }
 
 /// Returns the `[workloads]` and `[services]` settings. If the configuration is unreadable, returns
 /// cautious defaults under which nothing is ignored, stopped or restarted.
 fn load_workload_settings() -> (WorkloadSettings, ServiceRestartSettings) {
-    match config::load(CONFIG_ROOT.as_ref()) {
+    match config::load_config(CONFIG_ROOT.as_ref()) {
         Ok(loaded) => (loaded.settings.workloads, loaded.settings.services),
         Err(errors) => {
             tracing::warn!(
@@ -205,8 +219,13 @@ fn load_workload_settings() -> (WorkloadSettings, ServiceRestartSettings) {
     }
 }
 
-async fn run_transaction(plan: &PlanId, direction: Direction) -> anyhow::Result<()> {
-    match transaction::main(&layout(), plan, direction, lock_wait()).await? {
+async fn run_package_transaction(
+    plan: &PlanId,
+    direction: TransactionDirection,
+) -> anyhow::Result<()> {
+    match transaction::main(&system_path_layout(), plan, direction, package_manager_lock_timeout())
+        .await?
+    {
         TransactionOutcome::Complete => Ok(()),
         TransactionOutcome::Refused { reason } => {
             bail!("plan {} was refused: {reason}", plan.short())
@@ -215,10 +234,10 @@ async fn run_transaction(plan: &PlanId, direction: Direction) -> anyhow::Result<
     }
 }
 
-fn layout() -> Layout {
-    Layout::system(Path::new(EXECUTOR_STATE_DIR))
+fn system_path_layout() -> SystemPathLayout {
+    SystemPathLayout::for_running_system(Path::new(EXECUTOR_STATE_DIR))
 }
 
-fn lock_wait() -> Duration {
-    UpdateSettings::packages_or_default(CONFIG_ROOT.as_ref()).lock_wait
+fn package_manager_lock_timeout() -> Duration {
+    UpdateSettings::package_settings_or_default(CONFIG_ROOT.as_ref()).lock_wait
 }

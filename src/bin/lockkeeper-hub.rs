@@ -7,14 +7,15 @@ use anyhow::Context as _;
 use clap::Parser;
 use lockkeeper_config::{
     ConfigErrors, INVALID_CONFIG_EXIT_CODE,
-    hub::{self, HubSettings, HubStoreKind},
+    hub::{self, HubLockStoreKind, HubSettings},
 };
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{accounts::UnixCredentials, node};
 use lockkeeper_hub::{
-    FleetViewer, HubServer, ListenerSecrets, LockHandler, QueuePolicy, ServerLimits,
-    background::{delivery_client, spawn_tasks},
-    database, open_store,
+    CachedFleetReader, FleetLockRequestHandler, HubServer, ListenerSecrets, QueueTimingPolicy,
+    ServerLimits,
+    background::{notification_delivery_client, spawn_background_tasks},
+    database, open_configured_lock_store,
 };
 use lockkeeper_logging as logging;
 use lockkeeper_named_files as named_files;
@@ -30,7 +31,7 @@ use tracing::{error, info, warn};
 #[command(version)]
 struct HubArgs {
     /// The configuration file.
-    #[arg(long, default_value = hub::CONFIG_PATH)]
+    #[arg(long, default_value = hub::HUB_CONFIG_PATH)]
     config: PathBuf,
     /// Check the configuration and the files it refers to, report any problems, and exit.
     #[arg(long)]
@@ -43,11 +44,11 @@ struct HubArgs {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = HubArgs::parse();
-    if let Err(error) = logging::init() {
-        eprintln!("lockkeeper-hub: {}", chain(&error));
+    if let Err(error) = logging::init_logging() {
+        eprintln!("lockkeeper-hub: {}", format_error_chain(&error));
         return ExitCode::FAILURE;
     }
-    match run(&args).await {
+    match run_hub(&args).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<ConfigErrors>() => {
             eprintln!("{error}");
@@ -60,42 +61,42 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run(args: &HubArgs) -> anyhow::Result<()> {
-    let hub = hub::load(&args.config)?;
-    let secrets = ListenerSecrets::load(&hub)?;
-    let viewers = ListenerSecrets::load_for_viewers(&hub, &secrets)?;
+async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
+    let hub = hub::load_hub_settings(&args.config)?;
+    let secrets = ListenerSecrets::load_for_fleetlock(&hub)?;
+    let viewers = ListenerSecrets::load_for_web_page(&hub, &secrets)?;
     if args.notify_test {
-        return notify_test(&hub).await;
+        return send_test_notification(&hub).await;
     }
     if args.check_config {
-        check_file_access(args, &hub)?;
+        check_configured_files_readable(args, &hub)?;
         eprintln!("{} is valid", args.config.display());
         return Ok(());
     }
     warn_about_insecure_settings(&hub);
     let (publish, current_secrets) = watch::channel(Arc::new(secrets));
     let (publish_viewers, viewers) = watch::channel(Arc::new(viewers));
-    let store = with_corruption_hint(&hub, open_store(&hub)).await?;
-    let handler = LockHandler::new(store.clone(), QueuePolicy::from_config(&hub))
-        .with_outbox(hub.outbox_path());
+    let store = with_database_corruption_hint(&hub, open_configured_lock_store(&hub)).await?;
+    let handler = FleetLockRequestHandler::new(store.clone(), QueueTimingPolicy::from_config(&hub))
+        .with_outbox(hub.notification_outbox_path());
     let server =
         HubServer::bind(hub.listen, handler, current_secrets, ServerLimits::default()).await;
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
-    spawn_tasks(&hub, &store);
+    spawn_background_tasks(&hub, &store);
     if let Some(view) = &hub.view {
         // Limit connections to the status page, so that visitors cannot use up the file descriptors
         // that the lock needs.
         let limits = ServerLimits { max_connections: 128, ..ServerLimits::default() };
         let page = HubServer::bind(
             view.listen,
-            FleetViewer::new(store, hub.outbox_path()),
+            CachedFleetReader::new(store, hub.notification_outbox_path()),
             viewers,
             limits,
         )
         .await;
         let page = page.with_context(|| format!("cannot listen at {}", view.listen))?;
         info!("serving the page at {}", page.local_addr()?);
-        tokio::spawn(page.run(std::future::pending()));
+        tokio::spawn(page.serve_until_stopped(std::future::pending()));
     }
     let (mut stop, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
@@ -108,7 +109,7 @@ async fn run(args: &HubArgs) -> anyhow::Result<()> {
     info!("serving FleetLock at {}", server.local_addr()?);
     notify_systemd(NotifyState::Ready);
     server
-        .run(async {
+        .serve_until_stopped(async {
             tokio::select! {
                 _ = stop.recv() => {}
                 _ = interrupt.recv() => {}
@@ -121,10 +122,10 @@ async fn run(args: &HubArgs) -> anyhow::Result<()> {
 }
 
 /// Checks that the hub's user can read the files that the installed configuration refers to.
-fn check_file_access(args: &HubArgs, hub: &HubSettings) -> anyhow::Result<()> {
+fn check_configured_files_readable(args: &HubArgs, hub: &HubSettings) -> anyhow::Result<()> {
     let user = UnixCredentials::from_account(named_files::HUB_SERVICE.user);
-    let Some(user) = user.filter(|_| args.config == *hub::CONFIG_PATH) else { return Ok(()) };
-    match named_files::hub_problems(&args.config, hub, &user) {
+    let Some(user) = user.filter(|_| args.config == *hub::HUB_CONFIG_PATH) else { return Ok(()) };
+    match named_files::find_hub_file_problems(&args.config, hub, &user) {
         Ok(problems) => anyhow::ensure!(problems.is_empty(), problems.join("\n")),
         Err(_) => {
             eprintln!("note: whether the hub can read its files was not tested; run this as root");
@@ -133,8 +134,9 @@ fn check_file_access(args: &HubArgs, hub: &HubSettings) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn notify_test(hub: &HubSettings) -> anyhow::Result<()> {
-    let tested = delivery_client(hub).send_test(&node::host_name()?).await?;
+async fn send_test_notification(hub: &HubSettings) -> anyhow::Result<()> {
+    let tested =
+        notification_delivery_client(hub).send_test_notification(&node::host_name()?).await?;
     for result in &tested {
         eprintln!("{result}");
     }
@@ -144,8 +146,11 @@ async fn notify_test(hub: &HubSettings) -> anyhow::Result<()> {
 
 /// Awaits the opening of the lock store. A corrupt embedded database can cause a panic there, so a
 /// temporary panic hook logs the file's path and how to recover.
-async fn with_corruption_hint<T>(hub: &HubSettings, opening: impl Future<Output = T>) -> T {
-    if hub.store == HubStoreKind::Etcd {
+async fn with_database_corruption_hint<T>(
+    hub: &HubSettings,
+    opening: impl Future<Output = T>,
+) -> T {
+    if hub.store == HubLockStoreKind::Etcd {
         return opening.await;
     }
     let (path, default_hook) = (hub.embedded_path.clone(), Arc::new(panic::take_hook()));
@@ -167,13 +172,13 @@ async fn reload_secrets_on_sighup(
     mut hangup: tokio::signal::unix::Signal,
 ) {
     while hangup.recv().await.is_some() {
-        let read = hub::load(&config).map_err(anyhow::Error::from);
+        let read = hub::load_hub_settings(&config).map_err(anyhow::Error::from);
         let secrets = |hub: HubSettings| {
-            let lock = ListenerSecrets::load(&hub)?;
+            let lock = ListenerSecrets::load_for_fleetlock(&hub)?;
             // The status page keeps its address until a restart, so it must also keep the access
             // settings for that address.
             let view = running.view.clone();
-            Ok((ListenerSecrets::load_for_viewers(&HubSettings { view, ..hub }, &lock)?, lock))
+            Ok((ListenerSecrets::load_for_web_page(&HubSettings { view, ..hub }, &lock)?, lock))
         };
         match read.and_then(secrets) {
             Ok((viewers, secrets)) => {

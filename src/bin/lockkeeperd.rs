@@ -9,7 +9,7 @@ use std::{
 use clap::Parser;
 use lockkeeper_agent::{Agent, AgentError, AgentPaths};
 use lockkeeper_config as config;
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_logging as logging;
 
 /// The lockkeeper agent. systemd starts it; `rebootctl` talks to it.
@@ -30,22 +30,22 @@ struct AgentArgs {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = AgentArgs::parse();
-    if let Err(error) = logging::init() {
-        eprintln!("lockkeeperd: {}", chain(&error));
+    if let Err(error) = logging::init_logging() {
+        eprintln!("lockkeeperd: {}", format_error_chain(&error));
         return ExitCode::FAILURE;
     }
     if args.check_config {
         return check_config(&args.config_root);
     }
     let paths = AgentPaths { config_root: args.config_root, state_dir: args.state_dir };
-    match Box::pin(run(paths)).await {
+    match Box::pin(run_agent(paths)).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error @ AgentError::Config(_)) => {
-            tracing::error!("{}", chain(&error));
+            tracing::error!("{}", format_error_chain(&error));
             ExitCode::from(3)
         }
         Err(error) => {
-            tracing::error!("{}", chain(&error));
+            tracing::error!("{}", format_error_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -54,7 +54,7 @@ async fn main() -> ExitCode {
 /// Validates the configuration. `systemctl reload` runs this first, so that an error fails the
 /// reload and the agent keeps its current configuration.
 fn check_config(root: &Path) -> ExitCode {
-    let Err(errors) = config::load(root) else { return ExitCode::SUCCESS };
+    let Err(errors) = config::load_config(root) else { return ExitCode::SUCCESS };
     for error in &errors.0 {
         eprintln!("{error}");
     }
@@ -62,6 +62,6 @@ fn check_config(root: &Path) -> ExitCode {
     ExitCode::from(config::INVALID_CONFIG_EXIT_CODE)
 }
 
-async fn run(paths: AgentPaths) -> Result<(), AgentError> {
+async fn run_agent(paths: AgentPaths) -> Result<(), AgentError> {
     Box::pin(Agent::start(paths)).await?.run().await
 }

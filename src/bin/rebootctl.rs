@@ -3,7 +3,7 @@
 
 use std::process::ExitCode;
 
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_logging as logging;
 use lockkeeper_rebootctl as cli;
 
@@ -11,12 +11,12 @@ use lockkeeper_rebootctl as cli;
 async fn main() -> ExitCode {
     let args = cli::parse_args();
     if args.command.is_long_running()
-        && let Err(error) = logging::init()
+        && let Err(error) = logging::init_logging()
     {
-        eprintln!("rebootctl: {}", chain(&error));
+        eprintln!("rebootctl: {}", format_error_chain(&error));
         return ExitCode::FAILURE;
     }
-    match cli::run(args).await {
+    match cli::run_cli(args).await {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error) => {

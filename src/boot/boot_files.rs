@@ -4,23 +4,26 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 /// How many directory levels below `/boot` are scanned.
-const MAX_SCAN_DEPTH: u32 = 5;
+const MAX_BOOT_DIR_SCAN_DEPTH: u32 = 5;
 
 /// Returns a kernel, initrd or boot loader file below `boot` that changed at or after `since`
 /// (seconds since the epoch), if there is one.
 ///
 /// # Errors
 /// If part of the directory tree cannot be read.
-pub fn changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
-    find_changed_file(boot, since, MAX_SCAN_DEPTH, affects_boot)
+pub fn find_boot_file_changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
+    find_changed_file(boot, since, MAX_BOOT_DIR_SCAN_DEPTH, file_affects_next_boot)
 }
 
 /// Like [`changed_since`], but considers only the boot loader's code and firmware updates.
 ///
 /// # Errors
 /// If part of the directory tree cannot be read.
-pub(crate) fn loader_changed_since(boot: &Path, since: i64) -> io::Result<Option<String>> {
-    find_changed_file(boot, since, MAX_SCAN_DEPTH, is_loader_or_firmware)
+pub(crate) fn find_loader_file_changed_since(
+    boot: &Path,
+    since: i64,
+) -> io::Result<Option<String>> {
+    find_changed_file(boot, since, MAX_BOOT_DIR_SCAN_DEPTH, is_loader_or_firmware_file)
 }
 
 fn find_changed_file(
@@ -52,7 +55,7 @@ fn find_changed_file(
 
 /// Returns whether a file affects the next boot. Excludes files that every boot rewrites, such as
 /// GRUB's environment block and systemd-boot's random seed.
-fn affects_boot(name: &str) -> bool {
+fn file_affects_next_boot(name: &str) -> bool {
     let prefixes = ["vmlinu", "initrd", "initramfs", "linux"];
     let suffixes = [".efi", ".EFI", ".img", ".cfg", ".conf", ".mod"];
     prefixes.iter().any(|start| name.starts_with(start))
@@ -61,7 +64,7 @@ fn affects_boot(name: &str) -> bool {
 
 /// Returns whether a file is boot loader code or a firmware capsule, rather than a boot menu,
 /// kernel or initrd.
-fn is_loader_or_firmware(name: &str) -> bool {
+fn is_loader_or_firmware_file(name: &str) -> bool {
     let prefixes = ["vmlinu", "initrd", "initramfs", "linux"];
     let suffixes = [".efi", ".img", ".mod", ".cap"];
     let name = name.to_ascii_lowercase();
@@ -77,10 +80,10 @@ mod tests {
     fn changed_kernel_or_loader_is_detected_but_grubenv_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let boot = dir.path().join("boot");
-        assert_eq!(changed_since(&boot, 0).unwrap(), None);
+        assert_eq!(find_boot_file_changed_since(&boot, 0).unwrap(), None);
         fs::create_dir_all(boot.join("grub")).unwrap();
         fs::write(boot.join("grub/grubenv"), "").unwrap();
-        assert_eq!(changed_since(&boot, 0).unwrap(), None);
+        assert_eq!(find_boot_file_changed_since(&boot, 0).unwrap(), None);
         for name in
             ["vmlinuz-6.1.0-56-amd64", "initrd.img-6.1", "grub/grub.cfg", "EFI/x/grubx64.efi"]
         {
@@ -88,9 +91,9 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, "").unwrap();
             let ctime = fs::metadata(&path).unwrap().ctime();
-            let seen = changed_since(&boot, ctime).unwrap();
+            let seen = find_boot_file_changed_since(&boot, ctime).unwrap();
             assert_eq!(seen.as_deref(), path.to_str());
-            assert_eq!(changed_since(&boot, ctime + 1).unwrap(), None);
+            assert_eq!(find_boot_file_changed_since(&boot, ctime + 1).unwrap(), None);
             fs::remove_file(&path).unwrap();
         }
     }
@@ -108,7 +111,7 @@ mod tests {
             ("BOOTX64.EFI", true),
             ("fwupd-0123.cap", true),
         ] {
-            assert_eq!(is_loader_or_firmware(name), expected, "{name}");
+            assert_eq!(is_loader_or_firmware_file(name), expected, "{name}");
         }
     }
 }

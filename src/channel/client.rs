@@ -12,9 +12,9 @@ use lockkeeper_core::{
     channel::{
         index::ChunkIndex,
         listing::ChannelListing,
-        release::{Release, is_safe_name},
+        release::{Release, is_path_and_url_safe_name},
     },
-    digest::hex,
+    digest::encode_hex,
     packages::plan::SystemImage,
 };
 use lockkeeper_host::state_file;
@@ -26,14 +26,14 @@ use url::Url;
 
 use super::{
     error::{ChannelError, ChannelErrorKind},
-    store::MetadataStore,
+    store::TufMetadataStore,
 };
 
 /// The maximum size of a channel document, even if a larger one is signed. A release with all of
 /// Debian takes 15 MB.
 const MAX_DOCUMENT_SIZE: u64 = 64 * 1024 * 1024;
 /// Size limits for TUF metadata. A targets file with ten thousand entries takes 3 MB.
-const METADATA_LIMITS: Limits = Limits {
+const TUF_METADATA_SIZE_LIMITS: Limits = Limits {
     max_root_size: 512 * 1024,
     max_targets_size: 16 * 1024 * 1024,
     max_timestamp_size: 64 * 1024,
@@ -46,13 +46,13 @@ const PLACEHOLDER_BASE_URL: &str = "https://channel.invalid/";
 
 /// Returns the file name of a channel's listing.
 #[must_use]
-pub fn listing_file_name(channel: &str) -> String {
+pub fn channel_listing_file_name(channel: &str) -> String {
     format!("channel-{channel}.json")
 }
 
 /// Returns the channel's name if `file` is the file name of a listing.
 #[must_use]
-pub fn parse_listing_file_name(file: &str) -> Option<&str> {
+pub fn channel_of_listing_file(file: &str) -> Option<&str> {
     file.strip_prefix("channel-")?.strip_suffix(".json")
 }
 
@@ -65,21 +65,21 @@ pub fn release_file_name(version: &Version) -> String {
 
 /// Returns the file name of a system image's chunk index.
 #[must_use]
-pub fn index_file_name(image: &SystemImage) -> String {
+pub fn chunk_index_file_name(image: &SystemImage) -> String {
     format!("image-{}.index", image.sha256)
 }
 
 /// Returns the name of the data file that holds a system image's chunks.
 #[must_use]
-pub fn data_file_name(image: &SystemImage) -> String {
+pub fn chunk_data_file_name(image: &SystemImage) -> String {
     format!("image-{}.data", image.sha256)
 }
 
 /// Returns the path of `url` below [`PLACEHOLDER_BASE_URL`]. Rejects special characters, which a
 /// server could interpret differently.
-pub fn relative_path(url: &Url) -> io::Result<String> {
+pub fn channel_path_from_url(url: &Url) -> io::Result<String> {
     let path = url.as_str().strip_prefix(PLACEHOLDER_BASE_URL).unwrap_or_default();
-    if path.split('/').all(is_safe_name) {
+    if path.split('/').all(is_path_and_url_safe_name) {
         Ok(path.to_owned())
     } else {
         Err(io::Error::other(format!("{path:?} is not a safe file name")))
@@ -90,7 +90,7 @@ pub fn relative_path(url: &Url) -> io::Result<String> {
 #[derive(Debug)]
 pub struct ChannelClient {
     trusted_root: PathBuf,
-    store: MetadataStore,
+    store: TufMetadataStore,
 }
 
 /// A channel whose TUF metadata is verified. Its target files are verified when they are read.
@@ -105,16 +105,19 @@ impl ChannelClient {
     /// and used by this client only.
     #[must_use]
     pub fn new(trusted_root: &Path, store: &Path) -> Self {
-        Self { trusted_root: trusted_root.to_owned(), store: MetadataStore::new(store) }
+        Self { trusted_root: trusted_root.to_owned(), store: TufMetadataStore::new(store) }
     }
 
     /// Fetches and verifies the channel's TUF metadata, and stores it durably before returning. On
     /// an error, the stored metadata is unchanged.
-    pub async fn open<T>(&self, transport: T) -> Result<VerifiedChannel, ChannelError>
+    pub async fn fetch_and_verify_metadata<T>(
+        &self,
+        transport: T,
+    ) -> Result<VerifiedChannel, ChannelError>
     where
         T: Transport + Send + Sync + 'static,
     {
-        let root = self.newest_root()?;
+        let root = self.newest_tuf_root()?;
         let work = self.store.create_working_copy()?;
         let base = |dir: &str| Url::parse(&format!("{PLACEHOLDER_BASE_URL}{dir}/"));
         let (Ok(metadata), Ok(targets)) = (base("metadata"), base("targets")) else {
@@ -126,17 +129,17 @@ impl ChannelClient {
         };
         let loader = RepositoryLoader::new(&root, metadata, targets)
             .transport(transport)
-            .limits(METADATA_LIMITS)
+            .limits(TUF_METADATA_SIZE_LIMITS)
             .datastore(work);
         let result = loader.load().await;
         let repository = result.map_err(|error| ChannelError::from_tuf("metadata", &error))?;
-        self.store.reject_equivocation()?;
-        self.store.commit()?;
+        self.store.reject_conflicting_timestamp()?;
+        self.store.commit_working_copy()?;
         Ok(VerifiedChannel { repository })
     }
 
     /// Returns the newer of the configured TUF root and the stored one.
-    fn newest_root(&self) -> Result<Vec<u8>, ChannelError> {
+    fn newest_tuf_root(&self) -> Result<Vec<u8>, ChannelError> {
         let trusted = fs::read(&self.trusted_root).map_err(|error| {
             let detail = format!(
                 "{}: {error}; copy the channel's metadata/1.root.json there",
@@ -144,28 +147,28 @@ impl ChannelClient {
             );
             ChannelError::new("the trusted root", ChannelErrorKind::LocalStorage, detail)
         })?;
-        let stored = self.store.root()?;
+        let stored = self.store.stored_tuf_root()?;
         Ok(match stored {
-            Some(stored) if root_version(&stored) >= root_version(&trusted) => stored,
+            Some(stored) if tuf_root_version(&stored) >= tuf_root_version(&trusted) => stored,
             _ => trusted,
         })
     }
 }
 
 /// Returns the version number in TUF root metadata, without verifying it.
-fn root_version(root: &[u8]) -> Option<u64> {
+fn tuf_root_version(root: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Value>(root).ok()?.get("signed")?.get("version")?.as_u64()
 }
 
 impl VerifiedChannel {
     /// Fetches, verifies and parses the listing of the channel `name`.
-    pub async fn listing(&self, name: &str) -> Result<ChannelListing, ChannelError> {
+    pub async fn fetch_listing(&self, name: &str) -> Result<ChannelListing, ChannelError> {
         let subject = format!("channel {name}");
-        if self.file_size(&listing_file_name(name)).is_none() {
+        if self.target_file_size(&channel_listing_file_name(name)).is_none() {
             let detail = format!("available channels: {}", self.channel_names().join(", "));
             return Err(ChannelError::new(&subject, ChannelErrorKind::Missing, detail));
         }
-        let text = self.read_document(&subject, &listing_file_name(name)).await?;
+        let text = self.read_document(&subject, &channel_listing_file_name(name)).await?;
         let parsed = ChannelListing::parse(&text, name);
         parsed.map_err(|error| {
             ChannelError::new(&subject, ChannelErrorKind::InvalidDocument, error.to_string())
@@ -173,7 +176,7 @@ impl VerifiedChannel {
     }
 
     /// Fetches, verifies and parses the release with the given version.
-    pub async fn release(&self, version: &Version) -> Result<Release, ChannelError> {
+    pub async fn fetch_release(&self, version: &Version) -> Result<Release, ChannelError> {
         let subject = format!("release {version}");
         let text = self.read_document(&subject, &release_file_name(version)).await?;
         let parsed = Release::parse(&text, version);
@@ -184,11 +187,11 @@ impl VerifiedChannel {
 
     /// Fetches and verifies the chunk index of a system image, and checks it against the sizes of
     /// the image and its data file.
-    pub async fn index(&self, image: &SystemImage) -> Result<ChunkIndex, ChannelError> {
+    pub async fn fetch_chunk_index(&self, image: &SystemImage) -> Result<ChunkIndex, ChannelError> {
         let subject = format!("image {}", image.version);
         let invalid =
             |detail: String| ChannelError::new(&subject, ChannelErrorKind::InvalidDocument, detail);
-        let text = self.read_document(&subject, &index_file_name(image)).await?;
+        let text = self.read_document(&subject, &chunk_index_file_name(image)).await?;
         let index = ChunkIndex::parse(&text).map_err(|error| invalid(error.to_string()))?;
         if index.image_size() != image.size {
             return Err(invalid(format!(
@@ -196,33 +199,39 @@ impl VerifiedChannel {
                 index.image_size()
             )));
         }
-        match self.file_size(&data_file_name(image)) {
+        match self.target_file_size(&chunk_data_file_name(image)) {
             Some(size) if size == index.data_file_size() => Ok(index),
             Some(size) => Err(invalid(format!(
                 "the data file has {size} bytes, which does not match the index"
             ))),
-            None => {
-                Err(ChannelError::new(&subject, ChannelErrorKind::Missing, data_file_name(image)))
-            }
+            None => Err(ChannelError::new(
+                &subject,
+                ChannelErrorKind::Missing,
+                chunk_data_file_name(image),
+            )),
         }
     }
 
     /// Fetches and verifies a system image's chunk index, and saves it durably to `path`.
-    pub async fn save_index(&self, image: &SystemImage, path: &Path) -> Result<(), ChannelError> {
-        self.save_file(&index_file_name(image), path).await
+    pub async fn save_chunk_index(
+        &self,
+        image: &SystemImage,
+        path: &Path,
+    ) -> Result<(), ChannelError> {
+        self.save_target_file(&chunk_index_file_name(image), path).await
     }
 
     /// Returns the path of a system image's data file, relative to the channel's base directory.
-    pub fn data_path(&self, image: &SystemImage) -> Result<String, ChannelError> {
-        let wanted = data_file_name(image);
-        let found = self.files().into_iter().find(|(name, _)| *name == wanted);
+    pub fn chunk_data_path(&self, image: &SystemImage) -> Result<String, ChannelError> {
+        let wanted = chunk_data_file_name(image);
+        let found = self.target_files().into_iter().find(|(name, _)| *name == wanted);
         let found = found.map(|(_, file)| format!("targets/{file}"));
         found.ok_or_else(|| ChannelError::new(&wanted, ChannelErrorKind::Missing, &*wanted))
     }
 
     /// Returns the earliest expiry time of the channel's four TUF metadata files.
     #[must_use]
-    pub fn expires(&self) -> jiff::Timestamp {
+    pub fn earliest_metadata_expiry(&self) -> jiff::Timestamp {
         let repository = &self.repository;
         let all = [
             repository.root().signed.expires,
@@ -236,18 +245,18 @@ impl VerifiedChannel {
 
     /// Returns all target files as pairs of target name and digest-prefixed file name.
     #[must_use]
-    pub fn files(&self) -> Vec<(String, String)> {
+    pub fn target_files(&self) -> Vec<(String, String)> {
         let targets = &self.repository.targets().signed.targets;
         let files = targets.iter().map(|(name, target)| {
-            let digest = hex(&target.hashes.sha256);
+            let digest = encode_hex(&target.hashes.sha256);
             (name.raw().to_owned(), format!("{digest}.{}", name.resolved()))
         });
-        files.filter(|(_, file)| is_safe_name(file)).collect()
+        files.filter(|(_, file)| is_path_and_url_safe_name(file)).collect()
     }
 
     /// Returns the size of a target file in bytes, or `None` if the channel does not list it.
     #[must_use]
-    pub fn file_size(&self, name: &str) -> Option<u64> {
+    pub fn target_file_size(&self, name: &str) -> Option<u64> {
         let name = TargetName::new(name).ok()?;
         self.repository.targets().signed.targets.get(&name).map(|target| target.length)
     }
@@ -256,22 +265,22 @@ impl VerifiedChannel {
     #[must_use]
     pub fn channel_names(&self) -> Vec<String> {
         let mut names: Vec<String> = self
-            .files()
+            .target_files()
             .iter()
-            .filter_map(|(name, _)| Some(parse_listing_file_name(name)?.to_owned()))
+            .filter_map(|(name, _)| Some(channel_of_listing_file(name)?.to_owned()))
             .collect();
         names.sort();
         names
     }
 
     async fn read_document(&self, subject: &str, name: &str) -> Result<Vec<u8>, ChannelError> {
-        let mut target = self.open_target(subject, name).await?;
+        let mut target = self.open_target_file(subject, name).await?;
         if target.size > MAX_DOCUMENT_SIZE {
             let detail = format!("{} bytes", target.size);
             return Err(ChannelError::new(subject, ChannelErrorKind::TooLarge, detail));
         }
         let mut text = Vec::new();
-        while let Some(bytes) = target.next().await? {
+        while let Some(bytes) = target.next_bytes().await? {
             text.extend(bytes);
         }
         Ok(text)
@@ -279,7 +288,7 @@ impl VerifiedChannel {
 
     /// Fetches the target file `name` and saves it durably to `path`. The file appears at `path`
     /// only after it is verified.
-    pub async fn save_file(&self, name: &str, path: &Path) -> Result<(), ChannelError> {
+    pub async fn save_target_file(&self, name: &str, path: &Path) -> Result<(), ChannelError> {
         let part = path.with_extension("part");
         let storage_error = |error: io::Error| {
             ChannelError::new(
@@ -288,22 +297,22 @@ impl VerifiedChannel {
                 format!("{}: {error}", part.display()),
             )
         };
-        let mut target = self.open_target(name, name).await?;
+        let mut target = self.open_target_file(name, name).await?;
         let mut file = tokio::fs::File::create(&part).await.map_err(storage_error)?;
-        while let Some(bytes) = target.next().await? {
+        while let Some(bytes) = target.next_bytes().await? {
             file.write_all(&bytes).await.map_err(storage_error)?;
         }
         file.sync_all().await.map_err(storage_error)?;
         drop(file);
         fs::rename(&part, path).map_err(storage_error)?;
-        state_file::sync_dir(path).map_err(storage_error)
+        state_file::fsync_parent_dir(path).map_err(storage_error)
     }
 
-    async fn open_target(
+    async fn open_target_file(
         &self,
         subject: &str,
         name: &str,
-    ) -> Result<TargetReader<'_>, ChannelError> {
+    ) -> Result<TufTargetReader<'_>, ChannelError> {
         let tuf_error = |error: tough::error::Error| ChannelError::from_tuf(subject, &error);
         let missing = || ChannelError::new(subject, ChannelErrorKind::Missing, name);
         let target_name = TargetName::new(name).map_err(tuf_error)?;
@@ -311,21 +320,26 @@ impl VerifiedChannel {
             self.repository.targets().signed.targets.get(&target_name).ok_or_else(missing)?;
         let stream = self.repository.read_target(&target_name).await.map_err(tuf_error)?;
         let stream = Box::pin(stream.ok_or_else(missing)?);
-        Ok(TargetReader { subject: subject.to_owned(), size: listed.length, bytes_read: 0, stream })
+        Ok(TufTargetReader {
+            subject: subject.to_owned(),
+            size: listed.length,
+            bytes_read: 0,
+            stream,
+        })
     }
 }
 
 /// Streams a target file of the channel. The end of the stream is reported only if the whole file
 /// matches the signed metadata.
-struct TargetReader<'a> {
+struct TufTargetReader<'a> {
     subject: String,
     size: u64,
     bytes_read: u64,
     stream: Pin<Box<dyn Stream<Item = tough::error::Result<Bytes>> + Send + 'a>>,
 }
 
-impl TargetReader<'_> {
-    async fn next(&mut self) -> Result<Option<Bytes>, ChannelError> {
+impl TufTargetReader<'_> {
+    async fn next_bytes(&mut self) -> Result<Option<Bytes>, ChannelError> {
         let bytes = match self.stream.next().await {
             Some(Ok(bytes)) => Some(bytes),
             None if self.bytes_read == self.size => None,

@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt;
 use tough::{Transport, TransportError, TransportErrorKind, TransportStream, async_trait};
 use url::Url;
 
-use super::error::{ChannelErrorKind, FetchError};
+use super::error::{ChannelErrorKind, TransportFetchError};
 
 const READ_BUFFER_SIZE: usize = 64 * 1024;
 
@@ -28,7 +28,7 @@ impl DirectoryTransport {
         Self(path.to_owned())
     }
 
-    fn open(&self, relative: &str) -> io::Result<std::fs::File> {
+    fn open_file(&self, relative: &str) -> io::Result<std::fs::File> {
         let path = Path::new(relative);
         if path.components().any(|part| !matches!(part, Component::Normal(_))) {
             return Err(io::Error::other("the path leads outside the channel directory"));
@@ -62,11 +62,12 @@ impl Transport for DirectoryTransport {
                 io::ErrorKind::NotFound => TransportErrorKind::FileNotFound,
                 _ => TransportErrorKind::Other,
             };
-            let cause = FetchError::new(ChannelErrorKind::Unreachable, error.to_string());
+            let cause = TransportFetchError::new(ChannelErrorKind::Unreachable, error.to_string());
             TransportError::new_with_cause(kind, url, cause)
         };
-        let path = super::client::relative_path(&url);
-        let file = path.and_then(|path| self.open(&path)).map_err(|error| failed(&url, error))?;
+        let path = super::client::channel_path_from_url(&url);
+        let file =
+            path.and_then(|path| self.open_file(&path)).map_err(|error| failed(&url, error))?;
         let blocks = stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async {
             let mut buffer = vec![0; READ_BUFFER_SIZE];
             let count = file.read(&mut buffer).await?;

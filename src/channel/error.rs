@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt};
 
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use tough::error::Error as Tuf;
 
 /// The category of a failure to fetch or verify a channel.
@@ -87,8 +87,8 @@ impl ChannelError {
 
     /// Converts and classifies an error from the TUF library `tough`.
     pub(super) fn from_tuf(subject: &str, error: &Tuf) -> Self {
-        let detail =
-            find_fetch_error(error).map_or_else(|| chain(error), |fetch| fetch.detail.clone());
+        let detail = find_fetch_error(error)
+            .map_or_else(|| format_error_chain(error), |fetch| fetch.detail.clone());
         Self::new(subject, classify_tuf_error(error), detail)
     }
 }
@@ -96,7 +96,7 @@ impl ChannelError {
 /// A transport's failure to fetch a channel file.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{detail}")]
-pub struct FetchError {
+pub struct TransportFetchError {
     pub kind: ChannelErrorKind,
     /// Details of the failure, for administrators.
     pub detail: String,
@@ -104,7 +104,7 @@ pub struct FetchError {
     pub is_not_found: bool,
 }
 
-impl FetchError {
+impl TransportFetchError {
     /// Creates an error for any failure other than a missing file.
     pub fn new(kind: ChannelErrorKind, detail: impl Into<String>) -> Self {
         Self { kind, detail: detail.into(), is_not_found: false }
@@ -145,16 +145,16 @@ fn classify_tuf_error(error: &Tuf) -> ChannelErrorKind {
         | Tuf::DatastoreCreate { .. }
         | Tuf::DatastoreOpen { .. }
         | Tuf::DatastoreRemove { .. } => ChannelErrorKind::LocalStorage,
-        error => classify_by_cause(error),
+        error => classify_error_by_cause(error),
     }
 }
 
 /// Classifies an error by its chain of causes.
-fn classify_by_cause(error: &(dyn Error + 'static)) -> ChannelErrorKind {
+fn classify_error_by_cause(error: &(dyn Error + 'static)) -> ChannelErrorKind {
     if let Some(fetch) = find_fetch_error(error) {
         return fetch.kind;
     }
-    causes(error)
+    error_causes(error)
         .find_map(|cause| match cause.downcast_ref::<Tuf>() {
             Some(Tuf::MaxSizeExceeded { .. }) => Some(ChannelErrorKind::TooLarge),
             Some(Tuf::HashMismatch { .. }) => Some(ChannelErrorKind::DigestMismatch),
@@ -163,12 +163,12 @@ fn classify_by_cause(error: &(dyn Error + 'static)) -> ChannelErrorKind {
         .unwrap_or(ChannelErrorKind::Unreachable)
 }
 
-/// Returns the [`FetchError`] among an error's causes, if one of lockkeeper's transports failed.
-fn find_fetch_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a FetchError> {
-    causes(error).find_map(|cause| cause.downcast_ref::<FetchError>())
+/// Returns the [`TransportFetchError`] among an error's causes, if one of lockkeeper's transports failed.
+fn find_fetch_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a TransportFetchError> {
+    error_causes(error).find_map(|cause| cause.downcast_ref::<TransportFetchError>())
 }
 
-fn causes<'a>(
+fn error_causes<'a>(
     error: &'a (dyn Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn Error + 'static)> + use<'a> {
     let mut next = error.source();

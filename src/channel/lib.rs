@@ -13,4 +13,4 @@ mod error;
 pub mod recorder;
 mod store;
 
-pub use error::{ChannelError, ChannelErrorKind, FetchError};
+pub use error::{ChannelError, ChannelErrorKind, TransportFetchError};

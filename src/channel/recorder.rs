@@ -11,7 +11,7 @@ use tough::{Bytes, IntoVec, Transport, TransportError, TransportStream, async_tr
 use url::Url;
 
 /// The maximum size of a recorded metadata file. The TUF client rejects larger files anyway.
-const MAX_METADATA_SIZE: usize = 32 * 1024 * 1024;
+const MAX_RECORDED_METADATA_SIZE: usize = 32 * 1024 * 1024;
 
 /// A transport that records the metadata fetched through it. Clones share the recording.
 #[derive(Clone, Debug)]
@@ -39,18 +39,18 @@ impl<T> RecordingTransport<T> {
 impl<T: Transport + Clone + 'static> Transport for RecordingTransport<T> {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
         let stream = self.inner.fetch(url.clone()).await?;
-        let path = super::client::relative_path(&url).unwrap_or_default();
+        let path = super::client::channel_path_from_url(&url).unwrap_or_default();
         if !path.starts_with("metadata/") {
             return Ok(stream);
         }
-        let text = collect_limited(stream, MAX_METADATA_SIZE).await?;
+        let text = read_stream_up_to_limit(stream, MAX_RECORDED_METADATA_SIZE).await?;
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).insert(path, text.clone());
         Ok(Box::pin(stream::iter([Ok(text.into())])))
     }
 }
 
 /// Reads a stream into memory, and stops soon after it exceeds `limit` bytes.
-pub async fn collect_limited(
+pub async fn read_stream_up_to_limit(
     stream: TransportStream,
     limit: usize,
 ) -> Result<Vec<u8>, TransportError> {

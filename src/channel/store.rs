@@ -14,19 +14,19 @@ use serde_json::Value;
 
 use super::error::{ChannelError, ChannelErrorKind};
 
-const ROOT_FILE: &str = "root.json";
-const TIMESTAMP_FILE: &str = "timestamp.json";
+const TUF_ROOT_FILE: &str = "root.json";
+const TUF_TIMESTAMP_FILE: &str = "timestamp.json";
 
 /// The directories that hold a channel's last verified TUF metadata.
 #[derive(Debug)]
-pub(super) struct MetadataStore {
+pub(super) struct TufMetadataStore {
     current: PathBuf,
     /// The working copy that `tough` uses while the channel is open.
     work: PathBuf,
     next: PathBuf,
 }
 
-impl MetadataStore {
+impl TufMetadataStore {
     /// Returns the metadata store in `dir`. The directory is created on first use.
     pub(super) fn new(dir: &Path) -> Self {
         let [current, work, next] = ["current", "work", "next"].map(|name| dir.join(name));
@@ -36,24 +36,25 @@ impl MetadataStore {
     /// Creates the working copy of the stored metadata and returns its path. Unreadable metadata is
     /// an error, and is never treated as missing.
     pub(super) fn create_working_copy(&self) -> Result<PathBuf, ChannelError> {
-        let copied =
-            self.copy_current_to(&self.work).map_err(|error| storage_error(&self.current, &error));
+        let copied = self
+            .copy_current_to(&self.work)
+            .map_err(|error| metadata_storage_error(&self.current, &error));
         copied.map(|()| self.work.clone())
     }
 
     fn copy_current_to(&self, to: &Path) -> io::Result<()> {
         recreate_empty_dir(to)?;
-        if self.current.exists() { copy_metadata(&self.current, to) } else { Ok(()) }
+        if self.current.exists() { copy_tuf_metadata(&self.current, to) } else { Ok(()) }
     }
 
     /// Replaces the stored metadata with the working copy, atomically and durably.
-    pub(super) fn commit(&self) -> Result<(), ChannelError> {
-        self.swap_in_working_copy().map_err(|error| storage_error(&self.next, &error))
+    pub(super) fn commit_working_copy(&self) -> Result<(), ChannelError> {
+        self.swap_in_working_copy().map_err(|error| metadata_storage_error(&self.next, &error))
     }
 
     fn swap_in_working_copy(&self) -> io::Result<()> {
         recreate_empty_dir(&self.next)?;
-        copy_metadata(&self.work, &self.next)?;
+        copy_tuf_metadata(&self.work, &self.next)?;
         for entry in fs::read_dir(&self.next)? {
             fs::File::open(entry?.path())?.sync_all()?;
         }
@@ -63,23 +64,23 @@ impl MetadataStore {
         } else {
             fs::rename(&self.next, &self.current)?;
         }
-        state_file::sync_dir(&self.current)
+        state_file::fsync_parent_dir(&self.current)
     }
 
     /// Returns the newest verified TUF root, if one is stored.
-    pub(super) fn root(&self) -> Result<Option<Vec<u8>>, ChannelError> {
-        let path = self.current.join(ROOT_FILE);
+    pub(super) fn stored_tuf_root(&self) -> Result<Option<Vec<u8>>, ChannelError> {
+        let path = self.current.join(TUF_ROOT_FILE);
         match fs::read(&path) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(storage_error(&path, &error)),
+            Err(error) => Err(metadata_storage_error(&path, &error)),
         }
     }
 
     /// Rejects timestamp metadata that differs from the stored one but has the same version number.
-    pub(super) fn reject_equivocation(&self) -> Result<(), ChannelError> {
+    pub(super) fn reject_conflicting_timestamp(&self) -> Result<(), ChannelError> {
         let signed = |dir: &Path| -> Option<Value> {
-            let text = fs::read(dir.join(TIMESTAMP_FILE)).ok()?;
+            let text = fs::read(dir.join(TUF_TIMESTAMP_FILE)).ok()?;
             serde_json::from_slice::<Value>(&text).ok()?.get("signed").cloned()
         };
         let (Some(old), Some(new)) = (signed(&self.current), signed(&self.work)) else {
@@ -103,7 +104,7 @@ fn recreate_empty_dir(dir: &Path) -> io::Result<()> {
 
 /// Copies the metadata files of a directory. Fails on a file that is not valid JSON, such as a
 /// partly written one.
-fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_tuf_metadata(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let text = fs::read(entry.path())?;
@@ -115,7 +116,7 @@ fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn storage_error(path: &Path, error: &io::Error) -> ChannelError {
+fn metadata_storage_error(path: &Path, error: &io::Error) -> ChannelError {
     let detail = format!("{}: {error}", path.display());
     ChannelError::new("stored metadata", ChannelErrorKind::LocalStorage, detail)
 }

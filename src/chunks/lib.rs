@@ -12,9 +12,10 @@ use std::{
 use fastcdc::v2020::FastCDC;
 use lockkeeper_core::{
     channel::index::{
-        AVERAGE_CHUNK_SIZE, Chunk, ChunkIndex, ChunkIndexBuilder, MAX_CHUNK_SIZE, MIN_CHUNK_SIZE,
+        AVERAGE_CHUNK_SIZE, ChunkIndex, ChunkIndexBuilder, ChunkIndexEntry, MAX_CHUNK_SIZE,
+        MIN_CHUNK_SIZE,
     },
-    digest::hex,
+    digest::encode_hex,
 };
 use sha2::{Digest as _, Sha256};
 use zstd::bulk::{Compressor, Decompressor};
@@ -22,7 +23,7 @@ use zstd::bulk::{Compressor, Decompressor};
 const READ_BUFFER_SIZE: usize = 1 << 20;
 /// The zstd compression level. It is high, because an image is compressed once and decompressed on
 /// every node.
-const COMPRESSION_LEVEL: i32 = 15;
+const ZSTD_COMPRESSION_LEVEL: i32 = 15;
 
 /// The result of packing a system image into a data file of compressed chunks.
 #[derive(Debug)]
@@ -68,10 +69,13 @@ pub fn split_into_chunks(
 ///
 /// # Errors
 /// Fails on I/O errors, or if the image has too many chunks.
-pub fn pack_image(image: &mut impl Read, data: &mut impl Write) -> io::Result<PackedImage> {
+pub fn pack_image_into_chunks(
+    image: &mut impl Read,
+    data: &mut impl Write,
+) -> io::Result<PackedImage> {
     let (mut builder, mut known) = (ChunkIndexBuilder::default(), HashMap::new());
     let (mut image_hash, mut data_hash) = (Sha256::new(), Sha256::new());
-    let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
+    let mut compressor = Compressor::new(ZSTD_COMPRESSION_LEVEL)?;
     split_into_chunks(image, |chunk| {
         image_hash.update(chunk);
         let digest = chunk_digest(chunk);
@@ -81,15 +85,19 @@ pub fn pack_image(image: &mut impl Read, data: &mut impl Write) -> io::Result<Pa
             let packed = compressor.compress(chunk)?;
             data_hash.update(&packed);
             data.write_all(&packed)?;
-            let number = builder.add_chunk(digest, chunk_length(chunk), chunk_length(&packed));
+            let number =
+                builder.add_chunk_to_data_file(digest, chunk_length(chunk), chunk_length(&packed));
             let number = number.map_err(io::Error::other)?;
             known.insert(digest, number);
             number
         };
-        builder.place_chunk(number).map_err(|why| io::Error::other(format!("the image {why}")))
+        builder
+            .place_chunk_in_image(number)
+            .map_err(|why| io::Error::other(format!("the image {why}")))
     })?;
     let index = builder.build().map_err(|why| io::Error::other(format!("the image {why}")))?;
-    let (sha256, data_sha256) = (hex(&image_hash.finalize()), hex(&data_hash.finalize()));
+    let (sha256, data_sha256) =
+        (encode_hex(&image_hash.finalize()), encode_hex(&data_hash.finalize()));
     Ok(PackedImage { index, sha256, data_sha256 })
 }
 
@@ -130,7 +138,7 @@ impl ChunkUnpacker {
     /// against its index entry.
     pub fn unpack(
         &mut self,
-        chunk: &Chunk,
+        chunk: &ChunkIndexEntry,
         packed: &[u8],
         output: &mut [u8],
     ) -> Result<(), UnpackError> {
@@ -185,16 +193,16 @@ mod tests {
         let part = pseudo_random_bytes(9, 700_000);
         let image = [part.as_slice(), &vec![0; 500_000], &part].concat();
         let (mut one, mut other) = (Vec::new(), Vec::new());
-        let packed = pack_image(&mut image.as_slice(), &mut one).unwrap();
-        pack_image(&mut image.as_slice(), &mut other).unwrap();
+        let packed = pack_image_into_chunks(&mut image.as_slice(), &mut one).unwrap();
+        pack_image_into_chunks(&mut image.as_slice(), &mut other).unwrap();
         assert_eq!(one, other);
         assert!(one.len() < part.len(), "{} bytes", one.len());
         assert_eq!(packed.index.data_file_size(), one.len() as u64);
         assert_eq!(packed.index.image_size(), image.len() as u64);
-        assert_eq!(packed.data_sha256, hex(&Sha256::digest(&one)));
+        assert_eq!(packed.data_sha256, encode_hex(&Sha256::digest(&one)));
         let mut unpacker = ChunkUnpacker::new().unwrap();
         let mut restored: Vec<u8> = Vec::new();
-        for (number, _) in packed.index.placements() {
+        for (number, _) in packed.index.chunk_offsets_in_image() {
             let chunk = &packed.index.chunks()[number as usize];
             let from = usize::try_from(chunk.offset).unwrap();
             let text = &one[from..from + chunk.compressed_length as usize];
@@ -203,35 +211,38 @@ mod tests {
             unpacker.unpack(chunk, text, &mut restored[begin..]).unwrap();
         }
         assert!(restored == image);
-        assert_eq!(packed.sha256, hex(&Sha256::digest(&image)));
+        assert_eq!(packed.sha256, encode_hex(&Sha256::digest(&image)));
     }
 
     #[test]
     fn unpacking_rejects_a_wrong_length_or_digest() {
         let original = vec![7; 30_000];
         let packed = Compressor::new(3).unwrap().compress(&original).unwrap();
-        let right = Chunk {
+        let right = ChunkIndexEntry {
             digest: chunk_digest(&original),
             length: 30_000,
             compressed_length: chunk_length(&packed),
             offset: 0,
         };
-        let unpack = |chunk: Chunk, packed: &[u8]| {
+        let unpack = |chunk: ChunkIndexEntry, packed: &[u8]| {
             let mut output = vec![0; chunk.length as usize];
             ChunkUnpacker::new().unwrap().unpack(&chunk, packed, &mut output).map(|()| output)
         };
         assert_eq!(unpack(right, &packed).unwrap(), original);
         let error_for =
-            |chunk: Chunk, packed: &[u8]| unpack(chunk, packed).unwrap_err().to_string();
+            |chunk: ChunkIndexEntry, packed: &[u8]| unpack(chunk, packed).unwrap_err().to_string();
         assert!(
-            error_for(Chunk { length: 29_999, ..right }, &packed)
+            error_for(ChunkIndexEntry { length: 29_999, ..right }, &packed)
                 .contains("cannot be decompressed")
         );
         assert!(
-            error_for(Chunk { length: 30_001, ..right }, &packed)
+            error_for(ChunkIndexEntry { length: 30_001, ..right }, &packed)
                 .contains("30000 bytes instead of")
         );
-        assert!(error_for(Chunk { digest: [0; 32], ..right }, &packed).contains("digest differs"));
+        assert!(
+            error_for(ChunkIndexEntry { digest: [0; 32], ..right }, &packed)
+                .contains("digest differs")
+        );
         assert!(error_for(right, &packed[..9]).contains("cannot be decompressed"));
         assert!(error_for(right, b"").contains("30000"));
     }

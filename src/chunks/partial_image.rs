@@ -15,10 +15,10 @@ use rustix::fs::{SeekFrom, fstatvfs, seek};
 use super::{chunk_digest, split_into_chunks, wire::ChunkReader};
 
 /// Free disk space is checked again after this many bytes have been written.
-const SPACE_CHECK_INTERVAL: u64 = 4 * 1024 * 1024;
+const BYTES_BETWEEN_FREE_SPACE_CHECKS: u64 = 4 * 1024 * 1024;
 
 /// Adjacent chunks are combined into one write of up to this many bytes.
-const MAX_WRITE_SIZE: usize = 1024 * 1024;
+const MAX_COMBINED_WRITE_SIZE: usize = 1024 * 1024;
 
 /// A system image file that is being assembled from chunks.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl<'a> PartialImage<'a> {
     /// at least `min_free_bytes` free on the file system.
     pub fn new(index: &'a ChunkIndex, file: File, min_free_bytes: u64) -> io::Result<Self> {
         file.set_len(index.image_size())?;
-        let mut placements: Vec<_> = index.placements().collect();
+        let mut placements: Vec<_> = index.chunk_offsets_in_image().collect();
         placements.sort_unstable();
         let present = vec![false; index.chunks().len()];
         Ok(Self { index, file, placements, present, min_free_bytes, write_budget: 0 })
@@ -57,7 +57,7 @@ impl<'a> PartialImage<'a> {
         seek(&self.file, SeekFrom::Start(0))?;
         let mut source = BufReader::with_capacity(1 << 20, &self.file);
         let mut block = vec![0; MAX_CHUNK_SIZE];
-        for (number, _) in self.index.placements() {
+        for (number, _) in self.index.chunk_offsets_in_image() {
             let chunk = &self.index.chunks()[number as usize];
             let block = &mut block[..chunk.length as usize];
             source.read_exact(block)?;
@@ -99,16 +99,18 @@ impl<'a> PartialImage<'a> {
     ) -> io::Result<()> {
         let mut reader =
             ChunkReader::new(self.index, BufReader::with_capacity(MAX_CHUNK_SIZE, source));
-        let (mut buffer, mut begin) = (Vec::with_capacity(MAX_WRITE_SIZE), 0);
+        let (mut buffer, mut begin) = (Vec::with_capacity(MAX_COMBINED_WRITE_SIZE), 0);
         let result = loop {
             let (number, chunk) = match reader.read_chunk() {
                 Ok(Some(next)) => next,
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error),
             };
-            let places = self.placement_range(number);
+            let places = self.placement_indices_of_chunk(number);
             let first = self.placements[places.start].1;
-            if first != begin + buffer.len() as u64 || buffer.len() + chunk.len() > MAX_WRITE_SIZE {
+            if first != begin + buffer.len() as u64
+                || buffer.len() + chunk.len() > MAX_COMBINED_WRITE_SIZE
+            {
                 self.write_at(&buffer, begin)?;
                 buffer.clear();
                 begin = first;
@@ -127,14 +129,14 @@ impl<'a> PartialImage<'a> {
         Ok(())
     }
 
-    fn placement_range(&self, number: u32) -> Range<usize> {
+    fn placement_indices_of_chunk(&self, number: u32) -> Range<usize> {
         let first = self.placements.partition_point(|(known, _)| *known < number);
         let end = self.placements.partition_point(|(known, _)| *known <= number);
         first..end
     }
 
     fn write_chunk(&mut self, number: u32, chunk: &[u8]) -> io::Result<()> {
-        for place in self.placement_range(number) {
+        for place in self.placement_indices_of_chunk(number) {
             self.write_at(chunk, self.placements[place].1)?;
         }
         self.present[number as usize] = true;
@@ -152,7 +154,8 @@ impl<'a> PartialImage<'a> {
         if self.write_budget < bytes {
             let stat = fstatvfs(&self.file)?;
             let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-            self.write_budget = free.saturating_sub(self.min_free_bytes).min(SPACE_CHECK_INTERVAL);
+            self.write_budget =
+                free.saturating_sub(self.min_free_bytes).min(BYTES_BETWEEN_FREE_SPACE_CHECKS);
             if self.write_budget < bytes {
                 let why = format!("only {} MiB are free", free / (1024 * 1024));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, why));
@@ -170,7 +173,7 @@ impl<'a> PartialImage<'a> {
 
     /// Returns the numbers of the missing chunks as half-open ranges.
     #[must_use]
-    pub fn missing_ranges(&self) -> Vec<(u32, u32)> {
+    pub fn missing_chunk_ranges(&self) -> Vec<(u32, u32)> {
         let missing = self.present.iter().zip(0..).filter(|(had, _)| !**had);
         collapse_into_ranges(missing.map(|(_, number)| number))
     }
@@ -181,7 +184,9 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::{pack_image, tests::pseudo_random_bytes, wire::END_MARKER};
+    use crate::{
+        pack_image_into_chunks, tests::pseudo_random_bytes, wire::CHUNK_STREAM_END_MARKER,
+    };
 
     struct PartialImageFixture {
         dir: tempfile::TempDir,
@@ -193,11 +198,12 @@ mod tests {
         fn new() -> Self {
             let part = pseudo_random_bytes(3, 600_000);
             let image = [part.as_slice(), &vec![0; 300_000], &part].concat();
-            let index = pack_image(&mut image.as_slice(), &mut io::sink()).unwrap().index;
+            let index =
+                pack_image_into_chunks(&mut image.as_slice(), &mut io::sink()).unwrap().index;
             Self { dir: tempfile::tempdir().unwrap(), image, index }
         }
 
-        fn open(&self) -> PartialImage<'_> {
+        fn open_partial_image(&self) -> PartialImage<'_> {
             let path = self.dir.path().join("image");
             let mut options = File::options();
             let file = options.read(true).write(true).create(true).truncate(false).open(path);
@@ -205,16 +211,20 @@ mod tests {
         }
 
         /// Returns the stream that the agent would send for the given chunk ranges.
-        fn stream(&self, ranges: &[(u32, u32)]) -> Vec<u8> {
+        fn build_chunk_stream(&self, ranges: &[(u32, u32)]) -> Vec<u8> {
             let mut stream = Vec::new();
             for number in ranges.iter().flat_map(|(from, end)| *from..*end) {
                 let chunk = &self.index.chunks()[number as usize];
-                let (_, at) = self.index.placements().find(|(known, _)| *known == number).unwrap();
+                let (_, at) = self
+                    .index
+                    .chunk_offsets_in_image()
+                    .find(|(known, _)| *known == number)
+                    .unwrap();
                 let at = usize::try_from(at).unwrap();
                 stream.extend(number.to_be_bytes());
                 stream.extend(&self.image[at..at + chunk.length as usize]);
             }
-            stream.extend(END_MARKER.to_be_bytes());
+            stream.extend(CHUNK_STREAM_END_MARKER.to_be_bytes());
             stream
         }
 
@@ -226,18 +236,18 @@ mod tests {
     #[test]
     fn interrupted_transfer_resumes_from_the_chunks_on_disk() {
         let case = PartialImageFixture::new();
-        let mut file = case.open();
+        let mut file = case.open_partial_image();
         file.scan_existing_chunks().unwrap();
-        let all = file.missing_ranges();
+        let all = file.missing_chunk_ranges();
         assert_eq!(all, [(0, u32::try_from(case.index.chunks().len()).unwrap())]);
-        let stream = case.stream(&all);
+        let stream = case.build_chunk_stream(&all);
         let cut = file.receive_chunks(&stream[..stream.len() / 2], &mut |_| {}).unwrap_err();
         assert!(cut.to_string().contains("ended early"), "{cut}");
-        let mut file = case.open();
+        let mut file = case.open_partial_image();
         file.scan_existing_chunks().unwrap();
-        let left = file.missing_ranges();
+        let left = file.missing_chunk_ranges();
         assert!(left[0].0 > all[0].1 / 3, "{left:?}");
-        file.receive_chunks(case.stream(&left).as_slice(), &mut |_| {}).unwrap();
+        file.receive_chunks(case.build_chunk_stream(&left).as_slice(), &mut |_| {}).unwrap();
         assert!(case.file_matches_image());
     }
 
@@ -246,30 +256,38 @@ mod tests {
         let case = PartialImageFixture::new();
         let other = case.dir.path().join("other");
         fs::write(&other, [b"before".as_slice(), &case.image[..550_000]].concat()).unwrap();
-        let mut file = case.open();
+        let mut file = case.open_partial_image();
         file.copy_chunks_from(&other).unwrap();
         let count =
             |ranges: &[(u32, u32)]| ranges.iter().map(|(from, end)| end - from).sum::<u32>();
-        let missing = count(&file.missing_ranges());
+        let missing = count(&file.missing_chunk_ranges());
         assert!(missing < count(&[(0, u32::try_from(case.index.chunks().len()).unwrap())]) / 2);
-        file.receive_chunks(case.stream(&file.missing_ranges()).as_slice(), &mut |_| {}).unwrap();
+        file.receive_chunks(
+            case.build_chunk_stream(&file.missing_chunk_ranges()).as_slice(),
+            &mut |_| {},
+        )
+        .unwrap();
         assert!(case.file_matches_image());
         // Corrupt one byte of the image file.
         let path = case.dir.path().join("image");
         File::options().write(true).open(path).unwrap().write_all_at(b"!", 1_000).unwrap();
-        let mut file = case.open();
+        let mut file = case.open_partial_image();
         file.scan_existing_chunks().unwrap();
-        assert_eq!(count(&file.missing_ranges()), 1);
-        file.receive_chunks(case.stream(&file.missing_ranges()).as_slice(), &mut |_| {}).unwrap();
+        assert_eq!(count(&file.missing_chunk_ranges()), 1);
+        file.receive_chunks(
+            case.build_chunk_stream(&file.missing_chunk_ranges()).as_slice(),
+            &mut |_| {},
+        )
+        .unwrap();
         assert!(case.file_matches_image());
     }
 
     #[test]
     fn unknown_or_out_of_order_chunks_abort_the_transfer() {
         let case = PartialImageFixture::new();
-        let mut file = case.open();
+        let mut file = case.open_partial_image();
         let all = [(0, u32::try_from(case.index.chunks().len()).unwrap())];
-        let good = case.stream(&all);
+        let good = case.build_chunk_stream(&all);
         let mut error_for =
             |text: &[u8]| file.receive_chunks(text, &mut |_| {}).unwrap_err().to_string();
         let unknown = [7_000_000_u32.to_be_bytes().as_slice(), &good].concat();
@@ -288,8 +306,8 @@ mod tests {
         let all = [(0, u32::try_from(case.index.chunks().len()).unwrap())];
         let path = case.dir.path().join("image");
         let mut ends = Vec::new();
-        let stream = case.stream(&all);
-        let mut file = case.open();
+        let stream = case.build_chunk_stream(&all);
+        let mut file = case.open_partial_image();
         let mut complete = |end| {
             let contents = fs::read(&path).unwrap();
             let end = usize::try_from(end).unwrap();
@@ -306,11 +324,14 @@ mod tests {
         let case = PartialImageFixture::new();
         let other = case.dir.path().join("other");
         fs::write(&other, &case.image).unwrap();
-        let mut file = PartialImage { min_free_bytes: u64::MAX, ..case.open() };
+        let mut file = PartialImage { min_free_bytes: u64::MAX, ..case.open_partial_image() };
         let error = file.copy_chunks_from(&other).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
         let error = file
-            .receive_chunks(case.stream(&file.missing_ranges()).as_slice(), &mut |_| {})
+            .receive_chunks(
+                case.build_chunk_stream(&file.missing_chunk_ranges()).as_slice(),
+                &mut |_| {},
+            )
             .unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
         let data = fs::metadata(case.dir.path().join("image")).unwrap();

@@ -20,7 +20,7 @@ use rustix::pipe::fcntl_setpipe_size;
 use tokio::net::unix::pipe::Sender;
 
 /// The value that marks the end of the stream in place of a chunk number.
-pub const END_MARKER: u32 = u32::MAX;
+pub const CHUNK_STREAM_END_MARKER: u32 = u32::MAX;
 
 /// The largest pipe buffer that an unprivileged process may request, in bytes
 /// (`/proc/sys/fs/pipe-max-size`).
@@ -28,7 +28,7 @@ const PIPE_BUFFER_SIZE: usize = 1 << 20;
 
 /// Wraps the write end of the chunk pipe. Enlarges the pipe's buffer to the maximum, because one
 /// side blocks whenever the buffer is full or empty. Fails if `end` is not a pipe.
-pub fn pipe_sender(end: OwnedFd) -> io::Result<Sender> {
+pub fn chunk_pipe_sender(end: OwnedFd) -> io::Result<Sender> {
     if let Err(error) = fcntl_setpipe_size(&end, PIPE_BUFFER_SIZE) {
         tracing::debug!("cannot enlarge the pipe buffer: {error}");
     }
@@ -60,7 +60,7 @@ impl<'a, R: Read> ChunkReader<'a, R> {
         let mut number = [0; 4];
         self.source.read_exact(&mut number).map_err(describe_early_eof)?;
         let number = u32::from_be_bytes(number);
-        if number == END_MARKER {
+        if number == CHUNK_STREAM_END_MARKER {
             return Ok(None);
         }
         let Some(known) = self.index.chunks().get(number as usize) else {

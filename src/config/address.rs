@@ -6,17 +6,17 @@ use url::Url;
 
 use super::{
     error::ConfigErrorKind,
-    reader::{Reader, TomlNode},
-    value::{ValueProblem, read_parsed, string_list_reader},
+    reader::{ConfigFileReader, TomlNode},
+    value::{ValueProblem, read_and_parse_string, string_list_reader},
 };
 
 /// Reads `etcd.endpoints`: at least one URL, either all `http` or all `https`.
-pub(super) fn read_endpoints(
-    reader: &mut Reader<'_>,
+pub(super) fn read_etcd_endpoints(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Vec<String>> {
-    let endpoints = string_list_reader(check_endpoint)(reader, key, node)?;
+    let endpoints = string_list_reader(validate_etcd_endpoint)(reader, key, node)?;
     let trim_slash = |url: &String| url.trim_end_matches('/').to_owned();
     let endpoints: Vec<String> = endpoints.iter().map(trim_slash).collect();
     if endpoints.is_empty() {
@@ -24,7 +24,8 @@ pub(super) fn read_endpoints(
         reader.report_error(ConfigErrorKind::BadValue, key, node, "has no endpoint", help);
         return None;
     }
-    if uses_tls(&endpoints) && !endpoints.iter().all(|url| url.starts_with("https://")) {
+    if any_endpoint_uses_tls(&endpoints) && !endpoints.iter().all(|url| url.starts_with("https://"))
+    {
         let help = "use https:// for all endpoints, so that no traffic is unencrypted";
         reader.report_error(
             ConfigErrorKind::BadValue,
@@ -40,11 +41,13 @@ pub(super) fn read_endpoints(
 
 /// Reads a server's base URL. An empty string means unset.
 pub(super) fn read_base_url(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<String> {
-    read_parsed(reader, key, node, |text| parse_base_url("https://monitoring.example.com", text))
+    read_and_parse_string(reader, key, node, |text| {
+        parse_base_url("https://monitoring.example.com", text)
+    })
 }
 
 fn parse_base_url(example: &str, text: &str) -> Result<String, ValueProblem> {
@@ -67,7 +70,7 @@ fn parse_base_url(example: &str, text: &str) -> Result<String, ValueProblem> {
 }
 
 /// Validates one entry of `channel.urls`.
-pub(super) fn check_channel_url(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_channel_url(text: &str) -> Result<(), ValueProblem> {
     let example = "https://www.example.com/channel";
     if text.is_empty() {
         let help = format!("write {example:?}, or [] for none");
@@ -83,9 +86,9 @@ pub(super) fn check_channel_url(text: &str) -> Result<(), ValueProblem> {
 /// means unset.
 pub(super) fn full_url_reader(
     example: &'static str,
-) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<String> {
+) -> impl Fn(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<String> {
     move |reader, key, node| {
-        read_parsed(reader, key, node, |text| {
+        read_and_parse_string(reader, key, node, |text| {
             let base = parse_base_url(example, text)?;
             if base.is_empty() || Url::parse(&base).is_ok() {
                 return Ok(base);
@@ -97,11 +100,11 @@ pub(super) fn full_url_reader(
 
 /// Reads `fleet_lock.url`. An empty string means unset.
 pub(super) fn read_fleet_lock_url(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<String> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         let rest = &parse_base_url("https://lock.example.com", text)?;
         if rest.trim_end_matches('/').ends_with("/v1") || rest.contains("/v1/") {
             let help =
@@ -114,11 +117,11 @@ pub(super) fn read_fleet_lock_url(
 }
 
 /// Returns whether any of the endpoints uses HTTPS.
-pub(super) fn uses_tls(endpoints: &[String]) -> bool {
+pub(super) fn any_endpoint_uses_tls(endpoints: &[String]) -> bool {
     endpoints.iter().any(|url| url.starts_with("https://"))
 }
 
-fn check_endpoint(text: &str) -> Result<(), ValueProblem> {
+fn validate_etcd_endpoint(text: &str) -> Result<(), ValueProblem> {
     let help = || {
         let help =
             "write https://HOST:PORT or http://HOST:PORT, such as \"http://192.0.2.10:2379\"";
@@ -136,7 +139,7 @@ fn check_endpoint(text: &str) -> Result<(), ValueProblem> {
     {
         return Err((format!("{text:?} does not end in a port from 1 to 65535"), help()));
     }
-    if !is_host(host) {
+    if !is_host_name_or_ip(host) {
         return Err((format!("{text:?} has an invalid host name or address"), help()));
     }
     Ok(())
@@ -147,11 +150,11 @@ pub(super) fn is_host_and_port(text: &str) -> bool {
     let parts = text.rsplit_once(':').filter(|(_, port)| !port.contains(']'));
     parts.is_some_and(|(host, port)| {
         let digits = port.bytes().all(|byte| byte.is_ascii_digit());
-        digits && port.parse().is_ok_and(|port: u16| port > 0) && is_host(host)
+        digits && port.parse().is_ok_and(|port: u16| port > 0) && is_host_name_or_ip(host)
     })
 }
 
-fn is_host(host: &str) -> bool {
+fn is_host_name_or_ip(host: &str) -> bool {
     if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         return inner.parse::<Ipv6Addr>().is_ok();
     }
@@ -170,12 +173,12 @@ fn is_host(host: &str) -> bool {
 /// Reads `balancer.address`: an IP address or a host name, without a port. An empty string means
 /// unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn read_host(
-    reader: &mut Reader<'_>,
+pub(super) fn read_balancer_address(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<String>> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         let is_host_char = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
         if text.parse::<IpAddr>().is_ok() || text.chars().all(is_host_char) {
             return Ok((!text.is_empty()).then(|| text.to_owned()));

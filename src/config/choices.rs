@@ -5,7 +5,7 @@ use lockkeeper_core::reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMo
 /// A setting whose value is one of a fixed set of keywords.
 pub(super) trait KeywordSetting: Copy + 'static {
     /// The name of the setting in the error for an unknown keyword, as in `unknown strategy "x"`.
-    const DESCRIPTION: &'static str;
+    const NAME_IN_ERRORS: &'static str;
     const VARIANTS: &'static [Self];
 
     /// Returns the keyword that selects this variant in configuration files.
@@ -41,7 +41,7 @@ macro_rules! choices {
         }
 
         impl KeywordSetting for $name {
-            const DESCRIPTION: &'static str = $description;
+            const NAME_IN_ERRORS: &'static str = $description;
             const VARIANTS: &'static [Self] = &Self::ALL;
 
             fn keyword(self) -> &'static str {
@@ -208,7 +208,7 @@ choices! {
 }
 
 impl KeywordSetting for FastRebootMode {
-    const DESCRIPTION: &'static str = "fast reboot mode";
+    const NAME_IN_ERRORS: &'static str = "fast reboot mode";
     const VARIANTS: &'static [Self] = &Self::ALL;
 
     fn keyword(self) -> &'static str {
@@ -217,7 +217,7 @@ impl KeywordSetting for FastRebootMode {
 }
 
 impl KeywordSetting for StaleRestartMode {
-    const DESCRIPTION: &'static str = "restart mode";
+    const NAME_IN_ERRORS: &'static str = "restart mode";
     const VARIANTS: &'static [Self] = &Self::ALL;
 
     fn keyword(self) -> &'static str {

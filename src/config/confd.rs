@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::template::keys::absolute_key;
+use lockkeeper_core::template::keys::absolute_etcd_key;
 
 /// An error in loading template resources.
 #[derive(Debug, thiserror::Error)]
@@ -59,13 +59,13 @@ pub struct TemplateResource {
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ResourceFile {
-    template: TemplateSection,
+struct TemplateResourceToml {
+    template: ConfdTemplateSection,
 }
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TemplateSection {
+struct ConfdTemplateSection {
     src: PathBuf,
     dest: PathBuf,
     keys: Vec<String>,
@@ -83,7 +83,7 @@ struct TemplateSection {
 ///
 /// # Errors
 /// Fails if `conf.d` cannot be read or contains no resource files.
-pub fn load(
+pub fn load_template_resources(
     confdir: &Path,
     prefix: Option<&str>,
 ) -> Result<(Vec<TemplateResource>, Vec<ConfdError>), ConfdError> {
@@ -99,7 +99,7 @@ pub fn load(
     files.sort();
     let (mut resources, mut errors) = (Vec::new(), Vec::new());
     for file in files {
-        match load_resource(confdir, prefix, &file) {
+        match load_template_resource(confdir, prefix, &file) {
             Ok(resource) => resources.push(resource),
             Err(error) => errors.push(error),
         }
@@ -110,7 +110,7 @@ pub fn load(
     Ok((resources, errors))
 }
 
-fn load_resource(
+fn load_template_resource(
     confdir: &Path,
     prefix_override: Option<&str>,
     file: &Path,
@@ -118,20 +118,21 @@ fn load_resource(
     let path = || file.to_owned();
     let text =
         fs::read_to_string(file).map_err(|source| ConfdError::Read { path: path(), source })?;
-    let document: ResourceFile =
+    let document: TemplateResourceToml =
         toml::from_str(&text).map_err(|source| ConfdError::Syntax { path: path(), source })?;
-    let TemplateSection { src, dest, keys, prefix, mode, uid, gid, check_cmd, reload_cmd } =
+    let ConfdTemplateSection { src, dest, keys, prefix, mode, uid, gid, check_cmd, reload_cmd } =
         document.template;
     let invalid = |problem: &str| ConfdError::Value { path: path(), problem: problem.to_owned() };
     if !dest.is_absolute() || dest.file_name().is_none() {
         return Err(invalid("dest must be an absolute path to a file"));
     }
     let prefix = prefix_override.map_or(prefix, str::to_owned);
-    if keys.is_empty() || keys.iter().any(|key| absolute_key(&prefix, key).is_empty()) {
+    if keys.is_empty() || keys.iter().any(|key| absolute_etcd_key(&prefix, key).is_empty()) {
         return Err(invalid("keys must list at least one key, and must not include the root key"));
     }
     let mode = mode.map(|mode| {
-        parse_mode(&mode).ok_or_else(|| invalid("mode must be an octal string such as \"0644\""))
+        parse_octal_file_mode(&mode)
+            .ok_or_else(|| invalid("mode must be an octal string such as \"0644\""))
     });
     Ok(TemplateResource {
         file: path(),
@@ -148,7 +149,7 @@ fn load_resource(
 }
 
 /// Parses an octal file mode. The leading 0 is required.
-fn parse_mode(text: &str) -> Option<u32> {
+fn parse_octal_file_mode(text: &str) -> Option<u32> {
     let digits = text.strip_prefix('0').filter(|rest| !rest.starts_with('+'))?;
     u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o777)
 }

@@ -28,12 +28,12 @@ pub enum DurationError {
 impl DurationError {
     /// Returns a hint on how to correct the duration.
     #[must_use]
-    pub fn help(&self) -> String {
+    pub fn correction_hint(&self) -> String {
         match self {
             Self::NoUnit(number) => {
                 format!("write \"{number}s\", \"{number}m\", \"{number}h\" or \"{number}d\"")
             }
-            Self::UnknownUnit(unit) => match canonical_unit(unit) {
+            Self::UnknownUnit(unit) => match canonical_time_unit(unit) {
                 Some(known) => format!("did you mean \"{known}\"? Units are d, h, m, s and ms"),
                 None => "units are d, h, m, s and ms".to_owned(),
             },
@@ -48,7 +48,7 @@ impl DurationError {
 }
 
 /// Parses integers with units, larger units first: `45m`, `1h 30m`, `2 days`, `500ms`.
-pub fn parse(text: &str) -> Result<Duration, DurationError> {
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let mut rest = text.trim_ascii();
     if rest.is_empty() {
         return Err(DurationError::Empty);
@@ -62,7 +62,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         if number.is_empty() {
             return Err(DurationError::NoNumber(unit.to_owned()));
         }
-        let factor = millis_per_unit(number, unit)?;
+        let factor = millis_per_time_unit(number, unit)?;
         if factor >= smallest_so_far {
             return Err(DurationError::OutOfOrder(unit.to_owned()));
         }
@@ -81,18 +81,18 @@ fn split_while(text: &str, predicate: impl Fn(u8) -> bool) -> (&str, &str) {
     text.split_at(end)
 }
 
-fn millis_per_unit(number: &str, unit: &str) -> Result<u64, DurationError> {
+fn millis_per_time_unit(number: &str, unit: &str) -> Result<u64, DurationError> {
     if unit.is_empty() {
         return Err(DurationError::NoUnit(number.to_owned()));
     }
     // Reject `M`: systemd reads it as months, not minutes.
-    let known = canonical_unit(unit).filter(|_| unit != "M");
+    let known = canonical_time_unit(unit).filter(|_| unit != "M");
     let known = DURATION_UNITS.iter().find(|(name, _)| Some(*name) == known);
     known.map(|(_, length)| *length).ok_or_else(|| DurationError::UnknownUnit(unit.to_owned()))
 }
 
 /// Maps a spelling of a unit, such as `hours`, to its short form, such as `h`.
-fn canonical_unit(unit: &str) -> Option<&'static str> {
+fn canonical_time_unit(unit: &str) -> Option<&'static str> {
     match unit.to_ascii_lowercase().as_str() {
         "d" | "day" | "days" => Some("d"),
         "h" | "hr" | "hrs" | "hour" | "hours" => Some("h"),

@@ -7,41 +7,41 @@ use jiff::{
     civil::{Date, Time},
     tz::TimeZone,
 };
-use lockkeeper_core::window::{Freeze, MAX_WINDOW_LENGTH, Window};
+use lockkeeper_core::window::{MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow};
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
 use super::{
     error::ConfigErrorKind,
-    origin::{Located, Origin},
-    reader::{Reader, TomlNode},
+    origin::{ValueOrigin, ValueWithOrigin},
+    reader::{ConfigFileReader, TomlNode},
     show::{EffectiveValue, ToConfigValue},
     suggest,
-    times::{WindowDays, parse_clock_time, parse_days, parse_end_time},
-    value::{self, ValueProblem, duration_reader, read_parsed},
-    zones::zone_name,
+    times::{WindowDays, parse_clock_time, parse_window_days, parse_window_end_time},
+    value::{self, ValueProblem, duration_reader, read_and_parse_string},
+    zones::time_zone_name,
 };
 
 /// A parsed `[[window]]` entry, with the origin of each value.
 #[derive(Clone)]
-pub(super) struct WindowEntry {
-    days: Located<WindowDays>,
-    start: Located<Time>,
-    end: Option<Located<Time>>,
-    pub(super) length: Located<Duration>,
-    zone: Located<TimeZone>,
+pub(super) struct MaintenanceWindowEntry {
+    days: ValueWithOrigin<WindowDays>,
+    start: ValueWithOrigin<Time>,
+    end: Option<ValueWithOrigin<Time>>,
+    pub(super) length: ValueWithOrigin<Duration>,
+    zone: ValueWithOrigin<TimeZone>,
 }
 
 /// A parsed `[[freeze]]` entry, with the origin of each value.
 #[derive(Clone)]
 pub(super) struct FreezeEntry {
-    from: Located<Date>,
-    to: Located<Date>,
-    zone: Located<TimeZone>,
-    reason: Located<String>,
+    from: ValueWithOrigin<Date>,
+    to: ValueWithOrigin<Date>,
+    zone: ValueWithOrigin<TimeZone>,
+    reason: ValueWithOrigin<String>,
 }
 
-impl WindowEntry {
+impl MaintenanceWindowEntry {
     pub(super) const KEYS: &[&str] =
         &["window.days", "window.start", "window.length", "window.end", "window.time_zone"];
 
@@ -56,8 +56,8 @@ impl WindowEntry {
         first.into_iter().chain(end).chain([zone])
     }
 
-    pub(super) fn into_window(self) -> Window {
-        Window {
+    pub(super) fn into_window(self) -> MaintenanceWindow {
+        MaintenanceWindow {
             days: self.days.value.weekly,
             monthly: self.days.value.monthly,
             start: self.start.value,
@@ -81,8 +81,8 @@ impl FreezeEntry {
         ]
     }
 
-    pub(super) fn into_freeze(self) -> Freeze {
-        Freeze {
+    pub(super) fn into_freeze(self) -> MaintenanceFreeze {
+        MaintenanceFreeze {
             from: self.from.value,
             to: self.to.value,
             zone: self.zone.value,
@@ -92,44 +92,57 @@ impl FreezeEntry {
 }
 
 /// Reads one `[[window]]` entry.
-pub(super) fn read_window(
-    reader: &mut Reader<'_>,
+pub(super) fn read_window_entry(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     table: &DeTable<'_>,
-) -> Option<WindowEntry> {
-    let all_known = check_known_keys(reader, key, table, WindowEntry::KEYS);
+) -> Option<MaintenanceWindowEntry> {
+    let all_known = check_entry_keys_known(reader, key, table, MaintenanceWindowEntry::KEYS);
     let length = duration_reader(Duration::from_millis(1), MAX_WINDOW_LENGTH);
-    let every_day = |_: &Reader<'_>| Located::built_in(WindowDays::daily());
-    let days = read_optional(reader, key, table, "days", read_days, every_day);
-    let start = read_required(reader, key, node, table, "start", read_start);
+    let every_day =
+        |_: &ConfigFileReader<'_>| ValueWithOrigin::built_in_default(WindowDays::daily());
+    let days = read_optional_key(reader, key, table, "days", read_window_days, every_day);
+    let start = read_required_key(reader, key, node, table, "start", read_window_start);
     let (end, length) = match table.get("end") {
-        None => (Some(None), read_required(reader, key, node, table, "length", length)),
+        None => (Some(None), read_required_key(reader, key, node, table, "length", length)),
         Some(end_node) => {
-            let end = reader.located(&format!("{key}.end"), end_node, read_end);
+            let end = reader.read_with_location(&format!("{key}.end"), end_node, read_window_end);
             let mut computed =
-                length_from_end(reader, key, end_node, (start.as_ref(), end.as_ref()));
+                window_length_from_end(reader, key, end_node, (start.as_ref(), end.as_ref()));
             if table.contains_key("length") {
-                let given = read_required(reader, key, node, table, "length", length);
+                let given = read_required_key(reader, key, node, table, "length", length);
                 computed = computed.filter(|computed| {
-                    check_length_matches_end(reader, key, end_node, (given.as_ref(), computed))
+                    check_window_length_matches_end(
+                        reader,
+                        key,
+                        end_node,
+                        (given.as_ref(), computed),
+                    )
                 });
             }
             (end.map(Some), computed)
         }
     };
-    let zone = read_optional(reader, key, table, "time_zone", read_zone, default_zone);
-    let entry = WindowEntry { days: days?, start: start?, length: length?, end: end?, zone: zone? };
+    let zone =
+        read_optional_key(reader, key, table, "time_zone", read_time_zone, default_time_zone);
+    let entry = MaintenanceWindowEntry {
+        days: days?,
+        start: start?,
+        length: length?,
+        end: end?,
+        zone: zone?,
+    };
     all_known.then_some(entry)
 }
 
 /// Computes a window's length from its start and end times, assuming no clock change that day.
-fn length_from_end(
-    reader: &mut Reader<'_>,
+fn window_length_from_end(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     end_node: &TomlNode<'_>,
-    (start, end): (Option<&Located<Time>>, Option<&Located<Time>>),
-) -> Option<Located<Duration>> {
+    (start, end): (Option<&ValueWithOrigin<Time>>, Option<&ValueWithOrigin<Time>>),
+) -> Option<ValueWithOrigin<Duration>> {
     let (start, end) = start.zip(end)?;
     let minutes = |time: Time| i32::from(time.hour()) * 60 + i32::from(time.minute());
     let length = (minutes(end.value) - minutes(start.value)).rem_euclid(24 * 60);
@@ -145,16 +158,16 @@ fn length_from_end(
         return None;
     }
     let value = Duration::from_secs(u64::from(length.unsigned_abs()) * 60);
-    Some(Located { value, origin: end.origin.clone() })
+    Some(ValueWithOrigin { value, origin: end.origin.clone() })
 }
 
 /// Returns whether a window's explicit `length` matches the length implied by its `end`, and
 /// reports a conflict if they differ.
-fn check_length_matches_end(
-    reader: &mut Reader<'_>,
+fn check_window_length_matches_end(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     end_node: &TomlNode<'_>,
-    (given, computed): (Option<&Located<Duration>>, &Located<Duration>),
+    (given, computed): (Option<&ValueWithOrigin<Duration>>, &ValueWithOrigin<Duration>),
 ) -> bool {
     let Some(given) = given else { return false };
     let same = given.value == computed.value;
@@ -173,18 +186,19 @@ fn check_length_matches_end(
 }
 
 /// Reads one `[[freeze]]` entry.
-pub(super) fn read_freeze(
-    reader: &mut Reader<'_>,
+pub(super) fn read_freeze_entry(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     table: &DeTable<'_>,
 ) -> Option<FreezeEntry> {
-    let all_known = check_known_keys(reader, key, table, FreezeEntry::KEYS);
-    let from = read_required(reader, key, node, table, "from", read_date);
-    let to = read_required(reader, key, node, table, "to", read_date);
-    let zone = read_optional(reader, key, table, "time_zone", read_zone, default_zone);
-    let reason = read_optional(reader, key, table, "reason", value::read_string, |_| {
-        Located::built_in("frozen dates".to_owned())
+    let all_known = check_entry_keys_known(reader, key, table, FreezeEntry::KEYS);
+    let from = read_required_key(reader, key, node, table, "from", read_date);
+    let to = read_required_key(reader, key, node, table, "to", read_date);
+    let zone =
+        read_optional_key(reader, key, table, "time_zone", read_time_zone, default_time_zone);
+    let reason = read_optional_key(reader, key, table, "reason", value::read_string, |_| {
+        ValueWithOrigin::built_in_default("frozen dates".to_owned())
     });
     let entry = FreezeEntry { from: from?, to: to?, zone: zone?, reason: reason? };
     if entry.from.value > entry.to.value {
@@ -205,8 +219,8 @@ pub(super) fn read_freeze(
 }
 
 /// Reports each unknown key in a list entry. Returns `true` if all keys are known.
-pub(super) fn check_known_keys(
-    reader: &mut Reader<'_>,
+pub(super) fn check_entry_keys_known(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     table: &DeTable<'_>,
     known: &'static [&'static str],
@@ -218,7 +232,7 @@ pub(super) fn check_known_keys(
             continue;
         }
         all_known = false;
-        let help = match suggest::closest_match(name.get_ref(), known_names()) {
+        let help = match suggest::closest_spelling_match(name.get_ref(), known_names()) {
             _ if name.get_ref() == "strategy" => {
                 "move it to the top of the file, above the first table".to_owned()
             }
@@ -230,17 +244,17 @@ pub(super) fn check_known_keys(
     all_known
 }
 
-pub(super) fn read_required<T>(
-    reader: &mut Reader<'_>,
+pub(super) fn read_required_key<T>(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     table: &DeTable<'_>,
     name: &str,
-    read: impl FnOnce(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<T>,
-) -> Option<Located<T>> {
+    read: impl FnOnce(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<T>,
+) -> Option<ValueWithOrigin<T>> {
     let path = format!("{key}.{name}");
     if let Some(value) = table.get(name) {
-        return reader.located(&path, value, read);
+        return reader.read_with_location(&path, value, read);
     }
     let help = match name {
         "start" => "add start = \"02:00\"",
@@ -252,27 +266,34 @@ pub(super) fn read_required<T>(
     None
 }
 
-pub(super) fn read_optional<T>(
-    reader: &mut Reader<'_>,
+pub(super) fn read_optional_key<T>(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     table: &DeTable<'_>,
     name: &str,
-    read: impl FnOnce(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<T>,
-    fallback: impl FnOnce(&Reader<'_>) -> Located<T>,
-) -> Option<Located<T>> {
+    read: impl FnOnce(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<T>,
+    fallback: impl FnOnce(&ConfigFileReader<'_>) -> ValueWithOrigin<T>,
+) -> Option<ValueWithOrigin<T>> {
     match table.get(name) {
-        Some(value) => reader.located(&format!("{key}.{name}"), value, read),
+        Some(value) => reader.read_with_location(&format!("{key}.{name}"), value, read),
         None => Some(fallback(reader)),
     }
 }
 
-fn default_zone(reader: &Reader<'_>) -> Located<TimeZone> {
-    let system = reader.zones.system();
-    Located { value: system.zone.clone(), origin: Origin::SystemZone(system.origin.clone()) }
+fn default_time_zone(reader: &ConfigFileReader<'_>) -> ValueWithOrigin<TimeZone> {
+    let system = reader.zones.cached_system_zone();
+    ValueWithOrigin {
+        value: system.zone.clone(),
+        origin: ValueOrigin::SystemZone(system.origin.clone()),
+    }
 }
 
 /// Reads a window's `days` from a string or a list of strings, sorted and without duplicates.
-fn read_days(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<WindowDays> {
+fn read_window_days(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<WindowDays> {
     let parts: Vec<&TomlNode<'_>> = match node.get_ref() {
         DeValue::Array(array) => array.iter().collect(),
         _ => vec![node],
@@ -283,22 +304,32 @@ fn read_days(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<
         return None;
     }
     // Read every element before failing, so that all errors are reported.
-    let read: Vec<_> =
-        parts.into_iter().map(|part| read_parsed(reader, key, part, parse_days)).collect();
+    let read: Vec<_> = parts
+        .into_iter()
+        .map(|part| read_and_parse_string(reader, key, part, parse_window_days))
+        .collect();
     Some(WindowDays::merge(read.into_iter().collect::<Option<Vec<_>>>()?))
 }
 
 /// Reads a window's `start`, given as a string such as `"02:00"` or as a TOML local time.
-fn read_start(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Time> {
+fn read_window_start(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Time> {
     read_time(reader, key, node, parse_clock_time)
 }
 
-fn read_end(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Time> {
-    read_time(reader, key, node, parse_end_time)
+fn read_window_end(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Time> {
+    read_time(reader, key, node, parse_window_end_time)
 }
 
 fn read_time(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     parse: impl FnOnce(&str) -> Result<Time, ValueProblem>,
@@ -307,19 +338,19 @@ fn read_time(
         && native.date.is_none()
         && native.offset.is_none()
     {
-        return report_if_invalid(reader, key, node, parse(&native.to_string()));
+        return report_if_value_invalid(reader, key, node, parse(&native.to_string()));
     }
-    read_parsed(reader, key, node, parse)
+    read_and_parse_string(reader, key, node, parse)
 }
 
 /// Reads a date, given as a string such as `"2026-12-20"` or as a TOML local date.
-fn read_date(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Date> {
+fn read_date(reader: &mut ConfigFileReader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Date> {
     if let DeValue::Datetime(native) = node.get_ref()
         && native.time.is_none()
     {
-        return report_if_invalid(reader, key, node, parse_date(&native.to_string()));
+        return report_if_value_invalid(reader, key, node, parse_date(&native.to_string()));
     }
-    read_parsed(reader, key, node, parse_date)
+    read_and_parse_string(reader, key, node, parse_date)
 }
 
 /// Parses a date in exactly the form `YYYY-MM-DD`.
@@ -332,17 +363,21 @@ fn parse_date(text: &str) -> Result<Date, ValueProblem> {
     })
 }
 
-fn read_zone(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<TimeZone> {
+fn read_time_zone(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<TimeZone> {
     let zones = reader.zones;
-    read_parsed(reader, key, node, |name| {
+    read_and_parse_string(reader, key, node, |name| {
         zones
             .resolve(name)
             .map_err(|help| (format!("unknown time zone {name:?}"), Some(help.to_string())))
     })
 }
 
-fn report_if_invalid<T>(
-    reader: &mut Reader<'_>,
+fn report_if_value_invalid<T>(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     result: Result<T, ValueProblem>,
@@ -364,6 +399,6 @@ impl ToConfigValue for Date {
 
 impl ToConfigValue for TimeZone {
     fn to_config_value(&self) -> Value {
-        Value::String(zone_name(self))
+        Value::String(time_zone_name(self))
     }
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::lock::semaphore::is_group_name;
+use lockkeeper_core::lock::semaphore::is_valid_lock_group_name;
 use toml::de::{DeTable, DeValue};
 
 use super::{
@@ -18,18 +18,18 @@ use super::{
     keys::{Fragment, MergedConfig, known_keys},
     layers,
     notify::NotifySettings,
-    origin::Located,
-    reader::{self, Reader, TomlNode},
+    origin::ValueWithOrigin,
+    reader::{self, ConfigFileReader, TomlNode},
     suggest,
-    value::{self, ValueProblem, duration_reader, read_parsed},
-    zones::ZoneResolver,
+    value::{self, ValueProblem, duration_reader, read_and_parse_string},
+    zones::TimeZoneResolver,
 };
 
-pub const CONFIG_PATH: &str = "/etc/lockkeeper-hub/hub.toml";
+pub const HUB_CONFIG_PATH: &str = "/etc/lockkeeper-hub/hub.toml";
 
 /// The backend in which the hub stores the lock's semaphores.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HubStoreKind {
+pub enum HubLockStoreKind {
     /// Store the semaphores in etcd, shared with the agents and with other hub instances.
     Etcd,
     /// Store the semaphores in a local file, for a fleet without etcd.
@@ -42,7 +42,7 @@ pub struct HubSettings {
     /// The address on which the hub serves the lock (default `127.0.0.1:3333`).
     pub listen: SocketAddr,
     /// The storage backend: `etcd` (the default) or `embedded`.
-    pub store: HubStoreKind,
+    pub store: HubLockStoreKind,
     /// A waiting client loses its place in the queue if it has not polled for this long. At least
     /// 2s; the default of 11m is twice Zincati's longest polling interval.
     pub ticket_ttl: Duration,
@@ -67,7 +67,7 @@ pub struct HubSettings {
     /// 1h; 0s means never).
     pub expected: Duration,
     /// The settings of the fleet's status page. If unset, the page is not served.
-    pub view: Option<HubViewSettings>,
+    pub view: Option<HubStatusPageSettings>,
     pub notify: NotifySettings,
 }
 
@@ -75,7 +75,7 @@ impl HubSettings {
     /// Returns the path of the notification outbox for the embedded store, or `None` if no
     /// notifications are configured.
     #[must_use]
-    pub fn outbox_path(&self) -> Option<PathBuf> {
+    pub fn notification_outbox_path(&self) -> Option<PathBuf> {
         (!self.notify.transports().is_empty())
             .then(|| self.embedded_path.with_extension("outbox.json"))
     }
@@ -83,7 +83,7 @@ impl HubSettings {
 
 /// `[view]`: the server for the fleet's status page and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HubViewSettings {
+pub struct HubStatusPageSettings {
     pub listen: SocketAddr,
     /// A file with the tokens that grant access to the page. Required unless `listen` is a loopback
     /// address.
@@ -104,7 +104,7 @@ pub struct HubTlsSettings {
 
 /// All of the hub's configuration keys except those in `[notify]`. The keys inside `groups` are
 /// arbitrary group names.
-pub const KEYS: &[&str] = &[
+pub const HUB_KEYS_WITHOUT_NOTIFY: &[&str] = &[
     "listen",
     "store",
     "ticket_ttl",
@@ -130,35 +130,38 @@ pub const KEYS: &[&str] = &[
 ];
 
 fn all_hub_keys() -> impl Iterator<Item = &'static str> {
-    KEYS.iter().copied().chain(known_keys().filter(|key| key.starts_with("notify.")))
+    HUB_KEYS_WITHOUT_NOTIFY
+        .iter()
+        .copied()
+        .chain(known_keys().filter(|key| key.starts_with("notify.")))
 }
 
 /// The values that the hub's configuration file sets, before defaults are applied.
 #[derive(Default)]
-struct HubFragment {
+struct HubConfigFragment {
     notify: Fragment,
-    expected: Option<Located<Duration>>,
-    view_listen: Option<Located<SocketAddr>>,
-    view_token_file: Option<Located<PathBuf>>,
-    listen: Option<Located<SocketAddr>>,
-    store: Option<Located<HubStoreKind>>,
-    ticket_ttl: Option<Located<Duration>>,
-    settle: Option<Located<Duration>>,
-    ask_again: Option<Located<Duration>>,
-    endpoints: Option<Located<Vec<String>>>,
-    prefix: Option<Located<String>>,
-    timeout: Option<Located<Duration>>,
-    etcd_ca_file: Option<Located<PathBuf>>,
-    etcd_cert_file: Option<Located<PathBuf>>,
-    etcd_key_file: Option<Located<PathBuf>>,
-    etcd_user: Option<Located<Option<String>>>,
-    etcd_password_file: Option<Located<PathBuf>>,
-    embedded_path: Option<Located<PathBuf>>,
-    groups: Option<Located<BTreeMap<String, u32>>>,
-    token_file: Option<Located<PathBuf>>,
-    cert_file: Option<Located<PathBuf>>,
-    key_file: Option<Located<PathBuf>>,
-    client_ca_file: Option<Located<PathBuf>>,
+    expected: Option<ValueWithOrigin<Duration>>,
+    view_listen: Option<ValueWithOrigin<SocketAddr>>,
+    view_token_file: Option<ValueWithOrigin<PathBuf>>,
+    listen: Option<ValueWithOrigin<SocketAddr>>,
+    store: Option<ValueWithOrigin<HubLockStoreKind>>,
+    ticket_ttl: Option<ValueWithOrigin<Duration>>,
+    settle: Option<ValueWithOrigin<Duration>>,
+    ask_again: Option<ValueWithOrigin<Duration>>,
+    endpoints: Option<ValueWithOrigin<Vec<String>>>,
+    prefix: Option<ValueWithOrigin<String>>,
+    timeout: Option<ValueWithOrigin<Duration>>,
+    etcd_ca_file: Option<ValueWithOrigin<PathBuf>>,
+    etcd_cert_file: Option<ValueWithOrigin<PathBuf>>,
+    etcd_key_file: Option<ValueWithOrigin<PathBuf>>,
+    etcd_user: Option<ValueWithOrigin<Option<String>>>,
+    etcd_password_file: Option<ValueWithOrigin<PathBuf>>,
+    embedded_path: Option<ValueWithOrigin<PathBuf>>,
+    groups: Option<ValueWithOrigin<BTreeMap<String, u32>>>,
+    token_file: Option<ValueWithOrigin<PathBuf>>,
+    cert_file: Option<ValueWithOrigin<PathBuf>>,
+    key_file: Option<ValueWithOrigin<PathBuf>>,
+    client_ca_file: Option<ValueWithOrigin<PathBuf>>,
 }
 
 const fn secs(count: u64) -> Duration {
@@ -168,28 +171,28 @@ const fn secs(count: u64) -> Duration {
 const DAY: Duration = secs(24 * 3600);
 
 /// Loads the hub's configuration from `path`. If the file does not exist, the defaults apply.
-pub fn load(path: &Path) -> Result<HubSettings, ConfigErrors> {
+pub fn load_hub_settings(path: &Path) -> Result<HubSettings, ConfigErrors> {
     let mut errors = Vec::new();
     let missing = std::fs::symlink_metadata(path)
         .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
-    let layer = if missing { None } else { layers::read_layer(path, &mut errors) };
+    let layer = if missing { None } else { layers::read_config_layer(path, &mut errors) };
     let file: Arc<Path> = Arc::from(path);
-    let mut fragment = HubFragment::default();
+    let mut fragment = HubConfigFragment::default();
     if let Some(layer) = layer {
-        errors.extend(reader::parse_toml(
+        errors.extend(reader::parse_and_walk_toml(
             &file,
             &layer.text,
-            &ZoneResolver::new(Path::new("/")),
-            |reader, table| read_table(reader, &mut fragment, table, ""),
+            &TimeZoneResolver::new(Path::new("/")),
+            |reader, table| read_hub_config_table(reader, &mut fragment, table, ""),
         ));
     }
     errors.extend(fragment.find_conflicts(&file));
     if errors.is_empty() { Ok(fragment.into_settings()) } else { Err(ConfigErrors(errors)) }
 }
 
-fn read_table(
-    reader: &mut Reader<'_>,
-    fragment: &mut HubFragment,
+fn read_hub_config_table(
+    reader: &mut ConfigFileReader<'_>,
+    fragment: &mut HubConfigFragment,
     table: &DeTable<'_>,
     prefix: &str,
 ) {
@@ -201,14 +204,14 @@ fn read_table(
         let is_section = all_hub_keys().any(|key| key.starts_with(&format!("{path}.")));
         if fragment.try_read_key(reader, &path, node) {
         } else if !is_section {
-            let known = suggest::closest_match(&path, all_hub_keys());
+            let known = suggest::closest_spelling_match(&path, all_hub_keys());
             let help = known.map_or_else(
                 || format!("expected one of {}", suggest::format_alternatives(all_hub_keys())),
                 |known| format!("did you mean \"{known}\"?"),
             );
             reader.report_unknown_key(name, &path, help);
         } else if let DeValue::Table(table) = node.get_ref() {
-            read_table(reader, fragment, table, &path);
+            read_hub_config_table(reader, fragment, table, &path);
         } else {
             let help = format!("write [{path}] on a line of its own, and its keys below");
             reader.report_wrong_type(&path, node, "a section", Some(help));
@@ -216,54 +219,81 @@ fn read_table(
     }
 }
 
-impl HubFragment {
+impl HubConfigFragment {
     /// Reads `node` as the value of the key `path`. Returns `false` if `path` is not a known key.
-    fn try_read_key(&mut self, reader: &mut Reader<'_>, path: &str, node: &TomlNode<'_>) -> bool {
+    fn try_read_key(
+        &mut self,
+        reader: &mut ConfigFileReader<'_>,
+        path: &str,
+        node: &TomlNode<'_>,
+    ) -> bool {
         let hour = secs(3600);
         match path {
-            "listen" => self.listen = reader.located(path, node, read_listen_address),
-            "store" => self.store = reader.located(path, node, read_store_kind),
+            "listen" => self.listen = reader.read_with_location(path, node, read_listen_address),
+            "store" => self.store = reader.read_with_location(path, node, read_lock_store_kind),
             "ticket_ttl" => {
-                self.ticket_ttl = reader.located(path, node, duration_reader(secs(2), DAY));
+                self.ticket_ttl =
+                    reader.read_with_location(path, node, duration_reader(secs(2), DAY));
             }
             "settle" => {
-                self.settle = reader.located(path, node, duration_reader(Duration::ZERO, DAY));
+                self.settle =
+                    reader.read_with_location(path, node, duration_reader(Duration::ZERO, DAY));
             }
             "ask_again" => {
-                self.ask_again = reader.located(path, node, duration_reader(Duration::ZERO, hour));
+                self.ask_again =
+                    reader.read_with_location(path, node, duration_reader(Duration::ZERO, hour));
             }
             "etcd.endpoints" => {
-                self.endpoints = reader.located(path, node, address::read_endpoints);
+                self.endpoints =
+                    reader.read_with_location(path, node, address::read_etcd_endpoints);
             }
-            "etcd.prefix" => self.prefix = reader.located(path, node, value::read_etcd_prefix),
+            "etcd.prefix" => {
+                self.prefix = reader.read_with_location(path, node, value::read_etcd_prefix)
+            }
             "etcd.timeout" => {
                 let bounds = duration_reader(Duration::from_millis(100), secs(60));
-                self.timeout = reader.located(path, node, bounds);
+                self.timeout = reader.read_with_location(path, node, bounds);
             }
-            "etcd.ca_file" => self.etcd_ca_file = reader.located(path, node, read_absolute_path),
+            "etcd.ca_file" => {
+                self.etcd_ca_file = reader.read_with_location(path, node, read_absolute_path)
+            }
             "etcd.cert_file" => {
-                self.etcd_cert_file = reader.located(path, node, read_absolute_path);
+                self.etcd_cert_file = reader.read_with_location(path, node, read_absolute_path);
             }
-            "etcd.key_file" => self.etcd_key_file = reader.located(path, node, read_absolute_path),
-            "etcd.user" => self.etcd_user = reader.located(path, node, value::read_etcd_user),
+            "etcd.key_file" => {
+                self.etcd_key_file = reader.read_with_location(path, node, read_absolute_path)
+            }
+            "etcd.user" => {
+                self.etcd_user = reader.read_with_location(path, node, value::read_etcd_user)
+            }
             "etcd.password_file" => {
-                self.etcd_password_file = reader.located(path, node, read_absolute_path);
+                self.etcd_password_file = reader.read_with_location(path, node, read_absolute_path);
             }
-            "embedded.path" => self.embedded_path = reader.located(path, node, read_absolute_path),
-            "groups" => self.groups = reader.located(path, node, read_group_slots),
-            "auth.token_file" => self.token_file = reader.located(path, node, read_absolute_path),
-            "tls.cert_file" => self.cert_file = reader.located(path, node, read_absolute_path),
-            "tls.key_file" => self.key_file = reader.located(path, node, read_absolute_path),
+            "embedded.path" => {
+                self.embedded_path = reader.read_with_location(path, node, read_absolute_path)
+            }
+            "groups" => self.groups = reader.read_with_location(path, node, read_group_slot_counts),
+            "auth.token_file" => {
+                self.token_file = reader.read_with_location(path, node, read_absolute_path)
+            }
+            "tls.cert_file" => {
+                self.cert_file = reader.read_with_location(path, node, read_absolute_path)
+            }
+            "tls.key_file" => {
+                self.key_file = reader.read_with_location(path, node, read_absolute_path)
+            }
             "tls.client_ca_file" => {
-                self.client_ca_file = reader.located(path, node, read_absolute_path);
+                self.client_ca_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "expected" => {
                 self.expected =
-                    reader.located(path, node, duration_reader(Duration::ZERO, 7 * DAY));
+                    reader.read_with_location(path, node, duration_reader(Duration::ZERO, 7 * DAY));
             }
-            "view.listen" => self.view_listen = reader.located(path, node, read_listen_address),
+            "view.listen" => {
+                self.view_listen = reader.read_with_location(path, node, read_listen_address)
+            }
             "view.token_file" => {
-                self.view_token_file = reader.located(path, node, read_absolute_path);
+                self.view_token_file = reader.read_with_location(path, node, read_absolute_path);
             }
             _ => {
                 return path.starts_with("notify.") && self.notify.try_read_key(reader, path, node);
@@ -274,22 +304,24 @@ impl HubFragment {
 
     /// Returns an error for each key that is invalid without another setting.
     fn find_conflicts(&self, file: &Arc<Path>) -> Vec<ConfigError> {
-        let needs =
-            |key: &str, value: &Option<Located<PathBuf>>, other: &str, other_is_set: bool| {
-                let place = value.as_ref()?.origin.location().cloned();
-                (!other_is_set).then(|| ConfigError {
-                    file: file.clone(),
-                    location: place,
-                    key: key.to_owned(),
-                    kind: ConfigErrorKind::Conflict,
-                    problem: format!("also requires {other}"),
-                    help: None,
-                })
-            };
+        let needs = |key: &str,
+                     value: &Option<ValueWithOrigin<PathBuf>>,
+                     other: &str,
+                     other_is_set: bool| {
+            let place = value.as_ref()?.origin.location().cloned();
+            (!other_is_set).then(|| ConfigError {
+                file: file.clone(),
+                location: place,
+                key: key.to_owned(),
+                kind: ConfigErrorKind::Conflict,
+                problem: format!("also requires {other}"),
+                help: None,
+            })
+        };
         let (cert, key) = (self.cert_file.is_some(), self.key_file.is_some());
         let (etcd_cert, etcd_key) = (self.etcd_cert_file.is_some(), self.etcd_key_file.is_some());
         let embedded =
-            self.store.as_ref().is_some_and(|store| store.value == HubStoreKind::Embedded);
+            self.store.as_ref().is_some_and(|store| store.value == HubLockStoreKind::Embedded);
         let groups = self.groups.as_ref().filter(|_| !embedded).map(|groups| ConfigError {
             file: file.clone(),
             location: groups.origin.location().cloned(),
@@ -344,28 +376,28 @@ impl HubFragment {
             notify: shared.notify_settings(),
             view: self
                 .view_listen
-                .map(|listen| HubViewSettings { listen: listen.value, token_file }),
-            expected: value_or(self.expected, secs(3600)),
-            listen: value_or(self.listen, SocketAddr::from(([127, 0, 0, 1], 3333))),
-            store: value_or(self.store, HubStoreKind::Etcd),
-            ticket_ttl: value_or(self.ticket_ttl, secs(11 * 60)),
-            settle: value_or(self.settle, Duration::ZERO),
-            ask_again: value_or(self.ask_again, secs(10)),
+                .map(|listen| HubStatusPageSettings { listen: listen.value, token_file }),
+            expected: configured_or_default(self.expected, secs(3600)),
+            listen: configured_or_default(self.listen, SocketAddr::from(([127, 0, 0, 1], 3333))),
+            store: configured_or_default(self.store, HubLockStoreKind::Etcd),
+            ticket_ttl: configured_or_default(self.ticket_ttl, secs(11 * 60)),
+            settle: configured_or_default(self.settle, Duration::ZERO),
+            ask_again: configured_or_default(self.ask_again, secs(10)),
             etcd: super::settings::EtcdSettings {
-                endpoints: value_or(self.endpoints, built_in.endpoints.clone()),
-                prefix: value_or(self.prefix, built_in.prefix.clone()),
-                timeout: value_or(self.timeout, built_in.timeout),
+                endpoints: configured_or_default(self.endpoints, built_in.endpoints.clone()),
+                prefix: configured_or_default(self.prefix, built_in.prefix.clone()),
+                timeout: configured_or_default(self.timeout, built_in.timeout),
                 ca_file: self.etcd_ca_file.map(|file| file.value),
                 cert_file: self.etcd_cert_file.map(|file| file.value),
                 key_file: self.etcd_key_file.map(|file| file.value),
                 user: self.etcd_user.and_then(|user| user.value),
                 password_file: self.etcd_password_file.map(|file| file.value),
             },
-            embedded_path: value_or(
+            embedded_path: configured_or_default(
                 self.embedded_path,
                 PathBuf::from("/var/lib/lockkeeper-hub/slots.redb"),
             ),
-            groups: value_or(self.groups, BTreeMap::new()),
+            groups: configured_or_default(self.groups, BTreeMap::new()),
             token_file: self.token_file.map(|file| file.value),
             tls,
         }
@@ -374,20 +406,20 @@ impl HubFragment {
 
 impl Default for HubSettings {
     fn default() -> Self {
-        HubFragment::default().into_settings()
+        HubConfigFragment::default().into_settings()
     }
 }
 
-fn value_or<T>(configured: Option<Located<T>>, built_in: T) -> T {
+fn configured_or_default<T>(configured: Option<ValueWithOrigin<T>>, built_in: T) -> T {
     configured.map_or(built_in, |located| located.value)
 }
 
 fn read_listen_address(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<SocketAddr> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         text.parse().map_err(|_| {
             let help = "write ADDRESS:PORT, such as \"127.0.0.1:3333\" or \"[::]:3333\"";
             (format!("{text:?} is not a valid listen address"), Some(help.to_owned()))
@@ -395,14 +427,14 @@ fn read_listen_address(
     })
 }
 
-fn read_store_kind(
-    reader: &mut Reader<'_>,
+fn read_lock_store_kind(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
-) -> Option<HubStoreKind> {
-    read_parsed(reader, key, node, |text| match text {
-        "etcd" => Ok(HubStoreKind::Etcd),
-        "embedded" => Ok(HubStoreKind::Embedded),
+) -> Option<HubLockStoreKind> {
+    read_and_parse_string(reader, key, node, |text| match text {
+        "etcd" => Ok(HubLockStoreKind::Etcd),
+        "embedded" => Ok(HubLockStoreKind::Embedded),
         _ => {
             let help = "write \"etcd\" or \"embedded\"".to_owned();
             Err((format!("unknown store {text:?}"), Some(help)))
@@ -411,8 +443,8 @@ fn read_store_kind(
 }
 
 /// Reads `[groups]`, which maps group names to slot counts, as in `web = 2`.
-fn read_group_slots(
-    reader: &mut Reader<'_>,
+fn read_group_slot_counts(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<BTreeMap<String, u32>> {
@@ -428,7 +460,7 @@ fn read_group_slots(
     let mut groups = BTreeMap::new();
     for (name, node) in table {
         let (path, help) = (format!("{key}.{}", name.get_ref()), "write web = 2".to_owned());
-        if !is_group_name(name.get_ref()) {
+        if !is_valid_lock_group_name(name.get_ref()) {
             let help = "use only letters, digits, \".\" and \"-\"".to_owned();
             reader.report_error(
                 ConfigErrorKind::BadValue,
@@ -459,8 +491,12 @@ fn read_group_slots(
     Some(groups)
 }
 
-fn read_absolute_path(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<PathBuf> {
-    read_parsed(reader, key, node, |text| -> Result<PathBuf, ValueProblem> {
+fn read_absolute_path(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<PathBuf> {
+    read_and_parse_string(reader, key, node, |text| -> Result<PathBuf, ValueProblem> {
         if text.starts_with('/') && !text.contains(char::is_control) {
             return Ok(PathBuf::from(text));
         }

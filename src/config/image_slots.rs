@@ -6,7 +6,7 @@ use std::path::{Component, Path};
 use super::value::ValueProblem;
 
 /// The default of `slots.carry`: the paths under `/etc` that are copied into an image slot.
-const DEFAULT_CARRIED_PATHS: &[&str] = &[
+const DEFAULT_CARRIED_ETC_PATHS: &[&str] = &[
     "/etc/adjtime",
     "/etc/fstab",
     "/etc/group",
@@ -33,17 +33,17 @@ const DEFAULT_CARRIED_PATHS: &[&str] = &[
 ];
 
 /// The default of `slots.share`: the machine's directories that every image slot shares.
-const DEFAULT_SHARED_DIRS: &[&str] = &["/home", "/root", "/srv", "/var"];
+const DEFAULT_SLOT_SHARED_DIRS: &[&str] = &["/home", "/root", "/srv", "/var"];
 
 /// Every image slot must share `/var`, because all of lockkeeper's state is stored there.
-const REQUIRED_SHARED_DIR: &str = "/var";
+const REQUIRED_SLOT_SHARED_DIR: &str = "/var";
 
-pub(super) fn default_carried_paths() -> Vec<String> {
-    DEFAULT_CARRIED_PATHS.iter().map(|&path| path.to_owned()).collect()
+pub(super) fn default_carried_etc_paths() -> Vec<String> {
+    DEFAULT_CARRIED_ETC_PATHS.iter().map(|&path| path.to_owned()).collect()
 }
 
-pub(super) fn default_shared_dirs() -> Vec<String> {
-    DEFAULT_SHARED_DIRS.iter().map(|&path| path.to_owned()).collect()
+pub(super) fn default_slot_shared_dirs() -> Vec<String> {
+    DEFAULT_SLOT_SHARED_DIRS.iter().map(|&path| path.to_owned()).collect()
 }
 
 fn is_normalized_absolute_path(text: &str) -> bool {
@@ -59,7 +59,7 @@ fn is_normalized_absolute_path(text: &str) -> bool {
 
 /// Validates one entry of `slots.carry`: a path under `/etc`. Only its last component may contain
 /// the wildcard `*`.
-pub(super) fn check_carried_path(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_carried_etc_path(text: &str) -> Result<(), ValueProblem> {
     let dir = text.rsplit_once('/').map_or("", |(dir, _)| dir);
     if is_normalized_absolute_path(text) && text.starts_with("/etc/") && !dir.contains('*') {
         return Ok(());
@@ -69,7 +69,7 @@ pub(super) fn check_carried_path(text: &str) -> Result<(), ValueProblem> {
 }
 
 /// Validates one entry of `slots.share`: a data directory, not part of the operating system.
-pub(super) fn check_shared_dir(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_slot_shared_dir(text: &str) -> Result<(), ValueProblem> {
     let top = text.split('/').nth(1).unwrap_or_default();
     let system_dirs =
         ["", ".slots", "bin", "boot", "dev", "etc", "lib", "proc", "run", "sbin", "sys", "usr"];
@@ -90,8 +90,8 @@ pub(super) fn check_shared_dir(text: &str) -> Result<(), ValueProblem> {
 }
 
 /// Returns the required directory (`/var`) if `shared` does not contain it.
-pub(super) fn missing_required_dir(shared: &[String]) -> Option<&'static str> {
-    (!shared.iter().any(|dir| dir == REQUIRED_SHARED_DIR)).then_some(REQUIRED_SHARED_DIR)
+pub(super) fn missing_required_shared_dir(shared: &[String]) -> Option<&'static str> {
+    (!shared.iter().any(|dir| dir == REQUIRED_SLOT_SHARED_DIR)).then_some(REQUIRED_SLOT_SHARED_DIR)
 }
 
 #[cfg(test)]
@@ -100,23 +100,27 @@ mod tests {
 
     #[test]
     fn default_lists_are_valid() {
-        assert!(default_carried_paths().iter().all(|path| check_carried_path(path).is_ok()));
-        assert!(default_shared_dirs().iter().all(|path| check_shared_dir(path).is_ok()));
-        assert_eq!(missing_required_dir(&default_shared_dirs()), None);
-        assert_eq!(missing_required_dir(&["/srv".to_owned()]), Some("/var"));
+        assert!(
+            default_carried_etc_paths().iter().all(|path| validate_carried_etc_path(path).is_ok())
+        );
+        assert!(
+            default_slot_shared_dirs().iter().all(|path| validate_slot_shared_dir(path).is_ok())
+        );
+        assert_eq!(missing_required_shared_dir(&default_slot_shared_dirs()), None);
+        assert_eq!(missing_required_shared_dir(&["/srv".to_owned()]), Some("/var"));
     }
 
     #[test]
     fn system_and_malformed_paths_are_rejected() {
         for path in ["etc/hosts", "/etc/../var", "/etc/*/x", "/etc/", "/usr/x", "/etc//x", ""] {
-            assert!(check_carried_path(path).is_err(), "{path}");
+            assert!(validate_carried_etc_path(path).is_err(), "{path}");
         }
         for path in ["/", "/usr", "/etc/x", "/lib64", "/srv/*", "srv", "/.slots", "/a b", "/a/./b"]
         {
-            assert!(check_shared_dir(path).is_err(), "{path}");
+            assert!(validate_slot_shared_dir(path).is_err(), "{path}");
         }
         for path in ["/boot", "/boot/efi"] {
-            let (_, help) = check_shared_dir(path).unwrap_err();
+            let (_, help) = validate_slot_shared_dir(path).unwrap_err();
             assert!(help.unwrap().contains("remove it from the list"), "{path}");
         }
     }

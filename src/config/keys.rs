@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use jiff::civil::Time;
 use lockkeeper_core::{
-    packages::choice::Origins,
+    packages::choice::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
 };
 use semver::VersionReq;
@@ -14,12 +14,12 @@ use serde_json::Value;
 use super::{
     address,
     choices::{DigestInterval, WebhookFormat},
-    entries::{FreezeEntry, WindowEntry},
+    entries::{FreezeEntry, MaintenanceWindowEntry},
     image_slots, notify,
-    origin::{FileLocation, Located, Origin},
+    origin::{FileLocation, ValueOrigin, ValueWithOrigin},
     probes::ProbeEntry,
-    rate::Rate,
-    reader::{Reader, TomlNode},
+    rate::DownloadRate,
+    reader::{ConfigFileReader, TomlNode},
     settings::{
         ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
         NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
@@ -42,18 +42,18 @@ macro_rules! keys {
         /// omits are `None`.
         #[derive(Default)]
         pub(super) struct Fragment {
-            $($field: Option<Located<$type>>,)*
-            pub(super) windows: Option<Located<Vec<WindowEntry>>>,
-            pub(super) freezes: Option<Located<Vec<FreezeEntry>>>,
-            pub(super) probes: Option<Located<Vec<ProbeEntry>>>,
+            $($field: Option<ValueWithOrigin<$type>>,)*
+            pub(super) windows: Option<ValueWithOrigin<Vec<MaintenanceWindowEntry>>>,
+            pub(super) freezes: Option<ValueWithOrigin<Vec<FreezeEntry>>>,
+            pub(super) probes: Option<ValueWithOrigin<Vec<ProbeEntry>>>,
         }
 
         /// The result of merging all configuration files over the defaults.
         pub(super) struct MergedConfig {
-            $(pub(super) $field: Located<$type>,)*
-            pub(super) windows: Located<Vec<WindowEntry>>,
-            pub(super) freezes: Located<Vec<FreezeEntry>>,
-            pub(super) probes: Located<Vec<ProbeEntry>>,
+            $(pub(super) $field: ValueWithOrigin<$type>,)*
+            pub(super) windows: ValueWithOrigin<Vec<MaintenanceWindowEntry>>,
+            pub(super) freezes: ValueWithOrigin<Vec<FreezeEntry>>,
+            pub(super) probes: ValueWithOrigin<Vec<ProbeEntry>>,
         }
 
         const PATHS: &[&str] = &[$($path),*];
@@ -63,12 +63,12 @@ macro_rules! keys {
             /// known key; keys inside list entries are not handled here.
             pub(super) fn try_read_key(
                 &mut self,
-                reader: &mut Reader<'_>,
+                reader: &mut ConfigFileReader<'_>,
                 path: &str,
                 node: &TomlNode<'_>,
             ) -> bool {
                 match path {
-                    $($path => self.$field = reader.located(path, node, $read),)*
+                    $($path => self.$field = reader.read_with_location(path, node, $read),)*
                     _ => return false,
                 }
                 true
@@ -79,10 +79,10 @@ macro_rules! keys {
             /// Returns the defaults, which apply when there is no configuration file.
             pub(super) fn built_in() -> Self {
                 Self {
-                    $($field: Located::built_in($default),)*
-                    windows: Located::built_in(Vec::new()),
-                    freezes: Located::built_in(Vec::new()),
-                    probes: Located::built_in(Vec::new()),
+                    $($field: ValueWithOrigin::built_in_default($default),)*
+                    windows: ValueWithOrigin::built_in_default(Vec::new()),
+                    freezes: ValueWithOrigin::built_in_default(Vec::new()),
+                    probes: ValueWithOrigin::built_in_default(Vec::new()),
                 }
             }
 
@@ -109,7 +109,7 @@ keys! {
     "check.interval", check_interval: Duration = secs(45 * 60), duration_reader(secs(10), 7 * DAY);
     "check.spread", check_spread: Duration = secs(5 * 60), duration_reader(Duration::ZERO, 7 * DAY);
     "channel.name", channel_name: Option<String> = None, value::read_channel_name;
-    "channel.urls", channel_urls: Vec<String> = Vec::new(), string_list_reader(address::check_channel_url);
+    "channel.urls", channel_urls: Vec<String> = Vec::new(), string_list_reader(address::validate_channel_url);
     "channel.root", channel_root: Option<PathBuf> =
         Some(PathBuf::from("/etc/lockkeeper/channel.root.json")), value::read_optional_path;
     "channel.ca_file", channel_ca_file: Option<PathBuf> = None, value::read_optional_path;
@@ -119,7 +119,7 @@ keys! {
         address::full_url_reader("https://updates.example.com/v1/update/");
     "channel.omaha_app", channel_omaha_app: String = String::new(), value::read_omaha_app_id;
     "channel.within", channel_within: Option<VersionReq> = None, value::read_version_range;
-    "download.limit", download_limit: Option<Rate> = None, value::read_rate_limit;
+    "download.limit", download_limit: Option<DownloadRate> = None, value::read_download_rate_limit;
     "download.on_metered", download_on_metered: MeteredPolicy = MeteredPolicy::Go, value::read_keyword;
     "lock.group", lock_group: Vec<String> = vec!["default".to_owned()], value::read_lock_groups;
     "lock.settle", lock_settle: Duration = Duration::ZERO, duration_reader(Duration::ZERO, DAY);
@@ -127,7 +127,7 @@ keys! {
     "lock.on_overdue", lock_on_overdue: OnOverdue = OnOverdue::Wait, value::read_keyword;
     "lock.max_quarantined", lock_max_quarantined: u32 = 1, value::integer_reader(1, 1000);
     "etcd.endpoints", etcd_endpoints: Vec<String> = vec!["http://127.0.0.1:2379".to_owned()],
-        address::read_endpoints;
+        address::read_etcd_endpoints;
     "etcd.prefix", etcd_prefix: String = "/lockkeeper/v1".to_owned(), value::read_etcd_prefix;
     "etcd.timeout", etcd_timeout: Duration = secs(5),
         duration_reader(Duration::from_millis(100), secs(60));
@@ -153,7 +153,7 @@ keys! {
     "notify.webhook_token_file", notify_webhook_token_file: Option<PathBuf> = None, value::read_optional_path;
     "notify.ping_url_file", notify_ping_url_file: Option<PathBuf> = None, value::read_optional_path;
     "notify.ca_file", notify_ca_file: Option<PathBuf> = None, value::read_optional_path;
-    "notify.mail_to", notify_mail_to: Vec<String> = Vec::new(), string_list_reader(notify::check_mail_address);
+    "notify.mail_to", notify_mail_to: Vec<String> = Vec::new(), string_list_reader(notify::validate_mail_address);
     "notify.mail_from", notify_mail_from: String = String::new(), notify::read_mail_from;
     "notify.page_url", notify_page_url: String = String::new(), address::read_base_url;
     "notify.unchecked_after", notify_unchecked_after: Duration = 2 * DAY, duration_reader(Duration::ZERO, 365 * DAY);
@@ -164,18 +164,18 @@ keys! {
     "blockers.notice", blockers_notice: Duration = secs(60), duration_reader(Duration::ZERO, HOUR);
     "blockers.units", blockers_units: Vec<String> =
         vec!["apt-daily.service".to_owned(), "apt-daily-upgrade.service".to_owned()],
-        string_list_reader(value::check_unit_glob);
+        string_list_reader(value::validate_systemd_unit_glob);
     "blockers.battery", blockers_battery: BatteryPolicy = BatteryPolicy::Ignore, value::read_keyword;
     "blockers.alerts_url", blockers_alerts_url: String = String::new(), address::read_base_url;
     "blockers.alerts_ignore", blockers_alerts_ignore: Vec<String> = Vec::new(),
-        string_list_reader(value::check_name_glob);
+        string_list_reader(value::validate_workload_glob);
     "blockers.alerts_ca_file", blockers_alerts_ca_file: Option<PathBuf> = None, value::read_optional_path;
     "blockers.alerts_token_file", blockers_alerts_token_file: Option<PathBuf> = None, value::read_optional_path;
     "drain.wait", drain_wait: Duration = secs(5), duration_reader(Duration::ZERO, HOUR);
-    "balancer.address", balancer_address: Option<String> = None, address::read_host;
+    "balancer.address", balancer_address: Option<String> = None, address::read_balancer_address;
     "hooks.timeout", hooks_timeout: Duration = secs(5 * 60), duration_reader(secs(1), DAY);
-    "hooks.timeouts", hooks_timeouts: Vec<String> = Vec::new(), string_list_reader(value::check_hook_timeout);
-    "hooks.advisory", hooks_advisory: Vec<String> = Vec::new(), string_list_reader(value::check_hook_glob);
+    "hooks.timeouts", hooks_timeouts: Vec<String> = Vec::new(), string_list_reader(value::validate_hook_timeout);
+    "hooks.advisory", hooks_advisory: Vec<String> = Vec::new(), string_list_reader(value::validate_hook_glob);
     "reboot.fast", reboot_fast: FastRebootMode = FastRebootMode::Never, value::read_keyword;
     "reboot.timeout", reboot_timeout: Duration = secs(10 * 60), duration_reader(secs(10), DAY);
     "verify.grace", verify_grace: Duration = secs(60), duration_reader(Duration::ZERO, HOUR);
@@ -183,16 +183,16 @@ keys! {
     "verify.timeout", verify_timeout: Duration = secs(10 * 60), duration_reader(secs(1), DAY);
     "verify.check_timeout", verify_check_timeout: Duration = secs(30), duration_reader(secs(1), secs(120));
     "verify.fail_fast", verify_fail_fast: Duration = secs(60), duration_reader(Duration::ZERO, DAY);
-    "verify.ignore", verify_ignore: Vec<String> = Vec::new(), string_list_reader(value::check_fact_glob);
+    "verify.ignore", verify_ignore: Vec<String> = Vec::new(), string_list_reader(value::validate_health_fact_glob);
     "verify.foreign_checks", verify_foreign_checks: bool = true, value::read_bool;
     "verify.boot_complete", verify_boot_complete: BootCompletePolicy = BootCompletePolicy::Ignore,
         value::read_keyword;
     "schedule.spread", schedule_spread: Duration = Duration::ZERO, duration_reader(Duration::ZERO, 7 * DAY);
     "schedule.min_remaining", schedule_min_remaining: Duration = secs(15 * 60),
         duration_reader(Duration::ZERO, 7 * DAY);
-    "packages.origins", packages_origins: Origins = Origins::Distribution, value::read_origins;
-    "packages.allow", packages_allow: Vec<String> = Vec::new(), string_list_reader(value::check_package_glob);
-    "packages.deny", packages_deny: Vec<String> = Vec::new(), string_list_reader(value::check_package_glob);
+    "packages.origins", packages_origins: AllowedOrigins = AllowedOrigins::Distribution, value::read_package_origins;
+    "packages.allow", packages_allow: Vec<String> = Vec::new(), string_list_reader(value::validate_package_glob);
+    "packages.deny", packages_deny: Vec<String> = Vec::new(), string_list_reader(value::validate_package_glob);
     "packages.new_dependencies", packages_new_dependencies: NewDependencyPolicy =
         NewDependencyPolicy::Allow, value::read_keyword;
     "packages.removals", packages_removals: RemovalPolicy = RemovalPolicy::Refuse, value::read_keyword;
@@ -210,25 +210,25 @@ keys! {
     "canary.follow", canary_follow: Option<String> = None, value::read_canary_group;
     "canary.soak", canary_soak: Duration = DAY, duration_reader(Duration::ZERO, 90 * DAY);
     "services.restart", services_restart: StaleRestartMode = StaleRestartMode::Auto, value::read_keyword;
-    "services.never", services_never: Vec<String> = Vec::new(), string_list_reader(value::check_unit_glob);
-    "services.by_reboot", services_by_reboot: Vec<String> = Vec::new(), string_list_reader(value::check_unit_glob);
-    "workloads.ignore", workloads_ignore: Vec<String> = Vec::new(), string_list_reader(value::check_name_glob);
+    "services.never", services_never: Vec<String> = Vec::new(), string_list_reader(value::validate_systemd_unit_glob);
+    "services.by_reboot", services_by_reboot: Vec<String> = Vec::new(), string_list_reader(value::validate_systemd_unit_glob);
+    "workloads.ignore", workloads_ignore: Vec<String> = Vec::new(), string_list_reader(value::validate_workload_glob);
     "workloads.resurrected", workloads_resurrected: ResurrectedPolicy = ResurrectedPolicy::Report,
         value::read_keyword;
-    "workloads.users", workloads_users: Vec<String> = Vec::new(), string_list_reader(value::check_user_glob);
+    "workloads.users", workloads_users: Vec<String> = Vec::new(), string_list_reader(value::validate_user_name_glob);
     "workloads.start_anyway", workloads_start_anyway: Vec<String> = Vec::new(),
-        string_list_reader(value::check_name_glob);
-    "containers.pull", containers_pull: Vec<String> = Vec::new(), string_list_reader(value::check_image_glob);
-    "containers.update", containers_update: Vec<String> = Vec::new(), string_list_reader(value::check_image_glob);
+        string_list_reader(value::validate_workload_glob);
+    "containers.pull", containers_pull: Vec<String> = Vec::new(), string_list_reader(value::validate_container_image_glob);
+    "containers.update", containers_update: Vec<String> = Vec::new(), string_list_reader(value::validate_container_image_glob);
     "slots.deadline", slots_deadline: Duration = secs(10 * 60), duration_reader(secs(30), HOUR);
-    "slots.carry", slots_carry: Vec<String> = image_slots::default_carried_paths(), string_list_reader(image_slots::check_carried_path);
-    "slots.share", slots_share: Vec<String> = image_slots::default_shared_dirs(), string_list_reader(image_slots::check_shared_dir);
+    "slots.carry", slots_carry: Vec<String> = image_slots::default_carried_etc_paths(), string_list_reader(image_slots::validate_carried_etc_path);
+    "slots.share", slots_share: Vec<String> = image_slots::default_slot_shared_dirs(), string_list_reader(image_slots::validate_slot_shared_dir);
 }
 
 /// Returns all configuration keys, in the order of the manual. Keys of list entries start with
 /// `window.`, `freeze.` or `probe.`.
 pub fn known_keys() -> impl Iterator<Item = &'static str> {
-    let lists = [WindowEntry::KEYS, FreezeEntry::KEYS, ProbeEntry::KEYS];
+    let lists = [MaintenanceWindowEntry::KEYS, FreezeEntry::KEYS, ProbeEntry::KEYS];
     PATHS.iter().chain(lists.into_iter().flatten()).copied()
 }
 
@@ -259,17 +259,17 @@ impl MergedConfig {
     }
 }
 
-fn empty_list_value(key: &str, origin: &Origin) -> EffectiveValue {
+fn empty_list_value(key: &str, origin: &ValueOrigin) -> EffectiveValue {
     EffectiveValue { key: key.to_owned(), value: Value::Array(Vec::new()), origin: origin.clone() }
 }
 
 fn override_value<T>(
     key: &'static str,
-    current: &mut Located<T>,
-    new_value: Option<Located<T>>,
+    current: &mut ValueWithOrigin<T>,
+    new_value: Option<ValueWithOrigin<T>>,
 ) -> Option<OverriddenKey> {
     let before = std::mem::replace(current, new_value?);
-    let (Origin::File(by), Origin::File(place)) = (&current.origin, before.origin) else {
+    let (ValueOrigin::File(by), ValueOrigin::File(place)) = (&current.origin, before.origin) else {
         return None;
     };
     Some(OverriddenKey { key, location: place, overridden_by: by.clone() })

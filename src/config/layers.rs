@@ -15,7 +15,7 @@ use super::error::{ConfigError, ConfigErrorKind};
 /// The sources of configuration values, lowest precedence first. Drop-ins (`*.toml` in a `conf.d`)
 /// are sorted by file name across the three directories. If several drop-ins have the same name,
 /// only the one in the last directory is read. A test checks that the manual has exactly this list.
-pub const PRECEDENCE: [&str; 6] = [
+pub const CONFIG_SOURCE_PRECEDENCE: [&str; 6] = [
     "the values built into the program",
     "/usr/lib/lockkeeper/lockkeeper.toml",
     "/etc/lockkeeper/lockkeeper.toml",
@@ -28,61 +28,70 @@ pub const PRECEDENCE: [&str; 6] = [
 pub(super) const SHIPPED_DEFAULTS_PATH: &str = "usr/lib/lockkeeper/lockkeeper.toml";
 
 /// Configuration files larger than this many bytes are rejected.
-const MAX_FILE_SIZE: u64 = 1 << 20;
+const MAX_CONFIG_FILE_SIZE: u64 = 1 << 20;
 
 /// The path and content of one configuration file.
-pub(super) struct Layer {
+pub(super) struct ConfigFileLayer {
     pub(super) path: Arc<Path>,
     pub(super) text: String,
 }
 
 /// Reads all configuration files under `root`, lowest precedence first. An unreadable file is an
 /// error, but a missing file is not.
-pub(super) fn read_layers(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<Layer> {
-    let paths: Vec<PathBuf> = main_files(root).chain(find_drop_ins(root, errors)).collect();
-    paths.iter().filter_map(|path| read_layer(path, errors)).collect()
+pub(super) fn read_config_layers(
+    root: &Path,
+    errors: &mut Vec<ConfigError>,
+) -> Vec<ConfigFileLayer> {
+    let paths: Vec<PathBuf> = main_config_files(root).chain(find_drop_ins(root, errors)).collect();
+    paths.iter().filter_map(|path| read_config_layer(path, errors)).collect()
 }
 
-/// Like [`read_layers`], but as if `/etc/lockkeeper/conf.d` also held a drop-in called `name` with
+/// Like [`read_config_layers`], but as if `/etc/lockkeeper/conf.d` also held a drop-in called `name` with
 /// the content `text`.
 pub(super) fn read_layers_with_drop_in(
     root: &Path,
     name: &str,
     text: &str,
     errors: &mut Vec<ConfigError>,
-) -> Vec<Layer> {
+) -> Vec<ConfigFileLayer> {
     let path = root.join("etc/lockkeeper/conf.d").join(name);
     let file_name = |path: &Path| path.file_name().map(OsStr::to_owned);
     let mut drop_ins = find_drop_ins(root, errors);
     drop_ins.retain(|other| file_name(other) != file_name(&path));
     drop_ins.push(path.clone());
     drop_ins.sort_by_key(|path| file_name(path));
-    let paths: Vec<PathBuf> = main_files(root).chain(drop_ins).collect();
+    let paths: Vec<PathBuf> = main_config_files(root).chain(drop_ins).collect();
     let layer = |layer_path: &PathBuf| {
         if *layer_path == path {
-            return Some(Layer { path: Arc::from(path.as_path()), text: text.to_owned() });
+            return Some(ConfigFileLayer {
+                path: Arc::from(path.as_path()),
+                text: text.to_owned(),
+            });
         }
-        read_layer(layer_path, errors)
+        read_config_layer(layer_path, errors)
     };
     paths.iter().filter_map(layer).collect()
 }
 
 /// Returns the existing configuration files other than drop-ins, lowest precedence first.
-fn main_files(root: &Path) -> impl Iterator<Item = PathBuf> {
+fn main_config_files(root: &Path) -> impl Iterator<Item = PathBuf> {
     let main = [SHIPPED_DEFAULTS_PATH, "etc/lockkeeper/lockkeeper.toml"];
     main.map(|path| root.join(path)).into_iter().filter(|path| {
         // Keep dangling symlinks, so that reading them reports an error.
-        fs::symlink_metadata(path).map_or_else(|error| !is_not_found(&error), |_| true)
+        fs::symlink_metadata(path).map_or_else(|error| !is_file_not_found(&error), |_| true)
     })
 }
 
 /// Reads one configuration file. A missing file is an error.
-pub(super) fn read_layer(path: &Path, errors: &mut Vec<ConfigError>) -> Option<Layer> {
-    let layer = Layer { path: Arc::from(path), text: String::new() };
-    match read_text(path) {
-        Ok(text) => Some(Layer { text, ..layer }),
+pub(super) fn read_config_layer(
+    path: &Path,
+    errors: &mut Vec<ConfigError>,
+) -> Option<ConfigFileLayer> {
+    let layer = ConfigFileLayer { path: Arc::from(path), text: String::new() };
+    match read_config_file_text(path) {
+        Ok(text) => Some(ConfigFileLayer { text, ..layer }),
         Err(problem) => {
-            errors.push(unreadable_error(&layer.path, &problem));
+            errors.push(unreadable_file_error(&layer.path, &problem));
             None
         }
     }
@@ -101,9 +110,12 @@ fn find_drop_ins(root: &Path, errors: &mut Vec<ConfigError>) -> Vec<PathBuf> {
                 let path = directory.join(&name);
                 (name, path)
             })),
-            Err(error) if is_not_found(&error) => {}
+            Err(error) if is_file_not_found(&error) => {}
             Err(error) => {
-                errors.push(unreadable_error(&Arc::from(directory.as_path()), &error.to_string()));
+                errors.push(unreadable_file_error(
+                    &Arc::from(directory.as_path()),
+                    &error.to_string(),
+                ));
             }
         }
     }
@@ -124,7 +136,7 @@ fn list_drop_in_names(directory: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-fn read_text(path: &Path) -> Result<String, String> {
+fn read_config_file_text(path: &Path) -> Result<String, String> {
     // Check the file type first: opening a FIFO would block, and reading a device may never end.
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     let kind = metadata.file_type();
@@ -137,15 +149,15 @@ fn read_text(path: &Path) -> Result<String, String> {
         let description = if kind.is_dir() { "a directory" } else { "not a regular file" };
         return Err(format!("it is {description}"));
     }
-    if metadata.len() > MAX_FILE_SIZE {
-        return Err(format!("it is larger than {MAX_FILE_SIZE} bytes"));
+    if metadata.len() > MAX_CONFIG_FILE_SIZE {
+        return Err(format!("it is larger than {MAX_CONFIG_FILE_SIZE} bytes"));
     }
-    decode_text(&fs::read(path).map_err(|error| error.to_string())?)
+    decode_utf8_or_utf16(&fs::read(path).map_err(|error| error.to_string())?)
 }
 
 /// Decodes a file as UTF-8 or, after a UTF-16 byte order mark, as UTF-16. Strips a UTF-8 byte order
 /// mark. Lines that contain only a comment may be in any encoding.
-fn decode_text(bytes: &[u8]) -> Result<String, String> {
+fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, String> {
     let decode_utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks::<2>();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
@@ -178,11 +190,11 @@ fn decode_text(bytes: &[u8]) -> Result<String, String> {
     Ok(text)
 }
 
-fn is_not_found(error: &io::Error) -> bool {
+fn is_file_not_found(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn unreadable_error(path: &Arc<Path>, problem: &str) -> ConfigError {
+fn unreadable_file_error(path: &Arc<Path>, problem: &str) -> ConfigError {
     ConfigError {
         file: path.clone(),
         location: None,

@@ -5,7 +5,7 @@
 //! files ─► Fragment (one file) ─► MergedConfig (all files) ─► Settings (validated)
 //! ```
 //!
-//! [`load`] reads all of a machine's files, and [`load_file`] reads a single file on top of the
+//! [`load`] reads all of a machine's files, and [`load_single_config_file`] reads a single file on top of the
 //! defaults. Both report all errors at once. The `keys` module defines every configuration key, and
 //! `layers` defines which files are read.
 
@@ -41,16 +41,16 @@ use serde::{Deserialize, Serialize};
 pub use self::show::EffectiveValue;
 pub use error::{ConfigError, ConfigErrorKind, ConfigErrors, INVALID_CONFIG_EXIT_CODE};
 pub use keys::known_keys;
-pub use layers::PRECEDENCE;
-pub use origin::{FileLocation, Origin};
+pub use layers::CONFIG_SOURCE_PRECEDENCE;
+pub use origin::{FileLocation, ValueOrigin};
 use settings::Settings;
-pub use zones::{SystemZone, system_zone};
+pub use zones::{SystemTimeZone, system_time_zone};
 
 pub use keys::OverriddenKey;
 
 use keys::MergedConfig;
-use layers::Layer;
-use zones::ZoneResolver;
+use layers::ConfigFileLayer;
+use zones::TimeZoneResolver;
 
 /// A valid configuration, with the origin of each value.
 #[derive(Clone, Debug)]
@@ -73,57 +73,59 @@ pub struct ConfigSources(Vec<(String, String)>);
 impl ConfigSources {
     /// Evaluates the saved file contents again, using the current time zone of the machine at
     /// `root`. Does not read any configuration file.
-    pub fn evaluate(&self, root: &Path) -> Result<LoadedConfig, ConfigErrors> {
-        let layer = |(path, text): &(String, String)| Layer {
+    pub fn parse_and_validate(&self, root: &Path) -> Result<LoadedConfig, ConfigErrors> {
+        let layer = |(path, text): &(String, String)| ConfigFileLayer {
             path: Path::new(path).into(),
             text: text.clone(),
         };
-        let layers: Vec<Layer> = self.0.iter().map(layer).collect();
-        merge_and_validate(&layers, &ZoneResolver::new(root), Vec::new())
+        let layers: Vec<ConfigFileLayer> = self.0.iter().map(layer).collect();
+        merge_and_validate_layers(&layers, &TimeZoneResolver::new(root), Vec::new())
     }
 }
 
 /// Loads the configuration of the machine whose root directory is `root` (`/`, except in tests).
 /// Missing files are not an error.
-pub fn load(root: &Path) -> Result<LoadedConfig, ConfigErrors> {
+pub fn load_config(root: &Path) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
-    let layers = layers::read_layers(root, &mut errors);
-    merge_and_validate(&layers, &ZoneResolver::new(root), errors)
+    let layers = layers::read_config_layers(root, &mut errors);
+    merge_and_validate_layers(&layers, &TimeZoneResolver::new(root), errors)
 }
 
 /// Loads a single file on top of the defaults, ignoring all other configuration files. The file
 /// must exist.
-pub fn load_file(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
+pub fn load_single_config_file(path: &Path) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
-    let layers: Vec<Layer> = layers::read_layer(path, &mut errors).into_iter().collect();
-    merge_and_validate(&layers, &ZoneResolver::new(Path::new("/")), errors)
+    let layers: Vec<ConfigFileLayer> =
+        layers::read_config_layer(path, &mut errors).into_iter().collect();
+    merge_and_validate_layers(&layers, &TimeZoneResolver::new(Path::new("/")), errors)
 }
 
 /// Loads the configuration under `root` as if `/etc/lockkeeper/conf.d` also held a drop-in called
 /// `name` with the content `text`.
-pub fn load_with_drop_in(
+pub fn load_config_with_drop_in(
     root: &Path,
     name: &str,
     text: &str,
 ) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
     let layers = layers::read_layers_with_drop_in(root, name, text, &mut errors);
-    merge_and_validate(&layers, &ZoneResolver::new(root), errors)
+    merge_and_validate_layers(&layers, &TimeZoneResolver::new(root), errors)
 }
 
-fn merge_and_validate(
-    layers: &[Layer],
-    zones: &ZoneResolver,
+fn merge_and_validate_layers(
+    layers: &[ConfigFileLayer],
+    zones: &TimeZoneResolver,
     mut errors: Vec<ConfigError>,
 ) -> Result<LoadedConfig, ConfigErrors> {
     let (mut merged, mut overridden) = (MergedConfig::built_in(), Vec::new());
     for layer in layers {
-        let (fragment, layer_errors) = fragment::parse_fragment(&layer.path, &layer.text, zones);
+        let (fragment, layer_errors) =
+            fragment::parse_config_fragment(&layer.path, &layer.text, zones);
         errors.extend(layer_errors);
         merged.overlay(fragment, &mut overridden);
     }
     let files: Vec<&Path> = layers.iter().map(|layer| &*layer.path).collect();
-    errors.extend(validate::find_conflicts(&merged, &files));
+    errors.extend(validate::find_conflicting_settings(&merged, &files));
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
@@ -131,7 +133,8 @@ fn merge_and_validate(
     overridden.retain(|key| !key.location.file.ends_with(layers::SHIPPED_DEFAULTS_PATH));
     let keys = merged.effective_values();
     let files = files.into_iter().map(Path::to_owned).collect();
-    let source = |layer: &Layer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
+    let source =
+        |layer: &ConfigFileLayer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
     let sources = ConfigSources(layers.iter().map(source).collect());
     Ok(LoadedConfig { settings: merged.into_settings(), keys, files, overridden, sources })
 }
@@ -139,7 +142,7 @@ fn merge_and_validate(
 impl LoadedConfig {
     /// Returns the origin of the value of `key`, or `None` for an unknown key.
     #[must_use]
-    pub fn origin(&self, key: &str) -> Option<&Origin> {
+    pub fn origin_of_key(&self, key: &str) -> Option<&ValueOrigin> {
         self.keys.iter().find(|effective| effective.key == key).map(|effective| &effective.origin)
     }
 }

@@ -6,15 +6,15 @@ use jiff::civil::Time;
 
 pub use super::choices::WebhookFormat;
 use lockkeeper_core::fleet::messages::{
-    mail::is_address,
+    mail::is_safe_mail_address,
     outbox::{NotificationPolicy, NotifyTransport},
     webhook,
 };
 
 use super::{
-    reader::{Reader, TomlNode},
+    reader::{ConfigFileReader, TomlNode},
     times,
-    value::{ValueProblem, read_parsed},
+    value::{ValueProblem, read_and_parse_string},
 };
 
 /// `[notify]`: which notifications are sent, and where to.
@@ -60,18 +60,18 @@ impl WebhookFormat {
     #[must_use]
     pub const fn template(self) -> &'static str {
         match self {
-            Self::Json => webhook::JSON,
-            Self::Slack => webhook::SLACK,
-            Self::Mattermost => webhook::MATTERMOST,
-            Self::Teams => webhook::TEAMS,
-            Self::Discord => webhook::DISCORD,
-            Self::Ntfy => webhook::NTFY,
+            Self::Json => webhook::JSON_WEBHOOK_TEMPLATE,
+            Self::Slack => webhook::SLACK_WEBHOOK_TEMPLATE,
+            Self::Mattermost => webhook::MATTERMOST_WEBHOOK_TEMPLATE,
+            Self::Teams => webhook::TEAMS_WEBHOOK_TEMPLATE,
+            Self::Discord => webhook::DISCORD_WEBHOOK_TEMPLATE,
+            Self::Ntfy => webhook::NTFY_WEBHOOK_TEMPLATE,
         }
     }
 }
 
-pub(super) fn check_mail_address(text: &str) -> Result<(), ValueProblem> {
-    if is_address(text) {
+pub(super) fn validate_mail_address(text: &str) -> Result<(), ValueProblem> {
+    if is_safe_mail_address(text) {
         return Ok(());
     }
     let help = "write one address in ASCII, such as \"root\" or \"ops@example.com\"";
@@ -80,23 +80,23 @@ pub(super) fn check_mail_address(text: &str) -> Result<(), ValueProblem> {
 
 /// Reads `notify.mail_from`. An empty string means unset.
 pub(super) fn read_mail_from(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<String> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         if text.is_empty() {
             Ok(String::new())
         } else {
-            check_mail_address(text).map(|()| text.to_owned())
+            validate_mail_address(text).map(|()| text.to_owned())
         }
     })
 }
 
 pub(super) fn read_clock_time(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Time> {
-    read_parsed(reader, key, node, times::parse_clock_time)
+    read_and_parse_string(reader, key, node, times::parse_clock_time)
 }

@@ -14,7 +14,7 @@ pub struct FileLocation {
 
 /// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ValueOrigin {
     /// The built-in default: no file sets the key.
     BuiltIn,
     /// The value is set at this location in a configuration file.
@@ -24,7 +24,7 @@ pub enum Origin {
     SystemZone(String),
 }
 
-impl Origin {
+impl ValueOrigin {
     /// Returns the location of the value if it comes from a file.
     #[must_use]
     pub fn location(&self) -> Option<&FileLocation> {
@@ -42,7 +42,7 @@ impl fmt::Display for FileLocation {
 }
 
 /// Formats the origin as `file:line`, `built-in`, or the source of the system time zone.
-impl fmt::Display for Origin {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BuiltIn => out.write_str("built-in"),
@@ -54,14 +54,14 @@ impl fmt::Display for Origin {
 
 /// A configuration value together with its origin.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Located<T> {
+pub(super) struct ValueWithOrigin<T> {
     pub(super) value: T,
-    pub(super) origin: Origin,
+    pub(super) origin: ValueOrigin,
 }
 
-impl<T> Located<T> {
-    pub(super) fn built_in(value: T) -> Self {
-        Self { value, origin: Origin::BuiltIn }
+impl<T> ValueWithOrigin<T> {
+    pub(super) fn built_in_default(value: T) -> Self {
+        Self { value, origin: ValueOrigin::BuiltIn }
     }
 }
 
@@ -78,7 +78,7 @@ impl<'a> LineLocator<'a> {
 
     /// Returns the line and column of a byte offset. Offsets past the end of the text map to the
     /// end.
-    pub(super) fn locate(&self, offset: usize) -> FileLocation {
+    pub(super) fn line_and_column_at(&self, offset: usize) -> FileLocation {
         let mut offset = offset.min(self.text.len());
         while !self.text.is_char_boundary(offset) {
             offset -= 1;

@@ -7,23 +7,23 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     address,
-    entries::{check_known_keys, read_optional, read_required},
+    entries::{check_entry_keys_known, read_optional_key, read_required_key},
     error::ConfigErrorKind,
-    origin::Located,
-    reader::{Reader, TomlNode},
+    origin::ValueWithOrigin,
+    reader::{ConfigFileReader, TomlNode},
     show::{EffectiveValue, ToConfigValue},
-    value::{self, ValueProblem, duration_reader, read_parsed, string_list_reader},
+    value::{self, ValueProblem, duration_reader, read_and_parse_string, string_list_reader},
 };
 
 const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The HTTP status codes that count as success if a probe does not set `status`.
-const DEFAULT_SUCCESS_STATUSES: RangeInclusive<u16> = 200..=299;
+const DEFAULT_HTTP_SUCCESS_STATUSES: RangeInclusive<u16> = 200..=299;
 
 /// `[[probe]]`: a check that the machine must pass to be healthy.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Probe {
+pub struct HealthProbe {
     /// The probe's unique name, matching `^[a-zA-Z0-9._-]+$`.
     pub name: String,
     pub target: ProbeTarget,
@@ -53,13 +53,13 @@ pub enum ProbeTarget {
 /// A parsed `[[probe]]` entry, with the origin of each value.
 #[derive(Clone)]
 pub(super) struct ProbeEntry {
-    pub(super) name: Located<String>,
-    http: Located<Option<String>>,
-    status: Located<HttpStatusRange>,
-    ca_file: Located<Option<PathBuf>>,
-    tcp: Located<Option<String>>,
-    command: Located<Option<Vec<String>>>,
-    timeout: Located<Duration>,
+    pub(super) name: ValueWithOrigin<String>,
+    http: ValueWithOrigin<Option<String>>,
+    status: ValueWithOrigin<HttpStatusRange>,
+    ca_file: ValueWithOrigin<Option<PathBuf>>,
+    tcp: ValueWithOrigin<Option<String>>,
+    command: ValueWithOrigin<Option<Vec<String>>>,
+    timeout: ValueWithOrigin<Duration>,
     target: ProbeTarget,
 }
 
@@ -96,59 +96,65 @@ impl ProbeEntry {
         keys
     }
 
-    pub(super) fn into_probe(self) -> Probe {
-        Probe { name: self.name.value, target: self.target, timeout: self.timeout.value }
+    pub(super) fn into_probe(self) -> HealthProbe {
+        HealthProbe { name: self.name.value, target: self.target, timeout: self.timeout.value }
     }
 }
 
 /// Reads one `[[probe]]` entry.
-pub(super) fn read_probe(
-    reader: &mut Reader<'_>,
+pub(super) fn read_probe_entry(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     table: &DeTable<'_>,
 ) -> Option<ProbeEntry> {
-    let all_known = check_known_keys(reader, key, table, ProbeEntry::KEYS);
-    let name = read_required(reader, key, node, table, "name", read_name);
-    let http = read_optional(reader, key, table, "http", read_url, |_| Located::built_in(None));
-    let status = read_optional(reader, key, table, "status", read_status, |_| {
-        Located::built_in(HttpStatusRange(DEFAULT_SUCCESS_STATUSES))
+    let all_known = check_entry_keys_known(reader, key, table, ProbeEntry::KEYS);
+    let name = read_required_key(reader, key, node, table, "name", read_probe_name);
+    let http = read_optional_key(reader, key, table, "http", read_probe_url, |_| {
+        ValueWithOrigin::built_in_default(None)
     });
-    let ca_file = read_optional(reader, key, table, "ca_file", value::read_optional_path, |_| {
-        Located::built_in(None)
+    let status = read_optional_key(reader, key, table, "status", read_probe_http_status, |_| {
+        ValueWithOrigin::built_in_default(HttpStatusRange(DEFAULT_HTTP_SUCCESS_STATUSES))
     });
-    let tcp = read_optional(reader, key, table, "tcp", read_address, |_| Located::built_in(None));
-    let command =
-        read_optional(reader, key, table, "command", read_command, |_| Located::built_in(None));
-    let timeout = read_optional(
+    let ca_file =
+        read_optional_key(reader, key, table, "ca_file", value::read_optional_path, |_| {
+            ValueWithOrigin::built_in_default(None)
+        });
+    let tcp = read_optional_key(reader, key, table, "tcp", read_probe_tcp_address, |_| {
+        ValueWithOrigin::built_in_default(None)
+    });
+    let command = read_optional_key(reader, key, table, "command", read_probe_command, |_| {
+        ValueWithOrigin::built_in_default(None)
+    });
+    let timeout = read_optional_key(
         reader,
         key,
         table,
         "timeout",
         duration_reader(MIN_PROBE_TIMEOUT, MAX_PROBE_TIMEOUT),
-        |_| Located::built_in(DEFAULT_PROBE_TIMEOUT),
+        |_| ValueWithOrigin::built_in_default(DEFAULT_PROBE_TIMEOUT),
     );
     let (name, http, status) = (name?, http?, status?);
     let (ca_file, tcp, command, timeout) = (ca_file?, tcp?, command?, timeout?);
     if !all_known {
         return None;
     }
-    let target = build_target(reader, key, node, &http, &status, &ca_file, &tcp, &command)?;
+    let target = build_probe_target(reader, key, node, &http, &status, &ca_file, &tcp, &command)?;
     Some(ProbeEntry { name, http, status, ca_file, tcp, command, timeout, target })
 }
 
 /// Builds a probe's target. Reports an error unless exactly one of `http`, `tcp` and `command` is
 /// set and the other keys apply to it.
 #[expect(clippy::too_many_arguments, reason = "one argument per key of the entry")]
-fn build_target(
-    reader: &mut Reader<'_>,
+fn build_probe_target(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
-    http: &Located<Option<String>>,
-    status: &Located<HttpStatusRange>,
-    ca_file: &Located<Option<PathBuf>>,
-    tcp: &Located<Option<String>>,
-    command: &Located<Option<Vec<String>>>,
+    http: &ValueWithOrigin<Option<String>>,
+    status: &ValueWithOrigin<HttpStatusRange>,
+    ca_file: &ValueWithOrigin<Option<PathBuf>>,
+    tcp: &ValueWithOrigin<Option<String>>,
+    command: &ValueWithOrigin<Option<Vec<String>>>,
 ) -> Option<ProbeTarget> {
     let mut report = |subkey: &str, problem: &str, help: &str| {
         let key = if subkey.is_empty() { key.to_owned() } else { format!("{key}.{subkey}") };
@@ -179,8 +185,12 @@ fn build_target(
     Some(target)
 }
 
-fn read_name(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<String> {
-    read_parsed(reader, key, node, |text| {
+fn read_probe_name(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_and_parse_string(reader, key, node, |text| {
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         if !text.is_empty() && text.len() <= 64 && text.bytes().all(is_name_byte) {
             return Ok(text.to_owned());
@@ -191,8 +201,12 @@ fn read_name(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<
 }
 
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_url(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Option<String>> {
-    read_parsed(reader, key, node, |text| {
+fn read_probe_url(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Option<String>> {
+    read_and_parse_string(reader, key, node, |text| {
         let is_valid = |url: &url::Url| {
             ["http", "https"].contains(&url.scheme())
                 && url.username().is_empty()
@@ -208,13 +222,17 @@ fn read_url(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<O
 }
 
 /// Reads a probe's `status`: one code such as `200`, or a range such as `"200-399"`.
-fn read_status(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<HttpStatusRange> {
+fn read_probe_http_status(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<HttpStatusRange> {
     if let DeValue::Integer(_) = node.get_ref() {
         let status = value::integer_reader(100, 599)(reader, key, node)?;
         let status = u16::try_from(status).ok()?;
         return Some(HttpStatusRange(status..=status));
     }
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         let bad = || -> ValueProblem {
             let help = "write a status such as 204, or a range such as \"200-399\"".to_owned();
             (format!("{text:?} is not an HTTP status or range"), Some(help))
@@ -231,8 +249,12 @@ fn read_status(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Optio
 }
 
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_address(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<Option<String>> {
-    read_parsed(reader, key, node, |text| {
+fn read_probe_tcp_address(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<Option<String>> {
+    read_and_parse_string(reader, key, node, |text| {
         if address::is_host_and_port(text) {
             return Ok(Some(text.to_owned()));
         }
@@ -242,8 +264,8 @@ fn read_address(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Opti
 }
 
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_command(
-    reader: &mut Reader<'_>,
+fn read_probe_command(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<Vec<String>>> {

@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use lockkeeper_core::text::{Replacement, sanitize};
+use lockkeeper_core::text::{ControlCharReplacement, replace_control_chars};
 use toml::{
     Spanned,
     de::{DeString, DeTable, DeValue},
@@ -11,34 +11,35 @@ use toml::{
 
 use super::{
     error::{ConfigError, ConfigErrorKind},
-    origin::{FileLocation, LineLocator, Located, Origin},
-    zones::ZoneResolver,
+    origin::{FileLocation, LineLocator, ValueOrigin, ValueWithOrigin},
+    zones::TimeZoneResolver,
 };
 
 /// A TOML value with its byte range in the file.
 pub(super) type TomlNode<'t> = Spanned<DeValue<'t>>;
 
 /// Reads values from one configuration file and collects the errors in them.
-pub(super) struct Reader<'a> {
+pub(super) struct ConfigFileReader<'a> {
     lines: LineLocator<'a>,
-    pub(super) zones: &'a ZoneResolver,
+    pub(super) zones: &'a TimeZoneResolver,
     errors: Vec<ConfigError>,
 }
 
 /// Parses `text`, the content of `file`, and passes the top-level table to `walk`. Returns the
 /// syntax errors and the errors that `walk` reported, sorted by location.
-pub(super) fn parse_toml(
+pub(super) fn parse_and_walk_toml(
     file: &Arc<Path>,
     text: &str,
-    zones: &ZoneResolver,
-    walk: impl FnOnce(&mut Reader<'_>, &DeTable<'_>),
+    zones: &TimeZoneResolver,
+    walk: impl FnOnce(&mut ConfigFileReader<'_>, &DeTable<'_>),
 ) -> Vec<ConfigError> {
-    let mut reader = Reader { lines: LineLocator::new(file, text), zones, errors: Vec::new() };
+    let mut reader =
+        ConfigFileReader { lines: LineLocator::new(file, text), zones, errors: Vec::new() };
     let (table, syntax) = DeTable::parse_recoverable(text);
     walk(&mut reader, table.get_ref());
     let mut errors = reader.errors;
     let syntax_errors: Vec<ConfigError> =
-        syntax.iter().map(|error| syntax_error(file, text, error)).collect();
+        syntax.iter().map(|error| toml_syntax_error(file, text, error)).collect();
     if !syntax_errors.is_empty() {
         errors.retain(|error| is_independent_of_syntax_errors(error, &syntax_errors));
         errors.extend(syntax_errors);
@@ -54,11 +55,11 @@ fn is_independent_of_syntax_errors(error: &ConfigError, syntax_errors: &[ConfigE
         && syntax_errors.iter().all(|other| line(other) != line(error))
 }
 
-fn syntax_error(file: &Arc<Path>, text: &str, error: &toml::de::Error) -> ConfigError {
+fn toml_syntax_error(file: &Arc<Path>, text: &str, error: &toml::de::Error) -> ConfigError {
     let offset = error.span().map_or(text.len(), |span| span.start);
     ConfigError {
         file: file.clone(),
-        location: Some(LineLocator::new(file, text).locate(offset)),
+        location: Some(LineLocator::new(file, text).line_and_column_at(offset)),
         key: String::new(),
         kind: ConfigErrorKind::Syntax,
         problem: error.message().replace('\n', " "),
@@ -69,16 +70,19 @@ fn syntax_error(file: &Arc<Path>, text: &str, error: &toml::de::Error) -> Config
     }
 }
 
-impl Reader<'_> {
+impl ConfigFileReader<'_> {
     /// Reads a value with `read`, and attaches its location in the file.
-    pub(super) fn located<T>(
+    pub(super) fn read_with_location<T>(
         &mut self,
         key: &str,
         node: &TomlNode<'_>,
         read: impl FnOnce(&mut Self, &str, &TomlNode<'_>) -> Option<T>,
-    ) -> Option<Located<T>> {
+    ) -> Option<ValueWithOrigin<T>> {
         let value = read(self, key, node)?;
-        Some(Located { value, origin: Origin::File(self.lines.locate(node.span().start)) })
+        Some(ValueWithOrigin {
+            value,
+            origin: ValueOrigin::File(self.lines.line_and_column_at(node.span().start)),
+        })
     }
 
     /// Records an error about the value of `key`.
@@ -90,7 +94,7 @@ impl Reader<'_> {
         problem: impl Into<String>,
         help: impl Into<Option<String>>,
     ) {
-        let location = self.lines.locate(node.span().start);
+        let location = self.lines.line_and_column_at(node.span().start);
         self.push_error(location, kind, key, problem.into(), help.into());
     }
 
@@ -127,7 +131,7 @@ impl Reader<'_> {
         path: &str,
         help: String,
     ) {
-        let location = self.lines.locate(name.span().start);
+        let location = self.lines.line_and_column_at(name.span().start);
         self.push_error(
             location,
             ConfigErrorKind::UnknownKey,
@@ -145,7 +149,8 @@ impl Reader<'_> {
         problem: String,
         help: Option<String>,
     ) {
-        let (file, key) = (location.file.clone(), sanitize(key, Replacement::Mark, &[]));
+        let (file, key) =
+            (location.file.clone(), replace_control_chars(key, ControlCharReplacement::Mark, &[]));
         self.errors.push(ConfigError { file, location: Some(location), key, kind, problem, help });
     }
 
@@ -156,7 +161,7 @@ impl Reader<'_> {
         key: &str,
         node: &TomlNode<'_>,
         read: impl Fn(&mut Self, &str, &TomlNode<'_>, &DeTable<'_>) -> Option<T>,
-    ) -> Option<Located<Vec<T>>> {
+    ) -> Option<ValueWithOrigin<Vec<T>>> {
         let DeValue::Array(array) = node.get_ref() else {
             let help = format!("write [[{key}]], with double brackets, above each entry");
             self.report_wrong_type(key, node, "a list of tables", Some(help));
@@ -173,6 +178,9 @@ impl Reader<'_> {
         // Read every entry before failing, so that all errors are reported.
         let entries: Vec<Option<T>> = array.iter().enumerate().map(read_one).collect();
         let value = entries.into_iter().collect::<Option<Vec<T>>>()?;
-        Some(Located { value, origin: Origin::File(self.lines.locate(node.span().start)) })
+        Some(ValueWithOrigin {
+            value,
+            origin: ValueOrigin::File(self.lines.line_and_column_at(node.span().start)),
+        })
     }
 }

@@ -13,26 +13,26 @@ pub use super::choices::{
     PhasedUpdatePolicy, RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
 };
 use lockkeeper_core::{
-    digest::hex,
+    digest::encode_hex,
     fleet::missing::MissingMachinePolicy,
-    glob::{any_matches, matches},
+    glob::{matches_any_glob, matches_glob},
     lock::semaphore::ETCD_MEMBERS_GROUP,
-    packages::choice::Origins,
+    packages::choice::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
-    window::Schedule,
+    window::MaintenanceSchedule,
 };
 
-use super::{notify::NotifySettings, probes::Probe, rate::Rate};
+use super::{notify::NotifySettings, probes::HealthProbe, rate::DownloadRate};
 
 /// The complete, validated configuration of a machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     pub strategy: Strategy,
-    pub check: CheckSettings,
+    pub check: UpdateCheckSettings,
     /// The release channel that this node follows; `None` by default.
     pub channel: Option<ChannelSettings>,
     pub download: DownloadSettings,
-    pub lock: LockSettings,
+    pub lock: RebootLockSettings,
     pub etcd: EtcdSettings,
     /// `[fleet]`: how to treat machines that have stopped reporting, with strategy `etcd-lock`. The
     /// keys are `forget_after` (default 30d) and `free_slots_after` (default never); 0s means
@@ -45,11 +45,11 @@ pub struct Settings {
     pub balancer: BalancerSettings,
     pub hooks: HookSettings,
     pub reboot: RebootSettings,
-    pub verify: VerifySettings,
+    pub verify: HealthVerifySettings,
     /// The `[[probe]]` entries.
-    pub probes: Vec<Probe>,
+    pub probes: Vec<HealthProbe>,
     /// The `[schedule]` section, combined with the `[[window]]` and `[[freeze]]` entries.
-    pub schedule: Schedule,
+    pub schedule: MaintenanceSchedule,
     pub packages: PackageSettings,
     pub canary: CanarySettings,
     pub services: ServiceRestartSettings,
@@ -60,7 +60,7 @@ pub struct Settings {
 
 /// `[check]`: when to check for updates.
 #[derive(Clone, Debug, PartialEq)]
-pub struct CheckSettings {
+pub struct UpdateCheckSettings {
     /// The delay between the agent's start and the first update check (default 7m).
     pub first: Duration,
     /// The time between update checks (default 45m; at least 10s).
@@ -117,14 +117,14 @@ impl PacingServer {
 pub struct DownloadSettings {
     /// The maximum download rate, applied separately to package lists, packages and channel files
     /// (default: unlimited). Image downloads are not limited.
-    pub limit: Option<Rate>,
+    pub limit: Option<DownloadRate>,
     /// Whether to download over a metered connection (default `go`).
     pub on_metered: MeteredPolicy,
 }
 
 /// `[lock]`: the reboot lock.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct LockSettings {
+pub struct RebootLockSettings {
     /// From `group`: the lock groups of this node, sorted (default `default`). Each name matches
     /// `^[a-zA-Z0-9.-]+$`, and there are at most `MAX_GROUPS_PER_NODE`.
     pub groups: Vec<String>,
@@ -141,7 +141,7 @@ pub struct LockSettings {
     pub max_quarantined: u32,
 }
 
-impl LockSettings {
+impl RebootLockSettings {
     /// Returns how many overdue slot holders this node may disregard when it takes the lock.
     #[must_use]
     pub const fn quarantine_limit(&self) -> u32 {
@@ -261,14 +261,14 @@ impl HookSettings {
     /// Returns the timeout of a hook, given as `POINT/NAME`, such as `pre-apply/10-pool`.
     #[must_use]
     pub fn timeout_for(&self, hook: &str) -> Duration {
-        let matching = self.timeouts.iter().find(|(glob, _)| matches(glob, hook));
+        let matching = self.timeouts.iter().find(|(glob, _)| matches_glob(glob, hook));
         matching.map_or(self.timeout, |(_, limit)| *limit)
     }
 
     /// Returns whether a hook is advisory, which means that its failure does not affect the cycle.
     #[must_use]
     pub fn is_advisory(&self, hook: &str) -> bool {
-        any_matches(&self.advisory, hook)
+        matches_any_glob(&self.advisory, hook)
     }
 }
 
@@ -284,7 +284,7 @@ pub struct RebootSettings {
 
 /// `[verify]`: the health check after an update.
 #[derive(Clone, Debug, PartialEq)]
-pub struct VerifySettings {
+pub struct HealthVerifySettings {
     /// How long to wait for systemd and the container engines to start workloads by themselves,
     /// before lockkeeper starts them (default 60s).
     pub grace: Duration,
@@ -310,7 +310,7 @@ pub struct VerifySettings {
 #[derive(Clone, Debug, PartialEq)]
 pub struct PackageSettings {
     /// The archives that packages may come from (default `distribution`).
-    pub origins: Origins,
+    pub origins: AllowedOrigins,
     /// Only packages that match one of these globs are updated. An empty list allows all packages.
     pub allow: Vec<String>,
     /// Packages that match one of these globs are never updated.
@@ -345,7 +345,7 @@ impl PackageSettings {
     /// Returns the effective policy for plans that could not be rolled back. With `on_failure =
     /// "stay"`, failed updates are not rolled back anyway, so such plans are allowed.
     #[must_use]
-    pub fn no_rollback_policy(&self) -> NoRollbackPolicy {
+    pub fn policy_if_rollback_impossible(&self) -> NoRollbackPolicy {
         match self.on_failure {
             OnFailure::RollBack => self.without_way_back,
             OnFailure::Stay => NoRollbackPolicy::Allow,
@@ -407,24 +407,24 @@ pub struct ContainerSettings {
 impl ContainerSettings {
     /// Returns the globs of all images to pull: those in `pull` and those in `update`.
     #[must_use]
-    pub fn pull_patterns(&self) -> Vec<String> {
+    pub fn image_globs_to_pull(&self) -> Vec<String> {
         self.pull.iter().chain(&self.update).cloned().collect()
     }
 }
 
 /// The schema version of a stored [`LockSelection`].
-pub const LOCK_SCHEMA: u32 = 1;
+pub const LOCK_SELECTION_SCHEMA: u32 = 1;
 /// The name of the file in the agent's state directory that stores the [`LockSelection`].
-pub const LOCK_FILE: &str = "lock.json";
+pub const LOCK_SELECTION_FILE: &str = "lock.json";
 
 /// The settings that select this node's lock. They must not change while the node holds a slot or
 /// is queued for one.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct LockSelection {
-    /// The schema version, [`LOCK_SCHEMA`].
+    /// The schema version, [`LOCK_SELECTION_SCHEMA`].
     pub schema: u32,
     pub strategy: Strategy,
-    pub lock: LockSettings,
+    pub lock: RebootLockSettings,
     pub etcd: EtcdSettings,
     #[serde(default)]
     pub fleet_lock: FleetLockSettings,
@@ -467,7 +467,7 @@ impl Settings {
     /// Returns a hash of all settings that affect package selection. A plan is not applied if this
     /// hash has changed since the plan was made.
     #[must_use]
-    pub fn selection_rules_id(&self) -> String {
+    pub fn package_selection_hash(&self) -> String {
         let PackageSettings { origins, allow, deny, new_dependencies, removals, phased, .. } =
             &self.packages;
         let CanarySettings { publish: _, follow, soak } = &self.canary;
@@ -477,7 +477,7 @@ impl Settings {
         let packages = (origins, allow, deny, new_dependencies, removals, phased);
         let all = (packages, follow, soak, channel);
         // The hash covers `Debug` output: renaming a variant or field of these values changes it.
-        hex(&Sha256::digest(format!("{all:?}")))
+        encode_hex(&Sha256::digest(format!("{all:?}")))
     }
 
     /// Returns every lock group in which this node may hold a slot.
@@ -494,7 +494,7 @@ impl Settings {
     #[must_use]
     pub fn lock_selection(&self) -> LockSelection {
         LockSelection {
-            schema: LOCK_SCHEMA,
+            schema: LOCK_SELECTION_SCHEMA,
             strategy: self.strategy,
             lock: self.lock.clone(),
             etcd: self.etcd.clone(),
@@ -504,7 +504,7 @@ impl Settings {
 
     /// Returns these settings with the lock settings replaced by `selection`.
     #[must_use]
-    pub fn with_lock(self, selection: LockSelection) -> Self {
+    pub fn with_lock_selection(self, selection: LockSelection) -> Self {
         let LockSelection { schema: _, strategy, lock, etcd, fleet_lock } = selection;
         Self { strategy, lock, etcd, fleet_lock, ..self }
     }

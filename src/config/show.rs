@@ -3,16 +3,16 @@
 use std::{path::PathBuf, time::Duration};
 
 use lockkeeper_core::{
-    packages::choice::Origins,
-    text::{self, Precision},
+    packages::choice::AllowedOrigins,
+    text::{self, DurationPrecision},
 };
 use semver::VersionReq;
 use serde_json::Value;
 
 use super::{
     choices::KeywordSetting,
-    origin::{Located, Origin},
-    rate::Rate,
+    origin::{ValueOrigin, ValueWithOrigin},
+    rate::DownloadRate,
 };
 
 /// A configuration key with its effective value, after all files are merged.
@@ -23,11 +23,11 @@ pub struct EffectiveValue {
     /// The value as it would be written in a configuration file, with durations in their shortest
     /// form.
     pub value: Value,
-    pub origin: Origin,
+    pub origin: ValueOrigin,
 }
 
 impl EffectiveValue {
-    pub(super) fn new(key: &str, value: &Located<impl ToConfigValue>) -> Self {
+    pub(super) fn new(key: &str, value: &ValueWithOrigin<impl ToConfigValue>) -> Self {
         Self {
             key: key.to_owned(),
             value: value.value.to_config_value(),
@@ -43,7 +43,7 @@ pub(super) trait ToConfigValue {
 
 impl ToConfigValue for Duration {
     fn to_config_value(&self) -> Value {
-        Value::String(text::duration(*self, Precision::Exact))
+        Value::String(text::format_duration(*self, DurationPrecision::Exact))
     }
 }
 
@@ -77,7 +77,7 @@ impl ToConfigValue for Option<VersionReq> {
 }
 
 /// An unset rate is shown as an empty string.
-impl ToConfigValue for Option<Rate> {
+impl ToConfigValue for Option<DownloadRate> {
     fn to_config_value(&self) -> Value {
         Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())
     }
@@ -101,7 +101,7 @@ impl ToConfigValue for bool {
     }
 }
 
-impl ToConfigValue for Origins {
+impl ToConfigValue for AllowedOrigins {
     fn to_config_value(&self) -> Value {
         if let Self::Patterns(patterns) = self {
             return patterns.to_config_value();

@@ -1,7 +1,7 @@
 //! Builds "did you mean …?" hints for misspelled keys and values.
 
 /// Returns the candidate closest to `word` by edit distance, if it is close enough to be a typo.
-pub(super) fn closest_match<'a>(
+pub(super) fn closest_spelling_match<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {
@@ -34,20 +34,21 @@ pub(super) fn format_alternatives<'a>(words: impl IntoIterator<Item = &'a str>) 
 /// the command that lists all keys.
 pub(super) fn unknown_key_hint(path: &str, known: impl Iterator<Item = &'static str>) -> String {
     let known: Vec<&str> = known.collect();
-    let (section, word) = split_key(path);
-    let siblings = known.iter().copied().filter(|key| split_key(key).0 == section);
-    let same_word = known.iter().copied().filter(|key| split_key(key).1 == word);
-    let sections = known.iter().map(|key| split_key(key).0).filter(|known| !known.is_empty());
-    let near = closest_match(path, siblings)
-        .or_else(|| if section.is_empty() { closest_match(word, sections) } else { None });
+    let (section, word) = split_key_section_and_name(path);
+    let siblings = known.iter().copied().filter(|key| split_key_section_and_name(key).0 == section);
+    let same_word = known.iter().copied().filter(|key| split_key_section_and_name(key).1 == word);
+    let sections =
+        known.iter().map(|key| split_key_section_and_name(key).0).filter(|known| !known.is_empty());
+    let near = closest_spelling_match(path, siblings)
+        .or_else(|| if section.is_empty() { closest_spelling_match(word, sections) } else { None });
     let elsewhere: Vec<&str> = same_word.collect();
     match (near, elsewhere.as_slice()) {
         (Some(found), _) => format!("did you mean \"{found}\"?"),
-        (None, [top]) if split_key(top).0.is_empty() => {
+        (None, [top]) if split_key_section_and_name(top).0.is_empty() => {
             format!("\"{top}\" belongs at the top of the file, before the first [section]")
         }
         (None, [_, ..]) => format!("did you mean {}?", format_alternatives(elsewhere)),
-        (None, []) => match closest_match(path, known.iter().copied()) {
+        (None, []) => match closest_spelling_match(path, known.iter().copied()) {
             Some(found) => format!("did you mean \"{found}\"?"),
             None => "rebootctl config show lists all keys".to_owned(),
         },
@@ -55,7 +56,7 @@ pub(super) fn unknown_key_hint(path: &str, known: impl Iterator<Item = &'static 
 }
 
 /// Splits a dotted key into its section and its last component.
-fn split_key(key: &str) -> (&str, &str) {
+fn split_key_section_and_name(key: &str) -> (&str, &str) {
     key.rsplit_once('.').unwrap_or(("", key))
 }
 

@@ -18,7 +18,7 @@ pub(super) const DAY_NAMES: [(Weekday, &str, &str); 7] = [
     (Weekday::Sunday, "sun", "sunday"),
 ];
 /// Keywords that stand for several days.
-const DAY_GROUPS: [(&str, &[Weekday]); 3] = [
+const DAY_GROUP_KEYWORDS: [(&str, &[Weekday]); 3] = [
     ("daily", &EVERY_DAY),
     ("weekdays", EVERY_DAY.split_at(5).0),
     ("weekend", EVERY_DAY.split_at(5).1),
@@ -33,7 +33,7 @@ const EVERY_DAY: [Weekday; 7] = [
     Weekday::Sunday,
 ];
 /// The ordinals in monthly days such as `2nd tue`, with jiff's numbering (-1 is the last).
-const MONTHLY_ORDINALS: [(i8, &str, &str); 6] = [
+const WEEK_OF_MONTH_ORDINALS: [(i8, &str, &str); 6] = [
     (1, "1st", "first"),
     (2, "2nd", "second"),
     (3, "3rd", "third"),
@@ -71,22 +71,23 @@ impl WindowDays {
 
 /// Parses a comma-separated list of days, such as `mon`, `mon-fri`, `fri-mon`, `sat,sun`, `daily`,
 /// `weekdays` or `2nd tue`.
-pub(super) fn parse_days(text: &str) -> Result<WindowDays, ValueProblem> {
-    let parts = text.split(',').map(|part| parse_days_item(part.trim_ascii()));
+pub(super) fn parse_window_days(text: &str) -> Result<WindowDays, ValueProblem> {
+    let parts = text.split(',').map(|part| parse_window_days_item(part.trim_ascii()));
     Ok(WindowDays::merge(parts.collect::<Result<Vec<_>, _>>()?))
 }
 
-fn parse_days_item(part: &str) -> Result<WindowDays, ValueProblem> {
+fn parse_window_days_item(part: &str) -> Result<WindowDays, ValueProblem> {
     let weekly = |weekly: Vec<Weekday>| Ok(WindowDays { weekly, monthly: Vec::new() });
     let lower = part.to_ascii_lowercase();
     // Ignore a trailing "s", so that "weekday" and "weekends" are accepted too.
     let stem = |name: &str| name.trim_end_matches('s').to_owned();
-    if let Some((_, days)) = DAY_GROUPS.iter().find(|(name, _)| stem(name) == stem(&lower)) {
+    if let Some((_, days)) = DAY_GROUP_KEYWORDS.iter().find(|(name, _)| stem(name) == stem(&lower))
+    {
         return weekly(days.to_vec());
     }
     if let Some((first, rest)) = lower.split_once(' ')
         && let Some((which, ..)) =
-            MONTHLY_ORDINALS.iter().find(|(_, short, long)| [*short, *long].contains(&first))
+            WEEK_OF_MONTH_ORDINALS.iter().find(|(_, short, long)| [*short, *long].contains(&first))
     {
         let rest = rest.trim_end_matches(" of the month").trim_end_matches(" of every month");
         let monthly = vec![MonthlyWeekday { nth: *which, day: parse_weekday(rest)? }];
@@ -116,12 +117,15 @@ fn parse_weekday(text: &str) -> Result<Weekday, ValueProblem> {
     let found = find_by_prefix(&word).or_else(|| find_by_prefix(word.strip_suffix('s')?));
     found.ok_or_else(|| {
         let names = DAY_NAMES.iter().flat_map(|(_, short, long)| [*short, *long]);
-        let help =
-            match suggest::closest_match(&word, names.chain(DAY_GROUPS.map(|(name, _)| name))) {
-                Some(known) => format!("did you mean \"{known}\"?"),
-                None => "write days such as \"mon-fri\", \"sat,sun\", \"2nd tue\" or \"daily\""
-                    .to_owned(),
-            };
+        let help = match suggest::closest_spelling_match(
+            &word,
+            names.chain(DAY_GROUP_KEYWORDS.map(|(name, _)| name)),
+        ) {
+            Some(known) => format!("did you mean \"{known}\"?"),
+            None => {
+                "write days such as \"mon-fri\", \"sat,sun\", \"2nd tue\" or \"daily\"".to_owned()
+            }
+        };
         (format!("{text:?} is not a day of the week"), Some(help))
     })
 }
@@ -168,7 +172,7 @@ pub(super) fn parse_clock_time(text: &str) -> Result<Time, ValueProblem> {
 }
 
 /// Parses a window's end time: any clock time, or `24:00` for the end of the day.
-pub(super) fn parse_end_time(text: &str) -> Result<Time, ValueProblem> {
+pub(super) fn parse_window_end_time(text: &str) -> Result<Time, ValueProblem> {
     if text.trim_ascii() == "24:00" { Ok(Time::midnight()) } else { parse_clock_time(text) }
 }
 
@@ -183,7 +187,7 @@ impl ToConfigValue for WindowDays {
         };
         let weekly = self.weekly.iter().map(|day| short(*day).to_owned());
         let monthly = self.monthly.iter().map(|entry| {
-            let which = MONTHLY_ORDINALS
+            let which = WEEK_OF_MONTH_ORDINALS
                 .iter()
                 .find(|(known, ..)| *known == entry.nth)
                 .map_or("", |ordinal| ordinal.1);

@@ -4,16 +4,16 @@ use super::{EffectiveValue, layers::SHIPPED_DEFAULTS_PATH, settings::Strategy};
 
 /// Keys that work only when the agent manages the lock itself, each with the reason that is shown
 /// for strategy `fleet-lock`.
-const IGNORED_WITH_FLEET_LOCK: [(&str, &str); 7] = [
+const KEYS_IGNORED_WITH_FLEET_LOCK: [(&str, &str); 7] = [
     ("lock.settle", "the server decides that (`settle` in hub.toml)"),
-    ("lock.expected", SERVER_DECIDES_HINT),
-    ("lock.on_overdue", SERVER_DECIDES_HINT),
-    ("lock.max_quarantined", SERVER_DECIDES_HINT),
+    ("lock.expected", LOCK_SERVER_DECIDES_HINT),
+    ("lock.on_overdue", LOCK_SERVER_DECIDES_HINT),
+    ("lock.max_quarantined", LOCK_SERVER_DECIDES_HINT),
     ("fleet.forget_after", NEEDS_ETCD_HINT),
     ("fleet.free_slots_after", NEEDS_ETCD_HINT),
     ("balancer.address", NEEDS_ETCD_HINT),
 ];
-const SERVER_DECIDES_HINT: &str = "the server decides who gets a slot";
+const LOCK_SERVER_DECIDES_HINT: &str = "the server decides who gets a slot";
 const NEEDS_ETCD_HINT: &str = "it needs \"etcd-lock\"";
 
 /// Returns a warning for each key that `strategy` ignores. Strategy `off` gives no warnings,
@@ -30,7 +30,9 @@ pub fn unused_key_warnings(
             {
                 return None;
             }
-            Strategy::FleetLock => IGNORED_WITH_FLEET_LOCK.iter().find(|(name, _)| name == key)?.1,
+            Strategy::FleetLock => {
+                KEYS_IGNORED_WITH_FLEET_LOCK.iter().find(|(name, _)| name == key)?.1
+            }
             Strategy::Reboot | Strategy::EtcdLock if key == "fleet_lock.url" => {
                 "it needs \"fleet-lock\""
             }

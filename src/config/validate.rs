@@ -12,8 +12,8 @@ use lockkeeper_core::{
         messages::{digest::DigestSchedule, outbox::NotificationPolicy},
         missing::MissingMachinePolicy,
     },
-    text::{self, Precision},
-    window::Schedule,
+    text::{self, DurationPrecision},
+    window::MaintenanceSchedule,
 };
 use semver::VersionReq;
 use url::Url;
@@ -21,43 +21,46 @@ use url::Url;
 use super::{
     address,
     choices::DigestInterval,
-    entries::{FreezeEntry, WindowEntry},
+    entries::{FreezeEntry, MaintenanceWindowEntry},
     error::{ConfigError, ConfigErrorKind},
     image_slots,
     keys::MergedConfig,
     notify::NotifySettings,
-    origin::{FileLocation, Located},
+    origin::{FileLocation, ValueWithOrigin},
     probes::ProbeEntry,
     settings::{
         AlertSettings, BalancerSettings, BlockerSettings, CanarySettings, ChannelSettings,
-        CheckSettings, ContainerSettings, DownloadSettings, DrainSettings, EtcdSettings,
-        FleetLockSettings, HookSettings, ImageSlotSettings, LockSettings, PacingServer,
-        PackageSettings, RebootSettings, ServiceRestartSettings, Settings, Strategy,
-        VerifySettings, WorkloadSettings,
+        ContainerSettings, DownloadSettings, DrainSettings, EtcdSettings, FleetLockSettings,
+        HealthVerifySettings, HookSettings, ImageSlotSettings, PacingServer, PackageSettings,
+        RebootLockSettings, RebootSettings, ServiceRestartSettings, Settings, Strategy,
+        UpdateCheckSettings, WorkloadSettings,
     },
     value::parse_hook_timeout,
 };
 
 /// Returns an error for each combination of values that conflict. `files` lists the configuration
 /// files, lowest precedence first.
-pub(super) fn find_conflicts(merged: &MergedConfig, files: &[&Path]) -> Vec<ConfigError> {
+pub(super) fn find_conflicting_settings(
+    merged: &MergedConfig,
+    files: &[&Path],
+) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     let (interval, spread) = (&merged.check_interval, &merged.check_spread);
     if spread.value > interval.value {
         let (spread, interval) = (("check.spread", spread), ("check.interval", interval));
-        errors.extend(duration_conflict(files, spread, "is longer than", interval));
+        errors.extend(duration_conflict_error(files, spread, "is longer than", interval));
     }
     let (settle, timeout) = (&merged.verify_settle, &merged.verify_timeout);
     if timeout.value <= settle.value {
         let (timeout, settle) = (("verify.timeout", timeout), ("verify.settle", settle));
-        errors.extend(duration_conflict(files, timeout, "is not longer than", settle));
+        errors.extend(duration_conflict_error(files, timeout, "is not longer than", settle));
     }
     let remaining = &merged.schedule_min_remaining;
     for (index, window) in merged.windows.value.iter().enumerate() {
         if window.length.value <= remaining.value {
             let length = format!("window[{index}].length");
             let remaining = ("schedule.min_remaining", remaining);
-            errors.extend(duration_conflict(
+            errors.extend(duration_conflict_error(
                 files,
                 (&length, &window.length),
                 "is not longer than",
@@ -65,53 +68,53 @@ pub(super) fn find_conflicts(merged: &MergedConfig, files: &[&Path]) -> Vec<Conf
             ));
         }
     }
-    errors.extend(check_channel(merged));
-    errors.extend(check_etcd_access(merged));
-    errors.extend(check_fleet_lock(merged));
-    errors.extend(check_alerts(merged));
+    errors.extend(check_channel_settings(merged));
+    errors.extend(check_etcd_tls_and_login_keys(merged));
+    errors.extend(check_fleet_lock_settings(merged));
+    errors.extend(check_alert_settings(merged));
     errors.extend(check_required_shared_dir(merged));
-    errors.extend(check_canary(merged));
-    errors.extend(check_probe_names(&merged.probes.value));
+    errors.extend(check_canary_settings(merged));
+    errors.extend(check_probe_names_unique(&merged.probes.value));
     errors
 }
 
 /// Checks that a channel has a name, URLs and a root of trust, and that its other keys are
 /// consistent.
-fn check_channel(merged: &MergedConfig) -> Vec<ConfigError> {
-    let name = locate_if_set("channel.name", &merged.channel_name);
+fn check_channel_settings(merged: &MergedConfig) -> Vec<ConfigError> {
+    let name = locate_key_if_set("channel.name", &merged.channel_name);
     let urls = ("channel.urls", merged.channel_urls.origin.location());
-    let ca = locate_if_set("channel.ca_file", &merged.channel_ca_file);
+    let ca = locate_key_if_set("channel.ca_file", &merged.channel_ca_file);
     let (has_name, has_urls) = (name.1.is_some(), !merged.channel_urls.value.is_empty());
     let mut errors = Vec::new();
     if has_name && !has_urls {
         let help = "add urls = [\"https://www.example.com/channel\"]";
-        errors.extend(key_error(name, "needs channel.urls", help));
+        errors.extend(key_conflict_error(name, "needs channel.urls", help));
     }
     if has_name && merged.channel_root.value.is_none() {
         let root = ("channel.root", merged.channel_root.origin.location());
-        errors.extend(key_error(
+        errors.extend(key_conflict_error(
             root,
             "is required",
             "set it to the file with the channel's root of trust",
         ));
     }
     if has_urls && !has_name {
-        errors.extend(key_error(
+        errors.extend(key_conflict_error(
             urls,
             "needs channel.name",
             "set the channel's name, or remove this key",
         ));
     }
-    if !address::uses_tls(&merged.channel_urls.value) {
+    if !address::any_endpoint_uses_tls(&merged.channel_urls.value) {
         errors.extend(reject_unused_tls_files(&[ca], "channel.urls are not https"));
     }
-    errors.extend(check_pacing_server(merged));
+    errors.extend(check_pacing_server_settings(merged));
     errors
 }
 
 /// Checks that at most one pacing server is set, and that `omaha_url` and `omaha_app` are set
 /// together.
-fn check_pacing_server(merged: &MergedConfig) -> Vec<ConfigError> {
+fn check_pacing_server_settings(merged: &MergedConfig) -> Vec<ConfigError> {
     let [graph, omaha, app] = [
         ("channel.graph_url", &merged.channel_graph_url),
         ("channel.omaha_url", &merged.channel_omaha_url),
@@ -121,14 +124,14 @@ fn check_pacing_server(merged: &MergedConfig) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     if graph.1 && omaha.1 {
         let help = "only one server can decide the next release: remove one of the two keys";
-        errors.extend(key_error(omaha.0, "conflicts with channel.graph_url", help));
+        errors.extend(key_conflict_error(omaha.0, "conflicts with channel.graph_url", help));
     }
     if omaha.1 && !app.1 {
         let help = "add omaha_app with the application id that the server shows";
-        errors.extend(key_error(omaha.0, "needs channel.omaha_app", help));
+        errors.extend(key_conflict_error(omaha.0, "needs channel.omaha_app", help));
     }
     if app.1 && !omaha.1 {
-        errors.extend(key_error(
+        errors.extend(key_conflict_error(
             app.0,
             "needs channel.omaha_url",
             "set omaha_url to the Omaha server's URL",
@@ -138,18 +141,18 @@ fn check_pacing_server(merged: &MergedConfig) -> Vec<ConfigError> {
 }
 
 /// Checks the TLS and login keys of `[etcd]`, which require or exclude each other.
-fn check_etcd_access(merged: &MergedConfig) -> Vec<ConfigError> {
+fn check_etcd_tls_and_login_keys(merged: &MergedConfig) -> Vec<ConfigError> {
     let endpoints = ("etcd.endpoints", merged.etcd_endpoints.origin.location());
-    let ca = locate_if_set("etcd.ca_file", &merged.etcd_ca_file);
-    let cert = locate_if_set("etcd.cert_file", &merged.etcd_cert_file);
-    let key = locate_if_set("etcd.key_file", &merged.etcd_key_file);
-    let user = locate_if_set("etcd.user", &merged.etcd_user);
-    let password = locate_if_set("etcd.password_file", &merged.etcd_password_file);
-    let mut errors = check_set_together(&[(cert, key), (user, password)]);
-    if address::uses_tls(&merged.etcd_endpoints.value) {
+    let ca = locate_key_if_set("etcd.ca_file", &merged.etcd_ca_file);
+    let cert = locate_key_if_set("etcd.cert_file", &merged.etcd_cert_file);
+    let key = locate_key_if_set("etcd.key_file", &merged.etcd_key_file);
+    let user = locate_key_if_set("etcd.user", &merged.etcd_user);
+    let password = locate_key_if_set("etcd.password_file", &merged.etcd_password_file);
+    let mut errors = check_keys_set_together(&[(cert, key), (user, password)]);
+    if address::any_endpoint_uses_tls(&merged.etcd_endpoints.value) {
         if ca.1.is_none() {
             let help = "set it to the certificate of the CA that signed etcd's certificate";
-            errors.extend(key_error(endpoints, "https requires etcd.ca_file", help));
+            errors.extend(key_conflict_error(endpoints, "https requires etcd.ca_file", help));
         }
     } else {
         errors.extend(reject_unused_tls_files(&[ca, cert], "etcd.endpoints are http"));
@@ -160,8 +163,8 @@ fn check_etcd_access(merged: &MergedConfig) -> Vec<ConfigError> {
 /// Checks that `slots.share` includes the directory that every image slot requires.
 fn check_required_shared_dir(merged: &MergedConfig) -> Option<ConfigError> {
     let share = ("slots.share", merged.slots_share.origin.location());
-    let missing = image_slots::missing_required_dir(&merged.slots_share.value)?;
-    key_error(
+    let missing = image_slots::missing_required_shared_dir(&merged.slots_share.value)?;
+    key_conflict_error(
         share,
         &format!("lacks {missing:?}"),
         "every image slot requires it, so add it to the list",
@@ -170,12 +173,12 @@ fn check_required_shared_dir(merged: &MergedConfig) -> Option<ConfigError> {
 
 /// Checks the TLS keys of `[fleet_lock]`, and that strategy `fleet-lock` has a URL and only one
 /// group.
-fn check_fleet_lock(merged: &MergedConfig) -> Vec<ConfigError> {
+fn check_fleet_lock_settings(merged: &MergedConfig) -> Vec<ConfigError> {
     let url = &merged.fleet_lock_url;
-    let cert = locate_if_set("fleet_lock.cert_file", &merged.fleet_lock_cert_file);
-    let key = locate_if_set("fleet_lock.key_file", &merged.fleet_lock_key_file);
-    let ca = locate_if_set("fleet_lock.ca_file", &merged.fleet_lock_ca_file);
-    let mut errors = check_set_together(&[(cert, key)]);
+    let cert = locate_key_if_set("fleet_lock.cert_file", &merged.fleet_lock_cert_file);
+    let key = locate_key_if_set("fleet_lock.key_file", &merged.fleet_lock_key_file);
+    let ca = locate_key_if_set("fleet_lock.ca_file", &merged.fleet_lock_ca_file);
+    let mut errors = check_keys_set_together(&[(cert, key)]);
     if !url.value.starts_with("https://") {
         errors.extend(reject_unused_tls_files(&[ca, cert], "fleet_lock.url is not https"));
     }
@@ -183,12 +186,16 @@ fn check_fleet_lock(merged: &MergedConfig) -> Vec<ConfigError> {
         let strategy = ("strategy", merged.strategy.origin.location());
         if url.value.is_empty() {
             let help = "add [fleet_lock] and url = \"https://lock.example.com\"";
-            errors.extend(key_error(strategy, "\"fleet-lock\" needs fleet_lock.url", help));
+            errors.extend(key_conflict_error(
+                strategy,
+                "\"fleet-lock\" needs fleet_lock.url",
+                help,
+            ));
         }
         if merged.lock_group.value.len() > 1 {
             let place = merged.lock_group.origin.location();
             let help = "FleetLock cannot take several slots at once: name one group";
-            errors.extend(key_error(("lock.group", place), "names several groups", help));
+            errors.extend(key_conflict_error(("lock.group", place), "names several groups", help));
         }
     }
     errors
@@ -196,10 +203,10 @@ fn check_fleet_lock(merged: &MergedConfig) -> Vec<ConfigError> {
 
 /// Checks that the CA and token files for alerts are set only if `blockers.alerts_url` can use
 /// them.
-fn check_alerts(merged: &MergedConfig) -> Vec<ConfigError> {
+fn check_alert_settings(merged: &MergedConfig) -> Vec<ConfigError> {
     let url = &merged.blockers_alerts_url.value;
-    let ca = locate_if_set("blockers.alerts_ca_file", &merged.blockers_alerts_ca_file);
-    let token = locate_if_set("blockers.alerts_token_file", &merged.blockers_alerts_token_file);
+    let ca = locate_key_if_set("blockers.alerts_ca_file", &merged.blockers_alerts_ca_file);
+    let token = locate_key_if_set("blockers.alerts_token_file", &merged.blockers_alerts_token_file);
     if url.is_empty() {
         reject_unused_tls_files(&[ca, token], "blockers.alerts_url is empty").collect()
     } else if url.starts_with("https://") {
@@ -211,26 +218,26 @@ fn check_alerts(merged: &MergedConfig) -> Vec<ConfigError> {
 
 /// Checks that canaries are used only with strategy `etcd-lock`, and that a node does not follow
 /// one of its own groups.
-fn check_canary(merged: &MergedConfig) -> Vec<ConfigError> {
-    let follow = locate_if_set("canary.follow", &merged.canary_follow);
+fn check_canary_settings(merged: &MergedConfig) -> Vec<ConfigError> {
+    let follow = locate_key_if_set("canary.follow", &merged.canary_follow);
     let publish = merged.canary_publish.value;
     let publish = ("canary.publish", merged.canary_publish.origin.location().filter(|_| publish));
     let mut errors = Vec::new();
     if merged.strategy.value != Strategy::EtcdLock {
         let help = "canaries publish verified versions in etcd: set strategy = \"etcd-lock\"";
-        let wrong_strategy = |key| key_error(key, "needs another strategy", help);
+        let wrong_strategy = |key| key_conflict_error(key, "needs another strategy", help);
         errors.extend([follow, publish].into_iter().filter_map(wrong_strategy));
     }
     let group = merged.canary_follow.value.as_ref();
     if group.is_some_and(|group| merged.lock_group.value.contains(group)) {
         let help = "the node would wait for itself: follow another group, or remove this key";
-        errors.extend(key_error(follow, "is a group this node is in", help));
+        errors.extend(key_conflict_error(follow, "is a group this node is in", help));
     }
     errors
 }
 
 /// Checks that probe names are unique, because the name identifies a probe, also across reboots.
-fn check_probe_names(probes: &[ProbeEntry]) -> Vec<ConfigError> {
+fn check_probe_names_unique(probes: &[ProbeEntry]) -> Vec<ConfigError> {
     let is_duplicate = |(index, probe): &(usize, &ProbeEntry)| {
         probes[..*index].iter().any(|other| other.name.value == probe.name.value)
     };
@@ -238,17 +245,23 @@ fn check_probe_names(probes: &[ProbeEntry]) -> Vec<ConfigError> {
     let error = |(index, probe): (usize, &ProbeEntry)| {
         let key = format!("probe[{index}].name");
         let problem = format!("duplicate probe name {:?}", probe.name.value);
-        key_error((&key, probe.name.origin.location()), &problem, "give each probe a unique name")
+        key_conflict_error(
+            (&key, probe.name.origin.location()),
+            &problem,
+            "give each probe a unique name",
+        )
     };
     duplicates.filter_map(error).collect()
 }
 
 /// Returns an error for each pair of keys in which one is set without the other.
-fn check_set_together(pairs: &[(KeyWithLocation<'_>, KeyWithLocation<'_>)]) -> Vec<ConfigError> {
+fn check_keys_set_together(
+    pairs: &[(KeyWithLocation<'_>, KeyWithLocation<'_>)],
+) -> Vec<ConfigError> {
     let mut errors = Vec::new();
     for (one, other) in pairs.iter().flat_map(|&(one, other)| [(one, other), (other, one)]) {
         if one.1.is_some() && other.1.is_none() {
-            errors.extend(key_error(
+            errors.extend(key_conflict_error(
                 one,
                 &format!("also requires {}", other.0),
                 "set both or neither",
@@ -266,20 +279,27 @@ fn reject_unused_tls_files<'a>(
 ) -> impl Iterator<Item = ConfigError> + 'a {
     let problem = format!("has no effect because {reason}");
     files.iter().filter_map(move |file| {
-        key_error(*file, &problem, "use an https:// URL, or remove this key")
+        key_conflict_error(*file, &problem, "use an https:// URL, or remove this key")
     })
 }
 
 type KeyWithLocation<'a> = (&'a str, Option<&'a FileLocation>);
 
 /// Pairs `key` with its location in a file, or with `None` if no file sets it to a non-empty value.
-fn locate_if_set<'a, T>(key: &'a str, value: &'a Located<Option<T>>) -> KeyWithLocation<'a> {
+fn locate_key_if_set<'a, T>(
+    key: &'a str,
+    value: &'a ValueWithOrigin<Option<T>>,
+) -> KeyWithLocation<'a> {
     (key, value.value.as_ref().and(value.origin.location()))
 }
 
 /// Builds a conflict error for a single key. Returns `None` if the key has no location, because
 /// defaults are always valid.
-fn key_error((key, place): KeyWithLocation<'_>, problem: &str, help: &str) -> Option<ConfigError> {
+fn key_conflict_error(
+    (key, place): KeyWithLocation<'_>,
+    problem: &str,
+    help: &str,
+) -> Option<ConfigError> {
     let place = place?.clone();
     Some(ConfigError {
         file: Arc::clone(&place.file),
@@ -291,12 +311,12 @@ fn key_error((key, place): KeyWithLocation<'_>, problem: &str, help: &str) -> Op
     })
 }
 
-type DurationKey<'a> = (&'a str, &'a Located<Duration>);
+type DurationKey<'a> = (&'a str, &'a ValueWithOrigin<Duration>);
 
 /// Builds an error that shows two conflicting durations. It points at the value from the file with
 /// higher precedence, which was probably changed last. The defaults do not conflict, so at least
 /// one value comes from a file.
-fn duration_conflict(
+fn duration_conflict_error(
     files: &[&Path],
     one: DurationKey<'_>,
     relation: &str,
@@ -309,7 +329,11 @@ fn duration_conflict(
     let (key, value) = if precedence(&one) >= precedence(&other) { one } else { other };
     let place = value.origin.location()?.clone();
     let show = |(key, value): DurationKey<'_>| {
-        format!("{key} ({}, {})", text::duration(value.value, Precision::Exact), value.origin)
+        format!(
+            "{key} ({}, {})",
+            text::format_duration(value.value, DurationPrecision::Exact),
+            value.origin
+        )
     };
     Some(ConfigError {
         file: Arc::clone(&place.file),
@@ -354,7 +378,7 @@ impl MergedConfig {
         Settings {
             notify: self.notify_settings(),
             strategy: self.strategy.value,
-            check: CheckSettings {
+            check: UpdateCheckSettings {
                 first: self.check_first.value,
                 interval: self.check_interval.value,
                 spread: self.check_spread.value,
@@ -371,7 +395,7 @@ impl MergedConfig {
                 ),
                 self.channel_within.value,
             ),
-            lock: LockSettings {
+            lock: RebootLockSettings {
                 groups: self.lock_group.value,
                 settle: self.lock_settle.value,
                 expected: self.lock_expected.value,
@@ -436,7 +460,7 @@ impl MergedConfig {
                 fast: self.reboot_fast.value,
                 timeout: self.reboot_timeout.value,
             },
-            verify: VerifySettings {
+            verify: HealthVerifySettings {
                 grace: self.verify_grace.value,
                 settle: self.verify_settle.value,
                 timeout: self.verify_timeout.value,
@@ -447,8 +471,13 @@ impl MergedConfig {
                 boot_complete: self.verify_boot_complete.value,
             },
             probes: self.probes.value.into_iter().map(ProbeEntry::into_probe).collect(),
-            schedule: Schedule {
-                windows: self.windows.value.into_iter().map(WindowEntry::into_window).collect(),
+            schedule: MaintenanceSchedule {
+                windows: self
+                    .windows
+                    .value
+                    .into_iter()
+                    .map(MaintenanceWindowEntry::into_window)
+                    .collect(),
                 freezes: self.freezes.value.into_iter().map(FreezeEntry::into_freeze).collect(),
                 spread: self.schedule_spread.value,
                 min_remaining: self.schedule_min_remaining.value,
@@ -456,7 +485,7 @@ impl MergedConfig {
             packages: PackageSettings {
                 origins: self.packages_origins.value.clone(),
                 allow: self.packages_allow.value.clone(),
-                deny: super::value::expand_deny_patterns(&self.packages_deny.value),
+                deny: super::value::add_globs_for_denied_regexes(&self.packages_deny.value),
                 new_dependencies: self.packages_new_dependencies.value,
                 removals: self.packages_removals.value,
                 phased: self.packages_phased.value,

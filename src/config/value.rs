@@ -7,11 +7,11 @@ use std::{
 };
 
 use lockkeeper_core::{
-    channel::release::is_safe_name,
+    channel::release::is_path_and_url_safe_name,
     cycle::hook::HookPoint,
-    lock::semaphore::{MAX_GROUPS_PER_NODE, is_group_name},
-    packages::choice::{OriginPattern, Origins},
-    text::{self, Precision},
+    lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
+    packages::choice::{AllowedOrigins, OriginPattern},
+    text::{self, DurationPrecision},
 };
 use semver::VersionReq;
 use toml::de::DeValue;
@@ -20,8 +20,8 @@ use super::{
     choices::KeywordSetting,
     duration::{self, DurationError},
     error::ConfigErrorKind,
-    rate::Rate,
-    reader::{Reader, TomlNode},
+    rate::DownloadRate,
+    reader::{ConfigFileReader, TomlNode},
     suggest,
 };
 
@@ -29,7 +29,7 @@ use super::{
 pub(super) type ValueProblem = (String, Option<String>);
 
 pub(super) fn read_string(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<String> {
@@ -41,8 +41,8 @@ pub(super) fn read_string(
 }
 
 /// Reads a string and converts it with `parse`, reporting any error.
-pub(super) fn read_parsed<T>(
-    reader: &mut Reader<'_>,
+pub(super) fn read_and_parse_string<T>(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     parse: impl FnOnce(&str) -> Result<T, ValueProblem>,
@@ -61,7 +61,7 @@ pub(super) fn read_parsed<T>(
 /// as a list of one.
 pub(super) fn string_list_reader(
     check: impl Fn(&str) -> Result<(), ValueProblem>,
-) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<Vec<String>> {
+) -> impl Fn(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<Vec<String>> {
     move |reader, key, node| {
         let nodes: Vec<&TomlNode<'_>> = match node.get_ref() {
             DeValue::Array(array) => array.iter().collect(),
@@ -75,8 +75,9 @@ pub(super) fn string_list_reader(
             }
         };
         // Read every element before failing, so that all errors are reported.
-        let read_one =
-            |node| read_parsed(reader, key, node, |text| check(text).map(|()| text.to_owned()));
+        let read_one = |node| {
+            read_and_parse_string(reader, key, node, |text| check(text).map(|()| text.to_owned()))
+        };
         nodes.into_iter().map(read_one).collect::<Vec<_>>().into_iter().collect()
     }
 }
@@ -85,29 +86,30 @@ pub(super) fn string_list_reader(
 pub(super) fn duration_reader(
     min: Duration,
     max: Duration,
-) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<Duration> {
+) -> impl Fn(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<Duration> {
     move |reader, key, node| {
         if let DeValue::Integer(number) = node.get_ref() {
             let no_unit = DurationError::NoUnit(number.to_string());
-            let help = Some(no_unit.help());
+            let help = Some(no_unit.correction_hint());
             reader.report_wrong_type(key, node, "a duration with a unit", help);
             return None;
         }
-        read_parsed(reader, key, node, |text| {
-            let value = duration::parse(text)
-                .map_err(|error| (format!("duration {text:?} {error}"), Some(error.help())))?;
+        read_and_parse_string(reader, key, node, |text| {
+            let value = duration::parse_duration(text).map_err(|error| {
+                (format!("duration {text:?} {error}"), Some(error.correction_hint()))
+            })?;
             let bound =
                 |word, bound| (format!("{text:?} is too {word}"), Some(format!("at {bound}")));
             if value < min {
                 return Err(bound(
                     "short",
-                    format!("least \"{}\"", text::duration(min, Precision::Exact)),
+                    format!("least \"{}\"", text::format_duration(min, DurationPrecision::Exact)),
                 ));
             }
             if value > max {
                 return Err(bound(
                     "long",
-                    format!("most \"{}\"", text::duration(max, Precision::Exact)),
+                    format!("most \"{}\"", text::format_duration(max, DurationPrecision::Exact)),
                 ));
             }
             Ok(value)
@@ -117,27 +119,27 @@ pub(super) fn duration_reader(
 
 /// Reads a setting whose value is one of a fixed set of keywords.
 pub(super) fn read_keyword<T: KeywordSetting>(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<T> {
-    read_one_of(reader, key, node, (T::DESCRIPTION, T::VARIANTS), T::keyword)
+    read_one_of_keywords(reader, key, node, (T::NAME_IN_ERRORS, T::VARIANTS), T::keyword)
 }
 
-fn read_one_of<T: Copy>(
-    reader: &mut Reader<'_>,
+fn read_one_of_keywords<T: Copy>(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
     (description, all): (&str, &[T]),
     name: impl Fn(T) -> &'static str,
 ) -> Option<T> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         let normalized = text.trim_ascii().to_ascii_lowercase().replace(['_', ' '], "-");
         let found = all.iter().copied().find(|known| name(*known) == normalized);
         found.ok_or_else(|| {
             let names = || all.iter().map(|known| name(*known));
             let known = suggest::format_alternatives(names());
-            let help = match suggest::closest_match(text, names()) {
+            let help = match suggest::closest_spelling_match(text, names()) {
                 Some(suggestion) => {
                     format!("did you mean \"{suggestion}\"? This version knows {known}")
                 }
@@ -149,14 +151,14 @@ fn read_one_of<T: Copy>(
 }
 
 /// Reads `packages.origins`: a keyword, an origin pattern, or a list of these.
-pub(super) fn read_origins(
-    reader: &mut Reader<'_>,
+pub(super) fn read_package_origins(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
-) -> Option<Origins> {
+) -> Option<AllowedOrigins> {
     let pattern = |text: &str| match OriginPattern::parse(text) {
         Ok(_) => Ok(()),
-        Err(_) if Origins::from_list_keyword(text).is_some() => Ok(()),
+        Err(_) if AllowedOrigins::from_list_keyword(text).is_some() => Ok(()),
         Err(why) => {
             let help = "write a pattern such as \"o=Debian,n=${codename}-security\"".to_owned();
             Err((format!("{text:?} is not a valid origin pattern: {why}"), Some(help)))
@@ -164,22 +166,25 @@ pub(super) fn read_origins(
     };
     match node.get_ref() {
         DeValue::Array(_) => {
-            return string_list_reader(pattern)(reader, key, node).map(Origins::Patterns);
+            return string_list_reader(pattern)(reader, key, node).map(AllowedOrigins::Patterns);
         }
         DeValue::String(text) if text.contains('=') => {
-            let single =
-                read_parsed(reader, key, node, |text| pattern(text).map(|()| text.to_owned()));
-            return single.map(|single| Origins::Patterns(vec![single]));
+            let single = read_and_parse_string(reader, key, node, |text| {
+                pattern(text).map(|()| text.to_owned())
+            });
+            return single.map(|single| AllowedOrigins::Patterns(vec![single]));
         }
         _ => {}
     }
-    let all = Origins::KEYWORDS.map(|(word, _)| word);
-    let found = read_one_of(reader, key, node, ("origins keyword", &all), |word| word)?;
-    Origins::KEYWORDS.into_iter().find_map(|(word, origins)| (word == found).then_some(origins))
+    let all = AllowedOrigins::KEYWORDS.map(|(word, _)| word);
+    let found = read_one_of_keywords(reader, key, node, ("origins keyword", &all), |word| word)?;
+    AllowedOrigins::KEYWORDS
+        .into_iter()
+        .find_map(|(word, origins)| (word == found).then_some(origins))
 }
 
 /// Validates one entry of `packages.allow` or `packages.deny`: a package name that may contain `*`.
-pub(super) fn check_package_glob(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_package_glob(text: &str) -> Result<(), ValueProblem> {
     let is_allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"+-.*".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_allowed) {
@@ -193,7 +198,7 @@ pub(super) fn check_package_glob(text: &str) -> Result<(), ValueProblem> {
 /// (`lab-.*` adds `lab-*`). unattended-upgrades uses regular expressions, and denying too much is
 /// safer than installing an unwanted package. After a digit, the dot is taken as part of a version:
 /// `python3.*` only adds `python3`.
-pub(super) fn expand_deny_patterns(names: &[String]) -> Vec<String> {
+pub(super) fn add_globs_for_denied_regexes(names: &[String]) -> Vec<String> {
     let regex_as_glob = |name: &String| {
         let (head, _) = name.split_once(".*")?;
         let is_version = head.ends_with(|letter: char| letter.is_ascii_digit());
@@ -206,7 +211,7 @@ pub(super) fn expand_deny_patterns(names: &[String]) -> Vec<String> {
 pub(super) fn integer_reader(
     min: u32,
     max: u32,
-) -> impl Fn(&mut Reader<'_>, &str, &TomlNode<'_>) -> Option<u32> {
+) -> impl Fn(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<u32> {
     move |reader, key, node| {
         let DeValue::Integer(number) = node.get_ref() else {
             reader.report_wrong_type(key, node, "a number", None);
@@ -228,7 +233,11 @@ pub(super) fn integer_reader(
     }
 }
 
-pub(super) fn read_bool(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<bool> {
+pub(super) fn read_bool(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<bool> {
     let DeValue::Boolean(flag) = node.get_ref() else {
         reader.report_wrong_type(key, node, "true or false", None);
         return None;
@@ -239,11 +248,11 @@ pub(super) fn read_bool(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>)
 /// Reads `canary.follow`, a group name. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn read_canary_group(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<String>> {
-    read_parsed(reader, key, node, |text| match text {
+    read_and_parse_string(reader, key, node, |text| match text {
         "" => Ok(None),
         name => parse_group_name(name).map(Some),
     })
@@ -251,7 +260,7 @@ pub(super) fn read_canary_group(
 
 /// Reads `lock.group`: one name or a list of names. The result is sorted and has no duplicates.
 pub(super) fn read_lock_groups(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Vec<String>> {
@@ -273,12 +282,16 @@ pub(super) fn read_lock_groups(
     Some(groups)
 }
 
-fn read_group_name(reader: &mut Reader<'_>, key: &str, node: &TomlNode<'_>) -> Option<String> {
-    read_parsed(reader, key, node, parse_group_name)
+fn read_group_name(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    read_and_parse_string(reader, key, node, parse_group_name)
 }
 
 fn parse_group_name(text: &str) -> Result<String, ValueProblem> {
-    if is_group_name(text) {
+    if is_valid_lock_group_name(text) {
         return Ok(text.to_owned());
     }
     let help = "use only letters, digits, \".\" and \"-\"".to_owned();
@@ -286,11 +299,11 @@ fn parse_group_name(text: &str) -> Result<String, ValueProblem> {
 }
 
 pub(super) fn read_etcd_prefix(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<String> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let segment = |segment: &str| !segment.is_empty() && segment.bytes().all(is_allowed);
         if text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(segment)) {
@@ -304,13 +317,13 @@ pub(super) fn read_etcd_prefix(
 /// Reads `channel.name`. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn read_channel_name(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<String>> {
-    read_parsed(reader, key, node, |text| match text {
+    read_and_parse_string(reader, key, node, |text| match text {
         "" => Ok(None),
-        name if is_safe_name(name) => Ok(Some(name.to_owned())),
+        name if is_path_and_url_safe_name(name) => Ok(Some(name.to_owned())),
         name => {
             let help = "write a name such as \"stable\"".to_owned();
             Err((format!("{name:?} is not a valid channel name"), Some(help)))
@@ -320,11 +333,11 @@ pub(super) fn read_channel_name(
 
 /// Reads `channel.omaha_app`. An empty string means unset.
 pub(super) fn read_omaha_app_id(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<String> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         if text.bytes().all(|byte| byte.is_ascii_graphic()) && text.len() <= 255 {
             return Ok(text.to_owned());
         }
@@ -336,11 +349,11 @@ pub(super) fn read_omaha_app_id(
 /// Reads the version range `channel.within`. An empty string allows all versions.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn read_version_range(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<VersionReq>> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         if text.is_empty() {
             return Ok(None);
         }
@@ -354,11 +367,11 @@ pub(super) fn read_version_range(
 /// Reads an absolute path. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn read_optional_path(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<PathBuf>> {
-    read_parsed(reader, key, node, |text| match Path::new(text) {
+    read_and_parse_string(reader, key, node, |text| match Path::new(text) {
         _ if text.is_empty() => Ok(None),
         path if path.is_absolute() && !text.contains(char::is_control) => Ok(Some(path.into())),
         _ => {
@@ -370,28 +383,30 @@ pub(super) fn read_optional_path(
 
 /// Reads `download.limit`. An empty string means unlimited.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn read_rate_limit(
-    reader: &mut Reader<'_>,
+pub(super) fn read_download_rate_limit(
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
-) -> Option<Option<Rate>> {
-    read_parsed(reader, key, node, |text| {
+) -> Option<Option<DownloadRate>> {
+    read_and_parse_string(reader, key, node, |text| {
         if text.is_empty() {
             return Ok(None);
         }
         let help = "write a rate such as \"500kB/s\", \"2MiB/s\" or \"10Mbit/s\"".to_owned();
-        Rate::parse(text).map(Some).map_err(|error| (format!("{text:?} {error}"), Some(help)))
+        DownloadRate::parse(text)
+            .map(Some)
+            .map_err(|error| (format!("{text:?} {error}"), Some(help)))
     })
 }
 
 /// Reads `etcd.user`. An empty string means unset.
 #[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
 pub(super) fn read_etcd_user(
-    reader: &mut Reader<'_>,
+    reader: &mut ConfigFileReader<'_>,
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<Option<String>> {
-    read_parsed(reader, key, node, |text| {
+    read_and_parse_string(reader, key, node, |text| {
         let is_invalid =
             |letter: char| letter.is_whitespace() || letter.is_control() || letter == ':';
         if text.contains(is_invalid) {
@@ -404,7 +419,7 @@ pub(super) fn read_etcd_user(
 }
 
 /// Validates a unit or container name that may contain `*`, as in `workloads.ignore`.
-pub(super) fn check_name_glob(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_workload_glob(text: &str) -> Result<(), ValueProblem> {
     if !text.is_empty()
         && !text.contains(|letter: char| letter.is_whitespace() || letter.is_control())
     {
@@ -415,12 +430,12 @@ pub(super) fn check_name_glob(text: &str) -> Result<(), ValueProblem> {
 }
 
 /// Validates one entry of `verify.ignore`: the name of a fact, which may contain `*`.
-pub(super) fn check_fact_glob(text: &str) -> Result<(), ValueProblem> {
-    const KINDS: [&str; 9] =
+pub(super) fn validate_health_fact_glob(text: &str) -> Result<(), ValueProblem> {
+    const HEALTH_FACT_KINDS: [&str; 9] =
         ["port", "ssh", "route", "address", "dns", "network", "engine", "containers", "config"];
     let is_valid = |(kind, subject): (&str, &str)| match kind {
         "port" => subject.ends_with(['*', 'p']),
-        _ => KINDS.contains(&kind) && !subject.is_empty(),
+        _ => HEALTH_FACT_KINDS.contains(&kind) && !subject.is_empty(),
     };
     if text == "*" || text.split_once(' ').is_some_and(is_valid) {
         return Ok(());
@@ -431,7 +446,7 @@ pub(super) fn check_fact_glob(text: &str) -> Result<(), ValueProblem> {
 }
 
 /// Validates one entry of `workloads.users`: a user name that may contain `*`.
-pub(super) fn check_user_glob(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_user_name_glob(text: &str) -> Result<(), ValueProblem> {
     let is_invalid =
         |letter: char| letter.is_whitespace() || letter.is_control() || ":/,".contains(letter);
     let help = |text: &str| {
@@ -448,8 +463,8 @@ pub(super) fn check_user_glob(text: &str) -> Result<(), ValueProblem> {
 
 /// Validates one entry of `containers.pull` or `containers.update`: an image reference that may
 /// contain `*`.
-pub(super) fn check_image_glob(text: &str) -> Result<(), ValueProblem> {
-    if check_name_glob(text).is_ok() {
+pub(super) fn validate_container_image_glob(text: &str) -> Result<(), ValueProblem> {
+    if validate_workload_glob(text).is_ok() {
         return Ok(());
     }
     let help = "write an image reference, such as \"registry.example.com/shop/*\"".to_owned();
@@ -458,8 +473,8 @@ pub(super) fn check_image_glob(text: &str) -> Result<(), ValueProblem> {
 
 /// Validates a full unit name that may contain `*`, as in `services.never` and
 /// `services.by_reboot`.
-pub(super) fn check_unit_glob(text: &str) -> Result<(), ValueProblem> {
-    check_name_glob(text)?;
+pub(super) fn validate_systemd_unit_glob(text: &str) -> Result<(), ValueProblem> {
+    validate_workload_glob(text)?;
     if text.contains(['.', '*']) {
         return Ok(());
     }
@@ -468,7 +483,7 @@ pub(super) fn check_unit_glob(text: &str) -> Result<(), ValueProblem> {
 }
 
 /// Validates one entry of `hooks.advisory`: `POINT/NAME`, which may contain `*`.
-pub(super) fn check_hook_glob(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_hook_glob(text: &str) -> Result<(), ValueProblem> {
     let invalid = |problem: String, help: String| Err((problem, Some(help)));
     let points = || HookPoint::ALL.into_iter().map(HookPoint::name).chain(["*"]);
     let Some((point, name)) = text.split_once('/') else {
@@ -488,11 +503,11 @@ pub(super) fn check_hook_glob(text: &str) -> Result<(), ValueProblem> {
 }
 
 /// Validates one entry of `hooks.timeouts`: `POINT/NAME=DURATION`.
-pub(super) fn check_hook_timeout(text: &str) -> Result<(), ValueProblem> {
+pub(super) fn validate_hook_timeout(text: &str) -> Result<(), ValueProblem> {
     const MAX_HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
     let help =
         || Some("write \"pre-apply/10-pool=20m\"; at least \"1s\", at most \"1d\"".to_owned());
-    check_hook_glob(text.split_once('=').map_or(text, |(name, _)| name))?;
+    validate_hook_glob(text.split_once('=').map_or(text, |(name, _)| name))?;
     match parse_hook_timeout(text) {
         Some((_, limit)) if limit >= Duration::from_secs(1) && limit <= MAX_HOOK_TIMEOUT => Ok(()),
         Some(_) | None => Err((format!("{text:?} is not a valid hook timeout"), help())),
@@ -502,5 +517,5 @@ pub(super) fn check_hook_timeout(text: &str) -> Result<(), ValueProblem> {
 /// Splits `POINT/NAME=DURATION` into the hook glob and its timeout.
 pub(super) fn parse_hook_timeout(text: &str) -> Option<(String, Duration)> {
     let (name, limit) = text.split_once('=')?;
-    Some((name.to_owned(), duration::parse(limit.trim()).ok()?))
+    Some((name.to_owned(), duration::parse_duration(limit.trim()).ok()?))
 }

@@ -19,7 +19,7 @@ const MAX_ZONE_FILE_SIZE: u64 = 1 << 20;
 
 /// The machine's time zone, and how it was determined.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SystemZone {
+pub struct SystemTimeZone {
     pub zone: TimeZone,
     /// A human-readable description of the zone's source, such as `system zone (/etc/localtime)`.
     pub origin: String,
@@ -28,12 +28,12 @@ pub struct SystemZone {
 /// Returns the time zone of the machine whose root directory is `root`, from its `/etc/localtime`.
 /// Falls back to UTC, and then gives the reason in `origin`.
 #[must_use]
-pub fn system_zone(root: &Path) -> SystemZone {
-    ZoneResolver::new(root).system().clone()
+pub fn system_time_zone(root: &Path) -> SystemTimeZone {
+    TimeZoneResolver::new(root).cached_system_zone().clone()
 }
 
 /// Returns a time zone's IANA name for display, or `unnamed`.
-pub(super) fn zone_name(zone: &TimeZone) -> String {
+pub(super) fn time_zone_name(zone: &TimeZone) -> String {
     match zone.iana_name() {
         Some(name) => name.to_owned(),
         None => "unnamed".to_owned(),
@@ -42,7 +42,7 @@ pub(super) fn zone_name(zone: &TimeZone) -> String {
 
 /// The reason why a time zone name was not found. Each message is a hint on how to fix the name.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum UnknownZone {
+pub(super) enum UnknownTimeZone {
     #[error("remove time_zone to use the machine's own zone")]
     Local,
     #[error("there are no time zones in {ZONEINFO_DIR}: install tzdata")]
@@ -58,37 +58,37 @@ pub(super) enum UnknownZone {
 
 /// Looks up time zones. Files are read only on first use, because most nodes have no maintenance
 /// windows.
-pub(super) struct ZoneResolver {
+pub(super) struct TimeZoneResolver {
     root: PathBuf,
     database: OnceCell<Option<TimeZoneDatabase>>,
-    system: OnceCell<SystemZone>,
+    system: OnceCell<SystemTimeZone>,
 }
 
-impl ZoneResolver {
+impl TimeZoneResolver {
     pub(super) fn new(root: &Path) -> Self {
         Self { root: root.to_owned(), database: OnceCell::new(), system: OnceCell::new() }
     }
 
     /// Returns the time zone with the given IANA name.
-    pub(super) fn resolve(&self, name: &str) -> Result<TimeZone, UnknownZone> {
+    pub(super) fn resolve(&self, name: &str) -> Result<TimeZone, UnknownTimeZone> {
         if ["local", "localtime", "system"].contains(&name.to_ascii_lowercase().as_str()) {
-            return Err(UnknownZone::Local);
+            return Err(UnknownTimeZone::Local);
         }
-        if let Some(zone) = self.find(name).filter(|_| !is_duplicate_zone(name)) {
+        if let Some(zone) = self.find_zone(name).filter(|_| !is_duplicate_zone(name)) {
             return Ok(zone);
         }
         let Some(database) = self.database() else {
-            return Err(UnknownZone::NoDatabase);
+            return Err(UnknownTimeZone::NoDatabase);
         };
         Err(Self::suggest_zone(name, database))
     }
 
     /// Returns the machine's time zone, detecting it on first use.
-    pub(super) fn system(&self) -> &SystemZone {
+    pub(super) fn cached_system_zone(&self) -> &SystemTimeZone {
         self.system.get_or_init(|| self.detect_system_zone())
     }
 
-    fn find(&self, name: &str) -> Option<TimeZone> {
+    fn find_zone(&self, name: &str) -> Option<TimeZone> {
         if name.eq_ignore_ascii_case("utc") {
             return Some(TimeZone::UTC);
         }
@@ -100,34 +100,34 @@ impl ZoneResolver {
         self.database.get_or_init(|| TimeZoneDatabase::from_dir(ZONEINFO_DIR).ok()).as_ref()
     }
 
-    fn suggest_zone(name: &str, database: &TimeZoneDatabase) -> UnknownZone {
+    fn suggest_zone(name: &str, database: &TimeZoneDatabase) -> UnknownTimeZone {
         let names: Vec<String> = database.available().map(|known| known.to_string()).collect();
         let names = || names.iter().map(String::as_str).filter(|name| !is_duplicate_zone(name));
         let city = |full: &str| full.rsplit('/').next().unwrap_or_default().to_lowercase();
         let by_city = names().find(|full| city(full) == city(name));
-        match suggest::closest_match(name, names()).or(by_city) {
-            Some(known) => UnknownZone::Similar(known.to_owned()),
-            None => UnknownZone::NothingSimilar,
+        match suggest::closest_spelling_match(name, names()).or(by_city) {
+            Some(known) => UnknownTimeZone::Similar(known.to_owned()),
+            None => UnknownTimeZone::NothingSimilar,
         }
     }
 
-    fn detect_system_zone(&self) -> SystemZone {
+    fn detect_system_zone(&self) -> SystemTimeZone {
         let link = self.root.join("etc/localtime");
         let named = fs::read_link(&link).ok().and_then(|target| {
             let target = target.to_str()?;
-            self.find(target.rsplit_once("zoneinfo/")?.1)
+            self.find_zone(target.rsplit_once("zoneinfo/")?.1)
         });
         let found = match named {
             Some(zone) => Ok(zone),
             None => read_zone_file(&link),
         };
         match found {
-            Ok(zone) => SystemZone { zone, origin: "system zone (/etc/localtime)".to_owned() },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => SystemZone {
+            Ok(zone) => SystemTimeZone { zone, origin: "system zone (/etc/localtime)".to_owned() },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => SystemTimeZone {
                 zone: TimeZone::UTC,
                 origin: "UTC (there is no /etc/localtime)".to_owned(),
             },
-            Err(error) => SystemZone {
+            Err(error) => SystemTimeZone {
                 zone: TimeZone::UTC,
                 origin: format!("UTC (/etc/localtime cannot be used: {error})"),
             },

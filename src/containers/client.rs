@@ -18,12 +18,12 @@ use bollard::{
 };
 use jiff::Timestamp;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
         container::ComposeLabels,
         orphan::unknown_namespace_owners,
         owner,
-        record::{Container, ContainerHealth, Engine, RestartPolicy, StoppedContainer},
+        record::{Container, ContainerEngine, ContainerHealth, RestartPolicy, StoppedContainer},
     },
 };
 use lockkeeper_systemd::restore_policies;
@@ -31,7 +31,7 @@ use lockkeeper_systemd::restore_policies;
 use super::{error::ContainerError, podman_compat};
 
 /// The timeout for API requests. It allows for a socket-activated Docker that has to start first.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const ENGINE_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for starting or stopping one container.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -42,7 +42,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A connection to Docker or Podman.
 #[derive(Clone, Debug)]
 pub struct EngineClient {
-    engine: Engine,
+    engine: ContainerEngine,
     socket: PathBuf,
     pub(super) api: Docker,
 }
@@ -50,9 +50,13 @@ pub struct EngineClient {
 impl EngineClient {
     /// Connects and negotiates an API version. No fixed version works everywhere: Debian 12's
     /// Docker supports at most 1.41, and Docker 29 requires at least 1.44.
-    pub(super) async fn connect(engine: Engine, socket: &Path) -> Result<Self, ContainerError> {
+    pub(super) async fn connect(
+        engine: ContainerEngine,
+        socket: &Path,
+    ) -> Result<Self, ContainerError> {
         let path = socket.to_string_lossy();
-        let api = Docker::connect_with_unix(&path, REQUEST_TIMEOUT.as_secs(), API_DEFAULT_VERSION);
+        let api =
+            Docker::connect_with_unix(&path, ENGINE_REQUEST_TIMEOUT.as_secs(), API_DEFAULT_VERSION);
         let api = api.map_err(|source| ContainerError::Unreachable { engine, source })?;
         let api = api.negotiate_version().await;
         let api = api.map_err(|source| ContainerError::Unreachable { engine, source })?;
@@ -60,32 +64,32 @@ impl EngineClient {
     }
 
     #[must_use]
-    pub const fn engine(&self) -> Engine {
+    pub const fn engine(&self) -> ContainerEngine {
         self.engine
     }
 
     /// Returns the path of the socket that this client is connected to.
     #[must_use]
-    pub fn socket(&self) -> &Path {
+    pub fn socket_path(&self) -> &Path {
         &self.socket
     }
 
-    pub async fn list_running(&self) -> Result<Vec<Container>, ContainerError> {
-        let rows = self.list_by_status(&["running"]).await?;
+    pub async fn list_running_containers(&self) -> Result<Vec<Container>, ContainerError> {
+        let rows = self.list_containers_by_status(&["running"]).await?;
         let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
-        self.inspect_all(&ids).await
+        self.inspect_named_containers(&ids).await
     }
 
     /// Sets `missing_namespace_owner` on each running container that shares a namespace with a
     /// removed container.
-    pub(super) async fn mark_orphans(
+    pub(super) async fn mark_missing_namespace_owners(
         &self,
         running: &mut [Container],
     ) -> Result<(), ContainerError> {
         let known: Vec<String> = running.iter().map(|container| container.id.clone()).collect();
         for container in running {
             for join in unknown_namespace_owners(&container.shares_with, &known) {
-                if self.inspect_raw(join).await?.is_none() {
+                if self.inspect_container_raw(join).await?.is_none() {
                     container.missing_namespace_owner = Some(join.clone());
                 }
             }
@@ -94,16 +98,18 @@ impl EngineClient {
     }
 
     /// Lists the containers that exist but are not running.
-    pub async fn list_stopped(&self) -> Result<Vec<StoppedContainer>, ContainerError> {
+    pub async fn list_stopped_containers(&self) -> Result<Vec<StoppedContainer>, ContainerError> {
         // Paused containers count as stopped, because an engine may also run them again after a
         // boot.
-        let rows = self.list_by_status(&["created", "exited", "paused"]).await?;
+        let rows = self.list_containers_by_status(&["created", "exited", "paused"]).await?;
         let names = rows.into_iter().filter_map(|row| row.names?.into_iter().next());
         let engine = self.engine;
-        Ok(names.map(|name| StoppedContainer { engine, name: without_slash(&name) }).collect())
+        Ok(names
+            .map(|name| StoppedContainer { engine, name: strip_leading_slash(&name) })
+            .collect())
     }
 
-    pub(super) async fn list_by_status(
+    pub(super) async fn list_containers_by_status(
         &self,
         states: &[&str],
     ) -> Result<Vec<ContainerSummary>, ContainerError> {
@@ -112,24 +118,28 @@ impl EngineClient {
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         match self.api.list_containers(Some(options)).await {
             Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
-                let rows = podman_compat::list(&self.socket, &serde_json::json!(filters)).await;
-                rows.ok_or_else(|| self.request_error("list")(error))
+                let rows = podman_compat::list_podman_containers(
+                    &self.socket,
+                    &serde_json::json!(filters),
+                )
+                .await;
+                rows.ok_or_else(|| self.request_error_mapper("list")(error))
             }
-            rows => rows.map_err(self.request_error("list")),
+            rows => rows.map_err(self.request_error_mapper("list")),
         }
     }
 
     /// Inspects a container by name or id. Returns `None` if the container does not exist.
-    pub async fn inspect(&self, name: &str) -> Result<Option<Container>, ContainerError> {
+    pub async fn inspect_container(&self, name: &str) -> Result<Option<Container>, ContainerError> {
         Ok(self
-            .inspect_raw(name)
+            .inspect_container_raw(name)
             .await?
             .map(|response| container_from_response(self.engine, response)))
     }
 
     /// Returns the engine's raw inspect response for a container name or id, or `None` if the
     /// container does not exist.
-    pub(super) async fn inspect_raw(
+    pub(super) async fn inspect_container_raw(
         &self,
         name: &str,
     ) -> Result<Option<ContainerInspectResponse>, ContainerError> {
@@ -142,9 +152,11 @@ impl EngineClient {
                 }
                 Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
                     let (response, is_exiting) =
-                        podman_compat::inspect(&self.socket, name)
+                        podman_compat::inspect_podman_container(&self.socket, name)
                             .await
-                            .ok_or_else(|| self.request_error(&format!("inspect {name}"))(error))?;
+                            .ok_or_else(|| {
+                                self.request_error_mapper(&format!("inspect {name}"))(error)
+                            })?;
                     // The container is about to exit, but some Podman versions never report that,
                     // so the polling is limited.
                     if !is_exiting || polls == MAX_EXIT_POLLS {
@@ -153,7 +165,9 @@ impl EngineClient {
                     polls += 1;
                     tokio::time::sleep(EXIT_POLL_INTERVAL).await;
                 }
-                Err(error) => return Err(self.request_error(&format!("inspect {name}"))(error)),
+                Err(error) => {
+                    return Err(self.request_error_mapper(&format!("inspect {name}"))(error));
+                }
             }
         }
     }
@@ -161,35 +175,45 @@ impl EngineClient {
     /// Inspects the named containers, skipping those that do not exist. Stops at the first error,
     /// because a hung engine would otherwise time out once per container, and the result would be
     /// incomplete anyway.
-    pub async fn inspect_all(&self, names: &[&str]) -> Result<Vec<Container>, ContainerError> {
+    pub async fn inspect_named_containers(
+        &self,
+        names: &[&str],
+    ) -> Result<Vec<Container>, ContainerError> {
         let mut found = Vec::new();
         for name in names {
-            found.extend(self.inspect(name).await?);
+            found.extend(self.inspect_container(name).await?);
         }
         Ok(found)
     }
 
     /// Starts an existing container. Does nothing if the container is already running.
-    pub async fn start(&self, name: &str) -> Result<(), ContainerError> {
+    pub async fn start_container(&self, name: &str) -> Result<(), ContainerError> {
         let api = self.api.clone().with_timeout(START_STOP_TIMEOUT);
-        api.start_container(name, None).await.map_err(self.request_error(&format!("start {name}")))
+        api.start_container(name, None)
+            .await
+            .map_err(self.request_error_mapper(&format!("start {name}")))
     }
 
     /// Stops a container, allowing it its configured stop timeout. Does nothing if the container is
     /// not running.
-    pub async fn stop(&self, name: &str) -> Result<(), ContainerError> {
+    pub async fn stop_container(&self, name: &str) -> Result<(), ContainerError> {
         let api = self.api.clone().with_timeout(START_STOP_TIMEOUT);
-        api.stop_container(name, None).await.map_err(self.request_error(&format!("stop {name}")))
+        api.stop_container(name, None)
+            .await
+            .map_err(self.request_error_mapper(&format!("stop {name}")))
     }
 
     /// Removes a stopped container, but keeps its volumes.
-    pub async fn remove(&self, name: &str) -> Result<(), ContainerError> {
+    pub async fn remove_container(&self, name: &str) -> Result<(), ContainerError> {
         let options = RemoveContainerOptionsBuilder::new().force(false).v(false).build();
         let removed = self.api.remove_container(name, Some(options)).await;
-        removed.map_err(self.request_error(&format!("remove {name}")))
+        removed.map_err(self.request_error_mapper(&format!("remove {name}")))
     }
 
-    pub(super) fn request_error(&self, action: &str) -> impl FnOnce(ApiError) -> ContainerError {
+    pub(super) fn request_error_mapper(
+        &self,
+        action: &str,
+    ) -> impl FnOnce(ApiError) -> ContainerError {
         let (engine, action) = (self.engine, action.to_owned());
         move |source| ContainerError::Request { engine, action, source }
     }
@@ -203,18 +227,21 @@ impl ContainerError {
             Self::Request {
                 source: ApiError::DockerResponseServerError { message, .. }, ..
             } => message.trim().to_owned(),
-            other => chain(other),
+            other => format_error_chain(other),
         }
     }
 }
 
 /// Converts the engine's inspect response to a [`Container`].
-fn container_from_response(engine: Engine, response: ContainerInspectResponse) -> Container {
+fn container_from_response(
+    engine: ContainerEngine,
+    response: ContainerInspectResponse,
+) -> Container {
     let state = response.state.unwrap_or_default();
     let config = response.config.unwrap_or_default();
     let host = response.host_config.unwrap_or_default();
     let labels = config.labels.unwrap_or_default();
-    let name = without_slash(&response.name.unwrap_or_default());
+    let name = strip_leading_slash(&response.name.unwrap_or_default());
     let paused = state.paused.unwrap_or_default();
     let restarting = state.restarting.unwrap_or_default();
     let (start_period, starting_for) = health_check_timing(config.healthcheck.as_ref());
@@ -228,23 +255,23 @@ fn container_from_response(engine: Engine, response: ContainerInspectResponse) -
         starter: owner::detect_container_starter(label_pairs, network),
         engine,
         id: response.id.unwrap_or_default(),
-        restore_policy: restore_policies::from_labels(
+        restore_policy: restore_policies::restore_policy_from_labels(
             &format!("container {name} ({engine})"),
             &labels,
         ),
         compose: parse_compose_labels(&labels),
-        shares_with: referenced_containers(&host),
+        shares_with: prerequisite_containers(&host),
         missing_namespace_owner: None,
         ports: published_ports(&host),
         name,
         image: config.image.unwrap_or_default(),
-        policy: restart_policy(host.restart_policy.and_then(|policy| policy.name)),
+        policy: convert_restart_policy(host.restart_policy.and_then(|policy| policy.name)),
         unit: labels.get("PODMAN_SYSTEMD_UNIT").filter(|unit| !unit.is_empty()).cloned(),
         removes_itself: host.auto_remove.unwrap_or_default(),
         status: state.status.map(|status| status.to_string()).unwrap_or_default(),
         running: state.running.unwrap_or_default() && !paused && !restarting,
         restarting,
-        health: health_status(&state),
+        health: container_health_from_state(&state),
         start_period,
         max_starting_time: starting_for,
         command: response.path.into_iter().chain(response.args.unwrap_or_default()).collect(),
@@ -297,7 +324,7 @@ fn health_check_timing(check: Option<&HealthConfig>) -> (Duration, Duration) {
 }
 
 /// Strips the slash that engines put in front of container names.
-fn without_slash(name: &str) -> String {
+fn strip_leading_slash(name: &str) -> String {
     name.trim_start_matches('/').to_owned()
 }
 
@@ -310,16 +337,16 @@ fn parse_compose_labels(labels: &HashMap<String, String>) -> Option<ComposeLabel
 
 /// Returns the containers that must exist before this container starts, because it shares their
 /// namespaces, uses their volumes or is linked to them.
-fn referenced_containers(host: &HostConfig) -> Vec<String> {
+fn prerequisite_containers(host: &HostConfig) -> Vec<String> {
     let modes = [&host.network_mode, &host.ipc_mode, &host.pid_mode];
     let shared = modes.into_iter().filter_map(|mode| mode.as_deref()?.strip_prefix("container:"));
-    let first = |text: &String| without_slash(text.split(':').next().unwrap_or_default());
+    let first = |text: &String| strip_leading_slash(text.split(':').next().unwrap_or_default());
     let volumes = host.volumes_from.iter().flatten().map(first);
     let links = host.links.iter().flatten().map(first);
     shared.map(str::to_owned).chain(volumes).chain(links).collect()
 }
 
-fn restart_policy(name: Option<RestartPolicyNameEnum>) -> RestartPolicy {
+fn convert_restart_policy(name: Option<RestartPolicyNameEnum>) -> RestartPolicy {
     match name {
         None | Some(RestartPolicyNameEnum::EMPTY | RestartPolicyNameEnum::NO) => RestartPolicy::No,
         Some(RestartPolicyNameEnum::ON_FAILURE) => RestartPolicy::OnFailure,
@@ -328,7 +355,7 @@ fn restart_policy(name: Option<RestartPolicyNameEnum>) -> RestartPolicy {
     }
 }
 
-fn health_status(state: &ContainerState) -> ContainerHealth {
+fn container_health_from_state(state: &ContainerState) -> ContainerHealth {
     match state.health.as_ref().and_then(|health| health.status) {
         None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => ContainerHealth::Unchecked,
         Some(HealthStatusEnum::STARTING) => ContainerHealth::Starting,
@@ -342,20 +369,20 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use lockkeeper_core::workloads::{
-        container::DependencyCondition,
+        container::ContainerStartCondition,
         restore_policy::{RestoreMode, RestorePolicy},
     };
 
     use super::*;
 
     /// Parses an abbreviated JSON inspect response into a [`Container`].
-    fn parse_container(text: &str) -> Container {
-        container_from_response(Engine::Docker, serde_json::from_str(text).unwrap())
+    fn container_from_inspect_json(text: &str) -> Container {
+        container_from_response(ContainerEngine::Docker, serde_json::from_str(text).unwrap())
     }
 
     #[test]
     fn labels_provide_dependencies_and_restore_mode() {
-        let web = parse_container(
+        let web = container_from_inspect_json(
             r#"{"Id":"0a1b","Name":"/shop-web-1","State":{"Status":"running","Running":true},
             "Config":{"Image":"web","Labels":{"lockkeeper.restore":"best-effort",
             "com.docker.compose.project":"shop","com.docker.compose.service":"web",
@@ -365,8 +392,8 @@ mod tests {
         assert_eq!(web.restore_policy.effective_mode(), RestoreMode::BestEffort);
         let compose = web.compose.unwrap();
         assert_eq!((compose.project.as_str(), compose.service.as_str()), ("shop", "web"));
-        assert_eq!(compose.depends_on[0].until, DependencyCondition::Healthy);
-        let plain = parse_container(r#"{"Name":"plain","Config":{}}"#);
+        assert_eq!(compose.depends_on[0].until, ContainerStartCondition::Healthy);
+        let plain = container_from_inspect_json(r#"{"Name":"plain","Config":{}}"#);
         assert!(
             plain.compose.is_none()
                 && plain.shares_with.is_empty()
@@ -376,13 +403,14 @@ mod tests {
 
     #[test]
     fn shared_namespaces_volumes_and_links_are_detected() {
-        let joined = parse_container(
+        let joined = container_from_inspect_json(
             r#"{"Name":"/b","HostConfig":{"NetworkMode":"container:0a1b","IpcMode":"private",
             "PidMode":"container:pid-of","VolumesFrom":["data:ro"],"Links":["/db:/b/database"]}}"#,
         );
         assert_eq!(joined.shares_with, ["0a1b", "pid-of", "data", "db"]);
-        let standalone =
-            parse_container(r#"{"Name":"/b","HostConfig":{"NetworkMode":"bridge","Links":null}}"#);
+        let standalone = container_from_inspect_json(
+            r#"{"Name":"/b","HostConfig":{"NetworkMode":"bridge","Links":null}}"#,
+        );
         assert!(standalone.shares_with.is_empty());
     }
 
@@ -390,7 +418,7 @@ mod tests {
     async fn exiting_container_is_inspected_again() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
-        let requests = crate::fake::serve(&socket, |request| {
+        let requests = crate::fake::spawn_fake_engine(&socket, |request| {
             static INSPECT_COUNT: AtomicUsize = AtomicUsize::new(0);
             if request.contains("/version") {
                 Some((200, r#"{"ApiVersion":"1.41"}"#))
@@ -400,8 +428,8 @@ mod tests {
                 Some((200, r#"{"Name":"/web","State":{"Status":"exited","ExitCode":7}}"#))
             }
         });
-        let client = EngineClient::connect(Engine::Podman, &socket).await.unwrap();
-        let seen = client.inspect("web").await.unwrap().unwrap();
+        let client = EngineClient::connect(ContainerEngine::Podman, &socket).await.unwrap();
+        let seen = client.inspect_container("web").await.unwrap().unwrap();
         assert_eq!((seen.status.as_str(), seen.exit_code), ("exited", 7));
         // Each inspect request whose response bollard cannot parse is repeated through the Podman
         // fallback.
@@ -415,7 +443,7 @@ mod tests {
     async fn podman_specific_states_are_translated() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
-        let _requests = crate::fake::serve(&socket, |request| {
+        let _requests = crate::fake::spawn_fake_engine(&socket, |request| {
             Some((
                 200,
                 match request {
@@ -432,20 +460,20 @@ mod tests {
                 },
             ))
         });
-        let client = EngineClient::connect(Engine::Podman, &socket).await.unwrap();
-        let web = client.inspect("web").await.unwrap().unwrap();
+        let client = EngineClient::connect(ContainerEngine::Podman, &socket).await.unwrap();
+        let web = client.inspect_container("web").await.unwrap().unwrap();
         assert!(web.running && web.health == ContainerHealth::Starting, "{web:?}");
-        let left = client.inspect("left").await.unwrap().unwrap();
+        let left = client.inspect_container("left").await.unwrap().unwrap();
         assert!(!left.running && left.status == "exited", "{left:?}");
-        let stopped = StoppedContainer { engine: Engine::Podman, name: "left".to_owned() };
-        assert_eq!(client.list_stopped().await.unwrap(), [stopped]);
+        let stopped = StoppedContainer { engine: ContainerEngine::Podman, name: "left".to_owned() };
+        assert_eq!(client.list_stopped_containers().await.unwrap(), [stopped]);
     }
 
     #[tokio::test]
     async fn hung_engine_times_out_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("engine.sock");
-        let requests = crate::fake::serve(&socket, |request| {
+        let requests = crate::fake::spawn_fake_engine(&socket, |request| {
             if request.contains("/version") {
                 Some((200, r#"{"ApiVersion":"1.41"}"#))
             } else if request.contains("/containers/gone/") {
@@ -456,12 +484,12 @@ mod tests {
                 None
             }
         });
-        let client = EngineClient::connect(Engine::Docker, &socket).await.unwrap();
-        let seen = client.inspect_all(&["gone", "good"]).await.unwrap();
+        let client = EngineClient::connect(ContainerEngine::Docker, &socket).await.unwrap();
+        let seen = client.inspect_named_containers(&["gone", "good"]).await.unwrap();
         assert_eq!(seen.into_iter().map(|c| c.name).collect::<Vec<_>>(), ["good"]);
         let client =
             EngineClient { api: client.api.with_timeout(Duration::from_millis(500)), ..client };
-        let error = client.inspect_all(&["a", "b", "c"]).await.unwrap_err();
+        let error = client.inspect_named_containers(&["a", "b", "c"]).await.unwrap_err();
         assert!(error.to_string().contains("inspect a"), "{error}");
         let requests = requests.lock().unwrap();
         assert!(!requests.iter().any(|line| line.contains("/containers/b/")), "{requests:?}");

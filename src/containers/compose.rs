@@ -9,7 +9,7 @@ use std::{
 };
 
 use lockkeeper_core::container_images::recreate::ComposeService;
-use lockkeeper_host::trust::{UntrustedFile, trusted_file, trusted_program};
+use lockkeeper_host::trust::{UntrustedFileError, resolve_trusted_file, resolve_trusted_program};
 use lockkeeper_systemd::{
     oneshot::OneshotError,
     scripts::{self, ScriptSpec},
@@ -19,20 +19,21 @@ use zbus::Connection;
 use super::{EngineClient, error::ContainerError};
 
 /// The paths at which Docker searches for its `compose` plugin.
-const PLUGIN_PATHS: [&str; 4] = [
+const COMPOSE_PLUGIN_PATHS: [&str; 4] = [
     "/usr/local/lib/docker/cli-plugins/docker-compose",
     "/usr/local/libexec/docker/cli-plugins/docker-compose",
     "/usr/lib/docker/cli-plugins/docker-compose",
     "/usr/libexec/docker/cli-plugins/docker-compose",
 ];
 /// The paths of the standalone `docker-compose` program.
-const STANDALONE_PATHS: [&str; 2] = ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
+const STANDALONE_COMPOSE_PATHS: [&str; 2] =
+    ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
 /// The Docker CLI, which runs the Compose plugin.
 const DOCKER_CLI: &str = "/usr/bin/docker";
 /// The timeout for Compose commands that only read the project's files.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+const COMPOSE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for `compose up`, which stops the old container and starts a new one.
-const RECREATE_TIMEOUT: Duration = Duration::from_secs(300);
+const COMPOSE_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why Compose cannot recreate a service.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +47,7 @@ pub enum ComposeError {
     #[error("{} cannot be read, or refers to other files whose permissions lockkeeper does not check", .0.display())]
     NotSelfContained(PathBuf),
     #[error(transparent)]
-    Untrusted(#[from] UntrustedFile),
+    Untrusted(#[from] UntrustedFileError),
     #[error(transparent)]
     Run(#[from] OneshotError),
     #[error("Compose {0}")]
@@ -73,13 +74,17 @@ impl EngineClient {
         container: &str,
         scale: usize,
     ) -> Result<Option<ComposeService>, ContainerError> {
-        let config = self.inspect_raw(container).await?.and_then(|response| response.config);
+        let config =
+            self.inspect_container_raw(container).await?.and_then(|response| response.config);
         let labels = config.and_then(|config| config.labels).unwrap_or_default();
-        Ok(service_from_labels(&labels, scale))
+        Ok(compose_service_from_labels(&labels, scale))
     }
 }
 
-fn service_from_labels(labels: &HashMap<String, String>, scale: usize) -> Option<ComposeService> {
+fn compose_service_from_labels(
+    labels: &HashMap<String, String>,
+    scale: usize,
+) -> Option<ComposeService> {
     let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).cloned();
     let directory = PathBuf::from(label("project.working_dir")?);
     // Older Compose versions store the file paths as they were typed, so they may be relative.
@@ -98,14 +103,19 @@ fn service_from_labels(labels: &HashMap<String, String>, scale: usize) -> Option
 /// Verifies that Compose would recreate the service with the configuration that it was originally
 /// created with. This fails if the files have changed since, or if the project was started with
 /// different variables.
-pub async fn verify_config_unchanged(
+pub async fn verify_compose_config_unchanged(
     bus: &Connection,
     client: &EngineClient,
     compose: &ComposeService,
 ) -> Result<(), ComposeError> {
-    let output =
-        run_compose(bus, client, compose, &["config", "--hash", &compose.service], QUERY_TIMEOUT)
-            .await?;
+    let output = run_compose(
+        bus,
+        client,
+        compose,
+        &["config", "--hash", &compose.service],
+        COMPOSE_QUERY_TIMEOUT,
+    )
+    .await?;
     let hash = output
         .lines()
         .find_map(|line| line.trim().strip_prefix(&*compose.service)?.strip_prefix(' '));
@@ -118,7 +128,7 @@ pub async fn verify_config_unchanged(
 
 /// Recreates the containers of a Compose service if they are out of date. Other services of the
 /// project are not touched, and no image is pulled or built.
-pub async fn recreate_service(
+pub async fn recreate_compose_service(
     bus: &Connection,
     client: &EngineClient,
     compose: &ComposeService,
@@ -126,12 +136,13 @@ pub async fn recreate_service(
     let scale = format!("{}={}", compose.service, compose.scale);
     let mut subcommand = vec!["up", "--detach", "--no-deps", "--no-build", "--scale", &scale];
     // Compose 1 has no `--pull` option, and never pulls an image that exists locally.
-    let version = run_compose(bus, client, compose, &["version", "--short"], QUERY_TIMEOUT).await?;
+    let version =
+        run_compose(bus, client, compose, &["version", "--short"], COMPOSE_QUERY_TIMEOUT).await?;
     if !version.trim().trim_start_matches('v').starts_with("1.") {
         subcommand.extend(["--pull", "never"]);
     }
     subcommand.push(&compose.service);
-    run_compose(bus, client, compose, &subcommand, RECREATE_TIMEOUT).await.map(drop)
+    run_compose(bus, client, compose, &subcommand, COMPOSE_UP_TIMEOUT).await.map(drop)
 }
 
 /// Runs Compose on the service's project and returns its output. Refuses to run unless only root
@@ -143,7 +154,7 @@ async fn run_compose(
     subcommand: &[&str],
     timeout: Duration,
 ) -> Result<String, ComposeError> {
-    verify_project_files(Path::new("/"), compose)?;
+    verify_compose_files_trusted(Path::new("/"), compose)?;
     let (program, plugin) = match find_compose_program()? {
         ComposeProgram::Plugin(program) => (program, true),
         ComposeProgram::Standalone(program) => (program, false),
@@ -162,11 +173,11 @@ async fn run_compose(
         arguments: &arguments,
         // Override the Docker CLI's configuration, so that Compose uses the engine whose containers
         // were inspected.
-        environment: &[&format!("DOCKER_HOST=unix://{}", client.socket().display())],
+        environment: &[&format!("DOCKER_HOST=unix://{}", client.socket_path().display())],
         input: &[],
         limit: timeout,
     };
-    let ended = scripts::run(bus, &order).await?;
+    let ended = scripts::run_script_in_unit(bus, &order).await?;
     match ended.failure() {
         None => Ok(ended.output),
         Some(complaint) => Err(ComposeError::Failed(complaint)),
@@ -175,7 +186,7 @@ async fn run_compose(
 
 /// Verifies that only root can modify the project's Compose files and its `.env` file, and that the
 /// Compose files refer to no others.
-fn verify_project_files(root: &Path, compose: &ComposeService) -> Result<(), ComposeError> {
+fn verify_compose_files_trusted(root: &Path, compose: &ComposeService) -> Result<(), ComposeError> {
     let is_safe_name = |word: &str| {
         word.starts_with(|c: char| c.is_ascii_alphanumeric())
             && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
@@ -192,13 +203,11 @@ fn verify_project_files(root: &Path, compose: &ComposeService) -> Result<(), Com
     // A dangling `.env` symlink must be checked too.
     let variables = variables.symlink_metadata().is_ok().then_some(&variables);
     for file in compose.files.iter().chain(variables) {
-        trusted_file(root, file)?;
+        resolve_trusted_file(root, file)?;
     }
-    match compose
-        .files
-        .iter()
-        .find(|file| !fs::read_to_string(file).is_ok_and(|text| is_self_contained(&text)))
-    {
+    match compose.files.iter().find(|file| {
+        !fs::read_to_string(file).is_ok_and(|text| is_compose_file_self_contained(&text))
+    }) {
         Some(file) => Err(ComposeError::NotSelfContained(file.clone())),
         None => Ok(()),
     }
@@ -206,7 +215,7 @@ fn verify_project_files(root: &Path, compose: &ComposeService) -> Result<(), Com
 
 /// Returns whether a Compose file neither includes another file nor extends services from another
 /// file. The test is textual and conservative: anything that looks like such a key counts.
-fn is_self_contained(text: &str) -> bool {
+fn is_compose_file_self_contained(text: &str) -> bool {
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
     let text = lines.collect::<Vec<_>>().join("\n");
     let has = |key: &str| {
@@ -223,12 +232,14 @@ fn is_self_contained(text: &str) -> bool {
 fn find_compose_program() -> Result<ComposeProgram, ComposeError> {
     let root = Path::new("/");
     let found = |paths: &'static [&str]| paths.iter().map(Path::new).find(|path| path.exists());
-    if let Some(plugin) = found(&PLUGIN_PATHS) {
-        trusted_program(root, plugin)?;
-        return Ok(ComposeProgram::Plugin(trusted_program(root, Path::new(DOCKER_CLI))?));
+    if let Some(plugin) = found(&COMPOSE_PLUGIN_PATHS) {
+        resolve_trusted_program(root, plugin)?;
+        return Ok(ComposeProgram::Plugin(resolve_trusted_program(root, Path::new(DOCKER_CLI))?));
     }
-    match found(&STANDALONE_PATHS) {
-        Some(standalone) => Ok(ComposeProgram::Standalone(trusted_program(root, standalone)?)),
+    match found(&STANDALONE_COMPOSE_PATHS) {
+        Some(standalone) => {
+            Ok(ComposeProgram::Standalone(resolve_trusted_program(root, standalone)?))
+        }
         None => Err(ComposeError::NotInstalled),
     }
 }
@@ -239,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    fn labels(files: &str) -> HashMap<String, String> {
+    fn sample_compose_labels(files: &str) -> HashMap<String, String> {
         let labels = [
             ("project", "shop"),
             ("service", "web"),
@@ -252,12 +263,16 @@ mod tests {
 
     #[test]
     fn relative_files_are_resolved_against_the_project_directory() {
-        let files =
-            service_from_labels(&labels("docker-compose.yml,/etc/shop.yml"), 1).unwrap().files;
+        let files = compose_service_from_labels(
+            &sample_compose_labels("docker-compose.yml,/etc/shop.yml"),
+            1,
+        )
+        .unwrap()
+        .files;
         assert_eq!(files, ["/srv/shop/docker-compose.yml", "/etc/shop.yml"].map(PathBuf::from));
-        let mut without = labels("x");
+        let mut without = sample_compose_labels("x");
         without.remove("com.docker.compose.config-hash");
-        assert!(service_from_labels(&without, 1).is_none());
+        assert!(compose_service_from_labels(&without, 1).is_none());
     }
 
     #[test]
@@ -272,15 +287,16 @@ mod tests {
             ("? include\n: [a.yml]\n", false),
             ("services:\n  web:\n    extends:\n      file: base.yml\n      service: x\n", false),
         ] {
-            assert_eq!(is_self_contained(text), expected, "{text}");
+            assert_eq!(is_compose_file_self_contained(text), expected, "{text}");
         }
     }
 
     #[test]
     fn untrusted_files_and_unsafe_names_are_refused() {
-        let service = service_from_labels(&labels("docker-compose.yml"), 1).unwrap();
+        let service =
+            compose_service_from_labels(&sample_compose_labels("docker-compose.yml"), 1).unwrap();
         let refused = |compose: ComposeService| {
-            verify_project_files(Path::new("/"), &compose).unwrap_err().to_string()
+            verify_compose_files_trusted(Path::new("/"), &compose).unwrap_err().to_string()
         };
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("docker-compose.yml");

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_core::workloads::record::Engine;
+use lockkeeper_core::workloads::record::ContainerEngine;
 use lockkeeper_systemd::SystemdError;
 
 /// A failure to reach or use a container engine.
@@ -10,18 +10,18 @@ use lockkeeper_systemd::SystemdError;
 pub enum ContainerError {
     /// The engine is installed and active, but does not respond.
     #[error("{engine} does not answer")]
-    Unreachable { engine: Engine, source: bollard::errors::Error },
+    Unreachable { engine: ContainerEngine, source: bollard::errors::Error },
     /// The engine is broken, and has reported the cause itself.
     #[error("{engine} does not work: {why}")]
     Broken {
-        engine: Engine,
+        engine: ContainerEngine,
         /// The engine's own error message.
         why: String,
     },
     /// The engine's unit is active, but its socket does not exist.
     #[error("{engine} is active, but there is no socket at {}", path.display())]
     NoSocket {
-        engine: Engine,
+        engine: ContainerEngine,
         /// The path at which the socket was expected.
         path: PathBuf,
     },
@@ -34,7 +34,7 @@ pub enum ContainerError {
     /// An API request to the engine failed.
     #[error("{engine} cannot {action}")]
     Request {
-        engine: Engine,
+        engine: ContainerEngine,
         /// The operation that failed, such as `start web`.
         action: String,
         source: bollard::errors::Error,

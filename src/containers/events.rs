@@ -7,9 +7,9 @@ use bollard::{models::EventMessage, query_parameters::EventsOptionsBuilder};
 use futures_util::{StreamExt as _, pin_mut};
 use jiff::Timestamp;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
-        container::Engine,
+        container::ContainerEngine,
         stop_reason::{WorkloadEvent, WorkloadEventKind},
     },
 };
@@ -39,9 +39,13 @@ impl EngineClient {
         let (mut collected, deadline) = (Vec::new(), Instant::now() + EVENT_READ_TIMEOUT);
         loop {
             match timeout_at(deadline, events.next()).await {
-                Ok(Some(Ok(event))) => collected.extend(parse_event(self.engine(), event)),
+                Ok(Some(Ok(event))) => collected.extend(convert_engine_event(self.engine(), event)),
                 Ok(Some(Err(error))) => {
-                    debug!("cannot read further events from {}: {}", self.engine(), chain(&error));
+                    debug!(
+                        "cannot read further events from {}: {}",
+                        self.engine(),
+                        format_error_chain(&error)
+                    );
                     return collected;
                 }
                 Ok(None) | Err(_) => return collected,
@@ -50,7 +54,7 @@ impl EngineClient {
     }
 }
 
-fn parse_event(engine: Engine, event: EventMessage) -> Option<WorkloadEvent> {
+fn convert_engine_event(engine: ContainerEngine, event: EventMessage) -> Option<WorkloadEvent> {
     let kind = match event.action?.as_str() {
         "start" => WorkloadEventKind::Started,
         "stop" => WorkloadEventKind::Stopped,

@@ -17,19 +17,23 @@ pub type EngineRequestLog = Arc<Mutex<Vec<String>>>;
 pub type EngineResponder = fn(&str) -> Option<(u16, &'static str)>;
 
 /// Serves requests on `socket` in a background thread until the test process exits.
-pub fn serve(socket: &Path, respond: EngineResponder) -> EngineRequestLog {
+pub fn spawn_fake_engine(socket: &Path, respond: EngineResponder) -> EngineRequestLog {
     let (listener, requests) = (UnixListener::bind(socket).unwrap(), EngineRequestLog::default());
     let log = Arc::clone(&requests);
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let log = Arc::clone(&log);
-            thread::spawn(move || serve_connection(stream, respond, &log));
+            thread::spawn(move || serve_fake_engine_connection(stream, respond, &log));
         }
     });
     requests
 }
 
-fn serve_connection(mut stream: UnixStream, respond: EngineResponder, log: &EngineRequestLog) {
+fn serve_fake_engine_connection(
+    mut stream: UnixStream,
+    respond: EngineResponder,
+    log: &EngineRequestLog,
+) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = stream.read(&mut buffer) {
         let text = String::from_utf8_lossy(&buffer[..count]);

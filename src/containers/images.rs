@@ -8,7 +8,7 @@ use bollard::{
     query_parameters::{CreateImageOptionsBuilder, TagImageOptionsBuilder},
 };
 use futures_util::StreamExt as _;
-use lockkeeper_core::container_images::{name::ImageTag, pull::ImageUsage};
+use lockkeeper_core::container_images::{name::TaggedImageReference, pull::ContainerImageUsage};
 use tokio::time::timeout;
 
 use super::{EngineClient, error::ContainerError};
@@ -28,17 +28,19 @@ pub struct LocalContainerImage {
 impl EngineClient {
     /// Lists the image references of the running containers, with the id of the image that each
     /// container runs.
-    pub async fn list_image_usage(&self) -> Result<Vec<ImageUsage>, ContainerError> {
+    pub async fn list_image_usage(&self) -> Result<Vec<ContainerImageUsage>, ContainerError> {
         let mut seen = Vec::new();
-        for id in self.list_by_status(&["running"]).await?.into_iter().filter_map(|row| row.id) {
-            let Some(response) = self.inspect_raw(&id).await? else { continue };
+        for id in
+            self.list_containers_by_status(&["running"]).await?.into_iter().filter_map(|row| row.id)
+        {
+            let Some(response) = self.inspect_container_raw(&id).await? else { continue };
             let name = response.name.unwrap_or_default().trim_start_matches('/').to_owned();
             let reference = response.config.and_then(|config| config.image);
             if let (Some(reference), Some(image)) = (reference, response.image) {
                 seen.push((name, reference, strip_digest_prefix(&image)));
             }
         }
-        Ok(ImageUsage::group_by_reference(seen))
+        Ok(ContainerImageUsage::group_by_reference(seen))
     }
 
     /// Returns the local image that `reference` points to, or `None` if there is none.
@@ -52,7 +54,7 @@ impl EngineClient {
                 digests: image.repo_digests.unwrap_or_default(),
             })),
             Err(ApiError::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
-            Err(error) => Err(self.request_error(&format!("inspect {reference}"))(error)),
+            Err(error) => Err(self.request_error_mapper(&format!("inspect {reference}"))(error)),
         }
     }
 
@@ -63,13 +65,13 @@ impl EngineClient {
         container: &str,
     ) -> Result<Option<String>, ContainerError> {
         Ok(self
-            .inspect_raw(container)
+            .inspect_container_raw(container)
             .await?
             .and_then(|response| response.image.as_deref().map(strip_digest_prefix)))
     }
 
     /// Pulls `tag` from its registry. Afterwards the local tag points to the pulled image.
-    pub async fn pull_image(&self, tag: &ImageTag<'_>) -> Result<(), ContainerError> {
+    pub async fn pull_image(&self, tag: &TaggedImageReference<'_>) -> Result<(), ContainerError> {
         let options = CreateImageOptionsBuilder::new().from_image(tag.repository).tag(tag.tag);
         let api = self.api.clone().with_timeout(PULL_IDLE_TIMEOUT);
         let mut progress = std::pin::pin!(api.create_image(Some(options.build()), None, None));
@@ -77,18 +79,24 @@ impl EngineClient {
         loop {
             match timeout(PULL_IDLE_TIMEOUT, progress.next()).await {
                 Ok(Some(Ok(_))) => {}
-                Ok(Some(Err(error))) => return Err(self.request_error(&action)(error)),
+                Ok(Some(Err(error))) => return Err(self.request_error_mapper(&action)(error)),
                 Ok(None) => return Ok(()),
-                Err(_) => return Err(self.request_error(&action)(ApiError::RequestTimeoutError)),
+                Err(_) => {
+                    return Err(self.request_error_mapper(&action)(ApiError::RequestTimeoutError));
+                }
             }
         }
     }
 
     /// Points `tag` to the local image `id`.
-    pub async fn tag_image(&self, id: &str, tag: &ImageTag<'_>) -> Result<(), ContainerError> {
+    pub async fn tag_image(
+        &self,
+        id: &str,
+        tag: &TaggedImageReference<'_>,
+    ) -> Result<(), ContainerError> {
         let options = TagImageOptionsBuilder::new().repo(tag.repository).tag(tag.tag).build();
         let action = format!("tag {id} as {}:{}", tag.repository, tag.tag);
-        self.api.tag_image(id, Some(options)).await.map_err(self.request_error(&action))
+        self.api.tag_image(id, Some(options)).await.map_err(self.request_error_mapper(&action))
     }
 }
 

@@ -17,11 +17,11 @@ use tracing::warn;
 
 pub use self::{client::EngineClient, error::ContainerError};
 use lockkeeper_core::{
-    error::chain,
-    workloads::record::{Container, Engine, StoppedContainer, SystemdUnit},
+    error::format_error_chain,
+    workloads::record::{Container, ContainerEngine, StoppedContainer, SystemdUnit},
 };
 use lockkeeper_host::accounts::UnixCredentials;
-use lockkeeper_systemd::{Systemd, SystemdError, jobs::JobOutcome};
+use lockkeeper_systemd::{Systemd, SystemdError, jobs::UnitJobOutcome};
 
 mod addresses;
 mod client;
@@ -35,9 +35,9 @@ mod podman;
 mod podman_compat;
 mod test_container;
 
-const PODMAN_SOCKET: &str = "podman.socket";
+const PODMAN_SOCKET_UNIT: &str = "podman.socket";
 /// How long systemd may take to start `podman.socket`.
-const SOCKET_START_TIMEOUT: Duration = Duration::from_secs(30);
+const PODMAN_SOCKET_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The containers of all active engines.
 #[derive(Debug, Default)]
@@ -58,13 +58,13 @@ pub fn has_engine_access(user: &UnixCredentials) -> bool {
 
 /// Lists the running and stopped containers of all active engines.
 pub async fn list_all_containers(systemd: &Systemd) -> Result<ContainerInventory, ContainerError> {
-    let (clients, engine_warnings) = connect_usable_engines(systemd).await?;
+    let (clients, engine_warnings) = connect_engines_with_warnings(systemd).await?;
     let mut inventory = ContainerInventory { engine_warnings, ..ContainerInventory::default() };
     for client in clients {
-        let mut running = client.list_running().await?;
-        client.mark_orphans(&mut running).await?;
+        let mut running = client.list_running_containers().await?;
+        client.mark_missing_namespace_owners(&mut running).await?;
         inventory.running.extend(running);
-        inventory.stopped.extend(client.list_stopped().await?);
+        inventory.stopped.extend(client.list_stopped_containers().await?);
     }
     Ok(inventory)
 }
@@ -74,25 +74,25 @@ pub async fn list_all_containers(systemd: &Systemd) -> Result<ContainerInventory
 pub async fn connect_active_engines(
     systemd: &Systemd,
 ) -> Result<Vec<EngineClient>, ContainerError> {
-    let (clients, engine_warnings) = connect_usable_engines(systemd).await?;
+    let (clients, engine_warnings) = connect_engines_with_warnings(systemd).await?;
     for warning in engine_warnings {
         warn!("{warning}");
     }
     Ok(clients)
 }
 
-async fn connect_usable_engines(
+async fn connect_engines_with_warnings(
     systemd: &Systemd,
 ) -> Result<(Vec<EngineClient>, Vec<String>), ContainerError> {
     let (mut clients, mut engine_warnings) = (Vec::new(), Vec::new());
     if !is_docker_stopped(systemd).await? {
-        clients.extend(connect(Engine::Docker, systemd).await?);
+        clients.extend(connect_engine(ContainerEngine::Docker, systemd).await?);
     }
-    match check_and_connect_podman(systemd).await {
+    match connect_podman_unless_broken(systemd).await {
         Ok(client) => clients.extend(client),
         // Podman has no daemon, so it is safe to skip if none of its containers is running.
         Err(error) if !podman::may_have_running_containers().unwrap_or(true) => {
-            let why = chain(&error);
+            let why = format_error_chain(&error);
             engine_warnings.push(format!(
                 "{why}; none of its containers is running, so updates continue without it"
             ));
@@ -104,32 +104,32 @@ async fn connect_usable_engines(
 
 /// Connects to Podman. If no Podman container is running, checks `podman info` first, because
 /// activating a broken Podman through its socket is slow and leaves a failed service behind.
-async fn check_and_connect_podman(
+async fn connect_podman_unless_broken(
     systemd: &Systemd,
 ) -> Result<Option<EngineClient>, ContainerError> {
-    let engine = Engine::Podman;
-    let is_installed = systemd.read_unit(PODMAN_SOCKET).await?.load == "loaded";
+    let engine = ContainerEngine::Podman;
+    let is_installed = systemd.read_unit(PODMAN_SOCKET_UNIT).await?.load == "loaded";
     if is_installed
         && !podman::may_have_running_containers().unwrap_or(true)
-        && let Some(why) = podman::diagnose_failure(systemd).await
+        && let Some(why) = podman::diagnose_podman_failure(systemd).await
     {
         return Err(ContainerError::Broken { engine, why });
     }
-    connect(engine, systemd).await
+    connect_engine(engine, systemd).await
 }
 
 /// Connects to each of `engines`. An engine that is no longer running or does not respond maps to
 /// an error message.
-pub async fn connect_all(
-    engines: &[Engine],
+pub async fn connect_each_engine(
+    engines: &[ContainerEngine],
     systemd: &Systemd,
-) -> BTreeMap<Engine, Result<EngineClient, String>> {
+) -> BTreeMap<ContainerEngine, Result<EngineClient, String>> {
     let mut clients = BTreeMap::new();
     for engine in engines {
-        let client = match connect(*engine, systemd).await {
+        let client = match connect_engine(*engine, systemd).await {
             Ok(Some(client)) => Ok(client),
             Ok(None) => Err(format!("{engine} is not running")),
-            Err(error) => Err(chain(&error)),
+            Err(error) => Err(format_error_chain(&error)),
         };
         clients.insert(*engine, client);
     }
@@ -138,20 +138,20 @@ pub async fn connect_all(
 
 /// Connects to `engine`, activating it through its socket if necessary. Returns `None` if the
 /// engine is not present.
-pub async fn connect(
-    engine: Engine,
+pub async fn connect_engine(
+    engine: ContainerEngine,
     systemd: &Systemd,
 ) -> Result<Option<EngineClient>, ContainerError> {
     match engine {
-        Engine::Docker => connect_docker(systemd).await,
-        Engine::Podman => match connect_podman(systemd).await {
+        ContainerEngine::Docker => connect_docker(systemd).await,
+        ContainerEngine::Podman => match connect_podman(systemd).await {
             // If Podman exits immediately, the connection error is useless, so get the real cause
             // from `podman info`.
             Err(
                 error @ (ContainerError::Unreachable { .. }
                 | ContainerError::SocketStartFailed { .. }),
             ) => {
-                let why = podman::diagnose_failure(systemd).await;
+                let why = podman::diagnose_podman_failure(systemd).await;
                 Err(why.map_or(error, |why| ContainerError::Broken { engine, why }))
             }
             other => other,
@@ -160,12 +160,12 @@ pub async fn connect(
 }
 
 async fn connect_docker(systemd: &Systemd) -> Result<Option<EngineClient>, ContainerError> {
-    let engine = Engine::Docker;
+    let engine = ContainerEngine::Docker;
     let sockets = match systemd.runtime_dir() {
         None => vec!["/run/docker.sock".into(), "/var/run/docker.sock".into()],
         Some(runtime) => vec![runtime.join("docker.sock")],
     };
-    let service = docker_service(systemd).await?.active;
+    let service = read_docker_service_unit(systemd).await?.active;
     let socket = systemd.read_unit("docker.socket").await?.active;
     let is_active = |state: &str| matches!(state, "active" | "activating" | "reloading");
     let expected = is_active(&service) || is_active(&socket);
@@ -185,44 +185,45 @@ async fn connect_docker(systemd: &Systemd) -> Result<Option<EngineClient>, Conta
 
 /// Returns Docker's systemd service: `docker.service`, or the snap's service if only the snap is
 /// running or installed.
-pub async fn docker_service(systemd: &Systemd) -> Result<SystemdUnit, SystemdError> {
+pub async fn read_docker_service_unit(systemd: &Systemd) -> Result<SystemdUnit, SystemdError> {
     let packaged = systemd.read_unit("docker.service").await?;
-    if !is_stopped(&packaged) {
+    if !is_service_stopped(&packaged) {
         return Ok(packaged);
     }
     let snap = systemd.read_unit("snap.docker.dockerd.service").await?;
     let only_installed = snap.load == "loaded" && packaged.load != "loaded";
-    Ok(if only_installed || !is_stopped(&snap) { snap } else { packaged })
+    Ok(if only_installed || !is_service_stopped(&snap) { snap } else { packaged })
 }
 
-fn is_stopped(service: &SystemdUnit) -> bool {
+fn is_service_stopped(service: &SystemdUnit) -> bool {
     matches!(service.active.as_str(), "inactive" | "failed")
 }
 
 /// Returns whether Docker's service is installed but stopped. No Docker container is running in
 /// that case, so there is no need to activate Docker, or to fail because it is already broken.
 async fn is_docker_stopped(systemd: &Systemd) -> Result<bool, SystemdError> {
-    let service = docker_service(systemd).await?;
-    Ok(service.load == "loaded" && is_stopped(&service))
+    let service = read_docker_service_unit(systemd).await?;
+    Ok(service.load == "loaded" && is_service_stopped(&service))
 }
 
 async fn connect_podman(systemd: &Systemd) -> Result<Option<EngineClient>, ContainerError> {
-    let name = PODMAN_SOCKET.to_owned();
+    let name = PODMAN_SOCKET_UNIT.to_owned();
     let unit = systemd.read_unit(&name).await?;
     if unit.load != "loaded" {
         return Ok(None);
     }
     if unit.active != "active" {
-        let mut results = systemd.start(std::slice::from_ref(&name), SOCKET_START_TIMEOUT).await?;
+        let mut results =
+            systemd.start_units(std::slice::from_ref(&name), PODMAN_SOCKET_START_TIMEOUT).await?;
         match results.remove(&name) {
-            Some(JobOutcome::Done) | None => {}
+            Some(UnitJobOutcome::Done) | None => {}
             Some(result) => {
                 return Err(ContainerError::SocketStartFailed { why: result.to_string() });
             }
         }
     }
     let socket = podman_socket(systemd);
-    EngineClient::connect(Engine::Podman, &socket).await.map(Some)
+    EngineClient::connect(ContainerEngine::Podman, &socket).await.map(Some)
 }
 
 /// Returns the path of Podman's socket, for the system or for a user. The `podman-docker` package

@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use tokio::time::timeout;
 
 /// The content of `/proc/PID/comm` for the monitor process that Podman runs for each container.
-const CONMON_COMM: &str = "conmon\n";
+const CONMON_PROCESS_NAME: &str = "conmon\n";
 const PODMAN_INFO_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns whether a Podman container of the current user may be running, by searching `/proc` for
@@ -22,7 +22,7 @@ pub(super) fn may_have_running_containers() -> io::Result<bool> {
     for entry in fs::read_dir("/proc")? {
         let proc_dir = entry?.path();
         let name = fs::read_to_string(proc_dir.join("comm")).unwrap_or_default();
-        if name == CONMON_COMM
+        if name == CONMON_PROCESS_NAME
             && UnixCredentials::from_process(&proc_dir).is_some_and(|user| user.uid == own_uid)
         {
             return Ok(true);
@@ -33,7 +33,7 @@ pub(super) fn may_have_running_containers() -> io::Result<bool> {
 
 /// Runs `podman info` and returns its error message. Returns `None` if the command succeeds or
 /// gives no diagnosis.
-pub(super) async fn diagnose_failure(systemd: &Systemd) -> Option<String> {
+pub(super) async fn diagnose_podman_failure(systemd: &Systemd) -> Option<String> {
     let info = match systemd.runtime_dir() {
         None => HostCommand::new("podman").arg("info").outside_sandbox(),
         // Run the command through the user's service manager, which has the user's environment.
@@ -52,11 +52,11 @@ pub(super) async fn diagnose_failure(systemd: &Systemd) -> Option<String> {
     if output.status.success() {
         return None;
     }
-    Some(summarize_error_output(output.error_output())).filter(|text| !text.is_empty())
+    Some(summarize_podman_error(output.error_output())).filter(|text| !text.is_empty())
 }
 
 /// Returns the last two lines of Podman's error output, without the log formatting.
-fn summarize_error_output(text: &str) -> String {
+fn summarize_podman_error(text: &str) -> String {
     let plain = |line: &str| {
         let line = line.trim();
         let message = line.split_once(" msg=\"").map_or(line, |(_, message)| message);
@@ -76,7 +76,7 @@ mod tests {
 Error: toml: line 6
 "#;
         let expected = "Failed to read /etc/a.conf toml: found \"vfs\" instead; toml: line 6";
-        assert_eq!(summarize_error_output(text), expected);
-        assert_eq!(summarize_error_output("a\n\nb\nc\n"), "b; c");
+        assert_eq!(summarize_podman_error(text), expected);
+        assert_eq!(summarize_podman_error("a\n\nb\nc\n"), "b; c");
     }
 }

@@ -10,7 +10,7 @@ pub fn is_sha256(text: &str) -> bool {
 
 /// Encodes `bytes` as lower-case hex.
 #[must_use]
-pub fn hex(bytes: &[u8]) -> String {
+pub fn encode_hex(bytes: &[u8]) -> String {
     use fmt::Write;
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, b| {
         let _ = write!(text, "{b:02x}");

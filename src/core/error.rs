@@ -5,7 +5,7 @@ use std::error::Error;
 /// Formats an error and all its sources as one line, outermost first: `a: b: c`. A source is
 /// skipped if the text so far already ends with its message.
 #[must_use]
-pub fn chain(error: &(dyn Error + 'static)) -> String {
+pub fn format_error_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -27,14 +27,14 @@ mod tests {
     fn error_chain_names_every_cause_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot record")]
-        struct Outer(#[source] Middle);
+        struct OuterTestError(#[source] MiddleTestError);
         #[derive(Debug, thiserror::Error)]
         #[error("engine: {0}")]
-        struct Middle(#[source] RootCause);
+        struct MiddleTestError(#[source] RootCauseTestError);
         #[derive(Debug, thiserror::Error)]
         #[error("refused")]
-        struct RootCause;
-        let error = Outer(Middle(RootCause));
-        assert_eq!(chain(&error), "cannot record: engine: refused");
+        struct RootCauseTestError;
+        let error = OuterTestError(MiddleTestError(RootCauseTestError));
+        assert_eq!(format_error_chain(&error), "cannot record: engine: refused");
     }
 }

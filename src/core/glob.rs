@@ -2,16 +2,16 @@
 
 /// Returns whether `name` matches any of `globs`, in which `*` matches any text.
 #[must_use]
-pub fn any_matches(globs: &[String], name: &str) -> bool {
-    globs.iter().any(|glob| matches(glob, name))
+pub fn matches_any_glob(globs: &[String], name: &str) -> bool {
+    globs.iter().any(|glob| matches_glob(glob, name))
 }
 
 /// Returns whether `name` matches `glob`, in which `*` matches any text.
 #[must_use]
-pub fn matches(glob: &str, name: &str) -> bool {
+pub fn matches_glob(glob: &str, name: &str) -> bool {
     let Some((head, rest)) = glob.split_once('*') else { return glob == name };
     let Some(tail) = name.strip_prefix(head) else { return false };
-    (0..=tail.len()).filter(|i| tail.is_char_boundary(*i)).any(|i| matches(rest, &tail[i..]))
+    (0..=tail.len()).filter(|i| tail.is_char_boundary(*i)).any(|i| matches_glob(rest, &tail[i..]))
 }
 
 #[cfg(test)]
@@ -31,7 +31,7 @@ mod tests {
             ("a*b", "ab c", false),
             ("*é", "café", true),
         ] {
-            assert_eq!(matches(glob, name), expected, "{glob} {name}");
+            assert_eq!(matches_glob(glob, name), expected, "{glob} {name}");
         }
     }
 }

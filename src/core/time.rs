@@ -16,7 +16,7 @@ impl MonotonicTime {
     /// Returns the instant that is `delay` later, saturating on overflow.
     #[must_use]
     pub fn plus(self, delay: Duration) -> Self {
-        Self(self.0.saturating_add(millis(delay)))
+        Self(self.0.saturating_add(duration_to_millis(delay)))
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is actually later.
@@ -26,7 +26,7 @@ impl MonotonicTime {
     }
 }
 
-fn millis(delay: Duration) -> u64 {
+fn duration_to_millis(delay: Duration) -> u64 {
     u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -60,6 +60,6 @@ impl BootId {
 
 /// Returns the exponential back-off delay after `tries` failures: 1, 2, 4 … up to 60 seconds.
 #[must_use]
-pub fn backoff(tries: u32) -> Duration {
+pub fn exponential_backoff_delay(tries: u32) -> Duration {
     Duration::from_secs(1_u64.checked_shl(tries.saturating_sub(1)).unwrap_or(60).clamp(1, 60))
 }

@@ -4,9 +4,9 @@
 use std::{io, mem::take, ops::Range, sync::Arc};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use lockkeeper_channel::FetchError;
-use lockkeeper_chunks::{ChunkUnpacker, UnpackError, wire::END_MARKER};
-use lockkeeper_core::channel::index::{Chunk, ChunkIndex};
+use lockkeeper_channel::TransportFetchError;
+use lockkeeper_chunks::{ChunkUnpacker, UnpackError, wire::CHUNK_STREAM_END_MARKER};
+use lockkeeper_core::channel::index::{ChunkIndex, ChunkIndexEntry};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt as _},
     sync::mpsc,
@@ -16,11 +16,11 @@ use tokio::{
 use super::remote::MirrorTransport;
 
 /// The maximum number of compressed bytes in one range request.
-const MAX_REQUEST_SIZE: u64 = 1 << 20;
+const MAX_RANGE_REQUEST_BYTES: u64 = 1 << 20;
 /// The maximum size of one request's chunks after decompression.
-const MAX_UNPACKED_SIZE: u64 = 2 << 20;
+const MAX_UNPACKED_RANGE_BYTES: u64 = 2 << 20;
 /// Gaps of up to this many unneeded bytes are downloaded rather than split into two requests.
-const MAX_GAP_SIZE: u64 = 8 * 1024;
+const MAX_UNNEEDED_GAP_BYTES: u64 = 8 * 1024;
 /// The number of concurrent requests when the download rate is not limited.
 const MAX_CONCURRENT_REQUESTS: usize = 5;
 
@@ -29,7 +29,7 @@ const MAX_CONCURRENT_REQUESTS: usize = 5;
 pub enum ChunkDownloadError {
     /// No mirror delivered valid chunks.
     #[error(transparent)]
-    Fetch(FetchError),
+    Fetch(TransportFetchError),
     /// Writing to the receiver of the chunks failed.
     #[error("cannot pass on the downloaded chunks")]
     Sink(#[from] io::Error),
@@ -57,7 +57,7 @@ enum RangeUnpackError {
 /// # Errors
 /// Fails if no mirror has valid chunks or `sink` cannot be written. The stream then has no end
 /// marker.
-pub async fn download_chunks(
+pub async fn download_image_chunks(
     remote: &MirrorTransport,
     path: &str,
     index: &ChunkIndex,
@@ -65,12 +65,15 @@ pub async fn download_chunks(
     sink: &mut (impl AsyncWrite + Unpin),
 ) -> Result<u64, ChunkDownloadError> {
     let concurrency = if remote.is_rate_limited() { 1 } else { MAX_CONCURRENT_REQUESTS };
-    let requests = plan_requests(index, ranges)?;
+    let requests = group_chunks_into_range_requests(index, ranges)?;
     let parts = stream::iter(requests).map(|request| async move {
         let part = request.byte_range(index);
         let wanted = request.chunks(index);
-        let chunks =
-            remote.fetch_range(path, part.clone(), |text| unpack_range(wanted.clone(), text)).await;
+        let chunks = remote
+            .fetch_range(path, part.clone(), |text| {
+                decompress_and_verify_chunks(wanted.clone(), text)
+            })
+            .await;
         chunks.map(|pieces| (part.end - part.start, pieces)).map_err(ChunkDownloadError::Fetch)
     });
     // Downloads advance only while the stream is polled, so write to `sink` concurrently.
@@ -92,15 +95,15 @@ pub async fn download_chunks(
         Ok::<_, ChunkDownloadError>(downloaded)
     };
     let ((), downloaded) = tokio::try_join!(downloading, writing)?;
-    sink.write_all(&END_MARKER.to_be_bytes()).await?;
+    sink.write_all(&CHUNK_STREAM_END_MARKER.to_be_bytes()).await?;
     sink.flush().await?;
     Ok(downloaded)
 }
 
 /// Decompresses and verifies the `wanted` chunks, and encodes them in the wire format. `data` is a
 /// range of the data file that starts at the first wanted chunk.
-async fn unpack_range(
-    wanted: Arc<[(u32, Chunk)]>,
+async fn decompress_and_verify_chunks(
+    wanted: Arc<[(u32, ChunkIndexEntry)]>,
     data: Vec<u8>,
 ) -> Result<Vec<u8>, RangeUnpackError> {
     let unpacked = spawn_blocking(move || {
@@ -141,21 +144,22 @@ impl RangeRequest {
         begin..end.map_or(0, |piece| piece.offset + u64::from(piece.compressed_length))
     }
 
-    fn chunks(&self, index: &ChunkIndex) -> Arc<[(u32, Chunk)]> {
+    fn chunks(&self, index: &ChunkIndex) -> Arc<[(u32, ChunkIndexEntry)]> {
         self.numbers.iter().map(|number| (*number, index.chunks()[*number as usize])).collect()
     }
 
     /// Returns whether `chunk` is close enough to be added to this request without exceeding the
     /// size limits.
-    fn can_include(&self, index: &ChunkIndex, chunk: &Chunk) -> bool {
+    fn can_include(&self, index: &ChunkIndex, chunk: &ChunkIndexEntry) -> bool {
         let part = self.byte_range(index);
-        (part.end..=part.end + MAX_GAP_SIZE).contains(&chunk.offset)
-            && chunk.offset + u64::from(chunk.compressed_length) - part.start <= MAX_REQUEST_SIZE
-            && self.unpacked + u64::from(chunk.length) <= MAX_UNPACKED_SIZE
+        (part.end..=part.end + MAX_UNNEEDED_GAP_BYTES).contains(&chunk.offset)
+            && chunk.offset + u64::from(chunk.compressed_length) - part.start
+                <= MAX_RANGE_REQUEST_BYTES
+            && self.unpacked + u64::from(chunk.length) <= MAX_UNPACKED_RANGE_BYTES
     }
 }
 
-fn plan_requests(
+fn group_chunks_into_range_requests(
     index: &ChunkIndex,
     ranges: &[(u32, u32)],
 ) -> Result<Vec<RangeRequest>, ChunkDownloadError> {
@@ -189,11 +193,11 @@ mod tests {
     fn requests_are_limited_by_decompressed_size() {
         let mut builder = ChunkIndexBuilder::default();
         for seed in 0..200_u8 {
-            builder.add_chunk([seed; 32], 65_536, 30).unwrap();
-            builder.place_chunk(u32::from(seed)).unwrap();
+            builder.add_chunk_to_data_file([seed; 32], 65_536, 30).unwrap();
+            builder.place_chunk_in_image(u32::from(seed)).unwrap();
         }
         let index = builder.build().unwrap();
-        let requests = plan_requests(&index, &[(0, 200)]).unwrap();
+        let requests = group_chunks_into_range_requests(&index, &[(0, 200)]).unwrap();
         let counts: Vec<_> = requests.iter().map(|request| request.numbers.len()).collect();
         assert_eq!(counts, [32, 32, 32, 32, 32, 32, 8]);
     }
@@ -202,12 +206,12 @@ mod tests {
     fn only_nearby_chunks_share_a_request() {
         let mut builder = ChunkIndexBuilder::default();
         for seed in 0..40_u8 {
-            builder.add_chunk([seed; 32], 65_536, 60_000).unwrap();
-            builder.place_chunk(u32::from(seed)).unwrap();
+            builder.add_chunk_to_data_file([seed; 32], 65_536, 60_000).unwrap();
+            builder.place_chunk_in_image(u32::from(seed)).unwrap();
         }
         let index = builder.build().unwrap();
         let parts = |ranges: &[(u32, u32)]| -> Vec<Range<u64>> {
-            plan_requests(&index, ranges)
+            group_chunks_into_range_requests(&index, ranges)
                 .unwrap()
                 .iter()
                 .map(|request| request.byte_range(&index))
@@ -216,6 +220,6 @@ mod tests {
         assert_eq!(parts(&[(1, 3), (4, 5)]), [60_000..180_000, 240_000..300_000]);
         assert_eq!(parts(&[(0, 20)]), [0..1_020_000, 1_020_000..1_200_000]);
         assert_eq!(parts(&[]), []);
-        assert!(plan_requests(&index, &[(39, 41)]).is_err());
+        assert!(group_chunks_into_range_requests(&index, &[(39, 41)]).is_err());
     }
 }

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use lockkeeper_channel::ChannelError;
-use lockkeeper_core::channel::{DocumentError, omaha::response::OmahaResponseError};
+use lockkeeper_core::channel::{ChannelDocumentError, omaha::response::OmahaResponseError};
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
 use lockkeeper_http::HttpError;
 use reqwest::StatusCode;
@@ -27,13 +27,13 @@ pub enum DownloadError {
 
 /// Why an exchange with an Omaha or Cincinnati server failed.
 #[derive(Debug, thiserror::Error)]
-pub enum PacerError {
+pub enum PacingServerError {
     /// The HTTP client cannot be set up.
     #[error(transparent)]
     Client(#[from] HttpError),
     /// The pacing server at the given URL sent no usable response.
     #[error("{0}: {1}")]
-    Server(Box<Url>, #[source] PacerRequestError),
+    Server(Box<Url>, #[source] PacingRequestError),
     /// No random id can be generated for the request.
     #[error(transparent)]
     Nonce(#[from] NodeError),
@@ -48,21 +48,21 @@ pub enum PacerError {
     State(#[from] StateFileError),
 }
 
-impl PacerError {
-    pub(crate) fn server(url: &Url, problem: impl Into<PacerRequestError>) -> Self {
+impl PacingServerError {
+    pub(crate) fn request_failed(url: &Url, problem: impl Into<PacingRequestError>) -> Self {
         Self::Server(Box::new(url.clone()), problem.into())
     }
 }
 
 /// Why a single request to a pacing server failed.
 #[derive(Debug, thiserror::Error)]
-pub enum PacerRequestError {
+pub enum PacingRequestError {
     #[error(transparent)]
     Http(#[from] HttpError),
     #[error("{0}")]
     Status(StatusCode),
     #[error(transparent)]
-    Graph(#[from] DocumentError),
+    Graph(#[from] ChannelDocumentError),
     #[error(transparent)]
     Omaha(#[from] OmahaResponseError),
     #[error("the server did not acknowledge the event")]

@@ -5,12 +5,12 @@ use std::path::Path;
 
 use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
-    check::{ChannelCheck, check_channel},
+    check::{ChannelCheckResult, fetch_channel_and_choose_release},
     client::ChannelClient,
 };
 use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
-    channel::{choose::ChannelNode, index::ChunkIndex},
+    channel::{choose::ChannelNodeFacts, index::ChunkIndex},
     packages::plan::SystemImage,
 };
 use lockkeeper_host::clock;
@@ -20,7 +20,7 @@ use url::Url;
 use super::{
     DownloadError,
     remote::{DownloadOptions, MirrorTransport},
-    spool::Spool,
+    spool::SpoolingTransport,
 };
 
 /// Fetches the channel and the release chosen for `node` into the spool below `dir`. A failed fetch
@@ -32,23 +32,35 @@ pub async fn fetch_channel(
     dir: &Path,
     channel: &ChannelSettings,
     options: &DownloadOptions,
-    node: &ChannelNode,
-) -> Result<ChannelCheck, DownloadError> {
+    node: &ChannelNodeFacts,
+) -> Result<ChannelCheckResult, DownloadError> {
     let client = ChannelClient::new(&channel.root, &dir.join("seen"));
     let mut first_error = None;
     for urls in mirror_rotations(&channel.urls) {
         let remote = MirrorTransport::new(&urls, channel.ca_file.as_deref(), options.clone())?;
-        let mut spool = Spool::new(&dir.join("spool"), remote);
-        let mut result =
-            check_channel(&client, spool.clone(), &channel.name, node, clock::wall()).await;
+        let mut spool = SpoolingTransport::new(&dir.join("spool"), remote);
+        let mut result = fetch_channel_and_choose_release(
+            &client,
+            spool.clone(),
+            &channel.name,
+            node,
+            clock::wall_clock_now(),
+        )
+        .await;
         if let Err(error) = &result
             && spool.has_cache_hits()
             && may_be_caused_by_spool(error.kind)
         {
             debug!("retrying without the cached channel files: {error}");
             spool = spool.without_cache();
-            result =
-                check_channel(&client, spool.clone(), &channel.name, node, clock::wall()).await;
+            result = fetch_channel_and_choose_release(
+                &client,
+                spool.clone(),
+                &channel.name,
+                node,
+                clock::wall_clock_now(),
+            )
+            .await;
         }
         match result {
             Ok(check) => {
@@ -57,7 +69,7 @@ pub async fn fetch_channel(
                     .map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
                 return Ok(check);
             }
-            Err(error) => first_error = Some(continue_with_next_mirror(first_error, error)?),
+            Err(error) => first_error = Some(decide_on_trying_next_mirror(first_error, error)?),
         }
     }
     Err(first_error.map_or(DownloadError::NoMirror, DownloadError::Channel))
@@ -78,20 +90,22 @@ pub async fn fetch_image_index(
     let mut first_error = None;
     for urls in mirror_rotations(&channel.urls) {
         let remote = MirrorTransport::new(&urls, channel.ca_file.as_deref(), options.clone())?;
-        let spool = Spool::new(&dir.join("spool"), remote);
+        let spool = SpoolingTransport::new(&dir.join("spool"), remote);
         let read = async {
-            let verified = client.open(spool.clone()).await?;
+            let verified = client.fetch_and_verify_metadata(spool.clone()).await?;
             // Fetch the listing too: the spool must keep everything that the executor has not read
             // yet.
-            verified.listing(&channel.name).await?;
-            Ok((verified.index(image).await?, verified.data_path(image)?))
+            verified.fetch_listing(&channel.name).await?;
+            Ok((verified.fetch_chunk_index(image).await?, verified.chunk_data_path(image)?))
         };
         match read.await {
             Ok(read) => {
-                spool.save().map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
+                spool
+                    .save_downloaded_files()
+                    .map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
                 return Ok(read);
             }
-            Err(error) => first_error = Some(continue_with_next_mirror(first_error, error)?),
+            Err(error) => first_error = Some(decide_on_trying_next_mirror(first_error, error)?),
         }
     }
     Err(first_error.map_or(DownloadError::NoMirror, DownloadError::Channel))
@@ -108,7 +122,7 @@ fn mirror_rotations(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
 
 /// Decides whether to try the next mirror after `error`: `Ok` to continue, `Err` to stop. Both
 /// carry the first error that occurred.
-fn continue_with_next_mirror(
+fn decide_on_trying_next_mirror(
     first_error: Option<ChannelError>,
     error: ChannelError,
 ) -> Result<ChannelError, DownloadError> {

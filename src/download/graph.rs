@@ -8,16 +8,16 @@ use reqwest::header;
 use semver::Version;
 use url::Url;
 
-use crate::error::{PacerError, PacerRequestError};
+use crate::error::{PacingRequestError, PacingServerError};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const UPDATE_GRAPH_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum response size in bytes. The update graph of a large distribution takes a few hundred
 /// kilobytes.
-const MAX_RESPONSE_SIZE: usize = 16 * 1024 * 1024;
+const MAX_UPDATE_GRAPH_BYTES: usize = 16 * 1024 * 1024;
 
 /// The details about a node that are sent in a Cincinnati request.
 #[derive(Clone, Copy, Debug)]
-pub struct GraphQuery<'a> {
+pub struct CincinnatiGraphQuery<'a> {
     pub channel: &'a str,
     /// The node's id.
     pub node: &'a str,
@@ -30,13 +30,16 @@ pub struct GraphQuery<'a> {
 /// Fetches the update graph from `url`, the full endpoint such as
 /// `https://updates.example.com/v1/graph`, and returns the releases allowed next. Sends the
 /// parameters of both protocol dialects, since servers ignore unknown ones.
-pub async fn query_graph(
+pub async fn query_cincinnati_graph(
     url: &Url,
     ca_file: Option<&Path>,
-    query: GraphQuery<'_>,
-) -> Result<PacerResponse, PacerError> {
-    let failed = |error| PacerError::server(url, HttpError::Request(error));
-    let client = http::client_builder(ca_file)?.timeout(REQUEST_TIMEOUT).build().map_err(failed)?;
+    query: CincinnatiGraphQuery<'_>,
+) -> Result<PacerResponse, PacingServerError> {
+    let failed = |error| PacingServerError::request_failed(url, HttpError::Request(error));
+    let client = http::base_http_client_builder(ca_file)?
+        .timeout(UPDATE_GRAPH_REQUEST_TIMEOUT)
+        .build()
+        .map_err(failed)?;
     let mut address = url.clone();
     {
         let mut pairs = address.query_pairs_mut();
@@ -51,12 +54,16 @@ pub async fn query_graph(
     let request = client.get(address).header(header::ACCEPT, "application/json");
     let response = request.send().await.map_err(failed)?;
     if !response.status().is_success() {
-        return Err(PacerError::server(url, PacerRequestError::Status(response.status())));
+        return Err(PacingServerError::request_failed(
+            url,
+            PacingRequestError::Status(response.status()),
+        ));
     }
-    let text = http::read_body(response, MAX_RESPONSE_SIZE)
+    let text = http::read_size_limited_body(response, MAX_UPDATE_GRAPH_BYTES)
         .await
-        .map_err(|error| PacerError::server(url, error))?;
-    let graph = UpdateGraph::parse(&text).map_err(|error| PacerError::server(url, error))?;
+        .map_err(|error| PacingServerError::request_failed(url, error))?;
+    let graph =
+        UpdateGraph::parse(&text).map_err(|error| PacingServerError::request_failed(url, error))?;
     Ok(PacerResponse {
         server: url.to_string(),
         versions: graph.next_releases(query.current),

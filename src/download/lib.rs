@@ -9,4 +9,4 @@ pub mod omaha;
 pub mod remote;
 pub mod spool;
 
-pub use error::{DownloadError, PacerError};
+pub use error::{DownloadError, PacingServerError};

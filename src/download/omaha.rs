@@ -7,15 +7,18 @@ use lockkeeper_config::settings::{ChannelSettings, PacingServer};
 use lockkeeper_core::{
     channel::{
         omaha::{
-            progress::{OmahaEvent, UpdateProgress},
+            progress::{OmahaEvent, OmahaUpdateProgress},
             request::{OmahaNode, OmahaRequest, RequestPurpose},
             response::OmahaResponse,
-            timing::UpdateCheckTiming,
-            tracking::{OfferDecision, OfferSource, SCHEMA, TrackedOffer, decide_on_offer},
+            timing::OmahaCheckTiming,
+            tracking::{
+                OmahaOfferDecision, OmahaOfferSource, TRACKED_OFFER_SCHEMA_VERSION,
+                TrackedOmahaOffer, decide_on_omaha_offer,
+            },
         },
         pacing::PacerResponse,
     },
-    error::chain,
+    error::format_error_chain,
 };
 use lockkeeper_host::{boot::boot_id, node, os_release::running_distribution, state_file};
 use lockkeeper_http::{self as http, HttpError};
@@ -25,21 +28,21 @@ use tokio::sync::Mutex;
 use tracing::warn;
 use url::Url;
 
-use crate::error::{PacerError, PacerRequestError};
+use crate::error::{PacingRequestError, PacingServerError};
 
 /// The timeout for an Omaha update check or ping.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+const OMAHA_UPDATE_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for an Omaha request that only reports events.
-const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
+const OMAHA_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum response size in bytes. An Omaha response covers only one application.
-const MAX_RESPONSE_SIZE: usize = 1024 * 1024;
+const MAX_OMAHA_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// The Omaha server that is configured for a channel.
 #[derive(Clone, Debug)]
 pub struct OmahaServer {
     url: Url,
     ca_file: Option<PathBuf>,
-    source: OfferSource,
+    source: OmahaOfferSource,
 }
 
 impl OmahaServer {
@@ -48,14 +51,14 @@ impl OmahaServer {
     pub fn from_settings(channel: &ChannelSettings) -> Option<Self> {
         let Some(PacingServer::Omaha { url, app }) = &channel.pacer else { return None };
         let track = channel.name.clone();
-        let source = OfferSource { server: url.to_string(), app: app.clone(), track };
+        let source = OmahaOfferSource { server: url.to_string(), app: app.clone(), track };
         Some(Self { url: url.clone(), ca_file: channel.ca_file.clone(), source })
     }
 }
 
 /// Whether the channel has a release that the node would install.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpdateDemand {
+pub enum NodeUpdateDemand {
     /// The node asks the Omaha server for an update.
     Wanted,
     /// The node only pings the Omaha server.
@@ -82,7 +85,7 @@ impl OmahaClient {
     #[must_use]
     pub fn new(node: String, name: String, path: PathBuf) -> Self {
         // The session id is optional for the server, so an error here is ignored.
-        let session = node::nonce().unwrap_or_default();
+        let session = node::random_hex_nonce().unwrap_or_default();
         Self { node, name, session, path, offer_lock: Mutex::default() }
     }
 
@@ -95,20 +98,20 @@ impl OmahaClient {
         &self,
         server: &OmahaServer,
         current: Option<&Version>,
-        update: UpdateDemand,
-        timing: UpdateCheckTiming,
-    ) -> Result<PacerResponse, PacerError> {
+        update: NodeUpdateDemand,
+        timing: OmahaCheckTiming,
+    ) -> Result<PacerResponse, PacingServerError> {
         let _guard = self.offer_lock.lock().await;
-        let (source, wants) = (&server.source, update == UpdateDemand::Wanted);
+        let (source, wants) = (&server.source, update == NodeUpdateDemand::Wanted);
         let mut tracked = self.load_offer(source);
         // An earlier offer that is still open continues even outside the maintenance window.
-        let too_early = timing != UpdateCheckTiming::Now
-            && !tracked.as_ref().is_some_and(TrackedOffer::is_open);
+        let too_early = timing != OmahaCheckTiming::Now
+            && !tracked.as_ref().is_some_and(TrackedOmahaOffer::is_open);
         // Report a completed update whose event could not be delivered, or that needed no update
         // cycle.
         let reached = tracked.as_mut().filter(|course| course.has_unreported_success(current));
         let events: Vec<OmahaEvent> = reached
-            .and_then(|course| course.record_progress(UpdateProgress::Healthy))
+            .and_then(|course| course.record_progress(OmahaUpdateProgress::Healthy))
             .into_iter()
             .collect();
         let purpose =
@@ -129,9 +132,11 @@ impl OmahaClient {
                 ..PacerResponse::default()
             });
         }
-        let offer = response.offer().map_err(|error| PacerError::server(&server.url, error))?;
-        let OfferDecision { versions, why, new_offer: course, event: tell } =
-            decide_on_offer(offer, tracked.as_ref(), source, current);
+        let offer = response
+            .offer()
+            .map_err(|error| PacingServerError::request_failed(&server.url, error))?;
+        let OmahaOfferDecision { versions, why, new_offer: course, event: tell } =
+            decide_on_omaha_offer(offer, tracked.as_ref(), source, current);
         if let Some(course) = course {
             self.save_offer(&course)?;
         }
@@ -147,23 +152,25 @@ impl OmahaClient {
     pub async fn report_progress(
         &self,
         server: &OmahaServer,
-        progress: UpdateProgress,
-    ) -> Result<(), PacerError> {
+        progress: OmahaUpdateProgress,
+    ) -> Result<(), PacingServerError> {
         let _guard = self.offer_lock.lock().await;
         match self.load_offer(&server.source) {
-            Some(course) => self.advance_and_report(server, course, Some(progress)).await,
+            Some(course) => {
+                self.advance_offer_and_send_events(server, course, Some(progress)).await
+            }
             None => Ok(()),
         }
     }
 
     /// Reports the server's offer as abandoned if a channel check chose a different release.
     /// `current` is the running release, and `target` is the release chosen next.
-    pub async fn report_channel_check(
+    pub async fn report_offer_if_abandoned(
         &self,
         server: &OmahaServer,
         current: Option<&Version>,
         target: Option<&Version>,
-    ) -> Result<(), PacerError> {
+    ) -> Result<(), PacingServerError> {
         let _guard = self.offer_lock.lock().await;
         let Some(mut tracked) = self.load_offer(&server.source) else { return Ok(()) };
         let before = tracked.clone();
@@ -171,15 +178,15 @@ impl OmahaClient {
         if tracked != before {
             self.save_offer(&tracked)?;
         }
-        self.advance_and_report(server, tracked, progress).await
+        self.advance_offer_and_send_events(server, tracked, progress).await
     }
 
-    async fn advance_and_report(
+    async fn advance_offer_and_send_events(
         &self,
         server: &OmahaServer,
-        mut tracked: TrackedOffer,
-        progress: Option<UpdateProgress>,
-    ) -> Result<(), PacerError> {
+        mut tracked: TrackedOmahaOffer,
+        progress: Option<OmahaUpdateProgress>,
+    ) -> Result<(), PacingServerError> {
         let before = tracked.stage;
         let Some(event) = progress.and_then(|progress| tracked.record_progress(progress)) else {
             return Ok(());
@@ -195,23 +202,28 @@ impl OmahaClient {
     /// Reports a successful update if the node now runs the offered release, which is not the case
     /// after a partial installation. The offer is closed only once the server acknowledges the
     /// event.
-    pub async fn report_healthy(
+    pub async fn report_update_success(
         &self,
         server: &OmahaServer,
         current: Option<&Version>,
-    ) -> Result<(), PacerError> {
+    ) -> Result<(), PacingServerError> {
         let _guard = self.offer_lock.lock().await;
         let tracked =
             self.load_offer(&server.source).filter(|course| course.has_unreported_success(current));
         let Some(mut tracked) = tracked else { return Ok(()) };
-        let Some(event) = tracked.record_progress(UpdateProgress::Healthy) else { return Ok(()) };
+        let Some(event) = tracked.record_progress(OmahaUpdateProgress::Healthy) else {
+            return Ok(());
+        };
         if self
             .send(server, current, &[event], RequestPurpose::EventsOnly)
             .await?
             .acknowledged_events
             == 0
         {
-            return Err(PacerError::server(&server.url, PacerRequestError::EventIgnored));
+            return Err(PacingServerError::request_failed(
+                &server.url,
+                PacingRequestError::EventIgnored,
+            ));
         }
         self.save_offer(&tracked)
     }
@@ -222,8 +234,8 @@ impl OmahaClient {
         version: Option<&Version>,
         events: &[OmahaEvent],
         purpose: RequestPurpose,
-    ) -> Result<OmahaResponse, PacerError> {
-        let id = node::nonce()?;
+    ) -> Result<OmahaResponse, PacingServerError> {
+        let id = node::random_hex_nonce()?;
         let boot_uuid = boot_id()?;
         let system = running_distribution();
         let request = OmahaRequest {
@@ -242,42 +254,49 @@ impl OmahaClient {
             purpose,
             events,
         };
-        let body = post_request(server, &request)
+        let body = post_omaha_request(server, &request)
             .await
-            .map_err(|error| PacerError::server(&server.url, error))?;
+            .map_err(|error| PacingServerError::request_failed(&server.url, error))?;
         OmahaResponse::parse(&body, &server.source.app)
-            .map_err(|error| PacerError::server(&server.url, error))
+            .map_err(|error| PacingServerError::request_failed(&server.url, error))
     }
 
     /// Loads the stored offer if it came from `source`. An unreadable file is ignored, and is
     /// replaced at the next offer.
-    fn load_offer(&self, source: &OfferSource) -> Option<TrackedOffer> {
-        let tracked =
-            state_file::read::<TrackedOffer>(&self.path, SCHEMA).unwrap_or_else(|error| {
-                warn!(
-                    "ignoring the stored offer of the Omaha server, which cannot be read: {}",
-                    chain(&error)
-                );
-                None
-            });
+    fn load_offer(&self, source: &OmahaOfferSource) -> Option<TrackedOmahaOffer> {
+        let tracked = state_file::read_state_file::<TrackedOmahaOffer>(
+            &self.path,
+            TRACKED_OFFER_SCHEMA_VERSION,
+        )
+        .unwrap_or_else(|error| {
+            warn!(
+                "ignoring the stored offer of the Omaha server, which cannot be read: {}",
+                format_error_chain(&error)
+            );
+            None
+        });
         tracked.filter(|course| course.source == *source)
     }
 
-    fn save_offer(&self, tracked: &TrackedOffer) -> Result<(), PacerError> {
+    fn save_offer(&self, tracked: &TrackedOmahaOffer) -> Result<(), PacingServerError> {
         let dir = self.path.parent().unwrap_or(&self.path);
-        fs::create_dir_all(dir).map_err(|error| PacerError::Directory(dir.to_owned(), error))?;
-        Ok(state_file::write(&self.path, tracked)?)
+        fs::create_dir_all(dir)
+            .map_err(|error| PacingServerError::Directory(dir.to_owned(), error))?;
+        Ok(state_file::write_state_file(&self.path, tracked)?)
     }
 }
 
 /// Sends one Omaha request. Redirects are not followed, because a redirected POST becomes a GET.
-async fn post_request(
+async fn post_omaha_request(
     server: &OmahaServer,
     request: &OmahaRequest<'_>,
-) -> Result<Vec<u8>, PacerRequestError> {
-    let timeout =
-        if request.purpose == RequestPurpose::EventsOnly { EVENT_TIMEOUT } else { CHECK_TIMEOUT };
-    let builder = http::client_builder(server.ca_file.as_deref())?;
+) -> Result<Vec<u8>, PacingRequestError> {
+    let timeout = if request.purpose == RequestPurpose::EventsOnly {
+        OMAHA_EVENT_TIMEOUT
+    } else {
+        OMAHA_UPDATE_CHECK_TIMEOUT
+    };
+    let builder = http::base_http_client_builder(server.ca_file.as_deref())?;
     let client = builder
         .redirect(redirect::Policy::none())
         .timeout(timeout)
@@ -286,7 +305,9 @@ async fn post_request(
     let post = client.post(server.url.clone()).header(header::CONTENT_TYPE, "text/xml");
     let response = post.body(request.to_xml()).send().await.map_err(HttpError::Request)?;
     match response.status() {
-        StatusCode::OK => Ok(http::read_body(response, MAX_RESPONSE_SIZE).await?),
-        other => Err(PacerRequestError::Status(other)),
+        StatusCode::OK => {
+            Ok(http::read_size_limited_body(response, MAX_OMAHA_RESPONSE_BYTES).await?)
+        }
+        other => Err(PacingRequestError::Status(other)),
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures_util::stream;
-use lockkeeper_channel::{ChannelErrorKind, FetchError};
+use lockkeeper_channel::{ChannelErrorKind, TransportFetchError};
 use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Client, Response, StatusCode, header, redirect};
 use sync_wrapper::SyncStream;
@@ -85,7 +85,7 @@ struct MirrorDownload {
     is_mixed: bool,
     response_started: Instant,
     response_bytes: u64,
-    last_error: FetchError,
+    last_error: TransportFetchError,
 }
 
 impl MirrorTransport {
@@ -100,7 +100,7 @@ impl MirrorTransport {
             return Err(DownloadError::NoMirror);
         }
         let connect = options.idle_timeout;
-        let builder = http::client_builder(ca_file)?
+        let builder = http::base_http_client_builder(ca_file)?
             .connect_timeout(connect)
             .redirect(redirect::Policy::custom(redirect_policy));
         let client = builder.build().map_err(HttpError::Request)?;
@@ -141,7 +141,7 @@ impl MirrorTransport {
         path: &str,
         range: Range<u64>,
         verify: impl Fn(Vec<u8>) -> F,
-    ) -> Result<T, FetchError>
+    ) -> Result<T, TransportFetchError>
     where
         F: Future<Output = Result<T, E>>,
     {
@@ -151,7 +151,7 @@ impl MirrorTransport {
         download.end = Some(range.end);
         let (mut data, mut round) = (Vec::with_capacity(length), 1);
         loop {
-            match download.next().await {
+            match download.next_bytes().await {
                 Ok(Some(bytes)) => data.extend_from_slice(&bytes),
                 Ok(None) => download.abandon_mirror("the response ended early"),
                 Err(error) => {
@@ -197,7 +197,7 @@ impl MirrorTransport {
             is_mixed: false,
             response_started: Instant::now(),
             response_bytes: 0,
-            last_error: FetchError::new(
+            last_error: TransportFetchError::new(
                 ChannelErrorKind::Unreachable,
                 "all mirrors have been tried",
             ),
@@ -211,9 +211,11 @@ impl MirrorTransport {
         mirror: &Url,
         path: &str,
         (offset, end): (u64, Option<u64>),
-    ) -> Result<(Response, u64), FetchError> {
-        let unreachable = |detail: String| FetchError::new(ChannelErrorKind::Unreachable, detail);
-        let url = file_url(mirror, path).map_err(|error| unreachable(error.to_string()))?;
+    ) -> Result<(Response, u64), TransportFetchError> {
+        let unreachable =
+            |detail: String| TransportFetchError::new(ChannelErrorKind::Unreachable, detail);
+        let url =
+            file_url_on_mirror(mirror, path).map_err(|error| unreachable(error.to_string()))?;
         let mut request = self.client.get(url.clone()).header(header::ACCEPT_ENCODING, "identity");
         if offset > 0 || end.is_some() {
             let last = end.map(|end| (end - 1).to_string()).unwrap_or_default();
@@ -221,14 +223,14 @@ impl MirrorTransport {
         }
         let response = match timeout(self.options.idle_timeout, request.send()).await {
             Err(_) => {
-                return Err(FetchError::new(
+                return Err(TransportFetchError::new(
                     ChannelErrorKind::TooSlow,
                     format!("{url}: timed out waiting for a response"),
                 ));
             }
             Ok(Err(error)) if error.is_redirect() => {
                 let detail = format!("{url}: {}", http::describe_request_error(&error));
-                return Err(FetchError::new(ChannelErrorKind::BadRedirect, detail));
+                return Err(TransportFetchError::new(ChannelErrorKind::BadRedirect, detail));
             }
             Ok(Err(error)) => {
                 return Err(unreachable(format!(
@@ -255,7 +257,7 @@ impl MirrorTransport {
                 Err(unreachable(format!("{url}: the server sent the wrong byte range")))
             }
             status @ StatusCode::NOT_FOUND => {
-                Err(FetchError::not_found(format!("{url}: {status}")))
+                Err(TransportFetchError::not_found(format!("{url}: {status}")))
             }
             status => Err(unreachable(format!("{url}: {status}"))),
         }
@@ -281,7 +283,7 @@ fn range_starts_at(response: &Response, offset: u64) -> bool {
 }
 
 /// Returns the URL of a channel file on one mirror.
-fn file_url(mirror: &Url, path: &str) -> Result<Url, url::ParseError> {
+fn file_url_on_mirror(mirror: &Url, path: &str) -> Result<Url, url::ParseError> {
     let mut base = mirror.clone();
     if !base.path().ends_with('/') {
         base.set_path(&format!("{}/", mirror.path()));
@@ -293,24 +295,24 @@ fn file_url(mirror: &Url, path: &str) -> Result<Url, url::ParseError> {
 impl MirrorDownload {
     /// Returns the next bytes of the download, or `None` at the end. If a mirror fails, the next
     /// mirror continues from the same offset.
-    async fn next(&mut self) -> Result<Option<Bytes>, FetchError> {
+    async fn next_bytes(&mut self) -> Result<Option<Bytes>, TransportFetchError> {
         loop {
             let Some((mirror, response)) = &mut self.response else {
-                self.connect().await?;
+                self.connect_to_next_mirror().await?;
                 continue;
             };
             let mirror = mirror.clone();
             let error = match timeout(self.remote.options.idle_timeout, response.chunk()).await {
-                Err(_) => FetchError::new(
+                Err(_) => TransportFetchError::new(
                     ChannelErrorKind::TooSlow,
                     format!("{mirror}: the transfer stalled"),
                 ),
                 Ok(Err(error)) => {
                     let detail = format!("{mirror}: {}", http::describe_request_error(&error));
-                    FetchError::new(ChannelErrorKind::Unreachable, detail)
+                    TransportFetchError::new(ChannelErrorKind::Unreachable, detail)
                 }
                 Ok(Ok(None)) => return Ok(None),
-                Ok(Ok(Some(bytes))) => match self.accept_bytes(bytes).await {
+                Ok(Ok(Some(bytes))) => match self.throttle_and_take_new_bytes(bytes).await {
                     // All bytes of this block were received before.
                     Ok(bytes) if bytes.is_empty() => continue,
                     Ok(bytes) => {
@@ -333,7 +335,7 @@ impl MirrorDownload {
         if let Some((mirror, _)) = self.response.take() {
             self.remote.demote_mirror(&mirror);
             self.last_error =
-                FetchError::new(ChannelErrorKind::TooShort, format!("{mirror}: {why}"));
+                TransportFetchError::new(ChannelErrorKind::TooShort, format!("{mirror}: {why}"));
         }
     }
 
@@ -348,7 +350,7 @@ impl MirrorDownload {
     }
 
     /// Opens a response from the next mirror that accepts the request.
-    async fn connect(&mut self) -> Result<(), FetchError> {
+    async fn connect_to_next_mirror(&mut self) -> Result<(), TransportFetchError> {
         while !self.untried_mirrors.is_empty() {
             let mirror = self.untried_mirrors.remove(0);
             match self
@@ -374,7 +376,10 @@ impl MirrorDownload {
 
     /// Enforces the minimum and maximum download rates, and returns the part of `bytes` that was
     /// not received before.
-    async fn accept_bytes(&mut self, bytes: Bytes) -> Result<Bytes, FetchError> {
+    async fn throttle_and_take_new_bytes(
+        &mut self,
+        bytes: Bytes,
+    ) -> Result<Bytes, TransportFetchError> {
         let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         self.response_bytes += length;
         let DownloadOptions { idle_timeout: silence, min_rate: slowest, .. } = self.remote.options;
@@ -382,7 +387,7 @@ impl MirrorDownload {
         let min_bytes = slowest.saturating_mul(elapsed.as_secs());
         if elapsed > silence && self.response_bytes < min_bytes {
             let rate = self.response_bytes / elapsed.as_secs().max(1);
-            return Err(FetchError::new(
+            return Err(TransportFetchError::new(
                 ChannelErrorKind::TooSlow,
                 format!("{}: {rate} bytes/s", self.path),
             ));
@@ -401,7 +406,7 @@ impl MirrorDownload {
 #[async_trait]
 impl Transport for MirrorTransport {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
-        let failed = |url: &Url, error: FetchError| {
+        let failed = |url: &Url, error: TransportFetchError| {
             let kind = if error.is_not_found {
                 TransportErrorKind::FileNotFound
             } else {
@@ -409,13 +414,13 @@ impl Transport for MirrorTransport {
             };
             TransportError::new_with_cause(kind, url, error)
         };
-        let path = lockkeeper_channel::client::relative_path(&url).map_err(|error| {
-            failed(&url, FetchError::new(ChannelErrorKind::UnsafeName, error.to_string()))
+        let path = lockkeeper_channel::client::channel_path_from_url(&url).map_err(|error| {
+            failed(&url, TransportFetchError::new(ChannelErrorKind::UnsafeName, error.to_string()))
         })?;
         let mut download = self.new_download(path);
-        download.connect().await.map_err(|error| failed(&url, error))?;
+        download.connect_to_next_mirror().await.map_err(|error| failed(&url, error))?;
         let blocks = stream::try_unfold((download, url), move |(mut download, url)| async move {
-            match download.next().await {
+            match download.next_bytes().await {
                 Ok(Some(bytes)) => Ok(Some((bytes, (download, url)))),
                 Ok(None) => Ok(None),
                 Err(error) => Err(failed(&url, error)),

@@ -10,21 +10,23 @@ use std::{
 };
 
 use futures_util::stream;
-use lockkeeper_channel::{client, directory::DirectoryTransport, recorder::collect_limited};
+use lockkeeper_channel::{
+    client, directory::DirectoryTransport, recorder::read_stream_up_to_limit,
+};
 use lockkeeper_host::state_file;
 use tough::{Transport, TransportError, TransportStream, async_trait};
 use url::Url;
 
 /// The maximum size of a spooled file. The channel client rejects larger documents anyway.
-const MAX_FILE_SIZE: usize = 65 * 1024 * 1024;
+const MAX_SPOOLED_FILE_BYTES: usize = 65 * 1024 * 1024;
 /// The only channel file whose contents change under the same name.
-const TIMESTAMP_PATH: &str = "metadata/timestamp.json";
+const TIMESTAMP_METADATA_PATH: &str = "metadata/timestamp.json";
 
 /// A caching transport that fetches from `inner` only the files missing from the spool directory.
 /// Files with a version number or digest in their name never change. Clones share the record of
 /// fetched files.
 #[derive(Clone, Debug)]
-pub struct Spool<T> {
+pub struct SpoolingTransport<T> {
     path: PathBuf,
     cache: DirectoryTransport,
     inner: T,
@@ -35,7 +37,7 @@ pub struct Spool<T> {
     requested: Arc<Mutex<BTreeMap<String, Option<Vec<u8>>>>>,
 }
 
-impl<T> Spool<T> {
+impl<T> SpoolingTransport<T> {
     /// Creates a spool in the directory `path`, which is created on the first save.
     #[must_use]
     pub fn new(path: &Path, inner: T) -> Self {
@@ -50,16 +52,16 @@ impl<T> Spool<T> {
 
     /// Writes the downloaded files to the spool directory and keeps the existing ones. The
     /// timestamp is replaced last, so a reader sees either the old channel or the complete new one.
-    pub fn save(&self) -> io::Result<()> {
+    pub fn save_downloaded_files(&self) -> io::Result<()> {
         let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         for part in ["metadata", "targets"] {
             fs::create_dir_all(self.path.join(part))?;
         }
         let (last, first): (Vec<_>, Vec<_>) =
-            requested.iter().partition(|(path, _)| *path == TIMESTAMP_PATH);
+            requested.iter().partition(|(path, _)| *path == TIMESTAMP_METADATA_PATH);
         for (path, text) in first.into_iter().chain(last) {
             if let Some(text) = text {
-                state_file::replace(&self.path.join(path), text, 0o644)?;
+                state_file::replace_file_atomically(&self.path.join(path), text, 0o644)?;
             }
         }
         Ok(())
@@ -68,7 +70,7 @@ impl<T> Spool<T> {
     /// Saves the downloaded files like [`Self::save`], then deletes all files that were not
     /// requested, except root metadata.
     pub fn save_and_prune(&self) -> io::Result<()> {
-        self.save()?;
+        self.save_downloaded_files()?;
         let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         for part in ["metadata", "targets"] {
             for entry in fs::read_dir(self.path.join(part))? {
@@ -107,17 +109,18 @@ impl<T> Spool<T> {
 }
 
 #[async_trait]
-impl<T: Transport + Clone + 'static> Transport for Spool<T> {
+impl<T: Transport + Clone + 'static> Transport for SpoolingTransport<T> {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
-        let path = client::relative_path(&url).unwrap_or_default();
-        if path != TIMESTAMP_PATH
+        let path = client::channel_path_from_url(&url).unwrap_or_default();
+        if path != TIMESTAMP_METADATA_PATH
             && !self.bypass_cache
             && let Ok(stream) = self.cache.fetch(url.clone()).await
         {
             self.record_request(path, None);
             return Ok(stream);
         }
-        let text = collect_limited(self.inner.fetch(url).await?, MAX_FILE_SIZE).await?;
+        let text =
+            read_stream_up_to_limit(self.inner.fetch(url).await?, MAX_SPOOLED_FILE_BYTES).await?;
         self.record_request(path, Some(text.clone()));
         Ok(Box::pin(stream::iter([Ok(text.into())])))
     }

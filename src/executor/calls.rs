@@ -16,16 +16,16 @@ const CONFIG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct CallCounter(Arc<watch::Sender<usize>>);
 
 /// Counts as one D-Bus call in progress until dropped.
-pub(super) struct CallGuard(CallCounter);
+pub(super) struct ActiveCallGuard(CallCounter);
 
 impl CallCounter {
     /// Accepts and counts a D-Bus call if the sender's user id is in `allowed`.
-    pub(super) async fn admit(
+    pub(super) async fn authorize_and_count_call(
         &self,
         allowed: &[u32],
         bus: &Connection,
         header: &Header<'_>,
-    ) -> Result<CallGuard, Error> {
+    ) -> Result<ActiveCallGuard, Error> {
         let call = self.begin_call();
         let method = header.member().map(ToString::to_string).unwrap_or_default();
         let denied = |why: &dyn Display| {
@@ -44,9 +44,9 @@ impl CallCounter {
         Ok(call)
     }
 
-    fn begin_call(&self) -> CallGuard {
+    fn begin_call(&self) -> ActiveCallGuard {
         self.0.send_modify(|count| *count += 1);
-        CallGuard(self.clone())
+        ActiveCallGuard(self.clone())
     }
 
     pub(super) fn count(&self) -> usize {
@@ -71,7 +71,7 @@ impl CallCounter {
 /// configuration does not count as a change.
 pub(super) async fn wait_for_config_change(calls: &CallCounter, root: &Path) {
     let read = || {
-        let settings = config::load(root).ok()?.settings;
+        let settings = config::load_config(root).ok()?.settings;
         Some((settings.workloads, settings.services))
     };
     let initial = read();
@@ -83,7 +83,7 @@ pub(super) async fn wait_for_config_change(calls: &CallCounter, root: &Path) {
     }
 }
 
-impl Drop for CallGuard {
+impl Drop for ActiveCallGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| *count -= 1);
     }

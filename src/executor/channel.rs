@@ -7,28 +7,31 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
-    check::{ChannelCheck, check_channel},
+    check::{ChannelCheckResult, fetch_channel_and_choose_release},
     client::ChannelClient,
     directory::DirectoryTransport,
 };
 use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
     channel::{
-        allowed::{AllowedPackages, NewerVersions, VersionMismatch},
-        choose::ChannelNode,
+        allowed::{AllowedPackages, NewerInstalledPolicy, ReleaseVersionMismatch},
+        choose::ChannelNodeFacts,
         pacing::PacerResponse,
-        pins::ImagePin,
+        pins::ContainerImagePin,
         release::Release,
-        release_state::{ChannelReport, NodeReleaseState, PlanRelease, RollbackTiming, SCHEMA},
+        release_state::{
+            ChannelCheckReport, NodeReleaseState, PlanSourceRelease, RELEASE_STATE_SCHEMA_VERSION,
+            RollbackTiming,
+        },
     },
     packages::{
-        choice::KeptBack,
+        choice::KeptBackPackage,
         plan::{Plan, PlanId, SystemImage},
     },
 };
 use lockkeeper_host::{
     clock,
-    layout::Layout,
+    layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
 use lockkeeper_packages::{self as packages, PackageError, PackageManager, package_manager, plans};
@@ -37,11 +40,11 @@ use semver::Version;
 use crate::packages::blocker::PlanBlocker;
 
 /// The directory into which the agent downloads channel metadata.
-pub(crate) const SPOOL_DIR: &str = "/var/lib/lockkeeper/channel/spool";
+pub(crate) const CHANNEL_METADATA_SPOOL_DIR: &str = "/var/lib/lockkeeper/channel/spool";
 
 /// A failure to determine what the channel allows this node to install.
 #[derive(Debug, thiserror::Error)]
-pub enum FollowError {
+pub enum ChannelFollowError {
     /// The channel's metadata could not be read or verified.
     #[error("cannot use channel {name}")]
     Channel { name: String, source: ChannelError },
@@ -69,11 +72,11 @@ pub struct ChannelDirs {
 impl ChannelDirs {
     /// Returns the directories of an installed system, with the executor's files under `state`.
     #[must_use]
-    pub fn system(state: &Path) -> Self {
-        Self { spool: PathBuf::from(SPOOL_DIR), state_dir: state.join("channel") }
+    pub fn for_installed_system(state: &Path) -> Self {
+        Self { spool: PathBuf::from(CHANNEL_METADATA_SPOOL_DIR), state_dir: state.join("channel") }
     }
 
-    fn history_file(&self) -> PathBuf {
+    fn release_history_path(&self) -> PathBuf {
         self.state_dir.join("releases.json")
     }
 
@@ -82,32 +85,36 @@ impl ChannelDirs {
     /// # Errors
     /// Fails if the file is unreadable. Using an empty history instead would forget failed
     /// releases.
-    pub fn load_history(&self) -> Result<NodeReleaseState, StateFileError> {
-        Ok(state_file::read(&self.history_file(), SCHEMA)?.unwrap_or_default())
+    pub fn load_release_history(&self) -> Result<NodeReleaseState, StateFileError> {
+        Ok(state_file::read_state_file(&self.release_history_path(), RELEASE_STATE_SCHEMA_VERSION)?
+            .unwrap_or_default())
     }
 
     /// Removes a release from the denied list, because an admin allowed it or it proved healthy.
     pub fn allow_release(&self, version: &Version) -> Result<(), StateFileError> {
-        let mut memory = self.load_history()?;
-        if memory.allow(version) {
-            self.save_history(&memory)?;
+        let mut memory = self.load_release_history()?;
+        if memory.allow_denied_release(version) {
+            self.save_release_history(&memory)?;
         }
         Ok(())
     }
 
     /// Records that a release is fully or partly installed, and returns the updated history.
-    fn record_installed(&self, source: &PlanRelease) -> Result<NodeReleaseState, StateFileError> {
-        let mut memory = self.load_history()?;
+    fn record_installed(
+        &self,
+        source: &PlanSourceRelease,
+    ) -> Result<NodeReleaseState, StateFileError> {
+        let mut memory = self.load_release_history()?;
         if memory.record_installed(&source.version, source.complete) {
             let part = if source.complete { "" } else { "part of " };
             tracing::info!("{part}release {} is installed", source.version);
-            self.save_history(&memory)?;
+            self.save_release_history(&memory)?;
         }
         Ok(memory)
     }
 
-    fn save_history(&self, memory: &NodeReleaseState) -> Result<(), StateFileError> {
-        state_file::write(&self.history_file(), memory)
+    fn save_release_history(&self, memory: &NodeReleaseState) -> Result<(), StateFileError> {
+        state_file::write_state_file(&self.release_history_path(), memory)
     }
 }
 
@@ -118,16 +125,16 @@ pub struct ChannelOffer {
     pub allowed: AllowedPackages,
     /// The release that the allowed packages belong to, and its expiry. `None` if no release
     /// applies.
-    source: Option<PlanRelease>,
+    source: Option<PlanSourceRelease>,
     /// The container images that the release pins.
-    images: Option<Vec<ImagePin>>,
+    images: Option<Vec<ContainerImagePin>>,
     /// The release's system image for machines with image slots, and whether the release also
     /// offers packages.
     pub(super) image: Option<(SystemImage, bool)>,
     /// When the channel's metadata was verified, and when it expires. `None` if it has expired.
     validity: Option<(Timestamp, Timestamp)>,
     /// The channel status that is shown to administrators.
-    pub report: ChannelReport,
+    pub report: ChannelCheckReport,
 }
 
 /// Verifies the downloaded channel metadata and selects the release for the node with the id
@@ -137,13 +144,13 @@ pub struct ChannelOffer {
 /// Fails if the metadata cannot be read or verified, or if a configured pacing server has not
 /// responded. An expired channel is not an error: it allows nothing.
 pub async fn evaluate_channel(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     dirs: &ChannelDirs,
     channel: &ChannelSettings,
     node: String,
     paced: Option<PacerResponse>,
-) -> Result<ChannelOffer, FollowError> {
-    let mut memory = dirs.load_history()?;
+) -> Result<ChannelOffer, ChannelFollowError> {
+    let mut memory = dirs.load_release_history()?;
     let unanswered_pacer = channel.pacer.as_ref().filter(|_| paced.is_none());
     // Without a response from the pacing server, consider only the previously allowed release. The
     // channel may have recalled that release since.
@@ -152,36 +159,42 @@ pub async fn evaluate_channel(
         ..PacerResponse::default()
     };
     let paced = paced.or_else(|| unanswered_pacer.map(|_| previously_allowed()));
-    let node = ChannelNode::from_state(&memory, node, channel.within.clone(), paced)?;
+    let node = ChannelNodeFacts::from_release_state(&memory, node, channel.within.clone(), paced)?;
     let client = ChannelClient::new(&channel.root, &dirs.state_dir.join("seen"));
     let name = &channel.name;
-    let now = clock::wall();
-    let selection =
-        check_channel(&client, DirectoryTransport::new(&dirs.spool), name, &node, now).await;
-    let ChannelCheck { release, is_rollback: back, valid_until: until, mut report, .. } =
+    let now = clock::wall_clock_now();
+    let selection = fetch_channel_and_choose_release(
+        &client,
+        DirectoryTransport::new(&dirs.spool),
+        name,
+        &node,
+        now,
+    )
+    .await;
+    let ChannelCheckResult { release, is_rollback: back, valid_until: until, mut report, .. } =
         match selection {
             Ok(look) => look,
             Err(error) if error.kind == ChannelErrorKind::Expired => {
-                return Ok(expired_offer(name, &node, &error));
+                return Ok(empty_offer_for_expired_channel(name, &node, &error));
             }
-            Err(source) => return Err(FollowError::Channel { name: name.clone(), source }),
+            Err(source) => return Err(ChannelFollowError::Channel { name: name.clone(), source }),
         };
     if let Some(pacer) = unanswered_pacer {
         if release.as_ref().map(|release| &release.version) != memory.allowed.as_ref() {
             memory.record_allowed(None, None);
-            dirs.save_history(&memory)?;
+            dirs.save_release_history(&memory)?;
         }
-        return Err(FollowError::NoPacingResponse(pacer.url().to_string()));
+        return Err(ChannelFollowError::NoPacingResponse(pacer.url().to_string()));
     }
     let believed = Some((now, until));
     let mut image = None;
     let allowed = if let Some(release) = &release {
         let system = packages::distribution_and_arch().await?;
-        let variants = package_manager::detect(layout)?.cpu_variants().await?;
-        let sets = || release.usable_sets(&system, &variants);
+        let variants = package_manager::detect_package_manager(layout)?.cpu_variants().await?;
+        let sets = || release.sets_usable_on_system(&system, &variants);
         let has_packages = sets().next().is_some_and(|set| !set.packages.is_empty());
         image = sets().find_map(|set| Some((set.image.clone()?, has_packages)));
-        let newer = if back { NewerVersions::Downgrade } else { NewerVersions::Keep };
+        let newer = if back { NewerInstalledPolicy::Downgrade } else { NewerInstalledPolicy::Keep };
         AllowedPackages::from_release(name, release, &system, &variants, newer)
     } else {
         let why = report.held.first().cloned();
@@ -203,20 +216,27 @@ pub async fn evaluate_channel(
         });
     }
     let images = release.as_ref().and_then(|release| release.images.clone());
-    let source =
-        release.map(|Release { version, .. }| PlanRelease { version, until, complete: false });
+    let source = release.map(|Release { version, .. }| PlanSourceRelease {
+        version,
+        until,
+        complete: false,
+    });
     Ok(ChannelOffer { allowed, source, images, image, validity: believed, report })
 }
 
 /// Returns an offer that allows nothing. Expired metadata may mean that an attacker is withholding
 /// newer metadata.
-fn expired_offer(name: &str, node: &ChannelNode, error: &ChannelError) -> ChannelOffer {
-    let report = ChannelReport {
+fn empty_offer_for_expired_channel(
+    name: &str,
+    node: &ChannelNodeFacts,
+    error: &ChannelError,
+) -> ChannelOffer {
+    let report = ChannelCheckReport {
         channel: name.to_owned(),
         current: node.current.clone(),
         partial: node.partial.clone(),
         problem: Some(error.to_string()),
-        ..ChannelReport::default()
+        ..ChannelCheckReport::default()
     };
     let why = format!("{name} is no longer trusted: {error}");
     let allowed = AllowedPackages::nothing(why);
@@ -227,21 +247,21 @@ impl ChannelOffer {
     /// Stores which release is allowed. Call this before the update check, so that a staged plan of
     /// another release cannot start even if the check fails.
     pub fn save_allowed_release(&self, dirs: &ChannelDirs) -> Result<(), StateFileError> {
-        let mut memory = dirs.load_history()?;
+        let mut memory = dirs.load_release_history()?;
         let allowed = self.source.as_ref().map(|source| source.version.clone());
         let mut changed = memory.record_allowed(allowed, self.images.as_deref());
         if let Some((now, until)) = self.validity {
-            changed |= memory.record_verified(now, until);
+            changed |= memory.record_channel_verified(now, until);
         }
         if changed {
-            dirs.save_history(&memory)?;
+            dirs.save_release_history(&memory)?;
         }
         Ok(())
     }
 
     /// Returns the allowed release, if any.
     #[must_use]
-    pub fn source(&self) -> Option<&PlanRelease> {
+    pub fn allowed_release(&self) -> Option<&PlanSourceRelease> {
         self.source.as_ref()
     }
 
@@ -259,7 +279,7 @@ impl ChannelOffer {
         &mut self,
         manager: &dyn PackageManager,
         plan: Option<&Plan>,
-        kept: &[KeptBack],
+        kept: &[KeptBackPackage],
     ) -> Result<(), PackageError> {
         let Some(source) = &mut self.source else { return Ok(()) };
         let mut versions = manager.installed_versions().await?;
@@ -269,19 +289,19 @@ impl ChannelOffer {
             versions.insert(key, change.to.clone());
         }
         let is_held_by_admin = |package: &str| {
-            let is_same_package = |kept: &&KeptBack| {
+            let is_same_package = |kept: &&KeptBackPackage| {
                 self.allowed.is_same_package(&format!("{}:{}", kept.name, kept.arch), package)
             };
             kept.iter().find(is_same_package).is_some_and(|kept| kept.why.code.is_by_admin())
         };
         let is_downgrade = self.allowed.requires_downgrade();
-        let missing = |lack: &VersionMismatch<'_>| {
+        let missing = |lack: &ReleaseVersionMismatch<'_>| {
             (is_downgrade || !manager.is_newer(lack.installed, &lack.wanted.version))
                 && !is_held_by_admin(lack.package)
         };
         let lacks = self.allowed.version_mismatches(&versions).into_iter().filter(missing);
         let describe =
-            |lack: VersionMismatch<'_>| format!("{} {}", lack.package, lack.wanted.version);
+            |lack: ReleaseVersionMismatch<'_>| format!("{} {}", lack.package, lack.wanted.version);
         self.report.unavailable = lacks.map(describe).collect();
         source.complete = self.report.unavailable.is_empty();
         Ok(())
@@ -293,7 +313,7 @@ impl ChannelOffer {
         mut self,
         dirs: &ChannelDirs,
         plan: Option<&Plan>,
-    ) -> Result<ChannelReport, StateFileError> {
+    ) -> Result<ChannelCheckReport, StateFileError> {
         if let (None, Some(source)) = (plan, &self.source)
             && source.complete
         {
@@ -308,12 +328,12 @@ impl ChannelOffer {
 }
 
 /// Records the release of a confirmed plan as fully or partly installed on this node.
-pub fn confirm_release(
+pub fn record_plan_release_installed(
     dirs: &ChannelDirs,
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
-) -> Result<(), FollowError> {
-    let Some(source) = plans::release_source(layout, id)? else { return Ok(()) };
+) -> Result<(), ChannelFollowError> {
+    let Some(source) = plans::load_plan_channel_release(layout, id)? else { return Ok(()) };
     if !plans::has_rollback_started(layout, id)? {
         dirs.allow_release(&source.version)?;
     }
@@ -322,28 +342,32 @@ pub fn confirm_release(
 }
 
 /// Returns the reason why a plan's release may no longer be installed, if there is one.
-pub fn release_blocker(
+pub fn find_channel_release_blocker(
     dirs: &ChannelDirs,
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     now: Timestamp,
 ) -> Result<Option<PlanBlocker>, PackageError> {
-    let Some(source) = plans::release_source(layout, id)? else {
+    let Some(source) = plans::load_plan_channel_release(layout, id)? else {
         return Ok(Some(PlanBlocker::NoRelease));
     };
-    Ok(dirs.load_history()?.plan_obstacle(&source, now).map(PlanBlocker::Release))
+    Ok(dirs.load_release_history()?.plan_obstacle(&source, now).map(PlanBlocker::Release))
 }
 
 /// Denies the release of a plan that is being rolled back, so that this node does not retry it.
-pub fn deny_release(dirs: &ChannelDirs, layout: &Layout, id: &PlanId) -> Result<(), FollowError> {
-    let Some(source) = plans::release_source(layout, id)? else { return Ok(()) };
-    let mut memory = dirs.load_history()?;
-    let when = match plans::confirmed_at(layout, id)? {
+pub fn deny_rolled_back_release(
+    dirs: &ChannelDirs,
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), ChannelFollowError> {
+    let Some(source) = plans::load_plan_channel_release(layout, id)? else { return Ok(()) };
+    let mut memory = dirs.load_release_history()?;
+    let when = match plans::plan_confirmed_at(layout, id)? {
         Some(_) => RollbackTiming::AfterConfirmation,
         None => RollbackTiming::BeforeConfirmation,
     };
-    if memory.deny(source.version, id.clone(), when) {
-        dirs.save_history(&memory)?;
+    if memory.deny_release_and_plan(source.version, id.clone(), when) {
+        dirs.save_release_history(&memory)?;
     }
     Ok(())
 }

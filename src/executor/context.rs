@@ -8,16 +8,16 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_config::settings::{
-    ResurrectedPolicy, ServiceRestartSettings, Settings, VerifySettings, WorkloadSettings,
+    HealthVerifySettings, ResurrectedPolicy, ServiceRestartSettings, Settings, WorkloadSettings,
 };
 use lockkeeper_core::workloads::{
     cluster::ClusterManagers,
     fail_fast::FailureStreaks,
-    record::{Engine, WorkloadRecord},
+    record::{ContainerEngine, WorkloadRecord},
     start_attempts::StartAttempts,
     workload_state::RestartCounts,
 };
-use lockkeeper_host::{command::own_executable, layout::Layout};
+use lockkeeper_host::{command::own_executable, layout::SystemPathLayout};
 use lockkeeper_systemd::Systemd;
 
 use super::{channel, work_lock::WorkLock};
@@ -35,11 +35,11 @@ pub(super) struct RestoreProgress {
 
 /// The health polls' memory of the baseline. It is reset whenever workloads are restored.
 #[derive(Debug, Default)]
-pub(super) struct BaselineState {
+pub(super) struct BaselinePollMemory {
     /// The names of the probed facts that have held, and are not probed again.
     pub(super) proven: BTreeSet<String>,
     /// The engines that have had their one repair.
-    pub(super) repaired: BTreeSet<Engine>,
+    pub(super) repaired: BTreeSet<ContainerEngine>,
     pub(super) streaks: FailureStreaks,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct BaselineState {
 #[derive(Debug)]
 pub struct ExecutorContext {
     /// The paths of the package system and of the stored plans.
-    pub layout: Layout,
+    pub layout: SystemPathLayout,
     /// The path of the workload record, which lists what ran before the update.
     pub record_file: PathBuf,
     /// The client for systemd and logind.
@@ -95,7 +95,7 @@ pub struct ExecutorContext {
     /// logged.
     pub(super) health_check_lock: tokio::sync::Mutex<Vec<String>>,
     /// Held while the baseline is measured, because its helper has a fixed unit name.
-    pub(super) baseline_state: tokio::sync::Mutex<BaselineState>,
+    pub(super) baseline_state: tokio::sync::Mutex<BaselinePollMemory>,
     /// Held while per-user helper processes run, so that each user has only one at a time.
     pub(super) user_helper_lock: tokio::sync::Mutex<()>,
     /// Held while container image tags are being changed.
@@ -107,7 +107,7 @@ impl ExecutorContext {
     #[must_use]
     pub fn new(state: &Path, systemd: Systemd, ignore: Vec<String>, config: &Path) -> Self {
         Self {
-            layout: Layout::system(state),
+            layout: SystemPathLayout::for_running_system(state),
             record_file: state.join("record.json"),
             systemd,
             ignore,
@@ -124,7 +124,7 @@ impl ExecutorContext {
             kexec_file: state.join("kexec.json"),
             retag_file: state.join("images.json"),
             recreate_journal_file: state.join("recreated.json"),
-            channel: channel::ChannelDirs::system(state),
+            channel: channel::ChannelDirs::for_installed_system(state),
             last_restart_counts: Mutex::default(),
             restore_progress: Mutex::default(),
             health_check_lock: tokio::sync::Mutex::default(),
@@ -136,36 +136,38 @@ impl ExecutorContext {
 
     /// Replaces the default `[services]` settings.
     #[must_use]
-    pub fn with_services(self, services: ServiceRestartSettings) -> Self {
+    pub fn with_service_restart_settings(self, services: ServiceRestartSettings) -> Self {
         Self { services, ..self }
     }
 
     /// Sets the executor binary that runs network probes, for tests that serve the D-Bus interface
     /// in their own process.
     #[must_use]
-    pub fn with_program(self, program: &Path) -> Self {
+    pub fn with_executor_binary(self, program: &Path) -> Self {
         Self { program: Some(program.to_owned()), ..self }
     }
 
     /// Replaces the default `[workloads]` settings.
     #[must_use]
-    pub fn with_workloads(self, workloads: WorkloadSettings) -> Self {
+    pub fn with_workload_settings(self, workloads: WorkloadSettings) -> Self {
         let WorkloadSettings { ignore, resurrected, users, start_anyway } = workloads;
         Self { ignore, resurrected, users, start_anyway, ..self }
     }
 
     /// Returns the path of the executor's binary.
-    pub(super) fn own_program(&self) -> std::io::Result<PathBuf> {
+    pub(super) fn executor_binary_path(&self) -> std::io::Result<PathBuf> {
         self.program.clone().map_or_else(own_executable, Ok)
     }
 
     /// Reads the settings again, because the executor never exits while a failed node is polled.
     /// Returns the defaults if the configuration is invalid.
     pub(super) fn current_settings(&self) -> Settings {
-        lockkeeper_config::load(&self.config_root).map(|loaded| loaded.settings).unwrap_or_default()
+        lockkeeper_config::load_config(&self.config_root)
+            .map(|loaded| loaded.settings)
+            .unwrap_or_default()
     }
 
-    pub(super) fn verify_settings(&self) -> VerifySettings {
+    pub(super) fn current_verify_settings(&self) -> HealthVerifySettings {
         self.current_settings().verify
     }
 
@@ -195,7 +197,7 @@ impl ExecutorContext {
     }
 
     /// Returns when this process finished restoring workloads, if it has.
-    pub(super) fn restored_at(&self) -> Option<Timestamp> {
+    pub(super) fn workloads_restored_at(&self) -> Option<Timestamp> {
         self.lock_restore_progress().restored_at
     }
 

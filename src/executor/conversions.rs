@@ -2,7 +2,7 @@
 //! errors into D-Bus replies.
 
 use lockkeeper_api::{Json, error::Error};
-use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::boot;
 use lockkeeper_packages::PackageError;
 use serde::Serialize;
@@ -33,20 +33,20 @@ pub(super) fn json_reply<T: Serialize>(document: &T) -> Result<Json<T>, Error> {
 }
 
 /// Logs an error with its causes and converts it into the D-Bus error `Failed`.
-pub(super) fn or_failed<T, E: std::error::Error + 'static>(
+pub(super) fn or_dbus_failed_error<T, E: std::error::Error + 'static>(
     result: Result<T, E>,
 ) -> Result<T, Error> {
     result.map_err(|error| {
-        warn!("{}", chain(&error));
+        warn!("{}", format_error_chain(&error));
         Error::failed(&error)
     })
 }
 
 /// Logs a package error and converts it into a specific D-Bus error, if the caller can act on one,
 /// or else into `Failed`.
-pub(super) fn or_package_error<T>(result: Result<T, PackageError>) -> Result<T, Error> {
+pub(super) fn or_dbus_package_error<T>(result: Result<T, PackageError>) -> Result<T, Error> {
     result.map_err(|error| {
-        let text = chain(&error);
+        let text = format_error_chain(&error);
         warn!("{text}");
         match error {
             PackageError::NoPlan(_) => Error::UnknownPlan(text),

@@ -5,8 +5,8 @@ use lockkeeper_containers::ContainerError;
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
 use lockkeeper_images::{image_plan::ImagePlanError, slots::ImageSlotError};
 use lockkeeper_packages::PackageError;
-use lockkeeper_stale::StaleCheckError;
-use lockkeeper_systemd::{SystemdError, this_boot::BootError};
+use lockkeeper_stale::StaleProcessCheckError;
+use lockkeeper_systemd::{SystemdError, this_boot::CurrentBootIdError};
 
 /// A failure to record, restore or verify workloads, or to reboot.
 #[derive(Debug, thiserror::Error)]
@@ -14,14 +14,14 @@ pub enum WorkloadError {
     #[error(transparent)]
     BootId(#[from] BootIdError),
     #[error(transparent)]
-    Boot(#[from] BootError),
+    Boot(#[from] CurrentBootIdError),
     #[error(transparent)]
     Systemd(#[from] SystemdError),
     #[error(transparent)]
     Kexec(#[from] KexecError),
     /// The scan for processes that use replaced files failed.
     #[error(transparent)]
-    Stale(#[from] StaleCheckError),
+    Stale(#[from] StaleProcessCheckError),
     #[error(transparent)]
     Plan(#[from] PackageError),
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub enum WorkloadError {
     Pulling,
     /// A distribution upgrade could not be confirmed as complete.
     #[error(transparent)]
-    Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmError),
+    Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmDistroUpgradeError),
     /// The state of the image slots could not be read.
     #[error(transparent)]
     Slots(ImageSlotError),

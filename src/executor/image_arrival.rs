@@ -8,13 +8,13 @@ use lockkeeper_api::executor::MissingImageData;
 use lockkeeper_channel::{ChannelError, client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
-    cycle::progress::Progress,
-    error::chain,
-    images::SlotState,
+    cycle::progress::UpdateTaskProgress,
+    error::format_error_chain,
+    images::ImageSlotState,
     packages::plan::{Plan, PlanId, SystemImage},
 };
 use lockkeeper_host::{
-    layout::Layout,
+    layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
 use lockkeeper_images::slots::{
@@ -64,26 +64,31 @@ pub(crate) enum ImageReceiveError {
 ///
 /// # Errors
 /// Fails if the channel metadata does not verify, or if no image slot is available.
-pub async fn missing_chunks(
+pub async fn list_missing_image_chunks(
     context: &ExecutorContext,
     channel: Option<&ChannelSettings>,
     bus: &Connection,
     id: &PlanId,
 ) -> Result<MissingImageData, ImageReceiveError> {
     let layout = &context.layout;
-    let Some(image) = plans::load(layout, id)?.image else { return Ok(MissingImageData::Nothing) };
+    let Some(image) = plans::load_stored_plan(layout, id)?.image else {
+        return Ok(MissingImageData::Nothing);
+    };
     if ImageSlots::for_inspection(layout).has_usable_image(&image)? {
         return Ok(MissingImageData::Nothing);
     }
     let channel = channel.ok_or(ImageReceiveError::NoChannel)?;
     let client = ChannelClient::new(&channel.root, &context.channel.state_dir.join("seen"));
-    let verified = client.open(DirectoryTransport::new(&context.channel.spool)).await?;
-    verified.index(&image).await?;
-    verified.save_index(&image, &receive::chunk_index_path(layout)).await?;
-    state_file::remove(&receive::missing_chunks_path(layout))?;
+    let verified =
+        client.fetch_and_verify_metadata(DirectoryTransport::new(&context.channel.spool)).await?;
+    verified.fetch_chunk_index(&image).await?;
+    verified.save_chunk_index(&image, &receive::chunk_index_path(layout)).await?;
+    state_file::remove_state_file(&receive::missing_chunks_path(layout))?;
     run_image_writer(bus, "lacks", id, None).await?;
-    let answer: Option<MissingChunksFile> =
-        state_file::read(&receive::missing_chunks_path(layout), receive::SCHEMA)?;
+    let answer: Option<MissingChunksFile> = state_file::read_state_file(
+        &receive::missing_chunks_path(layout),
+        receive::IMAGE_DOWNLOAD_SCHEMA_VERSION,
+    )?;
     match answer {
         Some(MissingChunksFile { plan, lacks, .. }) if plan == *id => Ok(lacks),
         _ => Err(ImageReceiveError::NoChunkList),
@@ -95,7 +100,7 @@ pub async fn missing_chunks(
 /// # Errors
 /// Fails if the descriptor is not a pipe, the chunks do not match the image, or the image does not
 /// suit this machine.
-pub async fn receive_chunks(
+pub async fn receive_image_chunks(
     bus: &Connection,
     id: &PlanId,
     chunks: OwnedFd,
@@ -115,11 +120,14 @@ fn is_pipe(chunks: &OwnedFd) -> bool {
 
 /// Returns the download progress of a plan's system image, or `None` if no download is in progress.
 #[must_use]
-pub fn progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
-    let image = plans::load(layout, id).ok()?.image?;
+pub fn image_download_progress(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Option<UpdateTaskProgress> {
+    let image = plans::load_stored_plan(layout, id).ok()?.image?;
     let percent = ImageSlots::for_inspection(layout).download_percent(&image)?;
     let step = format!("fetching image {}", image.version);
-    Some(Progress { doing: "staging".to_owned(), percent, step })
+    Some(UpdateTaskProgress { doing: "staging".to_owned(), percent, step })
 }
 
 async fn run_image_writer(
@@ -141,7 +149,7 @@ async fn run_image_writer(
 
 /// The decision about the system image that a release offers to this machine.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ImageDecision {
+pub(crate) enum SystemImageDecision {
     /// The machine has no image slots set up, so it uses the release's packages, if any.
     SlotsNotSetUp,
     /// The offered image is already running and confirmed.
@@ -155,32 +163,35 @@ pub(crate) enum ImageDecision {
 /// Decides whether to install a release's system image. The image is held back if the image slots
 /// cannot be read.
 #[must_use]
-pub fn evaluate_image(layout: &Layout, image: &SystemImage) -> ImageDecision {
+pub fn decide_on_system_image(
+    layout: &SystemPathLayout,
+    image: &SystemImage,
+) -> SystemImageDecision {
     let slots = ImageSlots::for_inspection(layout);
     let decide = || {
-        if !slots.is_ready()? {
-            return Ok(ImageDecision::SlotsNotSetUp);
+        if !slots.is_set_up()? {
+            return Ok(SystemImageDecision::SlotsNotSetUp);
         }
         match slots.locate_image(&image.sha256)? {
-            Some(held) if held.is_running && held.state == SlotState::Good => {
-                return Ok(ImageDecision::AlreadyRunning);
+            Some(held) if held.is_running && held.state == ImageSlotState::Good => {
+                return Ok(SystemImageDecision::AlreadyRunning);
             }
             Some(held) if held.is_running => {
                 let why =
                     format!("image {} is on trial and has not been confirmed yet", image.version);
-                return Ok(ImageDecision::Held(why));
+                return Ok(SystemImageDecision::Held(why));
             }
             _ => {}
         }
         if slots.has_failed_trial(image)? {
             let why = format!("image {} already failed on this machine", image.version);
-            return Ok(ImageDecision::Held(why));
+            return Ok(SystemImageDecision::Held(why));
         }
-        Ok(ImageDecision::Plan(Plan::from_image(image.clone())))
+        Ok(SystemImageDecision::Plan(Plan::from_image(image.clone())))
     };
     decide().unwrap_or_else(|error: ImageSlotError| {
-        let why = chain(&error);
-        ImageDecision::Held(format!("cannot read the image slots: {why}"))
+        let why = format_error_chain(&error);
+        SystemImageDecision::Held(format!("cannot read the image slots: {why}"))
     })
 }
 

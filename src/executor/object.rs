@@ -2,61 +2,61 @@
 
 use std::{ops::Deref, path::Path, sync::Arc, time::Duration};
 
-use lockkeeper_api::{Gate, error::Error};
-use lockkeeper_core::{error::chain, packages::plan::PlanId};
-use lockkeeper_host::command::{FETCH_UNITS, SAVE_UNITS};
-use lockkeeper_packages::plans::Direction;
+use lockkeeper_api::{CallAuthorizer, error::Error};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
+use lockkeeper_host::command::{FETCH_UNIT_PATTERN, SAVE_UNIT_PATTERN};
+use lockkeeper_packages::plans::TransactionDirection;
 use tokio::sync::Mutex;
 use tracing::warn;
 use zbus::{Connection, message::Header};
 
 use super::{
-    calls::{CallCounter, CallGuard},
+    calls::{ActiveCallGuard, CallCounter},
     channel,
     container_images::recreate,
     context::ExecutorContext,
-    conversions::or_failed,
+    conversions::or_dbus_failed_error,
     cycle::hooks,
-    packages::transaction::TransactionUnit,
+    packages::transaction::PackageTransactionUnit,
     rules::UpdateSettings,
     work_lock::WorkLock,
     workloads::{attribution, record_file},
 };
 
 /// Admits only the allowed users to the executor.
-pub(super) struct UserGate {
-    pub(super) executor: Arc<Executor>,
+pub(super) struct CallerUidGate {
+    pub(super) executor: Arc<SharedExecutorState>,
     /// The user ids that may call the executor.
     pub(super) allowed_uids: Vec<u32>,
     pub(super) calls: CallCounter,
 }
 
-impl Gate for UserGate {
+impl CallAuthorizer for CallerUidGate {
     type Call = AuthorizedCall;
     type Error = Error;
 
     async fn admit(&self, bus: &Connection, header: &Header<'_>) -> Result<AuthorizedCall, Error> {
-        let call = self.calls.admit(&self.allowed_uids, bus, header).await?;
+        let call = self.calls.authorize_and_count_call(&self.allowed_uids, bus, header).await?;
         Ok(AuthorizedCall { executor: Arc::clone(&self.executor), _call: call })
     }
 }
 
-/// Access to the executor for one authorized D-Bus call. Only [`UserGate`] can construct it.
+/// Access to the executor for one authorized D-Bus call. Only [`CallerUidGate`] can construct it.
 pub(super) struct AuthorizedCall {
-    executor: Arc<Executor>,
-    _call: CallGuard,
+    executor: Arc<SharedExecutorState>,
+    _call: ActiveCallGuard,
 }
 
 impl Deref for AuthorizedCall {
-    type Target = Executor;
+    type Target = SharedExecutorState;
 
-    fn deref(&self) -> &Executor {
+    fn deref(&self) -> &SharedExecutorState {
         &self.executor
     }
 }
 
 /// The state and locks that all D-Bus calls to the executor share.
-pub(super) struct Executor {
+pub(super) struct SharedExecutorState {
     pub(super) bus: Connection,
     pub(super) context: ExecutorContext,
     /// Held by methods that download or change packages.
@@ -69,10 +69,10 @@ pub(super) struct Executor {
     /// Held while hooks run, so that they never overlap. Contains the last `post-boot` hook
     /// failure.
     pub(super) hooks_lock: Mutex<hooks::LastPostBootFailure>,
-    pub(super) attribution_cache: Mutex<attribution::AttributionCache>,
+    pub(super) attribution_cache: Mutex<attribution::SuspectPackageCache>,
 }
 
-impl Executor {
+impl SharedExecutorState {
     pub(super) fn new(bus: Connection, context: ExecutorContext) -> Self {
         Self {
             bus,
@@ -96,16 +96,16 @@ impl Executor {
     }
 
     /// Returns the `packages.keep_rollback` setting.
-    pub(super) fn keep_rollback(&self) -> Duration {
-        UpdateSettings::packages_or_default(&self.context.config_root).keep_rollback
+    pub(super) fn rollback_retention_period(&self) -> Duration {
+        UpdateSettings::package_settings_or_default(&self.context.config_root).keep_rollback
     }
 
     /// Stops the units that download and save packages, which would otherwise outlive a cancelled
     /// call.
-    pub(super) async fn stop_fetching(&self) {
-        for units in [FETCH_UNITS, SAVE_UNITS] {
-            if let Err(error) = self.context.systemd.stop_matching(units).await {
-                warn!("a cancelled staging may still be running: {}", chain(&error));
+    pub(super) async fn stop_package_download_units(&self) {
+        for units in [FETCH_UNIT_PATTERN, SAVE_UNIT_PATTERN] {
+            if let Err(error) = self.context.systemd.stop_matching_units(units).await {
+                warn!("a cancelled staging may still be running: {}", format_error_chain(&error));
             }
         }
     }
@@ -114,18 +114,28 @@ impl Executor {
     /// deletes the workload record.
     pub(super) fn clean_up_cycle(&self, plan: Option<&PlanId>) -> Result<(), Error> {
         if let Some(plan) = plan {
-            or_failed(channel::confirm_release(&self.context.channel, &self.context.layout, plan))?;
+            or_dbus_failed_error(channel::record_plan_release_installed(
+                &self.context.channel,
+                &self.context.layout,
+                plan,
+            ))?;
         }
-        or_failed(recreate::confirm_recreated(&self.context))?;
-        or_failed(record_file::delete_record(&self.context))
+        or_dbus_failed_error(recreate::confirm_recreated_containers(&self.context))?;
+        or_dbus_failed_error(record_file::delete_workload_record(&self.context))
     }
 
-    pub(super) fn transaction<'a>(
+    pub(super) fn package_transaction_unit<'a>(
         &'a self,
         program: &'a Path,
         id: &'a PlanId,
-        direction: Direction,
-    ) -> TransactionUnit<'a> {
-        TransactionUnit { layout: &self.context.layout, bus: &self.bus, program, id, direction }
+        direction: TransactionDirection,
+    ) -> PackageTransactionUnit<'a> {
+        PackageTransactionUnit {
+            layout: &self.context.layout,
+            bus: &self.bus,
+            program,
+            id,
+            direction,
+        }
     }
 }

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use lockkeeper_config::{
     self as config,
-    rate::Rate,
+    rate::DownloadRate,
     settings::{ChannelSettings, ContainerSettings, DownloadSettings, PackageSettings, Settings},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 /// The settings that determine which packages and images are selected and how they are downloaded.
 #[derive(Debug)]
@@ -25,23 +25,23 @@ pub struct UpdateSettings {
 impl UpdateSettings {
     /// Returns a copy of `layout` with the configured download rate limit.
     #[must_use]
-    pub fn with_download_limit(&self, layout: &Layout) -> Layout {
-        layout.clone().with_download_limit(self.download.limit.map(Rate::bytes_per_second))
+    pub fn with_download_limit(&self, layout: &SystemPathLayout) -> SystemPathLayout {
+        layout.clone().with_download_limit(self.download.limit.map(DownloadRate::bytes_per_second))
     }
 
     /// Returns the `[packages]` settings under `root`, or the defaults if the configuration is
     /// invalid. A configuration error must not stop an update in progress or lose its rollback.
     #[must_use]
-    pub fn packages_or_default(root: &Path) -> PackageSettings {
+    pub fn package_settings_or_default(root: &Path) -> PackageSettings {
         Self::read(root).map_or_else(|| Settings::default().packages, |rules| rules.packages)
     }
 
     /// Reads the update settings under `root`. Returns `None` if the configuration cannot be read.
     #[must_use]
     pub fn read(root: &Path) -> Option<Self> {
-        match config::load(root) {
+        match config::load_config(root) {
             Ok(config::LoadedConfig { settings, .. }) => Some(Self {
-                selection_fingerprint: settings.selection_rules_id(),
+                selection_fingerprint: settings.package_selection_hash(),
                 canary_group: settings.canary.follow,
                 packages: settings.packages,
                 containers: settings.containers,

@@ -7,41 +7,43 @@ use lockkeeper_api::{
     Json, JsonOrEmpty,
     error::Error,
     executor::{
-        ApplyReport, Changelog, CheckReport, ExecutorMethods, HookCycleInfo, HooksReport,
-        MissingImageData, PlanDetails, RebootReport, RollbackReply,
+        Changelog, ExecutorMethods, HookCycleInfo, HooksReport, InstallReport, MissingImageData,
+        RebootReport, RollbackReply, StagedPlanDetails, UpdateCheckReport,
     },
     rollback::RollbackPreview,
 };
 use lockkeeper_core::{
     channel::{pacing::PacerResponse, release_state::NodeReleaseState},
-    container_images::{pull, recreate::CycleState},
-    cycle::{config_test::failure_verdicts, hook::HookPoint, progress::Progress},
+    container_images::{pull, recreate::RecreateCycleStatus},
+    cycle::{
+        config_test::config_test_failure_verdicts, hook::HookPoint, progress::UpdateTaskProgress,
+    },
     packages::{
         canary::SoakedVersions,
-        denied::{Denials, DenialsToLift},
-        stalled::ScriptSample,
+        denied::{DenialsToLift, DeniedUpdates},
+        stalled::MaintainerScriptSample,
         unfinished::UnfinishedPackages,
     },
-    reboot::stale::StaleReport,
+    reboot::stale::StaleUnitsReport,
     workloads::{
         health::{Evidence, HealthReport, StartingWorkload},
         outlook::RebootOutlook,
     },
 };
 use lockkeeper_host::{clock, command::own_executable, node};
-use lockkeeper_images::{image_plan::ImagePlan, storage::is_on_trial};
+use lockkeeper_images::{image_plan::ImagePlan, storage::is_booted_from_unconfirmed_slot};
 use lockkeeper_packages::{
-    ExpectedPlanState, plans::Direction, progress, running_script, snapshot,
+    ExpectedPlanState, plans::TransactionDirection, progress, running_script, snapshot,
 };
 use tokio::time::timeout;
 
 use super::{
     channel,
-    container_images::{pull::pull_images, recreate, retag},
+    container_images::{pull::pull_container_images, recreate, retag},
     context::ExecutorContext,
     conversions::{
-        check_json_argument, json_reply, or_failed, or_package_error, parse_optional_plan_id,
-        parse_plan_id, validate_boot_id,
+        check_json_argument, json_reply, or_dbus_failed_error, or_dbus_package_error,
+        parse_optional_plan_id, parse_plan_id, validate_boot_id,
     },
     cycle::{announce, confirm, hooks},
     lock::gone,
@@ -56,28 +58,28 @@ use super::{
 use crate::image_arrival as arrival;
 
 /// The longest grace period that the `Restore` method accepts.
-const MAX_RESTORE_GRACE: Duration = Duration::from_secs(3600);
+const MAX_WORKLOAD_RESTORE_GRACE: Duration = Duration::from_secs(3600);
 /// How long the `Allow` method waits for a running package download.
-const ALLOW_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+const PACKAGE_DOWNLOAD_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl ExecutorMethods for AuthorizedCall {
     async fn check(
         &self,
         verified: JsonOrEmpty<SoakedVersions>,
         paced: JsonOrEmpty<PacerResponse>,
-    ) -> Result<Json<CheckReport>, Error> {
+    ) -> Result<Json<UpdateCheckReport>, Error> {
         let (verified, paced) =
             (check_json_argument(verified.parse())?, check_json_argument(paced.parse())?);
         let check = async {
             let ExecutorContext { layout, channel: places, .. } = &self.context;
             let rules = self.load_settings()?;
             let mut offer = match &rules.channel {
-                Some(channel) => Some(or_failed(
+                Some(channel) => Some(or_dbus_failed_error(
                     channel::evaluate_channel(
                         layout,
                         places,
                         channel,
-                        or_failed(node::id())?,
+                        or_dbus_failed_error(node::read_own_node_id())?,
                         paced,
                     )
                     .await,
@@ -85,86 +87,105 @@ impl ExecutorMethods for AuthorizedCall {
                 None => None,
             };
             if let Some(following) = &offer {
-                or_failed(following.save_allowed_release(places))?;
+                or_dbus_failed_error(following.save_allowed_release(places))?;
             }
-            old_kernels::initialize_or_resume(layout, &self.bus).await;
+            old_kernels::record_kernel_and_resume_removal(layout, &self.bus).await;
             let layout = rules.with_download_limit(layout);
-            let report = check::check(&layout, &rules, verified, offer.as_mut()).await;
-            let mut report = or_package_error(report)?;
+            let report =
+                check::check_for_package_updates(&layout, &rules, verified, offer.as_mut()).await;
+            let mut report = or_dbus_package_error(report)?;
             if let Some(following) = offer {
-                report.release =
-                    Some(or_failed(following.into_report(places, report.plan.as_ref()))?);
+                report.release = Some(or_dbus_failed_error(
+                    following.into_report(places, report.plan.as_ref()),
+                )?);
             }
-            let failures = config_test::failing_tests(&self.context).await;
-            report.notes.extend(failure_verdicts(&failures));
-            let stale = stale::stale_report(&self.context).await;
+            let failures = config_test::failing_config_tests(&self.context).await;
+            report.notes.extend(config_test_failure_verdicts(&failures));
+            let stale = stale::report_stale_services(&self.context).await;
             let way = soft::predict_reboot_method(&self.context, &report.reboot, &stale).await;
-            report.reboot =
-                or_failed(soft::combined_evidence(&self.context, report.reboot, &stale).await)?;
-            report.stale = stale.ok().map(|stale| StaleReport { reboot_kind: way, ..stale });
+            report.reboot = or_dbus_failed_error(
+                soft::combined_reboot_needed_evidence(&self.context, report.reboot, &stale).await,
+            )?;
+            report.stale = stale.ok().map(|stale| StaleUnitsReport { reboot_kind: way, ..stale });
             json_reply(&report)
         };
-        self.packages_lock.run_in_background(Box::pin(check), self.stop_fetching()).await
+        self.packages_lock
+            .run_until_preempted(Box::pin(check), self.stop_package_download_units())
+            .await
     }
 
     /// Takes no lock, because reading the release history changes nothing.
     async fn releases(&self) -> Result<Json<NodeReleaseState>, Error> {
-        json_reply(&or_failed(self.context.channel.load_history())?)
+        json_reply(&or_dbus_failed_error(self.context.channel.load_release_history())?)
     }
 
     /// Takes no lock, because listing denied updates changes nothing.
-    async fn denied(&self) -> Result<Json<Denials>, Error> {
-        json_reply(&or_failed(denied::list_denials(&self.context))?)
+    async fn denied(&self) -> Result<Json<DeniedUpdates>, Error> {
+        json_reply(&or_dbus_failed_error(denied::list_denials(&self.context))?)
     }
 
     async fn allow(&self, lift: Json<DenialsToLift>) -> Result<(), Error> {
         let lift = check_json_argument(lift.parse())?;
-        let guard = timeout(ALLOW_LOCK_TIMEOUT, self.packages_lock.lock()).await;
+        let guard = timeout(PACKAGE_DOWNLOAD_WAIT_TIMEOUT, self.packages_lock.lock()).await;
         let busy = || Error::Failed("packages are being downloaded: try again later".to_owned());
         let _guard = guard.map_err(|_| busy())?;
-        or_failed(denied::clear_denials(&self.context, &self.bus, &lift).await)
+        or_dbus_failed_error(denied::clear_denials(&self.context, &self.bus, &lift).await)
     }
 
     async fn excuse(&self, names: Vec<&str>) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
-        or_failed(record_file::excuse(&self.context, &names))
+        or_dbus_failed_error(record_file::excuse_from_verification(&self.context, &names))
     }
 
-    async fn describe(&self, plan: &str) -> Result<Json<PlanDetails>, Error> {
+    async fn describe(&self, plan: &str) -> Result<Json<StagedPlanDetails>, Error> {
         let plan = parse_plan_id(plan)?;
-        let mut details = or_package_error(describe::describe(&self.context.layout, &plan).await)?;
-        if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
-            details.slot = or_failed(image.slot())?;
+        let mut details = or_dbus_package_error(
+            describe::describe_staged_plan(&self.context.layout, &plan).await,
+        )?;
+        if let Some(image) = or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+            details.slot = or_dbus_failed_error(image.slot_holding_image())?;
         }
-        details.old_kernels = old_kernels::removals_after_plan(&self.context, &plan).await;
+        details.old_kernels = old_kernels::kernels_removed_after_plan(&self.context, &plan).await;
         json_reply(&details)
     }
 
     async fn changelogs(&self, plan: &str, package: &str) -> Result<Json<Vec<Changelog>>, Error> {
         let plan = parse_plan_id(plan)?;
-        json_reply(&or_package_error(
-            describe::changelogs(&self.context.layout, &plan, package).await,
+        json_reply(&or_dbus_package_error(
+            describe::read_plan_changelogs(&self.context.layout, &plan, package).await,
         )?)
     }
 
     async fn stage(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_plan_id(plan)?;
         let stage = async {
-            if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
-                return or_failed(image.stage());
+            if let Some(image) =
+                or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))?
+            {
+                return or_dbus_failed_error(image.prepare_for_trial_boot());
             }
             let rules = self.load_settings()?;
             let layout = rules.with_download_limit(&self.context.layout);
-            or_package_error(
-                stage::stage(&layout, &plan, rules.packages.no_rollback_policy()).await,
+            or_dbus_package_error(
+                stage::stage_plan_packages(
+                    &layout,
+                    &plan,
+                    rules.packages.policy_if_rollback_impossible(),
+                )
+                .await,
             )?;
-            or_package_error(stage::prepare_snapshot(&layout, &plan, rules.packages.snapshot).await)
+            or_dbus_package_error(
+                stage::prepare_snapshot(&layout, &plan, rules.packages.snapshot).await,
+            )
         };
         let clean_up = async {
-            self.stop_fetching().await;
-            let _ = or_package_error(stage::discard_partial_stage(&self.context.layout, &plan));
+            self.stop_package_download_units().await;
+            let _ = or_dbus_package_error(stage::discard_partly_staged_plan(
+                &self.context.layout,
+                &plan,
+            ));
         };
-        self.packages_lock.run_in_background(Box::pin(stage), clean_up).await
+        self.packages_lock.run_until_preempted(Box::pin(stage), clean_up).await
     }
 
     /// `MissingImageData` and `TakeImage` are never cancelled: their unit writes to an image slot, and
@@ -173,25 +194,28 @@ impl ExecutorMethods for AuthorizedCall {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.lock().await;
         let channel = self.load_settings()?.channel;
-        json_reply(&or_failed(
-            arrival::missing_chunks(&self.context, channel.as_ref(), &self.bus, &plan).await,
+        json_reply(&or_dbus_failed_error(
+            arrival::list_missing_image_chunks(&self.context, channel.as_ref(), &self.bus, &plan)
+                .await,
         )?)
     }
 
     async fn take_image(&self, plan: &str, chunks: zbus::OwnedFd) -> Result<(), Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.lock().await;
-        or_failed(arrival::receive_chunks(&self.bus, &plan, chunks.into()).await)
+        or_dbus_failed_error(arrival::receive_image_chunks(&self.bus, &plan, chunks.into()).await)
     }
 
-    async fn pull_images(&self) -> Result<Json<pull::PullReport>, Error> {
+    async fn pull_images(&self) -> Result<Json<pull::ImagePullReport>, Error> {
         let work = async {
-            json_reply(&or_failed(pull_images(&self.context, &self.load_settings()?).await)?)
+            json_reply(&or_dbus_failed_error(
+                pull_container_images(&self.context, &self.load_settings()?).await,
+            )?)
         };
         let clean_up = async {
-            let _ = or_failed(retag::recover_interrupted_pull(&self.context).await);
+            let _ = or_dbus_failed_error(retag::recover_interrupted_pull(&self.context).await);
         };
-        self.context.retag_lock.run_in_background(Box::pin(work), clean_up).await
+        self.context.retag_lock.run_until_preempted(Box::pin(work), clean_up).await
     }
 
     async fn cancel_downloads(&self) -> Result<(), Error> {
@@ -201,15 +225,16 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, because progress is queried while another method holds it.
-    async fn progress(&self, plan: &str) -> Result<Json<Option<Progress>>, Error> {
+    async fn progress(&self, plan: &str) -> Result<Json<Option<UpdateTaskProgress>>, Error> {
         let (layout, plan) = (&self.context.layout, parse_plan_id(plan)?);
         json_reply(
-            &arrival::progress(layout, &plan).or_else(|| progress::plan_progress(layout, &plan)),
+            &arrival::image_download_progress(layout, &plan)
+                .or_else(|| progress::plan_progress(layout, &plan)),
         )
     }
 
-    async fn running_script(&self) -> Result<Json<Option<ScriptSample>>, Error> {
-        json_reply(&or_failed(running_script::sample_running_script())?)
+    async fn running_script(&self) -> Result<Json<Option<MaintainerScriptSample>>, Error> {
+        json_reply(&or_dbus_failed_error(running_script::sample_running_script())?)
     }
 
     /// Takes no lock, because checking for blockers changes nothing.
@@ -218,39 +243,50 @@ impl ExecutorMethods for AuthorizedCall {
             Some(plan) => {
                 let blocker = apply::find_plan_blocker(&self.context, &plan).await?;
                 match blocker.map(|why| why.to_string()) {
-                    None => config_test::find_plan_refusal(&self.context, &plan).await,
+                    None => config_test::find_config_test_plan_refusal(&self.context, &plan).await,
                     refusal => refusal,
                 }
             }
-            None => or_failed(request::find_reboot_refusal(&self.context).await)?,
+            None => or_dbus_failed_error(request::find_reboot_refusal(&self.context).await)?,
         })
     }
 
     /// Takes no lock, so that the agent can learn which package manager it is waiting for.
     async fn unfinished(&self) -> Result<Json<UnfinishedPackages>, Error> {
-        json_reply(&or_failed(unfinished::inspect_package_state(&self.context).await)?)
+        json_reply(&or_dbus_failed_error(unfinished::inspect_package_state(&self.context).await)?)
     }
 
     async fn repair(&self) -> Result<(), Error> {
         let _guard = self.packages_lock.preempt().await;
-        or_failed(repair::repair(&self.bus, &or_failed(own_executable())?).await)
+        or_dbus_failed_error(
+            repair::repair_interrupted_dpkg_run(
+                &self.bus,
+                &or_dbus_failed_error(own_executable())?,
+            )
+            .await,
+        )
     }
 
-    async fn apply(&self, plan: &str) -> Result<Json<ApplyReport>, Error> {
+    async fn apply(&self, plan: &str) -> Result<Json<InstallReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
         if let Some(reason) = apply::find_plan_blocker(&self.context, &plan).await? {
-            return json_reply(&ApplyReport::Refused { reason: reason.to_string() });
+            return json_reply(&InstallReport::Refused { reason: reason.to_string() });
         }
-        if or_package_error(ImagePlan::load(&self.context.layout, &plan))?.is_some() {
+        if or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))?.is_some() {
             let reason =
                 "a system image is applied by booting it, and cannot be installed like packages"
                     .to_owned();
-            return json_reply(&ApplyReport::Refused { reason });
+            return json_reply(&InstallReport::Refused { reason });
         }
-        let program = or_failed(own_executable())?;
-        json_reply(&or_failed(
-            apply::apply(&self.transaction(&program, &plan, Direction::Apply)).await,
+        let program = or_dbus_failed_error(own_executable())?;
+        json_reply(&or_dbus_failed_error(
+            apply::install_staged_plan(&self.package_transaction_unit(
+                &program,
+                &plan,
+                TransactionDirection::Apply,
+            ))
+            .await,
         )?)
     }
 
@@ -260,46 +296,52 @@ impl ExecutorMethods for AuthorizedCall {
         if let Some(reason) = apply::find_plan_blocker(&self.context, &plan).await? {
             return json_reply(&RebootReport::NotReady { reason: reason.to_string() });
         }
-        if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+        if let Some(image) = or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))? {
             if let Some(refused) =
-                or_failed(request::refuse_if_packages_unfinished(&self.context).await)?
+                or_dbus_failed_error(request::refuse_if_packages_unfinished(&self.context).await)?
             {
                 return json_reply(&refused);
             }
-            return json_reply(&or_failed(
-                image.reboot(&self.bus, &self.context.systemd, boot_id).await,
+            return json_reply(&or_dbus_failed_error(
+                image.arm_slot_and_reboot(&self.bus, &self.context.systemd, boot_id).await,
             )?);
         }
-        let program = or_failed(own_executable())?;
-        let run = self.transaction(&program, &plan, Direction::Apply);
-        json_reply(&or_failed(at_boot::reboot_into_update(&self.context, &run, boot_id).await)?)
+        let program = or_dbus_failed_error(own_executable())?;
+        let run = self.package_transaction_unit(&program, &plan, TransactionDirection::Apply);
+        json_reply(&or_dbus_failed_error(
+            at_boot::reboot_into_offline_update(&self.context, &run, boot_id).await,
+        )?)
     }
 
-    async fn finish(&self, plan: &str) -> Result<Json<ApplyReport>, Error> {
+    async fn finish(&self, plan: &str) -> Result<Json<InstallReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
-        if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
-            return json_reply(&or_failed(image.finish(&self.bus).await)?);
+        if let Some(image) = or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+            return json_reply(&or_dbus_failed_error(image.finish_trial_boot(&self.bus).await)?);
         }
-        if or_failed(is_on_trial(self.context.layout.root()))? {
+        if or_dbus_failed_error(is_booted_from_unconfirmed_slot(self.context.layout.root()))? {
             let reason = "an image is on trial, but it does not belong to this plan".to_owned();
-            return json_reply(&ApplyReport::Failed { reason, confined_to_packages: false });
+            return json_reply(&InstallReport::Failed { reason, confined_to_packages: false });
         }
-        let program = or_failed(own_executable())?;
-        json_reply(&or_failed(
-            at_boot::finish_offline_update(&self.transaction(&program, &plan, Direction::Apply))
-                .await,
+        let program = or_dbus_failed_error(own_executable())?;
+        json_reply(&or_dbus_failed_error(
+            at_boot::finish_offline_update(&self.package_transaction_unit(
+                &program,
+                &plan,
+                TransactionDirection::Apply,
+            ))
+            .await,
         )?)
     }
 
     async fn undo(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
-        let program = or_failed(own_executable())?;
+        let program = or_dbus_failed_error(own_executable())?;
         json_reply(
-            &undo::roll_back_failed(
+            &undo::roll_back_failed_plan(
                 &self.context,
-                &self.transaction(&program, &plan, Direction::Rollback),
+                &self.package_transaction_unit(&program, &plan, TransactionDirection::Rollback),
             )
             .await?,
         )
@@ -307,42 +349,48 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn preview_rollback(&self) -> Result<Json<RollbackPreview>, Error> {
         let _guard = self.rollback_lock.lock().await;
-        let (layout, keep) = (&self.context.layout, self.keep_rollback());
-        json_reply(&or_package_error(rollback::preview(layout, keep, clock::wall()).await)?)
+        let (layout, keep) = (&self.context.layout, self.rollback_retention_period());
+        json_reply(&or_dbus_package_error(
+            rollback::preview_kept_rollback(layout, keep, clock::wall_clock_now()).await,
+        )?)
     }
 
     async fn roll_back(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
-        let (plan, program) = (parse_plan_id(plan)?, or_failed(own_executable())?);
+        let (plan, program) = (parse_plan_id(plan)?, or_dbus_failed_error(own_executable())?);
         let _guards = (self.packages_lock.preempt().await, self.rollback_lock.lock().await);
         json_reply(
-            &rollback::roll_back(
+            &rollback::deny_and_roll_back_plan(
                 &self.context,
-                &self.transaction(&program, &plan, Direction::Rollback),
+                &self.package_transaction_unit(&program, &plan, TransactionDirection::Rollback),
             )
             .await?,
         )
     }
 
     async fn reboot_evidence(&self) -> Result<Json<Evidence>, Error> {
-        let stale = stale::stale_report(&self.context).await;
+        let stale = stale::report_stale_services(&self.context).await;
         let packages_evidence = evidence::reboot_evidence(&self.context.layout).await;
-        json_reply(&or_failed(
-            soft::combined_evidence(&self.context, packages_evidence, &stale).await,
+        json_reply(&or_dbus_failed_error(
+            soft::combined_reboot_needed_evidence(&self.context, packages_evidence, &stale).await,
         )?)
     }
 
     async fn announce(&self, secs: u64) -> Result<(), Error> {
-        or_failed(announce::announce(&self.context, Duration::from_secs(secs)).await)
+        or_dbus_failed_error(
+            announce::warn_terminals_of_update(&self.context, Duration::from_secs(secs)).await,
+        )
     }
 
     async fn record(&self) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
-        or_failed(record::record_workloads(&self.context).await)
+        or_dbus_failed_error(record::record_workloads(&self.context).await)
     }
 
     /// Takes no lock, because predicting the effect of a reboot changes nothing.
     async fn workloads(&self) -> Result<Json<RebootOutlook>, Error> {
-        json_reply(&or_failed(outlook::predict_all_workloads(&self.context).await)?)
+        json_reply(&or_dbus_failed_error(
+            outlook::predict_all_workloads_after_reboot(&self.context).await,
+        )?)
     }
 
     async fn run_hooks(
@@ -354,7 +402,7 @@ impl ExecutorMethods for AuthorizedCall {
         let point = HookPoint::from_name(point).ok_or_else(unknown)?;
         let cycle = check_json_argument(cycle.parse())?;
         let mut last_failure = self.hooks_lock.lock().await;
-        json_reply(&or_failed(
+        json_reply(&or_dbus_failed_error(
             hooks::run_hooks(&self.context, &self.bus, point, cycle, &mut last_failure).await,
         )?)
     }
@@ -367,7 +415,7 @@ impl ExecutorMethods for AuthorizedCall {
         instance: &str,
     ) -> Result<Json<Option<String>>, Error> {
         json_reply(
-            &gone::query_gone_programs(
+            &gone::ask_programs_if_machine_is_gone(
                 &self.context,
                 &self.bus,
                 gone::MissingMachine { node, name, instance },
@@ -376,43 +424,56 @@ impl ExecutorMethods for AuthorizedCall {
         )
     }
 
-    async fn restart_stale(&self, plan: &str) -> Result<Json<StaleReport>, Error> {
+    async fn restart_stale(&self, plan: &str) -> Result<Json<StaleUnitsReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.workloads_lock.lock().await;
-        json_reply(&or_failed(stale::restart_stale_services(&self.context, &plan).await)?)
+        json_reply(&or_dbus_failed_error(
+            stale::restart_stale_services(&self.context, &plan).await,
+        )?)
     }
 
     async fn restore(&self, grace_secs: u64) -> Result<Json<Vec<String>>, Error> {
         let grace = Duration::from_secs(grace_secs);
-        if grace > MAX_RESTORE_GRACE {
+        if grace > MAX_WORKLOAD_RESTORE_GRACE {
             return Err(Error::InvalidArgument(format!(
                 "a grace period of {grace_secs} s is too long"
             )));
         }
         let _guard = self.workloads_lock.lock().await;
-        let mut restored = or_failed(restore::restore_workloads(&self.context, grace).await)?;
-        restored.extend(or_failed(recreate::recreate_containers(&self.context).await)?);
+        let mut restored =
+            or_dbus_failed_error(restore::restore_workloads(&self.context, grace).await)?;
+        restored.extend(or_dbus_failed_error(recreate::recreate_containers(&self.context).await)?);
         json_reply(&restored)
     }
 
     async fn restore_again(&self) -> Result<Json<Vec<String>>, Error> {
         let _guard = self.workloads_lock.lock().await;
-        json_reply(&or_failed(restore::retry_restore(&self.context).await)?)
+        json_reply(&or_dbus_failed_error(restore::retry_workload_restore(&self.context).await)?)
     }
 
     async fn verify(&self, plan: &str, or_undone: bool) -> Result<Json<HealthReport>, Error> {
         let plan = parse_optional_plan_id(plan)?;
-        let cycle = if or_undone { CycleState::Failed } else { CycleState::Running };
+        let cycle =
+            if or_undone { RecreateCycleStatus::Failed } else { RecreateCycleStatus::Running };
         // Check recreated containers first, so that the health check sees the result of any
         // container rollback.
-        let recreated = or_failed(recreate::verify_recreated(&self.context, cycle).await)?;
-        let (mut report, violations) = or_failed(verify::verify_health(&self.context).await)?;
+        let recreated = or_dbus_failed_error(
+            recreate::verify_or_roll_back_containers(&self.context, cycle).await,
+        )?;
+        let (mut report, violations) =
+            or_dbus_failed_error(verify::verify_workloads_and_health_checks(&self.context).await)?;
         report.failing.extend(recreated);
         if let Some(plan) = plan {
             if !or_undone && !report.missing.is_empty() {
                 let cache = &mut self.attribution_cache.lock().await;
-                verify::attribute_failures(&self.context, cache, &plan, &mut report, &violations)
-                    .await;
+                verify::attribute_failures_to_packages(
+                    &self.context,
+                    cache,
+                    &plan,
+                    &mut report,
+                    &violations,
+                )
+                .await;
             }
             let expected = if or_undone {
                 ExpectedPlanState::InstalledOrRolledBack
@@ -420,10 +481,10 @@ impl ExecutorMethods for AuthorizedCall {
                 ExpectedPlanState::Installed
             };
             report.failing.extend(
-                match or_package_error(ImagePlan::load(&self.context.layout, &plan))? {
-                    Some(image) => or_failed(image.health_problems(expected))?,
-                    None => or_package_error(
-                        apply::verify_installed(&self.context.layout, &plan, expected).await,
+                match or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))? {
+                    Some(image) => or_dbus_failed_error(image.running_image_mismatches(expected))?,
+                    None => or_dbus_package_error(
+                        apply::verify_plan_packages(&self.context.layout, &plan, expected).await,
                     )?,
                 },
             );
@@ -432,29 +493,32 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     async fn awaited(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
-        json_reply(&or_failed(verify::starting_workloads(&self.context).await)?)
+        json_reply(&or_dbus_failed_error(
+            verify::list_still_starting_workloads(&self.context).await,
+        )?)
     }
 
     async fn at_work(&self) -> Result<Json<Vec<String>>, Error> {
-        json_reply(&or_failed(verify::busy_workloads(&self.context).await)?)
+        json_reply(&or_dbus_failed_error(verify::busy_workloads(&self.context).await)?)
     }
 
     async fn confirm(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_optional_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
         if let Some(plan) = &plan {
-            if let Some(image) = or_package_error(ImagePlan::load(&self.context.layout, plan))? {
-                or_failed(image.confirm(&self.bus).await)?;
+            if let Some(image) = or_dbus_package_error(ImagePlan::load(&self.context.layout, plan))?
+            {
+                or_dbus_failed_error(image.confirm_as_boot_default(&self.bus).await)?;
                 // The image is now the boot default, so a failed cleanup must not trigger a
                 // rollback.
                 return self.clean_up_cycle(Some(plan)).or(Ok(()));
             }
             // Free the snapshot first: confirming deletes the plan's reference to it.
-            snapshot::discard_snapshot(&self.context.layout, plan).await;
-            or_package_error(confirm::confirm_and_keep_rollback(
+            snapshot::discard_pre_install_snapshot(&self.context.layout, plan).await;
+            or_dbus_package_error(confirm::confirm_plan_and_keep_rollback(
                 &self.context.layout,
                 plan,
-                self.keep_rollback(),
+                self.rollback_retention_period(),
             ))?;
         }
         self.clean_up_cycle(plan.as_ref())?;
@@ -467,6 +531,8 @@ impl ExecutorMethods for AuthorizedCall {
         let _guard = self.workloads_lock.lock().await;
         let requester =
             if by_hand { soft::RebootRequester::Admin } else { soft::RebootRequester::Cycle };
-        json_reply(&or_failed(request::reboot(&self.context, boot_id, requester).await)?)
+        json_reply(&or_dbus_failed_error(
+            request::reboot_if_boot_id_is_current(&self.context, boot_id, requester).await,
+        )?)
     }
 }

@@ -35,7 +35,7 @@ impl WorkLock {
 
     /// Runs `work` under the lock, until it ends or [`Self::preempt`] drops it. So `work` must survive an
     /// interruption at any `await`. After an interruption, `clean_up` runs before the lock is released.
-    pub(super) async fn run_in_background<T>(
+    pub(super) async fn run_until_preempted<T>(
         &self,
         work: impl Future<Output = Result<T, Error>>,
         clean_up: impl Future<Output = ()>,
@@ -75,13 +75,13 @@ mod tests {
         };
         let endless = pending::<Result<(), Error>>;
         let (running, waiting, (), later) = tokio::join!(
-            lock.run_in_background(endless(), note("running work is cleaned up")),
-            lock.run_in_background(endless(), note("waiting work is cleaned up")),
+            lock.run_until_preempted(endless(), note("running work is cleaned up")),
+            lock.run_until_preempted(endless(), note("waiting work is cleaned up")),
             async {
                 let _guard = lock.preempt().await;
                 note("cycle").await;
             },
-            lock.run_in_background(
+            lock.run_until_preempted(
                 async { Ok(log.borrow().len()) },
                 note("later work is cleaned up")
             ),

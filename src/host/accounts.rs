@@ -10,10 +10,10 @@ use rustix::{
 
 use super::node;
 
-const SET_USER_ID: u32 = 0o4000;
+const SETUID_MODE_BIT: u32 = 0o4000;
 /// Tags of the entries in a POSIX access control list, as the kernel stores it.
-const ACL_USER: u16 = 2;
-const ACL_GROUP: u16 = 8;
+const ACL_TAG_USER: u16 = 2;
+const ACL_TAG_GROUP: u16 = 8;
 
 /// The ids that decide which files a user may open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ impl UnixCredentials {
     /// Returns the ids of the local account `name`, or `None` if it does not exist.
     #[must_use]
     pub fn from_account(name: &str) -> Option<Self> {
-        let (uid, gid) = node::user_and_group(name)?;
+        let (uid, gid) = node::uid_and_gid_of_user(name)?;
         let groups =
             supplementary_groups(&fs::read_to_string("/etc/group").unwrap_or_default(), name);
         Some(Self { uid, gid, groups })
@@ -40,7 +40,7 @@ impl UnixCredentials {
     /// name, arguments and open files of their choice.
     #[must_use]
     pub fn from_process(process: &Path) -> Option<Self> {
-        if fs::metadata(process.join("exe")).is_ok_and(|exe| exe.mode() & SET_USER_ID != 0) {
+        if fs::metadata(process.join("exe")).is_ok_and(|exe| exe.mode() & SETUID_MODE_BIT != 0) {
             return None;
         }
         let status = fs::read(process.join("status")).ok()?;
@@ -66,8 +66,8 @@ impl UnixCredentials {
         }
         // With an access control list, the group's bits are the mask for all its entries.
         let listed = |(tag, id)| match tag {
-            ACL_USER => id == self.uid,
-            ACL_GROUP => in_group(id),
+            ACL_TAG_USER => id == self.uid,
+            ACL_TAG_GROUP => in_group(id),
             _ => false,
         };
         if in_group(file.gid()) || acl_writers(path).into_iter().any(listed) {
@@ -80,7 +80,7 @@ impl UnixCredentials {
     ///
     /// # Errors
     /// Fails if this process runs neither as root nor as the given user.
-    pub fn run_as<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    pub fn run_in_thread_as_user<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         if geteuid().as_raw() == self.uid {
             return Ok(work());
         }
@@ -144,7 +144,8 @@ mod tests {
         let users = [user(4000, &[]), user(4002, &[4001]), user(4003, &[]), user(4004, &[4005])];
         let writers = || {
             users.each_ref().map(|user| {
-                let opened = user.run_as(|| fs::File::options().write(true).open(path).is_ok());
+                let opened = user
+                    .run_in_thread_as_user(|| fs::File::options().write(true).open(path).is_ok());
                 assert_eq!(user.may_write(path), opened.unwrap(), "{user:?}");
                 user.may_write(path)
             })

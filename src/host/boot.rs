@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use crate::layout::Layout;
+use crate::layout::SystemPathLayout;
 
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 const CONTAINER_TYPE_PATH: &str = "/run/systemd/container";
@@ -31,17 +31,17 @@ pub fn boot_id() -> Result<String, BootIdError> {
 /// Returns the type of container that this system runs in (`systemd-nspawn`, `lxc`, `docker`, …),
 /// as detected by PID 1, or `None` outside a container.
 #[must_use]
-pub fn container_type() -> Option<String> {
+pub fn enclosing_container_type() -> Option<String> {
     read_container_type(Path::new(CONTAINER_TYPE_PATH))
 }
 
 /// Returns whether this system is a container, in which case the kernel and microcode belong to the
 /// host.
 #[must_use]
-pub fn is_container(layout: &Layout) -> bool {
+pub fn is_running_in_container(layout: &SystemPathLayout) -> bool {
     ["run/systemd/container", "run/host/container-manager", "run/.containerenv", ".dockerenv"]
         .iter()
-        .any(|path| layout.system_path(path).exists())
+        .any(|path| layout.path_under_root(path).exists())
 }
 
 fn read_container_type(path: &Path) -> Option<String> {

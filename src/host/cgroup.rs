@@ -4,8 +4,8 @@ use std::{fs, path::Path};
 
 /// Returns the system unit of the process whose `/proc` directory is `proc_dir`.
 #[must_use]
-pub fn process_unit(proc_dir: &Path) -> Option<String> {
-    parse_unit(&fs::read_to_string(proc_dir.join("cgroup")).ok()?)
+pub fn systemd_unit_of_process(proc_dir: &Path) -> Option<String> {
+    parse_unit_from_cgroup_file(&fs::read_to_string(proc_dir.join("cgroup")).ok()?)
 }
 
 /// Returns the first service or scope in the cgroup path. Anything below it, such as a user's units
@@ -13,13 +13,13 @@ pub fn process_unit(proc_dir: &Path) -> Option<String> {
 ///
 /// With two hierarchies, systemd may use either. The one named `systemd` is preferred, but a
 /// container may see its host's hierarchy of that name, so the unified one is the fallback.
-fn parse_unit(text: &str) -> Option<String> {
+fn parse_unit_from_cgroup_file(text: &str) -> Option<String> {
     let mut lines: Vec<&str> = text.lines().collect();
     lines.sort_by_key(|line| !line.contains(":name=systemd:"));
-    lines.into_iter().find_map(unit_in_line)
+    lines.into_iter().find_map(parse_unit_from_cgroup_line)
 }
 
-fn unit_in_line(line: &str) -> Option<String> {
+fn parse_unit_from_cgroup_line(line: &str) -> Option<String> {
     let (number, rest) = line.split_once(':')?;
     let (controllers, path) = rest.split_once(':')?;
     if controllers != "name=systemd" && !(number == "0" && controllers.is_empty()) {
@@ -33,7 +33,7 @@ fn unit_in_line(line: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_unit;
+    use super::parse_unit_from_cgroup_file;
 
     #[test]
     fn first_unit_in_the_cgroup_path_is_chosen() {
@@ -58,7 +58,7 @@ mod tests {
             ),
             ("8:pids:/\n1:name=systemd:/\n0::/system.slice/b.service\n", Some("b.service")),
         ] {
-            assert_eq!(parse_unit(text).as_deref(), expected, "{text}");
+            assert_eq!(parse_unit_from_cgroup_file(text).as_deref(), expected, "{text}");
         }
     }
 }

@@ -9,14 +9,14 @@ use rustix::time::{ClockId, clock_gettime};
 /// Returns the wall-clock time, for maintenance windows and for display. It may jump.
 #[must_use]
 #[allow(clippy::disallowed_methods)] // the only place that may read the wall clock
-pub fn wall() -> Timestamp {
+pub fn wall_clock_now() -> Timestamp {
     Timestamp::now()
 }
 
 /// Returns the time since boot, including suspend (`CLOCK_BOOTTIME`), for delays and deadlines. It
 /// never jumps, but is not comparable across boots.
 #[must_use]
-pub fn since_boot() -> Duration {
+pub fn time_since_boot() -> Duration {
     let time = clock_gettime(ClockId::Boottime);
     let secs = u64::try_from(time.tv_sec).unwrap_or(0);
     Duration::new(secs, u32::try_from(time.tv_nsec).unwrap_or(0))
@@ -24,8 +24,8 @@ pub fn since_boot() -> Duration {
 
 /// Returns the time since boot in the type that the state machine uses.
 #[must_use]
-pub fn mono() -> MonotonicTime {
-    MonotonicTime(u64::try_from(since_boot().as_millis()).unwrap_or(u64::MAX))
+pub fn monotonic_now() -> MonotonicTime {
+    MonotonicTime(u64::try_from(time_since_boot().as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -34,9 +34,9 @@ mod tests {
 
     #[test]
     fn the_boot_clock_agrees_with_the_kernels_uptime() {
-        let before = since_boot();
+        let before = time_since_boot();
         let text = std::fs::read_to_string("/proc/uptime").unwrap();
-        let after = since_boot();
+        let after = time_since_boot();
         let uptime: f64 = text.split(' ').next().unwrap().parse().unwrap();
         // /proc/uptime is truncated to hundredths of a second.
         assert!(before.as_secs_f64() - 0.02 <= uptime && uptime <= after.as_secs_f64() + 0.02);
@@ -44,9 +44,9 @@ mod tests {
 
     #[test]
     fn the_boot_clock_never_goes_back() {
-        let mut last = since_boot();
+        let mut last = time_since_boot();
         for _ in 0..1000 {
-            let now = since_boot();
+            let now = time_since_boot();
             assert!(now >= last);
             last = now;
         }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::text::{self, Precision};
+use lockkeeper_core::text::{self, DurationPrecision};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
     time::{Instant, timeout},
@@ -63,22 +63,22 @@ pub struct HostCommand {
 }
 
 /// Matches the transient units that run programs marked with [`HostCommand::with_network`].
-pub const FETCH_UNITS: &str = "lockkeeper-fetch-*";
+pub const FETCH_UNIT_PATTERN: &str = "lockkeeper-fetch-*";
 
 /// Matches the transient units that [`HostCommand::in_save_unit`] creates.
-pub const SAVE_UNITS: &str = "lockkeeper-save-*";
+pub const SAVE_UNIT_PATTERN: &str = "lockkeeper-save-*";
 
 /// The timeout for a program, unless the caller sets another one.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
+const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The timeout for programs that download packages or write a whole system image, which can take
 /// long on a slow connection or disk.
-const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const LONG_COMMAND_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Size limit for standard output and for standard error. The package records of a whole repository
 /// take 50 MB.
-const MAX_OUTPUT_BYTES: u64 = 128 << 20;
+const MAX_COMMAND_OUTPUT_BYTES: u64 = 128 << 20;
 /// Extra time before we kill a program ourselves, so that systemd's timeout fires first for
 /// programs in a unit.
-const TIMEOUT_GRACE: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
+const COMMAND_KILL_GRACE: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 60 });
 
 impl HostCommand {
     /// Creates a command. `program` is looked up only in a fixed system `PATH`.
@@ -98,7 +98,7 @@ impl HostCommand {
             inner,
             needs_network: false,
             log_option: None,
-            limit: DEFAULT_TIMEOUT,
+            limit: DEFAULT_COMMAND_TIMEOUT,
         }
     }
 
@@ -135,7 +135,7 @@ impl HostCommand {
     /// by the drop-ins for `lockkeeper-fetch-.service` (systemd.unit(5)).
     #[must_use]
     pub fn with_network(self) -> Self {
-        Self { needs_network: true, limit: LONG_TIMEOUT, ..self }
+        Self { needs_network: true, limit: LONG_COMMAND_TIMEOUT, ..self }
     }
 
     /// Sets the time after which the program is killed.
@@ -154,25 +154,26 @@ impl HostCommand {
     /// Runs the program in its own transient unit, outside this process's sandbox.
     #[must_use]
     pub fn outside_sandbox(self) -> Self {
-        self.with_timeout(LONG_TIMEOUT).wrap_in_systemd_run(&[])
+        self.with_timeout(LONG_COMMAND_TIMEOUT).wrap_in_systemd_run(&[])
     }
 
     /// Runs the program in a transient unit, sandboxed by the drop-in for
     /// `lockkeeper-save-.service`.
     #[must_use]
     pub fn in_save_unit(self) -> Self {
-        self.with_timeout(LONG_TIMEOUT).wrap_in_systemd_run(&[unit_option(SAVE_UNITS)])
+        self.with_timeout(LONG_COMMAND_TIMEOUT)
+            .wrap_in_systemd_run(&[unique_unit_name_option(SAVE_UNIT_PATTERN)])
     }
 
     fn wrap_in_systemd_run(self, options: &[String]) -> Self {
-        let arguments = crate::systemd_run::arguments(self.inner.as_std(), self.limit);
+        let arguments = crate::systemd_run::systemd_run_arguments(self.inner.as_std(), self.limit);
         let unit = Self::new("systemd-run").args(options).args(arguments);
         Self { program: self.program, limit: self.limit, ..unit }
     }
 
     /// Starts the program, and connects its output to the standard input of `next`. Its exit status
     /// is ignored, so `next` must detect truncated input.
-    pub fn pipe(mut self, mut next: Self) -> Result<Self, CommandError> {
+    pub fn spawn_and_pipe_into(mut self, mut next: Self) -> Result<Self, CommandError> {
         let start = |source| CommandError::Start { program: self.program.clone(), source };
         self.inner.stdout(Stdio::piped()).stderr(Stdio::null());
         debug!("{}: started", self.shell_line());
@@ -207,23 +208,24 @@ impl HostCommand {
     pub async fn run_unchecked(self) -> Result<CommandOutput, CommandError> {
         let mut command = self;
         let (started, limit, line) = (Instant::now(), command.limit, command.shell_line());
-        if command.needs_network && !has_network() {
-            command = command.wrap_in_systemd_run(&[unit_option(FETCH_UNITS)]);
+        if command.needs_network && !process_may_use_network() {
+            command = command.wrap_in_systemd_run(&[unique_unit_name_option(FETCH_UNIT_PATTERN)]);
         }
         let timed_out = || CommandError::TimedOut {
             program: command.program.clone(),
             limit,
             line: command_line_for_error(&line),
         };
-        let out = timeout(limit + TIMEOUT_GRACE, capture(&mut command.inner))
-            .await
-            .map_err(|_elapsed| timed_out())?;
+        let out =
+            timeout(limit + COMMAND_KILL_GRACE, capture_size_limited_output(&mut command.inner))
+                .await
+                .map_err(|_elapsed| timed_out())?;
         if started.elapsed() >= limit && out.as_ref().is_ok_and(|out| !out.status.success()) {
             return Err(timed_out());
         }
         let out =
             out.map_err(|source| CommandError::Start { program: command.program.clone(), source })?;
-        log_exit(&line, out.status, started);
+        log_command_exit(&line, out.status, started);
         Ok(CommandOutput {
             status: out.status,
             stdout: String::from_utf8_lossy(&out.stdout).into_owned(),
@@ -252,7 +254,7 @@ impl HostCommand {
             .map_err(start)?
             .wait()
             .await
-            .inspect(|status| log_exit(&line, *status, started))
+            .inspect(|status| log_command_exit(&line, *status, started))
             .map_err(start)
     }
 
@@ -262,7 +264,7 @@ impl HostCommand {
 }
 
 /// Returns a `--unit=` option for `systemd-run` with a unique name that matches `pattern`.
-fn unit_option(pattern: &str) -> String {
+fn unique_unit_name_option(pattern: &str) -> String {
     static UNITS_STARTED: AtomicU32 = AtomicU32::new(0);
     let number = UNITS_STARTED.fetch_add(1, Ordering::Relaxed);
     format!("--unit={}{}-{number}", pattern.trim_end_matches('*'), process::id())
@@ -277,25 +279,33 @@ pub fn own_executable() -> io::Result<PathBuf> {
 
 /// Like tokio's `Command::output`, but fails and kills the program if it prints too much. Truncated
 /// output could be mistaken for a complete result.
-async fn capture(command: &mut tokio::process::Command) -> io::Result<process::Output> {
-    async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+async fn capture_size_limited_output(
+    command: &mut tokio::process::Command,
+) -> io::Result<process::Output> {
+    async fn read_size_limited_pipe(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         if let Some(pipe) = pipe
-            && pipe.take(MAX_OUTPUT_BYTES + 1).read_to_end(&mut bytes).await? as u64
-                > MAX_OUTPUT_BYTES
+            && pipe.take(MAX_COMMAND_OUTPUT_BYTES + 1).read_to_end(&mut bytes).await? as u64
+                > MAX_COMMAND_OUTPUT_BYTES
         {
-            let limit = MAX_OUTPUT_BYTES >> 20;
+            let limit = MAX_COMMAND_OUTPUT_BYTES >> 20;
             return Err(io::Error::other(format!("it printed more than {limit} MiB")));
         }
         Ok(bytes)
     }
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (stdout, stderr) = tokio::try_join!(read(child.stdout.take()), read(child.stderr.take()))?;
+    let (stdout, stderr) = tokio::try_join!(
+        read_size_limited_pipe(child.stdout.take()),
+        read_size_limited_pipe(child.stderr.take())
+    )?;
     Ok(process::Output { status: child.wait().await?, stdout, stderr })
 }
 
-fn log_exit(line: &str, status: ExitStatus, started: Instant) {
-    debug!("{line}: {status} after {}", text::duration(started.elapsed(), Precision::Seconds));
+fn log_command_exit(line: &str, status: ExitStatus, started: Instant) {
+    debug!(
+        "{line}: {status} after {}",
+        text::format_duration(started.elapsed(), DurationPrecision::Seconds)
+    );
 }
 
 /// Returns the command line to quote in an error. Errors appear in `rebootctl explain` and the
@@ -311,7 +321,7 @@ fn command_line_for_error(line: &str) -> String {
 /// Returns whether this process can use the network, which `RestrictAddressFamilies=` in its unit
 /// may forbid.
 #[must_use]
-pub fn has_network() -> bool {
+pub fn process_may_use_network() -> bool {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).is_ok()
 }
 
@@ -364,7 +374,7 @@ mod tests {
     async fn a_program_that_prints_too_much_is_an_error() {
         let flood =
             HostCommand::new("head").args(["-c", "200M", "/dev/zero"]).run_unchecked().await;
-        let error = lockkeeper_core::error::chain(&flood.map(drop).unwrap_err());
+        let error = lockkeeper_core::error::format_error_chain(&flood.map(drop).unwrap_err());
         assert_eq!(error, "cannot run head: it printed more than 128 MiB");
     }
 

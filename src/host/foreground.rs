@@ -46,7 +46,7 @@ impl TerminationSignals {
 /// Runs `program` and waits for it to exit, even if signals arrive. Returns its exit code, or 128
 /// plus the number of the signal that killed it.
 #[allow(clippy::disallowed_methods)] // the command must inherit our environment and terminal
-pub async fn run(
+pub async fn run_foreground_program(
     program: &OsStr,
     args: &[OsString],
     signals: &mut TerminationSignals,

@@ -25,7 +25,7 @@ pub fn detect_state_dir_symlink() -> Option<StateDirIsSymlink> {
 /// The root directory of the managed system, and the directory where lockkeeper keeps its package
 /// lists and plans.
 #[derive(Clone, Debug)]
-pub struct Layout {
+pub struct SystemPathLayout {
     state: PathBuf,
     root: PathBuf,
     apt_config: Option<PathBuf>,
@@ -33,10 +33,10 @@ pub struct Layout {
     download_limit: Option<u64>,
 }
 
-impl Layout {
+impl SystemPathLayout {
     /// Returns the layout of the running system, with lockkeeper's files under `state`.
     #[must_use]
-    pub fn system(state: &Path) -> Self {
+    pub fn for_running_system(state: &Path) -> Self {
         Self {
             state: state.to_owned(),
             root: PathBuf::from("/"),
@@ -73,7 +73,7 @@ impl Layout {
     /// Returns the layout of a system in the directory `root`. apt reads `apt_config` first (as
     /// `APT_CONFIG`), and that file must point it at `root`.
     #[must_use]
-    pub fn rooted(state: &Path, root: &Path, apt_config: &Path) -> Self {
+    pub fn for_root_dir(state: &Path, root: &Path, apt_config: &Path) -> Self {
         Self {
             state: state.to_owned(),
             root: root.to_owned(),
@@ -91,14 +91,14 @@ impl Layout {
 
     /// Returns the directory with lockkeeper's private copy of all package lists.
     #[must_use]
-    pub fn lists_dir(&self) -> PathBuf {
+    pub fn package_lists_dir(&self) -> PathBuf {
         self.state.join("lists")
     }
 
     /// Returns the directory of symlinks to the private package lists, without those of broken
     /// sources. It exists only while a source is broken.
     #[must_use]
-    pub fn current_lists_dir(&self) -> PathBuf {
+    pub fn working_source_lists_dir(&self) -> PathBuf {
         self.state.join("current-lists")
     }
 
@@ -125,13 +125,13 @@ impl Layout {
 
     /// Returns the directory with the apt preferences that hide versions from an update check.
     #[must_use]
-    pub fn hidden_versions_dir(&self) -> PathBuf {
+    pub fn version_hiding_preferences_dir(&self) -> PathBuf {
         self.state.join("hidden")
     }
 
     /// Returns the temporary directory with the package lists of only the allowed repositories.
     #[must_use]
-    pub fn allowed_lists_dir(&self) -> PathBuf {
+    pub fn allowed_repo_lists_dir(&self) -> PathBuf {
         self.state.join("wanted")
     }
 
@@ -157,7 +157,7 @@ impl Layout {
     /// Returns the directory of all package plans. On an image-based system, each image slot has
     /// its own, just as it has its own packages.
     #[must_use]
-    pub fn plans_dir(&self) -> PathBuf {
+    pub fn package_plans_dir(&self) -> PathBuf {
         self.state.join("plans")
     }
 
@@ -165,13 +165,13 @@ impl Layout {
     /// slot has its own.
     #[must_use]
     pub fn faulty_versions_path(&self) -> PathBuf {
-        self.plans_dir().join("faulty.json")
+        self.package_plans_dir().join("faulty.json")
     }
 
     /// Returns the file that records the distribution's release. Each image slot has its own.
     #[must_use]
-    pub fn release_state_path(&self) -> PathBuf {
-        self.plans_dir().join("release.json")
+    pub fn distribution_release_state_path(&self) -> PathBuf {
+        self.package_plans_dir().join("release.json")
     }
 
     /// Returns the directory of all system image plans, which is shared between image slots.
@@ -184,7 +184,7 @@ impl Layout {
     #[must_use]
     pub fn plan_dir(&self, id: &PlanId) -> PathBuf {
         let system = self.image_plans_dir().join(id.as_str());
-        if system.is_dir() { system } else { self.plans_dir().join(id.as_str()) }
+        if system.is_dir() { system } else { self.package_plans_dir().join(id.as_str()) }
     }
 
     /// Returns the directory with the files needed to roll back a plan.
@@ -195,7 +195,7 @@ impl Layout {
 
     /// Resolves `path` under the root directory of the managed system.
     #[must_use]
-    pub fn system_path(&self, path: &str) -> PathBuf {
+    pub fn path_under_root(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
 

@@ -8,13 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::layout::Layout;
+use super::layout::SystemPathLayout;
 
 /// Returns the mount point of the file system that contains `path`.
 #[must_use]
 pub fn mount_point(path: &Path) -> PathBuf {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev()).ok();
-    let path = nearest_existing(path);
+    let path = nearest_existing_ancestor(path);
     let own = device(path);
     let inside = path.ancestors().take_while(|above| device(above) == own);
     inside.last().unwrap_or(path).to_owned()
@@ -22,7 +22,7 @@ pub fn mount_point(path: &Path) -> PathBuf {
 
 /// Returns `path` if it exists, and otherwise its nearest existing ancestor.
 #[must_use]
-pub fn nearest_existing(path: &Path) -> &Path {
+pub fn nearest_existing_ancestor(path: &Path) -> &Path {
     path.ancestors().find(|path| path.exists()).unwrap_or(path)
 }
 
@@ -44,21 +44,21 @@ pub struct Mount {
 }
 
 /// Returns the mount that contains `path`. If mounts are stacked, returns the topmost one.
-pub fn mount_containing(layout: &Layout, path: &Path) -> io::Result<Mount> {
-    let table = fs::read_to_string(layout.system_path("proc/self/mountinfo"))?;
-    find_in_table(&table, path)
+pub fn mount_containing(layout: &SystemPathLayout, path: &Path) -> io::Result<Mount> {
+    let table = fs::read_to_string(layout.path_under_root("proc/self/mountinfo"))?;
+    find_mount_containing_path(&table, path)
         .ok_or_else(|| io::Error::other(format!("nothing is mounted at {}", path.display())))
 }
 
 /// Parses the text of a mount table. Of several mounts at one mount point, the last is the visible
 /// one.
-pub fn parse_table(table: &str) -> impl DoubleEndedIterator<Item = Mount> {
-    table.lines().filter_map(Mount::parse)
+pub fn parse_mount_table(table: &str) -> impl DoubleEndedIterator<Item = Mount> {
+    table.lines().filter_map(Mount::parse_mountinfo_line)
 }
 
-fn find_in_table(table: &str, path: &Path) -> Option<Mount> {
+fn find_mount_containing_path(table: &str, path: &Path) -> Option<Mount> {
     // `max_by_key` returns the last of several mounts at one mount point, which is the visible one.
-    parse_table(table)
+    parse_mount_table(table)
         .filter(|mount| path.starts_with(&mount.mount_point))
         .max_by_key(|mount| mount.mount_point.components().count())
 }
@@ -66,15 +66,15 @@ fn find_in_table(table: &str, path: &Path) -> Option<Mount> {
 impl Mount {
     /// Parses a line such as `36 35 0:39 /@ / rw,relatime shared:1 - btrfs /dev/sda2
     /// rw,subvolid=256,subvol=/@`.
-    fn parse(line: &str) -> Option<Self> {
+    fn parse_mountinfo_line(line: &str) -> Option<Self> {
         let (front, back) = line.split_once(" - ")?;
         let (mut front, mut back) = (front.split(' ').skip(2), back.split(' '));
         Some(Self {
             device: front.next()?.to_owned(),
-            root: unescape_path(front.next()?),
-            mount_point: unescape_path(front.next()?),
+            root: unescape_mount_table_path(front.next()?),
+            mount_point: unescape_mount_table_path(front.next()?),
             fs_type: back.next()?.to_owned(),
-            source: unescape_path(back.next()?),
+            source: unescape_mount_table_path(back.next()?),
             options: back.next()?.to_owned(),
         })
     }
@@ -87,9 +87,9 @@ impl Mount {
 
     /// Returns a udev property of the mounted device, such as `ID_FS_UUID`.
     #[must_use]
-    pub fn udev_property(&self, layout: &Layout, name: &str) -> Option<String> {
+    pub fn udev_property(&self, layout: &SystemPathLayout, name: &str) -> Option<String> {
         let data = layout
-            .system_path("run/udev/data")
+            .path_under_root("run/udev/data")
             .join(format!("b{}", self.block_device_number(layout)?));
         let text = fs::read_to_string(data).ok()?;
         let prefix = format!("E:{name}=");
@@ -97,11 +97,11 @@ impl Mount {
     }
 
     /// Returns the `major:minor` number of the block device behind this mount.
-    fn block_device_number(&self, layout: &Layout) -> Option<String> {
+    fn block_device_number(&self, layout: &SystemPathLayout) -> Option<String> {
         if !self.device.starts_with("0:") {
             return Some(self.device.clone());
         }
-        let (devices, name) = (layout.system_path("sys/class/block"), self.source.file_name()?);
+        let (devices, name) = (layout.path_under_root("sys/class/block"), self.source.file_name()?);
         let read = |path: PathBuf| Some(fs::read_to_string(path).ok()?.trim().to_owned());
         read(devices.join(name).join("dev")).or_else(|| {
             let all = fs::read_dir(&devices).ok()?.filter_map(Result::ok);
@@ -114,7 +114,7 @@ impl Mount {
 /// Decodes a path from the mount table, where spaces and similar characters are octal escapes such
 /// as `\040`.
 #[must_use]
-pub fn unescape_path(text: &str) -> PathBuf {
+pub fn unescape_mount_table_path(text: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
@@ -135,7 +135,7 @@ pub fn unescape_path(text: &str) -> PathBuf {
 mod tests {
     use super::*;
 
-    const MOUNTINFO: &str = "\
+    const SAMPLE_MOUNTINFO: &str = "\
 30 22 0:39 /@ / rw,relatime shared:1 - btrfs /dev/mapper/vg-root rw,subvolid=256,subvol=/@
 31 30 8:2 / /boot rw - ext4 /dev/sda2 rw
 32 31 8:9 /a\\040b /boot/efi rw - vfat /dev/sdb9 rw
@@ -144,26 +144,28 @@ mod tests {
 
     #[test]
     fn path_resolves_to_the_topmost_mount() {
-        let mount_of = |path: &str| find_in_table(MOUNTINFO, Path::new(path)).unwrap();
+        let mount_of =
+            |path: &str| find_mount_containing_path(SAMPLE_MOUNTINFO, Path::new(path)).unwrap();
         assert_eq!(mount_of("/boot/vmlinuz").device, "8:2");
         assert_eq!((&*mount_of("/").fs_type, &*mount_of("/boot").fs_type), ("btrfs", "ext4"));
         assert_eq!(mount_of("/boot/efi/x").device, "8:1");
         assert_eq!(mount_of("/bootstrap").device, "0:39");
         let inside = mount_of("/bootstrap").path_in_file_system(Path::new("/usr/x")).unwrap();
         assert_eq!(inside, Path::new("/@/usr/x"));
-        assert_eq!(find_in_table("", Path::new("/")), None);
+        assert_eq!(find_mount_containing_path("", Path::new("/")), None);
     }
 
     #[test]
     fn udev_properties_are_found_by_device_number() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
+        let layout =
+            SystemPathLayout::for_root_dir(dir.path(), dir.path(), &dir.path().join("apt.conf"));
         let write = |path: &str, text: &str| {
             let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        write("proc/self/mountinfo", MOUNTINFO);
+        write("proc/self/mountinfo", SAMPLE_MOUNTINFO);
         write("run/udev/data/b8:2", "S:x\nE:ID_FS_UUID=boot\n");
         write("run/udev/data/b253:0", "E:ID_FS_UUID=root\n");
         write("run/udev/data/b8:3", "E:ID_FS_UUID=other\n");
@@ -175,7 +177,7 @@ mod tests {
         assert_eq!(uuid("/boot/x").as_deref(), Some("boot"));
         assert_eq!(uuid("/x").as_deref(), Some("root"));
         assert_eq!(uuid("/boot/efi/x"), None);
-        write("proc/self/mountinfo", &MOUNTINFO.replace("/dev/mapper/vg-root", "/dev/sda3"));
+        write("proc/self/mountinfo", &SAMPLE_MOUNTINFO.replace("/dev/mapper/vg-root", "/dev/sda3"));
         write("sys/class/block/sda3/dev", "8:3\n");
         assert_eq!(uuid("/x").as_deref(), Some("other"));
     }

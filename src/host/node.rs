@@ -10,7 +10,9 @@ use std::{
 };
 
 use hmac::{Hmac, KeyInit, Mac};
-use lockkeeper_core::{cycle::identity::Fingerprint, digest::hex, fleet::record::SoftwareVersions};
+use lockkeeper_core::{
+    cycle::identity::MachineFingerprint, digest::encode_hex, fleet::record::SoftwareVersions,
+};
 use sha2::Sha256;
 
 use super::hardware;
@@ -18,7 +20,7 @@ use crate::boot;
 
 /// lockkeeper's application id, generated once with `systemd-id128 new`. Every node id is derived
 /// from it, so it must never change.
-const APPLICATION_ID: [u8; 16] = [
+const NODE_ID_APPLICATION_ID: [u8; 16] = [
     0x15, 0x26, 0xf2, 0xec, 0x29, 0xf3, 0x4a, 0x0e, 0x90, 0xc2, 0xc5, 0x98, 0xf6, 0x0b, 0xc7, 0x5c,
 ];
 
@@ -39,14 +41,14 @@ pub enum NodeError {
     NoMachineId { path: PathBuf },
 }
 
-fn read_system_file(path: &Path) -> Result<String, NodeError> {
+fn read_node_identity_file(path: &Path) -> Result<String, NodeError> {
     fs::read_to_string(path).map_err(|source| NodeError::Read { path: path.to_owned(), source })
 }
 
 /// Returns this node's id: 32 hex digits that are stable across boots and unique per machine id.
 /// The machine id cannot be recovered from it.
-pub fn id() -> Result<String, NodeError> {
-    machine_id().map(|machine| derive_app_specific_id(machine, APPLICATION_ID))
+pub fn read_own_node_id() -> Result<String, NodeError> {
+    machine_id().map(|machine| derive_app_specific_id(machine, NODE_ID_APPLICATION_ID))
 }
 
 /// Returns the id that Zincati would use on this node.
@@ -56,14 +58,14 @@ pub fn zincati_id() -> Result<String, NodeError> {
 
 fn machine_id() -> Result<[u8; 16], NodeError> {
     let path = Path::new("/etc/machine-id");
-    parse_machine_id(read_system_file(path)?.trim())
+    parse_machine_id(read_node_identity_file(path)?.trim())
         .ok_or_else(|| NodeError::NoMachineId { path: path.to_owned() })
 }
 
 /// Derives the node id from a machine id. Returns `None` if `machine` is not a valid machine id.
 #[must_use]
 pub fn id_from_machine_id(machine: &str) -> Option<String> {
-    parse_machine_id(machine).map(|machine| derive_app_specific_id(machine, APPLICATION_ID))
+    parse_machine_id(machine).map(|machine| derive_app_specific_id(machine, NODE_ID_APPLICATION_ID))
 }
 
 /// Returns this machine's cloud instance id, as recorded by cloud-init.
@@ -83,23 +85,23 @@ pub fn is_shell_safe_name(word: &str) -> bool {
 
 /// Returns the kernel's host name.
 pub fn host_name() -> Result<String, NodeError> {
-    Ok(read_system_file(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
+    Ok(read_node_identity_file(Path::new("/proc/sys/kernel/hostname"))?.trim().to_owned())
 }
 
 /// Returns the properties that distinguish this machine from its clones.
-pub fn fingerprint() -> Result<Fingerprint, NodeError> {
-    let container = boot::container_type();
-    Ok(Fingerprint {
-        node: id()?,
-        hardware: hardware::mac_addresses(Path::new("/sys/class/net"), container.as_deref()),
+pub fn machine_fingerprint() -> Result<MachineFingerprint, NodeError> {
+    let container = boot::enclosing_container_type();
+    Ok(MachineFingerprint {
+        node: read_own_node_id()?,
+        hardware: hardware::stable_mac_addresses(Path::new("/sys/class/net"), container.as_deref()),
         name: host_name()?,
-        addresses: addresses().unwrap_or_default().iter().map(IpAddr::to_string).collect(),
+        addresses: node_ip_addresses().unwrap_or_default().iter().map(IpAddr::to_string).collect(),
     })
 }
 
 /// Returns the versions of the agent, the operating system and the running kernel.
 #[must_use]
-pub fn versions() -> SoftwareVersions {
+pub fn running_software_versions() -> SoftwareVersions {
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     let system = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     SoftwareVersions {
@@ -111,17 +113,17 @@ pub fn versions() -> SoftwareVersions {
 
 /// Returns the uid of a local user, or `None` if the user is not in `/etc/passwd`.
 #[must_use]
-pub fn user_id(name: &str) -> Option<u32> {
-    user_and_group(name).map(|(user, _)| user)
+pub fn uid_of_user(name: &str) -> Option<u32> {
+    uid_and_gid_of_user(name).map(|(user, _)| user)
 }
 
 /// Returns the uid and primary gid of a local user.
 #[must_use]
-pub fn user_and_group(name: &str) -> Option<(u32, u32)> {
-    ids_from_passwd(&fs::read_to_string("/etc/passwd").unwrap_or_default(), name)
+pub fn uid_and_gid_of_user(name: &str) -> Option<(u32, u32)> {
+    uid_and_gid_from_passwd(&fs::read_to_string("/etc/passwd").unwrap_or_default(), name)
 }
 
-fn ids_from_passwd(passwd: &str, name: &str) -> Option<(u32, u32)> {
+fn uid_and_gid_from_passwd(passwd: &str, name: &str) -> Option<(u32, u32)> {
     let mut rows = passwd.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let row = rows.find(|row| row.first() == Some(&name))?;
     Some((row.get(2)?.parse().ok()?, row.get(3)?.parse().ok()?))
@@ -129,7 +131,7 @@ fn ids_from_passwd(passwd: &str, name: &str) -> Option<(u32, u32)> {
 
 /// Returns the name of a local user, or `None` if the uid is not in `/etc/passwd`.
 #[must_use]
-pub fn user_name(id: u32) -> Option<String> {
+pub fn user_name_of_uid(id: u32) -> Option<String> {
     user_name_from_passwd(&fs::read_to_string("/etc/passwd").unwrap_or_default(), id)
 }
 
@@ -140,18 +142,18 @@ fn user_name_from_passwd(passwd: &str, id: u32) -> Option<String> {
 }
 
 /// Returns 32 random hex digits.
-pub fn nonce() -> Result<String, NodeError> {
+pub fn random_hex_nonce() -> Result<String, NodeError> {
     let path = Path::new("/dev/urandom");
     let mut bytes = [0; 16];
     fs::File::open(path)
         .and_then(|mut file| file.read_exact(&mut bytes))
         .map_err(|source| NodeError::Read { path: path.to_owned(), source })?;
-    Ok(hex(&bytes))
+    Ok(encode_hex(&bytes))
 }
 
 /// Returns the node's IP addresses, IPv4 first, without loopback and link-local addresses.
-pub fn addresses() -> Result<Vec<IpAddr>, NodeError> {
-    let v4 = parse_local_ipv4(&read_system_file(Path::new("/proc/net/fib_trie"))?);
+pub fn node_ip_addresses() -> Result<Vec<IpAddr>, NodeError> {
+    let v4 = parse_local_ipv4(&read_node_identity_file(Path::new("/proc/net/fib_trie"))?);
     // The file is absent when IPv6 is switched off.
     let v6 = fs::read_to_string("/proc/net/if_inet6").map(|text| parse_global_ipv6(&text));
     let v6 = v6.unwrap_or_default();
@@ -175,7 +177,7 @@ fn derive_app_specific_id(machine: [u8; 16], application: [u8; 16]) -> String {
     id.copy_from_slice(&mac.finalize().into_bytes()[..16]);
     id[6] = (id[6] & 0x0f) | 0x40;
     id[8] = (id[8] & 0x3f) | 0x80;
-    hex(&id)
+    encode_hex(&id)
 }
 
 /// Returns the addresses that `/proc/net/fib_trie` marks as `/32 host LOCAL`.
@@ -209,8 +211,10 @@ mod tests {
 
     #[tokio::test]
     async fn node_ids_match_systemd_id128() {
-        let applications =
-            [(id(), hex(&APPLICATION_ID)), (zincati_id(), hex(&ZINCATI_APPLICATION_ID))];
+        let applications = [
+            (read_own_node_id(), encode_hex(&NODE_ID_APPLICATION_ID)),
+            (zincati_id(), encode_hex(&ZINCATI_APPLICATION_ID)),
+        ];
         for (ours, application) in applications {
             let theirs = crate::command::HostCommand::new("systemd-id128")
                 .args(["machine-id", "--app-specific"])
@@ -225,9 +229,12 @@ mod tests {
     #[test]
     fn passwd_lookup_needs_an_exact_match() {
         let passwd = "root:x:0:0::/root:/bin/sh\nnotlockkeeper:x:7:7:::\nlockkeeper:x:998:998:::\n";
-        assert_eq!(ids_from_passwd(passwd, "lockkeeper"), Some((998, 998)));
-        assert_eq!(ids_from_passwd("lockkeeper2:x:5:5\nx:lockkeeper:6:6\n", "lockkeeper"), None);
-        assert_eq!(ids_from_passwd("lockkeeper:x:many:1\n", "lockkeeper"), None);
+        assert_eq!(uid_and_gid_from_passwd(passwd, "lockkeeper"), Some((998, 998)));
+        assert_eq!(
+            uid_and_gid_from_passwd("lockkeeper2:x:5:5\nx:lockkeeper:6:6\n", "lockkeeper"),
+            None
+        );
+        assert_eq!(uid_and_gid_from_passwd("lockkeeper:x:many:1\n", "lockkeeper"), None);
         assert_eq!(user_name_from_passwd(passwd, 998).as_deref(), Some("lockkeeper"));
         assert_eq!(user_name_from_passwd(passwd, 99), None);
     }
@@ -236,7 +243,7 @@ mod tests {
     fn node_id_is_stable_for_a_fixed_machine_id() {
         let machine = parse_machine_id("00112233445566778899aabbccddeeff").unwrap();
         assert_eq!(
-            derive_app_specific_id(machine, APPLICATION_ID),
+            derive_app_specific_id(machine, NODE_ID_APPLICATION_ID),
             "60f08ebe92944fd09e8eda652fec3d5a"
         );
     }
@@ -278,7 +285,7 @@ mod tests {
 
     #[test]
     fn nonces_differ() {
-        let (a, b) = (nonce().unwrap(), nonce().unwrap());
+        let (a, b) = (random_hex_nonce().unwrap(), random_hex_nonce().unwrap());
         assert_eq!(a.len(), 32);
         assert_ne!(a, b);
     }

@@ -14,7 +14,7 @@ pub const POWER_SUPPLY_DIR: &str = "/sys/class/power_supply";
 /// Returns *yes* if no external power supply is online and one of the machine's batteries is
 /// discharging. Batteries of peripherals such as mice (`scope` is `UnsupportedDevice`) do not count.
 #[must_use]
-pub fn check_on_battery(supplies: &Path) -> Evidence {
+pub fn on_battery_evidence(supplies: &Path) -> Evidence {
     match find_discharging_battery(supplies) {
         Ok(Some(name)) => Evidence::Yes { reasons: vec![format!("{name} is discharging")] },
         Ok(None) => Evidence::No,
@@ -25,8 +25,8 @@ pub fn check_on_battery(supplies: &Path) -> Evidence {
 /// Returns the name of the discharging battery, if the machine is running on battery.
 fn find_discharging_battery(supplies: &Path) -> io::Result<Option<String>> {
     let mut found = None;
-    for supply in list_supplies(supplies)? {
-        let read = |name: &str| read_attribute(&supply.join(name));
+    for supply in list_power_supplies(supplies)? {
+        let read = |name: &str| read_sysfs_attribute(&supply.join(name));
         if read("scope")?.as_deref() == Some("Device") {
             continue;
         }
@@ -42,7 +42,7 @@ fn find_discharging_battery(supplies: &Path) -> io::Result<Option<String>> {
 }
 
 /// Returns the directory of each power supply, sorted by name.
-fn list_supplies(supplies: &Path) -> io::Result<Vec<PathBuf>> {
+fn list_power_supplies(supplies: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(supplies) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -55,7 +55,7 @@ fn list_supplies(supplies: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Reads a sysfs attribute. Returns `None` if it does not exist, or the power supply has just been
 /// removed.
-fn read_attribute(path: &Path) -> io::Result<Option<String>> {
+fn read_sysfs_attribute(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim_end().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -69,42 +69,48 @@ fn read_attribute(path: &Path) -> io::Result<Option<String>> {
 mod tests {
     use super::*;
 
-    fn check_with_files(files: &[(&str, &str)]) -> Evidence {
+    fn battery_evidence_from_fake_sysfs(files: &[(&str, &str)]) -> Evidence {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, format!("{text}\n")).unwrap();
         }
-        check_on_battery(dir.path())
+        on_battery_evidence(dir.path())
     }
 
     #[test]
     fn a_machine_runs_on_battery_when_one_discharges_and_nothing_is_plugged_in() {
         let battery = [("BAT0/type", "Battery"), ("BAT0/status", "Discharging")];
         let yes = Evidence::Yes { reasons: vec!["BAT0 is discharging".to_owned()] };
-        assert_eq!(check_with_files(&battery), yes);
+        assert_eq!(battery_evidence_from_fake_sysfs(&battery), yes);
         let with = |more: &[(&'static str, &'static str)]| {
-            check_with_files(&[&battery[..], more].concat())
+            battery_evidence_from_fake_sysfs(&[&battery[..], more].concat())
         };
         assert_eq!(with(&[("AC/type", "Mains"), ("AC/online", "0")]), yes);
         assert_eq!(with(&[("AC/type", "Mains"), ("AC/online", "1")]), Evidence::No);
         assert_eq!(with(&[("ucsi/type", "USB"), ("ucsi/online", "1")]), Evidence::No);
         let ups = [("ups/type", "UPS"), ("ups/status", "Discharging")];
-        assert!(matches!(check_with_files(&ups), Evidence::Yes { .. }));
+        assert!(matches!(battery_evidence_from_fake_sysfs(&ups), Evidence::Yes { .. }));
     }
 
     #[test]
     fn a_machine_without_a_battery_of_its_own_runs_on_mains() {
-        assert_eq!(check_on_battery(Path::new("/nowhere/power_supply")), Evidence::No);
-        assert_eq!(check_with_files(&[]), Evidence::No);
-        assert_eq!(check_with_files(&[("AC/type", "Mains"), ("AC/online", "0")]), Evidence::No);
+        assert_eq!(on_battery_evidence(Path::new("/nowhere/power_supply")), Evidence::No);
+        assert_eq!(battery_evidence_from_fake_sysfs(&[]), Evidence::No);
+        assert_eq!(
+            battery_evidence_from_fake_sysfs(&[("AC/type", "Mains"), ("AC/online", "0")]),
+            Evidence::No
+        );
         let mouse =
             [("hid/type", "Battery"), ("hid/status", "Discharging"), ("hid/scope", "Device")];
-        assert_eq!(check_with_files(&mouse), Evidence::No);
+        assert_eq!(battery_evidence_from_fake_sysfs(&mouse), Evidence::No);
         for status in ["Charging", "Full", "Not charging", "Unknown"] {
             assert_eq!(
-                check_with_files(&[("BAT0/type", "Battery"), ("BAT0/status", status)]),
+                battery_evidence_from_fake_sysfs(&[
+                    ("BAT0/type", "Battery"),
+                    ("BAT0/status", status)
+                ]),
                 Evidence::No
             );
         }
@@ -113,6 +119,6 @@ mod tests {
     #[test]
     fn unreadable_supply_directory_gives_unknown() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        assert!(matches!(check_on_battery(file.path()), Evidence::Unknown { .. }));
+        assert!(matches!(on_battery_evidence(file.path()), Evidence::Unknown { .. }));
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::workloads::{engine_commands, running_jobs::DeploymentProcess};
+use lockkeeper_core::workloads::{engine_commands, running_jobs::ComposeDeploymentProcess};
 
 use super::accounts::UnixCredentials;
 use crate::boot;
@@ -19,18 +19,18 @@ use crate::boot;
 const USER_HZ: u64 = 100;
 
 /// At most this many bytes of a process's command line are read.
-const MAX_COMMAND_BYTES: u64 = 64 << 10;
+const MAX_CMDLINE_BYTES: u64 = 64 << 10;
 
 /// Returns the running Compose commands that change containers, if `trusted` accepts their owner.
-pub fn find_deployments(
+pub fn find_running_compose_deployments(
     trusted: impl Fn(&UnixCredentials) -> bool,
-) -> io::Result<Vec<DeploymentProcess>> {
+) -> io::Result<Vec<ComposeDeploymentProcess>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let proc_dir = entry?.path();
         let mut command = Vec::new();
         let read = File::open(proc_dir.join("cmdline"))
-            .and_then(|file| file.take(MAX_COMMAND_BYTES).read_to_end(&mut command));
+            .and_then(|file| file.take(MAX_CMDLINE_BYTES).read_to_end(&mut command));
         if read.is_err() {
             continue;
         }
@@ -41,9 +41,9 @@ pub fn find_deployments(
             .collect();
         if engine_commands::is_compose_deployment(&command)
             && UnixCredentials::from_process(&proc_dir).is_some_and(|user| trusted(&user))
-            && let Some(started) = start_time(&proc_dir)?
+            && let Some(started) = process_start_time(&proc_dir)?
         {
-            found.push(DeploymentProcess { command, started });
+            found.push(ComposeDeploymentProcess { command, started });
         }
     }
     Ok(found)
@@ -80,9 +80,9 @@ pub fn executable_path(pid: u32) -> Option<String> {
     Some(path.strip_suffix(" (deleted)").unwrap_or(path).to_owned())
 }
 
-fn start_time(proc_dir: &Path) -> io::Result<Option<Timestamp>> {
+fn process_start_time(proc_dir: &Path) -> io::Result<Option<Timestamp>> {
     let Ok(text) = fs::read_to_string(proc_dir.join("stat")) else { return Ok(None) };
-    let Some(ticks) = parse_start_ticks(&text) else { return Ok(None) };
+    let Some(ticks) = parse_process_start_ticks(&text) else { return Ok(None) };
     let after = SignedDuration::from_secs(i64::try_from(ticks / USER_HZ).unwrap_or(i64::MAX));
     let kernel = Timestamp::from_second(boot::kernel_boot_time()?).map_err(io::Error::other)?;
     Ok(kernel.checked_add(after).ok())
@@ -90,7 +90,7 @@ fn start_time(proc_dir: &Path) -> io::Result<Option<Timestamp>> {
 
 /// Returns a process's start time in ticks since boot, which is field 22 of `/proc/PID/stat`. Field
 /// 2, the command name, may contain spaces.
-fn parse_start_ticks(stat: &str) -> Option<u64> {
+fn parse_process_start_ticks(stat: &str) -> Option<u64> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
 }
 
@@ -102,10 +102,10 @@ mod tests {
     #[test]
     fn the_start_of_a_process_is_found_whatever_its_name() {
         let stat = "77 (a b) c) S 1 77 77 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 4242 9 9";
-        assert_eq!(parse_start_ticks(stat), Some(4242));
-        assert_eq!(parse_start_ticks("77 (short) S 1"), None);
-        let own = start_time(Path::new("/proc/self")).unwrap().unwrap();
-        let age = clock::wall().duration_since(own);
+        assert_eq!(parse_process_start_ticks(stat), Some(4242));
+        assert_eq!(parse_process_start_ticks("77 (short) S 1"), None);
+        let own = process_start_time(Path::new("/proc/self")).unwrap().unwrap();
+        let age = clock::wall_clock_now().duration_since(own);
         assert!(
             age > -SignedDuration::from_secs(2) && age < SignedDuration::from_hours(1),
             "{age}"

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt, path::Path};
 /// Returns a `chmod` command if the mode of `file`, or of a parent directory, prevents a user from
 /// reading it. `ids` are the user's uid and gid, if known.
 #[must_use]
-pub fn suggest_chmod(file: &Path, ids: Option<(u32, u32)>) -> Option<String> {
+pub fn suggest_chmod_for_unreadable_file(file: &Path, ids: Option<(u32, u32)>) -> Option<String> {
     let lacks_permission = |path: &Path, bit: u32| {
         fs::metadata(path).is_ok_and(|meta| {
             let mode = meta.mode();

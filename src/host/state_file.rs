@@ -43,7 +43,10 @@ pub enum StateFileError {
     },
 }
 
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateFileError {
+fn state_file_io_error(
+    action: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> StateFileError {
     move |source| StateFileError::Io { action, path: path.to_owned(), source }
 }
 
@@ -51,25 +54,28 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Stat
 /// If it fails or is interrupted, the old document is intact.
 ///
 /// The document must have a numeric `schema` field at the top level, see [`read`].
-pub fn write<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
+pub fn write_state_file<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
     text.push(b'\n');
-    replace(path, &text, 0o640).map_err(io_error("write", path))
+    replace_file_atomically(path, &text, 0o640).map_err(state_file_io_error("write", path))
 }
 
 /// Writes a document that changes often and must stay writable on a full disk. Each version
 /// overwrites a spare file that is already allocated, which is then swapped with the current file.
-pub fn write_in_place<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
+pub fn write_state_file_in_place<T: Serialize>(
+    path: &Path,
+    document: &T,
+) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
     text.push(b'\n');
-    write_spare_and_swap(path, text).map_err(io_error("write", path))
+    write_spare_and_swap(path, text).map_err(state_file_io_error("write", path))
 }
 
 /// A spare file is padded to twice the document's size, and at least to this size, so that the
 /// document can grow.
-const MIN_PADDED_BYTES: usize = 16 << 10;
+const MIN_SPARE_FILE_BYTES: usize = 16 << 10;
 
 fn write_spare_and_swap(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
@@ -79,8 +85,11 @@ fn write_spare_and_swap(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
         File::options().write(true).create(true).truncate(false).mode(0o640).open(&spare)?;
     let allocated = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     // Pad with spaces, which JSON ignores. Truncating the file would give up its allocated blocks.
-    let padded_len =
-        if text.len() <= allocated { allocated } else { (text.len() * 2).max(MIN_PADDED_BYTES) };
+    let padded_len = if text.len() <= allocated {
+        allocated
+    } else {
+        (text.len() * 2).max(MIN_SPARE_FILE_BYTES)
+    };
     text.resize(padded_len, b' ');
     if let Err(error) = file.write_all(&text) {
         if allocated == 0 {
@@ -94,17 +103,17 @@ fn write_spare_and_swap(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
         Err(Errno::NOENT | Errno::INVAL | Errno::NOSYS) => fs::rename(&spare, path)?,
         exchanged => exchanged?,
     }
-    sync_dir(path)
+    fsync_parent_dir(path)
 }
 
 /// Reserves some disk space in `dir`, which [`write`] releases when the disk is full.
-pub fn reserve_space(dir: &Path) {
-    let path = dir.join(RESERVE_FILE);
+pub fn reserve_emergency_disk_space(dir: &Path) {
+    let path = dir.join(DISK_RESERVE_FILE_NAME);
     if path.exists() {
         return;
     }
     let made = File::create(&path).and_then(|file| {
-        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES)?;
+        rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, DISK_RESERVE_BYTES)?;
         file.sync_all()
     });
     if let Err(error) = made {
@@ -113,20 +122,20 @@ pub fn reserve_space(dir: &Path) {
     }
 }
 
-const RESERVE_FILE: &str = ".reserve";
-const RESERVE_BYTES: u64 = 128 << 10;
+const DISK_RESERVE_FILE_NAME: &str = ".reserve";
+const DISK_RESERVE_BYTES: u64 = 128 << 10;
 
 /// Releases the disk space reserved in the directory of `path`, or in a nearby parent. Returns
 /// whether there was any.
 #[must_use]
-pub fn release_reserve(path: &Path) -> bool {
+pub fn free_reserved_disk_space(path: &Path) -> bool {
     let dirs = path.ancestors().skip(1).take(4);
-    dirs.map(|dir| dir.join(RESERVE_FILE)).any(|reserve| fs::remove_file(reserve).is_ok())
+    dirs.map(|dir| dir.join(DISK_RESERVE_FILE_NAME)).any(|reserve| fs::remove_file(reserve).is_ok())
 }
 
 /// Returns whether the error means that the disk is full, over quota or read-only.
 #[must_use]
-pub fn is_full(error: &io::Error) -> bool {
+pub fn is_disk_full_or_read_only(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem)
 }
@@ -134,18 +143,21 @@ pub fn is_full(error: &io::Error) -> bool {
 impl StateFileError {
     /// Returns whether a write failed because the disk is full, over quota or read-only.
     #[must_use]
-    pub fn is_full(&self) -> bool {
-        matches!(self, Self::Io { action: "write", source, .. } if is_full(source))
+    pub fn is_disk_full_or_read_only(&self) -> bool {
+        matches!(self, Self::Io { action: "write", source, .. } if is_disk_full_or_read_only(source))
     }
 }
 
 /// Reads a state file, or returns `None` if it does not exist. `newest` is the newest schema
 /// version that the caller supports.
-pub fn read<T: DeserializeOwned>(path: &Path, newest: u32) -> Result<Option<T>, StateFileError> {
+pub fn read_state_file<T: DeserializeOwned>(
+    path: &Path,
+    newest: u32,
+) -> Result<Option<T>, StateFileError> {
     let text = match fs::read(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io_error("read", path)(error)),
+        Err(error) => return Err(state_file_io_error("read", path)(error)),
     };
     let damaged = |source| StateFileError::Damaged { path: path.to_owned(), source };
     let header: SchemaHeader = serde_json::from_slice(&text).map_err(damaged)?;
@@ -160,11 +172,11 @@ pub fn read<T: DeserializeOwned>(path: &Path, newest: u32) -> Result<Option<T>, 
 }
 
 /// Removes a state file durably. A missing file is not an error.
-pub fn remove(path: &Path) -> Result<(), StateFileError> {
+pub fn remove_state_file(path: &Path) -> Result<(), StateFileError> {
     match fs::remove_file(path) {
-        Ok(()) => sync_dir(path).map_err(io_error("remove", path)),
+        Ok(()) => fsync_parent_dir(path).map_err(state_file_io_error("remove", path)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(io_error("remove", path)(error)),
+        Err(error) => Err(state_file_io_error("remove", path)(error)),
     }
 }
 
@@ -175,7 +187,7 @@ struct SchemaHeader {
 
 /// Returns the temporary file for `path`. The name is fixed, so the next write overwrites any
 /// leftover from a power cut.
-fn temporary_path(path: &Path) -> PathBuf {
+fn temporary_path_for_atomic_write(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(".new");
@@ -184,29 +196,29 @@ fn temporary_path(path: &Path) -> PathBuf {
 
 /// Replaces a file's content with `text`, atomically and durably. `mode` sets the permissions of
 /// the new file.
-pub fn replace(path: &Path, mut text: &[u8], mode: u32) -> io::Result<()> {
+pub fn replace_file_atomically(path: &Path, mut text: &[u8], mode: u32) -> io::Result<()> {
     let full_text = text;
-    match replace_from(path, &mut text, mode) {
-        Err(error) if is_full(&error) && release_reserve(path) => {
-            replace_from(path, &mut &*full_text, mode)
+    match replace_file_from_reader(path, &mut text, mode) {
+        Err(error) if is_disk_full_or_read_only(&error) && free_reserved_disk_space(path) => {
+            replace_file_from_reader(path, &mut &*full_text, mode)
         }
         done => done,
     }
 }
 
 /// Like [`replace`], but takes the content from a reader.
-pub fn replace_from(path: &Path, source: &mut impl Read, mode: u32) -> io::Result<()> {
-    let temporary = temporary_path(path);
+pub fn replace_file_from_reader(path: &Path, source: &mut impl Read, mode: u32) -> io::Result<()> {
+    let temporary = temporary_path_for_atomic_write(path);
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
     io::copy(source, &mut file)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    sync_dir(path)
+    fsync_parent_dir(path)
 }
 
 /// Syncs the parent directory of `path`, which makes the file's creation or removal durable.
-pub fn sync_dir(path: &Path) -> io::Result<()> {
+pub fn fsync_parent_dir(path: &Path) -> io::Result<()> {
     let dir = match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
@@ -228,7 +240,7 @@ mod tests {
         text: String,
     }
 
-    fn doc(text: &str) -> TestDocument {
+    fn sample_document(text: &str) -> TestDocument {
         TestDocument { schema: 2, text: text.to_owned() }
     }
 
@@ -236,10 +248,13 @@ mod tests {
     fn document_round_trips_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
-        assert!(read::<TestDocument>(&path, 2).unwrap().is_none());
-        write(&path, &doc("one")).unwrap();
-        write(&path, &doc("two")).unwrap();
-        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("two"));
+        assert!(read_state_file::<TestDocument>(&path, 2).unwrap().is_none());
+        write_state_file(&path, &sample_document("one")).unwrap();
+        write_state_file(&path, &sample_document("two")).unwrap();
+        assert_eq!(
+            read_state_file::<TestDocument>(&path, 2).unwrap().unwrap(),
+            sample_document("two")
+        );
         let names: Vec<_> =
             fs::read_dir(dir.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(names, ["state.json"]);
@@ -251,8 +266,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         for text in ["one", "two", "three"] {
-            write_in_place(&path, &doc(text)).unwrap();
-            assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc(text));
+            write_state_file_in_place(&path, &sample_document(text)).unwrap();
+            assert_eq!(
+                read_state_file::<TestDocument>(&path, 2).unwrap().unwrap(),
+                sample_document(text)
+            );
         }
         let files = || -> Vec<_> {
             let names = ["state.json", "state.json.spare"].map(|name| dir.path().join(name));
@@ -265,10 +283,13 @@ mod tests {
             files
         };
         let before = files();
-        assert!(before.iter().all(|(_, size)| *size == MIN_PADDED_BYTES as u64), "{before:?}");
-        for text in ["four", &"x".repeat(MIN_PADDED_BYTES - 100), "five"] {
-            write_in_place(&path, &doc(text)).unwrap();
-            assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc(text));
+        assert!(before.iter().all(|(_, size)| *size == MIN_SPARE_FILE_BYTES as u64), "{before:?}");
+        for text in ["four", &"x".repeat(MIN_SPARE_FILE_BYTES - 100), "five"] {
+            write_state_file_in_place(&path, &sample_document(text)).unwrap();
+            assert_eq!(
+                read_state_file::<TestDocument>(&path, 2).unwrap().unwrap(),
+                sample_document(text)
+            );
             assert_eq!(files(), before, "a file was created or changed its size");
         }
     }
@@ -277,25 +298,37 @@ mod tests {
     fn partial_temporary_file_is_ignored_and_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
-        write(&path, &doc("old")).unwrap();
-        fs::write(temporary_path(&path), b"{\"schema\": 2, \"text\": \"a much longer text, to")
-            .unwrap();
-        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("old"));
-        write(&path, &doc("new")).unwrap();
-        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("new"));
-        assert!(!temporary_path(&path).exists());
+        write_state_file(&path, &sample_document("old")).unwrap();
+        fs::write(
+            temporary_path_for_atomic_write(&path),
+            b"{\"schema\": 2, \"text\": \"a much longer text, to",
+        )
+        .unwrap();
+        assert_eq!(
+            read_state_file::<TestDocument>(&path, 2).unwrap().unwrap(),
+            sample_document("old")
+        );
+        write_state_file(&path, &sample_document("new")).unwrap();
+        assert_eq!(
+            read_state_file::<TestDocument>(&path, 2).unwrap().unwrap(),
+            sample_document("new")
+        );
+        assert!(!temporary_path_for_atomic_write(&path).exists());
     }
 
     #[test]
     fn a_write_that_fails_leaves_the_old_document() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
-        write(&path, &doc("old")).unwrap();
+        write_state_file(&path, &sample_document("old")).unwrap();
         // A directory in place of the temporary file makes the write fail.
-        fs::create_dir(temporary_path(&path)).unwrap();
-        let error = write(&path, &doc("new")).unwrap_err();
+        fs::create_dir(temporary_path_for_atomic_write(&path)).unwrap();
+        let error = write_state_file(&path, &sample_document("new")).unwrap_err();
         assert!(matches!(error, StateFileError::Io { action: "write", .. }), "{error:?}");
-        assert_eq!(read::<TestDocument>(&path, 2).unwrap().unwrap(), doc("old"));
+        assert_eq!(
+            read_state_file::<TestDocument>(&path, 2).unwrap().unwrap(),
+            sample_document("old")
+        );
     }
 
     #[test]
@@ -303,7 +336,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
         fs::write(&path, r#"{"schema": 3, "words": ["of", "tomorrow"]}"#).unwrap();
-        let error = read::<TestDocument>(&path, 2).unwrap_err();
+        let error = read_state_file::<TestDocument>(&path, 2).unwrap_err();
         assert!(
             matches!(error, StateFileError::NewerSchema { found: 3, newest: 2, .. }),
             "{error:?}"
@@ -318,7 +351,7 @@ mod tests {
             ["", "{\"schema\": 2, \"te", "[]", "{\"text\": \"no schema\"}", "{\"schema\": 2}"]
         {
             fs::write(&path, text).unwrap();
-            let error = read::<TestDocument>(&path, 2).unwrap_err();
+            let error = read_state_file::<TestDocument>(&path, 2).unwrap_err();
             assert!(matches!(error, StateFileError::Damaged { .. }), "{text}: {error:?}");
         }
     }
@@ -327,9 +360,9 @@ mod tests {
     fn removing_is_idempotent() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state.json");
-        write(&path, &doc("one")).unwrap();
-        remove(&path).unwrap();
-        remove(&path).unwrap();
+        write_state_file(&path, &sample_document("one")).unwrap();
+        remove_state_file(&path).unwrap();
+        remove_state_file(&path).unwrap();
         assert!(!path.exists());
     }
 }

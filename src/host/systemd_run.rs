@@ -8,7 +8,7 @@ use std::{
 
 /// Returns the `systemd-run` arguments that run `command` with its environment and working
 /// directory, and stop it after `limit`.
-pub fn arguments(command: &Command, limit: Duration) -> Vec<OsString> {
+pub fn systemd_run_arguments(command: &Command, limit: Duration) -> Vec<OsString> {
     let option = |name: &str, value: &OsStr| [OsStr::new(name), value].join(OsStr::new("="));
     let mut all = Vec::from(["--quiet", "--collect", "--pipe", "--wait"].map(OsString::from));
     all.push(format!("--property=RuntimeMaxSec={}", limit.as_secs()).into());

@@ -17,7 +17,7 @@ const GROUP_OR_OTHER_WRITE: u32 = 0o022;
 
 /// Why root must not run or rely on a file. Each path is the one at fault, which may be a parent directory.
 #[derive(Debug, thiserror::Error)]
-pub enum UntrustedFile {
+pub enum UntrustedFileError {
     #[error("{} is not executable", .0.display())]
     NotExecutable(PathBuf),
     #[error("{} is not a file", .0.display())]
@@ -32,11 +32,11 @@ pub enum UntrustedFile {
     Writable(PathBuf),
 }
 
-/// Resolves `path` under `root` like [`trusted_file`], and also checks that the file is executable.
-pub fn trusted_program(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
-    let program = trusted_file(root, path)?;
+/// Resolves `path` under `root` like [`resolve_trusted_file`], and also checks that the file is executable.
+pub fn resolve_trusted_program(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFileError> {
+    let program = resolve_trusted_file(root, path)?;
     if lstat(&program)?.permissions().mode() & 0o111 == 0 {
-        return Err(UntrustedFile::NotExecutable(program));
+        return Err(UntrustedFileError::NotExecutable(program));
     }
     Ok(program)
 }
@@ -44,14 +44,17 @@ pub fn trusted_program(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFil
 /// Resolves `path` under `root`, and checks that no other user can modify or replace the file. The
 /// file, and every directory and symlink on the way to it, must belong to root or the effective
 /// user, and must not be writable by others.
-pub fn trusted_file(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
-    let file = resolve_checked(root, path)?;
-    if lstat(&file)?.is_file() { Ok(file) } else { Err(UntrustedFile::NotAFile(file)) }
+pub fn resolve_trusted_file(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFileError> {
+    let file = resolve_checking_owner_and_mode(root, path)?;
+    if lstat(&file)?.is_file() { Ok(file) } else { Err(UntrustedFileError::NotAFile(file)) }
 }
 
 /// Resolves `path` one component at a time, checking the owner and mode of each. The result
 /// contains no symlinks.
-fn resolve_checked(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
+fn resolve_checking_owner_and_mode(
+    root: &Path,
+    path: &Path,
+) -> Result<PathBuf, UntrustedFileError> {
     let (mut current, mut links) = (root.to_owned(), 0);
     check_owner_and_mode(&current, &lstat(&current)?)?;
     let mut rest: VecDeque<OsString> = path_components(path).collect();
@@ -71,9 +74,10 @@ fn resolve_checked(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFile> {
         }
         links += 1;
         if links > MAX_SYMLINKS {
-            return Err(UntrustedFile::TooManyLinks(path.into()));
+            return Err(UntrustedFileError::TooManyLinks(path.into()));
         }
-        let target = fs::read_link(&next).map_err(|error| inspect_error(&next, error))?;
+        let target =
+            fs::read_link(&next).map_err(|error| uninspectable_file_error(&next, error))?;
         if target.is_absolute() {
             root.clone_into(&mut current);
         }
@@ -92,23 +96,23 @@ fn path_components(path: &Path) -> impl Iterator<Item = OsString> + '_ {
     })
 }
 
-fn lstat(path: &Path) -> Result<Metadata, UntrustedFile> {
-    fs::symlink_metadata(path).map_err(|error| inspect_error(path, error))
+fn lstat(path: &Path) -> Result<Metadata, UntrustedFileError> {
+    fs::symlink_metadata(path).map_err(|error| uninspectable_file_error(path, error))
 }
 
-fn inspect_error(path: &Path, source: io::Error) -> UntrustedFile {
-    UntrustedFile::Inspect { path: path.into(), source }
+fn uninspectable_file_error(path: &Path, source: io::Error) -> UntrustedFileError {
+    UntrustedFileError::Inspect { path: path.into(), source }
 }
 
 /// Checks the owner and mode of one path component. A symlink's mode is ignored, because it has no
 /// effect.
-fn check_owner_and_mode(path: &Path, metadata: &Metadata) -> Result<(), UntrustedFile> {
+fn check_owner_and_mode(path: &Path, metadata: &Metadata) -> Result<(), UntrustedFileError> {
     let owner = metadata.uid();
     if owner != 0 && owner != rustix::process::geteuid().as_raw() {
-        return Err(UntrustedFile::Owner { path: path.into(), owner });
+        return Err(UntrustedFileError::Owner { path: path.into(), owner });
     }
     if !metadata.is_symlink() && metadata.permissions().mode() & GROUP_OR_OTHER_WRITE != 0 {
-        return Err(UntrustedFile::Writable(path.into()));
+        return Err(UntrustedFileError::Writable(path.into()));
     }
     Ok(())
 }
@@ -124,19 +128,19 @@ mod tests {
     impl TrustFixture {
         fn new() -> Self {
             let tree = Self(tempfile::tempdir().unwrap());
-            tree.file("opt/check", 0o755);
+            tree.create_file("opt/check", 0o755);
             fs::create_dir_all(tree.0.path().join("etc/d")).unwrap();
             tree
         }
 
-        fn file(&self, path: &str, mode: u32) {
+        fn create_file(&self, path: &str, mode: u32) {
             let path = self.0.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, "").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         }
 
-        fn link(&self, path: &str, target: &str) {
+        fn create_symlink(&self, path: &str, target: &str) {
             symlink(target, self.0.path().join(path)).unwrap();
         }
 
@@ -145,9 +149,9 @@ mod tests {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
 
-        fn trusted(&self, path: &str) -> Result<String, String> {
+        fn resolve_program(&self, path: &str) -> Result<String, String> {
             let root = self.0.path();
-            let found = trusted_program(root, Path::new(path));
+            let found = resolve_trusted_program(root, Path::new(path));
             let short = |text: String| text.replace(&format!("{}/", root.display()), "");
             found
                 .map(|path| short(path.display().to_string()))
@@ -158,21 +162,21 @@ mod tests {
     #[test]
     fn links_are_followed_within_the_root_to_the_program_itself() {
         let tree = TrustFixture::new();
-        tree.link("etc/d/direct", "../../opt/check");
-        tree.link("etc/d/absolute", "/opt/check");
-        tree.link("etc/d/twice", "absolute");
-        tree.link("tmp", "opt");
-        tree.link("etc/d/above", "../../../../tmp/./check");
+        tree.create_symlink("etc/d/direct", "../../opt/check");
+        tree.create_symlink("etc/d/absolute", "/opt/check");
+        tree.create_symlink("etc/d/twice", "absolute");
+        tree.create_symlink("tmp", "opt");
+        tree.create_symlink("etc/d/above", "../../../../tmp/./check");
         for path in ["/opt/check", "etc/d/direct", "etc/d/absolute", "etc/d/twice", "etc/d/above"] {
-            assert_eq!(tree.trusted(path).as_deref(), Ok("opt/check"), "{path}");
+            assert_eq!(tree.resolve_program(path).as_deref(), Ok("opt/check"), "{path}");
         }
     }
 
     #[test]
     fn path_with_any_component_writable_by_others_is_rejected() {
-        let refused = |tree: &TrustFixture, path: &str| tree.trusted(path).unwrap_err();
+        let refused = |tree: &TrustFixture, path: &str| tree.resolve_program(path).unwrap_err();
         let tree = TrustFixture::new();
-        tree.link("etc/d/check", "/opt/check");
+        tree.create_symlink("etc/d/check", "/opt/check");
         tree.chmod("opt/check", 0o775);
         let why = "opt/check can be written by others (chmod go-w opt/check)";
         assert_eq!(refused(&tree, "etc/d/check"), why);
@@ -186,9 +190,9 @@ mod tests {
         // write to.
         tree.chmod("etc/d", 0o755);
         fs::create_dir(tree.0.path().join("shared")).unwrap();
-        tree.link("shared/there", "/opt/check");
-        tree.link("etc/d/shared", "/shared/there");
-        assert!(tree.trusted("etc/d/shared").is_ok());
+        tree.create_symlink("shared/there", "/opt/check");
+        tree.create_symlink("etc/d/shared", "/shared/there");
+        assert!(tree.resolve_program("etc/d/shared").is_ok());
         tree.chmod("shared", 0o777);
         assert!(refused(&tree, "etc/d/shared").starts_with("shared can be written"));
     }
@@ -202,7 +206,7 @@ mod tests {
             return;
         }
         assert_eq!(
-            tree.trusted("opt/check").unwrap_err(),
+            tree.resolve_program("opt/check").unwrap_err(),
             "opt belongs to user 12345, not to root"
         );
     }
@@ -210,12 +214,15 @@ mod tests {
     #[test]
     fn only_an_executable_regular_file_is_accepted() {
         let tree = TrustFixture::new();
-        tree.file("opt/text", 0o644);
-        assert_eq!(tree.trusted("opt/text").unwrap_err(), "opt/text is not executable");
-        assert_eq!(tree.trusted("opt").unwrap_err(), "opt is not a file");
-        assert!(tree.trusted("opt/none").unwrap_err().contains("No such file"));
-        assert!(tree.trusted("opt/text/x").unwrap_err().contains("Not a directory"));
-        tree.link("opt/loop", "loop");
-        assert_eq!(tree.trusted("opt/loop").unwrap_err(), "opt/loop leads through too many links");
+        tree.create_file("opt/text", 0o644);
+        assert_eq!(tree.resolve_program("opt/text").unwrap_err(), "opt/text is not executable");
+        assert_eq!(tree.resolve_program("opt").unwrap_err(), "opt is not a file");
+        assert!(tree.resolve_program("opt/none").unwrap_err().contains("No such file"));
+        assert!(tree.resolve_program("opt/text/x").unwrap_err().contains("Not a directory"));
+        tree.create_symlink("opt/loop", "loop");
+        assert_eq!(
+            tree.resolve_program("opt/loop").unwrap_err(),
+            "opt/loop leads through too many links"
+        );
     }
 }

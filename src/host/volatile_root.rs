@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    layout::Layout,
+    layout::SystemPathLayout,
     mounts::{self, Mount},
 };
 
 /// The directories that a package manager writes to.
-const PACKAGE_DIRS: [&str; 2] = ["/usr", "/var/lib"];
+const PACKAGE_INSTALL_DIRS: [&str; 2] = ["/usr", "/var/lib"];
 /// The file system types whose content is lost at reboot.
 const IN_MEMORY_FS_TYPES: [&str; 3] = ["tmpfs", "ramfs", "rootfs"];
 /// Path prefixes of the in-memory upper directories that systemd and systemd-nspawn use for
@@ -23,19 +23,19 @@ const VOLATILE_UPPER_DIR_PREFIXES: [&str; 2] =
     "{path} is kept in memory, so installed updates would be lost at the next boot: lockkeeper installs \
         nothing here and does not reboot on its own; update the image that this machine boots from"
 )]
-pub struct VolatileRoot {
+pub struct VolatileRootError {
     path: &'static str,
 }
 
 /// Returns the first package directory that is kept in memory. A directory whose mount cannot be
 /// determined counts as persistent.
 #[must_use]
-pub fn find_volatile_dir(layout: &Layout) -> Option<VolatileRoot> {
+pub fn find_in_memory_package_dir(layout: &SystemPathLayout) -> Option<VolatileRootError> {
     let mount_of = |path: &Path| mounts::mount_containing(layout, path).ok();
     let is_volatile = |path: &&str| {
         mount_of(Path::new(path)).is_some_and(|mount| is_volatile_mount(&mount, &mount_of))
     };
-    PACKAGE_DIRS.into_iter().find(is_volatile).map(|path| VolatileRoot { path })
+    PACKAGE_INSTALL_DIRS.into_iter().find(is_volatile).map(|path| VolatileRootError { path })
 }
 
 fn is_volatile_mount(mount: &Mount, mount_of: &dyn Fn(&Path) -> Option<Mount>) -> bool {
@@ -44,7 +44,7 @@ fn is_volatile_mount(mount: &Mount, mount_of: &dyn Fn(&Path) -> Option<Mount>) -
         return is_in_memory(mount);
     }
     let upper = mount.options.split(',').find_map(|option| option.strip_prefix("upperdir="));
-    let Some(upper) = upper.map(mounts::unescape_path) else { return false };
+    let Some(upper) = upper.map(mounts::unescape_mount_table_path) else { return false };
     let has_volatile_prefix = |upper: &PathBuf| {
         VOLATILE_UPPER_DIR_PREFIXES.iter().any(|prefix| upper.to_string_lossy().starts_with(prefix))
     };
@@ -60,9 +60,10 @@ mod tests {
     #[test]
     fn root_in_memory_is_volatile_and_root_on_disk_is_not() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
+        let layout =
+            SystemPathLayout::for_root_dir(dir.path(), dir.path(), &dir.path().join("apt.conf"));
         assert!(
-            find_volatile_dir(&layout).is_none(),
+            find_in_memory_package_dir(&layout).is_none(),
             "without a mount table, the root counts as persistent"
         );
         let overlay = |upper: &str| {
@@ -88,7 +89,7 @@ mod tests {
         fs::create_dir_all(dir.path().join("proc/self")).unwrap();
         for (mounts, expected) in table {
             fs::write(dir.path().join("proc/self/mountinfo"), mounts.join("\n") + "\n").unwrap();
-            let found = find_volatile_dir(&layout).map(|why| why.to_string());
+            let found = find_in_memory_package_dir(&layout).map(|why| why.to_string());
             let found = found.as_deref().and_then(|text| text.split(' ').next());
             assert_eq!(found, expected, "{mounts:?}");
         }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, Response, redirect};
 
 /// A server that does not accept a connection within this time counts as unreachable.
@@ -24,11 +24,11 @@ pub enum HttpError {
     NoToken(PathBuf),
     #[error("{} has no certificate", .0.display())]
     NoCertificate(PathBuf),
-    #[error("{}: {}", path.display(), chain(error))]
+    #[error("{}: {}", path.display(), format_error_chain(error))]
     InvalidCaFile { path: PathBuf, error: reqwest::Error },
-    #[error("{} and {}: {}", cert.display(), key.display(), chain(error))]
+    #[error("{} and {}: {}", cert.display(), key.display(), format_error_chain(error))]
     InvalidClientCertificate { cert: PathBuf, key: PathBuf, error: reqwest::Error },
-    #[error("{}", chain(.0))]
+    #[error("{}", format_error_chain(.0))]
     Build(reqwest::Error),
     /// An HTTP request failed. The message comes from [`describe_request_error`].
     #[error("{}", describe_request_error(.0))]
@@ -51,20 +51,20 @@ pub struct HttpClientOptions<'a> {
 /// Builds an HTTP client for one server. It does not follow redirects, because a redirected POST
 /// becomes a GET. It ignores proxy environment variables, because lock servers are expected to be
 /// nearby.
-pub fn build_client(options: &HttpClientOptions<'_>) -> Result<Client, HttpError> {
-    let mut builder = client_builder(options.ca_file)?
+pub fn build_single_server_client(options: &HttpClientOptions<'_>) -> Result<Client, HttpError> {
+    let mut builder = base_http_client_builder(options.ca_file)?
         .redirect(redirect::Policy::none())
         .no_proxy()
         .connect_timeout(CONNECT_TIMEOUT.min(options.timeout))
         .timeout(options.timeout);
     if let Some((cert, key)) = options.identity {
-        builder = builder.identity(load_identity(cert, key)?);
+        builder = builder.identity(load_tls_client_identity(cert, key)?);
     }
     builder.build().map_err(HttpError::Build)
 }
 
 /// Loads a client certificate and its private key from PEM files.
-pub fn load_identity(cert: &Path, key: &Path) -> Result<Identity, HttpError> {
+pub fn load_tls_client_identity(cert: &Path, key: &Path) -> Result<Identity, HttpError> {
     let pem = [read_file(cert)?, b"\n".to_vec(), read_file(key)?].concat();
     Identity::from_pem(&pem).map_err(|error| HttpError::InvalidClientCertificate {
         cert: cert.into(),
@@ -75,7 +75,7 @@ pub fn load_identity(cert: &Path, key: &Path) -> Result<Identity, HttpError> {
 
 /// Returns a builder with the settings that all of lockkeeper's HTTP clients share. `ca_file` is a
 /// PEM file with the certificate authorities to trust instead of the system's.
-pub fn client_builder(ca_file: Option<&Path>) -> Result<ClientBuilder, HttpError> {
+pub fn base_http_client_builder(ca_file: Option<&Path>) -> Result<ClientBuilder, HttpError> {
     // Only the first call installs the crypto provider. Later calls fail harmlessly, since all
     // callers choose the same one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -98,7 +98,10 @@ pub fn client_builder(ca_file: Option<&Path>) -> Result<ClientBuilder, HttpError
 }
 
 /// Reads a response body, and fails if it exceeds `limit` bytes.
-pub async fn read_body(mut response: Response, limit: usize) -> Result<Vec<u8>, HttpError> {
+pub async fn read_size_limited_body(
+    mut response: Response,
+    limit: usize,
+) -> Result<Vec<u8>, HttpError> {
     let mut body = Vec::new();
     while let Some(bytes) = response.chunk().await.map_err(HttpError::Request)? {
         body.extend_from_slice(&bytes);
@@ -116,7 +119,7 @@ pub fn read_file(path: &Path) -> Result<Vec<u8>, HttpError> {
 
 /// Reads a bearer token from a file. If the file has several, returns the last, which is the newest
 /// during a token rotation.
-pub fn read_token(path: &Path) -> Result<String, HttpError> {
+pub fn read_newest_bearer_token(path: &Path) -> Result<String, HttpError> {
     let text = String::from_utf8(read_file(path)?).unwrap_or_default();
     let token = text.trim().lines().last().unwrap_or_default().trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -143,12 +146,12 @@ pub fn describe_request_error(error: &reqwest::Error) -> String {
     }
     match message.strip_prefix("invalid peer certificate: ") {
         Some(why) => format!("the server's certificate is not accepted: {why}"),
-        None => error_fragment(innermost),
+        None => error_as_sentence_fragment(innermost),
     }
 }
 
 /// Formats an error in lower case and without the `(os error N)` suffix, for use inside a message.
-pub fn error_fragment(error: &dyn std::error::Error) -> String {
+pub fn error_as_sentence_fragment(error: &dyn std::error::Error) -> String {
     let text = error.to_string();
     text.split(" (os error ").next().unwrap_or_default().to_lowercase()
 }

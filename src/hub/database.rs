@@ -11,7 +11,7 @@ use std::{
 
 use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_lock::{
-    StoreError,
+    LockStoreError,
     local::{LocalLockData, LocalStore, LockDataEdit, LockDatabase, StoredGroup},
 };
 use redb::{
@@ -23,7 +23,7 @@ use serde::Serialize;
 /// The table of lock groups, as JSON by group name.
 const GROUPS_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("groups");
 /// The table of node records, as JSON by node id.
-const NODES_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
+const NODE_RECORDS_TABLE: TableDefinition<&str, &[u8]> = TableDefinition::new("nodes");
 /// The single-row table that holds [`LocalLockData`] without its groups and nodes, as JSON.
 const METADATA_TABLE: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
 
@@ -33,7 +33,7 @@ const METADATA_TABLE: TableDefinition<(), &[u8]> = TableDefinition::new("rest");
 ///
 /// # Errors
 /// `Unusable` if the database cannot be opened or parsed.
-pub fn open(path: &Path, ttl: Duration) -> Result<LocalStore, StoreError> {
+pub fn open_embedded_lock_store(path: &Path, ttl: Duration) -> Result<LocalStore, LockStoreError> {
     LocalStore::with_database(
         Arc::new(EmbeddedDatabase::open(path)?),
         path.with_extension("machines"),
@@ -45,11 +45,11 @@ pub fn open(path: &Path, ttl: Duration) -> Result<LocalStore, StoreError> {
 #[derive(Debug)]
 struct EmbeddedDatabase {
     path: PathBuf,
-    state: Mutex<DatabaseState>,
+    state: Mutex<DatabaseHandleAndCache>,
 }
 
 #[derive(Debug)]
-struct DatabaseState {
+struct DatabaseHandleAndCache {
     /// `None` after a failed write: redb accepts no more writes until it is reopened, and only then
     /// is it known whether that write took effect.
     redb: Option<redb::Database>,
@@ -59,12 +59,12 @@ struct DatabaseState {
 }
 
 impl LockDatabase for EmbeddedDatabase {
-    fn content(&self) -> Result<Arc<LocalLockData>, StoreError> {
-        Ok(Arc::clone(&self.lock_state()?.content))
+    fn read_data(&self) -> Result<Arc<LocalLockData>, LockStoreError> {
+        Ok(Arc::clone(&self.lock_and_reopen_if_closed()?.content))
     }
 
-    fn change(&self, edit: LockDataEdit<'_>) -> Result<(), StoreError> {
-        let mut state = self.lock_state()?;
+    fn edit_data(&self, edit: LockDataEdit<'_>) -> Result<(), LockStoreError> {
+        let mut state = self.lock_and_reopen_if_closed()?;
         let mut next = LocalLockData::clone(&state.content);
         edit(&mut next)?;
         if next != *state.content {
@@ -73,8 +73,8 @@ impl LockDatabase for EmbeddedDatabase {
         Ok(())
     }
 
-    fn check_writable(&self) -> Result<(), StoreError> {
-        let mut state = self.lock_state()?;
+    fn check_writable(&self) -> Result<(), LockStoreError> {
+        let mut state = self.lock_and_reopen_if_closed()?;
         if state.last_write_failed {
             let unchanged = LocalLockData::clone(&state.content);
             self.commit(&mut state, unchanged)?;
@@ -84,9 +84,9 @@ impl LockDatabase for EmbeddedDatabase {
 }
 
 impl EmbeddedDatabase {
-    fn open(path: &Path) -> Result<Self, StoreError> {
-        let (redb, content) = load(path)?;
-        let state = DatabaseState {
+    fn open(path: &Path) -> Result<Self, LockStoreError> {
+        let (redb, content) = open_and_read_database(path)?;
+        let state = DatabaseHandleAndCache {
             redb: Some(redb),
             content: Arc::new(content),
             last_write_failed: false,
@@ -95,29 +95,35 @@ impl EmbeddedDatabase {
     }
 
     /// Locks the database state, and reopens the database if a failed write has closed it.
-    fn lock_state(&self) -> Result<MutexGuard<'_, DatabaseState>, StoreError> {
+    fn lock_and_reopen_if_closed(
+        &self,
+    ) -> Result<MutexGuard<'_, DatabaseHandleAndCache>, LockStoreError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state.redb.is_none() {
-            let opened = load(&self.path);
+            let opened = open_and_read_database(&self.path);
             // The database has worked before, so treat the error as temporary: disk space may be
             // freed later.
-            let (redb, content) =
-                opened.map_err(|error| StoreError::Unreachable { message: error.to_string() })?;
+            let (redb, content) = opened
+                .map_err(|error| LockStoreError::Unreachable { message: error.to_string() })?;
             (state.redb, state.content) = (Some(redb), Arc::new(content));
         }
         Ok(state)
     }
 
-    fn commit(&self, state: &mut DatabaseState, next: LocalLockData) -> Result<(), StoreError> {
+    fn commit(
+        &self,
+        state: &mut DatabaseHandleAndCache,
+        next: LocalLockData,
+    ) -> Result<(), LockStoreError> {
         let written = match &state.redb {
-            Some(redb) => write_changes(redb, &state.content, &next),
+            Some(redb) => write_changed_database_rows(redb, &state.content, &next),
             None => Err(redb::Error::DatabaseClosed),
         };
         state.last_write_failed = written.is_err();
         if let Err(error) = written {
             state.redb = None;
             let what = format!("cannot write {}: {error}", self.path.display());
-            return Err(StoreError::Unreachable { message: what });
+            return Err(LockStoreError::Unreachable { message: what });
         }
         state.content = Arc::new(next);
         Ok(())
@@ -125,24 +131,25 @@ impl EmbeddedDatabase {
 }
 
 /// Opens and verifies the database at `path`, and reads its content.
-fn load(path: &Path) -> Result<(redb::Database, LocalLockData), StoreError> {
+fn open_and_read_database(path: &Path) -> Result<(redb::Database, LocalLockData), LockStoreError> {
     let location = path.display().to_string();
     let unusable = |error: redb::Error| {
-        let what = if is_corruption(&error) {
+        let what = if is_database_corruption(&error) {
             format!("{}: {error}", corruption_message(path))
         } else {
             format!("cannot open {location}: {error}")
         };
-        StoreError::Unusable { message: what }
+        LockStoreError::Unusable { message: what }
     };
-    let file = open_locked(path).map_err(unusable)?;
-    verify_last_commit(&file).map_err(unusable)?;
+    let file = open_and_lock_file(path).map_err(unusable)?;
+    verify_last_database_commit(&file).map_err(unusable)?;
     let redb = redb::Builder::new().create_file(file).map_err(|error| unusable(error.into()))?;
-    let content = read_rows(&redb).map_err(unusable)?.into_content(&location)?;
+    let content =
+        read_all_database_rows(&redb).map_err(unusable)?.parse_into_lock_data(&location)?;
     Ok((redb, content))
 }
 
-fn open_locked(path: &Path) -> Result<File, redb::Error> {
+fn open_and_lock_file(path: &Path) -> Result<File, redb::Error> {
     let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(redb::Error::DatabaseAlreadyOpen),
@@ -156,9 +163,9 @@ fn open_locked(path: &Path) -> Result<File, redb::Error> {
 ///
 /// redb verifies no checksums after a clean shutdown. After a crash it replaces a damaged one-phase commit, as
 /// version 0.1 wrote them, by the commit before, which may lack a holder or be empty.
-fn verify_last_commit(mut file: &File) -> Result<(), redb::Error> {
+fn verify_last_database_commit(mut file: &File) -> Result<(), redb::Error> {
     /// The repair progress that redb reports only when it is about to discard the last commit.
-    const DISCARD_PROGRESS: std::ops::Range<f64> = 0.25..0.35;
+    const REPAIR_PROGRESS_DISCARDING_COMMIT: std::ops::Range<f64> = 0.25..0.35;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
     let copy = InMemoryBackend::new();
@@ -166,7 +173,7 @@ fn verify_last_commit(mut file: &File) -> Result<(), redb::Error> {
     copy.write(0, &bytes)?;
     let opened = redb::Builder::new()
         .set_repair_callback(|repair| {
-            if DISCARD_PROGRESS.contains(&repair.progress()) {
+            if REPAIR_PROGRESS_DISCARDING_COMMIT.contains(&repair.progress()) {
                 repair.abort();
             }
         })
@@ -179,7 +186,7 @@ fn verify_last_commit(mut file: &File) -> Result<(), redb::Error> {
     }
 }
 
-fn is_corruption(error: &redb::Error) -> bool {
+fn is_database_corruption(error: &redb::Error) -> bool {
     match error {
         redb::Error::Corrupted(_) => true,
         redb::Error::Io(error) => {
@@ -200,7 +207,7 @@ pub fn corruption_message(path: &Path) -> String {
     )
 }
 
-fn write_changes(
+fn write_changed_database_rows(
     redb: &redb::Database,
     before: &LocalLockData,
     after: &LocalLockData,
@@ -213,17 +220,17 @@ fn write_changes(
         let mut groups = transaction.open_table(GROUPS_TABLE)?;
         for (name, group) in &after.groups {
             if before.groups.get(name) != Some(group) {
-                groups.insert(name.as_str(), encode(group).as_slice())?;
+                groups.insert(name.as_str(), encode_as_json(group).as_slice())?;
             }
         }
-        let mut nodes = transaction.open_table(NODES_TABLE)?;
+        let mut nodes = transaction.open_table(NODE_RECORDS_TABLE)?;
         for (node, record) in &after.nodes {
             if before.nodes.get(node) != Some(record) {
-                nodes.insert(node.as_str(), encode(record).as_slice())?;
+                nodes.insert(node.as_str(), encode_as_json(record).as_slice())?;
             }
         }
         let rest = LocalLockData { groups: [].into(), nodes: [].into(), ..after.clone() };
-        transaction.open_table(METADATA_TABLE)?.insert((), encode(&rest).as_slice())?;
+        transaction.open_table(METADATA_TABLE)?.insert((), encode_as_json(&rest).as_slice())?;
     }
     // By default, a redb commit is durable when it returns.
     transaction.commit()?;
@@ -232,13 +239,13 @@ fn write_changes(
 
 /// All rows of the database, not yet parsed.
 #[derive(Default)]
-struct RawRows {
+struct RawDatabaseRows {
     groups: Vec<(String, Vec<u8>)>,
     nodes: Vec<(String, Vec<u8>)>,
     metadata: Option<Vec<u8>>,
 }
 
-fn read_rows(redb: &redb::Database) -> Result<RawRows, redb::Error> {
+fn read_all_database_rows(redb: &redb::Database) -> Result<RawDatabaseRows, redb::Error> {
     // The tables may not exist yet: the first write creates them.
     let transaction = redb.begin_read()?;
     let rows = |definition| -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
@@ -257,16 +264,20 @@ fn read_rows(redb: &redb::Database) -> Result<RawRows, redb::Error> {
         Err(redb::TableError::TableDoesNotExist(_)) => None,
         table => table?.get(())?.map(|value| value.value().to_vec()),
     };
-    Ok(RawRows { groups: rows(GROUPS_TABLE)?, nodes: rows(NODES_TABLE)?, metadata: rest })
+    Ok(RawDatabaseRows {
+        groups: rows(GROUPS_TABLE)?,
+        nodes: rows(NODE_RECORDS_TABLE)?,
+        metadata: rest,
+    })
 }
 
-impl RawRows {
-    fn into_content(self, location: &str) -> Result<LocalLockData, StoreError> {
+impl RawDatabaseRows {
+    fn parse_into_lock_data(self, location: &str) -> Result<LocalLockData, LockStoreError> {
         let mut content = match &self.metadata {
-            Some(rest) => LocalLockData::parse(rest, location)?,
+            Some(rest) => LocalLockData::parse_json(rest, location)?,
             None => LocalLockData::default(),
         };
-        let bad = |error: serde_json::Error| StoreError::Unusable {
+        let bad = |error: serde_json::Error| LockStoreError::Unusable {
             message: format!("{location}: contains data that lockkeeper cannot parse ({error})"),
         };
         for (name, value) in self.groups {
@@ -283,7 +294,7 @@ impl RawRows {
 
 /// Serializes a value as JSON. This cannot fail, because the stored values are plain structures
 /// with string keys.
-fn encode(value: &impl Serialize) -> Vec<u8> {
+fn encode_as_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }
 
@@ -297,18 +308,18 @@ mod tests {
         let path = dir.path().join("slots.redb");
         let database = EmbeddedDatabase::open(&path).unwrap();
         let before = std::fs::metadata(&path).unwrap().modified().unwrap();
-        database.change(&mut |_| Ok(())).unwrap();
+        database.edit_data(&mut |_| Ok(())).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().modified().unwrap(), before, "no write");
         database
-            .change(&mut |content| {
+            .edit_data(&mut |content| {
                 content.last_token = 7;
                 content.groups.entry("g".to_owned()).or_default().slots.max = 3;
                 Ok(())
             })
             .unwrap();
-        let kept = database.content().unwrap();
+        let kept = database.read_data().unwrap();
         drop(database);
-        assert_eq!(EmbeddedDatabase::open(&path).unwrap().content().unwrap(), kept);
+        assert_eq!(EmbeddedDatabase::open(&path).unwrap().read_data().unwrap(), kept);
         assert_eq!((kept.last_token, kept.groups["g"].slots.max), (7, 3));
     }
 
@@ -317,12 +328,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("slots.redb");
         let database = EmbeddedDatabase::open(&path).unwrap();
-        let refused = database.change(&mut |content| {
+        let refused = database.edit_data(&mut |content| {
             content.last_token = 7;
-            Err(StoreError::Unusable { message: "no".to_owned() })
+            Err(LockStoreError::Unusable { message: "no".to_owned() })
         });
         assert!(refused.is_err());
-        assert_eq!(database.content().unwrap().last_token, 0);
+        assert_eq!(database.read_data().unwrap().last_token, 0);
         let error = EmbeddedDatabase::open(&path).unwrap_err();
         assert!(
             error.to_string().starts_with(&format!("cannot open {}", path.display())),
@@ -343,7 +354,7 @@ mod tests {
         assert!(error.to_string().contains("written by a newer lockkeeper"), "{error}");
         std::fs::write(&path, "not a database").unwrap();
         let error = EmbeddedDatabase::open(&path).unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }));
+        assert!(matches!(error, LockStoreError::Unusable { .. }));
         assert!(error.to_string().starts_with(&corruption_message(&path)), "{error}");
     }
 }

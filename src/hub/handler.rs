@@ -8,25 +8,28 @@ use std::{
 };
 
 use lockkeeper_core::{
-    lock::semaphore::{GroupView, Holder, SemaphoreRefusal},
-    text::one_line,
+    lock::semaphore::{LockGroupView, LockSlotHolder, SemaphoreRefusal},
+    text::sanitize_to_one_line,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    SlotStore, StoreError,
+    LockStoreError, SlotStore,
     fleetlock::wire::{
-        ClientParams, FLEET_LOCK_NONCE, KIND_FULL, KIND_HALTED, KIND_QUEUED, KIND_SETTLING,
+        ClientParams, ERROR_KIND_GROUP_HALTED, ERROR_KIND_GROUP_SETTLING, ERROR_KIND_QUEUED,
+        ERROR_KIND_SLOTS_FULL, FLEET_LOCK_NONCE,
     },
     poll::PollOutcome,
 };
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 use tracing::{info, warn};
 
-use super::{poll_intervals::PollIntervals, queue_policy::QueuePolicy, response::HubResponse};
+use super::{
+    poll_intervals::ClientPollIntervals, queue_policy::QueueTimingPolicy, response::HubResponse,
+};
 
 /// The identity of the client that sent a FleetLock request.
 #[derive(Clone, Debug)]
-pub(super) struct HubClient {
+pub(super) struct FleetLockClientIdentity {
     pub(super) params: ClientParams,
     /// Identifies the client's installation; empty if the client does not send the header.
     pub(super) nonce: String,
@@ -36,20 +39,20 @@ pub(super) struct HubClient {
 
 /// Executes FleetLock requests against the lock store.
 #[derive(Debug)]
-pub struct LockHandler {
+pub struct FleetLockRequestHandler {
     pub(super) store: SlotStore,
-    pub(super) policy: QueuePolicy,
+    pub(super) policy: QueueTimingPolicy,
     /// Path of the hub's outbox file, if the hub sends notifications.
     pub(super) outbox: Option<PathBuf>,
     /// One mutex for each client with a request in progress. A client's requests are serialized,
     /// because a delayed lock request after an unlock would take a slot that is never released.
     client_locks: Mutex<BTreeMap<ClientParams, Weak<tokio::sync::Mutex<()>>>>,
-    poll_intervals: Mutex<PollIntervals>,
+    poll_intervals: Mutex<ClientPollIntervals>,
 }
 
-impl LockHandler {
+impl FleetLockRequestHandler {
     #[must_use]
-    pub fn new(store: SlotStore, policy: QueuePolicy) -> Self {
+    pub fn new(store: SlotStore, policy: QueueTimingPolicy) -> Self {
         Self {
             store,
             policy,
@@ -66,15 +69,18 @@ impl LockHandler {
     }
 
     /// Handles FleetLock's `pre-reboot` request: grants the client a lock slot, or queues it.
-    pub(super) async fn lock(&self, client: HubClient) -> HubResponse {
-        let _guard = self.serialize_client(&client.params).await;
+    pub(super) async fn acquire_slot_or_queue(
+        &self,
+        client: FleetLockClientIdentity,
+    ) -> HubResponse {
+        let _guard = self.lock_per_client_mutex(&client.params).await;
         let ClientParams { id, group } = &client.params;
         let ttl = {
             let mut poll_intervals =
                 self.poll_intervals.lock().unwrap_or_else(PoisonError::into_inner);
             poll_intervals.record_poll(&client.params, Instant::now(), &self.policy)
         };
-        match self.store.poll(group, &build_claim(&client), ttl).await {
+        match self.store.poll_for_slot(group, &build_lock_slot_claim(&client), ttl).await {
             // The store identifies hub clients only by id, so the slot may belong to a clone.
             Ok(PollOutcome::Granted(token)) => match self.find_duplicate_holder(&client).await {
                 Ok(None) => {
@@ -97,14 +103,16 @@ impl LockHandler {
                 }
                 Err(error) => store_error_response(&error),
             },
-            Ok(PollOutcome::Waiting { ahead, view }) => self.waiting_response(id, ahead, view),
+            Ok(PollOutcome::Waiting { ahead, view }) => {
+                self.wait_for_slot_response(id, ahead, view)
+            }
             Err(error) => store_error_response(&error),
         }
     }
 
     /// Handles FleetLock's `steady-state` request: releases the client's lock slot.
-    pub(super) async fn unlock(&self, client: HubClient) -> HubResponse {
-        let _guard = self.serialize_client(&client.params).await;
+    pub(super) async fn release_client_slot(&self, client: FleetLockClientIdentity) -> HubResponse {
+        let _guard = self.lock_per_client_mutex(&client.params).await;
         let ClientParams { id, group } = &client.params;
         let released = match self.find_duplicate_holder(&client).await {
             Ok(None) => {
@@ -132,12 +140,12 @@ impl LockHandler {
         &self,
         ClientParams { id, group }: &ClientParams,
     ) -> HubResponse {
-        let view = match self.store.view(std::slice::from_ref(group)).await {
+        let view = match self.store.view_groups(std::slice::from_ref(group)).await {
             Ok(mut views) => views.remove(group).unwrap_or_default(),
             Err(error) => return store_error_response(&error),
         };
         let is_direct_agent =
-            |holder: &&Holder| holder.nonce != FLEET_LOCK_NONCE && !holder.is_manual();
+            |holder: &&LockSlotHolder| holder.nonce != FLEET_LOCK_NONCE && !holder.is_manual();
         let Some(holder) = view.slots.holder(id).filter(is_direct_agent) else {
             return HubResponse::Ok;
         };
@@ -152,15 +160,15 @@ impl LockHandler {
     /// id. That is known only if both have sent an installation nonce.
     async fn find_duplicate_holder(
         &self,
-        client: &HubClient,
-    ) -> Result<Option<(Holder, GroupView)>, StoreError> {
+        client: &FleetLockClientIdentity,
+    ) -> Result<Option<(LockSlotHolder, LockGroupView)>, LockStoreError> {
         if client.nonce.is_empty() {
             return Ok(None);
         }
         let ClientParams { id, group } = &client.params;
-        let view = self.store.view(std::slice::from_ref(group)).await?.remove(group);
+        let view = self.store.view_groups(std::slice::from_ref(group)).await?.remove(group);
         let view = view.unwrap_or_default();
-        let is_other_installation = |holder: &&Holder| {
+        let is_other_installation = |holder: &&LockSlotHolder| {
             let holder_nonce = &holder.boot_id;
             holder.nonce == FLEET_LOCK_NONCE
                 && !holder_nonce.is_empty()
@@ -172,7 +180,7 @@ impl LockHandler {
 
     /// Handles `/healthz`: checks that the lock store responds and, for the embedded store, that it
     /// is writable.
-    pub(super) async fn handle_health(&self) -> HubResponse {
+    pub(super) async fn handle_healthz(&self) -> HubResponse {
         let result = match &self.store {
             SlotStore::Local(store) => store.check_writable(),
             store => {
@@ -185,13 +193,13 @@ impl LockHandler {
         }
     }
 
-    fn waiting_response(&self, id: &str, ahead: u64, view: GroupView) -> HubResponse {
-        let (kind, value) = waiting_reason(id, ahead, &view);
+    fn wait_for_slot_response(&self, id: &str, ahead: u64, view: LockGroupView) -> HubResponse {
+        let (kind, value) = reason_to_wait_for_slot(id, ahead, &view);
         let retry_after = Some(self.policy.retry_after).filter(|pause| !pause.is_zero());
-        HubResponse::waiting(kind, value, view, retry_after)
+        HubResponse::must_wait_for_slot(kind, value, view, retry_after)
     }
 
-    async fn serialize_client(&self, client: &ClientParams) -> OwnedMutexGuard<()> {
+    async fn lock_per_client_mutex(&self, client: &ClientParams) -> OwnedMutexGuard<()> {
         let client_lock = {
             let mut locks = self.client_locks.lock().unwrap_or_else(PoisonError::into_inner);
             locks.retain(|_, turn| turn.strong_count() > 0);
@@ -206,19 +214,19 @@ impl LockHandler {
     }
 }
 
-pub(super) fn store_error_response(error: &StoreError) -> HubResponse {
+pub(super) fn store_error_response(error: &LockStoreError) -> HubResponse {
     warn!("lock store request failed: {error}");
     HubResponse::from_store_error(error)
 }
 
 /// Builds the slot claim for a client. A client that sends no host name is named by its id.
-fn build_claim(client: &HubClient) -> Holder {
+fn build_lock_slot_claim(client: &FleetLockClientIdentity) -> LockSlotHolder {
     let name = if client.name.is_empty() { &client.params.id } else { &client.name };
-    Holder {
+    LockSlotHolder {
         node: client.params.id.clone(),
-        name: one_line(name),
+        name: sanitize_to_one_line(name),
         nonce: FLEET_LOCK_NONCE.to_owned(),
-        since: clock::wall(),
+        since: clock::wall_clock_now(),
         reason: "fleet-lock".to_owned(),
         release: None,
         boot_id: client.nonce.clone(),
@@ -229,7 +237,7 @@ fn build_claim(client: &HubClient) -> Holder {
 
 /// Returns the error kind and message for a client that must wait. Causes that block the whole
 /// group come before the client's queue position.
-fn waiting_reason(id: &str, ahead: u64, view: &GroupView) -> (&'static str, String) {
+fn reason_to_wait_for_slot(id: &str, ahead: u64, view: &LockGroupView) -> (&'static str, String) {
     let slots = &view.slots;
     let position = match ahead {
         0 => "you are next".to_owned(),
@@ -237,11 +245,14 @@ fn waiting_reason(id: &str, ahead: u64, view: &GroupView) -> (&'static str, Stri
         _ => format!("{ahead} nodes are before you"),
     };
     if let Some(halt) = &slots.halt {
-        return (KIND_HALTED, format!("the group is halted by {}: {}", halt.by, halt.reason));
+        return (
+            ERROR_KIND_GROUP_HALTED,
+            format!("the group is halted by {}: {}", halt.by, halt.reason),
+        );
     }
     if let Some(by_hand) = slots.holder(id).filter(|holder| holder.is_manual()) {
         return (
-            KIND_QUEUED,
+            ERROR_KIND_QUEUED,
             format!("an administrator has taken a slot for this id: {}", by_hand.reason),
         );
     }
@@ -249,15 +260,15 @@ fn waiting_reason(id: &str, ahead: u64, view: &GroupView) -> (&'static str, Stri
         let holders: Vec<&str> = slots.holders.iter().map(|h| h.name.as_str()).collect();
         let holders = holders.join(", ");
         return (
-            KIND_FULL,
+            ERROR_KIND_SLOTS_FULL,
             format!("all {} slot(s) are taken, by {holders}; {position}", slots.max),
         );
     }
     if view.settling {
         return (
-            KIND_SETTLING,
+            ERROR_KIND_GROUP_SETTLING,
             format!("the group is in its settle time after an unlock; {position}"),
         );
     }
-    (KIND_QUEUED, format!("a slot is free; {position}"))
+    (ERROR_KIND_QUEUED, format!("a slot is free; {position}"))
 }

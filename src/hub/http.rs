@@ -9,22 +9,24 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     header::AUTHORIZATION,
 };
-use lockkeeper_core::text::{Precision, duration};
+use lockkeeper_core::text::{DurationPrecision, format_duration};
 use lockkeeper_lock::fleetlock::wire::{
-    FLEET_PATH, GROUP_PATH, GroupRequest, MAX_ID_BYTES, MESSAGES_PATH, NAME_HEADER, NODE_PATH,
-    NONCE_HEADER, PRE_REBOOT_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STEADY_STATE_PATH,
+    CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_FLEET_URL_PATH, HUB_GROUP_URL_PATH,
+    HUB_NODE_RECORD_URL_PATH, MAX_CLIENT_ID_BYTES, NOTIFICATION_PROBLEMS_URL_PATH,
+    PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest,
+    STEADY_STATE_UNLOCK_URL_PATH,
 };
 use tokio::time::timeout;
 use tracing::debug;
 
 use super::{
-    handler::{HubClient, LockHandler},
+    handler::{FleetLockClientIdentity, FleetLockRequestHandler},
     response::HubResponse,
     secrets::ListenerSecrets,
 };
 
 /// Maximum size of a request body. A FleetLock request has about a hundred bytes.
-const MAX_BODY_BYTES: usize = 16 * 1024;
+const MAX_REQUEST_BODY_BYTES: usize = 16 * 1024;
 
 /// The lock operation that a request's path selects.
 #[derive(Clone, Copy, Debug)]
@@ -35,42 +37,42 @@ enum LockRoute {
 }
 
 /// Handles one HTTP request. `read_timeout` limits the time for receiving its body.
-pub(super) async fn serve(
-    handler: Arc<LockHandler>,
+pub(super) async fn serve_fleetlock_request(
+    handler: Arc<FleetLockRequestHandler>,
     secrets: Arc<ListenerSecrets>,
     read_timeout: Duration,
     request: Request<Incoming>,
 ) -> Response<Full<Bytes>> {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    let response = route_request(handler, &secrets, read_timeout, request).await;
-    debug!(%method, path, kind = response.kind(), "handled a request");
+    let response = route_fleetlock_request(handler, &secrets, read_timeout, request).await;
+    debug!(%method, path, kind = response.kind_for_log(), "handled a request");
     response.into_response()
 }
 
-async fn route_request(
-    handler: Arc<LockHandler>,
+async fn route_fleetlock_request(
+    handler: Arc<FleetLockRequestHandler>,
     secrets: &ListenerSecrets,
     read_timeout: Duration,
     request: Request<Incoming>,
 ) -> HubResponse {
     let route = match request.uri().path() {
-        PRE_REBOOT_PATH => LockRoute::Lock,
-        STEADY_STATE_PATH => LockRoute::Unlock,
-        GROUP_PATH => LockRoute::Group,
-        NODE_PATH | FLEET_PATH | MESSAGES_PATH => {
-            return handle_fleet_request(&handler, secrets, read_timeout, request)
+        PRE_REBOOT_LOCK_URL_PATH => LockRoute::Lock,
+        STEADY_STATE_UNLOCK_URL_PATH => LockRoute::Unlock,
+        HUB_GROUP_URL_PATH => LockRoute::Group,
+        HUB_NODE_RECORD_URL_PATH | HUB_FLEET_URL_PATH | NOTIFICATION_PROBLEMS_URL_PATH => {
+            return handle_non_lock_request(&handler, secrets, read_timeout, request)
                 .await
                 .unwrap_or_else(|refusal| refusal);
         }
         "/healthz" if [Method::GET, Method::HEAD].contains(request.method()) => {
-            return handler.handle_health().await;
+            return handler.handle_healthz().await;
         }
         "/healthz" => return HubResponse::method_not_allowed("GET"),
         _ => {
             let value = format!(
-                "no such path; the FleetLock paths are {PRE_REBOOT_PATH} and {STEADY_STATE_PATH}"
+                "no such path; the FleetLock paths are {PRE_REBOOT_LOCK_URL_PATH} and {STEADY_STATE_UNLOCK_URL_PATH}"
             );
-            return HubResponse::problem(StatusCode::NOT_FOUND, "not_found", value);
+            return HubResponse::error_with_status(StatusCode::NOT_FOUND, "not_found", value);
         }
     };
     let (client, group_request) = match parse_lock_request(secrets, read_timeout, request).await {
@@ -81,41 +83,41 @@ async fn route_request(
     // store.
     let served = tokio::spawn(async move {
         match route {
-            LockRoute::Lock => handler.lock(client).await,
-            LockRoute::Unlock => handler.unlock(client).await,
-            LockRoute::Group => handler.handle_group(group_request).await,
+            LockRoute::Lock => handler.acquire_slot_or_queue(client).await,
+            LockRoute::Unlock => handler.release_client_slot(client).await,
+            LockRoute::Group => handler.query_or_change_group(group_request).await,
         }
     });
     served.await.unwrap_or_else(|error| {
         let (status, kind) = (StatusCode::INTERNAL_SERVER_ERROR, "internal_error");
-        HubResponse::problem(status, kind, error.to_string())
+        HubResponse::error_with_status(status, kind, error.to_string())
     })
 }
 
 /// Handles the requests for node records, the fleet and notification problems, which do not involve
 /// a lock slot.
-async fn handle_fleet_request(
-    handler: &LockHandler,
+async fn handle_non_lock_request(
+    handler: &FleetLockRequestHandler,
     secrets: &ListenerSecrets,
     read_timeout: Duration,
     request: Request<Incoming>,
 ) -> Result<HubResponse, HubResponse> {
-    validate_head(secrets, &request)?;
+    validate_method_and_headers(secrets, &request)?;
     let (head, rest) = request.into_parts();
-    let body = read_body(read_timeout, rest).await?;
+    let body = read_request_body(read_timeout, rest).await?;
     Ok(match head.uri.path() {
-        NODE_PATH => handler.handle_node_record(&body).await,
-        FLEET_PATH => handler.handle_fleet(secrets).await,
+        HUB_NODE_RECORD_URL_PATH => handler.store_or_delete_node_record(&body).await,
+        HUB_FLEET_URL_PATH => handler.respond_with_fleet(secrets).await,
         _ => handler.handle_notification_problems().await,
     })
 }
 
 fn bad_request(kind: &str, value: String) -> HubResponse {
-    HubResponse::problem(StatusCode::BAD_REQUEST, kind, value)
+    HubResponse::error_with_status(StatusCode::BAD_REQUEST, kind, value)
 }
 
 /// Checks the request's method, bearer token and FleetLock header.
-fn validate_head(
+fn validate_method_and_headers(
     secrets: &ListenerSecrets,
     request: &Request<Incoming>,
 ) -> Result<(), HubResponse> {
@@ -126,7 +128,11 @@ fn validate_head(
         request.headers().get(AUTHORIZATION).map(hyper::header::HeaderValue::as_bytes);
     if !secrets.is_authorized(authorization) {
         let value = "this server requires a token: Authorization: Bearer …";
-        return Err(HubResponse::problem(StatusCode::UNAUTHORIZED, "unauthorized", value));
+        return Err(HubResponse::error_with_status(
+            StatusCode::UNAUTHORIZED,
+            "unauthorized",
+            value,
+        ));
     }
     let header = request.headers().get(PROTOCOL_HEADER);
     if header.is_none_or(|value| value.as_bytes() != PROTOCOL_HEADER_VALUE.as_bytes()) {
@@ -143,15 +149,16 @@ async fn parse_lock_request(
     secrets: &ListenerSecrets,
     read_timeout: Duration,
     request: Request<Incoming>,
-) -> Result<(HubClient, GroupRequest), HubResponse> {
-    validate_head(secrets, &request)?;
+) -> Result<(FleetLockClientIdentity, QueryOrChangeGroupRequest), HubResponse> {
+    validate_method_and_headers(secrets, &request)?;
     let optional_header = |name: &str| {
         let value = request.headers().get(name).and_then(|value| value.to_str().ok());
-        value.unwrap_or_default().chars().take(MAX_ID_BYTES).collect::<String>()
+        value.unwrap_or_default().chars().take(MAX_CLIENT_ID_BYTES).collect::<String>()
     };
-    let (nonce, name) = (optional_header(NONCE_HEADER), optional_header(NAME_HEADER));
-    let body = read_body(read_timeout, request.into_body()).await?;
-    let request: GroupRequest = serde_json::from_slice(&body).map_err(|error| {
+    let (nonce, name) =
+        (optional_header(CLIENT_NONCE_HEADER), optional_header(CLIENT_HOST_NAME_HEADER));
+    let body = read_request_body(read_timeout, request.into_body()).await?;
+    let request: QueryOrChangeGroupRequest = serde_json::from_slice(&body).map_err(|error| {
         bad_request(
             "invalid_body",
             format!("the body is not {{\"client_params\":{{\"id\",\"group\"}}}}: {error}"),
@@ -159,29 +166,32 @@ async fn parse_lock_request(
     })?;
     match request.client_params.validation_error() {
         Some(mistake) => Err(bad_request("invalid_client_params", mistake.to_string())),
-        None => Ok((HubClient { params: request.client_params.clone(), nonce, name }, request)),
+        None => Ok((
+            FleetLockClientIdentity { params: request.client_params.clone(), nonce, name },
+            request,
+        )),
     }
 }
 
-async fn read_body(read_timeout: Duration, body: Incoming) -> Result<Bytes, HubResponse> {
+async fn read_request_body(read_timeout: Duration, body: Incoming) -> Result<Bytes, HubResponse> {
     let too_large = || {
-        let value = format!("the body has more than {MAX_BODY_BYTES} bytes");
-        HubResponse::problem(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", value)
+        let value = format!("the body has more than {MAX_REQUEST_BODY_BYTES} bytes");
+        HubResponse::error_with_status(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", value)
     };
-    if body.size_hint().lower() > MAX_BODY_BYTES as u64 {
+    if body.size_hint().lower() > MAX_REQUEST_BODY_BYTES as u64 {
         return Err(too_large());
     }
-    match timeout(read_timeout, Limited::new(body, MAX_BODY_BYTES).collect()).await {
+    match timeout(read_timeout, Limited::new(body, MAX_REQUEST_BODY_BYTES).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => {
             let value = format!("the body cannot be read: {error}");
-            Err(HubResponse::problem(StatusCode::BAD_REQUEST, "invalid_body", value))
+            Err(HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", value))
         }
         Err(_) => {
-            let limit = duration(read_timeout, Precision::Exact);
+            let limit = format_duration(read_timeout, DurationPrecision::Exact);
             let value = format!("the body did not arrive within {limit}");
-            Err(HubResponse::problem(StatusCode::REQUEST_TIMEOUT, "slow_body", value))
+            Err(HubResponse::error_with_status(StatusCode::REQUEST_TIMEOUT, "slow_body", value))
         }
     }
 }

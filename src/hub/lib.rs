@@ -21,48 +21,54 @@ mod secrets;
 mod server;
 mod view;
 
-pub use self::{handler::LockHandler, queue_policy::QueuePolicy};
+pub use self::{handler::FleetLockRequestHandler, queue_policy::QueueTimingPolicy};
 pub use secrets::{ListenerSecrets, SecretsError};
 pub use server::{HubServer, ListenerService, ServerLimits};
-pub use view::FleetViewer;
+pub use view::CachedFleetReader;
 
 use std::collections::BTreeMap;
 
-use lockkeeper_config::hub::{HubSettings, HubStoreKind};
-use lockkeeper_core::lock::change::{AdminOp, SemaphoreChange};
+use lockkeeper_config::hub::{HubLockStoreKind, HubSettings};
+use lockkeeper_core::lock::change::{SemaphoreAdminOp, SemaphoreChange};
 use lockkeeper_lock::{
-    SlotStore, StoreError,
-    etcd::{EtcdAccess, EtcdStore},
+    LockStoreError, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use tracing::info;
 
 /// Opens the lock store that the configuration names. For the embedded store, this also applies the
 /// configured number of slots per group, and fails if the database cannot be opened or written.
-pub async fn open_store(hub: &HubSettings) -> Result<SlotStore, StoreError> {
+pub async fn open_configured_lock_store(hub: &HubSettings) -> Result<SlotStore, LockStoreError> {
     let store = match hub.store {
-        HubStoreKind::Etcd => {
-            SlotStore::Etcd(EtcdStore::new(&EtcdAccess::from(&hub.etcd), &hub.etcd.prefix))
-        }
-        HubStoreKind::Embedded => {
-            let initial_ttl = QueuePolicy::from_config(hub).initial_ttl();
-            SlotStore::Local(database::open(&hub.embedded_path, initial_ttl)?)
+        HubLockStoreKind::Etcd => SlotStore::Etcd(EtcdStore::new(
+            &EtcdConnectionSettings::from(&hub.etcd),
+            &hub.etcd.prefix,
+        )),
+        HubLockStoreKind::Embedded => {
+            let initial_ttl = QueueTimingPolicy::from_config(hub).initial_ticket_ttl();
+            SlotStore::Local(database::open_embedded_lock_store(&hub.embedded_path, initial_ttl)?)
         }
     };
-    if hub.store == HubStoreKind::Embedded {
-        apply_group_sizes(&store, hub).await?;
+    if hub.store == HubLockStoreKind::Embedded {
+        apply_configured_slot_counts(&store, hub).await?;
     }
     Ok(store)
 }
 
 /// Sets each group's number of slots as configured. A group that the configuration does not list
 /// gets one slot, even if an earlier configuration gave it more.
-async fn apply_group_sizes(store: &SlotStore, hub: &HubSettings) -> Result<(), StoreError> {
+async fn apply_configured_slot_counts(
+    store: &SlotStore,
+    hub: &HubSettings,
+) -> Result<(), LockStoreError> {
     let mut groups: BTreeMap<String, u32> =
-        store.groups().await?.into_iter().map(|group| (group, 1)).collect();
+        store.group_names().await?.into_iter().map(|group| (group, 1)).collect();
     groups.extend(hub.groups.clone());
     for (group, slots) in groups {
-        let (op, by) = (AdminOp::SetMax(slots), "the hub's configuration".to_owned());
-        store.apply_change(&group, &SemaphoreChange { op, by, reason: String::new() }).await?;
+        let (op, by) = (SemaphoreAdminOp::SetMax(slots), "the hub's configuration".to_owned());
+        store
+            .apply_semaphore_change(&group, &SemaphoreChange { op, by, reason: String::new() })
+            .await?;
         info!(group, slots, "set the group's number of slots");
     }
     Ok(())

@@ -9,19 +9,19 @@ use std::{collections::BTreeMap, time::Duration};
 use lockkeeper_lock::fleetlock::wire::ClientParams;
 use tokio::time::Instant;
 
-use super::queue_policy::QueuePolicy;
+use super::queue_policy::QueueTimingPolicy;
 
 /// For each client, the time of its last poll and its longest interval between two polls.
 #[derive(Debug, Default)]
-pub(super) struct PollIntervals(BTreeMap<ClientParams, (Instant, Duration)>);
+pub(super) struct ClientPollIntervals(BTreeMap<ClientParams, (Instant, Duration)>);
 
-impl PollIntervals {
+impl ClientPollIntervals {
     /// Records a poll by `client` at `now`, and returns how long its queue ticket stays valid.
     pub(super) fn record_poll(
         &mut self,
         client: &ClientParams,
         now: Instant,
-        policy: &QueuePolicy,
+        policy: &QueueTimingPolicy,
     ) -> Duration {
         self.0.retain(|_, (last, _)| now.duration_since(*last) < policy.ticket_ttl);
         let interval = match self.0.get(client) {
@@ -29,7 +29,7 @@ impl PollIntervals {
             None => Duration::ZERO,
         };
         self.0.insert(client.clone(), (now, interval));
-        interval.saturating_mul(2).clamp(policy.initial_ttl(), policy.ticket_ttl)
+        interval.saturating_mul(2).clamp(policy.initial_ticket_ttl(), policy.ticket_ttl)
     }
 }
 
@@ -37,7 +37,7 @@ impl PollIntervals {
 mod tests {
     use super::*;
 
-    const TEST_POLICY: QueuePolicy = QueuePolicy {
+    const TEST_POLICY: QueueTimingPolicy = QueueTimingPolicy {
         ticket_ttl: Duration::from_secs(660),
         settle: Duration::ZERO,
         retry_after: Duration::from_secs(10),
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn ticket_lasts_twice_the_poll_interval_and_briefly_for_new_clients() {
-        let (mut intervals, start) = (PollIntervals::default(), Instant::now());
+        let (mut intervals, start) = (ClientPollIntervals::default(), Instant::now());
         let client = |id: &str| ClientParams { id: id.to_owned(), group: "g".to_owned() };
         let mut poll = |id: &str, at: u64| {
             intervals

@@ -6,32 +6,36 @@ use std::sync::Arc;
 use hyper::StatusCode;
 use lockkeeper_core::{
     fleet::record::RelayedRecord,
-    lock::semaphore::{MAX_GROUPS_PER_NODE, is_group_name},
+    lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::fleetlock::wire::{MAX_ID_BYTES, NodeRequest, NodeResponse};
+use lockkeeper_lock::fleetlock::wire::{
+    MAX_CLIENT_ID_BYTES, PublishNodeRecordRequest, PublishNodeRecordResponse,
+};
 use lockkeeper_notify as notify;
 
 use super::{
-    handler::{LockHandler, store_error_response},
+    handler::{FleetLockRequestHandler, store_error_response},
     response::HubResponse,
     secrets::ListenerSecrets,
 };
 
-impl LockHandler {
+impl FleetLockRequestHandler {
     /// Stores the node record in `body`, or deletes the stored one if the request has no record.
-    pub(super) async fn handle_node_record(&self, body: &[u8]) -> HubResponse {
-        let bad = |why: String| HubResponse::problem(StatusCode::BAD_REQUEST, "invalid_body", why);
-        let NodeRequest { id, mut record } = match serde_json::from_slice(body) {
+    pub(super) async fn store_or_delete_node_record(&self, body: &[u8]) -> HubResponse {
+        let bad = |why: String| {
+            HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why)
+        };
+        let PublishNodeRecordRequest { id, mut record } = match serde_json::from_slice(body) {
             Ok(request) => request,
             Err(error) => return bad(format!("the body is not {{\"id\",\"record\"}}: {error}")),
         };
-        if !(1..=MAX_ID_BYTES).contains(&id.len()) {
-            return bad(format!("id must have 1 to {MAX_ID_BYTES} bytes"));
+        if !(1..=MAX_CLIENT_ID_BYTES).contains(&id.len()) {
+            return bad(format!("id must have 1 to {MAX_CLIENT_ID_BYTES} bytes"));
         }
         if let Some(report) = record.as_mut().and_then(|record| record.report.as_mut()) {
             if report.groups.len() > MAX_GROUPS_PER_NODE
-                || !report.groups.iter().all(|group| is_group_name(group))
+                || !report.groups.iter().all(|group| is_valid_lock_group_name(group))
             {
                 return bad(format!(
                     "groups must be at most {MAX_GROUPS_PER_NODE} valid group names"
@@ -45,7 +49,7 @@ impl LockHandler {
                 self.store
                     .store_client_record(RelayedRecord {
                         node: id,
-                        received_at: clock::wall(),
+                        received_at: clock::wall_clock_now(),
                         record: Arc::new(record),
                     })
                     .await
@@ -55,7 +59,7 @@ impl LockHandler {
         stored.map_or_else(
             |error| store_error_response(&error),
             |duplicates| {
-                HubResponse::json(&NodeResponse {
+                HubResponse::ok_with_json(&PublishNodeRecordResponse {
                     sends_messages: self.outbox.is_some(),
                     duplicates,
                 })
@@ -65,15 +69,15 @@ impl LockHandler {
 
     /// Responds with the whole fleet. This reveals which machines lack which updates, so only
     /// authenticated clients get it.
-    pub(super) async fn handle_fleet(&self, secrets: &ListenerSecrets) -> HubResponse {
+    pub(super) async fn respond_with_fleet(&self, secrets: &ListenerSecrets) -> HubResponse {
         if !secrets.requires_authentication() {
             let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
-            return HubResponse::problem(StatusCode::FORBIDDEN, "not_for_clients", why);
+            return HubResponse::error_with_status(StatusCode::FORBIDDEN, "not_for_clients", why);
         }
-        self.store
-            .fleet()
-            .await
-            .map_or_else(|error| store_error_response(&error), |fleet| HubResponse::json(&fleet))
+        self.store.read_fleet().await.map_or_else(
+            |error| store_error_response(&error),
+            |fleet| HubResponse::ok_with_json(&fleet),
+        )
     }
 
     /// Responds with the reasons why notifications cannot be delivered.
@@ -81,7 +85,7 @@ impl LockHandler {
         let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await;
         problems.map_or_else(
             |error| store_error_response(&error),
-            |problems| HubResponse::json(&problems),
+            |problems| HubResponse::ok_with_json(&problems),
         )
     }
 }

@@ -8,11 +8,12 @@ use hyper::{
     body::Bytes,
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
-use lockkeeper_core::lock::semaphore::GroupView;
+use lockkeeper_core::lock::semaphore::LockGroupView;
 use lockkeeper_lock::{
-    FencingToken, StoreError,
+    FencingToken, LockStoreError,
     fleetlock::wire::{
-        FleetLockProblem, GroupResponse, HUB_HEADER, KIND_DUPLICATE_ID, TOKEN_HEADER,
+        FENCING_TOKEN_HEADER, FleetLockProblem, HUB_MARKER_HEADER, KIND_DUPLICATE_ID,
+        QueryOrChangeGroupResponse,
     },
 };
 
@@ -24,7 +25,7 @@ pub(super) enum HubResponse {
     /// The request succeeded, or there was nothing to do.
     Ok,
     /// The current state of a lock group.
-    Group(Box<GroupResponse>),
+    Group(Box<QueryOrChangeGroupResponse>),
     /// Any other JSON document, already serialized.
     Json(Bytes),
     /// The request was rejected or failed.
@@ -42,23 +43,27 @@ pub(super) struct ErrorResponse {
 
 impl HubResponse {
     /// Creates a successful response with a JSON body.
-    pub(super) fn json(document: &impl serde::Serialize) -> Self {
+    pub(super) fn ok_with_json(document: &impl serde::Serialize) -> Self {
         Self::Json(serde_json::to_vec(document).unwrap_or_default().into())
     }
 
     /// Creates an error response. `kind` and `value` are the code and the message in FleetLock's
     /// error body.
-    pub(super) fn problem(status: StatusCode, kind: &str, value: impl Into<String>) -> Self {
+    pub(super) fn error_with_status(
+        status: StatusCode,
+        kind: &str,
+        value: impl Into<String>,
+    ) -> Self {
         let problem = FleetLockProblem { kind: kind.to_owned(), value: value.into(), view: None };
         Self::Problem(Box::new(ErrorResponse { status, problem, retry_after: None, allow: None }))
     }
 
     /// Creates the response for a client that must wait for a slot. The status is 423 Locked,
     /// because neither the request nor the server is at fault.
-    pub(super) fn waiting(
+    pub(super) fn must_wait_for_slot(
         kind: &str,
         value: String,
-        view: GroupView,
+        view: LockGroupView,
         poll_interval: Option<Duration>,
     ) -> Self {
         let problem = FleetLockProblem { kind: kind.to_owned(), value, view: Some(view) };
@@ -73,7 +78,7 @@ impl HubResponse {
 
     /// Creates the 409 Conflict response for a node id whose slot another installation holds.
     /// `view` shows that holder.
-    pub(super) fn duplicate_node(value: String, view: GroupView) -> Self {
+    pub(super) fn duplicate_node(value: String, view: LockGroupView) -> Self {
         let problem =
             FleetLockProblem { kind: KIND_DUPLICATE_ID.to_owned(), value, view: Some(view) };
         let status = StatusCode::CONFLICT;
@@ -93,19 +98,19 @@ impl HubResponse {
     }
 
     /// Converts an error of the lock store into an error response.
-    pub(super) fn from_store_error(error: &StoreError) -> Self {
+    pub(super) fn from_store_error(error: &LockStoreError) -> Self {
         let (status, kind) = match error {
-            StoreError::Refused(_) => (StatusCode::CONFLICT, KIND_DUPLICATE_ID),
-            StoreError::Unreachable { .. } => {
+            LockStoreError::Refused(_) => (StatusCode::CONFLICT, KIND_DUPLICATE_ID),
+            LockStoreError::Unreachable { .. } => {
                 (StatusCode::SERVICE_UNAVAILABLE, "store_unreachable")
             }
-            StoreError::Unusable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "store_unusable"),
+            LockStoreError::Unusable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "store_unusable"),
         };
-        Self::problem(status, kind, error.to_string())
+        Self::error_with_status(status, kind, error.to_string())
     }
 
     /// Returns a short name for the kind of response, for the log.
-    pub(super) fn kind(&self) -> &str {
+    pub(super) fn kind_for_log(&self) -> &str {
         match self {
             Self::Granted(_) => "granted",
             Self::Ok | Self::Json(_) => "ok",
@@ -131,10 +136,10 @@ impl HubResponse {
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        headers.insert(HUB_HEADER, HeaderValue::from_static("1"));
+        headers.insert(HUB_MARKER_HEADER, HeaderValue::from_static("1"));
         match self {
             Self::Granted(token) => {
-                headers.insert(TOKEN_HEADER, HeaderValue::from(token));
+                headers.insert(FENCING_TOKEN_HEADER, HeaderValue::from(token));
             }
             Self::Ok => {}
             Self::Group(_) | Self::Json(_) => {

@@ -67,7 +67,7 @@ impl std::fmt::Debug for ListenerSecrets {
 
 impl ListenerSecrets {
     /// Loads the secrets of the FleetLock listener from the files that the configuration names.
-    pub fn load(hub: &HubSettings) -> Result<Self, SecretsError> {
+    pub fn load_for_fleetlock(hub: &HubSettings) -> Result<Self, SecretsError> {
         let tokens = hub.token_file.as_deref().map(read_tokens).transpose()?;
         let tls = hub.tls.as_ref().map(load_tls_acceptor).transpose()?;
         let ca_file = hub.tls.as_ref().and_then(|tls| tls.client_ca_file.as_deref());
@@ -78,7 +78,7 @@ impl ListenerSecrets {
     /// Loads the secrets of the web page's listener. A viewer's credentials must not allow taking a
     /// slot, so the tokens must differ from those in `lock`, and no client certificate is
     /// requested.
-    pub fn load_for_viewers(hub: &HubSettings, lock: &Self) -> Result<Self, SecretsError> {
+    pub fn load_for_web_page(hub: &HubSettings, lock: &Self) -> Result<Self, SecretsError> {
         let Some(view) = &hub.view else {
             // No page is configured, so reject every request.
             return Ok(Self { tokens: Some(Vec::new()), ..Self::default() });
@@ -154,7 +154,7 @@ fn constant_time_eq(token: &[u8], presented: &[u8]) -> bool {
 fn read_tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
     let invalid =
         |what: &str| SecretsError::InvalidContent { path: path.to_owned(), what: what.to_owned() };
-    let text = String::from_utf8(read_file(path)?).map_err(|_| invalid("is not text"))?;
+    let text = String::from_utf8(read_secret_file(path)?).map_err(|_| invalid("is not text"))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let tokens: Vec<String> = lines.map(str::to_owned).collect();
     if tokens.is_empty() {
@@ -191,10 +191,11 @@ fn load_tls_acceptor(files: &HubTlsSettings) -> Result<TlsAcceptor, SecretsError
         }
         None => builder.with_no_client_auth(),
     };
-    let key = PrivateKeyDer::from_pem_slice(&read_file(&files.key_file)?).map_err(|error| {
-        let what = format!("has no private key in PEM form ({error})");
-        SecretsError::InvalidContent { path: files.key_file.clone(), what }
-    })?;
+    let key =
+        PrivateKeyDer::from_pem_slice(&read_secret_file(&files.key_file)?).map_err(|error| {
+            let what = format!("has no private key in PEM form ({error})");
+            SecretsError::InvalidContent { path: files.key_file.clone(), what }
+        })?;
     let mut config =
         builder.with_single_cert(read_certificates(&files.cert_file)?, key).map_err(tls_error)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -203,7 +204,7 @@ fn load_tls_acceptor(files: &HubTlsSettings) -> Result<TlsAcceptor, SecretsError
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecretsError> {
     let invalid = |what: String| SecretsError::InvalidContent { path: path.to_owned(), what };
-    let text = read_file(path)?;
+    let text = read_secret_file(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     let found =
         found.map_err(|error| invalid(format!("has a certificate that is not PEM ({error})")))?;
@@ -213,7 +214,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Secret
     Ok(found)
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, SecretsError> {
+fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretsError> {
     fs::read(path).map_err(|source| SecretsError::Unreadable { path: path.to_owned(), source })
 }
 
@@ -221,7 +222,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>, SecretsError> {
 mod tests {
     use super::*;
 
-    fn with_tokens(tokens: &[&str]) -> ListenerSecrets {
+    fn sample_secrets_with_tokens(tokens: &[&str]) -> ListenerSecrets {
         ListenerSecrets {
             client_cas: Vec::new(),
             tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()),
@@ -231,7 +232,7 @@ mod tests {
 
     #[test]
     fn only_listed_tokens_are_authorized() {
-        let secrets = with_tokens(&["0123456789abcdef", "fedcba9876543210"]);
+        let secrets = sample_secrets_with_tokens(&["0123456789abcdef", "fedcba9876543210"]);
         for good in ["Bearer 0123456789abcdef", "bearer fedcba9876543210"] {
             assert!(secrets.is_authorized(Some(good.as_bytes())), "{good}");
         }

@@ -8,7 +8,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::graceful::GracefulShutdown,
 };
-use lockkeeper_core::text::{Precision, duration};
+use lockkeeper_core::text::{DurationPrecision, format_duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -18,10 +18,10 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
-    handler::LockHandler,
+    handler::FleetLockRequestHandler,
     http,
     secrets::ListenerSecrets,
-    view::{self, FleetViewer},
+    view::{self, CachedFleetReader},
 };
 
 /// The connection limit and timeouts of a hub listener.
@@ -50,19 +50,19 @@ impl Default for ServerLimits {
 #[derive(Clone, Debug)]
 pub enum ListenerService {
     /// The FleetLock API.
-    Lock(Arc<LockHandler>),
+    Lock(Arc<FleetLockRequestHandler>),
     /// The read-only web page and the fleet's metrics.
-    View(Arc<FleetViewer>),
+    View(Arc<CachedFleetReader>),
 }
 
-impl From<LockHandler> for ListenerService {
-    fn from(handler: LockHandler) -> Self {
+impl From<FleetLockRequestHandler> for ListenerService {
+    fn from(handler: FleetLockRequestHandler) -> Self {
         Self::Lock(Arc::new(handler))
     }
 }
 
-impl From<FleetViewer> for ListenerService {
-    fn from(viewer: FleetViewer) -> Self {
+impl From<CachedFleetReader> for ListenerService {
+    fn from(viewer: CachedFleetReader) -> Self {
         Self::View(Arc::new(viewer))
     }
 }
@@ -96,7 +96,7 @@ impl HubServer {
 
     /// Serves until `stop` completes, then stops accepting connections and lets requests in
     /// progress finish.
-    pub async fn run(self, stop: impl Future<Output = ()>) {
+    pub async fn serve_until_stopped(self, stop: impl Future<Output = ()>) {
         let permits = Arc::new(Semaphore::new(self.limits.max_connections));
         let graceful = GracefulShutdown::new();
         let mut stop = std::pin::pin!(stop);
@@ -156,7 +156,7 @@ impl HubServer {
                 Err(_) => {
                     debug!(
                         "TLS handshake timed out after {}",
-                        duration(read_timeout, Precision::Exact)
+                        format_duration(read_timeout, DurationPrecision::Exact)
                     );
                 }
             }
@@ -184,10 +184,12 @@ async fn serve_connection<S>(
             }
             Ok(match site {
                 ListenerService::Lock(handler) => {
-                    Box::pin(http::serve(handler, secrets, read_timeout, request)).await
+                    Box::pin(http::serve_fleetlock_request(handler, secrets, read_timeout, request))
+                        .await
                 }
                 ListenerService::View(viewer) => {
-                    Box::pin(view::serve(&viewer, &secrets, request.into_parts().0)).await
+                    Box::pin(view::serve_page_or_metrics(&viewer, &secrets, request.into_parts().0))
+                        .await
                 }
             })
         }

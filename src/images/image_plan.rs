@@ -4,41 +4,41 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::executor::{ApplyReport, RebootReport};
+use lockkeeper_api::executor::{InstallReport, RebootReport};
 use lockkeeper_boot::kexec;
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
-    error::chain,
-    images::{SlotName, SlotRecord, SlotState, TrialBootMethod},
+    error::format_error_chain,
+    images::{ImageSlotName, ImageSlotState, StagedImageRecord, TrialBootMethod},
     packages::plan::{Plan, PlanId, SystemImage},
     workloads::health::Evidence,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError,
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_systemd::{
     Systemd, SystemdError,
     login::LogindRebootResponse,
     own_unit::{ExecutorUnit, ExecutorUnitError},
     scripts::ScriptFailure,
-    this_boot::BootError,
+    this_boot::CurrentBootIdError,
 };
 use zbus::Connection;
 
-use crate::slots::{ImageLocation, ImageSlotError, ImageSlotRefusal, ImageSlots};
+use crate::slots::{ImageSlotError, ImageSlotRefusal, ImageSlots, SlotHoldingImage};
 
 /// The transient unit in which the update cycle modifies slots.
-const SLOTS_UNIT: &str = "lockkeeper-slots.service";
+const SLOTS_TRANSIENT_UNIT_NAME: &str = "lockkeeper-slots.service";
 /// Long enough to read a whole image back from disk.
 const SLOTS_UNIT_TIMEOUT: Duration = Duration::from_secs(550);
 
 /// An operation on an image that runs in the transient unit, as `lockkeeper-executor slots COMMAND
 /// SHA256`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TrialCommand {
-    /// Arms the image's slot for a trial boot ([`ImageSlots::arm_image`]).
+pub enum ImageTrialCommand {
+    /// Arms the image's slot for a trial boot ([`ImageSlots::arm_image_for_trial_boot`]).
     Arm,
     /// Cancels a trial boot that has not started ([`ImageSlots::cancel_trial`]).
     Cancel,
@@ -46,11 +46,11 @@ pub enum TrialCommand {
     Confirm,
     /// Makes the next boot return to the previous system ([`ImageSlots::roll_back_image`]).
     RollBack,
-    /// Allows a failed image to be tried again ([`ImageSlots::allow_image`]).
+    /// Allows a failed image to be tried again ([`ImageSlots::allow_retry_of_failed_image`]).
     Allow,
 }
 
-impl TrialCommand {
+impl ImageTrialCommand {
     const ALL: [Self; 5] = [Self::Arm, Self::Cancel, Self::Confirm, Self::RollBack, Self::Allow];
 
     const fn as_str(self) -> &'static str {
@@ -77,18 +77,20 @@ impl TrialCommand {
         let verify = settings.verify;
         let slots = ImageSlots::new(settings.slots);
         if matches!(self, Self::Cancel | Self::RollBack) {
-            slots.unload_kexec(Some(image)).await?;
+            slots.unload_kexec_and_cancel_trial(Some(image)).await?;
         }
         match self {
             Self::Arm => {
-                let message =
-                    slots.arm_image(image, verify.grace + verify.timeout + verify.settle)?;
-                Ok(slots.load_for_kexec().await?.unwrap_or(message))
+                let message = slots.arm_image_for_trial_boot(
+                    image,
+                    verify.grace + verify.timeout + verify.settle,
+                )?;
+                Ok(slots.load_armed_kernel_for_kexec().await?.unwrap_or(message))
             }
             Self::Cancel => slots.cancel_trial(image),
             Self::Confirm => slots.confirm_image(image),
             Self::RollBack => slots.roll_back_image(image),
-            Self::Allow => slots.allow_image(image),
+            Self::Allow => slots.allow_retry_of_failed_image(image),
         }
     }
 }
@@ -106,12 +108,12 @@ pub enum ImagePlanError {
     Systemd(#[from] SystemdError),
     /// The current boot id could not be determined.
     #[error(transparent)]
-    Boot(#[from] BootError),
+    Boot(#[from] CurrentBootIdError),
     /// The transient unit that modifies slots could not be run.
     #[error(transparent)]
     Unit(#[from] ExecutorUnitError),
     /// The transient unit that modifies slots ran and reported a failure.
-    #[error("{SLOTS_UNIT} {0}")]
+    #[error("{SLOTS_TRANSIENT_UNIT_NAME} {0}")]
     UnitFailed(ScriptFailure),
     /// The image to be confirmed is not the running system.
     #[error("image {0} is not running")]
@@ -122,14 +124,14 @@ pub enum ImagePlanError {
 /// machine.
 #[derive(Debug)]
 pub struct ImagePlan<'a> {
-    layout: &'a Layout,
+    layout: &'a SystemPathLayout,
     id: &'a PlanId,
     image: SystemImage,
 }
 
 /// Returns a plan for the image that an administrator has offered to the update cycle, if any.
-pub fn offered_plan(layout: &Layout) -> Result<Option<Plan>, ImageSlotError> {
-    let to_plan = |(_, record): (SlotName, SlotRecord)| {
+pub fn plan_for_offered_image(layout: &SystemPathLayout) -> Result<Option<Plan>, ImageSlotError> {
+    let to_plan = |(_, record): (ImageSlotName, StagedImageRecord)| {
         let (version, sha256, size) = (record.version, record.image, record.size);
         Plan::from_image(SystemImage { version, sha256, size })
     };
@@ -137,7 +139,9 @@ pub fn offered_plan(layout: &Layout) -> Result<Option<Plan>, ImageSlotError> {
 }
 
 /// Returns a refusal if a package update must not start because an image slot is armed or on trial.
-pub fn package_update_blocker(layout: &Layout) -> Result<Option<ImageSlotRefusal>, ImageSlotError> {
+pub fn trial_blocking_package_update(
+    layout: &SystemPathLayout,
+) -> Result<Option<ImageSlotRefusal>, ImageSlotError> {
     let trial = ImageSlots::for_inspection(layout).slot_on_trial()?;
     Ok(trial.map(|(slot, state)| ImageSlotRefusal::PackagesDuringTrial { slot, state }))
 }
@@ -145,15 +149,18 @@ pub fn package_update_blocker(layout: &Layout) -> Result<Option<ImageSlotRefusal
 /// Returns a refusal if an ordinary reboot must wait because an image slot is armed or on trial:
 /// the administrator who armed a slot also boots and confirms it. The reboot that rolls an image
 /// back is allowed.
-pub fn reboot_blocker(layout: &Layout) -> Result<Option<ImageSlotRefusal>, ImageSlotError> {
+pub fn trial_blocking_reboot(
+    layout: &SystemPathLayout,
+) -> Result<Option<ImageSlotRefusal>, ImageSlotError> {
     let trial = ImageSlots::for_inspection(layout).slot_on_trial()?;
-    let trial = trial.filter(|_| !matches!(reboot_evidence(layout), Evidence::Yes { .. }));
+    let trial =
+        trial.filter(|_| !matches!(pending_rollback_reboot_evidence(layout), Evidence::Yes { .. }));
     Ok(trial.map(|(slot, state)| ImageSlotRefusal::RebootDuringTrial { slot, state }))
 }
 
 /// Reports that a reboot is needed if an image that is being rolled back is still running.
 #[must_use]
-pub fn reboot_evidence(layout: &Layout) -> Evidence {
+pub fn pending_rollback_reboot_evidence(layout: &SystemPathLayout) -> Evidence {
     match plan_awaiting_rollback_reboot(layout) {
         Ok(None) => Evidence::No,
         Ok(Some(id)) => Evidence::Yes {
@@ -162,15 +169,17 @@ pub fn reboot_evidence(layout: &Layout) -> Evidence {
                 id.short()
             )],
         },
-        Err(error) => Evidence::Unknown { why: chain(&error) },
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     }
 }
 
 /// Returns the plan whose image is still running although its rollback has started.
-fn plan_awaiting_rollback_reboot(layout: &Layout) -> Result<Option<PlanId>, ImagePlanError> {
+fn plan_awaiting_rollback_reboot(
+    layout: &SystemPathLayout,
+) -> Result<Option<PlanId>, ImagePlanError> {
     for id in plans::list_image_plans(layout)? {
         if plans::has_rollback_started(layout, &id)?
-            && let Some(image) = plans::load(layout, &id)?.image
+            && let Some(image) = plans::load_stored_plan(layout, &id)?.image
             && ImageSlots::for_inspection(layout)
                 .locate_image(&image.sha256)?
                 .is_some_and(|location| location.is_running)
@@ -183,34 +192,37 @@ fn plan_awaiting_rollback_reboot(layout: &Layout) -> Result<Option<PlanId>, Imag
 
 impl<'a> ImagePlan<'a> {
     /// Loads an image plan. Returns `None` for a package plan or an unknown id.
-    pub fn load(layout: &'a Layout, id: &'a PlanId) -> Result<Option<Self>, PackageError> {
+    pub fn load(
+        layout: &'a SystemPathLayout,
+        id: &'a PlanId,
+    ) -> Result<Option<Self>, PackageError> {
         if !layout.image_plans_dir().join(id.as_str()).is_dir() {
             return Ok(None);
         }
-        let image = plans::load(layout, id)?.image;
+        let image = plans::load_stored_plan(layout, id)?.image;
         Ok(image.map(|image| Self { layout, id, image: *image }))
     }
 
-    fn locate(&self) -> Result<Option<ImageLocation>, ImageSlotError> {
+    fn find_image_slot_and_state(&self) -> Result<Option<SlotHoldingImage>, ImageSlotError> {
         ImageSlots::for_inspection(self.layout).locate_image(&self.image.sha256)
     }
 
     /// Returns the slot that holds the plan's image.
-    pub fn slot(&self) -> Result<Option<SlotName>, ImageSlotError> {
-        Ok(self.locate()?.map(|location| location.name))
+    pub fn slot_holding_image(&self) -> Result<Option<ImageSlotName>, ImageSlotError> {
+        Ok(self.find_image_slot_and_state()?.map(|location| location.name))
     }
 
-    fn is_running(&self) -> Result<bool, ImageSlotError> {
-        Ok(self.locate()?.is_some_and(|location| location.is_running))
+    fn is_image_running(&self) -> Result<bool, ImageSlotError> {
+        Ok(self.find_image_slot_and_state()?.is_some_and(|location| location.is_running))
     }
 
-    async fn run_in_unit(
+    async fn run_in_transient_unit(
         &self,
         bus: &Connection,
-        command: TrialCommand,
+        command: ImageTrialCommand,
     ) -> Result<(), ImagePlanError> {
         let unit = ExecutorUnit {
-            unit: SLOTS_UNIT,
+            unit: SLOTS_TRANSIENT_UNIT_NAME,
             description: "lockkeeper: modifying image slots",
             arguments: &["slots", command.as_str(), &self.image.sha256],
             limit: SLOTS_UNIT_TIMEOUT,
@@ -225,37 +237,37 @@ impl<'a> ImagePlan<'a> {
 
     /// Returns the reason why the image cannot be booted on trial, if any. A trial that has already
     /// started is never refused.
-    pub fn trial_blocker(&self) -> Result<Option<ImageSlotRefusal>, ImagePlanError> {
+    pub fn find_trial_boot_refusal(&self) -> Result<Option<ImageSlotRefusal>, ImagePlanError> {
         let layout = self.layout;
-        if plans::is_under_way(layout, self.id)? {
+        if plans::is_transaction_under_way(layout, self.id)? {
             return Ok(None);
         }
-        if plans::result(layout, self.id, Direction::Apply)?.is_some()
+        if plans::load_transaction_outcome(layout, self.id, TransactionDirection::Apply)?.is_some()
             || plans::has_rollback_started(layout, self.id)?
         {
             return Ok(Some(ImageSlotRefusal::AlreadyTried(self.id.clone())));
         }
-        if plans::release_source(layout, self.id)?.is_none()
-            && !ImageSlots::for_inspection(layout).is_offered(&self.image.sha256)?
+        if plans::load_plan_channel_release(layout, self.id)?.is_none()
+            && !ImageSlots::for_inspection(layout).is_offered_to_update_cycle(&self.image.sha256)?
         {
             return Ok(Some(ImageSlotRefusal::NotOffered));
         }
-        if kexec::replaces_all_reboots(layout) {
+        if kexec::kexec_replaces_all_reboots(layout) {
             return Ok(Some(ImageSlotRefusal::KexecReplacesReboots));
         }
-        Ok(ImageSlots::for_inspection(layout).trial_blocker(&self.image.sha256)?)
+        Ok(ImageSlots::for_inspection(layout).find_trial_boot_refusal(&self.image.sha256)?)
     }
 
     /// Checks that the image is in a slot and may be booted on trial. Earlier results are cleared,
     /// because staging an image again is a request to retry it.
-    pub fn stage(&self) -> Result<(), ImagePlanError> {
+    pub fn prepare_for_trial_boot(&self) -> Result<(), ImagePlanError> {
         let layout = self.layout;
-        if plans::is_under_way(layout, self.id)? {
+        if plans::is_transaction_under_way(layout, self.id)? {
             return Err(PackageError::Busy(self.id.clone()).into());
         }
-        plans::clear_result(layout, self.id, Direction::Apply)?;
-        plans::clear_result(layout, self.id, Direction::Rollback)?;
-        match self.trial_blocker()? {
+        plans::clear_transaction_outcome(layout, self.id, TransactionDirection::Apply)?;
+        plans::clear_transaction_outcome(layout, self.id, TransactionDirection::Rollback)?;
+        match self.find_trial_boot_refusal()? {
             None => Ok(plans::prune_image_plans(layout, self.id)?),
             Some(why) => Err(ImageSlotError::Refused(why).into()),
         }
@@ -266,7 +278,7 @@ impl<'a> ImagePlan<'a> {
     ///
     /// # Errors
     /// If a step fails; the reboot may already be in progress.
-    pub async fn reboot(
+    pub async fn arm_slot_and_reboot(
         &self,
         bus: &Connection,
         systemd: &Systemd,
@@ -275,12 +287,12 @@ impl<'a> ImagePlan<'a> {
         if systemd.current_boot_id().await?.0 != boot_id {
             return Ok(RebootReport::AlreadyHappened);
         }
-        if let Err(error) = self.run_in_unit(bus, TrialCommand::Arm).await {
+        if let Err(error) = self.run_in_transient_unit(bus, ImageTrialCommand::Arm).await {
             self.cancel_trial(bus).await?;
-            return Ok(RebootReport::NotReady { reason: chain(&error) });
+            return Ok(RebootReport::NotReady { reason: format_error_chain(&error) });
         }
         // From now on, the outcome of the next boot counts as the outcome of the trial.
-        plans::set_attempts(self.layout, self.id, Direction::Apply, 1)?;
+        plans::store_transaction_attempts(self.layout, self.id, TransactionDirection::Apply, 1)?;
         let response = match ImageSlots::for_inspection(self.layout).trial_boot_method()? {
             TrialBootMethod::BootLoader => systemd.reboot().await,
             TrialBootMethod::Kexec => systemd.reboot_by_kexec().await,
@@ -299,57 +311,62 @@ impl<'a> ImagePlan<'a> {
     }
 
     async fn cancel_trial(&self, bus: &Connection) -> Result<(), ImagePlanError> {
-        self.run_in_unit(bus, TrialCommand::Cancel).await?;
-        Ok(plans::clear_result(self.layout, self.id, Direction::Apply)?)
+        self.run_in_transient_unit(bus, ImageTrialCommand::Cancel).await?;
+        Ok(plans::clear_transaction_outcome(self.layout, self.id, TransactionDirection::Apply)?)
     }
 
     /// Returns the outcome of the trial boot. Called again after every boot until the image is
     /// confirmed.
-    pub async fn finish(&self, bus: &Connection) -> Result<ApplyReport, ImagePlanError> {
-        if let Some(report) = self.trial_outcome()? {
+    pub async fn finish_trial_boot(
+        &self,
+        bus: &Connection,
+    ) -> Result<InstallReport, ImagePlanError> {
+        if let Some(report) = self.determine_trial_outcome()? {
             return Ok(report);
         }
         // Interrupted before the slot was armed, so no attempt was used up and the trial can be
         // repeated.
         self.cancel_trial(bus).await?;
         let reason = "the machine was rebooted before the boot loader was set to start the slot";
-        Ok(ApplyReport::Refused { reason: reason.to_owned() })
+        Ok(InstallReport::Refused { reason: reason.to_owned() })
     }
 
     /// Determines and records the outcome of the trial boot; `None` if no trial took place.
-    fn trial_outcome(&self) -> Result<Option<ApplyReport>, ImagePlanError> {
+    fn determine_trial_outcome(&self) -> Result<Option<InstallReport>, ImagePlanError> {
         let layout = self.layout;
-        let location = self.locate()?;
+        let location = self.find_image_slot_and_state()?;
         if location.as_ref().is_some_and(|location| location.is_running) {
-            return Ok(Some(ApplyReport::Applied));
+            return Ok(Some(InstallReport::Applied));
         }
         if let Some(TransactionOutcome::Failed { reason }) =
-            plans::result(layout, self.id, Direction::Apply)?
+            plans::load_transaction_outcome(layout, self.id, TransactionDirection::Apply)?
         {
-            return Ok(Some(ApplyReport::Failed { reason, confined_to_packages: false }));
+            return Ok(Some(InstallReport::Failed { reason, confined_to_packages: false }));
         }
         let started = location.as_ref().is_some_and(|location| location.trial_started);
-        if plans::attempts(layout, self.id, Direction::Apply)? == 0 && !started {
+        if plans::load_transaction_attempts(layout, self.id, TransactionDirection::Apply)? == 0
+            && !started
+        {
             return Ok(None);
         }
         let reason = format!(
             "image {} failed its trial boot: {}",
             self.image.version,
-            describe_fallback(location)
+            describe_why_image_not_running(location)
         );
-        plans::set_attempts(layout, self.id, Direction::Apply, 1)?;
+        plans::store_transaction_attempts(layout, self.id, TransactionDirection::Apply, 1)?;
         let failed = TransactionOutcome::Failed { reason: reason.clone() };
-        plans::set_result(layout, self.id, Direction::Apply, &failed)?;
-        Ok(Some(ApplyReport::Failed { reason, confined_to_packages: false }))
+        plans::store_transaction_outcome(layout, self.id, TransactionDirection::Apply, &failed)?;
+        Ok(Some(InstallReport::Failed { reason, confined_to_packages: false }))
     }
 
     /// Returns health problems if the image is running when it should not be, or the other way
     /// round.
-    pub fn health_problems(
+    pub fn running_image_mismatches(
         &self,
         expected: ExpectedPlanState,
     ) -> Result<Vec<String>, ImagePlanError> {
-        let is_running = self.is_running()?;
+        let is_running = self.is_image_running()?;
         let rolled_back = plans::has_rollback_started(self.layout, self.id)?;
         let version = &self.image.version;
         Ok(match (is_running, rolled_back) {
@@ -368,20 +385,20 @@ impl<'a> ImagePlan<'a> {
     ///
     /// # Errors
     /// If the image cannot be confirmed; the next boot then returns to the previous system.
-    pub async fn confirm(&self, bus: &Connection) -> Result<(), ImagePlanError> {
+    pub async fn confirm_as_boot_default(&self, bus: &Connection) -> Result<(), ImagePlanError> {
         let layout = self.layout;
         let has_failed = matches!(
-            plans::result(layout, self.id, Direction::Apply)?,
+            plans::load_transaction_outcome(layout, self.id, TransactionDirection::Apply)?,
             Some(TransactionOutcome::Failed { .. })
         );
         if !plans::has_rollback_started(layout, self.id)? {
-            match (self.is_running()?, has_failed) {
+            match (self.is_image_running()?, has_failed) {
                 (true, _) => {
-                    self.run_in_unit(bus, TrialCommand::Confirm).await?;
-                    plans::set_result(
+                    self.run_in_transient_unit(bus, ImageTrialCommand::Confirm).await?;
+                    plans::store_transaction_outcome(
                         layout,
                         self.id,
-                        Direction::Apply,
+                        TransactionDirection::Apply,
                         &TransactionOutcome::Complete,
                     )?;
                 }
@@ -390,14 +407,20 @@ impl<'a> ImagePlan<'a> {
                     return Err(ImagePlanError::NotRunning(self.image.version.clone()));
                 }
             }
-        } else if plans::result(layout, self.id, Direction::Rollback)?.is_none()
-            && !self.is_running()?
+        } else if plans::load_transaction_outcome(layout, self.id, TransactionDirection::Rollback)?
+            .is_none()
+            && !self.is_image_running()?
         {
-            plans::set_result(layout, self.id, Direction::Rollback, &TransactionOutcome::Complete)?;
+            plans::store_transaction_outcome(
+                layout,
+                self.id,
+                TransactionDirection::Rollback,
+                &TransactionOutcome::Complete,
+            )?;
         }
         // The default boot entry is settled, so a failed cleanup must not fail the confirmation.
         if let Err(error) = plans::prune_image_plans(layout, self.id) {
-            tracing::warn!("cannot remove obsolete image plans: {}", chain(&error));
+            tracing::warn!("cannot remove obsolete image plans: {}", format_error_chain(&error));
         }
         Ok(())
     }
@@ -405,36 +428,43 @@ impl<'a> ImagePlan<'a> {
     /// Rolls the image back: immediately if it is not running, otherwise with the next boot.
     pub async fn roll_back(&self, bus: &Connection) -> Result<(), ImagePlanError> {
         let layout = self.layout;
-        plans::set_attempts(layout, self.id, Direction::Rollback, 1)?;
-        if plans::result(layout, self.id, Direction::Apply)?.is_none() {
+        plans::store_transaction_attempts(layout, self.id, TransactionDirection::Rollback, 1)?;
+        if plans::load_transaction_outcome(layout, self.id, TransactionDirection::Apply)?.is_none()
+        {
             let reason = "it was rolled back".to_owned();
-            plans::set_result(
+            plans::store_transaction_outcome(
                 layout,
                 self.id,
-                Direction::Apply,
+                TransactionDirection::Apply,
                 &TransactionOutcome::Failed { reason },
             )?;
         }
-        self.run_in_unit(bus, TrialCommand::RollBack).await?;
+        self.run_in_transient_unit(bus, ImageTrialCommand::RollBack).await?;
         // The slot is already marked as failed, so the reboot must follow. If this write fails,
         // `confirm` records the result later.
-        if let Err(error) =
-            plans::set_result(layout, self.id, Direction::Rollback, &TransactionOutcome::Complete)
-        {
-            tracing::warn!("cannot record that the rollback is complete: {}", chain(&error));
+        if let Err(error) = plans::store_transaction_outcome(
+            layout,
+            self.id,
+            TransactionDirection::Rollback,
+            &TransactionOutcome::Complete,
+        ) {
+            tracing::warn!(
+                "cannot record that the rollback is complete: {}",
+                format_error_chain(&error)
+            );
         }
         Ok(())
     }
 
     /// Allows the image to be tried again after a failed trial.
     pub async fn allow_retry(&self, bus: &Connection) -> Result<(), ImagePlanError> {
-        self.run_in_unit(bus, TrialCommand::Allow).await
+        self.run_in_transient_unit(bus, ImageTrialCommand::Allow).await
     }
 }
 
-fn describe_fallback(location: Option<ImageLocation>) -> String {
+fn describe_why_image_not_running(location: Option<SlotHoldingImage>) -> String {
     match location.map(|location| location.state) {
-        Some(SlotState::Bad(why)) => why,
+        Some(ImageSlotState::Bad(why)) => why,
         Some(state) => format!("its slot is {}, and another system is running", state.name()),
         None => "its slot now holds a different image".to_owned(),
     }
@@ -448,120 +478,159 @@ mod tests {
     use crate::slots::fixture;
 
     /// Creates a test machine with an image in slot a, and a plan for that image.
-    fn machine() -> (fixture::SlotTestMachine, PlanId) {
+    fn sample_machine_with_image_plan() -> (fixture::SlotTestMachine, PlanId) {
         let lab = fixture::SlotTestMachine::new();
-        let sha256 = lab.stage(SlotName::A, "a");
+        let sha256 = lab.stage_fake_image(ImageSlotName::A, "a");
         let plan = Plan::from_image(SystemImage { version: "7".to_owned(), sha256, size: 1 });
         plans::store_plan(lab.layout(), &plan, "", None).unwrap();
-        lab.slots().offer(None).unwrap();
+        lab.slots().offer_to_update_cycle(None).unwrap();
         (lab, plan.id)
     }
 
-    fn load_plan<'a>(lab: &'a fixture::SlotTestMachine, id: &'a PlanId) -> ImagePlan<'a> {
+    fn load_test_image_plan<'a>(
+        lab: &'a fixture::SlotTestMachine,
+        id: &'a PlanId,
+    ) -> ImagePlan<'a> {
         ImagePlan::load(lab.layout(), id).unwrap().unwrap()
     }
 
-    fn describe(report: ApplyReport) -> String {
+    fn describe_apply_report(report: InstallReport) -> String {
         match report {
-            ApplyReport::Applied => "applied".to_owned(),
-            ApplyReport::Refused { reason } => format!("refused: {reason}"),
-            ApplyReport::Failed { reason, .. } => format!("failed: {reason}"),
+            InstallReport::Applied => "applied".to_owned(),
+            InstallReport::Refused { reason } => format!("refused: {reason}"),
+            InstallReport::Failed { reason, .. } => format!("failed: {reason}"),
         }
     }
 
     #[test]
     fn trial_outcome_follows_from_the_running_system_and_the_initrd_log() {
-        let (lab, id) = machine();
-        let plan = load_plan(&lab, &id);
-        plan.stage().unwrap();
-        assert!(plan.trial_outcome().unwrap().is_none());
-        plans::set_attempts(lab.layout(), &id, Direction::Apply, 1).unwrap();
+        let (lab, id) = sample_machine_with_image_plan();
+        let plan = load_test_image_plan(&lab, &id);
+        plan.prepare_for_trial_boot().unwrap();
+        assert!(plan.determine_trial_outcome().unwrap().is_none());
+        plans::store_transaction_attempts(lab.layout(), &id, TransactionDirection::Apply, 1)
+            .unwrap();
         assert!(plans::image_plan_under_way(lab.layout()).unwrap().is_some());
-        lab.slots().arm_image(&plan.image.sha256, Duration::ZERO).unwrap();
-        lab.boot_into(Some(SlotName::A));
-        assert_eq!(describe(plan.trial_outcome().unwrap().unwrap()), "applied");
-        assert!(plan.health_problems(ExpectedPlanState::Installed).unwrap().is_empty());
+        lab.slots().arm_image_for_trial_boot(&plan.image.sha256, Duration::ZERO).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
+        assert_eq!(
+            describe_apply_report(plan.determine_trial_outcome().unwrap().unwrap()),
+            "applied"
+        );
+        assert!(plan.running_image_mismatches(ExpectedPlanState::Installed).unwrap().is_empty());
         lab.boot_into(None);
         let why = "failed: image 7 failed its trial boot: it booted";
         assert!(
-            describe(plan.trial_outcome().unwrap().unwrap()).starts_with(why),
+            describe_apply_report(plan.determine_trial_outcome().unwrap().unwrap())
+                .starts_with(why),
             "{:?}",
-            plan.trial_outcome()
+            plan.determine_trial_outcome()
         );
         assert_eq!(
-            plan.health_problems(ExpectedPlanState::Installed).unwrap(),
+            plan.running_image_mismatches(ExpectedPlanState::Installed).unwrap(),
             ["image 7 is not running"]
         );
-        assert!(plan.health_problems(ExpectedPlanState::InstalledOrRolledBack).unwrap().is_empty());
-        assert!(plan.trial_blocker().unwrap().unwrap().to_string().contains("tried already"));
+        assert!(
+            plan.running_image_mismatches(ExpectedPlanState::InstalledOrRolledBack)
+                .unwrap()
+                .is_empty()
+        );
+        assert!(
+            plan.find_trial_boot_refusal().unwrap().unwrap().to_string().contains("tried already")
+        );
         assert!(plans::image_plan_under_way(lab.layout()).unwrap().is_none());
     }
 
     #[test]
     fn rolled_back_image_needs_a_reboot_while_it_runs() {
-        let (lab, id) = machine();
-        let plan = load_plan(&lab, &id);
-        lab.slots().arm_image(&plan.image.sha256, Duration::ZERO).unwrap();
-        lab.boot_into(Some(SlotName::A));
-        assert_eq!(reboot_evidence(lab.layout()), Evidence::No);
-        plans::set_attempts(lab.layout(), &id, Direction::Rollback, 1).unwrap();
-        assert!(matches!(reboot_evidence(lab.layout()), Evidence::Yes { .. }));
+        let (lab, id) = sample_machine_with_image_plan();
+        let plan = load_test_image_plan(&lab, &id);
+        lab.slots().arm_image_for_trial_boot(&plan.image.sha256, Duration::ZERO).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
+        assert_eq!(pending_rollback_reboot_evidence(lab.layout()), Evidence::No);
+        plans::store_transaction_attempts(lab.layout(), &id, TransactionDirection::Rollback, 1)
+            .unwrap();
+        assert!(matches!(pending_rollback_reboot_evidence(lab.layout()), Evidence::Yes { .. }));
         assert!(
-            plan.health_problems(ExpectedPlanState::InstalledOrRolledBack).unwrap()[0]
+            plan.running_image_mismatches(ExpectedPlanState::InstalledOrRolledBack).unwrap()[0]
                 .contains("has to reboot")
         );
-        assert!(reboot_blocker(lab.layout()).unwrap().is_none(), "the rollback reboot is allowed");
+        assert!(
+            trial_blocking_reboot(lab.layout()).unwrap().is_none(),
+            "the rollback reboot is allowed"
+        );
         lab.slots().roll_back_image(&plan.image.sha256).unwrap();
         lab.boot_into(None);
-        assert_eq!(reboot_evidence(lab.layout()), Evidence::No);
-        assert!(plan.health_problems(ExpectedPlanState::InstalledOrRolledBack).unwrap().is_empty());
-        plans::set_result(lab.layout(), &id, Direction::Rollback, &TransactionOutcome::Complete)
-            .unwrap();
+        assert_eq!(pending_rollback_reboot_evidence(lab.layout()), Evidence::No);
+        assert!(
+            plan.running_image_mismatches(ExpectedPlanState::InstalledOrRolledBack)
+                .unwrap()
+                .is_empty()
+        );
+        plans::store_transaction_outcome(
+            lab.layout(),
+            &id,
+            TransactionDirection::Rollback,
+            &TransactionOutcome::Complete,
+        )
+        .unwrap();
         // A manual trial of the same image is not a pending rollback.
-        lab.slots().arm(Some(SlotName::A), FailedImagePolicy::Allow).unwrap();
-        lab.boot_into(Some(SlotName::A));
-        assert_eq!(reboot_evidence(lab.layout()), Evidence::No);
+        lab.slots().arm_for_trial_boot(Some(ImageSlotName::A), FailedImagePolicy::Allow).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
+        assert_eq!(pending_rollback_reboot_evidence(lab.layout()), Evidence::No);
     }
 
     #[test]
     fn image_trials_and_package_updates_block_each_other() {
-        let (lab, id) = machine();
-        let plan = load_plan(&lab, &id);
-        assert!(plan.trial_blocker().unwrap().is_none());
-        assert!(package_update_blocker(lab.layout()).unwrap().is_none());
+        let (lab, id) = sample_machine_with_image_plan();
+        let plan = load_test_image_plan(&lab, &id);
+        assert!(plan.find_trial_boot_refusal().unwrap().is_none());
+        assert!(trial_blocking_package_update(lab.layout()).unwrap().is_none());
         let other = PlanId::parse(&"ab".repeat(32)).unwrap();
         std::fs::create_dir_all(lab.layout().plan_dir(&other)).unwrap();
-        plans::set_attempts(lab.layout(), &other, Direction::Apply, 1).unwrap();
+        plans::store_transaction_attempts(lab.layout(), &other, TransactionDirection::Apply, 1)
+            .unwrap();
         assert!(
-            plan.trial_blocker()
+            plan.find_trial_boot_refusal()
                 .unwrap()
                 .unwrap()
                 .to_string()
                 .contains("a package update has started")
         );
-        plans::clear_result(lab.layout(), &other, Direction::Apply).unwrap();
-        lab.slots().arm_image(&plan.image.sha256, Duration::ZERO).unwrap();
+        plans::clear_transaction_outcome(lab.layout(), &other, TransactionDirection::Apply)
+            .unwrap();
+        lab.slots().arm_image_for_trial_boot(&plan.image.sha256, Duration::ZERO).unwrap();
         assert!(
-            package_update_blocker(lab.layout())
+            trial_blocking_package_update(lab.layout())
                 .unwrap()
                 .unwrap()
                 .to_string()
                 .contains("slot a is armed")
         );
         assert!(
-            reboot_blocker(lab.layout()).unwrap().unwrap().to_string().contains("slot a is armed")
+            trial_blocking_reboot(lab.layout())
+                .unwrap()
+                .unwrap()
+                .to_string()
+                .contains("slot a is armed")
         );
         lab.slots().cancel_trial(&plan.image.sha256).unwrap();
-        assert!(reboot_blocker(lab.layout()).unwrap().is_none());
+        assert!(trial_blocking_reboot(lab.layout()).unwrap().is_none());
         lab.slots().withdraw_offer().unwrap();
-        assert!(plan.trial_blocker().unwrap().unwrap().to_string().contains("no longer offered"));
+        assert!(
+            plan.find_trial_boot_refusal()
+                .unwrap()
+                .unwrap()
+                .to_string()
+                .contains("no longer offered")
+        );
     }
 
     #[test]
     fn command_names_round_trip() {
-        for command in TrialCommand::ALL {
-            assert_eq!(TrialCommand::parse(command.as_str()), Some(command));
+        for command in ImageTrialCommand::ALL {
+            assert_eq!(ImageTrialCommand::parse(command.as_str()), Some(command));
         }
-        assert_eq!(TrialCommand::parse("stage"), None);
+        assert_eq!(ImageTrialCommand::parse("stage"), None);
     }
 }

@@ -7,7 +7,7 @@ use lockkeeper_host::node;
 
 use super::{
     SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::{FleetLockServer, FleetLockStore},
     local::LocalStore,
 };
@@ -15,11 +15,14 @@ use super::{
 /// Creates the lock store for the configured strategy. `dir` is the directory for local state
 /// files.
 #[must_use]
-pub fn store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
+pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
     match settings.strategy {
         Strategy::EtcdLock => {
-            let store = EtcdStore::new(&EtcdAccess::from(&settings.etcd), &settings.etcd.prefix);
-            SlotStore::Etcd(store.with_quarantine(settings.lock.quarantine_limit()))
+            let store = EtcdStore::new(
+                &EtcdConnectionSettings::from(&settings.etcd),
+                &settings.etcd.prefix,
+            );
+            SlotStore::Etcd(store.with_max_ignored_overdue(settings.lock.quarantine_limit()))
         }
         Strategy::FleetLock => {
             let server = settings.fleet_lock.clone();

@@ -4,7 +4,7 @@ use lockkeeper_core::lock::semaphore::SemaphoreRefusal;
 
 /// Why a request to the lock store failed.
 #[derive(Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum LockStoreError {
     /// The store cannot be reached, or has no quorum. The outcome of a write is unknown.
     #[error("{message}")]
     Unreachable {

@@ -11,20 +11,20 @@ use std::{
 };
 
 pub use self::{
-    error::StoreError,
-    stored::{FencingToken, parse_slots},
+    error::LockStoreError,
+    stored::{FencingToken, parse_stored_semaphore},
 };
 use self::{etcd::QuorumError, poll::PollOutcome};
 pub use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_core::{
-    fleet::missing::{MissingMachines, Silence},
+    fleet::missing::{MachineSilence, MissingMachines},
     lock::{
         change::SemaphoreChange,
-        history::HistoryEntry,
-        quorum::{EtcdCluster, LeadershipHandover},
-        semaphore::{GroupView, GroupViews, Holder},
+        history::LockHistoryEntry,
+        quorum::{EtcdCluster, EtcdLeadershipHandover},
+        semaphore::{GroupViews, LockGroupView, LockSlotHolder},
     },
-    packages::canary::CanaryRecord,
+    packages::canary::CanaryVerifiedVersions,
     workloads::health::Evidence,
 };
 
@@ -60,16 +60,16 @@ impl SlotStore {
     ///
     /// # Errors
     /// `Refused` if another machine uses this node id, `Unusable` if retrying would not help.
-    pub async fn acquire(
+    pub async fn acquire_slots(
         &self,
         groups: &[String],
-        claim: &Holder,
-        on_update: impl Fn(Result<GroupViews, StoreError>),
-    ) -> Result<FencingToken, StoreError> {
+        claim: &LockSlotHolder,
+        on_update: impl Fn(Result<GroupViews, LockStoreError>),
+    ) -> Result<FencingToken, LockStoreError> {
         match self {
             Self::Etcd(store) => store.acquire(groups, claim, on_update).await,
-            Self::Local(store) => store.acquire(groups, claim, on_update).await,
-            Self::FleetLock(store) => store.acquire(groups, claim, on_update).await,
+            Self::Local(store) => store.acquire_slots(groups, claim, on_update).await,
+            Self::FleetLock(store) => store.acquire_slots(groups, claim, on_update).await,
         }
     }
 
@@ -82,7 +82,7 @@ impl SlotStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
+    ) -> Result<Option<FencingToken>, LockStoreError> {
         match self {
             Self::Etcd(store) => store.leave_queues(groups, node, nonce).await,
             Self::Local(store) => store.leave_queues(groups, node, nonce),
@@ -96,7 +96,7 @@ impl SlotStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
+    ) -> Result<Option<FencingToken>, LockStoreError> {
         match self {
             Self::Etcd(store) => store.held_token(groups, node, nonce).await,
             Self::Local(store) => store.held_token(groups, node, nonce),
@@ -109,17 +109,17 @@ impl SlotStore {
     ///
     /// Removes only holders that match both `node` and `nonce`, and succeeds without a write if
     /// there are none. Safe to retry after an error.
-    pub async fn release(
+    pub async fn release_slots(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         match self {
-            Self::Etcd(store) => store.release(groups, node, nonce, settle).await,
-            Self::Local(store) => store.release(groups, node, nonce, settle),
-            Self::FleetLock(store) => store.release(groups, node, nonce).await,
+            Self::Etcd(store) => store.release_slots(groups, node, nonce, settle).await,
+            Self::Local(store) => store.release_slots(groups, node, nonce, settle),
+            Self::FleetLock(store) => store.release_slots(groups, node, nonce).await,
         }
     }
 
@@ -129,16 +129,18 @@ impl SlotStore {
     ///
     /// # Errors
     /// `Refused` if another machine uses this node id.
-    pub async fn poll(
+    pub async fn poll_for_slot(
         &self,
         group: &str,
-        claim: &Holder,
+        claim: &LockSlotHolder,
         ttl: Duration,
-    ) -> Result<PollOutcome, StoreError> {
+    ) -> Result<PollOutcome, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.poll(group, claim, ttl).await,
-            Self::Local(store) => store.poll(group, claim, ttl),
-            Self::FleetLock(store) => Err(store.unsupported("poll on behalf of other clients")),
+            Self::Etcd(store) => store.poll_for_slot(group, claim, ttl).await,
+            Self::Local(store) => store.poll_for_slot(group, claim, ttl),
+            Self::FleetLock(store) => {
+                Err(store.unsupported_operation_error("poll on behalf of other clients"))
+            }
         }
     }
 
@@ -152,29 +154,31 @@ impl SlotStore {
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         match self {
             Self::Etcd(store) => store.end_polled_claim(group, node, nonce, settle).await,
             Self::Local(store) => store.end_polled_claim(group, node, nonce, settle),
-            Self::FleetLock(store) => Err(store.unsupported("poll on behalf of other clients")),
+            Self::FleetLock(store) => {
+                Err(store.unsupported_operation_error("poll on behalf of other clients"))
+            }
         }
     }
 
     /// Returns a consistent snapshot of the semaphores and complete queues of `groups`.
-    pub async fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
+    pub async fn view_groups(&self, groups: &[String]) -> Result<GroupViews, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.view(groups).await,
-            Self::Local(store) => store.view(groups),
-            Self::FleetLock(store) => store.view(groups).await,
+            Self::Etcd(store) => store.view_groups(groups).await,
+            Self::Local(store) => store.view_groups(groups),
+            Self::FleetLock(store) => store.view_groups(groups).await,
         }
     }
 
     /// Returns the sorted names of all lock groups in the store.
-    pub async fn groups(&self) -> Result<Vec<String>, StoreError> {
+    pub async fn group_names(&self) -> Result<Vec<String>, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.groups().await,
-            Self::Local(store) => store.groups(),
-            Self::FleetLock(store) => store.groups(),
+            Self::Etcd(store) => store.group_names().await,
+            Self::Local(store) => store.group_names(),
+            Self::FleetLock(store) => store.group_names(),
         }
     }
 
@@ -182,15 +186,15 @@ impl SlotStore {
     ///
     /// # Errors
     /// `Refused` if the semaphore's rules forbid the change.
-    pub async fn apply_change(
+    pub async fn apply_semaphore_change(
         &self,
         group: &str,
         change: &SemaphoreChange,
-    ) -> Result<GroupView, StoreError> {
+    ) -> Result<LockGroupView, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.apply_change(group, change).await,
-            Self::Local(store) => store.apply_change(group, change),
-            Self::FleetLock(store) => store.apply_change(group, change).await,
+            Self::Etcd(store) => store.apply_semaphore_change(group, change).await,
+            Self::Local(store) => store.apply_semaphore_change(group, change),
+            Self::FleetLock(store) => store.apply_semaphore_change(group, change).await,
         }
     }
 
@@ -201,20 +205,25 @@ impl SlotStore {
         &self,
         group: &str,
         change: &SemaphoreChange,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         match self {
-            Self::Etcd(_) | Self::Local(_) => self.apply_change(group, change).await.map(drop),
+            Self::Etcd(_) | Self::Local(_) => {
+                self.apply_semaphore_change(group, change).await.map(drop)
+            }
             Self::FleetLock(store) => store.halt_after_failure(group, change).await,
         }
     }
 
     /// Returns the lock history of `group`, oldest entry first. etcd keeps entries for 30 days; a
     /// local store keeps the latest 500.
-    pub async fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
+    pub async fn group_history(
+        &self,
+        group: &str,
+    ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.history(group).await,
-            Self::Local(store) => store.history(group),
-            Self::FleetLock(store) => store.history(group).await,
+            Self::Etcd(store) => store.group_history(group).await,
+            Self::Local(store) => store.group_history(group),
+            Self::FleetLock(store) => store.group_history(group).await,
         }
     }
 
@@ -222,70 +231,73 @@ impl SlotStore {
     /// as alive until the last clone of this store is dropped.
     ///
     /// If several machines use this node id, returns their host names.
-    pub async fn publish_record(
+    pub async fn publish_node_record(
         &self,
         node: &str,
         record: &NodeRecord,
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<String>, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.publish_record(node, record).await,
-            Self::Local(store) => store.publish_record(node, record).map(|()| Vec::new()),
-            Self::FleetLock(store) => store.publish_record(node, Some(record)).await,
+            Self::Etcd(store) => store.publish_node_record(node, record).await,
+            Self::Local(store) => store.publish_node_record(node, record).map(|()| Vec::new()),
+            Self::FleetLock(store) => store.publish_node_record(node, Some(record)).await,
         }
     }
 
     /// Waits until the node's record must be published again, because the store has lost it (after
     /// being set up from scratch) or because the node's address has changed. Cancel-safe.
-    pub async fn wait_until_record_stale(&self) {
+    pub async fn wait_until_node_record_stale(&self) {
         match self {
-            Self::Etcd(store) => store.wait_until_record_stale().await,
+            Self::Etcd(store) => store.wait_until_node_record_stale().await,
             Self::Local(_) | Self::FleetLock(_) => std::future::pending().await,
         }
     }
 
     /// Returns the status records of all nodes, by node id.
-    pub async fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
+    pub async fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, LockStoreError> {
         match self {
             Self::Etcd(store) => store.node_records().await,
             Self::Local(store) => store.node_records(),
-            Self::FleetLock(store) => Err(store.unsupported("list other machines")),
+            Self::FleetLock(store) => Err(store.unsupported_operation_error("list other machines")),
         }
     }
 
     /// Publishes the package versions with which this canary node is healthy, for the nodes that
     /// follow `group`. Supported only by etcd.
-    pub async fn publish_verified(
+    pub async fn publish_canary_record(
         &self,
         group: &str,
         node: &str,
-        verified: &CanaryRecord,
-    ) -> Result<(), StoreError> {
+        verified: &CanaryVerifiedVersions,
+    ) -> Result<(), LockStoreError> {
         match self {
-            Self::Etcd(store) => store.publish_verified(group, node, verified).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported()),
+            Self::Etcd(store) => store.publish_canary_record(group, node, verified).await,
+            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported_error()),
         }
     }
 
     /// Returns the package versions that each canary in `group` has verified. An unreadable entry
     /// causes an error instead of being skipped. Supported only by etcd.
-    pub async fn verified_packages(&self, group: &str) -> Result<Vec<CanaryRecord>, StoreError> {
+    pub async fn canary_records(
+        &self,
+        group: &str,
+    ) -> Result<Vec<CanaryVerifiedVersions>, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.verified_packages(group).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported()),
+            Self::Etcd(store) => store.canary_records(group).await,
+            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported_error()),
         }
     }
 
     /// Returns whether any canary that has verified packages for `group` has sent a heartbeat
     /// within the last minute.
-    pub async fn has_live_canary(&self, group: &str) -> Result<bool, StoreError> {
+    pub async fn has_live_canary(&self, group: &str) -> Result<bool, LockStoreError> {
         match self {
             Self::Etcd(store) => store.has_live_canary(group).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported()),
+            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported_error()),
         }
     }
 
     /// Returns the nodes whose agent has sent a heartbeat within the last minute.
-    pub async fn alive_nodes(&self) -> Result<BTreeSet<String>, StoreError> {
+    pub async fn alive_nodes(&self) -> Result<BTreeSet<String>, LockStoreError> {
         match self {
             Self::Etcd(store) => store.alive_nodes().await,
             Self::Local(store) => Ok(store.node_records()?.into_keys().collect()),
@@ -298,7 +310,7 @@ impl SlotStore {
     pub async fn scan_missing_nodes(
         &self,
         interval: Duration,
-    ) -> Result<Option<MissingMachines>, StoreError> {
+    ) -> Result<Option<MissingMachines>, LockStoreError> {
         match self {
             Self::Etcd(store) => store.scan_missing_nodes(interval).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(None),
@@ -311,9 +323,9 @@ impl SlotStore {
         &self,
         groups: &[String],
         node: &str,
-        silence: &Silence,
+        silence: &MachineSilence,
         (by, reason): (&str, &str),
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         match self {
             Self::Etcd(store) => {
                 store.free_missing_node_slots(groups, node, silence, (by, reason)).await
@@ -330,8 +342,8 @@ impl SlotStore {
     pub async fn forget_missing_node(
         &self,
         node: &str,
-        silence: &Silence,
-    ) -> Result<bool, StoreError> {
+        silence: &MachineSilence,
+    ) -> Result<bool, LockStoreError> {
         match self {
             Self::Etcd(store) => store.forget_missing_node(node, silence).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(true),
@@ -343,8 +355,8 @@ impl SlotStore {
     pub async fn forget_missing_node_now(
         &self,
         node: &str,
-        silence: &Silence,
-    ) -> Result<bool, StoreError> {
+        silence: &MachineSilence,
+    ) -> Result<bool, LockStoreError> {
         match self {
             Self::Etcd(store) => store.forget_missing_node_now(node, silence).await,
             Self::Local(_) | Self::FleetLock(_) => Ok(true),
@@ -353,12 +365,14 @@ impl SlotStore {
 
     /// Removes this machine's record and heartbeat after its agent has stopped. Does not release a
     /// lock slot that the machine holds.
-    pub async fn deregister_node(&self, node: &str) -> Result<(), StoreError> {
+    pub async fn deregister_node(&self, node: &str) -> Result<(), LockStoreError> {
         match self {
             Self::Etcd(store) => store.deregister_node(node).await,
             Self::Local(_) => Ok(()),
             // Ignore errors: a leftover record blocks no other node, and expires.
-            Self::FleetLock(store) => store.publish_record(node, None).await.map(drop).or(Ok(())),
+            Self::FleetLock(store) => {
+                store.publish_node_record(node, None).await.map(drop).or(Ok(()))
+            }
         }
     }
 
@@ -373,7 +387,7 @@ impl SlotStore {
 
     /// Returns the state of the etcd cluster as seen from the machine with `own_addresses`, or
     /// `None` if the store is not etcd.
-    pub async fn cluster_status(
+    pub async fn etcd_cluster_status(
         &self,
         own_addresses: &[IpAddr],
     ) -> Result<Option<EtcdCluster>, QuorumError> {
@@ -384,8 +398,11 @@ impl SlotStore {
     }
 
     /// Returns whether an etcd member runs on the machine with `own_addresses`.
-    pub async fn has_local_member(&self, own_addresses: &[IpAddr]) -> Result<bool, QuorumError> {
-        match self.cluster_status(own_addresses).await? {
+    pub async fn has_local_etcd_member(
+        &self,
+        own_addresses: &[IpAddr],
+    ) -> Result<bool, QuorumError> {
+        match self.etcd_cluster_status(own_addresses).await? {
             Some(cluster) => cluster.has_local_member().map_err(QuorumError::PlaceUnknown),
             None => Ok(false),
         }
@@ -394,29 +411,29 @@ impl SlotStore {
     /// Moves etcd's leadership to another member if the leader runs on the machine with
     /// `own_addresses`, which is about to go down. Otherwise etcd would elect a new leader by
     /// itself, but more slowly.
-    pub async fn transfer_leadership(
+    pub async fn transfer_etcd_leadership(
         &self,
         own_addresses: &[IpAddr],
-    ) -> Result<LeadershipHandover, QuorumError> {
+    ) -> Result<EtcdLeadershipHandover, QuorumError> {
         match self {
             Self::Etcd(store) => store.transfer_leadership(own_addresses).await,
-            Self::Local(_) | Self::FleetLock(_) => Ok(LeadershipHandover::default()),
+            Self::Local(_) | Self::FleetLock(_) => Ok(EtcdLeadershipHandover::default()),
         }
     }
 
     /// Checks that all voting etcd members are healthy. A machine that hosts a member waits for
     /// this before it releases its lock slot; for other machines the check passes.
     pub async fn check_voters_healthy(&self, own_addresses: &[IpAddr]) -> Result<(), QuorumError> {
-        match self.cluster_status(own_addresses).await? {
+        match self.etcd_cluster_status(own_addresses).await? {
             Some(cluster) => cluster.check_health().map_err(QuorumError::Unhealthy),
             None => Ok(()),
         }
     }
 }
 
-fn canaries_unsupported() -> StoreError {
+fn canaries_unsupported_error() -> LockStoreError {
     let message = "canaries need a lock in etcd (strategy = \"etcd-lock\")".to_owned();
-    StoreError::Unusable { message }
+    LockStoreError::Unusable { message }
 }
 
 #[cfg(test)]
@@ -425,7 +442,7 @@ mod tests {
 
     #[test]
     fn newer_schema_is_refused_before_parsing_the_value() {
-        let error = parse_slots(br#"{"schema":2,"slots":[]}"#, "/k").unwrap_err();
+        let error = parse_stored_semaphore(br#"{"schema":2,"slots":[]}"#, "/k").unwrap_err();
         assert_eq!(
             error.to_string(),
             "/k: written by a newer lockkeeper (schema 2, this version supports 1): upgrade lockkeeper on this machine"
@@ -435,8 +452,8 @@ mod tests {
     #[test]
     fn invalid_semaphore_value_is_reported_as_unusable() {
         for bytes in [&b""[..], b"hello", b"[]", b"{}", br#"{"schema":1}"#] {
-            let error = parse_slots(bytes, "/k").unwrap_err();
-            assert!(matches!(error, StoreError::Unusable { .. }), "{error}");
+            let error = parse_stored_semaphore(bytes, "/k").unwrap_err();
+            assert!(matches!(error, LockStoreError::Unusable { .. }), "{error}");
             assert!(error.to_string().starts_with("/k: not a valid lockkeeper value"), "{error}");
         }
     }

@@ -10,33 +10,33 @@ use lockkeeper_core::{
         record::RelayedRecord,
     },
     lock::{
-        change::{AdminOp, SemaphoreChange},
-        history::HistoryEntry,
-        overdue::OverdueTracker,
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        history::LockHistoryEntry,
+        overdue::OverdueHolderTracker,
         semaphore::GroupViews,
     },
 };
 use lockkeeper_host::clock;
 use tracing::warn;
 
-use super::{SlotStore, error::StoreError, fleetlock::wire::FLEET_LOCK_NONCE};
+use super::{SlotStore, error::LockStoreError, fleetlock::wire::FLEET_LOCK_NONCE};
 
 impl SlotStore {
     /// Reads all machines and all lock groups of the fleet.
-    pub async fn fleet(&self) -> Result<Fleet, StoreError> {
+    pub async fn read_fleet(&self) -> Result<Fleet, LockStoreError> {
         let fleet = match self {
-            Self::FleetLock(store) => return store.fleet().await,
-            Self::Etcd(store) => Box::pin(store.machines()).await?,
+            Self::FleetLock(store) => return store.read_fleet().await,
+            Self::Etcd(store) => Box::pin(store.read_fleet_machines()).await?,
             Self::Local(store) => {
                 let mut machines = store
-                    .clients()
-                    .map(|clients| clients.machines(clock::wall()))
+                    .hub_client_records()
+                    .map(|clients| clients.fleet_machines(clock::wall_clock_now()))
                     .unwrap_or_default();
                 machines.extend(
                     store
                         .node_records()?
                         .into_iter()
-                        .map(|(id, record)| (id, FleetMachine::reporting(record))),
+                        .map(|(id, record)| (id, FleetMachine::new_reporting(record))),
                 );
                 Fleet { machines, ..Fleet::default() }
             }
@@ -45,8 +45,8 @@ impl SlotStore {
     }
 
     /// Reads all lock groups. Unlike [`Self::fleet`], this stays cheap in a large fleet.
-    pub async fn view_all_groups(&self) -> Result<GroupViews, StoreError> {
-        Box::pin(self.view(&self.groups().await?)).await
+    pub async fn view_all_groups(&self) -> Result<GroupViews, LockStoreError> {
+        Box::pin(self.view_groups(&self.group_names().await?)).await
     }
 
     /// Returns the entries in the lock history of `group` that concern `node`, oldest first.
@@ -54,11 +54,16 @@ impl SlotStore {
         &self,
         group: &str,
         node: &str,
-    ) -> Result<Vec<HistoryEntry>, StoreError> {
+    ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
         if let Self::Etcd(store) = self {
             return store.node_history(group, node).await;
         }
-        Ok(self.history(group).await?.into_iter().filter(|entry| entry.node == node).collect())
+        Ok(self
+            .group_history(group)
+            .await?
+            .into_iter()
+            .filter(|entry| entry.node == node)
+            .collect())
     }
 
     /// Stores the status record of a hub's client for 30 days. If several machines use the client's
@@ -66,34 +71,44 @@ impl SlotStore {
     pub async fn store_client_record(
         &self,
         mut relayed: RelayedRecord,
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<String>, LockStoreError> {
         let previous = self.client_record(&relayed.node).await?.map(|previous| previous.record);
         relayed.record =
-            Arc::new(duplicates::with_earlier_writers(&relayed.record, previous.as_deref()));
-        let names = duplicates::duplicate_names(&relayed.record);
+            Arc::new(duplicates::with_earlier_record_writers(&relayed.record, previous.as_deref()));
+        let names = duplicates::hosts_sharing_machine_id(&relayed.record);
         match self {
             Self::Etcd(store) => store.store_client_record(&relayed).await,
-            Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.insert(relayed)),
-            Self::FleetLock(store) => Err(store.unsupported("store the records of other machines")),
+            Self::Local(store) => {
+                store.hub_client_records().map_or(Ok(()), |clients| clients.insert(relayed))
+            }
+            Self::FleetLock(store) => {
+                Err(store.unsupported_operation_error("store the records of other machines"))
+            }
         }?;
         Ok(names)
     }
 
     /// Returns the status record of a hub's client. Only lockkeeper's own agents send such records.
-    pub async fn client_record(&self, node: &str) -> Result<Option<RelayedRecord>, StoreError> {
+    pub async fn client_record(&self, node: &str) -> Result<Option<RelayedRecord>, LockStoreError> {
         match self {
             Self::Etcd(store) => store.client_record(node).await,
-            Self::Local(store) => Ok(store.clients().and_then(|clients| clients.get(node))),
+            Self::Local(store) => {
+                Ok(store.hub_client_records().and_then(|clients| clients.get(node)))
+            }
             Self::FleetLock(_) => Ok(None),
         }
     }
 
     /// Deletes the status record of a hub's client.
-    pub async fn forget_client(&self, node: &str) -> Result<(), StoreError> {
+    pub async fn forget_client(&self, node: &str) -> Result<(), LockStoreError> {
         match self {
             Self::Etcd(store) => store.forget_client(node).await,
-            Self::Local(store) => store.clients().map_or(Ok(()), |clients| clients.forget(node)),
-            Self::FleetLock(store) => Err(store.unsupported("store the records of other machines")),
+            Self::Local(store) => {
+                store.hub_client_records().map_or(Ok(()), |clients| clients.forget(node))
+            }
+            Self::FleetLock(store) => {
+                Err(store.unsupported_operation_error("store the records of other machines"))
+            }
         }
     }
 
@@ -103,7 +118,7 @@ impl SlotStore {
         &self,
         views: &mut GroupViews,
         default: Duration,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let holders = views.values_mut().flat_map(|view| view.slots.holders.iter_mut());
         let clients: Vec<_> =
             holders.filter(|holder| holder.nonce == FLEET_LOCK_NONCE && !holder.overdue).collect();
@@ -121,17 +136,17 @@ impl SlotStore {
     pub async fn mark_overdue(
         &self,
         views: &mut GroupViews,
-        watch: &mut OverdueTracker,
+        watch: &mut OverdueHolderTracker,
         by: &str,
-    ) -> Result<(), StoreError> {
-        for (group, holder) in watch.find_overdue(views, clock::mono()) {
+    ) -> Result<(), LockStoreError> {
+        for (group, holder) in watch.find_overdue(views, clock::monotonic_now()) {
             warn!(group, name = holder.name, "a lock slot holder is overdue");
             let change = SemaphoreChange {
-                op: AdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
+                op: SemaphoreAdminOp::MarkOverdue { node: holder.node, nonce: holder.nonce },
                 by: by.to_owned(),
                 reason: format!("expected to need {} s", holder.expected_secs),
             };
-            let view = Box::pin(self.apply_change(&group, &change)).await?;
+            let view = Box::pin(self.apply_semaphore_change(&group, &change)).await?;
             views.insert(group, view);
         }
         Ok(())

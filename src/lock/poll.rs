@@ -3,7 +3,7 @@
 //! A polling client has a ticket in the same queue as other waiters. Each poll renews the ticket; a
 //! client that does not poll within the ticket's TTL loses its place.
 
-use lockkeeper_core::lock::semaphore::GroupView;
+use lockkeeper_core::lock::semaphore::LockGroupView;
 
 use super::stored::FencingToken;
 
@@ -17,6 +17,6 @@ pub enum PollOutcome {
         /// The number of tickets ahead of the poller's own.
         ahead: u64,
         /// The lock group's state. Its queue holds only the poller's own ticket.
-        view: GroupView,
+        view: LockGroupView,
     },
 }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::lock::semaphore::{GroupSemaphore, Holder, SCHEMA};
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockSlotHolder, SEMAPHORE_SCHEMA};
 
-use super::error::StoreError;
+use super::error::LockStoreError;
 
 /// The fencing token of an acquired lock slot. In etcd, it is the revision of the transaction that
 /// granted the slot.
@@ -15,12 +15,13 @@ pub type FencingToken = i64;
 /// time of admission on the claimant's own clock.
 pub(super) fn with_admission_time(
     mut slots: GroupSemaphore,
-    claim: &Holder,
+    claim: &LockSlotHolder,
     waited: Duration,
 ) -> GroupSemaphore {
     let waited = jiff::SignedDuration::try_from(waited).unwrap_or_default();
-    let is_claimant =
-        |h: &&mut Holder| h.node == claim.node && h.nonce == claim.nonce && h.since == claim.since;
+    let is_claimant = |h: &&mut LockSlotHolder| {
+        h.node == claim.node && h.nonce == claim.nonce && h.since == claim.since
+    };
     for holder in slots.holders.iter_mut().filter(is_claimant) {
         holder.since = claim.since.checked_add(waited).unwrap_or(claim.since);
     }
@@ -29,7 +30,10 @@ pub(super) fn with_admission_time(
 
 /// Parses a stored semaphore, and refuses a newer schema. `location` is the key or path for error
 /// messages.
-pub fn parse_slots(bytes: &[u8], location: &str) -> Result<GroupSemaphore, StoreError> {
+pub fn parse_stored_semaphore(
+    bytes: &[u8],
+    location: &str,
+) -> Result<GroupSemaphore, LockStoreError> {
     parse_versioned(bytes, location)
 }
 
@@ -39,17 +43,18 @@ pub fn parse_slots(bytes: &[u8], location: &str) -> Result<GroupSemaphore, Store
 pub(super) fn parse_versioned<T: serde::de::DeserializeOwned>(
     bytes: &[u8],
     location: &str,
-) -> Result<T, StoreError> {
+) -> Result<T, LockStoreError> {
     #[derive(serde::Deserialize)]
-    struct Schema {
+    struct SchemaVersionField {
         schema: u32,
     }
-    let unusable = |cause: String| StoreError::Unusable { message: format!("{location}: {cause}") };
+    let unusable =
+        |cause: String| LockStoreError::Unusable { message: format!("{location}: {cause}") };
     let invalid = |cause| unusable(format!("not a valid lockkeeper value ({cause})"));
-    let Schema { schema } = serde_json::from_slice(bytes).map_err(invalid)?;
-    if schema > SCHEMA {
+    let SchemaVersionField { schema } = serde_json::from_slice(bytes).map_err(invalid)?;
+    if schema > SEMAPHORE_SCHEMA {
         return Err(unusable(format!(
-            "written by a newer lockkeeper (schema {schema}, this version supports {SCHEMA}): upgrade lockkeeper on this machine"
+            "written by a newer lockkeeper (schema {schema}, this version supports {SEMAPHORE_SCHEMA}): upgrade lockkeeper on this machine"
         )));
     }
     serde_json::from_slice(bytes).map_err(invalid)

@@ -12,11 +12,11 @@ use tracing_subscriber::{
 };
 
 /// The log filter used when `LOCKKEEPER_LOG` is not set.
-pub(crate) const DEFAULT_FILTER: &str = "info";
+pub(crate) const DEFAULT_LOG_FILTER: &str = "info";
 
 /// The logger could not be set up.
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub enum LogSetupError {
     /// `LOCKKEEPER_LOG` does not contain a valid filter.
     #[error("LOCKKEEPER_LOG: \"{text}\" is not a log filter (try info, debug, lockkeeper=debug)")]
     InvalidFilter {
@@ -31,25 +31,26 @@ pub enum LogError {
 
 /// Sets up logging for the whole program, with the filter in `LOCKKEEPER_LOG`.
 #[expect(clippy::disallowed_methods, reason = "these two variables are read only here")]
-pub fn init() -> Result<(), LogError> {
-    let filter = std::env::var("LOCKKEEPER_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+pub fn init_logging() -> Result<(), LogSetupError> {
+    let filter = std::env::var("LOCKKEEPER_LOG").unwrap_or_else(|_| DEFAULT_LOG_FILTER.to_owned());
     let format =
         if std::env::var("JOURNAL_STREAM").is_ok() { LogFormat::Journal } else { LogFormat::Plain };
     let subscriber = build_subscriber(&filter, format, std::io::stderr)?;
-    tracing::subscriber::set_global_default(subscriber).map_err(|_| LogError::AlreadyInitialized)
+    tracing::subscriber::set_global_default(subscriber)
+        .map_err(|_| LogSetupError::AlreadyInitialized)
 }
 
 fn build_subscriber<W>(
     filter: &str,
     format: LogFormat,
     writer: W,
-) -> Result<impl Subscriber + Send + Sync, LogError>
+) -> Result<impl Subscriber + Send + Sync, LogSetupError>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    let filter: Targets = normalize_filter(filter)
+    let filter: Targets = normalize_log_filter(filter)
         .parse()
-        .map_err(|source| LogError::InvalidFilter { text: filter.to_owned(), source })?;
+        .map_err(|source| LogSetupError::InvalidFilter { text: filter.to_owned(), source })?;
     let lines = tracing_subscriber::fmt()
         .with_max_level(Level::TRACE)
         .with_ansi(false)
@@ -60,7 +61,7 @@ where
 
 /// Drops empty directives from a log filter, and translates the module paths of version 0.1, which
 /// was a single crate.
-fn normalize_filter(filter: &str) -> String {
+fn normalize_log_filter(filter: &str) -> String {
     let directives: Vec<&str> =
         filter.split(',').filter(|directive| !directive.is_empty()).collect();
     directives

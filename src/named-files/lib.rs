@@ -10,14 +10,14 @@ use std::{
 
 use lockkeeper_config::{
     LoadedConfig,
-    hub::{HubSettings, HubStoreKind},
+    hub::{HubLockStoreKind, HubSettings},
     notify::NotifySettings,
     probes::ProbeTarget,
     settings::{EtcdSettings, Strategy},
 };
 use lockkeeper_host::{accounts::UnixCredentials, node, readable};
 use lockkeeper_http as http;
-use lockkeeper_lock::etcd::EtcdAccess;
+use lockkeeper_lock::etcd::EtcdConnectionSettings;
 use lockkeeper_notify as notify;
 
 /// A lockkeeper service that reads configured files as an unprivileged user.
@@ -43,7 +43,7 @@ pub const HUB_SERVICE: UnprivilegedService = UnprivilegedService {
     unit: "lockkeeper-hub.service",
     hidden_dirs: HOME_AND_TMP,
 };
-const PROBE_SERVICE: UnprivilegedService = UnprivilegedService {
+const HTTP_PROBE_SERVICE: UnprivilegedService = UnprivilegedService {
     user: "lockkeeper",
     unit: "lockkeeper-ask-.service",
     hidden_dirs: &["/tmp", "/var/tmp"],
@@ -51,7 +51,7 @@ const PROBE_SERVICE: UnprivilegedService = UnprivilegedService {
 
 /// The label used instead of a configuration key for problems with the configuration files
 /// themselves.
-const CONFIG_FILE_LABEL: &str = "configuration";
+const CONFIG_FILE_PROBLEM_LABEL: &str = "configuration";
 
 /// A function that validates the content of a readable file.
 type FileValidator<'a> = &'a dyn Fn(&Path) -> Result<(), String>;
@@ -61,14 +61,17 @@ type FileValidator<'a> = &'a dyn Fn(&Path) -> Result<(), String>;
 ///
 /// # Errors
 /// Fails if this process cannot switch to the user and group ids in `agent`.
-pub fn agent_problems(loaded: &LoadedConfig, agent: &UnixCredentials) -> io::Result<Vec<String>> {
+pub fn find_agent_file_problems(
+    loaded: &LoadedConfig,
+    agent: &UnixCredentials,
+) -> io::Result<Vec<String>> {
     let settings = &loaded.settings;
-    agent.run_as(|| {
+    agent.run_in_thread_as_user(|| {
         let mut checker = NamedFileChecker::new(AGENT_SERVICE);
         // A drop-in that is masked by a link to /dev/null is not a regular file, and is fine.
         for file in &loaded.files {
             if file.canonicalize().ok().is_none_or(|target| target != Path::new("/dev/null")) {
-                checker.check_file(CONFIG_FILE_LABEL, Some(file), &|_| Ok(()));
+                checker.check_file(CONFIG_FILE_PROBLEM_LABEL, Some(file), &|_| Ok(()));
             }
         }
         match settings.strategy {
@@ -78,7 +81,7 @@ pub fn agent_problems(loaded: &LoadedConfig, agent: &UnixCredentials) -> io::Res
                 checker.check_file(
                     "fleet_lock.token_file",
                     lock.token_file.as_deref(),
-                    &validate_token,
+                    &validate_token_file,
                 );
                 checker.check_file(
                     "fleet_lock.ca_file",
@@ -89,7 +92,9 @@ pub fn agent_problems(loaded: &LoadedConfig, agent: &UnixCredentials) -> io::Res
                     && checker.check_file("fleet_lock.key_file", Some(key), &|_| Ok(()))
                 {
                     let pair = |cert: &Path| {
-                        http::load_identity(cert, key).map(drop).map_err(|error| error.to_string())
+                        http::load_tls_client_identity(cert, key)
+                            .map(drop)
+                            .map_err(|error| error.to_string())
                     };
                     checker.check_file("fleet_lock.cert_file", Some(cert), &pair);
                 }
@@ -109,11 +114,11 @@ pub fn agent_problems(loaded: &LoadedConfig, agent: &UnixCredentials) -> io::Res
             checker.check_file(
                 "blockers.alerts_token_file",
                 alerts.token_file.as_deref(),
-                &validate_token,
+                &validate_token_file,
             );
         }
         checker.check_notify_files(&settings.notify);
-        checker.service = PROBE_SERVICE;
+        checker.service = HTTP_PROBE_SERVICE;
         for probe in &settings.probes {
             if let ProbeTarget::Http { ca_file, .. } = &probe.target {
                 let key = format!("ca_file of probe {}", probe.name);
@@ -130,16 +135,16 @@ pub fn agent_problems(loaded: &LoadedConfig, agent: &UnixCredentials) -> io::Res
 ///
 /// # Errors
 /// Fails if this process cannot switch to the user and group ids in `user`.
-pub fn hub_problems(
+pub fn find_hub_file_problems(
     file: &Path,
     hub: &HubSettings,
     user: &UnixCredentials,
 ) -> io::Result<Vec<String>> {
-    user.run_as(|| {
+    user.run_in_thread_as_user(|| {
         let mut checker = NamedFileChecker::new(HUB_SERVICE);
         let tls = hub.tls.as_ref();
         for (key, path) in [
-            (CONFIG_FILE_LABEL, Some(file)),
+            (CONFIG_FILE_PROBLEM_LABEL, Some(file)),
             ("auth.token_file", hub.token_file.as_deref()),
             ("view.token_file", hub.view.as_ref().and_then(|view| view.token_file.as_deref())),
             ("tls.cert_file", tls.map(|tls| tls.cert_file.as_path())),
@@ -148,7 +153,7 @@ pub fn hub_problems(
         ] {
             checker.check_file(key, path, &|_| Ok(()));
         }
-        if hub.store == HubStoreKind::Etcd {
+        if hub.store == HubLockStoreKind::Etcd {
             checker.check_etcd_files(&hub.etcd);
         }
         checker.check_notify_files(&hub.notify);
@@ -185,23 +190,26 @@ impl NamedFileChecker {
         ];
         let readable = files.map(|(key, path)| self.check_file(key, path.as_deref(), &|_| Ok(())));
         if let (false, Some(url)) = (readable.contains(&false), etcd.endpoints.first()) {
-            let access = EtcdAccess::from(etcd);
+            let access = EtcdConnectionSettings::from(etcd);
             let usable = access.validate_for_url(url).and_then(|()| access.credentials());
             self.problems.extend(usable.err().map(|why| format!("etcd: {why}")));
         }
     }
 
     fn check_notify_files(&mut self, settings: &NotifySettings) {
-        let url = |path: &Path| notify::read_url(path).map(drop).map_err(|error| error.to_string());
+        let url = |path: &Path| {
+            notify::read_url_from_file(path).map(drop).map_err(|error| error.to_string())
+        };
         self.check_file("notify.webhook_url_file", settings.webhook_url_file.as_deref(), &url);
         let template = settings.webhook_template_file.as_deref();
-        let valid =
-            |path: &Path| notify::validate_template(path).map_err(|error| error.to_string());
+        let valid = |path: &Path| {
+            notify::validate_webhook_template(path).map_err(|error| error.to_string())
+        };
         self.check_file("notify.webhook_template_file", template, &valid);
         self.check_file(
             "notify.webhook_token_file",
             settings.webhook_token_file.as_deref(),
-            &validate_token,
+            &validate_token_file,
         );
         self.check_file("notify.ping_url_file", settings.ping_url_file.as_deref(), &url);
         self.check_file("notify.ca_file", settings.ca_file.as_deref(), &validate_ca_file);
@@ -214,7 +222,7 @@ impl UnprivilegedService {
         // Opening a FIFO would block.
         let opened = fs::metadata(path)
             .and_then(|meta| meta.is_file().then(|| File::open(path)).transpose());
-        match (opened, self.find_hiding_dir(path)) {
+        match (opened, self.find_dir_hidden_by_sandbox(path)) {
             (_, Some(directory)) => Err(format!(
                 "{unit} cannot see {shown}, because its sandbox hides {directory}; move the file below /etc"
             )),
@@ -223,21 +231,24 @@ impl UnprivilegedService {
             (Err(error), None) if error.kind() == ErrorKind::PermissionDenied => {
                 // Suggest world-readable permissions only for configuration files. Other files may
                 // hold secrets.
-                let open_to_all = readable::suggest_chmod(path, node::user_and_group(user));
-                let fix = open_to_all.filter(|_| key == CONFIG_FILE_LABEL).unwrap_or_else(|| {
+                let open_to_all = readable::suggest_chmod_for_unreadable_file(
+                    path,
+                    node::uid_and_gid_of_user(user),
+                );
+                let fix = open_to_all.filter(|_| key == CONFIG_FILE_PROBLEM_LABEL).unwrap_or_else(|| {
                     format!("chgrp {user} {shown}; chmod g+r {shown}; and let that group enter its directory")
                 });
                 Err(format!("user {user} may not read {shown}: {fix}"))
             }
             (Err(error), None) => {
-                Err(format!("cannot read {shown}: {}", http::error_fragment(&error)))
+                Err(format!("cannot read {shown}: {}", http::error_as_sentence_fragment(&error)))
             }
         }
     }
 
     /// Returns the directory containing `path` that the unit's default sandbox hides, if any.
     /// Returns `None` if the unit has local overrides, which may make the path visible.
-    fn find_hiding_dir(self, path: &Path) -> Option<&'static str> {
+    fn find_dir_hidden_by_sandbox(self, path: &Path) -> Option<&'static str> {
         let overrides = [self.unit.to_owned(), format!("{}.d", self.unit)];
         if overrides.iter().any(|name| Path::new("/etc/systemd/system").join(name).exists()) {
             return None;
@@ -250,12 +261,12 @@ impl UnprivilegedService {
     }
 }
 
-fn validate_token(path: &Path) -> Result<(), String> {
-    http::read_token(path).map(drop).map_err(|error| error.to_string())
+fn validate_token_file(path: &Path) -> Result<(), String> {
+    http::read_newest_bearer_token(path).map(drop).map_err(|error| error.to_string())
 }
 
 fn validate_ca_file(path: &Path) -> Result<(), String> {
-    http::build_client(&http::HttpClientOptions {
+    http::build_single_server_client(&http::HttpClientOptions {
         ca_file: Some(path),
         identity: None,
         timeout: http::CONNECT_TIMEOUT,

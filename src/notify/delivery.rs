@@ -47,7 +47,7 @@ pub(super) struct DeliveryFailure {
 
 impl From<String> for DeliveryFailure {
     fn from(why: String) -> Self {
-        Self { message: text::truncated_line(&why, 300), ..Self::default() }
+        Self { message: text::sanitize_and_truncate_line(&why, 300), ..Self::default() }
     }
 }
 
@@ -81,7 +81,7 @@ pub enum NotifyFileError {
 #[error(
     "no notification target is configured: set notify.webhook_url_file, notify.mail_to or notify.ping_url_file"
 )]
-pub struct NotConfigured;
+pub struct NoTransportConfigured;
 
 /// Delivers notifications through the configured transports. It reads the URL and token files at
 /// each attempt, so changing them needs no reload.
@@ -95,8 +95,11 @@ pub struct DeliveryClient {
 
 impl DeliveryClient {
     /// Sends a test notification from `host` through every configured transport.
-    pub async fn send_test(&self, host: &str) -> Result<Vec<TransportTestResult>, NotConfigured> {
-        let message = Notification::test(host, clock::wall());
+    pub async fn send_test_notification(
+        &self,
+        host: &str,
+    ) -> Result<Vec<TransportTestResult>, NoTransportConfigured> {
+        let message = Notification::new_test_message(host, clock::wall_clock_now());
         let mut results = Vec::new();
         for transport in self.notify.transports() {
             let failure = self.deliver(transport, &message).await.err();
@@ -106,7 +109,7 @@ impl DeliveryClient {
             results.push(TransportTestResult { transport, error });
         }
         if results.is_empty() {
-            return Err(NotConfigured);
+            return Err(NoTransportConfigured);
         }
         Ok(results)
     }
@@ -116,27 +119,27 @@ impl DeliveryClient {
         transport: NotifyTransport,
         message: &Notification,
     ) -> Result<(), DeliveryFailure> {
-        let zone = config::system_zone(Path::new("/")).zone;
+        let zone = config::system_time_zone(Path::new("/")).zone;
         let lines = message.lines.iter().map(|line| text::localize_timestamps(line, &zone));
         let link = Some(self.notify.page_url.clone()).filter(|url| !url.is_empty());
         let message = Notification { lines: lines.chain(link).collect(), ..message.clone() };
         match transport {
             NotifyTransport::Webhook => self.send_webhook(&message).await,
             NotifyTransport::Mail => Ok(self.send_mail(&message).await?),
-            NotifyTransport::Ping => self.ping("").await,
+            NotifyTransport::Ping => self.ping_dead_mans_switch("").await,
         }
     }
 
     /// Pings the dead man's switch. If `alarm` is not empty, posts it to the switch's `/fail` URL
     /// instead.
-    pub(super) async fn ping(&self, alarm: &str) -> Result<(), DeliveryFailure> {
+    pub(super) async fn ping_dead_mans_switch(&self, alarm: &str) -> Result<(), DeliveryFailure> {
         let Some(file) = &self.notify.ping_url_file else { return Ok(()) };
-        let mut url = read_url(file)?;
+        let mut url = read_url_from_file(file)?;
         if alarm.is_empty() {
-            return send(self.http_client()?.get(url)).await;
+            return send_http_request(self.http_client()?.get(url)).await;
         }
         url.set_path(&format!("{}/fail", url.path().trim_end_matches('/')));
-        match send(self.http_client()?.post(url).body(alarm.to_owned())).await {
+        match send_http_request(self.http_client()?.post(url).body(alarm.to_owned())).await {
             // A switch without a `/fail` URL still triggers, because the regular pings have
             // stopped.
             Err(DeliveryFailure { status: Some(StatusCode::NOT_FOUND), .. }) => Ok(()),
@@ -146,7 +149,7 @@ impl DeliveryClient {
 
     async fn send_webhook(&self, message: &Notification) -> Result<(), DeliveryFailure> {
         let Some(file) = &self.notify.webhook_url_file else { return Ok(()) };
-        let mut url = read_url(file)?;
+        let mut url = read_url_from_file(file)?;
         let path = url.path().trim_end_matches('/').to_owned();
         let (root, topic) = path.rsplit_once('/').unwrap_or_default();
         if self.notify.webhook_format == WebhookFormat::Ntfy {
@@ -156,14 +159,14 @@ impl DeliveryClient {
             Some(file) => String::from_utf8_lossy(&http::read_file(file)?).into_owned(),
             None => self.notify.webhook_format.template().to_owned(),
         };
-        let body =
-            webhook::render_body(&template, message, topic).map_err(|error| error.to_string())?;
+        let body = webhook::render_webhook_body(&template, message, topic)
+            .map_err(|error| error.to_string())?;
         let mut request =
             self.http_client()?.post(url).header(CONTENT_TYPE, "application/json").body(body);
         if let Some(file) = &self.notify.webhook_token_file {
-            request = request.bearer_auth(http::read_token(file)?);
+            request = request.bearer_auth(http::read_newest_bearer_token(file)?);
         }
-        send(request).await
+        send_http_request(request).await
     }
 
     async fn send_mail(&self, message: &Notification) -> Result<(), String> {
@@ -178,8 +181,9 @@ impl DeliveryClient {
         let output = timeout(DELIVERY_TIMEOUT, exchange)
             .await
             .map_err(|_| "sendmail did not finish in time")?;
-        let output = output
-            .map_err(|error| format!("{}: {}", self.mail_socket, http::error_fragment(&error)))?;
+        let output = output.map_err(|error| {
+            format!("{}: {}", self.mail_socket, http::error_as_sentence_fragment(&error))
+        })?;
         match String::from_utf8_lossy(&output).trim() {
             output if output.ends_with("exit status 0") => Ok(()),
             output if output.ends_with("exit status 127") => {
@@ -190,7 +194,7 @@ impl DeliveryClient {
     }
 
     fn http_client(&self) -> Result<reqwest::Client, HttpError> {
-        http::build_client(&HttpClientOptions {
+        http::build_single_server_client(&HttpClientOptions {
             ca_file: self.notify.ca_file.as_deref(),
             identity: None,
             timeout: DELIVERY_TIMEOUT,
@@ -199,14 +203,18 @@ impl DeliveryClient {
 }
 
 /// Validates the webhook template in `file` by rendering a test notification with it.
-pub fn validate_template(file: &Path) -> Result<(), NotifyFileError> {
+pub fn validate_webhook_template(file: &Path) -> Result<(), NotifyFileError> {
     let template = String::from_utf8_lossy(&http::read_file(file)?).into_owned();
-    let body = webhook::render_body(&template, &Notification::test("", clock::wall()), "");
+    let body = webhook::render_webhook_body(
+        &template,
+        &Notification::new_test_message("", clock::wall_clock_now()),
+        "",
+    );
     body.map(drop).map_err(|error| NotifyFileError::Template(file.to_owned(), error))
 }
 
 /// Reads the single HTTP or HTTPS URL that `file` must contain.
-pub fn read_url(file: &Path) -> Result<Url, NotifyFileError> {
+pub fn read_url_from_file(file: &Path) -> Result<Url, NotifyFileError> {
     let text = String::from_utf8_lossy(&http::read_file(file)?).trim().to_owned();
     let is_valid = |url: &Url| {
         ["http", "https"].contains(&url.scheme()) && !text.contains(char::is_whitespace)
@@ -217,7 +225,7 @@ pub fn read_url(file: &Path) -> Result<Url, NotifyFileError> {
         .ok_or_else(|| NotifyFileError::InvalidUrl(file.to_owned()))
 }
 
-async fn send(request: RequestBuilder) -> Result<(), DeliveryFailure> {
+async fn send_http_request(request: RequestBuilder) -> Result<(), DeliveryFailure> {
     let response =
         request.send().await.map_err(|error| http::describe_request_error(&error.without_url()))?;
     let status = response.status();
@@ -228,11 +236,11 @@ async fn send(request: RequestBuilder) -> Result<(), DeliveryFailure> {
         .headers()
         .get(RETRY_AFTER)
         .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    let body = http::read_body(response, 64 * 1024).await.unwrap_or_default();
+    let body = http::read_size_limited_body(response, 64 * 1024).await.unwrap_or_default();
     Err(DeliveryFailure {
         message: format!("the server answered {status}"),
         retry_after: Duration::from_secs(secs.unwrap_or(0).min(3600)),
         status: Some(status),
-        response_body: text::truncated_line(&String::from_utf8_lossy(&body), 300),
+        response_body: text::sanitize_and_truncate_line(&String::from_utf8_lossy(&body), 300),
     })
 }

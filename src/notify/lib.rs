@@ -7,7 +7,10 @@ mod poller;
 mod sender;
 
 pub use self::{
-    delivery::{DeliveryClient, NotConfigured, NotifyFileError, read_url, validate_template},
+    delivery::{
+        DeliveryClient, NoTransportConfigured, NotifyFileError, read_url_from_file,
+        validate_webhook_template,
+    },
     outbox_lease::delivery_problems,
     sender::NotificationSender,
 };

@@ -4,25 +4,25 @@
 use std::path::Path;
 
 use lockkeeper_core::{
-    error::chain,
-    fleet::messages::outbox::{Outbox, SCHEMA},
+    error::format_error_chain,
+    fleet::messages::outbox::{NotificationOutbox, OUTBOX_SCHEMA},
 };
 use lockkeeper_host::state_file;
 use lockkeeper_lock::{
-    SlotStore, StoreError,
-    etcd::{EtcdStore, election::SenderTerm},
+    LockStoreError, SlotStore,
+    etcd::{EtcdStore, election::NotificationSenderTerm},
 };
 use tracing::warn;
 
 /// The outbox, held by the one process that currently has the right to send notifications.
 pub(super) struct OutboxLease<'a> {
-    pub outbox: Outbox,
-    saved: Outbox,
+    pub outbox: NotificationOutbox,
+    saved: NotificationOutbox,
     storage: OutboxStorage<'a>,
 }
 
 enum OutboxStorage<'a> {
-    Etcd(&'a EtcdStore, SenderTerm),
+    Etcd(&'a EtcdStore, NotificationSenderTerm),
     File(&'a Path),
 }
 
@@ -32,11 +32,14 @@ impl<'a> OutboxLease<'a> {
         store: &'a SlotStore,
         file: &'a Path,
         name: &str,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, LockStoreError> {
         let (storage, outbox) = match store {
             SlotStore::Etcd(etcd) => (
-                OutboxStorage::Etcd(etcd, Box::pin(etcd.campaign_for_sender(name)).await?),
-                etcd.outbox().await?,
+                OutboxStorage::Etcd(
+                    etcd,
+                    Box::pin(etcd.campaign_for_notification_sender(name)).await?,
+                ),
+                etcd.read_notification_outbox().await?,
             ),
             SlotStore::Local(_) | SlotStore::FleetLock(_) => {
                 (OutboxStorage::File(file), read_outbox(file))
@@ -47,26 +50,26 @@ impl<'a> OutboxLease<'a> {
 
     /// Extends the lease, and returns whether this process remains the only sender during the next
     /// delivery attempt.
-    pub(super) async fn renew(&self) -> Result<bool, StoreError> {
+    pub(super) async fn renew(&self) -> Result<bool, LockStoreError> {
         match self.storage {
-            OutboxStorage::Etcd(etcd, term) => Box::pin(etcd.renew_term(term)).await,
+            OutboxStorage::Etcd(etcd, term) => Box::pin(etcd.renew_sender_term(term)).await,
             OutboxStorage::File(_) => Ok(true),
         }
     }
 
     /// Saves the outbox if it has changed. Notifications are sent even if saving fails: a duplicate
     /// is better than a lost one.
-    pub(super) async fn save(&mut self) {
+    pub(super) async fn save_outbox_if_changed(&mut self) {
         if self.outbox == self.saved {
             return;
         }
         let saved = match self.storage {
-            OutboxStorage::Etcd(etcd, term) => {
-                etcd.save_outbox(term, &self.outbox).await.map_err(|error| chain(&error))
-            }
-            OutboxStorage::File(file) => {
-                state_file::write(file, &self.outbox).map_err(|error| chain(&error))
-            }
+            OutboxStorage::Etcd(etcd, term) => etcd
+                .save_notification_outbox(term, &self.outbox)
+                .await
+                .map_err(|error| format_error_chain(&error)),
+            OutboxStorage::File(file) => state_file::write_state_file(file, &self.outbox)
+                .map_err(|error| format_error_chain(&error)),
         };
         match saved {
             Ok(()) => self.saved = self.outbox.clone(),
@@ -80,14 +83,14 @@ impl<'a> OutboxLease<'a> {
 pub async fn delivery_problems(
     store: &SlotStore,
     file: Option<&Path>,
-) -> Result<Vec<String>, StoreError> {
+) -> Result<Vec<String>, LockStoreError> {
     match store {
-        SlotStore::Etcd(etcd) if etcd.has_sender().await? => {
-            Ok(etcd.outbox().await?.delivery_problems())
+        SlotStore::Etcd(etcd) if etcd.has_notification_sender().await? => {
+            Ok(etcd.read_notification_outbox().await?.delivery_problems())
         }
         SlotStore::Etcd(_) => Ok(Vec::new()),
         SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => {
-            hub.notification_problems().await
+            hub.notification_delivery_problems().await
         }
         SlotStore::Local(_) | SlotStore::FleetLock(_) => {
             Ok(file.map(read_outbox).unwrap_or_default().delivery_problems())
@@ -95,8 +98,8 @@ pub async fn delivery_problems(
     }
 }
 
-fn read_outbox(file: &Path) -> Outbox {
-    let read = state_file::read(file, SCHEMA)
-        .inspect_err(|error| warn!("starting with an empty outbox: {}", chain(error)));
+fn read_outbox(file: &Path) -> NotificationOutbox {
+    let read = state_file::read_state_file(file, OUTBOX_SCHEMA)
+        .inspect_err(|error| warn!("starting with an empty outbox: {}", format_error_chain(error)));
     read.ok().flatten().unwrap_or_default()
 }

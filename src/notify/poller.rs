@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    fleet::{messages::outbox::Outbox, overview::Fleet},
-    lock::{overdue::OverdueTracker, semaphore::GroupViews},
+    fleet::{messages::outbox::NotificationOutbox, overview::Fleet},
+    lock::{overdue::OverdueHolderTracker, semaphore::GroupViews},
 };
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::time::Instant;
 
 /// Interval between reads of all node records while the halts and overdue holders are unchanged.
-const FULL_READ_INTERVAL: Duration = Duration::from_secs(300);
+const FULL_FLEET_READ_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Polls the lock store, and remembers enough of the last poll to detect changes.
 #[derive(Default)]
 pub(super) struct FleetPoller {
-    overdue: OverdueTracker,
+    overdue: OverdueHolderTracker,
     /// The halts and overdue holders at the last full read of the fleet, and when the next full
     /// read is due regardless.
     last_full_read: Option<(Vec<(String, Timestamp)>, Instant)>,
@@ -33,8 +33,8 @@ impl FleetPoller {
         &mut self,
         store: &SlotStore,
         by: &str,
-        outbox: &Outbox,
-    ) -> Result<Option<Fleet>, StoreError> {
+        outbox: &NotificationOutbox,
+    ) -> Result<Option<Fleet>, LockStoreError> {
         let mut views = store.view_all_groups().await?;
         store.mark_overdue(&mut views, &mut self.overdue, by).await?;
         let unchanged = self
@@ -46,8 +46,8 @@ impl FleetPoller {
         }
         // Node records may lag behind the lock, so after a change, read everything again at the
         // next poll.
-        let pause = if unchanged.is_some() { FULL_READ_INTERVAL } else { Duration::ZERO };
-        let fleet = store.fleet().await?;
+        let pause = if unchanged.is_some() { FULL_FLEET_READ_INTERVAL } else { Duration::ZERO };
+        let fleet = store.read_fleet().await?;
         self.last_full_read =
             Some((halts_and_overdue_holders(&fleet.groups, outbox), Instant::now() + pause));
         Ok(Some(fleet))
@@ -60,14 +60,14 @@ impl FleetPoller {
         &mut self,
         store: &SlotStore,
         mut own: Fleet,
-    ) -> Result<Fleet, StoreError> {
+    ) -> Result<Fleet, LockStoreError> {
         let Some(machine) = own.machines.values().next() else { return Ok(own) };
         let cycle = machine.report().and_then(|report| report.last_cycle.as_ref());
         let rolled_back_at = cycle.filter(|cycle| cycle.rolled_back).map(|cycle| cycle.at);
         if !["steady", "queued"].contains(&machine.record.phase.as_str())
             || rolled_back_at != self.resolved_rollback
         {
-            own.groups = Box::pin(store.view(machine.groups())).await?;
+            own.groups = Box::pin(store.view_groups(machine.groups())).await?;
             own.groups.retain(|_, view| {
                 view.slots.holders.clear();
                 view.slots = view.slots.retain_halts(|halt| halt.by == machine.record.name);
@@ -81,7 +81,10 @@ impl FleetPoller {
     }
 }
 
-fn halts_and_overdue_holders(views: &GroupViews, outbox: &Outbox) -> Vec<(String, Timestamp)> {
+fn halts_and_overdue_holders(
+    views: &GroupViews,
+    outbox: &NotificationOutbox,
+) -> Vec<(String, Timestamp)> {
     let mut alarms = Vec::new();
     for (group, view) in views {
         alarms.extend(view.slots.halt.iter().map(|halt| (group.clone(), halt.since)));

@@ -10,20 +10,20 @@ use std::{
 
 use lockkeeper_config as config;
 use lockkeeper_core::fleet::{
-    messages::{alerts::alarm_text, outbox::NotifyTransport},
+    messages::{alerts::dead_mans_switch_alarm_text, outbox::NotifyTransport},
     overview::Fleet,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 use super::{delivery::DeliveryClient, outbox_lease::OutboxLease, poller::FleetPoller};
 
 /// Interval between two polls of the locks.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const LOCK_STORE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between pings of the dead man's switch, and the upper limit of the retry back-off.
-const PING_INTERVAL: Duration = Duration::from_secs(300);
+const DEAD_MANS_SWITCH_PING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The background task that sends the notifications of a machine or a fleet.
 #[derive(Debug)]
@@ -59,14 +59,14 @@ impl NotificationSender {
         if matches!(self.store, SlotStore::FleetLock(_)) {
             // Wait for the hub's response to the first node record, which says whether the hub
             // sends notifications.
-            sleep(POLL_INTERVAL).await;
+            sleep(LOCK_STORE_POLL_INTERVAL).await;
         }
         loop {
             match OutboxLease::acquire(&self.store, &self.outbox_file, &self.name).await {
                 Ok(lease) => Box::pin(self.run_while_elected(lease, &own_fleet)).await,
                 Err(error) => debug!("cannot determine which machine sends notifications: {error}"),
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(LOCK_STORE_POLL_INTERVAL).await;
         }
     }
 
@@ -79,7 +79,7 @@ impl NotificationSender {
             backoff: BTreeMap::new(),
         };
         while !matches!(state.lease.renew().await, Ok(false)) {
-            let next = sleep(POLL_INTERVAL);
+            let next = sleep(LOCK_STORE_POLL_INTERVAL);
             if let Err(error) = Box::pin(self.poll_and_deliver(&mut state, own_fleet)).await {
                 debug!("cannot check for due notifications: {error}");
             }
@@ -91,7 +91,7 @@ impl NotificationSender {
         &self,
         state: &mut SenderState<'_>,
         own_fleet: &impl Fn() -> Fleet,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let (transports, policy) = (self.delivery.notify.transports(), self.delivery.notify.policy);
         let fleet = match &self.store {
             SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => return Ok(()),
@@ -109,15 +109,16 @@ impl NotificationSender {
                 // record.
                 fleet.machines = own_machines;
             }
-            let (now, zone) = (clock::wall(), config::system_zone(Path::new("/")).zone);
+            let (now, zone) =
+                (clock::wall_clock_now(), config::system_time_zone(Path::new("/")).zone);
             state.lease.outbox.queue_due_notifications(&fleet, policy, &transports, now, &zone);
-            let alarm = alarm_text(&fleet, now, policy.unchecked_after);
+            let alarm = dead_mans_switch_alarm_text(&fleet, now, policy.unchecked_after);
             if alarm != state.alarm {
                 state.alarm = alarm;
                 state.backoff.remove(&NotifyTransport::Ping);
             }
         }
-        state.lease.save().await;
+        state.lease.save_outbox_if_changed().await;
         for transport in transports {
             while Box::pin(self.attempt_delivery(state, transport)).await? {}
         }
@@ -129,7 +130,7 @@ impl NotificationSender {
         &self,
         state: &mut SenderState<'_>,
         transport: NotifyTransport,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         let (due, failures) = state.backoff.get(&transport).copied().unwrap_or((Instant::now(), 0));
         let message = state.lease.outbox.next_notification(transport);
         if due > Instant::now()
@@ -144,12 +145,19 @@ impl NotificationSender {
                 .deliver(transport, message)
                 .await
                 .map(|()| info!("sent by {}: {}", transport.name(), message.subject)),
-            None => self.delivery.ping(&state.alarm).await,
+            None => self.delivery.ping_dead_mans_switch(&state.alarm).await,
         };
         let (pause, failures) = match sent {
             Ok(()) => {
                 state.lease.outbox.mark_delivered(transport);
-                (if transport == NotifyTransport::Ping { PING_INTERVAL } else { Duration::ZERO }, 0)
+                (
+                    if transport == NotifyTransport::Ping {
+                        DEAD_MANS_SWITCH_PING_INTERVAL
+                    } else {
+                        Duration::ZERO
+                    },
+                    0,
+                )
             }
             Err(failure) => {
                 warn!(
@@ -157,16 +165,16 @@ impl NotificationSender {
                     transport.name(),
                     failure.message
                 );
-                state.lease.outbox.mark_failed(transport, failure.message, clock::wall());
+                state.lease.outbox.mark_failed(transport, failure.message, clock::wall_clock_now());
                 (
-                    (POLL_INTERVAL / 2 * (1 << failures.min(6)))
-                        .min(PING_INTERVAL)
+                    (LOCK_STORE_POLL_INTERVAL / 2 * (1 << failures.min(6)))
+                        .min(DEAD_MANS_SWITCH_PING_INTERVAL)
                         .max(failure.retry_after),
                     failures + 1,
                 )
             }
         };
-        state.lease.save().await;
+        state.lease.save_outbox_if_changed().await;
         state.backoff.insert(transport, (Instant::now() + pause, failures));
         Ok(true)
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_core::packages::deb_version;
-use lockkeeper_host::{layout::Layout, os_release::read_distribution};
+use lockkeeper_host::{layout::SystemPathLayout, os_release::read_distribution};
 
 use crate::{apt, dnf, error::PackageError};
 
@@ -28,9 +28,9 @@ pub enum PackageDatabase {
 impl PackageDatabase {
     /// Detects the package database of a system. Fails if there is none, or if there are two and
     /// the distribution is neither like Debian nor like Fedora.
-    pub fn detect(layout: &Layout) -> Result<Self, PackageError> {
-        let dpkg = layout.system_path("var/lib/dpkg/status").exists();
-        let rpm = RPM_DATABASES.iter().any(|path| layout.system_path(path).exists());
+    pub fn detect(layout: &SystemPathLayout) -> Result<Self, PackageError> {
+        let dpkg = layout.path_under_root("var/lib/dpkg/status").exists();
+        let rpm = RPM_DATABASES.iter().any(|path| layout.path_under_root(path).exists());
         match (dpkg, rpm) {
             (true, false) => Ok(Self::Dpkg),
             (false, true) => Ok(Self::Rpm),
@@ -38,8 +38,10 @@ impl PackageDatabase {
                 Err(PackageError::NoManager("neither a dpkg status file nor an rpm database"))
             }
             // dpkg and rpm can be installed side by side, to inspect the other format's packages.
-            (true, true) if read_distribution(layout).is_like("debian") => Ok(Self::Dpkg),
-            (true, true) if read_distribution(layout).is_like("fedora") => Ok(Self::Rpm),
+            (true, true) if read_distribution(layout).is_or_derives_from("debian") => {
+                Ok(Self::Dpkg)
+            }
+            (true, true) if read_distribution(layout).is_or_derives_from("fedora") => Ok(Self::Rpm),
             (true, true) => {
                 Err(PackageError::NoManager("both a dpkg status file and an rpm database"))
             }
@@ -50,11 +52,13 @@ impl PackageDatabase {
     /// broken.
     pub async fn installed_versions(
         self,
-        layout: &Layout,
+        layout: &SystemPathLayout,
     ) -> Result<BTreeMap<String, String>, PackageError> {
         match self {
             Self::Dpkg => apt::installed::query_versions(layout).await,
-            Self::Rpm => Ok(dnf::installed::newest_versions(dnf::installed::query(layout).await?)),
+            Self::Rpm => Ok(dnf::installed::newest_versions(
+                dnf::installed::query_installed_rpms(layout).await?,
+            )),
         }
     }
 
@@ -62,8 +66,8 @@ impl PackageDatabase {
     #[must_use]
     pub fn is_newer(self, version: &str, than: &str) -> bool {
         match self {
-            Self::Dpkg => deb_version::compare(version, than).is_gt(),
-            Self::Rpm => dnf::version::compare(version, than).is_gt(),
+            Self::Dpkg => deb_version::compare_deb_versions(version, than).is_gt(),
+            Self::Rpm => dnf::version::compare_rpm_versions(version, than).is_gt(),
         }
     }
 }

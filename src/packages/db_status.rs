@@ -20,7 +20,7 @@ pub struct PackageDbStatus {
     /// A package manager was interrupted before it had recorded its changes in the database.
     pub interrupted: bool,
     /// The most recent change to any package.
-    pub changed: Option<PackageDbChange>,
+    pub changed: Option<PackageDbLastWrite>,
 }
 
 /// A package that is neither completely installed nor completely removed.
@@ -35,14 +35,14 @@ pub struct HalfInstalledPackage {
 
 /// Identifies the most recent write to the package database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PackageDbChange {
+pub struct PackageDbLastWrite {
     /// Modification time, in seconds since the Unix epoch.
     pub at: i64,
     /// An opaque value that differs after every change to the database.
     pub fingerprint: String,
 }
 
-impl PackageDbChange {
+impl PackageDbLastWrite {
     /// Derives the last change from the metadata of `records`, files and directories of which every
     /// change writes at least one. Several are needed because an interrupted package manager may
     /// have written only its journal.
@@ -61,7 +61,7 @@ pub(crate) fn find_lock_holder<const N: usize>(
     paths: [PathBuf; N],
 ) -> Result<Option<LockHolder>, PackageError> {
     for path in paths {
-        if let Some(holder) = locks::write_lock_holder(&path)? {
+        if let Some(holder) = locks::find_write_lock_holder(&path)? {
             return Ok(Some(holder));
         }
     }

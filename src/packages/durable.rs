@@ -14,13 +14,13 @@ use super::PackageError;
 
 /// Writes and syncs a world-readable file. apt's sandbox must be able to read it as the user
 /// `_apt`.
-pub fn write(path: &Path, text: &str) -> Result<(), PackageError> {
+pub fn write_world_readable_file(path: &Path, text: &str) -> Result<(), PackageError> {
     write_with_mode(path, text, 0o644)
 }
 
 /// Writes and syncs a file that only root can read, replacing any existing file.
-pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), PackageError> {
-    remove(path)?;
+pub(crate) fn write_root_only_file(path: &Path, text: &str) -> Result<(), PackageError> {
+    remove_file_or_dir(path)?;
     write_with_mode(path, text, 0o600)
 }
 
@@ -36,7 +36,7 @@ fn write_with_mode(path: &Path, text: &str, mode: u32) -> Result<(), PackageErro
 }
 
 /// Syncs a file or directory to disk.
-pub fn sync(path: &Path) -> Result<(), PackageError> {
+pub fn sync_path_to_disk(path: &Path) -> Result<(), PackageError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(PackageError::io("sync", path))
 }
 
@@ -49,13 +49,13 @@ pub fn create_dir(path: &Path) -> Result<(), PackageError> {
 
 /// Replaces `path` with an empty directory that only root may enter.
 pub(crate) fn recreate_private_dir(path: &Path) -> Result<(), PackageError> {
-    remove(path)?;
+    remove_file_or_dir(path)?;
     fs::DirBuilder::new().mode(0o700).create(path).map_err(PackageError::io("create", path))
 }
 
 /// Replaces `path` with an empty directory.
 pub(crate) fn recreate_dir(path: &Path) -> Result<(), PackageError> {
-    remove(path)?;
+    remove_file_or_dir(path)?;
     create_dir(path)
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn link_files(
 }
 
 /// Removes a file, or a directory with its contents. A missing path is not an error.
-pub fn remove(path: &Path) -> Result<(), PackageError> {
+pub fn remove_file_or_dir(path: &Path) -> Result<(), PackageError> {
     let removed = match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
@@ -93,9 +93,9 @@ pub fn remove(path: &Path) -> Result<(), PackageError> {
 }
 
 /// Returns the SHA-256 (lower-case hex) and the size of a file.
-pub fn digest(path: &Path) -> io::Result<(String, u64)> {
+pub fn file_sha256_and_size(path: &Path) -> io::Result<(String, u64)> {
     let mut size = 0;
-    let sha256 = digest::sha256(&mut File::open(path)?, |block| {
+    let sha256 = digest::sha256_hex_of_reader(&mut File::open(path)?, |block| {
         size += block.len() as u64;
         Ok(())
     })?;
@@ -111,7 +111,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         fs::write(&path, vec![b'a'; 100_000]).unwrap();
-        let (sha256, size) = digest(&path).unwrap();
+        let (sha256, size) = file_sha256_and_size(&path).unwrap();
         assert_eq!(size, 100_000);
         // The expected value comes from sha256sum(1).
         assert_eq!(sha256, "6d1cf22d7cc09b085dfc25ee1a1f3ae0265804c607bc2074ad253bcc82fd81ee");
@@ -122,9 +122,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("a");
         create_dir(&inner.join("b")).unwrap();
-        write(&inner.join("b/c"), "text").unwrap();
-        remove(&inner).unwrap();
-        remove(&inner).unwrap();
+        write_world_readable_file(&inner.join("b/c"), "text").unwrap();
+        remove_file_or_dir(&inner).unwrap();
+        remove_file_or_dir(&inner).unwrap();
         assert!(!inner.exists());
     }
 }

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{
-    command::CommandError, state_file::StateFileError, volatile_root::VolatileRoot,
+    command::CommandError, state_file::StateFileError, volatile_root::VolatileRootError,
 };
 
 use super::{shortage::SpaceShortage, snapshot::SnapshotError};
@@ -34,7 +34,7 @@ pub enum PackageError {
     NoManager(&'static str),
     /// The root file system is kept in memory, so installed packages would not survive a reboot.
     #[error(transparent)]
-    VolatileRoot(VolatileRoot),
+    VolatileRoot(VolatileRootError),
     /// No plan with this id is stored on this machine.
     #[error("plan {} is unknown here, or has been removed; check for updates again", .0.short())]
     NoPlan(PlanId),

@@ -1,21 +1,22 @@
 //! Loads and stores the list of package versions that failed to install on this machine or were
 //! rolled back. The list is one file in the directory of plans.
 
-use lockkeeper_core::packages::choice::faulty::{FaultyVersions, SCHEMA};
-use lockkeeper_host::{layout::Layout, state_file};
+use lockkeeper_core::packages::choice::faulty::{FAULTY_VERSIONS_SCHEMA, FaultyVersions};
+use lockkeeper_host::{layout::SystemPathLayout, state_file};
 
 use super::{PackageError, durable};
 
 /// Loads the list of faulty versions, which is empty if the file does not exist.
-pub fn load_faulty_versions(layout: &Layout) -> Result<FaultyVersions, PackageError> {
-    Ok(state_file::read(&layout.faulty_versions_path(), SCHEMA)?.unwrap_or_default())
+pub fn load_faulty_versions(layout: &SystemPathLayout) -> Result<FaultyVersions, PackageError> {
+    Ok(state_file::read_state_file(&layout.faulty_versions_path(), FAULTY_VERSIONS_SCHEMA)?
+        .unwrap_or_default())
 }
 
 /// Writes the list of faulty versions to disk.
 pub fn store_faulty_versions(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     versions: &FaultyVersions,
 ) -> Result<(), PackageError> {
-    durable::create_dir(&layout.plans_dir())?;
-    Ok(state_file::write(&layout.faulty_versions_path(), versions)?)
+    durable::create_dir(&layout.package_plans_dir())?;
+    Ok(state_file::write_state_file(&layout.faulty_versions_path(), versions)?)
 }

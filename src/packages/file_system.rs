@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::mounts::{mount_point, nearest_existing};
+use lockkeeper_host::mounts::{mount_point, nearest_existing_ancestor};
 use rustix::fs::statvfs;
 
 use super::{
@@ -24,19 +24,19 @@ pub(crate) struct SpaceRequirement {
 }
 
 /// Upper limit of the safety margin, which is otherwise a tenth of the required bytes.
-const MAX_MARGIN_BYTES: u64 = 64 << 20;
+const MAX_SPACE_MARGIN_BYTES: u64 = 64 << 20;
 
 impl SpaceRequirement {
     /// Creates a requirement for `bytes` at `path`, plus a safety margin.
     #[must_use]
     pub fn new(path: PathBuf, bytes: u64) -> Self {
-        let margin = (bytes / 10).min(MAX_MARGIN_BYTES);
+        let margin = (bytes / 10).min(MAX_SPACE_MARGIN_BYTES);
         Self { path, bytes: bytes.saturating_add(margin), files: 0 }
     }
 
     /// Sets the number of inodes that must be free.
     #[must_use]
-    pub(crate) fn with_files(self, files: u64) -> Self {
+    pub(crate) fn with_inodes(self, files: u64) -> Self {
         Self { files, ..self }
     }
 
@@ -66,7 +66,7 @@ impl SpaceRequirement {
     }
 
     #[must_use]
-    pub fn files(&self) -> u64 {
+    pub fn inode_count(&self) -> u64 {
         self.files
     }
 }
@@ -84,7 +84,8 @@ pub(crate) fn find_shortage_after_freeing(
     needs: Vec<SpaceRequirement>,
     reclaimable: &SpaceRequirement,
 ) -> Result<Option<SpaceShortage>, PackageError> {
-    let device = |path: &Path| fs::metadata(nearest_existing(path)).map(|meta| meta.dev()).ok();
+    let device =
+        |path: &Path| fs::metadata(nearest_existing_ancestor(path)).map(|meta| meta.dev()).ok();
     let reclaimable_device = device(&reclaimable.path).filter(|_| reclaimable.bytes > 0);
     for SpaceRequirement { path, bytes, files } in sum_per_file_system(needs) {
         let mut free = free_space(&path)?;
@@ -111,12 +112,12 @@ pub(crate) fn find_shortage_after_freeing(
 /// Returns the space that removing a directory would free. Files with other hard links do not
 /// count.
 #[must_use]
-pub(crate) fn reclaimable_space(dir: &Path) -> SpaceRequirement {
+pub(crate) fn space_freed_by_removing(dir: &Path) -> SpaceRequirement {
     let mut taken = SpaceRequirement { path: dir.to_owned(), bytes: 0, files: 0 };
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(meta) = entry.metadata() else { continue };
         if meta.is_dir() {
-            let inside = reclaimable_space(&entry.path());
+            let inside = space_freed_by_removing(&entry.path());
             taken.bytes += inside.bytes;
             taken.files += inside.files;
         } else if meta.nlink() == 1 {
@@ -128,7 +129,7 @@ pub(crate) fn reclaimable_space(dir: &Path) -> SpaceRequirement {
 }
 
 fn free_space(path: &Path) -> Result<SpaceRequirement, PackageError> {
-    let path = nearest_existing(path);
+    let path = nearest_existing_ancestor(path);
     let stat = statvfs(path).map_err(|error| PackageError::io("examine", path)(error.into()))?;
     // File systems that allocate inodes on demand report a total of zero.
     let files = if stat.f_files == 0 { u64::MAX } else { stat.f_favail };
@@ -140,7 +141,8 @@ fn free_space(path: &Path) -> Result<SpaceRequirement, PackageError> {
 fn sum_per_file_system(needs: Vec<SpaceRequirement>) -> Vec<SpaceRequirement> {
     let mut sums: Vec<(u64, SpaceRequirement)> = Vec::new();
     for need in needs {
-        let device = fs::metadata(nearest_existing(&need.path)).map_or(0, |meta| meta.dev());
+        let device =
+            fs::metadata(nearest_existing_ancestor(&need.path)).map_or(0, |meta| meta.dev());
         match sums.iter_mut().find(|(other, _)| *other == device) {
             Some((_, sum)) => {
                 sum.bytes = sum.bytes.saturating_add(need.bytes);

@@ -6,7 +6,7 @@ use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 use lockkeeper_core::{
     packages::deb_version, reboot::reason::RebootReason, workloads::health::Evidence,
 };
-use lockkeeper_host::{clock, layout::Layout};
+use lockkeeper_host::{clock, layout::SystemPathLayout};
 
 use super::apt::installed::DpkgPackage;
 
@@ -53,11 +53,12 @@ pub fn kernel_reboot_evidence(
     if installed.iter().all(|kernel| kernel.installed_at < running.booted_at) {
         return Evidence::No;
     }
-    let running_flavour = flavour(&running.release);
-    let same_flavour = installed
-        .iter()
-        .filter(|kernel| running_flavour.is_some() && flavour(&kernel.release) == running_flavour);
-    let Some(newest) = same_flavour.max_by(|a, b| deb_version::compare(&a.release, &b.release))
+    let running_flavour = kernel_flavour(&running.release);
+    let same_flavour = installed.iter().filter(|kernel| {
+        running_flavour.is_some() && kernel_flavour(&kernel.release) == running_flavour
+    });
+    let Some(newest) =
+        same_flavour.max_by(|a, b| deb_version::compare_deb_versions(&a.release, &b.release))
     else {
         let why = format!(
             "new kernels were installed, but none has the flavour of the running kernel ({})",
@@ -73,22 +74,22 @@ pub fn kernel_reboot_evidence(
 
 /// Compares a kernel that was installed since this boot with the running kernel.
 fn compare_with_running(running: &RunningKernel, next: &BootableKernel) -> Evidence {
-    match deb_version::compare(&next.release, &running.release) {
-        Ordering::Greater => reboot_needed(
+    match deb_version::compare_deb_versions(&next.release, &running.release) {
+        Ordering::Greater => reboot_needed_evidence(
             RebootReason::Kernel { next: &next.release, version: None, running: &running.release }
                 .to_string(),
         ),
-        Ordering::Equal => compare_builds(running, next),
+        Ordering::Equal => compare_kernel_builds(running, next),
         Ordering::Less => Evidence::No,
     }
 }
 
 /// Decides whether a reinstalled kernel of the running release is a different build, which needs a
 /// reboot.
-fn compare_builds(running: &RunningKernel, newest: &BootableKernel) -> Evidence {
+fn compare_kernel_builds(running: &RunningKernel, newest: &BootableKernel) -> Evidence {
     match &running.package_version {
         Some(version) if *version == newest.package_version => Evidence::No,
-        Some(version) => reboot_needed(
+        Some(version) => reboot_needed_evidence(
             RebootReason::Kernel {
                 next: &newest.release,
                 version: Some(&newest.package_version),
@@ -105,12 +106,12 @@ fn compare_builds(running: &RunningKernel, newest: &BootableKernel) -> Evidence 
     }
 }
 
-fn reboot_needed(reason: String) -> Evidence {
+fn reboot_needed_evidence(reason: String) -> Evidence {
     Evidence::Yes { reasons: vec![reason] }
 }
 
 /// Extracts the flavour from a kernel release: `cloud-amd64` from `6.1.0-56-cloud-amd64`.
-fn flavour(release: &str) -> Option<&str> {
+fn kernel_flavour(release: &str) -> Option<&str> {
     let (version, mut rest) = release.split_once('-')?;
     if !version.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
@@ -130,7 +131,7 @@ fn flavour(release: &str) -> Option<&str> {
 /// `linux-image-unsigned-RELEASE` or `linux-image-RELEASE-unsigned`. Returns `None` for
 /// metapackages.
 #[must_use]
-pub fn image_package_release(package: &str) -> Option<&str> {
+pub fn kernel_release_from_package_name(package: &str) -> Option<&str> {
     let rest = package.strip_prefix("linux-image-")?;
     let rest = rest.strip_prefix("unsigned-").unwrap_or(rest);
     let rest = rest.strip_suffix("-unsigned").unwrap_or(rest);
@@ -139,10 +140,14 @@ pub fn image_package_release(package: &str) -> Option<&str> {
 
 /// Extracts the kernel's package version from `uname -v` (Debian: `… Debian 6.1.192-2
 /// (2026-11-16)`) or from `/proc/version_signature` (Ubuntu: `Ubuntu 6.8.0-51.52-generic 6.8.12`).
-fn package_version(uname_version: &str, signature: &str, release: &str) -> Option<String> {
+fn parse_kernel_package_version(
+    uname_version: &str,
+    signature: &str,
+    release: &str,
+) -> Option<String> {
     if let Some(rest) = signature.strip_prefix("Ubuntu ") {
         let word = rest.split(' ').next()?;
-        let flavour = flavour(release)?;
+        let flavour = kernel_flavour(release)?;
         return word.strip_suffix(flavour)?.strip_suffix('-').map(str::to_owned);
     }
     let (_, rest) = uname_version.split_once(" Debian ")?;
@@ -154,17 +159,26 @@ pub(super) fn running_kernel() -> RunningKernel {
     let text = |word: &std::ffi::CStr| word.to_string_lossy().into_owned();
     let release = text(uname.release());
     let signature = fs::read_to_string("/proc/version_signature").unwrap_or_default();
-    let package_version = package_version(&text(uname.version()), &signature, &release);
-    let uptime_secs = i64::try_from(clock::since_boot().as_secs()).unwrap_or(0);
-    RunningKernel { release, package_version, booted_at: clock::wall().as_second() - uptime_secs }
+    let package_version =
+        parse_kernel_package_version(&text(uname.version()), &signature, &release);
+    let uptime_secs = i64::try_from(clock::time_since_boot().as_secs()).unwrap_or(0);
+    RunningKernel {
+        release,
+        package_version,
+        booted_at: clock::wall_clock_now().as_second() - uptime_secs,
+    }
 }
 
 /// Returns the completely installed kernels that have their image in /boot.
-pub(super) fn bootable_kernels(layout: &Layout, packages: &[DpkgPackage]) -> Vec<BootableKernel> {
+pub(super) fn bootable_kernels(
+    layout: &SystemPathLayout,
+    packages: &[DpkgPackage],
+) -> Vec<BootableKernel> {
     let kernel = |package: &DpkgPackage| {
-        let release = image_package_release(&package.name).filter(|_| package.is_complete())?;
+        let release =
+            kernel_release_from_package_name(&package.name).filter(|_| package.is_complete())?;
         let file =
-            fs::metadata(layout.system_path("boot").join(format!("vmlinuz-{release}"))).ok()?;
+            fs::metadata(layout.path_under_root("boot").join(format!("vmlinuz-{release}"))).ok()?;
         Some(BootableKernel {
             release: release.to_owned(),
             package_version: package.version.clone(),
@@ -176,7 +190,7 @@ pub(super) fn bootable_kernels(layout: &Layout, packages: &[DpkgPackage]) -> Vec
 
 /// Returns the release of the running kernel, as `uname -r` prints it.
 #[must_use]
-pub fn running_release() -> String {
+pub fn running_kernel_release() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
@@ -196,29 +210,29 @@ mod tests {
     use crate::apt::installed;
 
     /// The running kernel and installed packages, as captured on a real system.
-    struct CapturedSystem {
+    struct CapturedKernelFixture {
         running: RunningKernel,
         packages: Vec<DpkgPackage>,
     }
 
-    const BOOTED: i64 = 1000;
+    const SAMPLE_BOOT_TIME: i64 = 1000;
 
     /// Parses a captured system. `uname` has three lines: `uname -r`, `uname -v` and
     /// `/proc/version_signature`.
-    fn captured(uname: &str, packages: &str) -> CapturedSystem {
+    fn parse_captured_system(uname: &str, packages: &str) -> CapturedKernelFixture {
         let mut lines = uname.lines();
         let mut next = || lines.next().unwrap_or_default().to_owned();
         let (release, version, signature) = (next(), next(), next());
-        let package_version = package_version(&version, &signature, &release);
-        CapturedSystem {
-            running: RunningKernel { release, package_version, booted_at: BOOTED },
-            packages: installed::parse(packages).unwrap(),
+        let package_version = parse_kernel_package_version(&version, &signature, &release);
+        CapturedKernelFixture {
+            running: RunningKernel { release, package_version, booted_at: SAMPLE_BOOT_TIME },
+            packages: installed::parse_dpkg_query_output(packages).unwrap(),
         }
     }
 
     macro_rules! release {
         ($name:literal) => {
-            captured(
+            parse_captured_system(
                 include_str!(concat!("../../tests/fixtures/kernel/", $name, "/uname.txt")),
                 include_str!(concat!("../../tests/fixtures/kernel/", $name, "/packages.txt")),
             )
@@ -226,9 +240,12 @@ mod tests {
     }
 
     /// Returns the captured system's kernels, as if all were written to /boot at the time `placed`.
-    fn kernels(captured: &CapturedSystem, placed: i64) -> Vec<BootableKernel> {
+    fn captured_bootable_kernels(
+        captured: &CapturedKernelFixture,
+        placed: i64,
+    ) -> Vec<BootableKernel> {
         let kernel = |p: &DpkgPackage| {
-            let release = image_package_release(&p.name)
+            let release = kernel_release_from_package_name(&p.name)
                 .filter(|r| p.is_complete() && !r.ends_with("-dbg"))?;
             let package_version = p.version.clone();
             Some(BootableKernel {
@@ -240,7 +257,7 @@ mod tests {
         captured.packages.iter().filter_map(kernel).collect()
     }
 
-    fn reasons(evidence: Evidence) -> Vec<String> {
+    fn reboot_reasons_of(evidence: Evidence) -> Vec<String> {
         match evidence {
             Evidence::Yes { reasons } => reasons,
             other => panic!("{other:?}"),
@@ -264,11 +281,14 @@ mod tests {
             (release!("debian-12"), "6.1.0-56-cloud-amd64"),
             (release!("ubuntu-24.04"), "6.8.0-51-generic"),
         ] {
-            let found =
-                kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
+            let found = kernel_reboot_evidence(
+                &captured.running,
+                &captured_bootable_kernels(&captured, SAMPLE_BOOT_TIME + 1),
+                None,
+            );
             let running = &captured.running.release;
             let expected = format!("kernel {expected} is installed, {running} runs");
-            assert_eq!(reasons(found), [expected]);
+            assert_eq!(reboot_reasons_of(found), [expected]);
         }
     }
 
@@ -276,7 +296,11 @@ mod tests {
     fn running_the_newest_kernel_needs_no_reboot() {
         let captured = release!("debian-13");
         assert_eq!(
-            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None),
+            kernel_reboot_evidence(
+                &captured.running,
+                &captured_bootable_kernels(&captured, SAMPLE_BOOT_TIME + 1),
+                None
+            ),
             Evidence::No
         );
     }
@@ -285,13 +309,19 @@ mod tests {
     fn another_build_of_the_running_release_needs_a_reboot() {
         let mut captured = release!("debian-13");
         captured.running.package_version = Some("6.12.116-1".into());
-        let found =
-            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
+        let found = kernel_reboot_evidence(
+            &captured.running,
+            &captured_bootable_kernels(&captured, SAMPLE_BOOT_TIME + 1),
+            None,
+        );
         let expected = "kernel 6.12.117+deb13-amd64 is installed as 6.12.117-1, 6.12.116-1 runs";
-        assert_eq!(reasons(found), [expected]);
+        assert_eq!(reboot_reasons_of(found), [expected]);
         captured.running.package_version = None;
-        let found =
-            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
+        let found = kernel_reboot_evidence(
+            &captured.running,
+            &captured_bootable_kernels(&captured, SAMPLE_BOOT_TIME + 1),
+            None,
+        );
         assert!(matches!(found, Evidence::Unknown { .. }), "{found:?}");
     }
 
@@ -299,7 +329,11 @@ mod tests {
     fn a_kernel_installed_before_this_boot_needs_no_reboot() {
         let captured = release!("debian-12");
         assert_eq!(
-            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED - 1), None),
+            kernel_reboot_evidence(
+                &captured.running,
+                &captured_bootable_kernels(&captured, SAMPLE_BOOT_TIME - 1),
+                None
+            ),
             Evidence::No
         );
     }
@@ -308,32 +342,39 @@ mod tests {
     fn only_the_boot_loaders_next_kernel_counts_if_it_is_known() {
         let captured = release!("debian-12");
         let at = |placed, next| {
-            kernel_reboot_evidence(&captured.running, &kernels(&captured, placed), Some(next))
+            kernel_reboot_evidence(
+                &captured.running,
+                &captured_bootable_kernels(&captured, placed),
+                Some(next),
+            )
         };
         let (running, newer, other) =
             (captured.running.release.as_str(), "6.1.0-56-cloud-amd64", "6.1.0-58-amd64");
         for next in [newer, other] {
             let expected = format!("kernel {next} is installed, {running} runs");
-            assert_eq!(reasons(at(BOOTED + 1, next)), [expected]);
-            assert_eq!(at(BOOTED - 1, next), Evidence::No);
+            assert_eq!(reboot_reasons_of(at(SAMPLE_BOOT_TIME + 1, next)), [expected]);
+            assert_eq!(at(SAMPLE_BOOT_TIME - 1, next), Evidence::No);
         }
         assert_eq!(
-            at(BOOTED + 1, running),
+            at(SAMPLE_BOOT_TIME + 1, running),
             Evidence::No,
             "the boot loader would not start the newer kernel"
         );
         // If the boot loader's next kernel belongs to no package, the installed kernels are
         // compared as usual.
         let expected = format!("kernel {newer} is installed, {running} runs");
-        assert_eq!(reasons(at(BOOTED + 1, "6.1.0-custom")), [expected]);
+        assert_eq!(reboot_reasons_of(at(SAMPLE_BOOT_TIME + 1, "6.1.0-custom")), [expected]);
     }
 
     #[test]
     fn evidence_is_unknown_if_only_other_flavours_were_installed() {
         let mut captured = release!("debian-12");
         captured.running.release = "6.18.44-custom".into();
-        let found =
-            kernel_reboot_evidence(&captured.running, &kernels(&captured, BOOTED + 1), None);
+        let found = kernel_reboot_evidence(
+            &captured.running,
+            &captured_bootable_kernels(&captured, SAMPLE_BOOT_TIME + 1),
+            None,
+        );
         assert!(matches!(found, Evidence::Unknown { .. }), "{found:?}");
         assert_eq!(kernel_reboot_evidence(&captured.running, &[], None), Evidence::No);
     }
@@ -373,7 +414,7 @@ mod tests {
             ("6.18.44", None),
             ("generic", None),
         ] {
-            assert_eq!(flavour(release), expected, "{release}");
+            assert_eq!(kernel_flavour(release), expected, "{release}");
         }
     }
 
@@ -387,7 +428,7 @@ mod tests {
             ("linux-image-generic-hwe-24.04", None),
             ("linux-headers-6.1.0-56-amd64", None),
         ] {
-            assert_eq!(image_package_release(package), expected, "{package}");
+            assert_eq!(kernel_release_from_package_name(package), expected, "{package}");
         }
     }
 }

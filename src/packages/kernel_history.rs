@@ -4,13 +4,13 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_core::packages::old_kernels::known_good_kernels;
-use lockkeeper_host::{layout::Layout, state_file};
+use lockkeeper_core::packages::old_kernels::updated_known_good_kernels;
+use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
 use super::PackageError;
 
-const SCHEMA: u32 = 1;
+const KERNEL_HISTORY_SCHEMA_VERSION: u32 = 1;
 
 /// The contents of `kernels.json`: known good kernels, and the progress of a kernel removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,9 +29,9 @@ pub struct KernelHistory {
 }
 
 /// A kernel removal that was interrupted this many times is left until the next update.
-const MAX_REMOVAL_ATTEMPTS: u32 = 3;
+const MAX_KERNEL_REMOVAL_ATTEMPTS: u32 = 3;
 
-fn history_path(layout: &Layout) -> PathBuf {
+fn kernel_history_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("kernels.json")
 }
 
@@ -40,7 +40,7 @@ impl KernelHistory {
     #[must_use]
     pub fn new(running: &str) -> Self {
         Self {
-            schema: SCHEMA,
+            schema: KERNEL_HISTORY_SCHEMA_VERSION,
             known_good: vec![running.to_owned()],
             being_removed: Vec::new(),
             tries: 0,
@@ -50,22 +50,29 @@ impl KernelHistory {
     /// Records the `running` kernel as known good, and resets the count of removal attempts.
     #[must_use]
     pub fn with_known_good(&self, running: &str) -> Self {
-        Self { known_good: known_good_kernels(&self.known_good, running), tries: 0, ..self.clone() }
+        Self {
+            known_good: updated_known_good_kernels(&self.known_good, running),
+            tries: 0,
+            ..self.clone()
+        }
     }
 
     /// Returns whether a kernel removal was interrupted and should be resumed.
     #[must_use]
     pub fn should_resume_removal(&self) -> bool {
-        !self.being_removed.is_empty() && self.tries < MAX_REMOVAL_ATTEMPTS
+        !self.being_removed.is_empty() && self.tries < MAX_KERNEL_REMOVAL_ATTEMPTS
     }
 
     /// Loads the kernel history, or returns `None` if none is stored.
-    pub fn load(layout: &Layout) -> Result<Option<Self>, PackageError> {
-        Ok(state_file::read(&history_path(layout), SCHEMA)?)
+    pub fn load(layout: &SystemPathLayout) -> Result<Option<Self>, PackageError> {
+        Ok(state_file::read_state_file(
+            &kernel_history_path(layout),
+            KERNEL_HISTORY_SCHEMA_VERSION,
+        )?)
     }
 
     /// Writes the kernel history durably to disk.
-    pub fn store(&self, layout: &Layout) -> Result<(), PackageError> {
-        Ok(state_file::write(&history_path(layout), self)?)
+    pub fn store(&self, layout: &SystemPathLayout) -> Result<(), PackageError> {
+        Ok(state_file::write_state_file(&kernel_history_path(layout), self)?)
     }
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt, future::ready, time::Duration};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_host::os_release::{read_distribution, running_distribution};
 
-use self::plans::{Direction, TransactionOutcome};
+use self::plans::{TransactionDirection, TransactionOutcome};
 pub use self::{db_status::PackageDbStatus, error::PackageError, refusal::TransactionRefusal};
 use lockkeeper_config::settings::{
     NewDependencyPolicy, PackageSettings, RemovalPolicy, SnapshotBackend,
@@ -18,12 +18,12 @@ use lockkeeper_core::{
     cycle::verdict::Verdict,
     packages::{
         canary::SoakedVersions,
-        choice::{Distribution, KeptBack, SelectionRules},
+        choice::{KeptBackPackage, LinuxDistribution, PackageSelectionRules},
         plan::{PackageChange, Plan, PlanId},
     },
     workloads::health::Evidence,
 };
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 pub mod apt;
 pub mod database;
@@ -67,9 +67,12 @@ impl SelectionCriteria {
     ///
     /// # Errors
     /// If the distribution's archives are unknown, or the list of faulty versions cannot be read.
-    pub fn selection_rules(&self, layout: &Layout) -> Result<SelectionRules, PackageError> {
+    pub fn selection_rules(
+        &self,
+        layout: &SystemPathLayout,
+    ) -> Result<PackageSelectionRules, PackageError> {
         let packages = &self.packages;
-        let rules = SelectionRules::new(&packages.origins, read_distribution(layout));
+        let rules = PackageSelectionRules::new(&packages.origins, read_distribution(layout));
         let mut rules = rules.map_err(|error| PackageError::Failed {
             operation: "choosing packages",
             message: error.to_string(),
@@ -87,7 +90,7 @@ impl SelectionCriteria {
 
 /// Returns this machine's distribution and dpkg architecture, the terms in which a channel release
 /// names its target system.
-pub async fn distribution_and_arch() -> Result<(Distribution, String), PackageError> {
+pub async fn distribution_and_arch() -> Result<(LinuxDistribution, String), PackageError> {
     let arch = HostCommand::new("dpkg").arg("--print-architecture").output().await?;
     Ok((running_distribution(), arch.trim().to_owned()))
 }
@@ -98,7 +101,7 @@ pub struct ResolvedUpdates {
     /// The plan to install, or `None` if there is nothing to install.
     pub plan: Option<Plan>,
     /// Packages that are not updated although a newer version is available.
-    pub kept_back: Vec<KeptBack>,
+    pub kept_back: Vec<KeptBackPackage>,
 }
 
 /// The packages and files that the rollback of a confirmed plan would leave in place.
@@ -134,7 +137,10 @@ pub struct PackageChangelog {
 pub trait PackageManager: fmt::Debug + Send + Sync {
     /// Determines which updates this node should install. Refreshes lockkeeper's private package
     /// lists and changes nothing else on the system.
-    fn check<'a>(&'a self, criteria: &'a SelectionCriteria) -> PackageFuture<'a, ResolvedUpdates>;
+    fn resolve_available_updates<'a>(
+        &'a self,
+        criteria: &'a SelectionCriteria,
+    ) -> PackageFuture<'a, ResolvedUpdates>;
 
     /// Returns the CPU variants (`amd64v3`) whose packages the system accepts, the preferred one
     /// first.
@@ -143,12 +149,12 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     }
 
     /// Returns warnings for the administrator from the last update check.
-    fn check_warnings(&self) -> Vec<Verdict> {
+    fn update_check_warnings(&self) -> Vec<Verdict> {
         Vec::new()
     }
 
     /// Returns why an installation would be refused, as far as that can be detected in advance.
-    fn foreseeable_refusal(&self) -> BoxFuture<'_, Option<TransactionRefusal>> {
+    fn foreseeable_install_refusal(&self) -> BoxFuture<'_, Option<TransactionRefusal>> {
         std::future::ready(None).boxed()
     }
 
@@ -161,14 +167,14 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
 
     /// Checks by simulation that the staged packages alone, without network access, install exactly
     /// the plan on the current system.
-    fn test_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()>;
+    fn simulate_staged_install<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()>;
 
     /// Deletes a plan's staged packages and its rollback. The plan's state files are kept.
     fn clear_stage_and_rollback(&self, id: &PlanId) -> Result<(), PackageError>;
 
     /// Like [`Self::clear_stage_and_rollback`], but keeps the rollback if
     /// [`Self::preview_rollback`] can use it.
-    fn clear_stage(&self, id: &PlanId) -> Result<(), PackageError> {
+    fn clear_staged_packages(&self, id: &PlanId) -> Result<(), PackageError> {
         self.clear_stage_and_rollback(id)
     }
 
@@ -199,7 +205,11 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     }
 
     /// Returns the packages of a staged plan that depend on or recommend the package `name`.
-    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> PackageFuture<'a, Vec<String>>;
+    fn staged_packages_depending_on<'a>(
+        &'a self,
+        id: &'a PlanId,
+        name: &'a str,
+    ) -> PackageFuture<'a, Vec<String>>;
 
     /// Returns the new changelog entries of one of a plan's packages, or `None` if no changelog is
     /// available.
@@ -214,13 +224,13 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     fn attempt_transaction<'a>(
         &'a self,
         id: &'a PlanId,
-        direction: Direction,
+        direction: TransactionDirection,
         lock_timeout: Duration,
     ) -> BoxFuture<'a, TransactionOutcome>;
 
     /// Checks a plan's packages after an installation attempt, and returns one sentence for each
     /// problem.
-    fn plan_problems<'a>(
+    fn plan_package_problems<'a>(
         &'a self,
         plan: &'a Plan,
         expected: ExpectedPlanState,
@@ -246,7 +256,10 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     }
 
     /// Returns the old kernel packages that will be removed once a staged plan is confirmed.
-    fn old_kernels<'a>(&'a self, _plan: &'a Plan) -> PackageFuture<'a, Vec<String>> {
+    fn kernels_to_remove_after_plan<'a>(
+        &'a self,
+        _plan: &'a Plan,
+    ) -> PackageFuture<'a, Vec<String>> {
         Box::pin(ready(Ok(Vec::new())))
     }
 
@@ -268,17 +281,17 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::package_manager::detect;
+    use crate::package_manager::detect_package_manager;
 
-    fn detected_manager(files: &[(&str, &str)]) -> String {
+    fn detected_package_manager_name(files: &[(&str, &str)]) -> String {
         let dir = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        let layout = Layout::rooted(dir.path(), dir.path(), dir.path());
-        match detect(&layout) {
+        let layout = SystemPathLayout::for_root_dir(dir.path(), dir.path(), dir.path());
+        match detect_package_manager(&layout) {
             Ok(manager) => {
                 let text = format!("{manager:?}");
                 text.split_whitespace().next().unwrap().to_owned()
@@ -292,18 +305,21 @@ mod tests {
         let dpkg = ("var/lib/dpkg/status", "");
         let rpm = ("var/lib/rpm/rpmdb.sqlite", "");
         let debian = ("etc/os-release", "ID=raspbian\nID_LIKE=debian\n");
-        assert_eq!(detected_manager(&[dpkg]), "Apt");
-        assert_eq!(detected_manager(&[rpm]), "Dnf");
-        assert_eq!(detected_manager(&[dpkg, rpm, debian]), "Apt");
-        assert_eq!(detected_manager(&[dpkg, rpm, ("etc/os-release", "ID=fedora\n")]), "Dnf");
+        assert_eq!(detected_package_manager_name(&[dpkg]), "Apt");
+        assert_eq!(detected_package_manager_name(&[rpm]), "Dnf");
+        assert_eq!(detected_package_manager_name(&[dpkg, rpm, debian]), "Apt");
+        assert_eq!(
+            detected_package_manager_name(&[dpkg, rpm, ("etc/os-release", "ID=fedora\n")]),
+            "Dnf"
+        );
         for (files, expected_error) in [
             (&[][..], "neither a dpkg status file nor an rpm database"),
             (&[dpkg, rpm][..], "both a dpkg status file and an rpm database"),
         ] {
             assert!(
-                detected_manager(files).ends_with(expected_error),
+                detected_package_manager_name(files).ends_with(expected_error),
                 "{}",
-                detected_manager(files)
+                detected_package_manager_name(files)
             );
         }
     }

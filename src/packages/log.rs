@@ -7,13 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 
 use super::PackageError;
 
 /// Maximum number of bytes read from the end of a transaction log. A maintainer script can print
 /// without limit, and errors are at the end.
-const MAX_READ_BYTES: u64 = 8 << 20;
+const MAX_LOG_READ_BYTES: u64 = 8 << 20;
 
 /// The log of one transaction attempt. All attempts append to the same file.
 #[derive(Debug)]
@@ -37,16 +37,18 @@ impl TransactionLog {
         Ok(Self { path, file, start })
     }
 
-    /// Returns the output of the current attempt, limited to its last `MAX_READ_BYTES`.
-    pub fn read(&self) -> Result<String, PackageError> {
-        read_tail(&self.path, self.start, MAX_READ_BYTES)
+    /// Returns the output of the current attempt, limited to its last `MAX_LOG_READ_BYTES`.
+    pub fn read_current_attempt(&self) -> Result<String, PackageError> {
+        read_tail(&self.path, self.start, MAX_LOG_READ_BYTES)
             .map_err(PackageError::io("read", &self.path))
     }
 
     /// Like [`Self::read`], but empty if the log is unreadable, which must not change a transaction's outcome.
     #[must_use]
-    pub(crate) fn read_for_errors(&self) -> String {
-        self.read().inspect_err(|error| tracing::warn!("{}", chain(error))).unwrap_or_default()
+    pub(crate) fn read_attempt_or_empty(&self) -> String {
+        self.read_current_attempt()
+            .inspect_err(|error| tracing::warn!("{}", format_error_chain(error)))
+            .unwrap_or_default()
     }
 }
 
@@ -74,10 +76,10 @@ mod tests {
         std::fs::write(&path, "an earlier attempt\n").unwrap();
         let mut log = TransactionLog::open(path).unwrap();
         log.file.write_all(b"this one\n").unwrap();
-        assert_eq!(log.read().unwrap(), "this one\n");
-        log.file.set_len(2 * MAX_READ_BYTES).unwrap();
+        assert_eq!(log.read_current_attempt().unwrap(), "this one\n");
+        log.file.set_len(2 * MAX_LOG_READ_BYTES).unwrap();
         log.file.write_all(b"the error\n").unwrap();
-        let text = log.read().unwrap();
-        assert!(text.len() as u64 == MAX_READ_BYTES && text.ends_with("the error\n"));
+        let text = log.read_current_attempt().unwrap();
+        assert!(text.len() as u64 == MAX_LOG_READ_BYTES && text.ends_with("the error\n"));
     }
 }

@@ -7,11 +7,11 @@
 use std::{fs, os::unix::fs::MetadataExt};
 
 use lockkeeper_core::workloads::health::Evidence;
-use lockkeeper_host::{boot::is_container, clock, layout::Layout};
+use lockkeeper_host::{boot::is_running_in_container, clock, layout::SystemPathLayout};
 
 /// The properties of a CPU that select its microcode, and the revision that it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Processor {
+struct CpuMicrocodeInfo {
     vendor: CpuVendor,
     family: u32,
     model: u32,
@@ -30,8 +30,8 @@ enum CpuVendor {
 
 /// Returns whether newer microcode is installed than the CPU runs. The result is never `Unknown`.
 #[must_use]
-pub fn evidence(layout: &Layout) -> Evidence {
-    if is_container(layout) {
+pub fn microcode_reboot_evidence(layout: &SystemPathLayout) -> Evidence {
+    if is_running_in_container(layout) {
         return Evidence::No;
     }
     let found =
@@ -39,10 +39,13 @@ pub fn evidence(layout: &Layout) -> Evidence {
     found.map_or(Evidence::No, |reason| Evidence::Yes { reasons: vec![reason] })
 }
 
-fn newer_microcode_reason(layout: &Layout, processor: Processor) -> Option<String> {
-    let path = layout.system_path("lib/firmware").join(processor.firmware_path());
-    let uptime_secs = i64::try_from(clock::since_boot().as_secs()).ok()?;
-    if fs::metadata(&path).ok()?.ctime() < clock::wall().as_second() - uptime_secs {
+fn newer_microcode_reason(
+    layout: &SystemPathLayout,
+    processor: CpuMicrocodeInfo,
+) -> Option<String> {
+    let path = layout.path_under_root("lib/firmware").join(processor.firmware_path());
+    let uptime_secs = i64::try_from(clock::time_since_boot().as_secs()).ok()?;
+    if fs::metadata(&path).ok()?.ctime() < clock::wall_clock_now().as_second() - uptime_secs {
         // The file predates this boot, which did not load it, so another boot would not either.
         return None;
     }
@@ -54,17 +57,17 @@ fn newer_microcode_reason(layout: &Layout, processor: Processor) -> Option<Strin
 
 /// Identifies the first CPU. Returns `None` in a virtual machine, where the host loads the
 /// microcode.
-fn detect_processor(layout: &Layout) -> Option<Processor> {
-    let dir = layout.system_path("sys/devices/system/cpu/cpu0/microcode");
+fn detect_processor(layout: &SystemPathLayout) -> Option<CpuMicrocodeInfo> {
+    let dir = layout.path_under_root("sys/devices/system/cpu/cpu0/microcode");
     let number = |name: &str| {
         let text = fs::read_to_string(dir.join(name)).ok()?;
         u32::from_str_radix(text.trim().trim_start_matches("0x"), 16).ok()
     };
-    let cpuinfo = fs::read_to_string(layout.system_path("proc/cpuinfo")).ok()?;
+    let cpuinfo = fs::read_to_string(layout.path_under_root("proc/cpuinfo")).ok()?;
     parse_cpuinfo(&cpuinfo, number("version")?, number("processor_flags").unwrap_or(0))
 }
 
-fn parse_cpuinfo(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processor> {
+fn parse_cpuinfo(cpuinfo: &str, revision: u32, platform: u32) -> Option<CpuMicrocodeInfo> {
     let first = cpuinfo.split("\n\n").next()?;
     let field = |name: &str| {
         let pairs = first.lines().filter_map(|line| line.split_once(':'));
@@ -79,7 +82,7 @@ fn parse_cpuinfo(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processo
         "AuthenticAMD" => CpuVendor::Amd,
         _ => return None,
     };
-    Some(Processor {
+    Some(CpuMicrocodeInfo {
         vendor,
         family: number("cpu family")?,
         model: number("model")?,
@@ -89,7 +92,7 @@ fn parse_cpuinfo(cpuinfo: &str, revision: u32, platform: u32) -> Option<Processo
     })
 }
 
-impl Processor {
+impl CpuMicrocodeInfo {
     /// Returns the path of this CPU's microcode file below `/lib/firmware`, as the kernel names it.
     fn firmware_path(self) -> String {
         let Self { vendor, family, model, stepping, .. } = self;
@@ -151,8 +154,8 @@ impl Processor {
     /// Parses AMD's format: a table that maps processor signatures to equivalence ids, followed by
     /// patches for these ids. This follows the kernel's `arch/x86/kernel/cpu/microcode/amd.c`.
     fn newest_amd_revision(self, file: &[u8]) -> Option<u32> {
-        const MAGIC: u32 = 0x0041_4d44;
-        if read_u32_le(file, 0)? != MAGIC || read_u32_le(file, 4)? != 0 {
+        const AMD_MICROCODE_MAGIC: u32 = 0x0041_4d44;
+        if read_u32_le(file, 0)? != AMD_MICROCODE_MAGIC || read_u32_le(file, 4)? != 0 {
             return None;
         }
         let length = read_u32_le(file, 8)? as usize;
@@ -186,10 +189,10 @@ fn read_u16_le(bytes: &[u8], at: usize) -> Option<u16> {
 mod tests {
     use super::*;
 
-    const CPUINFO: &str = "processor\t: 0\nvendor_id\t: GenuineIntel\ncpu family\t: 6\nmodel\t\t: 85\n\
+    const SAMPLE_CPUINFO: &str = "processor\t: 0\nvendor_id\t: GenuineIntel\ncpu family\t: 6\nmodel\t\t: 85\n\
         model name\t: Intel(R) Xeon(R)\nstepping\t: 4\nmicrocode\t: 0x2006e05\nflags\t\t: fpu vme sse2\n\n\
         processor\t: 1\n";
-    const INTEL: Processor = Processor {
+    const SAMPLE_INTEL_CPU: CpuMicrocodeInfo = CpuMicrocodeInfo {
         vendor: CpuVendor::Intel,
         family: 6,
         model: 85,
@@ -197,7 +200,7 @@ mod tests {
         platform: 0x80,
         revision: 0x0200_6e05,
     };
-    const AMD: Processor = Processor {
+    const SAMPLE_AMD_CPU: CpuMicrocodeInfo = CpuMicrocodeInfo {
         vendor: CpuVendor::Amd,
         family: 0x19,
         model: 0x11,
@@ -206,13 +209,18 @@ mod tests {
         revision: 0x0a10_1148,
     };
 
-    fn bytes(words: &[u32]) -> Vec<u8> {
+    fn words_to_le_bytes(words: &[u32]) -> Vec<u8> {
         words.iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
     /// Builds an Intel microcode update with four words of data, and `more` as its extended
     /// signature table.
-    fn intel_update(revision: u32, signature: u32, flags: u32, more: &[(u32, u32)]) -> Vec<u8> {
+    fn build_intel_microcode_update(
+        revision: u32,
+        signature: u32,
+        flags: u32,
+        more: &[(u32, u32)],
+    ) -> Vec<u8> {
         let table = if more.is_empty() { 0 } else { 20 + 12 * u32::try_from(more.len()).unwrap() };
         let mut words =
             vec![1, revision, 0, signature, 0, 1, flags, 16, 48 + 16 + table, 0, 0, 0, 7, 7, 7, 7];
@@ -220,75 +228,106 @@ mod tests {
             words.extend([u32::try_from(more.len()).unwrap(), 0, 0, 0, 0]);
             words.extend(more.iter().flat_map(|(signature, flags)| [*signature, *flags, 0]));
         }
-        bytes(&words)
+        words_to_le_bytes(&words)
     }
 
-    fn amd_container(signature: u32, kind: u32, patches: &[(u32, u32)]) -> Vec<u8> {
+    fn build_amd_microcode_container(signature: u32, kind: u32, patches: &[(u32, u32)]) -> Vec<u8> {
         let table = [0x0aa0_0f02, 0, 0, 0x00ff, signature, 0, 0, kind, 0, 0, 0, 0];
         let mut words = vec![0x0041_4d44, 0, 48];
         words.extend(table);
         for (revision, kind) in patches {
             words.extend([1, 32, 0, *revision, 0, 0, 0, 0, *kind, 0]);
         }
-        bytes(&words)
+        words_to_le_bytes(&words)
     }
 
     #[test]
     fn the_first_core_identifies_the_cpu_and_guests_are_ignored() {
-        assert_eq!(parse_cpuinfo(CPUINFO, 0x0200_6e05, 0x80), Some(INTEL));
-        assert_eq!(INTEL.firmware_path(), "intel-ucode/06-55-04");
-        assert_eq!(INTEL.signature(), 0x0005_0654);
-        assert_eq!(AMD.firmware_path(), "amd-ucode/microcode_amd_fam19h.bin");
-        assert_eq!(AMD.signature(), 0x00a1_0f11);
-        let guest = CPUINFO.replace("sse2", "sse2 hypervisor");
+        assert_eq!(parse_cpuinfo(SAMPLE_CPUINFO, 0x0200_6e05, 0x80), Some(SAMPLE_INTEL_CPU));
+        assert_eq!(SAMPLE_INTEL_CPU.firmware_path(), "intel-ucode/06-55-04");
+        assert_eq!(SAMPLE_INTEL_CPU.signature(), 0x0005_0654);
+        assert_eq!(SAMPLE_AMD_CPU.firmware_path(), "amd-ucode/microcode_amd_fam19h.bin");
+        assert_eq!(SAMPLE_AMD_CPU.signature(), 0x00a1_0f11);
+        let guest = SAMPLE_CPUINFO.replace("sse2", "sse2 hypervisor");
         assert_eq!(parse_cpuinfo(&guest, 1, 1), None);
         assert_eq!(parse_cpuinfo("", 1, 1), None);
-        assert_eq!(parse_cpuinfo(&CPUINFO.replace("GenuineIntel", "Other"), 1, 1), None);
+        assert_eq!(parse_cpuinfo(&SAMPLE_CPUINFO.replace("GenuineIntel", "Other"), 1, 1), None);
     }
 
     #[test]
     fn the_newest_intel_revision_for_this_platform_is_found() {
-        let ours = INTEL.signature();
+        let ours = SAMPLE_INTEL_CPU.signature();
         let file = [
-            intel_update(5, ours, 0x80, &[]),
-            intel_update(9, ours, 0x01, &[]),
-            intel_update(7, 0x0005_0653, 0x80, &[(0x0005_0657, 0xff), (ours, 0x81)]),
-            intel_update(8, 0x0005_0653, 0x80, &[]),
+            build_intel_microcode_update(5, ours, 0x80, &[]),
+            build_intel_microcode_update(9, ours, 0x01, &[]),
+            build_intel_microcode_update(
+                7,
+                0x0005_0653,
+                0x80,
+                &[(0x0005_0657, 0xff), (ours, 0x81)],
+            ),
+            build_intel_microcode_update(8, 0x0005_0653, 0x80, &[]),
         ]
         .concat();
-        assert_eq!(INTEL.newest_revision(&file), Some(7));
-        assert_eq!(INTEL.newest_revision(&intel_update(8, 0x0005_0653, 0x80, &[])), None);
-        assert_eq!(INTEL.newest_revision(&file[..100]), None);
-        assert_eq!(INTEL.newest_revision(&[0; 64]), None);
+        assert_eq!(SAMPLE_INTEL_CPU.newest_revision(&file), Some(7));
+        assert_eq!(
+            SAMPLE_INTEL_CPU.newest_revision(&build_intel_microcode_update(
+                8,
+                0x0005_0653,
+                0x80,
+                &[]
+            )),
+            None
+        );
+        assert_eq!(SAMPLE_INTEL_CPU.newest_revision(&file[..100]), None);
+        assert_eq!(SAMPLE_INTEL_CPU.newest_revision(&[0; 64]), None);
     }
 
     #[test]
     fn the_newest_amd_revision_for_this_cpu_is_found() {
-        let file = amd_container(AMD.signature(), 0xa111, &[(3, 0xa111), (9, 0xa112), (5, 0xa111)]);
-        assert_eq!(AMD.newest_revision(&file), Some(5));
-        assert_eq!(AMD.newest_revision(&amd_container(0x00a1_0f12, 0xa112, &[(9, 0xa112)])), None);
-        assert_eq!(AMD.newest_revision(&file[..70]), None);
-        assert_eq!(AMD.newest_revision(&[0; 64]), None);
+        let file = build_amd_microcode_container(
+            SAMPLE_AMD_CPU.signature(),
+            0xa111,
+            &[(3, 0xa111), (9, 0xa112), (5, 0xa111)],
+        );
+        assert_eq!(SAMPLE_AMD_CPU.newest_revision(&file), Some(5));
+        assert_eq!(
+            SAMPLE_AMD_CPU.newest_revision(&build_amd_microcode_container(
+                0x00a1_0f12,
+                0xa112,
+                &[(9, 0xa112)]
+            )),
+            None
+        );
+        assert_eq!(SAMPLE_AMD_CPU.newest_revision(&file[..70]), None);
+        assert_eq!(SAMPLE_AMD_CPU.newest_revision(&[0; 64]), None);
     }
 
     #[test]
     fn only_a_newer_revision_installed_since_boot_needs_a_reboot() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
+        let layout =
+            SystemPathLayout::for_root_dir(dir.path(), dir.path(), &dir.path().join("apt.conf"));
         let write = |path: &str, content: &[u8]| {
             let path = dir.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, content).unwrap();
         };
-        assert_eq!(evidence(&layout), Evidence::No);
-        write("proc/cpuinfo", CPUINFO.as_bytes());
+        assert_eq!(microcode_reboot_evidence(&layout), Evidence::No);
+        write("proc/cpuinfo", SAMPLE_CPUINFO.as_bytes());
         write("sys/devices/system/cpu/cpu0/microcode/version", b"0x2006e05\n");
         write("sys/devices/system/cpu/cpu0/microcode/processor_flags", b"0x80\n");
-        assert_eq!(evidence(&layout), Evidence::No);
-        write("lib/firmware/intel-ucode/06-55-04", &intel_update(0x0200_6e05, 0x50654, 0x80, &[]));
-        assert_eq!(evidence(&layout), Evidence::No);
-        write("lib/firmware/intel-ucode/06-55-04", &intel_update(0x0200_7006, 0x50654, 0x80, &[]));
+        assert_eq!(microcode_reboot_evidence(&layout), Evidence::No);
+        write(
+            "lib/firmware/intel-ucode/06-55-04",
+            &build_intel_microcode_update(0x0200_6e05, 0x50654, 0x80, &[]),
+        );
+        assert_eq!(microcode_reboot_evidence(&layout), Evidence::No);
+        write(
+            "lib/firmware/intel-ucode/06-55-04",
+            &build_intel_microcode_update(0x0200_7006, 0x50654, 0x80, &[]),
+        );
         let reasons = vec!["microcode 0x2007006 is installed, 0x2006e05 runs".to_owned()];
-        assert_eq!(evidence(&layout), Evidence::Yes { reasons });
+        assert_eq!(microcode_reboot_evidence(&layout), Evidence::Yes { reasons });
     }
 }

@@ -10,17 +10,17 @@ use std::{
 use jiff::Timestamp;
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::{
-    channel::release_state::PlanRelease,
+    channel::release_state::PlanSourceRelease,
     packages::plan::{Plan, PlanId},
 };
-use lockkeeper_host::{layout::Layout, state_file};
+use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
 use super::{PackageError, durable, rollback_plan::RollbackPlan, snapshot::ArrangedSnapshot};
 
-const SCHEMA: u32 = 1;
+const PLAN_FILE_SCHEMA_VERSION: u32 = 1;
 /// The subdirectory of a plan with the files that its rollback replaced in /etc. It is never deleted.
-pub const REPLACED: &str = "replaced";
+pub const REPLACED_ETC_FILES_DIR: &str = "replaced";
 
 /// Wraps the content of a state file with the schema version that readers check first.
 #[derive(Serialize, Deserialize)]
@@ -51,12 +51,12 @@ struct RulesIdFile {
 }
 
 #[derive(Serialize, Deserialize)]
-struct PlanReleaseFile {
-    release: PlanRelease,
+struct PlanChannelReleaseFile {
+    release: PlanSourceRelease,
 }
 
 #[derive(Serialize, Deserialize)]
-struct ConfirmationFile {
+struct PlanConfirmationFile {
     at: Timestamp,
 }
 
@@ -65,17 +65,17 @@ struct StagedMarker {}
 
 /// Selects one of a plan's two transactions: its installation or its rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
+pub enum TransactionDirection {
     /// Install the plan.
     Apply,
     /// Restore the state from before the plan was installed.
     Rollback,
 }
 
-impl Direction {
+impl TransactionDirection {
     /// Returns the executor subcommand that runs this transaction in its transient unit.
     #[must_use]
-    pub fn subcommand(self) -> &'static str {
+    pub fn executor_subcommand(self) -> &'static str {
         match self {
             Self::Apply => "run-apply",
             Self::Rollback => "run-undo",
@@ -83,7 +83,7 @@ impl Direction {
     }
 }
 
-impl Direction {
+impl TransactionDirection {
     fn attempts_file_name(self) -> &'static str {
         match self {
             Self::Apply => "attempts.json",
@@ -122,70 +122,82 @@ impl fmt::Display for TransactionOutcome {
     }
 }
 
-fn plan_file(layout: &Layout, id: &PlanId, name: &str) -> PathBuf {
+fn plan_file_path(layout: &SystemPathLayout, id: &PlanId, name: &str) -> PathBuf {
     layout.plan_dir(id).join(name)
 }
 
 fn write_plan_file<T: Serialize>(path: &Path, content: T) -> Result<(), PackageError> {
-    Ok(state_file::write(path, &VersionedPlanFile { schema: SCHEMA, content })?)
+    Ok(state_file::write_state_file(
+        path,
+        &VersionedPlanFile { schema: PLAN_FILE_SCHEMA_VERSION, content },
+    )?)
 }
 
 fn read_plan_file<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, PackageError> {
-    Ok(state_file::read::<VersionedPlanFile<T>>(path, SCHEMA)?.map(|document| document.content))
+    Ok(state_file::read_state_file::<VersionedPlanFile<T>>(path, PLAN_FILE_SCHEMA_VERSION)?
+        .map(|document| document.content))
 }
 
 /// Stores a plan so that it can be staged, together with the id of the rules that selected it
 /// (`rules_id`) and its channel release, if any. Does nothing while a transaction of the plan is
 /// under way, because the versions that it upgrades from must no longer change.
 pub fn store_plan(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     rules_id: &str,
-    release: Option<&PlanRelease>,
+    release: Option<&PlanSourceRelease>,
 ) -> Result<(), PackageError> {
-    if is_under_way(layout, &plan.id)? {
+    if is_transaction_under_way(layout, &plan.id)? {
         return Ok(());
     }
     let parent_dir =
-        if plan.image.is_some() { layout.image_plans_dir() } else { layout.plans_dir() };
+        if plan.image.is_some() { layout.image_plans_dir() } else { layout.package_plans_dir() };
     let dir = parent_dir.join(plan.id.as_str());
     if !dir.exists() {
         durable::create_dir(&dir)?;
-        durable::sync(&parent_dir)?;
+        durable::sync_path_to_disk(&parent_dir)?;
     }
-    set_release_source(layout, &plan.id, release)?;
+    store_plan_channel_release(layout, &plan.id, release)?;
     write_plan_file(&dir.join("chosen.json"), RulesIdFile { by: rules_id.to_owned() })?;
     write_plan_file(&dir.join("plan.json"), plan)
 }
 
 /// Returns the id of the selection rules that last selected the plan, or `None` if none is stored.
-pub fn selection_rules_id(layout: &Layout, id: &PlanId) -> Result<Option<String>, PackageError> {
-    Ok(read_plan_file::<RulesIdFile>(&plan_file(layout, id, "chosen.json"))?
+pub fn selection_rules_id(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Option<String>, PackageError> {
+    Ok(read_plan_file::<RulesIdFile>(&plan_file_path(layout, id, "chosen.json"))?
         .map(|chosen| chosen.by))
 }
 
 /// Stores which channel release a plan belongs to. `None` deletes that information.
-fn set_release_source(
-    layout: &Layout,
+fn store_plan_channel_release(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    release: Option<&PlanRelease>,
+    release: Option<&PlanSourceRelease>,
 ) -> Result<(), PackageError> {
-    let path = plan_file(layout, id, "release.json");
+    let path = plan_file_path(layout, id, "release.json");
     match release {
-        Some(release) => write_plan_file(&path, PlanReleaseFile { release: release.clone() }),
-        None => Ok(state_file::remove(&path)?),
+        Some(release) => {
+            write_plan_file(&path, PlanChannelReleaseFile { release: release.clone() })
+        }
+        None => Ok(state_file::remove_state_file(&path)?),
     }
 }
 
 /// Returns the channel release that a plan belongs to, if any.
-pub fn release_source(layout: &Layout, id: &PlanId) -> Result<Option<PlanRelease>, PackageError> {
-    Ok(read_plan_file::<PlanReleaseFile>(&plan_file(layout, id, "release.json"))?
+pub fn load_plan_channel_release(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Option<PlanSourceRelease>, PackageError> {
+    Ok(read_plan_file::<PlanChannelReleaseFile>(&plan_file_path(layout, id, "release.json"))?
         .map(|stored| stored.release))
 }
 
 /// Loads a stored plan, and verifies that its contents match its id.
-pub fn load(layout: &Layout, id: &PlanId) -> Result<Plan, PackageError> {
-    let plan: Plan = read_plan_file(&plan_file(layout, id, "plan.json"))?
+pub fn load_stored_plan(layout: &SystemPathLayout, id: &PlanId) -> Result<Plan, PackageError> {
+    let plan: Plan = read_plan_file(&plan_file_path(layout, id, "plan.json"))?
         .ok_or_else(|| PackageError::NoPlan(id.clone()))?;
     if plan.id != *id || !plan.has_valid_id() {
         let why = "the contents of plan.json do not match the plan's id".to_owned();
@@ -196,106 +208,119 @@ pub fn load(layout: &Layout, id: &PlanId) -> Result<Plan, PackageError> {
 
 /// Returns whether an update check has stored the plan, and it has not been pruned since.
 #[must_use]
-pub fn exists(layout: &Layout, id: &PlanId) -> bool {
-    plan_file(layout, id, "plan.json").exists()
+pub fn is_plan_stored(layout: &SystemPathLayout, id: &PlanId) -> bool {
+    plan_file_path(layout, id, "plan.json").exists()
 }
 
 /// Returns whether the plan is marked as completely staged.
 #[must_use]
-pub fn is_staged(layout: &Layout, id: &PlanId) -> bool {
-    plan_file(layout, id, "staged").exists()
+pub fn is_staged(layout: &SystemPathLayout, id: &PlanId) -> bool {
+    plan_file_path(layout, id, "staged").exists()
 }
 
 /// Durably marks the plan as completely staged.
-pub fn mark_staged(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    write_plan_file(&plan_file(layout, id, "staged"), StagedMarker {})
+pub fn mark_staged(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
+    write_plan_file(&plan_file_path(layout, id, "staged"), StagedMarker {})
 }
 
 /// Removes the plan's "staged" marker. Call this before changing any staged file.
-pub fn unmark_staged(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    Ok(state_file::remove(&plan_file(layout, id, "staged"))?)
+pub fn unmark_staged(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
+    Ok(state_file::remove_state_file(&plan_file_path(layout, id, "staged"))?)
 }
 
 /// Returns a shell glob for the path of a transaction's log, if the log exists. The glob
 /// abbreviates the plan id, which would otherwise fill a line.
 #[must_use]
-pub fn log_pattern(layout: &Layout, id: &PlanId, direction: Direction) -> Option<String> {
-    let name = if direction == Direction::Apply { "apply.log" } else { "undo.log" };
-    let pattern = || format!("{}/{}*/{name}", layout.plans_dir().display(), id.short());
-    plan_file(layout, id, name).exists().then(pattern)
+pub fn transaction_log_glob(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    direction: TransactionDirection,
+) -> Option<String> {
+    let name = if direction == TransactionDirection::Apply { "apply.log" } else { "undo.log" };
+    let pattern = || format!("{}/{}*/{name}", layout.package_plans_dir().display(), id.short());
+    plan_file_path(layout, id, name).exists().then(pattern)
 }
 
 /// Returns how often the plan's installation or rollback has been started.
-pub fn attempts(layout: &Layout, id: &PlanId, direction: Direction) -> Result<u32, PackageError> {
-    Ok(read_plan_file::<AttemptsFile>(&plan_file(layout, id, direction.attempts_file_name()))?
+pub fn load_transaction_attempts(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    direction: TransactionDirection,
+) -> Result<u32, PackageError> {
+    Ok(read_plan_file::<AttemptsFile>(&plan_file_path(layout, id, direction.attempts_file_name()))?
         .map_or(0, |a| a.started))
 }
 
 /// Stores the number of attempts; call this before starting one. Also reserves disk space, so that
 /// the result can be stored even if the transaction fills the disk.
-pub fn set_attempts(
-    layout: &Layout,
+pub fn store_transaction_attempts(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
     started: u32,
 ) -> Result<(), PackageError> {
     write_plan_file(
-        &plan_file(layout, id, direction.attempts_file_name()),
+        &plan_file_path(layout, id, direction.attempts_file_name()),
         AttemptsFile { started },
     )?;
-    state_file::reserve_space(&layout.plan_dir(id));
+    state_file::reserve_emergency_disk_space(&layout.plan_dir(id));
     Ok(())
 }
 
 /// Returns how the plan's installation or rollback ended, or `None` if it has not.
-pub fn result(
-    layout: &Layout,
+pub fn load_transaction_outcome(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
 ) -> Result<Option<TransactionOutcome>, PackageError> {
-    read_plan_file(&plan_file(layout, id, direction.result_file_name()))
+    read_plan_file(&plan_file_path(layout, id, direction.result_file_name()))
 }
 
 /// Stores how a transaction ended, and releases the disk space that was reserved for that.
-pub fn set_result(
-    layout: &Layout,
+pub fn store_transaction_outcome(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
     outcome: &TransactionOutcome,
 ) -> Result<(), PackageError> {
-    let path = plan_file(layout, id, direction.result_file_name());
+    let path = plan_file_path(layout, id, direction.result_file_name());
     write_plan_file(&path, outcome)?;
-    let _ = state_file::release_reserve(&path);
+    let _ = state_file::free_reserved_disk_space(&path);
     Ok(())
 }
 
 /// Deletes the result of a finished transaction, so that it can run again. The attempt count is
 /// deleted first: after an interruption in between, the result is still valid.
-pub fn clear_result(
-    layout: &Layout,
+pub fn clear_transaction_outcome(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
 ) -> Result<(), PackageError> {
-    state_file::remove(&plan_file(layout, id, direction.attempts_file_name()))?;
-    if direction == Direction::Rollback {
-        state_file::remove(&plan_file(layout, id, "holds.json"))?;
-        state_file::remove(&plan_file(layout, id, "back-notes.json"))?;
+    state_file::remove_state_file(&plan_file_path(layout, id, direction.attempts_file_name()))?;
+    if direction == TransactionDirection::Rollback {
+        state_file::remove_state_file(&plan_file_path(layout, id, "holds.json"))?;
+        state_file::remove_state_file(&plan_file_path(layout, id, "back-notes.json"))?;
     }
-    Ok(state_file::remove(&plan_file(layout, id, direction.result_file_name()))?)
+    Ok(state_file::remove_state_file(&plan_file_path(layout, id, direction.result_file_name()))?)
 }
 
 /// Returns whether the plan's installation or rollback has started and not ended.
-pub fn is_under_way(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
+pub fn is_transaction_under_way(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<bool, PackageError> {
     let is_unfinished = |direction| -> Result<bool, PackageError> {
-        Ok(attempts(layout, id, direction)? > 0 && result(layout, id, direction)?.is_none())
+        Ok(load_transaction_attempts(layout, id, direction)? > 0
+            && load_transaction_outcome(layout, id, direction)?.is_none())
     };
-    Ok(is_unfinished(Direction::Apply)? || is_unfinished(Direction::Rollback)?)
+    Ok(is_unfinished(TransactionDirection::Apply)?
+        || is_unfinished(TransactionDirection::Rollback)?)
 }
 
 /// Returns whether any package plan has a transaction that has started and not ended.
-pub fn any_under_way(layout: &Layout) -> Result<bool, PackageError> {
+pub fn any_transaction_under_way(layout: &SystemPathLayout) -> Result<bool, PackageError> {
     for id in list_package_plans(layout)? {
-        if is_under_way(layout, &id)? {
+        if is_transaction_under_way(layout, &id)? {
             return Ok(true);
         }
     }
@@ -303,12 +328,12 @@ pub fn any_under_way(layout: &Layout) -> Result<bool, PackageError> {
 }
 
 /// Lists the package plans that have a directory on disk.
-pub fn list_package_plans(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
-    list_plan_dirs(&layout.plans_dir())
+pub fn list_package_plans(layout: &SystemPathLayout) -> Result<Vec<PlanId>, PackageError> {
+    list_plan_dirs(&layout.package_plans_dir())
 }
 
 /// Lists the image plans that have a directory on disk.
-pub fn list_image_plans(layout: &Layout) -> Result<Vec<PlanId>, PackageError> {
+pub fn list_image_plans(layout: &SystemPathLayout) -> Result<Vec<PlanId>, PackageError> {
     list_plan_dirs(&layout.image_plans_dir())
 }
 
@@ -326,9 +351,9 @@ fn list_plan_dirs(path: &Path) -> Result<Vec<PlanId>, PackageError> {
 }
 
 /// Returns the image plan that is on trial, or that the next boot will try, if any.
-pub fn image_plan_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
+pub fn image_plan_under_way(layout: &SystemPathLayout) -> Result<Option<PlanId>, PackageError> {
     for id in list_image_plans(layout)? {
-        if is_under_way(layout, &id)? {
+        if is_transaction_under_way(layout, &id)? {
             return Ok(Some(id));
         }
     }
@@ -336,25 +361,25 @@ pub fn image_plan_under_way(layout: &Layout) -> Result<Option<PlanId>, PackageEr
 }
 
 /// Returns whether the plan's rollback was started and not refused.
-pub fn has_rollback_started(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
+pub fn has_rollback_started(layout: &SystemPathLayout, id: &PlanId) -> Result<bool, PackageError> {
     let refused = matches!(
-        result(layout, id, Direction::Rollback)?,
+        load_transaction_outcome(layout, id, TransactionDirection::Rollback)?,
         Some(TransactionOutcome::Refused { .. })
     );
-    Ok(attempts(layout, id, Direction::Rollback)? > 0 && !refused)
+    Ok(load_transaction_attempts(layout, id, TransactionDirection::Rollback)? > 0 && !refused)
 }
 
 /// Stores how to roll back a plan.
 pub fn set_rollback_plan(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     rollback: &RollbackPlan,
 ) -> Result<(), PackageError> {
-    write_plan_file(&plan_file(layout, id, "back.json"), rollback)
+    write_plan_file(&plan_file_path(layout, id, "back.json"), rollback)
 }
 
 /// Makes the saved packages of all plans readable by root only. Version 0.1 let every user read them.
-pub fn protect_saved_packages(layout: &Layout) -> Result<(), PackageError> {
+pub fn make_saved_packages_root_only(layout: &SystemPathLayout) -> Result<(), PackageError> {
     for directory in list_package_plans(layout)?
         .iter()
         .map(|id| layout.rollback_dir(id))
@@ -368,54 +393,67 @@ pub fn protect_saved_packages(layout: &Layout) -> Result<(), PackageError> {
 
 /// Returns how to roll back a plan. This is available once the plan has been staged.
 pub fn load_rollback_plan(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<Option<RollbackPlan>, PackageError> {
-    read_plan_file(&plan_file(layout, id, "back.json"))
+    read_plan_file(&plan_file_path(layout, id, "back.json"))
 }
 
 /// Records that a snapshot is arranged for a plan, or that it has been taken.
-pub(crate) fn set_snapshot(
-    layout: &Layout,
+pub(crate) fn store_arranged_snapshot(
+    layout: &SystemPathLayout,
     id: &PlanId,
     arranged: &ArrangedSnapshot,
 ) -> Result<(), PackageError> {
-    write_plan_file(&plan_file(layout, id, "snapshot.json"), arranged)
+    write_plan_file(&plan_file_path(layout, id, "snapshot.json"), arranged)
 }
 
 /// Returns the snapshot that is arranged for a plan, if any.
 pub fn arranged_snapshot(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<Option<ArrangedSnapshot>, PackageError> {
-    read_plan_file(&plan_file(layout, id, "snapshot.json"))
+    read_plan_file(&plan_file_path(layout, id, "snapshot.json"))
 }
 
 /// Deletes the record of a plan's snapshot, so that the plan is installed without one.
-pub(crate) fn clear_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    Ok(state_file::remove(&plan_file(layout, id, "snapshot.json"))?)
+pub(crate) fn clear_arranged_snapshot(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), PackageError> {
+    Ok(state_file::remove_state_file(&plan_file_path(layout, id, "snapshot.json"))?)
 }
 
 /// Records which packages the administrator had on hold before the rollback started.
-pub(crate) fn set_holds(layout: &Layout, id: &PlanId, held: &[String]) -> Result<(), PackageError> {
-    write_plan_file(&plan_file(layout, id, "holds.json"), HeldPackagesFile { held: held.to_vec() })
+pub(crate) fn store_holds_before_rollback(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    held: &[String],
+) -> Result<(), PackageError> {
+    write_plan_file(
+        &plan_file_path(layout, id, "holds.json"),
+        HeldPackagesFile { held: held.to_vec() },
+    )
 }
 
 /// Returns the packages that were on hold before the rollback started, or `None` if it has not
 /// started.
-pub fn held_packages(layout: &Layout, id: &PlanId) -> Result<Option<Vec<String>>, PackageError> {
-    Ok(read_plan_file::<HeldPackagesFile>(&plan_file(layout, id, "holds.json"))?
+pub fn load_holds_before_rollback(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Option<Vec<String>>, PackageError> {
+    Ok(read_plan_file::<HeldPackagesFile>(&plan_file_path(layout, id, "holds.json"))?
         .map(|holds| holds.held))
 }
 
 /// Records the files, users and packages that the rollback left unchanged, one sentence each.
 pub(crate) fn set_rollback_notes(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     notes: &[String],
 ) -> Result<(), PackageError> {
     write_plan_file(
-        &plan_file(layout, id, "back-notes.json"),
+        &plan_file_path(layout, id, "back-notes.json"),
         RollbackNotesFile { notes: notes.to_vec() },
     )
 }
@@ -423,8 +461,8 @@ pub(crate) fn set_rollback_notes(
 /// Returns the notes on anything that the rollback left unchanged. If they are unreadable, returns
 /// a note that says so: a finished rollback must neither fail nor appear exact because of that.
 #[must_use]
-pub fn rollback_notes(layout: &Layout, id: &PlanId) -> Vec<String> {
-    match read_plan_file::<RollbackNotesFile>(&plan_file(layout, id, "back-notes.json")) {
+pub fn rollback_notes(layout: &SystemPathLayout, id: &PlanId) -> Vec<String> {
+    match read_plan_file::<RollbackNotesFile>(&plan_file_path(layout, id, "back-notes.json")) {
         Ok(stored) => stored.map(|stored| stored.notes).unwrap_or_default(),
         Err(error) => {
             vec![format!("cannot read the list of changes that were not rolled back: {error}")]
@@ -433,38 +471,48 @@ pub fn rollback_notes(layout: &Layout, id: &PlanId) -> Vec<String> {
 }
 
 /// Records that a plan is confirmed, and that its rollback is kept for `rebootctl rollback`.
-pub fn keep_rollback(layout: &Layout, id: &PlanId, at: Timestamp) -> Result<(), PackageError> {
-    write_plan_file(&plan_file(layout, id, "confirmed.json"), ConfirmationFile { at })
+pub fn confirm_plan_keeping_rollback(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    at: Timestamp,
+) -> Result<(), PackageError> {
+    write_plan_file(&plan_file_path(layout, id, "confirmed.json"), PlanConfirmationFile { at })
 }
 
 /// Returns when a plan was confirmed, if its rollback is kept.
-pub fn confirmed_at(layout: &Layout, id: &PlanId) -> Result<Option<Timestamp>, PackageError> {
-    Ok(read_plan_file::<ConfirmationFile>(&plan_file(layout, id, "confirmed.json"))?
+pub fn plan_confirmed_at(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Option<Timestamp>, PackageError> {
+    Ok(read_plan_file::<PlanConfirmationFile>(&plan_file_path(layout, id, "confirmed.json"))?
         .map(|confirmed| confirmed.at))
 }
 
 /// Returns whether a confirmed plan's rollback is kept and has not been started. An unreadable
 /// `confirmed.json` counts as kept, so that the rollback can be discarded.
-fn has_kept_rollback(layout: &Layout, id: &PlanId) -> bool {
-    plan_file(layout, id, "confirmed.json").exists()
+fn has_kept_rollback(layout: &SystemPathLayout, id: &PlanId) -> bool {
+    plan_file_path(layout, id, "confirmed.json").exists()
         && !has_rollback_started(layout, id).unwrap_or(true)
 }
 
 /// Returns the confirmed plan whose rollback is kept. There is at most one.
-pub fn plan_with_kept_rollback(layout: &Layout) -> Result<Option<PlanId>, PackageError> {
+pub fn plan_with_kept_rollback(layout: &SystemPathLayout) -> Result<Option<PlanId>, PackageError> {
     Ok(list_package_plans(layout)?.into_iter().find(|id| has_kept_rollback(layout, id)))
 }
 
 /// Deletes the rollback of a plan. The order of deletions ensures that an interruption never makes
 /// a confirmed plan look unconfirmed.
-pub(crate) fn discard_rollback(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
-    state_file::remove(&plan_file(layout, id, "back.json"))?;
-    durable::remove(&layout.rollback_dir(id))?;
-    Ok(state_file::remove(&plan_file(layout, id, "confirmed.json"))?)
+pub(crate) fn discard_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
+    state_file::remove_state_file(&plan_file_path(layout, id, "back.json"))?;
+    durable::remove_file_or_dir(&layout.rollback_dir(id))?;
+    Ok(state_file::remove_state_file(&plan_file_path(layout, id, "confirmed.json"))?)
 }
 
 /// Deletes the kept rollback, and logs the `reason`. Returns whether there was one.
-pub fn discard_kept_rollback(layout: &Layout, reason: &str) -> Result<bool, PackageError> {
+pub fn discard_kept_rollback(
+    layout: &SystemPathLayout,
+    reason: &str,
+) -> Result<bool, PackageError> {
     let Some(id) = plan_with_kept_rollback(layout)? else { return Ok(false) };
     discard_rollback(layout, &id)?;
     tracing::info!("update {} can no longer be rolled back: {reason}", id.short());
@@ -473,9 +521,9 @@ pub fn discard_kept_rollback(layout: &Layout, reason: &str) -> Result<bool, Pack
 
 /// Returns whether the plan is fully or partly installed and not yet confirmed, so that its
 /// rollback may be needed.
-fn is_on_trial(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
+fn is_plan_on_trial(layout: &SystemPathLayout, id: &PlanId) -> Result<bool, PackageError> {
     let begun = matches!(
-        result(layout, id, Direction::Apply)?,
+        load_transaction_outcome(layout, id, TransactionDirection::Apply)?,
         Some(TransactionOutcome::Complete | TransactionOutcome::Failed { .. })
     );
     Ok(begun && !has_kept_rollback(layout, id) && load_rollback_plan(layout, id)?.is_some())
@@ -484,20 +532,21 @@ fn is_on_trial(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
 /// Returns whether a plan's files must be kept: its transaction is under way, or its rollback may
 /// be needed. Also true if its state files cannot be read.
 #[must_use]
-pub fn is_in_use(layout: &Layout, id: &PlanId) -> bool {
-    is_under_way(layout, id).unwrap_or(true) || is_on_trial(layout, id).unwrap_or(true)
+pub fn is_plan_in_use(layout: &SystemPathLayout, id: &PlanId) -> bool {
+    is_transaction_under_way(layout, id).unwrap_or(true)
+        || is_plan_on_trial(layout, id).unwrap_or(true)
 }
 
 /// Removes all image plans except `keep`, one that is under way, and failed ones, which an
 /// administrator may still allow again.
-pub fn prune_image_plans(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
+pub fn prune_image_plans(layout: &SystemPathLayout, keep: &PlanId) -> Result<(), PackageError> {
     for id in list_image_plans(layout)? {
         let failed = matches!(
-            result(layout, &id, Direction::Apply)?,
+            load_transaction_outcome(layout, &id, TransactionDirection::Apply)?,
             Some(TransactionOutcome::Failed { .. })
         );
-        if id != *keep && !failed && !is_under_way(layout, &id)? {
-            durable::remove(&layout.plan_dir(&id))?;
+        if id != *keep && !failed && !is_transaction_under_way(layout, &id)? {
+            durable::remove_file_or_dir(&layout.plan_dir(&id))?;
         }
     }
     Ok(())
@@ -505,29 +554,32 @@ pub fn prune_image_plans(layout: &Layout, keep: &PlanId) -> Result<(), PackageEr
 
 /// Removes all plans of packages except `keep`, the one whose rollback is kept, and those that are under way or
 /// on trial.
-pub(crate) fn prune_package_plans(layout: &Layout, keep: &PlanId) -> Result<(), PackageError> {
+pub(crate) fn prune_package_plans(
+    layout: &SystemPathLayout,
+    keep: &PlanId,
+) -> Result<(), PackageError> {
     for id in list_package_plans(layout)? {
-        if id != *keep && !is_in_use(layout, &id) && !has_kept_rollback(layout, &id) {
+        if id != *keep && !is_plan_in_use(layout, &id) && !has_kept_rollback(layout, &id) {
             remove_plan_dir(layout, &id)?;
         }
     }
     Ok(())
 }
 
-/// Removes a plan's directory, except for [`REPLACED`].
-fn remove_plan_dir(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+/// Removes a plan's directory, except for [`REPLACED_ETC_FILES_DIR`].
+fn remove_plan_dir(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
     unmark_staged(layout, id)?;
     // A count of attempts without its result would look like a running transaction.
-    clear_result(layout, id, Direction::Apply)?;
-    clear_result(layout, id, Direction::Rollback)?;
+    clear_transaction_outcome(layout, id, TransactionDirection::Apply)?;
+    clear_transaction_outcome(layout, id, TransactionDirection::Rollback)?;
     let directory = layout.plan_dir(id);
-    if !directory.join(REPLACED).exists() {
-        return durable::remove(&directory);
+    if !directory.join(REPLACED_ETC_FILES_DIR).exists() {
+        return durable::remove_file_or_dir(&directory);
     }
     for entry in fs::read_dir(&directory).map_err(PackageError::io("read", &directory))? {
         let entry = entry.map_err(PackageError::io("read", &directory))?;
-        if entry.file_name() != REPLACED {
-            durable::remove(&entry.path())?;
+        if entry.file_name() != REPLACED_ETC_FILES_DIR {
+            durable::remove_file_or_dir(&entry.path())?;
         }
     }
     Ok(())
@@ -535,7 +587,7 @@ fn remove_plan_dir(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
 
 /// Fails if a package of the plan cannot be rolled back and `policy` refuses such plans.
 pub fn enforce_rollback_policy(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     policy: NoRollbackPolicy,
 ) -> Result<(), PackageError> {

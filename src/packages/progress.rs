@@ -5,12 +5,12 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::{cycle::progress::Progress, packages::plan::PlanId};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_core::{cycle::progress::UpdateTaskProgress, packages::plan::PlanId};
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     log::read_tail,
-    plans::{self, Direction},
+    plans::{self, TransactionDirection},
 };
 
 /// Number of bytes at the end of a transaction log that are searched for the latest progress line.
@@ -19,30 +19,31 @@ const LOG_TAIL_BYTES: u64 = 16 * 1024;
 /// Returns the progress of the current work on a plan. Returns `None` if there is no such work, or
 /// it has not reported progress yet.
 #[must_use]
-pub fn plan_progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
+pub fn plan_progress(layout: &SystemPathLayout, id: &PlanId) -> Option<UpdateTaskProgress> {
     let is_under_way = |direction| {
-        let begun = plans::attempts(layout, id, direction).is_ok_and(|attempts| attempts > 0);
-        begun && matches!(plans::result(layout, id, direction), Ok(None))
+        let begun = plans::load_transaction_attempts(layout, id, direction)
+            .is_ok_and(|attempts| attempts > 0);
+        begun && matches!(plans::load_transaction_outcome(layout, id, direction), Ok(None))
     };
-    if is_under_way(Direction::Rollback) {
+    if is_under_way(TransactionDirection::Rollback) {
         return transaction_progress(&layout.plan_dir(id).join("undo.log"), "rolling back");
     }
-    if is_under_way(Direction::Apply) {
+    if is_under_way(TransactionDirection::Apply) {
         return transaction_progress(&layout.plan_dir(id).join("apply.log"), "installing");
     }
     staging_progress(layout, id)
 }
 
-fn transaction_progress(log: &Path, doing: &str) -> Option<Progress> {
+fn transaction_progress(log: &Path, doing: &str) -> Option<UpdateTaskProgress> {
     let (percent, step) = latest_progress(&read_tail(log, 0, LOG_TAIL_BYTES).ok()?)?;
-    Some(Progress { doing: doing.to_owned(), percent, step })
+    Some(UpdateTaskProgress { doing: doing.to_owned(), percent, step })
 }
 
 fn latest_progress(log: &str) -> Option<(u8, String)> {
     log.lines().rev().find_map(|line| parse_apt_progress(line).or_else(|| parse_dnf_progress(line)))
 }
 
-/// Parses apt's status line `pmstatus:PACKAGE_SUFFIX:PERCENT:READ_BACK_INTERVAL`. The package name may itself contain a
+/// Parses apt's status line `pmstatus:PACKAGE_REBOOT_REASON_SUFFIX:PERCENT:READ_BACK_INTERVAL`. The package name may itself contain a
 /// colon, before its architecture.
 fn parse_apt_progress(line: &str) -> Option<(u8, String)> {
     let mut rest = line.strip_prefix("pmstatus:")?;
@@ -73,20 +74,20 @@ fn parse_percent(field: &str) -> Option<u8> {
 }
 
 /// Returns the progress of a plan's download, measured by the bytes on disk.
-fn staging_progress(layout: &Layout, id: &PlanId) -> Option<Progress> {
+fn staging_progress(layout: &SystemPathLayout, id: &PlanId) -> Option<UpdateTaskProgress> {
     let dir = layout.plan_dir(id);
     let incoming = dir.join("download");
     if !incoming.exists() {
         return None;
     }
-    let plan = plans::load(layout, id).ok()?;
+    let plan = plans::load_stored_plan(layout, id).ok()?;
     let total = plan.download_bytes().max(1);
     let subdirs = ["partial"].map(|name| incoming.join(name)).into_iter();
     let subdirs = subdirs.chain(["download", "debs", "rpms"].map(|name| dir.join(name)));
     let downloaded: u64 = subdirs.map(|subdir| total_file_bytes(&subdir)).sum();
     let percent = u8::try_from(downloaded.min(total) * 100 / total).unwrap_or(100);
     let step = format!("downloading {} package(s)", plan.packages.len());
-    Some(Progress { doing: "staging".to_owned(), percent, step })
+    Some(UpdateTaskProgress { doing: "staging".to_owned(), percent, step })
 }
 
 fn total_file_bytes(dir: &Path) -> u64 {

@@ -1,12 +1,12 @@
 //! The reasons why an installation or a rollback is refused, with the messages that administrators
 //! see.
 
-use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 
 use crate::{PackageError, apt::simulation::SimulationDifference, locks::LockHolder};
 
 const CHANGED_SINCE_STAGING: &str = "the system has changed since staging";
-const UPDATE_IS_NEEDED: &str = "packages from the update are needed";
+const UPDATE_PACKAGES_NEEDED_MESSAGE: &str = "packages from the update are needed";
 
 /// Why an installation or a rollback is refused before any package changes. `Display` includes the
 /// underlying error.
@@ -41,7 +41,7 @@ pub enum TransactionRefusal {
     SavedWrongVersions,
     #[error("the saved packages are gone")]
     SavedGone,
-    #[error("the saved packages are unusable: {}", chain(.0))]
+    #[error("the saved packages are unusable: {}", format_error_chain(.0))]
     SavedUnusable(Box<PackageError>),
     #[error("{}", missing.join("; "))]
     NoneSaved { missing: Vec<String> },
@@ -51,14 +51,17 @@ pub enum TransactionRefusal {
     ChangedSinceUpdate(Vec<String>),
     #[error("dpkg has unfinished work: repair what `dpkg --audit` lists")]
     DpkgUnfinished,
-    #[error("{UPDATE_IS_NEEDED}{}: apt would roll back {difference}", format_needed_by(by))]
+    #[error(
+        "{UPDATE_PACKAGES_NEEDED_MESSAGE}{}: apt would roll back {difference}",
+        format_dependent_packages(by)
+    )]
     UpdateNeeded { by: Vec<String>, difference: SimulationDifference },
-    #[error("{UPDATE_IS_NEEDED}: {}", .0.join("; "))]
+    #[error("{UPDATE_PACKAGES_NEEDED_MESSAGE}: {}", .0.join("; "))]
     UnmetDependencies(Vec<String>),
     #[error("apt refuses the rollback: {output}")]
     AptRefuses { output: String },
 }
 
-fn format_needed_by(packages: &[String]) -> String {
+fn format_dependent_packages(packages: &[String]) -> String {
     if packages.is_empty() { String::new() } else { format!(" by {}", packages.join(", ")) }
 }

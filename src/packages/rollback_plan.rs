@@ -1,7 +1,7 @@
 //! Defines [`RollbackPlan`], which records during staging how each package of a plan can be
 //! restored.
 
-use lockkeeper_core::packages::plan::{PackageChange, Plan, Removal};
+use lockkeeper_core::packages::plan::{PackageChange, PackageRemoval, Plan};
 use serde::{Deserialize, Serialize};
 
 /// Describes how to restore each package that a plan changes or removes.
@@ -95,7 +95,7 @@ impl RollbackPlan {
         let changed = |(package, entry): (&PackageChange, &RollbackEntry)| {
             entry.name == package.name && entry.previous_version() == package.from.as_ref()
         };
-        let removed = |(package, entry): (&Removal, &RollbackEntry)| {
+        let removed = |(package, entry): (&PackageRemoval, &RollbackEntry)| {
             entry.name == package.name && entry.previous_version() == Some(&package.version)
         };
         self.packages.len() == plan.packages.len()

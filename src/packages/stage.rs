@@ -3,32 +3,32 @@
 
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{Plan, PlanId};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     PackageError, PackageManager,
-    plans::{self, Direction},
+    plans::{self, TransactionDirection},
 };
 
 /// Stages a plan that an update check has stored. An intact stage is reused and a damaged one is
 /// rebuilt; a failed rebuild leaves no staged files. Older plans are removed unless they are still
 /// in use. `policy` decides whether to accept a plan that cannot be rolled back.
-pub async fn stage(
+pub async fn stage_update_plan(
     manager: &dyn PackageManager,
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     policy: NoRollbackPolicy,
 ) -> Result<(), PackageError> {
-    let plan = plans::load(layout, id)?;
+    let plan = plans::load_stored_plan(layout, id)?;
     let is_intact = plans::is_staged(layout, id) && manager.is_stage_intact(&plan).await;
-    if plans::is_under_way(layout, id)? {
+    if plans::is_transaction_under_way(layout, id)? {
         return if is_intact { Ok(()) } else { Err(PackageError::Busy(id.clone())) };
     }
     // Staging a plan again is a request to retry it, so drop its earlier results.
-    plans::clear_result(layout, id, Direction::Apply)?;
-    plans::clear_result(layout, id, Direction::Rollback)?;
+    plans::clear_transaction_outcome(layout, id, TransactionDirection::Apply)?;
+    plans::clear_transaction_outcome(layout, id, TransactionDirection::Rollback)?;
     if is_intact {
-        manager.test_stage(&plan).await?;
+        manager.simulate_staged_install(&plan).await?;
         if let Err(error) = plans::enforce_rollback_policy(layout, id, policy) {
             manager.clear_stage_and_rollback(id)?;
             return Err(error);
@@ -36,7 +36,7 @@ pub async fn stage(
         return plans::prune_package_plans(layout, id);
     }
     manager.clear_stage_and_rollback(id)?;
-    if let Err(error) = build_stage(manager, layout, &plan, policy).await {
+    if let Err(error) = stage_plan_from_scratch(manager, layout, &plan, policy).await {
         manager.clear_stage_and_rollback(id)?;
         return Err(error);
     }
@@ -45,9 +45,9 @@ pub async fn stage(
     plans::prune_package_plans(layout, id)
 }
 
-async fn build_stage(
+async fn stage_plan_from_scratch(
     manager: &dyn PackageManager,
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     policy: NoRollbackPolicy,
 ) -> Result<(), PackageError> {

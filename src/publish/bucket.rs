@@ -20,9 +20,9 @@ use tokio::io::AsyncReadExt as _;
 use url::Url;
 
 /// The prefix that marks a publishing destination as an S3 bucket.
-pub const SCHEME: &str = "s3://";
+pub const S3_URL_PREFIX: &str = "s3://";
 /// The timeout of an S3 request, and the lifetime of its signature.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The slowest expected upload rate in bytes per second. An upload's timeout grows with the file
 /// size at this rate.
 const MIN_UPLOAD_RATE: u64 = 100_000;
@@ -35,7 +35,7 @@ const MAX_ERROR_BODY_SIZE: usize = 4096;
 const MAX_DOWNLOAD_SIZE: usize = 1 << 20;
 /// The metadata header that stores an object's SHA-256 digest. The server's `ETag` is not
 /// necessarily a digest.
-const DIGEST_HEADER: &str = "x-amz-meta-sha256";
+const S3_DIGEST_HEADER: &str = "x-amz-meta-sha256";
 
 /// Why an S3 bucket cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub enum BucketError {
 
 /// Whether HTTP caches may serve an uploaded object without revalidating it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Caching {
+pub enum HttpCachePolicy {
     /// The object's contents never change, so caches may keep it.
     Immutable,
     /// The object is replaced when the channel changes, so caches must revalidate it.
@@ -92,14 +92,14 @@ pub enum Caching {
 }
 
 /// A client for the objects under one key prefix in an S3 bucket.
-pub struct Bucket {
+pub struct S3Bucket {
     location: BucketLocation,
     credentials: Credentials,
     prefix: String,
     client: Client,
 }
 
-impl Bucket {
+impl S3Bucket {
     /// Creates a client for `s3://BUCKET[/PREFIX]` from the standard AWS environment variables:
     /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION`, and
     /// `AWS_ENDPOINT_URL` for a server other than Amazon's.
@@ -109,7 +109,7 @@ impl Bucket {
     }
 
     fn new(target: &str, setting: impl Fn(&str) -> Option<String>) -> Result<Self, BucketError> {
-        let path = target.strip_prefix(SCHEME).unwrap_or(target);
+        let path = target.strip_prefix(S3_URL_PREFIX).unwrap_or(target);
         let (name, dir) = path.split_once('/').unwrap_or((path, ""));
         let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if name.is_empty() || !name.chars().all(plain) {
@@ -139,8 +139,9 @@ impl Bucket {
         let location = BucketLocation::new(url, style, name.to_owned(), region);
         let location = location.map_err(|error| BucketError::Endpoint(server, error))?;
         // Do not follow redirects: a redirected request would need a new signature.
-        let client = http::client_builder(None)?.redirect(reqwest::redirect::Policy::none());
-        let client = client.timeout(REQUEST_TIMEOUT).build().map_err(HttpError::Request)?;
+        let client =
+            http::base_http_client_builder(None)?.redirect(reqwest::redirect::Policy::none());
+        let client = client.timeout(S3_REQUEST_TIMEOUT).build().map_err(HttpError::Request)?;
         let dir = dir.trim_matches('/');
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         Ok(Self { location, credentials, prefix, client })
@@ -148,12 +149,12 @@ impl Bucket {
 
     /// Uploads a file unless the bucket already has an identical object. Returns whether it was
     /// uploaded. `digest` is the file's SHA-256, if already known.
-    pub async fn upload(
+    pub async fn upload_if_changed(
         &self,
         name: &str,
         file: &Path,
         digest: Option<&str>,
-        caching: Caching,
+        caching: HttpCachePolicy,
     ) -> Result<bool, BucketError> {
         let object = format!("{}{name}", self.prefix);
         let failed = |error: io::Error| BucketError::File(file.to_owned(), error);
@@ -164,15 +165,15 @@ impl Bucket {
         }
         let digest = match digest {
             Some(digest) => digest.to_owned(),
-            None => digest::sha256(&mut content, |_| Ok(())).map_err(failed)?,
+            None => digest::sha256_hex_of_reader(&mut content, |_| Ok(())).map_err(failed)?,
         };
         if self.has_identical_object(&object, &digest, size).await? {
             return Ok(false);
         }
         let mut action = self.location.put_object(Some(&self.credentials), &object);
         let cache_control = match caching {
-            Caching::Immutable => "max-age=31536000, immutable",
-            Caching::Revalidate => "no-cache",
+            HttpCachePolicy::Immutable => "max-age=31536000, immutable",
+            HttpCachePolicy::Revalidate => "no-cache",
         };
         let is_document = name.rsplit('.').next() == Some("json");
         let content_type =
@@ -180,15 +181,15 @@ impl Bucket {
         let headers = [
             ("cache-control", cache_control),
             ("content-type", content_type),
-            (DIGEST_HEADER, &digest),
+            (S3_DIGEST_HEADER, &digest),
         ];
         for (name, value) in headers {
             action.headers_mut().insert(name, value);
         }
-        let limit = REQUEST_TIMEOUT + Duration::from_secs(size / MIN_UPLOAD_RATE);
+        let limit = S3_REQUEST_TIMEOUT + Duration::from_secs(size / MIN_UPLOAD_RATE);
         content.rewind().map_err(failed)?;
         let mut request = self.client.put(action.sign(limit)).timeout(limit);
-        request = request.header(CONTENT_LENGTH, size).body(streaming_body(content, size));
+        request = request.header(CONTENT_LENGTH, size).body(file_streaming_body(content, size));
         for (name, value) in headers {
             request = request.header(name, value);
         }
@@ -196,16 +197,16 @@ impl Bucket {
         if response.status().is_success() {
             return Ok(true);
         }
-        Err(error_from_response(&object, response).await)
+        Err(error_from_s3_response(&object, response).await)
     }
 
     /// Downloads an object. Returns `None` if it does not exist or cannot be read.
     pub async fn download(&self, name: &str) -> Option<Vec<u8>> {
         let object = format!("{}{name}", self.prefix);
         let action = self.location.get_object(Some(&self.credentials), &object);
-        let response = self.client.get(action.sign(REQUEST_TIMEOUT)).send().await.ok()?;
+        let response = self.client.get(action.sign(S3_REQUEST_TIMEOUT)).send().await.ok()?;
         let response = response.status().is_success().then_some(response)?;
-        http::read_body(response, MAX_DOWNLOAD_SIZE).await.ok()
+        http::read_size_limited_body(response, MAX_DOWNLOAD_SIZE).await.ok()
     }
 
     /// Returns whether the object exists with the given digest and size.
@@ -216,7 +217,7 @@ impl Bucket {
         size: u64,
     ) -> Result<bool, BucketError> {
         let action = self.location.head_object(Some(&self.credentials), object);
-        let response = self.client.head(action.sign(REQUEST_TIMEOUT)).send().await;
+        let response = self.client.head(action.sign(S3_REQUEST_TIMEOUT)).send().await;
         let response = response.map_err(HttpError::Request)?;
         match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
@@ -225,12 +226,12 @@ impl Bucket {
                     |name| response.headers().get(name).and_then(|value| value.to_str().ok());
                 let length =
                     header_value(CONTENT_LENGTH.as_str()).and_then(|text| text.parse().ok());
-                Ok(header_value(DIGEST_HEADER) == Some(digest)
+                Ok(header_value(S3_DIGEST_HEADER) == Some(digest)
                     && length.is_none_or(|length: u64| length == size))
             }
             // Without permission to list the bucket, S3 returns 403 for a missing object.
             StatusCode::FORBIDDEN => Ok(false),
-            _ => Err(error_from_response(object, response).await),
+            _ => Err(error_from_s3_response(object, response).await),
         }
     }
 }
@@ -245,7 +246,7 @@ fn aws_domain(region: &str) -> &'static str {
 }
 
 /// Returns a request body that streams the contents of a file.
-fn streaming_body(file: File, size: u64) -> Body {
+fn file_streaming_body(file: File, size: u64) -> Body {
     let file = tokio::fs::File::from_std(file).take(size);
     let frames = stream::try_unfold(file, |mut file| async {
         let mut buffer = vec![0; READ_BUFFER_SIZE];
@@ -257,9 +258,10 @@ fn streaming_body(file: File, size: u64) -> Body {
 }
 
 /// Builds an error from an S3 error response, using the message in its XML body.
-async fn error_from_response(object: &str, response: Response) -> BucketError {
+async fn error_from_s3_response(object: &str, response: Response) -> BucketError {
     let status = response.status();
-    let body = http::read_body(response, MAX_ERROR_BODY_SIZE).await.unwrap_or_default();
+    let body =
+        http::read_size_limited_body(response, MAX_ERROR_BODY_SIZE).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&body);
     let element_text = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
@@ -273,11 +275,11 @@ async fn error_from_response(object: &str, response: Response) -> BucketError {
 mod tests {
     use super::*;
 
-    fn object_url(target: &str, settings: &[(&str, &str)]) -> Result<String, String> {
+    fn object_url_with_fake_env(target: &str, settings: &[(&str, &str)]) -> Result<String, String> {
         let setting = |name: &str| {
             settings.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        let bucket = Bucket::new(target, setting).map_err(|error| error.to_string())?;
+        let bucket = S3Bucket::new(target, setting).map_err(|error| error.to_string())?;
         Ok(bucket.location.object_url(&format!("{}x.json", bucket.prefix)).to_string())
     }
 
@@ -285,20 +287,33 @@ mod tests {
     fn object_url_follows_from_target_and_environment() {
         let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")];
         let with = |more: &[(&'static str, &'static str)]| [&keys[..], more].concat();
-        let url = object_url("s3://fleet/prod/", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
-        assert_eq!(url, "https://fleet.s3.eu-west-1.amazonaws.com/prod/x.json");
         let url =
-            object_url("s3://fleet.example.com", &with(&[("AWS_REGION", "eu-west-1")])).unwrap();
+            object_url_with_fake_env("s3://fleet/prod/", &with(&[("AWS_REGION", "eu-west-1")]))
+                .unwrap();
+        assert_eq!(url, "https://fleet.s3.eu-west-1.amazonaws.com/prod/x.json");
+        let url = object_url_with_fake_env(
+            "s3://fleet.example.com",
+            &with(&[("AWS_REGION", "eu-west-1")]),
+        )
+        .unwrap();
         assert_eq!(url, "https://s3.eu-west-1.amazonaws.com/fleet.example.com/x.json");
-        let url = object_url("s3://fleet", &with(&[("AWS_REGION", "cn-north-1")])).unwrap();
+        let url =
+            object_url_with_fake_env("s3://fleet", &with(&[("AWS_REGION", "cn-north-1")])).unwrap();
         assert_eq!(url, "https://fleet.s3.cn-north-1.amazonaws.com.cn/x.json");
         let own = with(&[("AWS_ENDPOINT_URL", "https://s3.example.com")]);
-        assert_eq!(object_url("s3://fleet", &own).unwrap(), "https://s3.example.com/fleet/x.json");
-        let message = object_url("s3://fleet", &keys[..1]).unwrap_err();
+        assert_eq!(
+            object_url_with_fake_env("s3://fleet", &own).unwrap(),
+            "https://s3.example.com/fleet/x.json"
+        );
+        let message = object_url_with_fake_env("s3://fleet", &keys[..1]).unwrap_err();
         assert_eq!(
             message,
             "s3://fleet: the environment variable AWS_SECRET_ACCESS_KEY is not set"
         );
-        assert!(object_url("s3://", &keys).unwrap_err().contains("a bucket name consists of"));
+        assert!(
+            object_url_with_fake_env("s3://", &keys)
+                .unwrap_err()
+                .contains("a bucket name consists of")
+        );
     }
 }

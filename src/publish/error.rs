@@ -3,10 +3,10 @@
 use std::{io, path::PathBuf};
 
 use jiff::Timestamp;
-use lockkeeper_core::channel::{DocumentError, InvalidImage};
+use lockkeeper_core::channel::{ChannelDocumentError, InvalidSystemImage};
 use semver::Version;
 
-use crate::keys::KeyError;
+use crate::keys::SigningKeyError;
 
 /// Why a channel could not be edited or signed. The published channel is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum PublishError {
     File { path: PathBuf, source: io::Error },
     /// A signing key cannot be created or read.
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(#[from] SigningKeyError),
     #[error("{subject} could not be signed: {detail}")]
     Sign {
         /// The metadata that could not be signed, such as `root` or `targets`.
@@ -31,7 +31,7 @@ pub enum PublishError {
     Document {
         /// Names the invalid document: `channel stable`, `release 2026.9.0`.
         subject: String,
-        source: DocumentError,
+        source: ChannelDocumentError,
     },
     /// The directory to initialize already contains a channel.
     #[error("{0} already contains a channel")]
@@ -71,7 +71,7 @@ pub enum PublishError {
     ReleaseExists(Version),
     /// The system image at the given path has an invalid version or size.
     #[error("{0}: {1}")]
-    Image(PathBuf, #[source] InvalidImage),
+    Image(PathBuf, #[source] InvalidSystemImage),
     #[error("{0} changed while it was being read")]
     ImageChanged(PathBuf),
     /// A target file's name contains special characters.

@@ -13,23 +13,23 @@ use aws_lc_rs::signature::Ed25519KeyPair;
 use tough::{async_trait, key_source::KeySource, schema::key::Key, sign::Sign};
 
 /// The PEM label of a PKCS#8 private key.
-const PEM_LABEL: &str = "PRIVATE KEY";
+const PRIVATE_KEY_PEM_LABEL: &str = "PRIVATE KEY";
 
 /// The path of a private signing key. The file is read only when the key is used.
 #[derive(Clone, Debug)]
-pub(crate) struct KeyFile(PathBuf);
+pub(crate) struct SigningKeyFile(PathBuf);
 
 /// An error about a signing key file, with the file's path.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {problem}")]
-pub struct KeyError {
+pub struct SigningKeyError {
     path: PathBuf,
-    problem: KeyErrorKind,
+    problem: SigningKeyErrorKind,
 }
 
 /// Why a signing key file cannot be created or used.
 #[derive(Debug, thiserror::Error)]
-enum KeyErrorKind {
+enum SigningKeyErrorKind {
     #[error("cannot generate a key")]
     Generate,
     #[error(transparent)]
@@ -38,7 +38,7 @@ enum KeyErrorKind {
     InsecureMode { mode: u32 },
     #[error(transparent)]
     Pem(#[from] pem::PemError),
-    #[error("the file contains a {0}, not a {PEM_LABEL}")]
+    #[error("the file contains a {0}, not a {PRIVATE_KEY_PEM_LABEL}")]
     WrongPemLabel(String),
     #[error("not an Ed25519 key in PKCS#8 format")]
     NotEd25519,
@@ -46,7 +46,7 @@ enum KeyErrorKind {
     ReadOnly,
 }
 
-impl KeyFile {
+impl SigningKeyFile {
     /// Refers to the key file at `path` without reading it.
     #[must_use]
     pub fn new(path: &Path) -> Self {
@@ -55,54 +55,56 @@ impl KeyFile {
 
     /// Generates a key in a new file that only its owner can read. Never overwrites an existing
     /// file.
-    pub fn create(path: &Path) -> Result<Self, KeyError> {
+    pub fn generate(path: &Path) -> Result<Self, SigningKeyError> {
         let key = Self::new(path);
         let pair = Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1());
-        let pair = pair.map_err(|_| key.error(KeyErrorKind::Generate))?;
-        let text = pem::encode(&pem::Pem::new(PEM_LABEL, pair.as_ref()));
+        let pair = pair.map_err(|_| key.error_with_path(SigningKeyErrorKind::Generate))?;
+        let text = pem::encode(&pem::Pem::new(PRIVATE_KEY_PEM_LABEL, pair.as_ref()));
         let write = || -> io::Result<()> {
             let mut file =
                 fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()
         };
-        write().map_err(|error| key.error(error))?;
+        write().map_err(|error| key.error_with_path(error))?;
         Ok(key)
     }
 
     /// Returns the public key in the form used in TUF root metadata.
-    pub fn public_key(&self) -> Result<Key, KeyError> {
+    pub fn public_key(&self) -> Result<Key, SigningKeyError> {
         Ok(self.load_key_pair()?.tuf_key())
     }
 
-    fn load_key_pair(&self) -> Result<Ed25519KeyPair, KeyError> {
-        let metadata = fs::metadata(&self.0).map_err(|error| self.error(error))?;
+    fn load_key_pair(&self) -> Result<Ed25519KeyPair, SigningKeyError> {
+        let metadata = fs::metadata(&self.0).map_err(|error| self.error_with_path(error))?;
         let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
-            return Err(self.error(KeyErrorKind::InsecureMode { mode }));
+            return Err(self.error_with_path(SigningKeyErrorKind::InsecureMode { mode }));
         }
-        let text = fs::read(&self.0).map_err(|error| self.error(error))?;
-        let parsed = pem::parse(text).map_err(|error| self.error(error))?;
-        if parsed.tag() != PEM_LABEL {
-            return Err(self.error(KeyErrorKind::WrongPemLabel(parsed.tag().to_owned())));
+        let text = fs::read(&self.0).map_err(|error| self.error_with_path(error))?;
+        let parsed = pem::parse(text).map_err(|error| self.error_with_path(error))?;
+        if parsed.tag() != PRIVATE_KEY_PEM_LABEL {
+            return Err(
+                self.error_with_path(SigningKeyErrorKind::WrongPemLabel(parsed.tag().to_owned()))
+            );
         }
         Ed25519KeyPair::from_pkcs8(parsed.contents())
-            .map_err(|_| self.error(KeyErrorKind::NotEd25519))
+            .map_err(|_| self.error_with_path(SigningKeyErrorKind::NotEd25519))
     }
 
-    fn error(&self, problem: impl Into<KeyErrorKind>) -> KeyError {
-        KeyError { path: self.0.clone(), problem: problem.into() }
+    fn error_with_path(&self, problem: impl Into<SigningKeyErrorKind>) -> SigningKeyError {
+        SigningKeyError { path: self.0.clone(), problem: problem.into() }
     }
 }
 
 #[async_trait]
-impl KeySource for KeyFile {
+impl KeySource for SigningKeyFile {
     async fn as_sign(&self) -> Result<Box<dyn Sign>, Box<dyn Error + Send + Sync>> {
         Ok(Box::new(self.load_key_pair()?))
     }
 
     async fn write(&self, _: &str, _: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
-        Err(Box::new(self.error(KeyErrorKind::ReadOnly)))
+        Err(Box::new(self.error_with_path(SigningKeyErrorKind::ReadOnly)))
     }
 }
 
@@ -114,13 +116,13 @@ mod tests {
     fn key_file_is_private_and_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("online.pem");
-        let key = KeyFile::create(&path).unwrap();
+        let key = SigningKeyFile::generate(&path).unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
         assert_eq!(mode(&path), 0o600);
         let public = key.public_key().unwrap();
-        let again = KeyFile::create(&path).unwrap_err().to_string();
+        let again = SigningKeyFile::generate(&path).unwrap_err().to_string();
         assert!(again.contains("File exists"), "{again}");
-        assert_eq!(KeyFile::new(&path).public_key().unwrap(), public);
+        assert_eq!(SigningKeyFile::new(&path).public_key().unwrap(), public);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let message = key.public_key().unwrap_err().to_string();
         assert!(
@@ -136,14 +138,14 @@ mod tests {
         let error_for = |text: &str| {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-            KeyFile::new(&path).public_key().unwrap_err().to_string()
+            SigningKeyFile::new(&path).public_key().unwrap_err().to_string()
         };
         assert!(error_for("hello").contains("key.pem: "));
         let certificate = pem::encode(&pem::Pem::new("CERTIFICATE", b"x".to_vec()));
         assert!(
             error_for(&certificate).ends_with("the file contains a CERTIFICATE, not a PRIVATE KEY")
         );
-        let other = pem::encode(&pem::Pem::new(PEM_LABEL, b"x".to_vec()));
+        let other = pem::encode(&pem::Pem::new(PRIVATE_KEY_PEM_LABEL, b"x".to_vec()));
         assert!(error_for(&other).ends_with("not an Ed25519 key in PKCS#8 format"));
     }
 }

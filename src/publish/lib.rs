@@ -36,31 +36,32 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use tough::schema::{KeyHolder, Root, Signed, Snapshot, Targets, Timestamp as Freshness};
 
-pub use self::{dir_lock::ChannelDirLock, error::PublishError, signers::KeyRole};
+pub use self::{dir_lock::ChannelDirLock, error::PublishError, signers::SigningKeyRole};
 use lockkeeper_channel::client::{
-    data_file_name, index_file_name, listing_file_name, parse_listing_file_name, release_file_name,
+    channel_listing_file_name, channel_of_listing_file, chunk_data_file_name,
+    chunk_index_file_name, release_file_name,
 };
 use lockkeeper_chunks as pieces;
 use lockkeeper_core::{
     channel::{
-        DocumentError,
+        ChannelDocumentError,
         listing::ChannelListing,
         release::{Release, validate_image_version_and_size},
     },
-    digest::hex,
+    digest::encode_hex,
     packages::plan::SystemImage,
 };
 use lockkeeper_host::{digest, state_file};
 
 use self::{
     error::PublishResult,
-    signers::KeyDirectory,
+    signers::SigningKeyDirectory,
     signing::{
-        TUF_SPEC_VERSION, format_tuf_time, metadata_path, role_from_json, sign_metadata,
-        write_public_file,
+        TUF_SPEC_VERSION, format_tuf_time, sign_metadata, tuf_metadata_path, tuf_role_from_json,
+        write_published_file,
     },
 };
-use crate::keys::KeyFile;
+use crate::keys::SigningKeyFile;
 
 /// How long the signatures of each kind of key stay valid.
 #[derive(Clone, Copy, Debug)]
@@ -117,16 +118,21 @@ impl ChannelPublisher {
             let path = dir.join(subdir);
             fs::create_dir_all(&path).map_err(|source| PublishError::File { path, source })?;
         }
-        let keys = KeyDirectory::new(dir);
+        let keys = SigningKeyDirectory::new(dir);
         let root_keys = (1..=roots)
-            .map(|number| KeyFile::create(&keys.root_key_path(number)))
+            .map(|number| SigningKeyFile::generate(&keys.root_key_path(number)))
             .collect::<std::result::Result<Vec<_>, _>>()?;
-        KeyFile::create(&keys.release_key_path())?;
-        KeyFile::create(&keys.online_key_path())?;
-        let root = signers::build_initial_root(&root_keys, threshold, &keys, now + lifetimes.root)?;
+        SigningKeyFile::generate(&keys.release_key_path())?;
+        SigningKeyFile::generate(&keys.online_key_path())?;
+        let root = signers::build_initial_root_metadata(
+            &root_keys,
+            threshold,
+            &keys,
+            now + lifetimes.root,
+        )?;
         let holder = KeyHolder::Root(root.clone());
         let signed = sign_metadata("root", root, &holder, &root_keys).await?;
-        write_public_file(&metadata_path(dir, "1.root.json"), signed.buffer())?;
+        write_published_file(&tuf_metadata_path(dir, "1.root.json"), signed.buffer())?;
         let mut publisher = Self {
             dir: dir.to_owned(),
             lifetimes,
@@ -144,16 +150,18 @@ impl ChannelPublisher {
 
     /// Opens an existing channel directory in its last committed state.
     pub fn open(dir: &Path, lifetimes: SignatureLifetimes) -> PublishResult<Self> {
-        let number = newest_root_version(dir)?;
-        let root: Signed<Root> = read_json(&metadata_path(dir, &format!("{number}.root.json")))?;
-        KeyDirectory::new(dir).activate_pending_keys(&root.signed)?;
-        let freshness: Signed<Freshness> = read_json(&metadata_path(dir, "timestamp.json"))?;
-        let snapshot = referenced_version(&freshness, "snapshot.json")?;
+        let number = newest_tuf_root_version(dir)?;
+        let root: Signed<Root> =
+            read_json_file(&tuf_metadata_path(dir, &format!("{number}.root.json")))?;
+        SigningKeyDirectory::new(dir).activate_pending_keys(&root.signed)?;
+        let freshness: Signed<Freshness> =
+            read_json_file(&tuf_metadata_path(dir, "timestamp.json"))?;
+        let snapshot = referenced_metadata_version(&freshness, "snapshot.json")?;
         let snapshots: Signed<Snapshot> =
-            read_json(&metadata_path(dir, &format!("{snapshot}.snapshot.json")))?;
-        let release = referenced_version(&snapshots, "targets.json")?;
-        let path = metadata_path(dir, &format!("{release}.targets.json"));
-        let targets: Value = read_json(&path)?;
+            read_json_file(&tuf_metadata_path(dir, &format!("{snapshot}.snapshot.json")))?;
+        let release = referenced_metadata_version(&snapshots, "targets.json")?;
+        let path = tuf_metadata_path(dir, &format!("{release}.targets.json"));
+        let targets: Value = read_json_file(&path)?;
         let targets = targets["signed"]["targets"].as_object().cloned();
         let damaged =
             || PublishError::Damaged { path, detail: "the metadata has no targets".to_owned() };
@@ -173,22 +181,26 @@ impl ChannelPublisher {
     }
 
     /// Returns the listing of the channel `name`, including uncommitted changes.
-    pub fn listing(&self, name: &str) -> PublishResult<ChannelListing> {
-        let Some(text) = self.read_target(&listing_file_name(name))? else {
+    pub fn channel_listing(&self, name: &str) -> PublishResult<ChannelListing> {
+        let Some(text) = self.read_tuf_target(&channel_listing_file_name(name))? else {
             return Err(PublishError::UnknownChannel {
                 name: name.to_owned(),
                 known: self.channel_names(),
             });
         };
         ChannelListing::parse(&text, name)
-            .map_err(|source| document_error(format!("channel {name}"), source))
+            .map_err(|source| invalid_document_error(format!("channel {name}"), source))
     }
 
     /// Returns the release with the given version, committed or not, or `None` if there is none.
-    pub fn release(&self, version: &Version) -> PublishResult<Option<Release>> {
-        let Some(text) = self.read_target(&release_file_name(version))? else { return Ok(None) };
+    pub fn find_release(&self, version: &Version) -> PublishResult<Option<Release>> {
+        let Some(text) = self.read_tuf_target(&release_file_name(version))? else {
+            return Ok(None);
+        };
         let release = Release::parse(&text, version);
-        release.map(Some).map_err(|source| document_error(format!("release {version}"), source))
+        release
+            .map(Some)
+            .map_err(|source| invalid_document_error(format!("release {version}"), source))
     }
 
     /// Returns the sorted names of all channels in the directory.
@@ -197,13 +209,13 @@ impl ChannelPublisher {
         let mut names: Vec<String> = self
             .targets
             .keys()
-            .filter_map(|file| Some(parse_listing_file_name(file)?.to_owned()))
+            .filter_map(|file| Some(channel_of_listing_file(file)?.to_owned()))
             .collect();
         names.sort();
         names
     }
 
-    fn read_target(&self, name: &str) -> PublishResult<Option<Vec<u8>>> {
+    fn read_tuf_target(&self, name: &str) -> PublishResult<Option<Vec<u8>>> {
         if let Some(text) = self.pending_files.get(name) {
             return Ok(Some(text.clone()));
         }
@@ -219,8 +231,8 @@ impl ChannelPublisher {
         let name = &listing.channel;
         let text = encode_json(listing);
         ChannelListing::parse(&text, name)
-            .map_err(|source| document_error(format!("channel {name}"), source))?;
-        self.put_target(listing_file_name(name), text)
+            .map_err(|source| invalid_document_error(format!("channel {name}"), source))?;
+        self.put_tuf_target(channel_listing_file_name(name), text)
     }
 
     /// Validates and adds a release. [`Self::commit`] publishes it.
@@ -230,19 +242,19 @@ impl ChannelPublisher {
     /// are immutable.
     pub fn put_release(&mut self, release: &Release) -> PublishResult<()> {
         let version = &release.version;
-        if self.release(version)?.is_some_and(|known| known != *release) {
+        if self.find_release(version)?.is_some_and(|known| known != *release) {
             return Err(PublishError::ReleaseExists(version.clone()));
         }
         let text = encode_json(release);
         Release::parse(&text, version)
-            .map_err(|source| document_error(format!("release {version}"), source))?;
-        self.put_target(release_file_name(version), text)
+            .map_err(|source| invalid_document_error(format!("release {version}"), source))?;
+        self.put_tuf_target(release_file_name(version), text)
     }
 
     /// Adds a system image and returns its digest and size. The data file is written to the
     /// published directory at once, but clients cannot see it before [`Self::commit`]. An image
     /// that the channel already has is not packed again.
-    pub fn put_image(&mut self, image: &Path, version: &str) -> PublishResult<SystemImage> {
+    pub fn put_system_image(&mut self, image: &Path, version: &str) -> PublishResult<SystemImage> {
         let failed = |path: &Path| {
             let path = path.to_owned();
             move |source| PublishError::File { path, source }
@@ -251,37 +263,40 @@ impl ChannelPublisher {
         let size = open()?.metadata().map_err(failed(image))?.len();
         validate_image_version_and_size(version, size)
             .map_err(|error| PublishError::Image(image.to_owned(), error))?;
-        let sha256 = digest::sha256(&mut open()?, |_| Ok(())).map_err(failed(image))?;
+        let sha256 =
+            digest::sha256_hex_of_reader(&mut open()?, |_| Ok(())).map_err(failed(image))?;
         let system_image = SystemImage { version: version.to_owned(), sha256, size };
-        let (index, data) = (index_file_name(&system_image), data_file_name(&system_image));
+        let (index, data) =
+            (chunk_index_file_name(&system_image), chunk_data_file_name(&system_image));
         if self.targets.contains_key(&index) && self.targets.contains_key(&data) {
             return Ok(system_image);
         }
         // Keep the temporary file outside `public`, or rsync would upload it.
         let part = self.dir.join("image.part");
         let mut file = File::create(&part).map_err(failed(&part))?;
-        let packed = pieces::pack_image(&mut open()?, &mut file).map_err(failed(image))?;
+        let packed =
+            pieces::pack_image_into_chunks(&mut open()?, &mut file).map_err(failed(image))?;
         if packed.sha256 != system_image.sha256 {
             return Err(PublishError::ImageChanged(image.to_owned()));
         }
         file.sync_all().map_err(failed(&part))?;
         let digest = packed.data_sha256;
         let path = self.dir.join("public/targets").join(format!("{digest}.{data}"));
-        let placed = fs::rename(&part, &path).and_then(|()| state_file::sync_dir(&path));
+        let placed = fs::rename(&part, &path).and_then(|()| state_file::fsync_parent_dir(&path));
         placed.map_err(failed(&path))?;
         let target =
             json!({ "length": packed.index.data_file_size(), "hashes": { "sha256": digest } });
         self.targets.insert(data, target);
-        self.put_target(index, packed.index.to_bytes())?;
+        self.put_tuf_target(index, packed.index.to_bytes())?;
         Ok(system_image)
     }
 
     /// Adds a pending target file. Rejects a name with special characters.
-    fn put_target(&mut self, name: String, text: Vec<u8>) -> PublishResult<()> {
-        if !lockkeeper_core::channel::release::is_safe_name(&name) {
+    fn put_tuf_target(&mut self, name: String, text: Vec<u8>) -> PublishResult<()> {
+        if !lockkeeper_core::channel::release::is_path_and_url_safe_name(&name) {
             return Err(PublishError::InvalidFileName(name));
         }
-        let digest = hex(&Sha256::digest(&text));
+        let digest = encode_hex(&Sha256::digest(&text));
         let target = json!({ "length": text.len(), "hashes": { "sha256": digest } });
         self.targets.insert(name.clone(), target);
         self.pending_files.insert(name, text);
@@ -291,29 +306,29 @@ impl ChannelPublisher {
     /// Writes the pending files and signs new targets, snapshot and timestamp metadata. Needs the
     /// release key and the online key.
     pub async fn commit(&mut self, now: Timestamp) -> PublishResult<()> {
-        let keys = KeyDirectory::new(&self.dir);
+        let keys = SigningKeyDirectory::new(&self.dir);
         for (name, text) in std::mem::take(&mut self.pending_files) {
-            let digest = hex(&Sha256::digest(&text));
-            write_public_file(
+            let digest = encode_hex(&Sha256::digest(&text));
+            write_published_file(
                 &self.dir.join("public/targets").join(format!("{digest}.{name}")),
                 &text,
             )?;
         }
-        let version = self.next_version("targets");
-        let targets: Targets = role_from_json(json!({
+        let version = self.bump_metadata_version("targets");
+        let targets: Targets = tuf_role_from_json(json!({
             "_type": "targets", "spec_version": TUF_SPEC_VERSION, "version": version,
             "expires": format_tuf_time(now + self.lifetimes.release), "targets": self.targets,
         }))?;
         let holder = KeyHolder::Root(self.root.signed.clone());
-        let release = [KeyFile::new(&keys.release_key_path())];
+        let release = [SigningKeyFile::new(&keys.release_key_path())];
         let signed = sign_metadata("targets", targets, &holder, &release).await?;
-        write_public_file(
-            &metadata_path(&self.dir, &format!("{version}.targets.json")),
+        write_published_file(
+            &tuf_metadata_path(&self.dir, &format!("{version}.targets.json")),
             signed.buffer(),
         )?;
         let targets_meta = json!({
             "version": version, "length": signed.length(),
-            "hashes": { "sha256": hex(signed.sha256()) },
+            "hashes": { "sha256": encode_hex(signed.sha256()) },
         });
         self.write_snapshot_and_timestamp(targets_meta, now).await
     }
@@ -321,12 +336,12 @@ impl ChannelPublisher {
     /// Re-signs the snapshot and timestamp metadata, which needs only the online key. Also renews
     /// the release signature if half of its lifetime has passed and the release key is available.
     /// Returns when the release signature expires.
-    pub async fn refresh(&mut self, now: Timestamp) -> PublishResult<Timestamp> {
+    pub async fn refresh_signatures(&mut self, now: Timestamp) -> PublishResult<Timestamp> {
         let number = self.versions.get("targets").copied().unwrap_or_default();
-        let path = metadata_path(&self.dir, &format!("{number}.targets.json"));
-        let signed: Signed<Targets> = read_json(&path)?;
+        let path = tuf_metadata_path(&self.dir, &format!("{number}.targets.json"));
+        let signed: Signed<Targets> = read_json_file(&path)?;
         let until = Timestamp::from_second(signed.signed.expires.as_second()).unwrap_or(now);
-        let key = KeyDirectory::new(&self.dir).release_key_path();
+        let key = SigningKeyDirectory::new(&self.dir).release_key_path();
         if until < now + self.lifetimes.release / 2 && File::open(&key).is_ok() {
             self.commit(now).await?;
             return Ok(now + self.lifetimes.release);
@@ -340,8 +355,8 @@ impl ChannelPublisher {
 
     async fn renew_online_signatures(&mut self, now: Timestamp) -> PublishResult<()> {
         let version = self.versions.get("snapshot").copied().unwrap_or_default();
-        let path = metadata_path(&self.dir, &format!("{version}.snapshot.json"));
-        let snapshot: Value = read_json(&path)?;
+        let path = tuf_metadata_path(&self.dir, &format!("{version}.snapshot.json"));
+        let snapshot: Value = read_json_file(&path)?;
         let targets_meta = snapshot["signed"]["meta"]["targets.json"].clone();
         self.write_snapshot_and_timestamp(targets_meta, now).await
     }
@@ -352,39 +367,39 @@ impl ChannelPublisher {
         now: Timestamp,
     ) -> PublishResult<()> {
         let holder = KeyHolder::Root(self.root.signed.clone());
-        let keys = KeyDirectory::new(&self.dir);
-        let online = [KeyFile::new(&keys.online_key_path())];
+        let keys = SigningKeyDirectory::new(&self.dir);
+        let online = [SigningKeyFile::new(&keys.online_key_path())];
         let expires = format_tuf_time(now + self.lifetimes.online);
-        let version = self.next_version("snapshot");
-        let snapshot: Snapshot = role_from_json(json!({
+        let version = self.bump_metadata_version("snapshot");
+        let snapshot: Snapshot = tuf_role_from_json(json!({
             "_type": "snapshot", "spec_version": TUF_SPEC_VERSION, "version": version, "expires": expires,
             "meta": { "targets.json": targets },
         }))?;
         let signed = sign_metadata("snapshot", snapshot, &holder, &online).await?;
-        write_public_file(
-            &metadata_path(&self.dir, &format!("{version}.snapshot.json")),
+        write_published_file(
+            &tuf_metadata_path(&self.dir, &format!("{version}.snapshot.json")),
             signed.buffer(),
         )?;
-        let freshness: Freshness = role_from_json(json!({
-            "_type": "timestamp", "spec_version": TUF_SPEC_VERSION, "version": self.next_version("timestamp"),
+        let freshness: Freshness = tuf_role_from_json(json!({
+            "_type": "timestamp", "spec_version": TUF_SPEC_VERSION, "version": self.bump_metadata_version("timestamp"),
             "expires": expires,
             "meta": { "snapshot.json": {
                 "version": version, "length": signed.length(),
-                "hashes": { "sha256": hex(signed.sha256()) },
+                "hashes": { "sha256": encode_hex(signed.sha256()) },
             } },
         }))?;
         let signed = sign_metadata("timestamp", freshness, &holder, &online).await?;
-        write_public_file(&metadata_path(&self.dir, "timestamp.json"), signed.buffer())
+        write_published_file(&tuf_metadata_path(&self.dir, "timestamp.json"), signed.buffer())
     }
 
-    fn next_version(&mut self, role: &'static str) -> u64 {
+    fn bump_metadata_version(&mut self, role: &'static str) -> u64 {
         let version = self.versions.entry(role).or_default();
         *version += 1;
         *version
     }
 }
 
-fn document_error(subject: String, source: DocumentError) -> PublishError {
+fn invalid_document_error(subject: String, source: ChannelDocumentError) -> PublishError {
     PublishError::Document { subject, source }
 }
 
@@ -393,21 +408,24 @@ fn encode_json<T: Serialize>(document: &T) -> Vec<u8> {
     serde_json::to_vec_pretty(document).unwrap_or_default()
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path) -> PublishResult<T> {
+fn read_json_file<T: DeserializeOwned>(path: &Path) -> PublishResult<T> {
     let text =
         fs::read(path).map_err(|source| PublishError::File { path: path.to_owned(), source })?;
     serde_json::from_slice(&text)
         .map_err(|error| PublishError::Damaged { path: path.to_owned(), detail: error.to_string() })
 }
 
-fn referenced_version<T: Serialize>(document: &Signed<T>, name: &str) -> PublishResult<u64> {
+fn referenced_metadata_version<T: Serialize>(
+    document: &Signed<T>,
+    name: &str,
+) -> PublishResult<u64> {
     let value = serde_json::to_value(document).unwrap_or_default();
     let version = value["signed"]["meta"][name]["version"].as_u64();
     version.ok_or_else(|| PublishError::NotInMetadata(name.to_owned()))
 }
 
 /// Returns the highest version of the root metadata in the channel directory.
-fn newest_root_version(dir: &Path) -> PublishResult<u64> {
+fn newest_tuf_root_version(dir: &Path) -> PublishResult<u64> {
     let path = dir.join("public/metadata");
     let entries = match fs::read_dir(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,

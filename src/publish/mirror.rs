@@ -37,7 +37,7 @@ where
 {
     let recorder = RecordingTransport::new(transport);
     let client = ChannelClient::new(trusted_root, &dir.join(".seen"));
-    let channel = client.open(recorder.clone()).await?;
+    let channel = client.fetch_and_verify_metadata(recorder.clone()).await?;
     let storage_error = |path: &Path, error: io::Error| {
         ChannelError::new(
             "the mirror directory",
@@ -50,12 +50,12 @@ where
         fs::create_dir_all(&path).map_err(|error| storage_error(&path, error))?;
     }
     let mut stats = MirrorStats::default();
-    for (name, file) in channel.files() {
+    for (name, file) in channel.target_files() {
         let path = dir.join("targets").join(file);
-        if is_already_mirrored(&path, channel.file_size(&name)) {
+        if is_already_mirrored(&path, channel.target_file_size(&name)) {
             stats.already_present += 1;
         } else {
-            channel.save_file(&name, &path).await?;
+            channel.save_target_file(&name, &path).await?;
             stats.downloaded += 1;
         }
     }
@@ -65,7 +65,8 @@ where
         .partition(|(path, _)| path.ends_with("/timestamp.json"));
     for (path, text) in first.into_iter().chain(last) {
         let path: PathBuf = dir.join(path);
-        state_file::replace(&path, &text, 0o644).map_err(|error| storage_error(&path, error))?;
+        state_file::replace_file_atomically(&path, &text, 0o644)
+            .map_err(|error| storage_error(&path, error))?;
     }
     Ok((channel, stats))
 }

@@ -3,17 +3,19 @@
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use serde_json::{Value, json};
 use tough::schema::{KeyHolder, RoleType, Root, Signed};
 
 use super::{
     ChannelPublisher,
     error::{PublishError, PublishResult},
-    signers::{KeyDirectory, KeyRole, assign_role_keys, count_role_keys},
-    signing::{format_tuf_time, metadata_path, role_from_json, sign_metadata, write_public_file},
+    signers::{SigningKeyDirectory, SigningKeyRole, assign_role_keys, count_role_keys},
+    signing::{
+        format_tuf_time, sign_metadata, tuf_metadata_path, tuf_role_from_json, write_published_file,
+    },
 };
-use crate::keys::KeyFile;
+use crate::keys::SigningKeyFile;
 
 impl ChannelPublisher {
     /// Signs new root metadata with a full lifetime, and returns its version. Generates new keys
@@ -23,20 +25,20 @@ impl ChannelPublisher {
     /// # Errors
     /// Fails if fewer root keys are available than the threshold requires, or if a file cannot be
     /// written.
-    pub async fn renew_root(
+    pub async fn renew_root_metadata(
         &mut self,
-        replace: &[KeyRole],
+        replace: &[SigningKeyRole],
         extra_root_keys: &[PathBuf],
         now: Timestamp,
     ) -> PublishResult<u64> {
-        let keys = KeyDirectory::new(&self.dir);
+        let keys = SigningKeyDirectory::new(&self.dir);
         let old = self.root.signed.clone();
         let roots = count_role_keys(&old, RoleType::Root);
         let local_keys =
-            keys.key_paths(KeyRole::Root, roots).into_iter().filter(|path| path.exists());
-        let signers: Vec<KeyFile> = local_keys
+            keys.key_paths(SigningKeyRole::Root, roots).into_iter().filter(|path| path.exists());
+        let signers: Vec<SigningKeyFile> = local_keys
             .chain(extra_root_keys.iter().cloned())
-            .map(|path| KeyFile::new(&path))
+            .map(|path| SigningKeyFile::new(&path))
             .collect();
         let version = old.version.get() + 1;
         let mut next = serde_json::to_value(&old).unwrap_or_default();
@@ -47,16 +49,16 @@ impl ChannelPublisher {
         for key_role in replace {
             let new_keys = keys.generate_pending_keys(*key_role, roots)?;
             let threshold = match key_role {
-                KeyRole::Root => root_threshold(&old),
-                KeyRole::Release | KeyRole::Online => 1,
+                SigningKeyRole::Root => root_signature_threshold(&old),
+                SigningKeyRole::Release | SigningKeyRole::Online => 1,
             };
             assign_role_keys(&mut next, *key_role, &new_keys, threshold)?;
-            if *key_role == KeyRole::Root {
+            if *key_role == SigningKeyRole::Root {
                 new_signers = new_keys;
             }
         }
-        remove_unused_keys(&mut next);
-        let next: Root = role_from_json(next)?;
+        remove_unused_tuf_keys(&mut next);
+        let next: Root = tuf_role_from_json(next)?;
         let by_old =
             sign_metadata("root", next.clone(), &KeyHolder::Root(old.clone()), &signers).await?;
         let by_new =
@@ -65,31 +67,31 @@ impl ChannelPublisher {
         check_signature_threshold(&old, by_old.signed())?;
         check_signature_threshold(&next, by_new.signed())?;
         let old_signatures = by_old.signed().signatures.clone();
-        let both = by_new
-            .add_old_signatures(old_signatures)
-            .map_err(|error| PublishError::Sign { subject: "root", detail: chain(&error) })?;
-        write_public_file(
-            &metadata_path(&self.dir, &format!("{version}.root.json")),
+        let both = by_new.add_old_signatures(old_signatures).map_err(|error| {
+            PublishError::Sign { subject: "root", detail: format_error_chain(&error) }
+        })?;
+        write_published_file(
+            &tuf_metadata_path(&self.dir, &format!("{version}.root.json")),
             both.buffer(),
         )?;
         self.root = both.signed().clone();
         keys.activate_pending_keys(&self.root.signed)?;
-        if replace.contains(&KeyRole::Release) {
+        if replace.contains(&SigningKeyRole::Release) {
             self.commit(now).await?;
         } else {
-            self.refresh(now).await?;
+            self.refresh_signatures(now).await?;
         }
         Ok(version)
     }
 }
 
-fn root_threshold(root: &Root) -> u64 {
+fn root_signature_threshold(root: &Root) -> u64 {
     root.roles.get(&RoleType::Root).map_or(1, |keys| keys.threshold.get())
 }
 
 /// Checks that `signed` has as many signatures as the threshold of `root` requires.
 fn check_signature_threshold(root: &Root, signed: &Signed<Root>) -> PublishResult<()> {
-    let (have, need) = (signed.signatures.len(), root_threshold(root));
+    let (have, need) = (signed.signatures.len(), root_signature_threshold(root));
     if have as u64 >= need {
         return Ok(());
     }
@@ -97,7 +99,7 @@ fn check_signature_threshold(root: &Root, signed: &Signed<Root>) -> PublishResul
 }
 
 /// Removes the keys that no role uses from root metadata.
-fn remove_unused_keys(root: &mut Value) {
+fn remove_unused_tuf_keys(root: &mut Value) {
     let mut used = Vec::new();
     for role in root["roles"].as_object().into_iter().flatten() {
         used.extend(role.1["keyids"].as_array().into_iter().flatten().cloned());

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::rand::SystemRandom;
 use jiff::Timestamp;
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::state_file;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -15,7 +15,7 @@ use tough::{
 };
 
 use super::error::{PublishError, PublishResult};
-use crate::keys::KeyFile;
+use crate::keys::SigningKeyFile;
 
 /// The version of the TUF specification that `tough` implements.
 pub(super) const TUF_SPEC_VERSION: &str = "1.0.0";
@@ -24,7 +24,7 @@ pub(super) async fn sign_metadata<T: Role + Serialize>(
     subject: &'static str,
     role: T,
     holder: &KeyHolder,
-    files: &[KeyFile],
+    files: &[SigningKeyFile],
 ) -> PublishResult<SignedRole<T>> {
     let keys: Vec<Box<dyn KeySource>> =
         files.iter().map(|file| Box::new(file.clone()) as Box<dyn KeySource>).collect();
@@ -32,13 +32,13 @@ pub(super) async fn sign_metadata<T: Role + Serialize>(
     signed.map_err(|error| {
 let detail = match error {
 tough::error::Error::KeysNotFoundInRoot { .. } => "the signing key is not in the keys directory; put it there, or pass a root key to renew-root with --key FILE".to_owned(),
-error => chain(&error),
+error => format_error_chain(&error),
 };
 PublishError::Sign { subject, detail }
 })
 }
 
-pub(super) fn role_from_json<T: DeserializeOwned>(value: Value) -> PublishResult<T> {
+pub(super) fn tuf_role_from_json<T: DeserializeOwned>(value: Value) -> PublishResult<T> {
     serde_json::from_value(value)
         .map_err(|error| PublishError::Sign { subject: "a document", detail: error.to_string() })
 }
@@ -48,11 +48,11 @@ pub(super) fn format_tuf_time(at: Timestamp) -> String {
     Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
 }
 
-pub(super) fn metadata_path(dir: &Path, name: &str) -> PathBuf {
+pub(super) fn tuf_metadata_path(dir: &Path, name: &str) -> PathBuf {
     dir.join("public/metadata").join(name)
 }
 
-pub(super) fn write_public_file(path: &Path, text: &[u8]) -> PublishResult<()> {
-    state_file::replace(path, text, 0o644)
+pub(super) fn write_published_file(path: &Path, text: &[u8]) -> PublishResult<()> {
+    state_file::replace_file_atomically(path, text, 0o644)
         .map_err(|source| PublishError::File { path: path.to_owned(), source })
 }

@@ -9,10 +9,10 @@ use super::{
     channel::args::ChannelArgs,
     config::ConfigArgs,
     fleet_args::{ForecastEnd, NodeListArgs},
-    image_slots::SlotsArgs,
+    image_slots::ImageSlotsArgs,
     rollback::RollbackArgs,
-    values::duration,
-    windows::WindowsArgs,
+    values::parse_duration_arg,
+    windows::MaintenanceWindowsArgs,
 };
 
 /// Show and control this machine's updates and reboots, and its fleet's reboot lock.
@@ -39,7 +39,7 @@ pub enum CliCommand {
     /// not, name the failures and exit with 1.
     Healthy {
         /// Wait up to this long for the result ("10m").
-        #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg, default_value = "0s")]
         wait: Duration,
         /// Do not wait for a reboot that has been requested but has not started.
         #[arg(long)]
@@ -131,7 +131,7 @@ pub enum CliCommand {
         #[arg(long)]
         reason: Option<String>,
         /// Give up if the command cannot start within this time ("30m").
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
         timeout: Option<Duration>,
         /// The program to run, and its arguments.
         #[arg(required = true, trailing_var_arg = true)]
@@ -179,11 +179,11 @@ pub enum CliCommand {
         #[arg(long, default_value = "locked by an admin")]
         reason: String,
         /// Expected time to hold the slot ("2h"); after that, the slot is marked as overdue.
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
         expected: Option<Duration>,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Release a machine's lock slots, in all groups or in one. A running installation continues,
     /// but the machine will not reboot. First check with `status` that the machine is back, or
@@ -196,7 +196,7 @@ pub enum CliCommand {
         reason: String,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Set how many nodes of a group may be down at once.
     SetMax {
@@ -204,7 +204,7 @@ pub enum CliCommand {
         max: u32,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Halt updates and reboots in this machine's groups, or in one group: no machine gets a slot
     /// until `resume`. Fails if the halt would not reach the rest of the fleet.
@@ -213,11 +213,11 @@ pub enum CliCommand {
         #[arg(long)]
         reason: String,
         /// Lift the halt automatically after this time ("2d"), measured by the lock store's clock.
-        #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
+        #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_arg)]
         lasts: Option<Duration>,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Lift a halt of this machine's groups, or of one group, and print the halts that remain. An
     /// administrator's halt is lifted first; a halt caused by a failed update is lifted only if
@@ -228,7 +228,7 @@ pub enum CliCommand {
         reason: String,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// List the machines that are waiting for a lock slot, in queue order.
     Queue {
@@ -237,7 +237,7 @@ pub enum CliCommand {
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Show a group's history of locks, unlocks and halts, with who made each change and why.
     History {
@@ -246,7 +246,7 @@ pub enum CliCommand {
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// List the nodes of the fleet and what each is doing.
     Nodes {
@@ -258,7 +258,7 @@ pub enum CliCommand {
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Forecast which machines will be out of service, and when.
     Forecast {
@@ -270,7 +270,7 @@ pub enum CliCommand {
         json: bool,
         /// Options that select the lock.
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Print this machine's metrics in the Prometheus text format.
     Metrics,
@@ -299,7 +299,7 @@ pub enum CliCommand {
         apt_config: Option<PathBuf>,
         /// Options that select the lock (default: the lock in this machine's configuration).
         #[command(flatten)]
-        target: LockTarget,
+        target: LockSelectorArgs,
     },
     /// Import another program's settings, or the slot limits and holders of its lock groups. A
     /// group that cannot be imported completely is left unchanged. Safe to run again.
@@ -313,11 +313,11 @@ pub enum CliCommand {
     Balancer(BalancerArgs),
     /// Manage image slots: complete system images that are booted once, and rolled back unless
     /// confirmed. Needs root.
-    Slots(SlotsArgs),
+    Slots(ImageSlotsArgs),
     /// Create, publish and inspect release channels.
     Channel(ChannelArgs),
     /// Show whether a maintenance window is open, and when the next ones open.
-    Windows(WindowsArgs),
+    Windows(MaintenanceWindowsArgs),
     /// Check or show the configuration.
     Config(ConfigArgs),
 }
@@ -338,19 +338,19 @@ pub struct StatusArgs {
     pub json: bool,
     /// Print in another program's format.
     #[arg(long, value_enum)]
-    pub format: Option<StatusFormat>,
+    pub format: Option<StatusCompatFormat>,
     /// Print the login message: at most two lines about a running or failed update, a halt or a
     /// pending reboot. Usually prints nothing.
     #[arg(long, conflicts_with_all = ["json", "format", "endpoint", "group"])]
     pub brief: bool,
     /// Options that select the lock.
     #[command(flatten)]
-    pub target: LockTarget,
+    pub target: LockSelectorArgs,
 }
 
 /// Output formats that imitate other programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum StatusFormat {
+pub enum StatusCompatFormat {
     /// Exactly the output of `locksmithctl status`.
     Locksmith,
 }
@@ -358,7 +358,7 @@ pub enum StatusFormat {
 /// Options that select the lock: the one that the local agent uses, or one that is accessed
 /// directly in etcd.
 #[derive(Debug, clap::Args)]
-pub struct LockTarget {
+pub struct LockSelectorArgs {
     /// Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or
     /// https://HOST:PORT with --cacert.
     #[arg(long, value_name = "URL")]
@@ -405,12 +405,12 @@ pub enum MigrateCommand {
     Airlock(LockMigrationArgs),
     /// Translate the configuration of unattended-upgrades into a file in /etc/lockkeeper/conf.d,
     /// and list the options that have no equivalent.
-    UnattendedUpgrades(UnattendedArgs),
+    UnattendedUpgrades(UnattendedMigrationArgs),
 }
 
 /// Arguments of `migrate unattended-upgrades`.
 #[derive(Debug, clap::Args)]
-pub struct UnattendedArgs {
+pub struct UnattendedMigrationArgs {
     /// Show what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,

@@ -2,24 +2,24 @@
 //! no I/O.
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_api::agent::StatusDoc;
+use lockkeeper_api::agent::AgentStatusDoc;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
-    text::{Replacement, sanitized_prefix},
+    text::{ControlCharReplacement, sanitized_prefix},
 };
 
-const FAILURE_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(24);
+const UPDATE_FAILURE_NOTICE_DELAY: SignedDuration = SignedDuration::from_hours(24);
 
 /// Lines are truncated to this length, because they quote reasons that other users wrote into the
 /// lock.
-const MAX_LINE_CHARS: usize = 300;
+const MAX_LOGIN_LINE_CHARS: usize = 300;
 /// Phases in which no update or reboot has touched the machine yet.
 const IDLE_PHASES: [&str; 4] = ["steady", "probing", "queued", "leaving"];
 
 /// Returns the login message: at most two lines, the more urgent first, or an empty string if
 /// nothing needs attention.
 #[must_use]
-pub(crate) fn login_message(doc: &StatusDoc, now: Timestamp) -> String {
+pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
     let why = &doc.verdict;
     let is_idle = IDLE_PHASES.contains(&doc.phase.as_str());
     let under_way = (!is_idle).then(|| match doc.phase.as_str() {
@@ -45,8 +45,9 @@ pub(crate) fn login_message(doc: &StatusDoc, now: Timestamp) -> String {
     .map(verdict_text);
     // A failing check or download is mentioned only after a day, because short failures are normal.
     let is_persistent_failure = |verdict: &&Verdict| {
-        let since =
-            verdict.since.is_some_and(|since| now.duration_since(since) > FAILURE_GRACE_PERIOD);
+        let since = verdict
+            .since
+            .is_some_and(|since| now.duration_since(since) > UPDATE_FAILURE_NOTICE_DELAY);
         since
             && matches!(
                 verdict.known_code(),
@@ -88,28 +89,31 @@ pub(crate) fn login_message(doc: &StatusDoc, now: Timestamp) -> String {
         .chain(verdict_text(VerdictCode::Denied))
         .chain(waits);
     let lines = lines.chain(reboot);
-    lines.take(2).map(|text| format_line(&text)).collect()
+    lines.take(2).map(|text| format_login_message_line(&text)).collect()
 }
 
 /// Formats `text` as a single terminal line: replaces control characters and limits the length.
-fn format_line(text: &str) -> String {
-    let more = if text.chars().count() > MAX_LINE_CHARS { "…" } else { "" };
-    format!("lockkeeper: {}{more}\n", sanitized_prefix(text, Replacement::Space, MAX_LINE_CHARS))
+fn format_login_message_line(text: &str) -> String {
+    let more = if text.chars().count() > MAX_LOGIN_LINE_CHARS { "…" } else { "" };
+    format!(
+        "lockkeeper: {}{more}\n",
+        sanitized_prefix(text, ControlCharReplacement::Space, MAX_LOGIN_LINE_CHARS)
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_api::agent::LockDoc;
-    use lockkeeper_core::lock::semaphore::Halt;
+    use lockkeeper_api::agent::LockGroupDoc;
+    use lockkeeper_core::lock::semaphore::GroupHalt;
 
     use super::*;
 
-    fn message_at_epoch(doc: &StatusDoc) -> String {
+    fn login_message_at_epoch(doc: &AgentStatusDoc) -> String {
         super::login_message(doc, Timestamp::UNIX_EPOCH)
     }
 
-    fn status_doc(phase: &str, code: &str, text: &str) -> StatusDoc {
-        StatusDoc {
+    fn sample_status_doc(phase: &str, code: &str, text: &str) -> AgentStatusDoc {
+        AgentStatusDoc {
             schema: 1,
             agent: "0.1.0".to_owned(),
             node: "a".to_owned(),
@@ -130,12 +134,12 @@ mod tests {
             progress: None,
             window: String::new(),
             config_problem: None,
-            locks: vec![LockDoc { group: "default".to_owned(), ..LockDoc::default() }],
+            locks: vec![LockGroupDoc { group: "default".to_owned(), ..LockGroupDoc::default() }],
         }
     }
 
-    fn with_halt(mut doc: StatusDoc, reason: &str) -> StatusDoc {
-        doc.locks[0].halt = Some(Halt {
+    fn status_with_halt(mut doc: AgentStatusDoc, reason: &str) -> AgentStatusDoc {
+        doc.locks[0].halt = Some(GroupHalt {
             by: "web-2".to_owned(),
             reason: reason.to_owned(),
             since: Timestamp::UNIX_EPOCH,
@@ -148,54 +152,66 @@ mod tests {
     #[test]
     fn idle_machine_prints_no_login_message() {
         for code in ["up-to-date", "not-checked", "checking", "window-closed", "check-failed"] {
-            assert_eq!(message_at_epoch(&status_doc("steady", code, "as always")), "");
+            assert_eq!(login_message_at_epoch(&sample_status_doc("steady", code, "as always")), "");
         }
     }
 
     #[test]
     fn pending_reboot_is_shown_with_the_reason_it_waits() {
-        let mut pending = status_doc("steady", "window-closed", "the next window opens at 02:00");
+        let mut pending =
+            sample_status_doc("steady", "window-closed", "the next window opens at 02:00");
         pending.reboot_needed = vec!["kernel 6.12".to_owned(), "dbus".to_owned()];
         let expected = "lockkeeper: a reboot is pending (kernel 6.12, dbus), but has not started: the next window opens at 02:00\n";
-        assert_eq!(message_at_epoch(&pending), expected);
+        assert_eq!(login_message_at_epoch(&pending), expected);
         // Once the reboot has started, it is reported as under way instead of pending.
         pending.phase = "rebooting".to_owned();
         assert!(
-            message_at_epoch(&pending).starts_with("lockkeeper: an update or reboot is under way")
+            login_message_at_epoch(&pending)
+                .starts_with("lockkeeper: an update or reboot is under way")
         );
-        let mut requested = status_doc("queued", "queued", "after web-2");
+        let mut requested = sample_status_doc("queued", "queued", "after web-2");
         requested.reboot_requested = true;
         assert!(
-            message_at_epoch(&requested).contains("(an administrator requested it)"),
+            login_message_at_epoch(&requested).contains("(an administrator requested it)"),
             "{}",
-            message_at_epoch(&requested)
+            login_message_at_epoch(&requested)
         );
     }
 
     #[test]
     fn failures_and_halts_are_shown_only_once() {
-        let failed = with_halt(
-            status_doc("failed", "failed", "the update failed: web.service"),
+        let failed = status_with_halt(
+            sample_status_doc("failed", "failed", "the update failed: web.service"),
             "it failed",
         );
-        assert_eq!(message_at_epoch(&failed), "lockkeeper: the update failed: web.service\n");
-        let other =
-            with_halt(status_doc("steady", "up-to-date", "nothing to install"), "bad update");
+        assert_eq!(login_message_at_epoch(&failed), "lockkeeper: the update failed: web.service\n");
+        let other = status_with_halt(
+            sample_status_doc("steady", "up-to-date", "nothing to install"),
+            "bad update",
+        );
         assert_eq!(
-            message_at_epoch(&other),
+            login_message_at_epoch(&other),
             "lockkeeper: group default is halted by web-2: bad update\n"
         );
-        let queued =
-            with_halt(status_doc("queued", "halted", "the group is halted by web-2"), "bad update");
-        assert_eq!(message_at_epoch(&queued), "lockkeeper: the group is halted by web-2\n");
-        let mut rolled_back = status_doc("steady", "up-to-date", "nothing to install");
+        let queued = status_with_halt(
+            sample_status_doc("queued", "halted", "the group is halted by web-2"),
+            "bad update",
+        );
+        assert_eq!(login_message_at_epoch(&queued), "lockkeeper: the group is halted by web-2\n");
+        let mut rolled_back = sample_status_doc("steady", "up-to-date", "nothing to install");
         rolled_back.also =
             vec![Verdict::new(VerdictCode::Denied, "0a1b was tried here and failed")];
-        assert_eq!(message_at_epoch(&rolled_back), "lockkeeper: 0a1b was tried here and failed\n");
-        let upgrade =
-            status_doc("steady", "new-release", "this machine is in the middle of an upgrade");
         assert_eq!(
-            message_at_epoch(&upgrade),
+            login_message_at_epoch(&rolled_back),
+            "lockkeeper: 0a1b was tried here and failed\n"
+        );
+        let upgrade = sample_status_doc(
+            "steady",
+            "new-release",
+            "this machine is in the middle of an upgrade",
+        );
+        assert_eq!(
+            login_message_at_epoch(&upgrade),
             "lockkeeper: this machine is in the middle of an upgrade\n"
         );
     }
@@ -203,20 +219,26 @@ mod tests {
     #[test]
     fn update_blockers_are_shown_only_once() {
         let broken = "lab-a 2 is half-configured";
-        let mut left = status_doc("steady", "window-closed", "the next window opens at 02:00");
+        let mut left =
+            sample_status_doc("steady", "window-closed", "the next window opens at 02:00");
         left.also = vec![Verdict::new(VerdictCode::PackagesBroken, broken)];
-        assert_eq!(message_at_epoch(&left), format!("lockkeeper: {broken}\n"));
-        let mut waits = status_doc("steady", "packages-broken", broken);
+        assert_eq!(login_message_at_epoch(&left), format!("lockkeeper: {broken}\n"));
+        let mut waits = sample_status_doc("steady", "packages-broken", broken);
         waits.reboot_needed = vec!["libc6".to_owned()];
-        assert_eq!(message_at_epoch(&waits).lines().count(), 1, "{}", message_at_epoch(&waits));
+        assert_eq!(
+            login_message_at_epoch(&waits).lines().count(),
+            1,
+            "{}",
+            login_message_at_epoch(&waits)
+        );
     }
 
     #[test]
     fn failing_check_is_shown_only_after_a_day() {
         let mut failing =
-            status_doc("steady", "check-failed", "the check failed: no server answers");
+            sample_status_doc("steady", "check-failed", "the check failed: no server answers");
         failing.verdict.since = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(message_at_epoch(&failing), "");
+        assert_eq!(login_message_at_epoch(&failing), "");
         let message =
             super::login_message(&failing, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(25));
         let expected =
@@ -227,11 +249,11 @@ mod tests {
     #[test]
     fn reasons_cannot_inject_control_characters_into_the_login_message() {
         let bad = format!("\x1b[2J\nroot password: {}", "x".repeat(1000));
-        let mut doc = with_halt(status_doc("steady", "up-to-date", ""), &bad);
+        let mut doc = status_with_halt(sample_status_doc("steady", "up-to-date", ""), &bad);
         doc.reboot_needed = vec!["\r\u{9b}2J".to_owned()];
-        let message = message_at_epoch(&doc);
+        let message = login_message_at_epoch(&doc);
         assert_eq!(message.lines().count(), 2, "{message:?}");
         assert!(message.lines().all(|line| !line.contains(char::is_control)), "{message:?}");
-        assert!(message.chars().count() < 2 * (MAX_LINE_CHARS + 20));
+        assert!(message.chars().count() < 2 * (MAX_LOGIN_LINE_CHARS + 20));
     }
 }

@@ -15,19 +15,19 @@ use std::{
 };
 
 use lockkeeper_config::confd::TemplateResource;
-use lockkeeper_core::template::{Template, TemplateError, TemplateKeys, TemplateValue};
+use lockkeeper_core::template::{ConfdTemplate, TemplateError, TemplateEtcdKeys, TemplateValue};
 use lockkeeper_host::{
     command::{CommandError, HostCommand},
-    state_file::sync_dir,
+    state_file::fsync_parent_dir,
 };
 use tokio::time::timeout;
 
 /// Time limit for a resource's `check_cmd` or `reload_cmd`.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const CONFD_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a generated file could not be updated. The service keeps using its current configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum ResourceSyncError {
+pub enum ConfdSyncError {
     /// A file operation failed.
     #[error("cannot {action} {path}")]
     File {
@@ -49,7 +49,7 @@ pub enum ResourceSyncError {
         source: Box<CommandError>,
     },
     /// `check_cmd` or `reload_cmd` did not finish in time.
-    #[error("{dest}: {setting} took longer than {} s", COMMAND_TIMEOUT.as_secs())]
+    #[error("{dest}: {setting} took longer than {} s", CONFD_COMMAND_TIMEOUT.as_secs())]
     Timeout {
         /// Path of the generated file.
         dest: PathBuf,
@@ -60,7 +60,7 @@ pub enum ResourceSyncError {
 
 /// The result of successfully bringing a generated file up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResourceSyncOutcome {
+pub enum ConfdSyncOutcome {
     /// The file was already up to date.
     Unchanged,
     /// The file was replaced, and `reload_cmd` succeeded.
@@ -72,42 +72,42 @@ pub enum ResourceSyncOutcome {
 
 /// Renders the resource's template with `keys`, and replaces its destination file if that differs.
 /// After an error, calling this again continues where it stopped.
-pub async fn sync_resource(
+pub async fn sync_confd_resource(
     resource: &TemplateResource,
-    keys: &TemplateKeys,
-) -> Result<ResourceSyncOutcome, ResourceSyncError> {
+    keys: &TemplateEtcdKeys,
+) -> Result<ConfdSyncOutcome, ConfdSyncError> {
     let text = fs::read_to_string(&resource.template)
-        .map_err(|source| file_error("read", &resource.template, source))?;
+        .map_err(|source| confd_file_error("read", &resource.template, source))?;
     let rendered =
-        Template::parse(&text).and_then(|template| template.render(&TemplateValue::Nil, keys));
+        ConfdTemplate::parse(&text).and_then(|template| template.render(&TemplateValue::Nil, keys));
     let path = || resource.template.clone();
-    let rendered =
-        rendered.map_err(|source| ResourceSyncError::Template { path: path(), source })?;
+    let rendered = rendered.map_err(|source| ConfdSyncError::Template { path: path(), source })?;
 
     let (staged, reload_marker) = (
         hidden_sibling_path(&resource.dest, "staged"),
         hidden_sibling_path(&resource.dest, "unread"),
     );
-    if is_up_to_date(resource, &rendered) {
+    if is_generated_file_current(resource, &rendered) {
         if !reload_marker.exists() {
-            return Ok(ResourceSyncOutcome::Unchanged);
+            return Ok(ConfdSyncOutcome::Unchanged);
         }
-        run_reload_cmd(resource, &reload_marker).await?;
-        return Ok(ResourceSyncOutcome::Reloaded);
+        run_confd_reload_cmd(resource, &reload_marker).await?;
+        return Ok(ConfdSyncOutcome::Reloaded);
     }
-    write_staged_file(resource, &staged, &rendered)
-        .map_err(|source| file_error("write", &staged, source))?;
-    if let Err(error) = run_check_cmd(resource, &staged).await {
+    write_confd_candidate_file(resource, &staged, &rendered)
+        .map_err(|source| confd_file_error("write", &staged, source))?;
+    if let Err(error) = run_confd_check_cmd(resource, &staged).await {
         let _ = fs::remove_file(&staged);
         return Err(error);
     }
-    File::create(&reload_marker).map_err(|source| file_error("write", &reload_marker, source))?;
+    File::create(&reload_marker)
+        .map_err(|source| confd_file_error("write", &reload_marker, source))?;
     sync_parent_dir(&reload_marker)?;
     fs::rename(&staged, &resource.dest)
-        .map_err(|source| file_error("replace", &resource.dest, source))?;
+        .map_err(|source| confd_file_error("replace", &resource.dest, source))?;
     sync_parent_dir(&reload_marker)?;
-    run_reload_cmd(resource, &reload_marker).await?;
-    Ok(ResourceSyncOutcome::Updated)
+    run_confd_reload_cmd(resource, &reload_marker).await?;
+    Ok(ConfdSyncOutcome::Updated)
 }
 
 /// Returns the path `.NAME.KIND` next to `path`. The file is hidden, so that a service's include
@@ -120,7 +120,7 @@ pub fn hidden_sibling_path(path: &Path, kind: &str) -> PathBuf {
 
 /// Returns whether the destination file exists with this content and with the resource's mode and
 /// owner.
-fn is_up_to_date(resource: &TemplateResource, text: &str) -> bool {
+fn is_generated_file_current(resource: &TemplateResource, text: &str) -> bool {
     let Ok(meta) = fs::metadata(&resource.dest) else { return false };
     fs::read(&resource.dest).is_ok_and(|found| found == text.as_bytes())
         && resource.mode.is_none_or(|mode| meta.mode() & 0o7777 == mode)
@@ -128,7 +128,11 @@ fn is_up_to_date(resource: &TemplateResource, text: &str) -> bool {
         && resource.gid.is_none_or(|gid| meta.gid() == gid)
 }
 
-fn write_staged_file(resource: &TemplateResource, staged: &Path, text: &str) -> io::Result<()> {
+fn write_confd_candidate_file(
+    resource: &TemplateResource,
+    staged: &Path,
+    text: &str,
+) -> io::Result<()> {
     match fs::remove_file(staged) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -147,48 +151,53 @@ fn write_staged_file(resource: &TemplateResource, staged: &Path, text: &str) -> 
     file.sync_all()
 }
 
-async fn run_check_cmd(
+async fn run_confd_check_cmd(
     resource: &TemplateResource,
     staged: &Path,
-) -> Result<(), ResourceSyncError> {
+) -> Result<(), ConfdSyncError> {
     let Some(command) = &resource.check_cmd else { return Ok(()) };
     let src = BTreeMap::from([("src".to_owned(), staged.to_string_lossy().into_owned())]);
     let path = || resource.file.clone();
-    let command = Template::parse(command)
-        .and_then(|template| template.render(&TemplateValue::Map(src), &TemplateKeys::default()))
-        .map_err(|source| ResourceSyncError::Template { path: path(), source })?;
+    let command = ConfdTemplate::parse(command)
+        .and_then(|template| {
+            template.render(&TemplateValue::Map(src), &TemplateEtcdKeys::default())
+        })
+        .map_err(|source| ConfdSyncError::Template { path: path(), source })?;
     run_shell_command(resource, "check_cmd", &command).await
 }
 
-async fn run_reload_cmd(
+async fn run_confd_reload_cmd(
     resource: &TemplateResource,
     reload_marker: &Path,
-) -> Result<(), ResourceSyncError> {
+) -> Result<(), ConfdSyncError> {
     if let Some(command) = &resource.reload_cmd {
         run_shell_command(resource, "reload_cmd", command).await?;
     }
-    fs::remove_file(reload_marker).map_err(|source| file_error("remove", reload_marker, source))
+    fs::remove_file(reload_marker)
+        .map_err(|source| confd_file_error("remove", reload_marker, source))
 }
 
 async fn run_shell_command(
     resource: &TemplateResource,
     setting: &'static str,
     line: &str,
-) -> Result<(), ResourceSyncError> {
+) -> Result<(), ConfdSyncError> {
     let dest = || resource.dest.clone();
-    match timeout(COMMAND_TIMEOUT, HostCommand::new("/bin/sh").args(["-c", line]).output()).await {
+    match timeout(CONFD_COMMAND_TIMEOUT, HostCommand::new("/bin/sh").args(["-c", line]).output())
+        .await
+    {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(source)) => {
-            Err(ResourceSyncError::Command { dest: dest(), setting, source: source.into() })
+            Err(ConfdSyncError::Command { dest: dest(), setting, source: source.into() })
         }
-        Err(_elapsed) => Err(ResourceSyncError::Timeout { dest: dest(), setting }),
+        Err(_elapsed) => Err(ConfdSyncError::Timeout { dest: dest(), setting }),
     }
 }
 
-fn sync_parent_dir(path: &Path) -> Result<(), ResourceSyncError> {
-    sync_dir(path).map_err(|source| file_error("sync the directory of", path, source))
+fn sync_parent_dir(path: &Path) -> Result<(), ConfdSyncError> {
+    fsync_parent_dir(path).map_err(|source| confd_file_error("sync the directory of", path, source))
 }
 
-fn file_error(action: &'static str, path: &Path, source: io::Error) -> ResourceSyncError {
-    ResourceSyncError::File { action, path: path.to_owned(), source }
+fn confd_file_error(action: &'static str, path: &Path, source: io::Error) -> ConfdSyncError {
+    ConfdSyncError::File { action, path: path.to_owned(), source }
 }

@@ -15,7 +15,7 @@ use lockkeeper_named_files as named_files;
 use serde_json::{Value, json};
 
 /// `--origin` comments are aligned after the longest line that has at most this many characters.
-const MAX_ALIGNED_WIDTH: usize = 60;
+const MAX_ORIGIN_COMMENT_COLUMN: usize = 60;
 
 /// Check or show the configuration
 #[derive(Args, Clone, Debug)]
@@ -67,7 +67,7 @@ pub struct ConfigShowArgs {
 ///
 /// # Returns
 /// The exit code: 0, or [`config::INVALID_CONFIG_EXIT_CODE`].
-pub fn run(
+pub fn run_config_command(
     args: &ConfigArgs,
     root: &Path,
     out: &mut dyn Write,
@@ -76,8 +76,8 @@ pub fn run(
     match &args.command {
         ConfigCommand::Check(args) => {
             let loaded = match &args.file {
-                Some(file) => config::load_file(file),
-                None => config::load(root),
+                Some(file) => config::load_single_config_file(file),
+                None => config::load_config(root),
             };
             // A single file is checked before it is installed, so the agent's access to files is
             // not tested.
@@ -86,9 +86,9 @@ pub fn run(
             } else {
                 None
             };
-            print_check_result(&loaded, agent.as_ref(), out, err)
+            print_config_check_result(&loaded, agent.as_ref(), out, err)
         }
-        ConfigCommand::Show(args) => match config::load(root) {
+        ConfigCommand::Show(args) => match config::load_config(root) {
             Ok(loaded) if args.json => print_settings_json(&loaded, out),
             Ok(loaded) => {
                 let code = print_settings(args, &loaded.keys, out)?;
@@ -110,7 +110,7 @@ pub(super) fn print_config_errors(errors: &ConfigErrors, err: &mut dyn Write) ->
     Ok(config::INVALID_CONFIG_EXIT_CODE)
 }
 
-fn print_check_result(
+fn print_config_check_result(
     loaded: &Result<LoadedConfig, ConfigErrors>,
     agent: Option<&UnixCredentials>,
     out: &mut dyn Write,
@@ -126,7 +126,7 @@ fn print_check_result(
     print_overridden_settings(loaded, out)?;
     unused_key_warnings(loaded.settings.strategy, &loaded.keys)
         .try_for_each(|line| writeln!(out, "{line}"))?;
-    match agent.map(|agent| named_files::agent_problems(loaded, agent)) {
+    match agent.map(|agent| named_files::find_agent_file_problems(loaded, agent)) {
         Some(Ok(problems)) if !problems.is_empty() => {
             writeln!(err, "{}", problems.join("\n"))?;
             return Ok(config::INVALID_CONFIG_EXIT_CODE);
@@ -169,7 +169,7 @@ fn print_settings(
 ) -> io::Result<u8> {
     let lines: Vec<String> = keys.iter().map(format_setting).collect();
     let widths = lines.iter().map(|line| line.chars().count());
-    let width = widths.filter(|width| *width <= MAX_ALIGNED_WIDTH).max().unwrap_or(0);
+    let width = widths.filter(|width| *width <= MAX_ORIGIN_COMMENT_COLUMN).max().unwrap_or(0);
     for (line, effective) in lines.iter().zip(keys) {
         if args.origin {
             writeln!(out, "{line:width$}  # {}", effective.origin)?;
@@ -181,12 +181,12 @@ fn print_settings(
 }
 
 fn format_setting(effective: &EffectiveValue) -> String {
-    format!("{} = {}", effective.key, toml_value(&effective.value))
+    format!("{} = {}", effective.key, format_json_as_toml(&effective.value))
 }
 
 /// Formats a JSON value as TOML. JSON strings are valid TOML; arrays get the usual space after each
 /// comma.
-fn toml_value(value: &Value) -> String {
+fn format_json_as_toml(value: &Value) -> String {
     match value {
         Value::Array(items) => {
             let items: Vec<String> = items.iter().map(Value::to_string).collect();
@@ -197,14 +197,14 @@ fn toml_value(value: &Value) -> String {
 }
 
 fn print_settings_json(loaded: &LoadedConfig, out: &mut dyn Write) -> io::Result<u8> {
-    let keys: Vec<Value> = loaded.keys.iter().map(key_json).collect();
+    let keys: Vec<Value> = loaded.keys.iter().map(setting_to_json).collect();
     let files: Vec<String> = loaded.files.iter().map(|file| file.display().to_string()).collect();
     let document = json!({ "schema": 1, "files": files, "keys": keys });
     writeln!(out, "{document:#}")?;
     Ok(0)
 }
 
-fn key_json(effective: &EffectiveValue) -> Value {
+fn setting_to_json(effective: &EffectiveValue) -> Value {
     let mut document = json!({
         "key": effective.key,
         "value": effective.value,

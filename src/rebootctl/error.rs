@@ -12,11 +12,11 @@
 
 use lockkeeper_api::error::parse_error_reply;
 use lockkeeper_config::ConfigErrors;
-use lockkeeper_core::{error::chain, text::one_line};
-use lockkeeper_lock::StoreError;
+use lockkeeper_core::{error::format_error_chain, text::sanitize_to_one_line};
+use lockkeeper_lock::LockStoreError;
 
 /// Exit code of `doctor` when it finds a problem that needs attention.
-pub(crate) const EXIT_TROUBLE: u8 = 6;
+pub(crate) const EXIT_DOCTOR_FOUND_PROBLEM: u8 = 6;
 
 /// Why a `rebootctl` command failed. The variant determines the exit code.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum CliError {
     #[error("the agent cannot be reached: {0}; is it running? (systemctl status lockkeeperd)")]
     Agent(String),
     /// The lock store is unreachable or unusable.
-    #[error("{}", one_line(.0))]
+    #[error("{}", sanitize_to_one_line(.0))]
     Store(String),
     /// Writing the command's output failed.
     #[error("cannot write the output: {0}")]
@@ -41,22 +41,22 @@ pub enum CliError {
 impl CliError {
     /// Converts an error and its chain of causes into a failure with one message for the user.
     pub(crate) fn from_error(error: &(dyn std::error::Error + 'static)) -> Self {
-        Self::Failed(chain(error))
+        Self::Failed(format_error_chain(error))
     }
 
     /// Appends `note` to the error message, in parentheses.
     #[must_use]
     pub fn with_note(self, note: &str) -> Self {
-        self.map_text(|text| format!("{text} ({note})"))
+        self.map_message(|text| format!("{text} ({note})"))
     }
 
     /// Collapses the error message to one line, for messages that quote text from the lock store.
     #[must_use]
     pub(crate) fn on_one_line(self) -> Self {
-        self.map_text(one_line)
+        self.map_message(sanitize_to_one_line)
     }
 
-    fn map_text(self, map: impl Fn(&str) -> String) -> Self {
+    fn map_message(self, map: impl Fn(&str) -> String) -> Self {
         match self {
             Self::Failed(text) => Self::Failed(map(&text)),
             Self::Config(text) => Self::Config(map(&text)),
@@ -85,16 +85,18 @@ impl CliError {
 
 impl From<ConfigErrors> for CliError {
     fn from(errors: ConfigErrors) -> Self {
-        Self::Config(chain(&errors))
+        Self::Config(format_error_chain(&errors))
     }
 }
 
-impl From<StoreError> for CliError {
-    fn from(error: StoreError) -> Self {
+impl From<LockStoreError> for CliError {
+    fn from(error: LockStoreError) -> Self {
         match error {
-            StoreError::Refused(_) => Self::Failed(one_line(&chain(&error))),
-            StoreError::Unreachable { .. } | StoreError::Unusable { .. } => {
-                Self::Store(chain(&error))
+            LockStoreError::Refused(_) => {
+                Self::Failed(sanitize_to_one_line(&format_error_chain(&error)))
+            }
+            LockStoreError::Unreachable { .. } | LockStoreError::Unusable { .. } => {
+                Self::Store(format_error_chain(&error))
             }
         }
     }
@@ -103,7 +105,7 @@ impl From<StoreError> for CliError {
 impl From<zbus::Error> for CliError {
     fn from(error: zbus::Error) -> Self {
         let Some((name, text)) = parse_error_reply(&error) else {
-            return Self::Agent(chain(&error));
+            return Self::Agent(format_error_chain(&error));
         };
         match name.as_str() {
             "org.freedesktop.DBus.Error.ServiceUnknown"
@@ -133,16 +135,22 @@ mod tests {
 
     use super::*;
 
-    fn exit_code_for(error: fdo::Error) -> u8 {
+    fn exit_code_for_dbus_error(error: fdo::Error) -> u8 {
         CliError::from(zbus::Error::FDO(Box::new(error))).exit_code()
     }
 
     #[test]
     fn dbus_errors_map_to_the_documented_exit_codes() {
-        assert_eq!(exit_code_for(fdo::Error::Failed("strategy is \"off\"".into())), 1);
-        assert_eq!(exit_code_for(fdo::Error::AccessDenied("bus policy".into())), 1);
-        assert_eq!(exit_code_for(fdo::Error::ServiceUnknown("org.lockkeeper1".into())), 4);
-        assert_eq!(exit_code_for(fdo::Error::IOError("etcd: connection refused".into())), 5);
+        assert_eq!(exit_code_for_dbus_error(fdo::Error::Failed("strategy is \"off\"".into())), 1);
+        assert_eq!(exit_code_for_dbus_error(fdo::Error::AccessDenied("bus policy".into())), 1);
+        assert_eq!(
+            exit_code_for_dbus_error(fdo::Error::ServiceUnknown("org.lockkeeper1".into())),
+            4
+        );
+        assert_eq!(
+            exit_code_for_dbus_error(fdo::Error::IOError("etcd: connection refused".into())),
+            5
+        );
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
-    fleet::{forecast::Forecast, overview::FleetMachine},
-    text::{TimeStyle, ago, time, truncated_line},
+    fleet::{forecast::OutageForecast, overview::FleetMachine},
+    text::{TimeStyle, format_local_time, format_time_ago, sanitize_and_truncate_line},
 };
 
 use super::render::format_table;
@@ -17,7 +17,7 @@ pub fn format_nodes(machines: &[(&String, &FleetMachine)]) -> String {
     let rows = machines.iter().map(|(id, machine)| {
         let record = &machine.record;
         [*id, &record.name, &record.service, &record.phase, &machine.status_line()]
-            .map(|text| format_cell(text))
+            .map(|text| format_table_cell(text))
     });
     format_table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
 }
@@ -31,11 +31,11 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
                 report.staged.to_string(),
                 report.kept_back.to_string(),
                 if report.reboot.is_empty() { "" } else { "pending" }.to_owned(),
-                report.last_check.map_or("never".to_owned(), |at| ago(at, now)),
+                report.last_check.map_or("never".to_owned(), |at| format_time_ago(at, now)),
                 report
                     .pending_work
                     .as_ref()
-                    .map(|wanted| ago(wanted.since, now))
+                    .map(|wanted| format_time_ago(wanted.since, now))
                     .unwrap_or_default(),
             ]
         });
@@ -53,7 +53,7 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
             &wanted,
             &machine.status_line(),
         ]
-        .map(format_cell)
+        .map(format_table_cell)
     });
     format_table(
         ["NODE", "GROUP", "VERDICT", "STAGED", "KEPT BACK", "REBOOT", "CHECKED", "WANTED", "WHY"],
@@ -63,14 +63,14 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
 
 /// Formats the output of `rebootctl forecast`.
 #[must_use]
-pub fn format_forecast(forecast: &Forecast, zone: &TimeZone) -> String {
+pub fn format_forecast(forecast: &OutageForecast, zone: &TimeZone) -> String {
     let mut text = format!("{}\n\n", forecast.summary());
     if !forecast.outages.is_empty() {
         let rows = forecast.outages.iter().map(|outage| {
-            let from = time(outage.from, zone, TimeStyle::Date);
+            let from = format_local_time(outage.from, zone, TimeStyle::Date);
             let from = if outage.begun { "under way" } else { &from };
             [from, &outage.duration_text(), &outage.name, &outage.groups.join("+"), &outage.subject]
-                .map(format_cell)
+                .map(format_table_cell)
         });
         let _ =
             writeln!(text, "{}", format_table(["AT ABOUT", "FOR", "NODE", "GROUP", "WHAT"], rows));
@@ -81,6 +81,6 @@ pub fn format_forecast(forecast: &Forecast, zone: &TimeZone) -> String {
     text + forecast.rests_on + "\n"
 }
 
-fn format_cell(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { truncated_line(text, 4096) }
+fn format_table_cell(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { sanitize_and_truncate_line(text, 4096) }
 }

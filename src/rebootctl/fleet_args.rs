@@ -7,8 +7,8 @@ use lockkeeper_config::duration;
 use lockkeeper_core::{
     cycle::verdict::VerdictCode,
     fleet::{
-        overview::{NOT_REPORTING, UNKNOWN_VERDICT},
-        select::SortOrder,
+        overview::{NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+        select::MachineSortOrder,
     },
 };
 
@@ -21,7 +21,7 @@ pub struct NodeListArgs {
     pub verdict: Option<String>,
     /// Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first).
     #[arg(long, value_name = "KEY", default_value = "name")]
-    pub sort: SortOrder,
+    pub sort: MachineSortOrder,
     /// Show groups, verdict, staged and kept-back packages, pending reboot and last check.
     #[arg(long, short)]
     pub long: bool,
@@ -32,8 +32,10 @@ pub struct NodeListArgs {
 }
 
 fn parse_verdict_code(code: &str) -> Result<String, String> {
-    let codes =
-        VerdictCode::ALL.iter().map(|word| word.code()).chain([NOT_REPORTING, UNKNOWN_VERDICT]);
+    let codes = VerdictCode::ALL
+        .iter()
+        .map(|word| word.code())
+        .chain([NOT_REPORTING_LABEL, UNKNOWN_VERDICT]);
     match codes.min_by_key(|known| strsim::levenshtein(known, code)).unwrap_or_default() {
         known if known == code => Ok(code.to_owned()),
         nearest => Err(format!("no such verdict; did you mean \"{nearest}\"?")),
@@ -56,7 +58,7 @@ impl std::str::FromStr for ForecastEnd {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let forms = [
-            duration::parse(text).ok().map(Self::After),
+            duration::parse_duration(text).ok().map(Self::After),
             text.parse().ok().map(Self::At),
             text.parse().ok().map(Self::Local),
         ];
@@ -72,7 +74,7 @@ impl ForecastEnd {
     /// Returns the end of the forecast as a timestamp, or `None` if it is in the past or out of
     /// range.
     #[must_use]
-    pub fn resolve(self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
+    pub fn resolve_timestamp(self, now: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let at = match self {
             Self::After(time) => now.checked_add(time).ok(),
             Self::At(at) => Some(at),

@@ -8,7 +8,7 @@ use crate::args::Args;
 
 /// The headings of `--help` with their commands, everyday commands first. Every visible command
 /// must be listed.
-const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Everyday commands", &["status", "explain", "check", "plan", "apply", "reboot", "cancel"]),
     ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
     ("Fleet commands", &["nodes", "forecast", "queue", "history", "halt", "resume"]),
@@ -32,7 +32,7 @@ fn command_with_grouped_help() -> Command {
     let mut all = Args::command();
     all.build();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, names) in COMMAND_GROUPS {
+    for (heading, names) in HELP_COMMAND_GROUPS {
         let commands = names.iter().filter_map(|name| all.find_subcommand(name)).enumerate();
         let mut group = Command::new("group")
             .subcommands(commands.map(|(place, command)| command.clone().display_order(place)))
@@ -58,7 +58,7 @@ mod tests {
         let entries = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
         let mut listed: Vec<&str> =
             entries.filter(|word| word.starts_with(char::is_alphabetic)).collect();
-        assert_eq!(listed, COMMAND_GROUPS.map(|(_, names)| names).concat(), "{help}");
+        assert_eq!(listed, HELP_COMMAND_GROUPS.map(|(_, names)| names).concat(), "{help}");
 
         let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
         let mut visible: Vec<&str> = visible.map(Command::get_name).collect();

@@ -4,7 +4,7 @@
 use std::{fmt::Write as _, io::Write, path::PathBuf};
 
 use clap::{Args, Subcommand};
-use lockkeeper_core::images::{ImageSlotStatus, ImageSlotsReport, SlotName, SlotState};
+use lockkeeper_core::images::{ImageSlotName, ImageSlotState, ImageSlotStatus, ImageSlotsReport};
 use lockkeeper_host::command::{HostCommand, last_lines};
 
 use super::error::CliError;
@@ -13,10 +13,10 @@ const EXECUTOR_PATH: &str = "/usr/libexec/lockkeeper/lockkeeper-executor";
 
 /// Arguments of `slots`.
 #[derive(Debug, Args)]
-pub struct SlotsArgs {
+pub struct ImageSlotsArgs {
     /// The `slots` subcommand to run (default: list the image slots).
     #[command(subcommand)]
-    pub verb: Option<SlotsCommand>,
+    pub verb: Option<ImageSlotsCommand>,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
@@ -24,7 +24,7 @@ pub struct SlotsArgs {
 
 /// The subcommands of `rebootctl slots`.
 #[derive(Debug, Subcommand)]
-pub enum SlotsCommand {
+pub enum ImageSlotsCommand {
     /// Prepare this machine for image slots. Without --yes, only show whether that is possible and
     /// what would change.
     Adopt {
@@ -48,8 +48,8 @@ pub enum SlotsCommand {
     /// Boot an image slot once. Unless it is confirmed, the boot after that returns to the current default.
     Try {
         /// Image slot `a` or `b` (default: the staged slot).
-        #[arg(value_parser = parse_slot_name)]
-        slot: Option<SlotName>,
+        #[arg(value_parser = parse_image_slot_name)]
+        slot: Option<ImageSlotName>,
         /// Accept an image slot that has failed before.
         #[arg(long)]
         again: bool,
@@ -58,8 +58,8 @@ pub enum SlotsCommand {
     /// reboot lock, and keeps it if the machine is healthy.
     Offer {
         /// Image slot `a` or `b` (default: the staged slot).
-        #[arg(value_parser = parse_slot_name)]
-        slot: Option<SlotName>,
+        #[arg(value_parser = parse_image_slot_name)]
+        slot: Option<ImageSlotName>,
         /// Withdraw the offer.
         #[arg(long, conflicts_with = "slot")]
         withdraw: bool,
@@ -70,41 +70,44 @@ pub enum SlotsCommand {
     Leave,
 }
 
-fn parse_slot_name(text: &str) -> Result<SlotName, String> {
-    SlotName::parse(text).ok_or_else(|| "the image slot must be a or b".to_owned())
+fn parse_image_slot_name(text: &str) -> Result<ImageSlotName, String> {
+    ImageSlotName::parse(text).ok_or_else(|| "the image slot must be a or b".to_owned())
 }
 
 /// Runs a `slots` subcommand in the executor, and prints its output to `out`.
-pub async fn run(args: &SlotsArgs, out: &mut impl Write) -> Result<u8, CliError> {
+pub async fn run_image_slots_command(
+    args: &ImageSlotsArgs,
+    out: &mut impl Write,
+) -> Result<u8, CliError> {
     let Some(verb) = &args.verb else {
         let text = run_executor(&["list"]).await?;
         if args.json {
             out.write_all(text.as_bytes())?;
         } else {
-            out.write_all(format_slots(&serde_json::from_str(&text)?).as_bytes())?;
+            out.write_all(format_image_slots(&serde_json::from_str(&text)?).as_bytes())?;
         }
         return Ok(0);
     };
     let file;
     let again_flag = |again: bool| again.then_some("--again");
     let executor_args: Vec<&str> = match verb {
-        SlotsCommand::Adopt { yes: false } => vec!["plan"],
-        SlotsCommand::Adopt { yes: true } => vec!["adopt"],
-        SlotsCommand::Abandon => vec!["abandon"],
-        SlotsCommand::Stage { file: given, sha256, again: retry } => {
+        ImageSlotsCommand::Adopt { yes: false } => vec!["plan"],
+        ImageSlotsCommand::Adopt { yes: true } => vec!["adopt"],
+        ImageSlotsCommand::Abandon => vec!["abandon"],
+        ImageSlotsCommand::Stage { file: given, sha256, again: retry } => {
             file = std::path::absolute(given)?.to_string_lossy().into_owned();
             ["stage", &file, sha256].into_iter().chain(again_flag(*retry)).collect()
         }
-        SlotsCommand::Try { slot, again: retry } => {
-            let slot = slot.map(SlotName::as_str);
+        ImageSlotsCommand::Try { slot, again: retry } => {
+            let slot = slot.map(ImageSlotName::as_str);
             ["try"].into_iter().chain(slot).chain(again_flag(*retry)).collect()
         }
-        SlotsCommand::Offer { withdraw: true, .. } => vec!["withdraw"],
-        SlotsCommand::Offer { slot, withdraw: false } => {
-            ["offer"].into_iter().chain(slot.map(SlotName::as_str)).collect()
+        ImageSlotsCommand::Offer { withdraw: true, .. } => vec!["withdraw"],
+        ImageSlotsCommand::Offer { slot, withdraw: false } => {
+            ["offer"].into_iter().chain(slot.map(ImageSlotName::as_str)).collect()
         }
-        SlotsCommand::Confirm => vec!["confirm"],
-        SlotsCommand::Leave => vec!["leave"],
+        ImageSlotsCommand::Confirm => vec!["confirm"],
+        ImageSlotsCommand::Leave => vec!["leave"],
     };
     out.write_all(run_executor(&executor_args).await?.as_bytes())?;
     Ok(0)
@@ -121,8 +124,8 @@ async fn run_executor(executor_args: &[&str]) -> Result<String, CliError> {
     }
 }
 
-fn format_slots(report: &ImageSlotsReport) -> String {
-    let name = |slot: Option<SlotName>| {
+fn format_image_slots(report: &ImageSlotsReport) -> String {
+    let name = |slot: Option<ImageSlotName>| {
         slot.map_or("its own system".to_owned(), |slot| format!("slot {slot}"))
     };
     let mut text =
@@ -140,7 +143,7 @@ fn format_slots(report: &ImageSlotsReport) -> String {
         if report.offered == Some(*name) {
             text.push_str("  offered to the update cycle");
         }
-        if let SlotState::Bad(why) = standing {
+        if let ImageSlotState::Bad(why) = standing {
             let _ = write!(text, "\n   {why}");
         }
         text.push('\n');
@@ -154,23 +157,23 @@ mod tests {
 
     #[test]
     fn bad_slot_is_listed_with_its_reason() {
-        let shown = |name, standing: SlotState| ImageSlotStatus {
+        let shown = |name, standing: ImageSlotState| ImageSlotStatus {
             name,
             tries_left: 0,
             state: standing,
             record: None,
         };
         let slots = vec![
-            shown(SlotName::A, SlotState::Bad("a panic".into())),
-            shown(SlotName::B, SlotState::Empty),
+            shown(ImageSlotName::A, ImageSlotState::Bad("a panic".into())),
+            shown(ImageSlotName::B, ImageSlotState::Empty),
         ];
         let report = ImageSlotsReport {
             running: None,
-            default: Some(SlotName::B),
-            offered: Some(SlotName::B),
+            default: Some(ImageSlotName::B),
+            offered: Some(ImageSlotName::B),
             slots,
         };
         let expected = "runs its own system; the default is slot b\na  bad\n   a panic\nb  empty  offered to the update cycle\n";
-        assert_eq!(format_slots(&report), expected);
+        assert_eq!(format_image_slots(&report), expected);
     }
 }

@@ -33,6 +33,6 @@ pub use output::format_for_terminal;
 /// # Errors
 /// Returns a [`CliError`] if the command fails. The program then exits with
 /// [`CliError::exit_code`]; [`error`] lists the codes.
-pub async fn run(args: Args) -> Result<u8, CliError> {
-    commands::run(args).await
+pub async fn run_cli(args: Args) -> Result<u8, CliError> {
+    commands::dispatch_subcommand(args).await
 }

@@ -10,7 +10,7 @@ use lockkeeper_core::doctor::{
     CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity,
 };
 use lockkeeper_host::command::CommandError;
-use lockkeeper_systemd::unit_files::may_start;
+use lockkeeper_systemd::unit_files::can_unit_get_started;
 
 use super::migrate::unattended;
 
@@ -23,10 +23,11 @@ pub async fn detect_other_updaters(
     root: &Path,
     apt_config: Option<&Path>,
 ) -> Result<OtherUpdaters, CommandError> {
-    let snapd = root.join("usr/lib/snapd/snapd").exists() && may_start(root, "snapd.service");
+    let snapd =
+        root.join("usr/lib/snapd/snapd").exists() && can_unit_get_started(root, "snapd.service");
     Ok(OtherUpdaters {
         unattended_upgrades: unattended_upgrades_activity(root, apt_config).await?,
-        switched_over: unattended::is_switched_over(root),
+        switched_over: unattended::has_disabled_unattended_upgrades(root),
         cron_apt: cron_apt_activity(root),
         package_kit: package_kit_activity(root),
         snaps: snapd && has_snaps(root),
@@ -37,7 +38,7 @@ async fn unattended_upgrades_activity(
     root: &Path,
     apt_config: Option<&Path>,
 ) -> Result<UnattendedUpgradesActivity, CommandError> {
-    let installed = unattended::detect_installation(root);
+    let installed = unattended::detect_unattended_upgrades(root);
     if !installed.program {
         return Ok(UnattendedUpgradesActivity::Inactive);
     }
@@ -51,7 +52,7 @@ fn cron_apt_activity(root: &Path) -> CronAptActivity {
     let actions = fs::read_dir(root.join("etc/cron-apt/action.d")).into_iter().flatten();
     let text = |entry: fs::DirEntry| fs::read_to_string(entry.path()).ok();
     let texts: Vec<String> = actions.filter_map(|entry| text(entry.ok()?)).collect();
-    CronAptActivity::from_actions(&texts.join("\n"))
+    CronAptActivity::from_action_files(&texts.join("\n"))
 }
 
 /// `PackageKitActivity` installs an update at the next boot if both the `system-update` link and its own
@@ -59,7 +60,9 @@ fn cron_apt_activity(root: &Path) -> CronAptActivity {
 fn package_kit_activity(root: &Path) -> PackageKitActivity {
     let exists = |path: &str| fs::symlink_metadata(root.join(path)).is_ok();
     let programs = ["usr/libexec/pk-offline-update", "usr/lib/packagekit/pk-offline-update"];
-    if !programs.into_iter().any(exists) || !may_start(root, "packagekit-offline-update.service") {
+    if !programs.into_iter().any(exists)
+        || !can_unit_get_started(root, "packagekit-offline-update.service")
+    {
         return PackageKitActivity::Inactive;
     }
     let boots_into_update = exists("system-update") || exists("etc/system-update");

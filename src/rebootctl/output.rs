@@ -7,8 +7,10 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_config::system_zone;
-use lockkeeper_core::text::{Replacement, is_terminal_control, localize_timestamps, sanitize};
+use lockkeeper_config::system_time_zone;
+use lockkeeper_core::text::{
+    ControlCharReplacement, is_terminal_control, localize_timestamps, replace_control_chars,
+};
 
 use super::error::CliError;
 
@@ -40,7 +42,7 @@ impl OutputFormat {
 
 /// Prints human-readable text with local times and without control characters. Returns exit code 0.
 pub(super) fn print_text(text: &str) -> Result<u8, CliError> {
-    print_raw(&format_for_terminal(text))
+    print_unescaped(&format_for_terminal(text))
 }
 
 /// Converts the timestamps in `text` to local time, and replaces terminal control characters.
@@ -48,19 +50,19 @@ pub(super) fn print_text(text: &str) -> Result<u8, CliError> {
 /// [`lockkeeper_core::text::one_line`].
 #[must_use]
 pub fn format_for_terminal(text: &str) -> String {
-    let local = localize_timestamps(text, &system_zone(Path::new("/")).zone);
-    sanitize(&local, Replacement::Space, &['\n', '\t'])
+    let local = localize_timestamps(text, &system_time_zone(Path::new("/")).zone);
+    replace_control_chars(&local, ControlCharReplacement::Space, &['\n', '\t'])
 }
 
 /// Writes `text` to standard output unchanged. Returns exit code 0.
-pub(super) fn print_raw(text: &str) -> Result<u8, CliError> {
+pub(super) fn print_unescaped(text: &str) -> Result<u8, CliError> {
     io::stdout().write_all(text.as_bytes())?;
     Ok(0)
 }
 
 /// Prints a document as indented JSON. Returns exit code 0.
 pub(super) fn print_json(document: &impl serde::Serialize) -> Result<u8, CliError> {
-    print_raw(&escape_json_for_terminal(&serde_json::to_string_pretty(document)?))
+    print_unescaped(&escape_json_for_terminal(&serde_json::to_string_pretty(document)?))
 }
 
 /// Returns `json` with a final newline, after escaping the terminal control characters that JSON

@@ -5,17 +5,17 @@ use std::fmt::Write;
 
 use jiff::Timestamp;
 use lockkeeper_api::{
-    agent::{PreparationDoc, StatusDoc},
-    executor::{Changelog, PackageDetails, PlanDetails},
+    agent::{AgentStatusDoc, CheckAndStageDoc},
+    executor::{Changelog, PackageDetails, StagedPlanDetails},
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::verdict::VerdictCode,
     packages::{
-        choice::{self, KeptBack},
+        choice::{self, KeptBackPackage},
         plan::{PackageChange, Plan, SystemImage},
     },
-    text::{Replacement, sanitize},
+    text::{ControlCharReplacement, replace_control_chars},
 };
 use lockkeeper_host::os_release;
 
@@ -24,7 +24,7 @@ use super::render::{format_table, format_verdict};
 /// Returns the message that `plan` prints if no check for updates has succeeded yet, so the
 /// available updates are unknown.
 #[must_use]
-pub(crate) fn unchecked_message(status: &StatusDoc) -> Option<&'static str> {
+pub(crate) fn no_update_check_yet_message(status: &AgentStatusDoc) -> Option<&'static str> {
     let known = status.last_check.is_some() || status.staged.is_some();
     let begun = !status.verdict.has_code(VerdictCode::NotChecked);
     match (known, begun) {
@@ -38,32 +38,32 @@ pub(crate) fn unchecked_message(status: &StatusDoc) -> Option<&'static str> {
 
 /// Formats the output of `check` and `plan`: the staged update, the kept-back packages, and notes.
 #[must_use]
-pub fn format_preparation(doc: &PreparationDoc, now: Timestamp) -> String {
+pub fn format_update_check_result(doc: &CheckAndStageDoc, now: Timestamp) -> String {
     let mut text = match (&doc.staged, &doc.problem) {
-        (Some(plan), _) => self::format_plan(plan, doc.details.as_ref()),
+        (Some(plan), _) => self::format_update_plan(plan, doc.details.as_ref()),
         (None, None) => "nothing to install\n".to_owned(),
         (None, Some(_)) => String::new(),
     };
-    text.push_str(&format_kept_back(&doc.kept_back));
+    text.push_str(&format_kept_back_packages(&doc.kept_back));
     for also in &doc.also {
         let _ = writeln!(text, "note: {}: {}", also.code, format_verdict(also, now));
     }
     text
 }
 
-fn format_plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
+fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> String {
     if let Some(image) = &plan.image {
         return self::format_image_plan(plan, image, details);
     }
     let rows = plan.packages.iter().map(|p| {
         let installed = p.from.as_deref().unwrap_or("-");
-        let why = inclusion_reason(p, details);
-        [p.name.as_str(), installed, &p.to, &why, &format_size(p.size), &p.origin]
+        let why = package_inclusion_reason(p, details);
+        [p.name.as_str(), installed, &p.to, &why, &format_byte_size(p.size), &p.origin]
             .map(str::to_owned)
     });
     let mut text = format_table(["PACKAGE", "INSTALLED", "STAGED", "WHY", "SIZE", "ORIGIN"], rows);
     let (id, count, bytes) =
-        (plan.id.short(), plan.packages.len(), format_size(plan.download_bytes()));
+        (plan.id.short(), plan.packages.len(), format_byte_size(plan.download_bytes()));
     let release = details.and_then(|details| details.release.as_ref());
     let release_suffix =
         release.map(|version| format!(" of release {version}")).unwrap_or_default();
@@ -91,13 +91,17 @@ fn format_plan(plan: &Plan, details: Option<&PlanDetails>) -> String {
 
 /// Formats a staged system image: `staged 0123456789ab: image 2026.11.3 (4567890abcde), 1.2 GB, in
 /// slot b; …`
-fn format_image_plan(plan: &Plan, image: &SystemImage, details: Option<&PlanDetails>) -> String {
+fn format_image_plan(
+    plan: &Plan,
+    image: &SystemImage,
+    details: Option<&StagedPlanDetails>,
+) -> String {
     let release = details.and_then(|details| details.release.as_ref());
     let release_suffix =
         release.map(|version| format!(" of release {version}")).unwrap_or_default();
     let slot = details.and_then(|details| details.slot);
     let slot = slot.map(|slot| format!(", in slot {slot}")).unwrap_or_default();
-    let (id, summary, size) = (plan.id.short(), plan.summary(), format_size(image.size));
+    let (id, summary, size) = (plan.id.short(), plan.summary(), format_byte_size(image.size));
     let digest = image.sha256.get(..12).unwrap_or(&image.sha256);
     format!(
         "staged {id}{release_suffix}: {summary} ({digest}), {size}{slot}; the next update cycle boots it on trial\n"
@@ -106,7 +110,10 @@ fn format_image_plan(plan: &Plan, image: &SystemImage, details: Option<&PlanDeta
 
 /// Returns why a package is in the plan, for the WHY column: `security`, `update` or `needed by
 /// web`.
-fn inclusion_reason(package: &PackageChange, details: Option<&PlanDetails>) -> String {
+fn package_inclusion_reason(
+    package: &PackageChange,
+    details: Option<&StagedPlanDetails>,
+) -> String {
     let is_same_package =
         |known: &&PackageDetails| (&known.name, &known.arch) == (&package.name, &package.arch);
     let reason = package.inclusion_reason().name();
@@ -119,22 +126,22 @@ fn inclusion_reason(package: &PackageChange, details: Option<&PlanDetails>) -> S
 }
 
 /// Formats a byte count in decimal units, with at most three significant digits: `1.5 MB`.
-fn format_size(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["B", "kB", "MB", "GB"];
+fn format_byte_size(bytes: u64) -> String {
+    const BYTE_SIZE_UNITS: [&str; 4] = ["B", "kB", "MB", "GB"];
     let (mut value, mut unit) = (bytes, 0);
     let mut tenths = 0;
-    while value >= 1000 && unit + 1 < UNITS.len() {
+    while value >= 1000 && unit + 1 < BYTE_SIZE_UNITS.len() {
         tenths = value % 1000 / 100;
         value /= 1000;
         unit += 1;
     }
     match (unit, value) {
-        (0, _) | (_, 100..) => format!("{value} {}", UNITS[unit]),
-        _ => format!("{value}.{tenths} {}", UNITS[unit]),
+        (0, _) | (_, 100..) => format!("{value} {}", BYTE_SIZE_UNITS[unit]),
+        _ => format!("{value}.{tenths} {}", BYTE_SIZE_UNITS[unit]),
     }
 }
 
-fn format_kept_back(kept: &[KeptBack]) -> String {
+fn format_kept_back_packages(kept: &[KeptBackPackage]) -> String {
     if kept.is_empty() {
         return String::new();
     }
@@ -152,7 +159,7 @@ pub fn format_changelogs(found: &[Changelog]) -> String {
     let format_entry = |changelog: &Changelog| match &changelog.text {
         Some(text) => {
             let urgency = changelog.urgency.as_deref().unwrap_or("unknown");
-            let text = sanitize(text, Replacement::Mark, &['\n', '\t']);
+            let text = replace_control_chars(text, ControlCharReplacement::Mark, &['\n', '\t']);
             format!("== {} (urgency {urgency})\n\n{text}\n", changelog.name)
         }
         None => format!(
@@ -165,7 +172,10 @@ pub fn format_changelogs(found: &[Changelog]) -> String {
 
 /// Returns a warning if kernel updates are kept back because `packages.origins` does not include
 /// the kernel's archive.
-pub(crate) fn excluded_kernel_warning(status: &StatusDoc, settings: &Settings) -> Option<String> {
+pub(crate) fn excluded_kernel_warning(
+    status: &AgentStatusDoc,
+    settings: &Settings,
+) -> Option<String> {
     let origins = &settings.packages.origins;
     let texts = origins.pattern_strings(&os_release::running_distribution()).ok()??;
     choice::excluded_kernel_warning(&status.kept_back, texts)
@@ -173,22 +183,26 @@ pub(crate) fn excluded_kernel_warning(status: &StatusDoc, settings: &Settings) -
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_api::executor::PackageRollback;
+    use lockkeeper_api::executor::PackageRollbackMethod;
     use lockkeeper_core::packages::plan::testing;
 
     use super::*;
 
-    fn package(name: &str, from: Option<&str>) -> PackageChange {
+    fn sample_package_change(name: &str, from: Option<&str>) -> PackageChange {
         PackageChange {
             size: 1_540_000,
             origin: "Debian-Security:12/stable-security".to_owned(),
-            ..testing::change(name, "amd64", from, "2")
+            ..testing::sample_package_change(name, "amd64", from, "2")
         }
     }
 
     #[test]
     fn plan_shows_dependents_of_new_packages_and_missing_rollbacks() {
-        let plan = Plan::new(vec![package("libfoo", None), package("web", Some("1"))]).unwrap();
+        let plan = Plan::new(vec![
+            sample_package_change("libfoo", None),
+            sample_package_change("web", Some("1")),
+        ])
+        .unwrap();
         let known = |name: &str, needed_by: &[&str], back| PackageDetails {
             name: name.to_owned(),
             arch: "amd64".to_owned(),
@@ -197,19 +211,19 @@ mod tests {
             asks_for_reboot: false,
             rollback: Some(back),
         };
-        let missing = PackageRollback::Missing { why: "gone".to_owned() };
-        let details = PlanDetails {
+        let missing = PackageRollbackMethod::Missing { why: "gone".to_owned() };
+        let details = StagedPlanDetails {
             id: plan.id.clone(),
             release: Some(semver::Version::new(2026, 9, 0)),
             slot: None,
             packages: vec![
-                known("libfoo", &["db", "web"], PackageRollback::Remove),
+                known("libfoo", &["db", "web"], PackageRollbackMethod::Remove),
                 known("web", &[], missing),
             ],
             without_rollback: vec!["web 1: gone".to_owned()],
             old_kernels: vec!["linux-image-1".to_owned(), "linux-modules-1".to_owned()],
         };
-        let text = super::format_plan(&plan, Some(&details));
+        let text = super::format_update_plan(&plan, Some(&details));
         let lines: Vec<_> = text.lines().collect();
         assert!(
             lines[1].starts_with("libfoo   -          2       needed by db, web  1.5 MB"),
@@ -225,7 +239,7 @@ mod tests {
         ];
         assert!(lines.ends_with(&last), "{text}");
         assert!(
-            super::format_plan(&plan, None).contains("  needed  "),
+            super::format_update_plan(&plan, None).contains("  needed  "),
             "the reason is shown even without details"
         );
     }

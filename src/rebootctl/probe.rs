@@ -3,12 +3,15 @@
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
-use lockkeeper_api::{PROBE_FAILED, PROBE_NOT_RUN};
+use lockkeeper_api::{PROBE_FAILED_EXIT_CODE, PROBE_NOT_RUN_EXIT_CODE};
 use lockkeeper_config::{
     self as config,
-    probes::{Probe, ProbeTarget},
+    probes::{HealthProbe, ProbeTarget},
 };
-use lockkeeper_http::{HttpClientOptions, build_client, describe_request_error, error_fragment};
+use lockkeeper_http::{
+    HttpClientOptions, build_single_server_client, describe_request_error,
+    error_as_sentence_fragment,
+};
 use tokio::{net::TcpStream, time::timeout};
 
 /// Why a probe did not succeed.
@@ -24,19 +27,20 @@ enum ProbeError {
 
 /// Runs the probe called `name`, and returns the exit status. The reason for a failure goes to
 /// standard error.
-pub(crate) async fn run(config_root: &Path, name: &str) -> u8 {
+pub(crate) async fn run_probe_command(config_root: &Path, name: &str) -> u8 {
     let Err(error) = run_configured_probe(config_root, name).await else { return 0 };
     eprintln!("{error}");
     match error {
-        ProbeError::Failed(_) => PROBE_FAILED,
-        ProbeError::NotRun(_) => PROBE_NOT_RUN,
+        ProbeError::Failed(_) => PROBE_FAILED_EXIT_CODE,
+        ProbeError::NotRun(_) => PROBE_NOT_RUN_EXIT_CODE,
     }
 }
 
 async fn run_configured_probe(root: &Path, name: &str) -> Result<(), ProbeError> {
-    let loaded = config::load(root).map_err(|errors| ProbeError::NotRun(errors.to_string()))?;
+    let loaded =
+        config::load_config(root).map_err(|errors| ProbeError::NotRun(errors.to_string()))?;
     let probe = loaded.settings.probes.into_iter().find(|probe| probe.name == name);
-    let Probe { target, timeout, .. } =
+    let HealthProbe { target, timeout, .. } =
         probe.ok_or_else(|| ProbeError::NotRun("the probe is no longer configured".to_owned()))?;
     match target {
         ProbeTarget::Http { url, status, ca_file } => {
@@ -63,7 +67,8 @@ async fn probe_http(
             "this machine trusts no certificate authority: install ca-certificates, or set ca_file";
         return Err(ProbeError::NotRun(why.to_owned()));
     }
-    let client = build_client(&HttpClientOptions { ca_file, identity: None, timeout: limit });
+    let client =
+        build_single_server_client(&HttpClientOptions { ca_file, identity: None, timeout: limit });
     let request = client.map_err(|error| ProbeError::NotRun(error.to_string()))?.get(url);
     let status = request
         .send()
@@ -81,7 +86,7 @@ async fn probe_http(
 async fn probe_tcp(address: &str, limit: Duration) -> Result<(), ProbeError> {
     match timeout(limit, TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(ProbeError::Failed(error_fragment(&error))),
+        Ok(Err(error)) => Err(ProbeError::Failed(error_as_sentence_fragment(&error))),
         Err(_) => Err(ProbeError::Failed("timed out".to_owned())),
     }
 }
@@ -95,7 +100,7 @@ mod tests {
     const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Starts an HTTP server that sends each of the responses once, in order.
-    fn serve(responses: &[&str]) -> (String, std::thread::JoinHandle<()>) {
+    fn spawn_fake_http_server(responses: &[&str]) -> (String, std::thread::JoinHandle<()>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let responses: Vec<String> = responses.iter().map(|answer| (*answer).to_owned()).collect();
@@ -115,7 +120,7 @@ mod tests {
     async fn http_probe_checks_and_reports_the_status_code() {
         let moved = "301 Moved Permanently\r\nLocation: /elsewhere\r\nContent-Length: 0";
         let none = "Content-Length: 0";
-        let (address, task) = serve(&[
+        let (address, task) = spawn_fake_http_server(&[
             &format!("204 No Content\r\n{none}"),
             &format!("503 Service Unavailable\r\n{none}"),
             moved,

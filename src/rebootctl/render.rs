@@ -4,24 +4,26 @@
 use std::fmt::Write;
 
 use jiff::Timestamp;
-use lockkeeper_api::agent::{AcceptedDoc, LockDoc, QueuedDoc, StatusDoc};
+use lockkeeper_api::agent::{AcceptedFailuresDoc, AgentStatusDoc, LockGroupDoc, QueuedNodeDoc};
 use lockkeeper_core::{
-    cycle::{explain::Explanation, progress::Progress, verdict::Verdict},
-    doctor::{DoctorFinding, Severity},
-    lock::history::HistoryEntry,
-    reboot::stale::{StaleAction, StaleReport},
-    text::{Replacement, ago, one_line, sanitized_prefix, utc},
-    workloads::{boot::AfterReboot, outlook::RebootOutlook, owner::WorkloadOwner},
+    cycle::{explain::AgentExplanation, progress::UpdateTaskProgress, verdict::Verdict},
+    doctor::{DoctorFinding, FindingSeverity},
+    lock::history::LockHistoryEntry,
+    reboot::stale::{StaleUnitAction, StaleUnitsReport},
+    text::{
+        ControlCharReplacement, format_time_ago, format_utc, sanitize_to_one_line, sanitized_prefix,
+    },
+    workloads::{boot::WorkloadAfterReboot, outlook::RebootOutlook, owner::WorkloadOwner},
 };
 
 /// Formats a lock exactly as `locksmithctl status` does.
 #[must_use]
-pub fn format_locksmith_status(lock: &LockDoc) -> String {
+pub fn format_locksmith_status(lock: &LockGroupDoc) -> String {
     let mut text = format!("Available: {}\nMax: {}\n", lock.available, lock.max);
     if !lock.holders.is_empty() {
         text.push_str("\nMACHINE ID\n");
         for holder in &lock.holders {
-            text.push_str(&one_line(&holder.node));
+            text.push_str(&sanitize_to_one_line(&holder.node));
             text.push('\n');
         }
     }
@@ -29,16 +31,16 @@ pub fn format_locksmith_status(lock: &LockDoc) -> String {
 }
 
 /// Returns whether the lock's state is unknown, because its server does not expose it.
-fn is_state_unknown(lock: &LockDoc) -> bool {
+fn is_lock_state_unknown(lock: &LockGroupDoc) -> bool {
     lock.seen.is_none() && lock.max == 0
 }
 
 /// Formats one group's lock for `status`: free slots, holders, queue and halts. `resume` is the
 /// command to suggest for lifting a halt.
 #[must_use]
-pub fn format_lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
+pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> String {
     let mut text = match (&lock.error, lock.seen) {
-        (error, None) if error.is_some() || is_state_unknown(lock) => {
+        (error, None) if error.is_some() || is_lock_state_unknown(lock) => {
             "Available: unknown\nMax: unknown\n".to_owned()
         }
         _ => format!("Available: {}\nMax: {}\n", lock.available, lock.max),
@@ -50,19 +52,25 @@ pub fn format_lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
             } else {
                 h.phase.clone()
             };
-            [h.node.as_str(), &h.name, &ago(h.since, now), dash_if_empty(&phase), &h.reason]
-                .map(str::to_owned)
+            [
+                h.node.as_str(),
+                &h.name,
+                &format_time_ago(h.since, now),
+                dash_if_empty(&phase),
+                &h.reason,
+            ]
+            .map(str::to_owned)
         });
         text.push('\n');
         text.push_str(&format_table(["MACHINE ID", "NODE", "SINCE", "PHASE", "REASON"], rows));
     }
     if !lock.queue.is_empty() {
         let names: Vec<&str> = lock.queue.iter().map(|ticket| ticket.name.as_str()).collect();
-        let _ = write!(text, "\nQueue: {}\n", one_line(&names.join(", ")));
+        let _ = write!(text, "\nQueue: {}\n", sanitize_to_one_line(&names.join(", ")));
     }
     for halt in lock.halts() {
-        let (by, reason) = (one_line(&halt.by), one_line(&halt.reason));
-        let _ = write!(text, "\nHALTED by {by} {}: {reason}\n", ago(halt.since, now));
+        let (by, reason) = (sanitize_to_one_line(&halt.by), sanitize_to_one_line(&halt.reason));
+        let _ = write!(text, "\nHALTED by {by} {}: {reason}\n", format_time_ago(halt.since, now));
         let until = halt.expires.map(|at| format!("{at} or ")).unwrap_or_default();
         let _ = if lock.more_halts.is_empty() {
             writeln!(text, "  no machine gets a slot until {until}`{resume}`")
@@ -74,12 +82,15 @@ pub fn format_lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
         };
     }
     if let Some(error) = &lock.error {
-        let since = error.since.map(|at| format!(" since {}", ago(at, now))).unwrap_or_default();
-        let seen = lock.seen.map_or("never".to_owned(), |at| ago(at, now));
+        let since = error
+            .since
+            .map(|at| format!(" since {}", format_time_ago(at, now)))
+            .unwrap_or_default();
+        let seen = lock.seen.map_or("never".to_owned(), |at| format_time_ago(at, now));
         let _ = write!(
             text,
             "\nThe lock store cannot be reached{since}: {}\n  the state above may be out of date; last seen: {seen}\n",
-            one_line(&error.text)
+            sanitize_to_one_line(&error.text)
         );
     }
     text
@@ -88,14 +99,14 @@ pub fn format_lock(lock: &LockDoc, now: Timestamp, resume: &str) -> String {
 /// Formats the locks of several groups, with a heading for each if there is more than one. `target`
 /// holds the `--endpoint` options, if any, to repeat in suggested commands.
 #[must_use]
-pub fn format_locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
-    let format_group = |group_lock: &LockDoc| {
+pub fn format_group_locks(locks: &[LockGroupDoc], now: Timestamp, target: &str) -> String {
+    let format_group = |group_lock: &LockGroupDoc| {
         let group = if locks.len() > 1 || !target.is_empty() {
-            format!(" --group {}", one_line(&group_lock.group))
+            format!(" --group {}", sanitize_to_one_line(&group_lock.group))
         } else {
             String::new()
         };
-        format_lock(group_lock, now, &format!("rebootctl resume{group}{target}"))
+        format_group_lock(group_lock, now, &format!("rebootctl resume{group}{target}"))
     };
     match locks {
         [] => "no group has been used yet\n".to_owned(),
@@ -103,7 +114,11 @@ pub fn format_locks(locks: &[LockDoc], now: Timestamp, target: &str) -> String {
         several => several
             .iter()
             .map(|group_lock| {
-                format!("Group: {}\n{}", one_line(&group_lock.group), format_group(group_lock))
+                format!(
+                    "Group: {}\n{}",
+                    sanitize_to_one_line(&group_lock.group),
+                    format_group(group_lock)
+                )
             })
             .collect::<Vec<_>>()
             .join("\n"),
@@ -117,7 +132,7 @@ pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
         let user = row.user.as_ref().map(|user| format!("{user}: ")).unwrap_or_default();
         let name = format!("{user}{}", row.name);
         let restore = match row.after_reboot {
-            AfterReboot::Lost => "-",
+            WorkloadAfterReboot::Lost => "-",
             _ => row.restore.name(),
         };
         let owner = row.owner.map_or("-", WorkloadOwner::name);
@@ -147,9 +162,9 @@ pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
 
 /// Formats the output of `rebootctl queue`.
 #[must_use]
-pub fn format_queues(locks: &[LockDoc]) -> String {
+pub fn format_lock_queues(locks: &[LockGroupDoc]) -> String {
     let rows = locks.iter().flat_map(|lock| {
-        let row = |(position, ticket): (usize, &QueuedDoc)| {
+        let row = |(position, ticket): (usize, &QueuedNodeDoc)| {
             [&lock.group, &(position + 1).to_string(), &ticket.node, &ticket.name, &ticket.reason]
                 .map(String::clone)
         };
@@ -157,7 +172,7 @@ pub fn format_queues(locks: &[LockDoc]) -> String {
     });
     let rows: Vec<_> = rows.collect();
     if rows.is_empty() {
-        let unseen = !locks.is_empty() && locks.iter().all(is_state_unknown);
+        let unseen = !locks.is_empty() && locks.iter().all(is_lock_state_unknown);
         let text = if unseen {
             "the lock server does not expose its queue"
         } else {
@@ -170,12 +185,12 @@ pub fn format_queues(locks: &[LockDoc]) -> String {
 
 /// Formats the output of `rebootctl history`.
 #[must_use]
-pub fn format_history(entries: &[HistoryEntry]) -> String {
+pub fn format_lock_history(entries: &[LockHistoryEntry]) -> String {
     if entries.is_empty() {
         return "nothing has happened yet\n".to_owned();
     }
     let rows = entries.iter().map(|entry| {
-        let at = utc(entry.at);
+        let at = format_utc(entry.at);
         let release = entry.release.as_deref().map(|id| id.get(..12).unwrap_or(id));
         let why = match release {
             Some(release) if entry.reason.is_empty() => release.to_owned(),
@@ -190,8 +205,8 @@ pub fn format_history(entries: &[HistoryEntry]) -> String {
 
 /// Formats the complete output of `rebootctl status`: the locks, then this node's state.
 #[must_use]
-pub fn format_status(doc: &StatusDoc, now: Timestamp) -> String {
-    let mut text = format_locks(&doc.locks, now, "");
+pub fn format_status(doc: &AgentStatusDoc, now: Timestamp) -> String {
+    let mut text = format_group_locks(&doc.locks, now, "");
     let _ = write!(
         text,
         "\nThis node: {} (group {}, strategy {}), {}: {}\n",
@@ -214,7 +229,7 @@ pub fn format_status(doc: &StatusDoc, now: Timestamp) -> String {
         [] => "no reboot pending".to_owned(),
         reasons => format!("reboot pending: {}", reasons.join(", ")),
     };
-    let checked = doc.last_check.map_or("never".to_owned(), |at| ago(at, now));
+    let checked = doc.last_check.map_or("never".to_owned(), |at| format_time_ago(at, now));
     let _ = writeln!(text, "  {staged}; {reboot}; last check: {checked}");
     if let Some(progress) = &doc.progress {
         let _ = writeln!(text, "  {}", format_progress_bar(progress));
@@ -236,7 +251,7 @@ pub fn format_status(doc: &StatusDoc, now: Timestamp) -> String {
 /// Formats the result of `rebootctl accept`: the accepted failures, and whether the slot is
 /// released and groups are resumed.
 #[must_use]
-pub fn format_accepted(doc: &AcceptedDoc) -> String {
+pub fn format_accepted_failures(doc: &AcceptedFailuresDoc) -> String {
     let mut text = String::new();
     for failure in &doc.accepted {
         let _ = writeln!(text, "accepted: {failure}");
@@ -255,7 +270,7 @@ pub fn format_accepted(doc: &AcceptedDoc) -> String {
 
 /// Formats the output of `rebootctl explain`.
 #[must_use]
-pub fn format_explanation(doc: &Explanation, now: Timestamp) -> String {
+pub fn format_explanation(doc: &AgentExplanation, now: Timestamp) -> String {
     let mut text = format!("{}: {}\n", doc.verdict.code, format_verdict(&doc.verdict, now));
     for also in &doc.also {
         let _ = writeln!(text, "also {}: {}", also.code, format_verdict(also, now));
@@ -265,16 +280,16 @@ pub fn format_explanation(doc: &Explanation, now: Timestamp) -> String {
 
 /// Formats the output of `rebootctl stale`.
 #[must_use]
-pub fn format_stale_report(report: &StaleReport) -> String {
+pub fn format_stale_process_report(report: &StaleUnitsReport) -> String {
     let mut text = if report.units.is_empty() {
         "no process uses deleted or replaced files\n".to_owned()
     } else {
         let rows = report.units.iter().map(|unit| {
             let action = match unit.action {
-                StaleAction::Restart => "restart",
-                StaleAction::Reexecute => "re-execute",
-                StaleAction::Reboot => "reboot",
-                StaleAction::Leave => "-",
+                StaleUnitAction::Restart => "restart",
+                StaleUnitAction::Reexecute => "re-execute",
+                StaleUnitAction::Reboot => "reboot",
+                StaleUnitAction::Leave => "-",
             };
             let file = match unit.files.as_slice() {
                 [] => String::new(),
@@ -302,37 +317,37 @@ pub fn format_stale_report(report: &StaleReport) -> String {
 /// Formats a progress bar of at most 79 columns: `[#####---------------]  25 %  installing:
 /// Unpacking bash (amd64)`.
 #[must_use]
-pub(crate) fn format_progress_bar(progress: &Progress) -> String {
-    let Progress { doing, percent, step } = progress;
+pub(crate) fn format_progress_bar(progress: &UpdateTaskProgress) -> String {
+    let UpdateTaskProgress { doing, percent, step } = progress;
     let full = usize::from((*percent).min(100)) / 5;
     let bar = format!("[{}{}]", "#".repeat(full), "-".repeat(20 - full));
     let line = format!("{bar} {percent:>3} %  {doing}: {step}");
-    sanitized_prefix(&line, Replacement::Nothing, 79)
+    sanitized_prefix(&line, ControlCharReplacement::Nothing, 79)
 }
 
 /// Formats the output of `rebootctl doctor`: each finding, followed by the commands that fix it.
 #[must_use]
-pub fn format_findings(findings: &[DoctorFinding]) -> String {
+pub fn format_doctor_findings(findings: &[DoctorFinding]) -> String {
     let mut text = String::new();
     for DoctorFinding { severity, code, text: message, commands } in findings {
         let label = match severity {
-            Severity::Trouble => "TROUBLE",
-            Severity::Warning => "warning",
-            Severity::Note => "note   ",
-            Severity::Ok => "ok     ",
+            FindingSeverity::Trouble => "TROUBLE",
+            FindingSeverity::Warning => "warning",
+            FindingSeverity::Note => "note   ",
+            FindingSeverity::Ok => "ok     ",
         };
-        let _ = writeln!(text, "{label}  {code}: {}", one_line(message));
+        let _ = writeln!(text, "{label}  {code}: {}", sanitize_to_one_line(message));
         for command in commands {
-            let _ = writeln!(text, "           {}", one_line(command));
+            let _ = writeln!(text, "           {}", sanitize_to_one_line(command));
         }
     }
     text
 }
 
 pub(super) fn format_verdict(verdict: &Verdict, now: Timestamp) -> String {
-    let text = one_line(&verdict.text);
+    let text = sanitize_to_one_line(&verdict.text);
     match verdict.since {
-        Some(at) => format!("{text} (since {})", ago(at, now)),
+        Some(at) => format!("{text} (since {})", format_time_ago(at, now)),
         None => text,
     }
 }
@@ -347,7 +362,7 @@ pub(super) fn format_table<const N: usize>(
     header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> String {
-    let rows = rows.map(|row| row.map(|cell| one_line(&cell)));
+    let rows = rows.map(|row| row.map(|cell| sanitize_to_one_line(&cell)));
     let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
@@ -363,44 +378,44 @@ pub(super) fn format_table<const N: usize>(
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_api::agent::{HolderDoc, LockError};
+    use lockkeeper_api::agent::{LockHolderDoc, LockStoreReadFailure};
     use lockkeeper_core::{
-        lock::semaphore::Halt,
+        lock::semaphore::GroupHalt,
         reboot::stale::StaleUnit,
-        workloads::{outlook::OutlookRow, restore_policy::RestoreMode},
+        workloads::{outlook::WorkloadRebootPrediction, restore_policy::RestoreMode},
     };
 
     use super::*;
 
-    fn timestamp(text: &str) -> Timestamp {
+    fn parse_test_timestamp(text: &str) -> Timestamp {
         text.parse().unwrap()
     }
 
-    fn lock_with_two_holders() -> LockDoc {
-        let holder = |node: &str, name: &str| HolderDoc {
+    fn lock_with_two_holders() -> LockGroupDoc {
+        let holder = |node: &str, name: &str| LockHolderDoc {
             node: node.to_owned(),
             name: name.to_owned(),
-            since: timestamp("2026-11-23T10:00:00Z"),
+            since: parse_test_timestamp("2026-11-23T10:00:00Z"),
             reason: "kernel".to_owned(),
             phase: "verifying".to_owned(),
             release: None,
             overdue: false,
         };
-        LockDoc {
+        LockGroupDoc {
             available: 0,
             max: 2,
             holders: vec![
                 holder("0e9f8f6e0f5b4a3b9c1d2e3f4a5b6c7d", "web-2"),
                 holder("69d27b356a94476da859461d3a3bc6fd", "web-10"),
             ],
-            seen: Some(timestamp("2026-11-23T10:03:00Z")),
-            ..LockDoc::default()
+            seen: Some(parse_test_timestamp("2026-11-23T10:03:00Z")),
+            ..LockGroupDoc::default()
         }
     }
 
     #[test]
     fn workloads_are_shown_as_a_table_with_problems_below() {
-        let row = |user: Option<&str>, name: &str, comes, why: &str| OutlookRow {
+        let row = |user: Option<&str>, name: &str, comes, why: &str| WorkloadRebootPrediction {
             user: user.map(str::to_owned),
             name: name.to_owned(),
             owner: Some(WorkloadOwner::Person),
@@ -411,14 +426,14 @@ mod tests {
         };
         let doc = RebootOutlook {
             workloads: vec![
-                row(None, "web.service", AfterReboot::ByItself, "multi-user.target"),
+                row(None, "web.service", WorkloadAfterReboot::ByItself, "multi-user.target"),
                 row(
                     Some("alice"),
                     "container db (podman)",
-                    AfterReboot::StartedByLockkeeper,
+                    WorkloadAfterReboot::StartedByLockkeeper,
                     "restart policy no",
                 ),
-                row(None, "run-u7.service", AfterReboot::Lost, "made by systemd-run"),
+                row(None, "run-u7.service", WorkloadAfterReboot::Lost, "made by systemd-run"),
             ],
             blocking: vec!["docker does not answer".to_owned()],
             ..RebootOutlook::default()
@@ -441,13 +456,17 @@ mod tests {
             format_locksmith_status(&lock_with_two_holders()),
             "Available: 0\nMax: 2\n\nMACHINE ID\n0e9f8f6e0f5b4a3b9c1d2e3f4a5b6c7d\n69d27b356a94476da859461d3a3bc6fd\n"
         );
-        let free = LockDoc { available: 1, max: 1, ..LockDoc::default() };
+        let free = LockGroupDoc { available: 1, max: 1, ..LockGroupDoc::default() };
         assert_eq!(format_locksmith_status(&free), "Available: 1\nMax: 1\n");
     }
 
     #[test]
     fn status_starts_with_locksmith_header_and_aligns_columns() {
-        let text = format_lock(&lock_with_two_holders(), timestamp("2026-11-23T10:03:00Z"), "");
+        let text = format_group_lock(
+            &lock_with_two_holders(),
+            parse_test_timestamp("2026-11-23T10:03:00Z"),
+            "",
+        );
         assert_eq!(
             text,
             "Available: 0\nMax: 2\n\n\
@@ -459,19 +478,19 @@ mod tests {
 
     #[test]
     fn halt_shows_the_exact_resume_command() {
-        let halted = |group: &str| LockDoc {
+        let halted = |group: &str| LockGroupDoc {
             group: group.to_owned(),
-            halt: Some(Halt {
+            halt: Some(GroupHalt {
                 reason: "a sale".to_owned(),
                 by: "an admin".to_owned(),
-                since: timestamp("2026-11-23T10:00:00Z"),
+                since: parse_test_timestamp("2026-11-23T10:00:00Z"),
                 release: None,
                 expires: None,
             }),
             ..lock_with_two_holders()
         };
-        let output = |groups: &[LockDoc], target| {
-            format_locks(groups, timestamp("2026-11-23T10:03:00Z"), target)
+        let output = |groups: &[LockGroupDoc], target| {
+            format_group_locks(groups, parse_test_timestamp("2026-11-23T10:03:00Z"), target)
         };
         assert!(output(&[halted("db")], "").contains("until `rebootctl resume`\n"));
         let both = output(&[halted("db"), halted("rack-a")], "");
@@ -483,21 +502,21 @@ mod tests {
 
     #[test]
     fn unreachable_store_is_shown_with_the_age_of_its_data() {
-        let error = LockError {
+        let error = LockStoreReadFailure {
             text: "no leader".to_owned(),
-            since: Some(timestamp("2026-11-23T10:01:00Z")),
+            since: Some(parse_test_timestamp("2026-11-23T10:01:00Z")),
         };
-        let text = format_lock(
-            &LockDoc { error: Some(error), ..lock_with_two_holders() },
-            timestamp("2026-11-23T10:03:00Z"),
+        let text = format_group_lock(
+            &LockGroupDoc { error: Some(error), ..lock_with_two_holders() },
+            parse_test_timestamp("2026-11-23T10:03:00Z"),
             "",
         );
         assert!(text.contains("cannot be reached since 2m ago: no leader"), "{text}");
         assert!(text.contains("last seen: just now"), "{text}");
-        let error = LockError { text: "refused".to_owned(), since: None };
-        let never = LockDoc { error: Some(error), ..LockDoc::default() };
+        let error = LockStoreReadFailure { text: "refused".to_owned(), since: None };
+        let never = LockGroupDoc { error: Some(error), ..LockGroupDoc::default() };
         assert!(
-            format_lock(&never, timestamp("2026-11-23T10:03:00Z"), "")
+            format_group_lock(&never, parse_test_timestamp("2026-11-23T10:03:00Z"), "")
                 .starts_with("Available: unknown\n")
         );
     }
@@ -512,13 +531,14 @@ mod tests {
             why: why.to_owned(),
         };
         let units = vec![
-            unit("dbus.service", StaleAction::Reboot, &["/lib/a"], "everybody is on it"),
-            unit("init.scope", StaleAction::Reexecute, &["/lib/a"], ""),
-            unit("web.service", StaleAction::Restart, &["/lib/a", "/lib/b"], ""),
+            unit("dbus.service", StaleUnitAction::Reboot, &["/lib/a"], "everybody is on it"),
+            unit("init.scope", StaleUnitAction::Reexecute, &["/lib/a"], ""),
+            unit("web.service", StaleUnitAction::Restart, &["/lib/a", "/lib/b"], ""),
         ];
-        let report = StaleReport { units, elsewhere: 3, hidden: 1, ..StaleReport::default() };
+        let report =
+            StaleUnitsReport { units, elsewhere: 3, hidden: 1, ..StaleUnitsReport::default() };
         assert_eq!(
-            format_stale_report(&report),
+            format_stale_process_report(&report),
             "UNIT          PROCESSES  NEEDS       OLD FILE     WHY\n\
              dbus.service  1          reboot      /lib/a       everybody is on it\n\
              init.scope    1          re-execute  /lib/a\n\
@@ -526,7 +546,7 @@ mod tests {
              3 process(es) in containers were skipped\n\
              1 process(es) cannot be inspected: run this command as root\n"
         );
-        let nothing = format_stale_report(&StaleReport::default());
+        let nothing = format_stale_process_report(&StaleUnitsReport::default());
         assert_eq!(nothing, "no process uses deleted or replaced files\n");
     }
 }

@@ -5,44 +5,47 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use lockkeeper_config::settings::ServiceRestartSettings;
 use lockkeeper_core::{
-    doctor::{RestartExemption, RestartExemptions},
+    doctor::{ForeignRestartExemptions, RestartExemptionFile},
     reboot::stale::StaleRestartMode,
 };
 
-const POLICY_RC: &str = "usr/sbin/policy-rc.d";
-const NEEDRESTART_DROP_INS: &str = "etc/needrestart/conf.d";
+const POLICY_RC_D_PATH: &str = "usr/sbin/policy-rc.d";
+const NEEDRESTART_DROP_IN_DIR: &str = "etc/needrestart/conf.d";
 
 /// Returns the exemptions on the system at `root` that lockkeeper would act against.
-pub(crate) fn find(root: &Path, services: &ServiceRestartSettings) -> RestartExemptions {
+pub(crate) fn find_restart_exemptions(
+    root: &Path,
+    services: &ServiceRestartSettings,
+) -> ForeignRestartExemptions {
     let mut found = Vec::new();
     if services.restart == StaleRestartMode::Auto && root.join("usr/sbin/needrestart").exists() {
-        for file in needrestart_files(root) {
-            let text = read_text(&root.join(&file));
-            found.extend(RestartExemption::from_needrestart(&format!("/{file}"), &text));
+        for file in needrestart_config_files(root) {
+            let text = read_file_or_empty(&root.join(&file));
+            found.extend(RestartExemptionFile::from_needrestart(&format!("/{file}"), &text));
         }
     }
-    let policy = root.join(POLICY_RC);
+    let policy = root.join(POLICY_RC_D_PATH);
     if fs::metadata(&policy).is_ok_and(|file| file.permissions().mode() & 0o111 != 0) {
-        found.extend(RestartExemption::from_policy_rc(
-            &format!("/{POLICY_RC}"),
-            &read_text(&policy),
+        found.extend(RestartExemptionFile::from_policy_rc(
+            &format!("/{POLICY_RC_D_PATH}"),
+            &read_file_or_empty(&policy),
         ));
     }
-    RestartExemptions { found, has_own_list: !services.never.is_empty() }
+    ForeignRestartExemptions { found, has_own_list: !services.never.is_empty() }
 }
 
 /// Returns needrestart's main file and the drop-ins that no package ships, relative to `root`.
-fn needrestart_files(root: &Path) -> Vec<String> {
-    let entries = fs::read_dir(root.join(NEEDRESTART_DROP_INS)).into_iter().flatten().flatten();
+fn needrestart_config_files(root: &Path) -> Vec<String> {
+    let entries = fs::read_dir(root.join(NEEDRESTART_DROP_IN_DIR)).into_iter().flatten().flatten();
     let mut files: Vec<String> = entries
         .filter(|entry| entry.path().extension().is_some_and(|extension| extension == "conf"))
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| name != "lockkeeper.conf")
-        .map(|name| format!("{NEEDRESTART_DROP_INS}/{name}"))
+        .map(|name| format!("{NEEDRESTART_DROP_IN_DIR}/{name}"))
         .collect();
     if !files.is_empty() {
         // dpkg lists each package's configuration files as ` PATH DIGEST`.
-        let status = read_text(&root.join("var/lib/dpkg/status"));
+        let status = read_file_or_empty(&root.join("var/lib/dpkg/status"));
         files.retain(|file| !status.contains(&format!("\n /{file} ")));
     }
     files.sort();
@@ -51,7 +54,7 @@ fn needrestart_files(root: &Path) -> Vec<String> {
 }
 
 /// Returns an empty text if the file cannot be read.
-fn read_text(path: &Path) -> String {
+fn read_file_or_empty(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
@@ -71,17 +74,21 @@ mod tests {
         let files = |restart: StaleRestartMode| -> Vec<String> {
             let services =
                 ServiceRestartSettings { restart, never: Vec::new(), by_reboot: Vec::new() };
-            find(root.path(), &services).found.into_iter().map(|found| found.file).collect()
+            find_restart_exemptions(root.path(), &services)
+                .found
+                .into_iter()
+                .map(|found| found.file)
+                .collect()
         };
         let exemption = "$nrconf{override_rc}{qr(^postgresql)} = 0;\n";
         write("usr/sbin/needrestart", "");
         write("var/lib/dpkg/status", "Conffiles:\n /etc/needrestart/conf.d/stock.conf 0123\n");
         for name in ["lockkeeper.conf", "stock.conf", "README.needrestart"] {
-            write(&format!("{NEEDRESTART_DROP_INS}/{name}"), exemption);
+            write(&format!("{NEEDRESTART_DROP_IN_DIR}/{name}"), exemption);
         }
         assert_eq!(files(StaleRestartMode::Auto), [""; 0]);
         write("etc/needrestart/conf.d/db.conf", exemption);
-        write(POLICY_RC, "#!/bin/sh\nexit 101\n");
+        write(POLICY_RC_D_PATH, "#!/bin/sh\nexit 101\n");
         assert_eq!(
             files(StaleRestartMode::Auto),
             ["/etc/needrestart/conf.d/db.conf", "/usr/sbin/policy-rc.d"]

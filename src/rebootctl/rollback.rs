@@ -3,8 +3,8 @@
 
 use std::fmt::Write;
 
-use lockkeeper_api::rollback::{RollbackChange, RollbackPreview};
-use lockkeeper_core::text::one_line;
+use lockkeeper_api::rollback::{RollbackPackageChange, RollbackPreview};
+use lockkeeper_core::text::sanitize_to_one_line;
 
 use super::render::format_table;
 
@@ -29,7 +29,7 @@ pub struct RollbackArgs {
 /// Formats the preview of a rollback. Call this only if the rollback is possible.
 #[must_use]
 pub fn format_rollback_preview(preview: &RollbackPreview) -> String {
-    let row = |RollbackChange { name, from, to, .. }: &RollbackChange| {
+    let row = |RollbackPackageChange { name, from, to, .. }: &RollbackPackageChange| {
         let (from, to) = (from.as_deref().unwrap_or("-"), to.as_deref().unwrap_or("(removed)"));
         [name, from, to].map(str::to_owned)
     };
@@ -55,7 +55,7 @@ pub fn format_rollback_preview(preview: &RollbackPreview) -> String {
         text.push_str("these files were changed after the update, and stay as they are:\n");
     }
     for path in &preview.changed_since {
-        let _ = writeln!(text, "  {}", one_line(path));
+        let _ = writeln!(text, "  {}", sanitize_to_one_line(path));
     }
     text
 }

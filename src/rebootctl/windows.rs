@@ -11,8 +11,8 @@ use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    text::{self, Precision, TimeStyle},
-    window::{OpenPeriod, Schedule, WindowStatus, WindowWaitReason},
+    text::{self, DurationPrecision, TimeStyle},
+    window::{MaintenanceOpening, MaintenanceSchedule, MaintenanceWindowStatus, WindowWaitReason},
 };
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ const MAX_LISTED_WINDOWS: usize = 5;
 
 /// Show whether a maintenance window is open, when it closes, and when the next ones open
 #[derive(Args, Clone, Debug)]
-pub struct WindowsArgs {
+pub struct MaintenanceWindowsArgs {
     /// Evaluate the schedule at this time instead of now (RFC 3339, such as
     /// 2026-12-24T02:30:00+01:00)
     #[arg(long, value_name = "RFC3339", value_parser = parse_timestamp)]
@@ -38,7 +38,7 @@ pub struct WindowsArgs {
 
 /// The machine and the time for which `rebootctl windows` evaluates the schedule.
 #[derive(Clone, Copy, Debug)]
-pub struct WindowsContext<'a> {
+pub struct MaintenanceWindowsContext<'a> {
     /// Root directory of the machine.
     pub root: &'a Path,
     pub now: Timestamp,
@@ -51,22 +51,25 @@ pub struct WindowsContext<'a> {
 ///
 /// # Returns
 /// The exit code: 0 whether or not a window is open, or [`config::INVALID_CONFIG_EXIT_CODE`].
-pub fn run(
-    args: &WindowsArgs,
-    context: WindowsContext<'_>,
+pub fn show_maintenance_windows(
+    args: &MaintenanceWindowsArgs,
+    context: MaintenanceWindowsContext<'_>,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
     let loaded = match &args.config {
-        Some(file) => config::load_file(file),
-        None => config::load(context.root),
+        Some(file) => config::load_single_config_file(file),
+        None => config::load_config(context.root),
     };
     let loaded = match loaded {
         Ok(loaded) => loaded,
         Err(errors) => return print_config_errors(&errors, err),
     };
-    let report =
-        WindowsReport::new(&loaded.settings.schedule, args.at.unwrap_or(context.now), context);
+    let report = MaintenanceWindowsReport::new(
+        &loaded.settings.schedule,
+        args.at.unwrap_or(context.now),
+        context,
+    );
     if args.json {
         writeln!(out, "{:#}", report.to_json())?;
     } else {
@@ -83,17 +86,21 @@ fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
 }
 
 /// The state of the maintenance schedule at one point in time, and the upcoming windows.
-struct WindowsReport<'a> {
-    schedule: &'a Schedule,
+struct MaintenanceWindowsReport<'a> {
+    schedule: &'a MaintenanceSchedule,
     at: Timestamp,
     spread_position: f64,
-    opening: WindowStatus,
-    upcoming: Vec<OpenPeriod>,
+    opening: MaintenanceWindowStatus,
+    upcoming: Vec<MaintenanceOpening>,
     system_zone: TimeZone,
 }
 
-impl<'a> WindowsReport<'a> {
-    fn new(schedule: &'a Schedule, at: Timestamp, context: WindowsContext<'_>) -> Self {
+impl<'a> MaintenanceWindowsReport<'a> {
+    fn new(
+        schedule: &'a MaintenanceSchedule,
+        at: Timestamp,
+        context: MaintenanceWindowsContext<'_>,
+    ) -> Self {
         let upcoming =
             schedule.openings(at).filter(|span| span.opens.is_some_and(|opens| opens > at));
         Self {
@@ -102,78 +109,81 @@ impl<'a> WindowsReport<'a> {
             spread_position: context.spread_position,
             opening: schedule.status_at(at, context.spread_position),
             upcoming: upcoming.take(MAX_LISTED_WINDOWS).collect(),
-            system_zone: config::system_zone(context.root).zone,
+            system_zone: config::system_time_zone(context.root).zone,
         }
     }
 
     /// Returns whether a window is open, when it closes, and when this node may next start a cycle
     /// if it may not now.
-    fn open_close_next(&self) -> (bool, Option<Timestamp>, Option<Timestamp>) {
+    fn open_state_and_next_times(&self) -> (bool, Option<Timestamp>, Option<Timestamp>) {
         match &self.opening {
-            WindowStatus::Open { closes } => (true, *closes, None),
-            WindowStatus::OpenButWaiting { closes, next, .. } => (true, *closes, *next),
-            WindowStatus::Closed { next } | WindowStatus::Frozen { next, .. } => {
-                (false, None, *next)
-            }
+            MaintenanceWindowStatus::Open { closes } => (true, *closes, None),
+            MaintenanceWindowStatus::OpenButWaiting { closes, next, .. } => (true, *closes, *next),
+            MaintenanceWindowStatus::Closed { next }
+            | MaintenanceWindowStatus::Frozen { next, .. } => (false, None, *next),
         }
     }
 
     /// Returns the stable code for why an update cycle may not start, as used in the JSON output.
-    fn reason_code(&self) -> Option<&'static str> {
+    fn blocked_reason_code(&self) -> Option<&'static str> {
         match self.opening {
-            WindowStatus::Open { .. } => None,
-            WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => Some("spread"),
-            WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => {
+            MaintenanceWindowStatus::Open { .. } => None,
+            MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => {
+                Some("spread")
+            }
+            MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => {
                 Some("too-short")
             }
-            WindowStatus::Closed { .. } => Some("window-closed"),
-            WindowStatus::Frozen { .. } => Some("frozen"),
+            MaintenanceWindowStatus::Closed { .. } => Some("window-closed"),
+            MaintenanceWindowStatus::Frozen { .. } => Some("frozen"),
         }
     }
 
     fn describe_state(&self) -> String {
         match &self.opening {
-            WindowStatus::Open { .. } => "open: a cycle may begin now".to_owned(),
-            WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => {
+            MaintenanceWindowStatus::Open { .. } => "open: a cycle may begin now".to_owned(),
+            MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => {
                 "open, but this node's start time within the spread has not come yet".to_owned()
             }
-            WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => format!(
-                "open, but less than {} of it is left",
-                text::duration(self.schedule.min_remaining, Precision::Exact)
-            ),
-            WindowStatus::Closed { .. } => "closed: outside every window".to_owned(),
-            WindowStatus::Frozen { reason, .. } => format!("frozen: {reason}"),
+            MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => {
+                format!(
+                    "open, but less than {} of it is left",
+                    text::format_duration(self.schedule.min_remaining, DurationPrecision::Exact)
+                )
+            }
+            MaintenanceWindowStatus::Closed { .. } => "closed: outside every window".to_owned(),
+            MaintenanceWindowStatus::Frozen { reason, .. } => format!("frozen: {reason}"),
         }
     }
 
     fn to_json(&self) -> Value {
-        let (open, closes, next) = self.open_close_next();
+        let (open, closes, next) = self.open_state_and_next_times();
         let openings: Vec<Value> = self
             .upcoming
             .iter()
-            .map(|span| json!({ "opens": utc_json(span.opens), "closes": utc_json(span.closes) }))
+            .map(|span| json!({ "opens": utc_timestamp_json(span.opens), "closes": utc_timestamp_json(span.closes) }))
             .collect();
         json!({
             "schema": 1,
-            "at": utc_json(Some(self.at)),
+            "at": utc_timestamp_json(Some(self.at)),
             "open": open,
-            "may_begin": self.opening.may_begin(),
-            "closes": utc_json(closes),
-            "next": utc_json(next),
-            "reason": self.reason_code(),
+            "may_begin": self.opening.may_begin_cycle(),
+            "closes": utc_timestamp_json(closes),
+            "next": utc_timestamp_json(next),
+            "reason": self.blocked_reason_code(),
             "text": self.describe_state(),
             "openings": openings,
         })
     }
 
     fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let (open, closes, next) = self.open_close_next();
+        let (open, closes, next) = self.open_state_and_next_times();
         writeln!(out, "at      {}", self.format_time(self.at, self.at))?;
         writeln!(out, "state   {}", self.describe_state())?;
         if open {
             writeln!(out, "closes  {}", self.format_future_time(closes, self.at))?;
         }
-        if !self.opening.may_begin() {
+        if !self.opening.may_begin_cycle() {
             writeln!(out, "next    {}", self.format_future_time(next, next.unwrap_or(self.at)))?;
         }
         if self.upcoming.is_empty() {
@@ -181,28 +191,30 @@ impl<'a> WindowsReport<'a> {
         }
         writeln!(out, "\nnext openings")?;
         for span in &self.upcoming {
-            self.print_span(span, out)?;
+            self.print_open_period(span, out)?;
         }
         Ok(())
     }
 
-    fn print_span(&self, span: &OpenPeriod, out: &mut dyn Write) -> io::Result<()> {
+    fn print_open_period(&self, span: &MaintenanceOpening, out: &mut dyn Write) -> io::Result<()> {
         let zone_reference = span.opens.unwrap_or(self.at);
         writeln!(out, "  opens   {}", self.format_future_time(span.opens, zone_reference))?;
         let length = match span.length() {
-            Some(length) => format!(", open for {}", text::duration(length, Precision::TwoUnits)),
+            Some(length) => {
+                format!(", open for {}", text::format_duration(length, DurationPrecision::TwoUnits))
+            }
             None => String::new(),
         };
-        let short = match self.schedule.earliest_start(*span, self.spread_position) {
+        let short = match self.schedule.earliest_staggered_start(*span, self.spread_position) {
             Some(_) => String::new(),
             None => format!(
                 ": too short to begin, min_remaining is {}",
-                text::duration(self.schedule.min_remaining, Precision::Exact)
+                text::format_duration(self.schedule.min_remaining, DurationPrecision::Exact)
             ),
         };
         let closes = match span.closes {
             Some(closes) => self.format_time(closes, zone_reference),
-            None => BEYOND_HORIZON.to_owned(),
+            None => BEYOND_SCHEDULE_HORIZON_TEXT.to_owned(),
         };
         writeln!(out, "  closes  {closes}{length}{short}")
     }
@@ -210,26 +222,30 @@ impl<'a> WindowsReport<'a> {
     /// Formats a timestamp and the time remaining until it.
     fn format_future_time(&self, instant: Option<Timestamp>, zone_reference: Timestamp) -> String {
         let Some(instant) = instant else {
-            return BEYOND_HORIZON.to_owned();
+            return BEYOND_SCHEDULE_HORIZON_TEXT.to_owned();
         };
         let wait = Duration::try_from(instant.duration_since(self.at)).unwrap_or_default();
         format!(
             "{}, in {}",
             self.format_time(instant, zone_reference),
-            text::duration(wait, Precision::TwoUnits)
+            text::format_duration(wait, DurationPrecision::TwoUnits)
         )
     }
 
     /// Formats a timestamp in UTC and in the time zone of the window that is open at
     /// `zone_reference`, or opens next.
     fn format_time(&self, instant: Timestamp, zone_reference: Timestamp) -> String {
-        let zone = self.schedule.zone_at(zone_reference).unwrap_or(&self.system_zone);
-        format!("{}  ({})", text::time(instant, zone, TimeStyle::Calendar), text::utc(instant))
+        let zone = self.schedule.display_time_zone_at(zone_reference).unwrap_or(&self.system_zone);
+        format!(
+            "{}  ({})",
+            text::format_local_time(instant, zone, TimeStyle::Calendar),
+            text::format_utc(instant)
+        )
     }
 }
 
-const BEYOND_HORIZON: &str = "not in the next 400 days";
+const BEYOND_SCHEDULE_HORIZON_TEXT: &str = "not in the next 400 days";
 
-fn utc_json(instant: Option<Timestamp>) -> Value {
-    instant.map_or(Value::Null, |instant| Value::String(text::utc(instant)))
+fn utc_timestamp_json(instant: Option<Timestamp>) -> Value {
+    instant.map_or(Value::Null, |instant| Value::String(text::format_utc(instant)))
 }

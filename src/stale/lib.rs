@@ -12,8 +12,8 @@ use std::{
 };
 
 use lockkeeper_core::reboot::stale::{
-    RestartFacts, StaleProcess, StaleReport, StaleRestartMode, StaleRestartRules, StaleScan,
-    classify_stale_units,
+    ServiceRestartFacts, StaleProcess, StaleProcessScan, StaleRestartMode, StaleRestartRules,
+    StaleUnitsReport, classify_stale_units,
 };
 use lockkeeper_host::{boot::BootIdError, cgroup, state_file::StateFileError};
 use lockkeeper_systemd::{Systemd, SystemdError};
@@ -28,10 +28,10 @@ mod stat;
 
 /// A failure to determine which processes use outdated files.
 #[derive(Debug, thiserror::Error)]
-pub enum StaleCheckError {
+pub enum StaleProcessCheckError {
     /// Scanning `/proc` failed.
     #[error(transparent)]
-    Scan(#[from] ScanError),
+    Scan(#[from] ProcScanError),
     /// Querying systemd about the processes' units failed.
     #[error(transparent)]
     Systemd(#[from] SystemdError),
@@ -46,7 +46,7 @@ pub enum StaleCheckError {
 /// A failure to read `/proc`.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read {path}")]
-pub struct ScanError {
+pub struct ProcScanError {
     path: PathBuf,
     source: io::Error,
 }
@@ -58,18 +58,18 @@ pub async fn check_stale_processes(
     systemd: &Systemd,
     rules: &StaleRestartRules,
     restarted: &[String],
-) -> Result<(StaleReport, BTreeMap<String, RestartFacts>), StaleCheckError> {
+) -> Result<(StaleUnitsReport, BTreeMap<String, ServiceRestartFacts>), StaleProcessCheckError> {
     if rules.mode == StaleRestartMode::Off {
-        return Ok((StaleReport::default(), BTreeMap::new()));
+        return Ok((StaleUnitsReport::default(), BTreeMap::new()));
     }
     // The scan blocks, and can take a while on a machine with many processes.
-    let scan = tokio::task::spawn_blocking(|| scan_processes(Path::new("/proc"))).await;
+    let scan = tokio::task::spawn_blocking(|| scan_for_stale_processes(Path::new("/proc"))).await;
     let scan = scan.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
-    let facts = systemd.restart_facts(&stale_service_names(&scan)).await?;
+    let facts = systemd.restart_facts_by_unit(&stale_service_names(&scan)).await?;
     Ok((classify_stale_units(&scan, &facts, rules, restarted), facts))
 }
 
-fn stale_service_names(scan: &StaleScan) -> Vec<String> {
+fn stale_service_names(scan: &StaleProcessScan) -> Vec<String> {
     let units = scan.stale.iter().filter_map(|process| process.unit.clone());
     let mut names: Vec<String> = units.filter(|unit| unit.ends_with(".service")).collect();
     names.sort();
@@ -82,8 +82,8 @@ fn stale_service_names(scan: &StaleScan) -> Vec<String> {
 ///
 /// # Errors
 /// Fails if `proc` cannot be listed, or if the current process's entry cannot be read.
-pub fn scan_processes(proc: &Path) -> Result<StaleScan, ScanError> {
-    let failed = |path: PathBuf| move |source| ScanError { path, source };
+pub fn scan_for_stale_processes(proc: &Path) -> Result<StaleProcessScan, ProcScanError> {
+    let failed = |path: PathBuf| move |source| ProcScanError { path, source };
     let self_dir = proc.join("self");
     let mut scanner = ProcessScanner {
         own_root: device_and_inode(&self_dir.join("root"))
@@ -97,7 +97,7 @@ pub fn scan_processes(proc: &Path) -> Result<StaleScan, ScanError> {
         maps_buffer: Vec::new(),
     };
     let own_pid = std::process::id();
-    let mut scan = StaleScan::default();
+    let mut scan = StaleProcessScan::default();
     for entry in fs::read_dir(proc).map_err(failed(proc.to_owned()))? {
         let entry = entry.map_err(failed(proc.to_owned()))?;
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
@@ -113,7 +113,7 @@ pub fn scan_processes(proc: &Path) -> Result<StaleScan, ScanError> {
             Ok(ProcessFreshness::OtherRoot) => scan.in_other_root += 1,
             Ok(ProcessFreshness::Stale(file)) => {
                 scan.inspected += 1;
-                scan.stale.push(describe_process(pid, &proc_dir, file));
+                scan.stale.push(build_stale_process(pid, &proc_dir, file));
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => scan.inaccessible += 1,
             // The process has exited during the scan.
@@ -124,12 +124,12 @@ pub fn scan_processes(proc: &Path) -> Result<StaleScan, ScanError> {
     Ok(scan)
 }
 
-fn describe_process(pid: u32, proc_dir: &Path, file: String) -> StaleProcess {
+fn build_stale_process(pid: u32, proc_dir: &Path, file: String) -> StaleProcess {
     let name = fs::read_to_string(proc_dir.join("comm")).unwrap_or_default();
     StaleProcess {
         pid,
         name: name.trim_end().to_owned(),
-        unit: cgroup::process_unit(proc_dir),
+        unit: cgroup::systemd_unit_of_process(proc_dir),
         file,
     }
 }
@@ -204,7 +204,7 @@ impl ProcessScanner {
             maps::CodeMapping::NotDeleted(mapped) => {
                 last = Some(mapped);
                 let namespace =
-                    *namespace.get_or_insert_with(|| self.safe_mount_namespace(proc_dir));
+                    *namespace.get_or_insert_with(|| self.mount_namespace_index_if_safe(proc_dir));
                 let same = namespace
                     .is_none_or(|namespace| self.is_mapping_current(proc_dir, namespace, mapped));
                 (!same).then(|| mapped.path.to_owned())
@@ -218,7 +218,7 @@ impl ProcessScanner {
     /// Returns the index of the process's mount namespace, if paths in it are safe to look up. They
     /// are not safe in a foreign user namespace, where any user can mount a file system that never
     /// responds.
-    fn safe_mount_namespace(&mut self, proc_dir: &Path) -> Option<usize> {
+    fn mount_namespace_index_if_safe(&mut self, proc_dir: &Path) -> Option<usize> {
         let namespace = fs::read_link(proc_dir.join("ns/mnt")).ok()?;
         // The scanner's own mount namespace belongs to its own user namespace, so it needs no
         // further check.
@@ -311,7 +311,8 @@ mod tests {
         );
     }
 
-    /// The scanner loses its buffer when a process exits in the middle of the scan.
+    /// Reading must work with an empty buffer, which the scanner is left with after a process exits
+    /// during the scan.
     #[test]
     fn maps_are_read_into_an_empty_buffer() {
         assert_ne!(read_proc_file(Path::new("/proc/self/maps"), &mut Vec::new()).unwrap(), 0);

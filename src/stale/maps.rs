@@ -26,11 +26,11 @@ pub(super) fn strip_deleted_suffix(path: &str) -> Option<&str> {
 
 /// Returns the executable mappings of files that may belong to a package.
 pub(super) fn parse_code_mappings(text: &str) -> impl Iterator<Item = CodeMapping<'_>> {
-    text.split('\n').filter_map(parse_line)
+    text.split('\n').filter_map(parse_proc_maps_line)
 }
 
 /// Parses a line such as `7f20-7f40 r-xp 00000000 fe:00 1234 /usr/lib/libc.so.6`.
-fn parse_line(line: &str) -> Option<CodeMapping<'_>> {
+fn parse_proc_maps_line(line: &str) -> Option<CodeMapping<'_>> {
     let (_, rest) = line.split_once(' ')?;
     if rest.as_bytes().get(2) != Some(&b'x') {
         return None;
@@ -56,7 +56,7 @@ fn parse_line(line: &str) -> Option<CodeMapping<'_>> {
 /// Returns whether `path` is a temporary file, or memory that only looks like a file (shared
 /// memory, device memory, JIT code). No package owns these, and needrestart(1) ignores them too.
 fn is_temporary_or_pseudo_file(path: &str) -> bool {
-    const IGNORED_PREFIXES: [&str; 12] = [
+    const TEMP_AND_PSEUDO_PATH_PREFIXES: [&str; 12] = [
         "/memfd:",
         "/SYSV",
         "/dev/",
@@ -73,7 +73,7 @@ fn is_temporary_or_pseudo_file(path: &str) -> bool {
     let path = strip_deleted_suffix(path).unwrap_or(path);
     let name = path.rsplit('/').next().unwrap_or_default();
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    IGNORED_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+    TEMP_AND_PSEUDO_PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         || name.starts_with("orcexec.")
         // An anonymous file created with `O_TMPFILE`.
         || name.strip_prefix('#').is_some_and(digits)
@@ -85,7 +85,7 @@ fn is_temporary_or_pseudo_file(path: &str) -> bool {
 mod tests {
     use super::*;
 
-    const SAMPLE_MAPS: &str = "\
+    const SAMPLE_PROC_MAPS: &str = "\
 55d0c0a00000-55d0c0a02000 r--p 00000000 fe:00 261                        /usr/bin/sleep
 55d0c0a02000-55d0c0a06000 r-xp 00002000 fe:00 261                        /usr/bin/sleep
 7f1a00000000-7f1a00155000 r-xp 00028000 103:0a 4660                      /usr/lib/a b/libc.so.6
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn only_executable_mappings_of_package_files_are_returned() {
-        let found: Vec<CodeMapping<'_>> = parse_code_mappings(SAMPLE_MAPS).collect();
+        let found: Vec<CodeMapping<'_>> = parse_code_mappings(SAMPLE_PROC_MAPS).collect();
         let not_deleted = |path, major, minor, inode| {
             CodeMapping::NotDeleted(MappedFile { path, major, minor, inode })
         };

@@ -18,9 +18,9 @@ use super::stat::statx_cached;
 const TICKS_PER_SECOND: u64 = 100;
 /// A script that changed this soon after the process started counts as unchanged, because both
 /// timestamps are coarse.
-const TIMESTAMP_TOLERANCE: Duration = Duration::from_secs(2);
+const SCRIPT_CHANGE_TIME_TOLERANCE: Duration = Duration::from_secs(2);
 /// Directories whose scripts do not come from packages. needrestart(1) ignores them too.
-const IGNORED_DIRS: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
+const IGNORED_SCRIPT_DIRS: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
 
 /// Returns the path of an interpreter's script if the script changed after the process started.
 ///
@@ -28,20 +28,20 @@ const IGNORED_DIRS: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
 /// comparison uses the ctime, because dpkg preserves the mtime that files have in the package.
 pub(super) fn find_changed_script(proc_dir: &Path, program: &Path) -> Option<String> {
     let options = interpreter_options(program.file_name()?.to_str()?)?;
-    let unit = cgroup::process_unit(proc_dir)?;
+    let unit = cgroup::systemd_unit_of_process(proc_dir)?;
     if !unit.ends_with(".service") || unit.starts_with("user@") {
         return None;
     }
     let line = fs::read(proc_dir.join("cmdline")).ok()?;
     let script = absolute_script_path(proc_dir, find_script_argument(&line, &options)?)?;
-    if IGNORED_DIRS.iter().any(|dir| script.starts_with(dir)) {
+    if IGNORED_SCRIPT_DIRS.iter().any(|dir| script.starts_with(dir)) {
         return None;
     }
     let inside = script.strip_prefix("/").ok()?;
     let found = statx_cached(&proc_dir.join("root").join(inside), StatxFlags::CTIME).ok()?;
-    let started = parse_start_time(&fs::read_to_string(proc_dir.join("stat")).ok()?)?;
-    let ago = clock::since_boot().checked_sub(started + TIMESTAMP_TOLERANCE)?;
-    let limit = clock::wall().checked_sub(ago).ok()?;
+    let started = parse_process_start_time(&fs::read_to_string(proc_dir.join("stat")).ok()?)?;
+    let ago = clock::time_since_boot().checked_sub(started + SCRIPT_CHANGE_TIME_TOLERANCE)?;
+    let limit = clock::wall_clock_now().checked_sub(ago).ok()?;
     (found.stx_ctime.tv_sec > limit.as_second()).then(|| script.to_string_lossy().into_owned())
 }
 
@@ -118,7 +118,7 @@ fn absolute_script_path(proc_dir: &Path, script: &[u8]) -> Option<PathBuf> {
 }
 
 /// Returns how long after the boot a process started, from field 22 of `/proc/PID/stat` (proc(5)).
-fn parse_start_time(stat: &str) -> Option<Duration> {
+fn parse_process_start_time(stat: &str) -> Option<Duration> {
     // The process name in field 2 may contain any character, but no later field contains a
     // parenthesis.
     let (_, rest) = stat.rsplit_once(')')?;
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn start_time_is_parsed_even_if_the_name_contains_parentheses() {
         let stat = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 0 0 0 0 0 0 0 20 0 1 0 123456 1 1 1";
-        assert_eq!(parse_start_time(stat), Some(Duration::from_millis(1_234_560)));
-        assert_eq!(parse_start_time("42 (x) S 1"), None);
+        assert_eq!(parse_process_start_time(stat), Some(Duration::from_millis(1_234_560)));
+        assert_eq!(parse_process_start_time("42 (x) S 1"), None);
     }
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::cluster::{ClusterManagerUnit, ClusterManagers},
 };
 
@@ -19,7 +19,7 @@ impl Systemd {
     pub async fn cluster_managers(&self) -> ClusterManagers {
         match self.cluster_manager_units().await {
             Ok(found) => ClusterManagers::detect(&found, Path::new(DRBD_MODULE_PATH).exists()),
-            Err(error) => ClusterManagers::unknown(chain(&error)),
+            Err(error) => ClusterManagers::from_detection_failure(format_error_chain(&error)),
         }
     }
 
@@ -30,11 +30,11 @@ impl Systemd {
         all.extend(self.list_unit_names(&[], &patterns).await?);
         let mut found = Vec::new();
         for name in all {
-            let properties = self.common_properties(&name).await?;
+            let properties = self.read_common_unit_properties(&name).await?;
             found.push(ClusterManagerUnit {
-                load: properties.get("LoadState"),
-                active: properties.get("ActiveState"),
-                file_state: properties.get("UnitFileState"),
+                load: properties.get_or_default("LoadState"),
+                active: properties.get_or_default("ActiveState"),
+                file_state: properties.get_or_default("UnitFileState"),
                 name,
             });
         }

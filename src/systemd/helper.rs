@@ -8,14 +8,14 @@ use zbus::Connection;
 
 use crate::oneshot::{self, OneshotError, OneshotSpec};
 
-const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+const MAX_HELPER_RESPONSE_BYTES: u64 = 1 << 20;
 /// How long to wait for end of file after the helper has exited. Its children may keep the pipe
 /// open, but its own output has been read by then.
-const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_secs(1);
+const HELPER_OUTPUT_EOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a helper returned no usable response.
 #[derive(Debug, thiserror::Error)]
-pub enum HelperError {
+pub enum UserHelperError {
     /// The helper's unit could not be run.
     #[error(transparent)]
     Run(#[from] OneshotError),
@@ -33,7 +33,7 @@ pub enum HelperError {
 
 /// The unit, user and timeout for one run of a helper.
 #[derive(Debug)]
-pub struct HelperUnit<'a> {
+pub struct UserHelperSpec<'a> {
     /// The unit name. Callers must not run two units with the same name at once.
     pub unit: &'a str,
     pub description: &'a str,
@@ -46,16 +46,16 @@ pub struct HelperUnit<'a> {
 
 /// Runs the helper as the user, with `request` on its standard input, and returns its output. The
 /// user controls that output, so it must not be trusted.
-pub async fn run_helper(
+pub async fn run_helper_as_user(
     bus: &Connection,
-    helper: &HelperUnit<'_>,
+    helper: &UserHelperSpec<'_>,
     request: &[u8],
-) -> Result<String, HelperError> {
-    let HelperUnit { unit, description, argv, uid, limit } = helper;
-    let (reader, writer) = io::pipe().map_err(OneshotError::io(unit))?;
+) -> Result<String, UserHelperError> {
+    let UserHelperSpec { unit, description, argv, uid, limit } = helper;
+    let (reader, writer) = io::pipe().map_err(OneshotError::wrap_io_error(unit))?;
     let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader));
-    let reader = reader.map_err(OneshotError::io(unit))?;
-    let reading = tokio::spawn(read_limited(reader));
+    let reader = reader.map_err(OneshotError::wrap_io_error(unit))?;
+    let reading = tokio::spawn(read_capped_helper_output(reader));
     let oneshot = OneshotSpec {
         name: unit,
         description,
@@ -64,8 +64,8 @@ pub async fn run_helper(
         limit: *limit,
         user: *uid,
     };
-    let ended = oneshot::run(bus, &oneshot, request, writer).await;
-    let invalid_response = || HelperError::InvalidResponse { unit: (*unit).to_owned() };
+    let ended = oneshot::run_oneshot_unit(bus, &oneshot, request, writer).await;
+    let invalid_response = || UserHelperError::InvalidResponse { unit: (*unit).to_owned() };
     let ended = match ended {
         Ok(ended) => ended,
         Err(error) => {
@@ -75,23 +75,23 @@ pub async fn run_helper(
     };
     if ended.result != "success" {
         reading.abort();
-        return Err(HelperError::Failed { unit: (*unit).to_owned(), result: ended.result });
+        return Err(UserHelperError::Failed { unit: (*unit).to_owned(), result: ended.result });
     }
     let abort = reading.abort_handle();
-    let Ok(Ok(Ok(response))) = timeout(OUTPUT_EOF_TIMEOUT, reading).await else {
+    let Ok(Ok(Ok(response))) = timeout(HELPER_OUTPUT_EOF_TIMEOUT, reading).await else {
         abort.abort();
         return Err(invalid_response());
     };
-    if response.len() as u64 > MAX_RESPONSE_BYTES {
+    if response.len() as u64 > MAX_HELPER_RESPONSE_BYTES {
         return Err(invalid_response());
     }
     String::from_utf8(response).map_err(|_| invalid_response())
 }
 
 /// Reads at most one byte more than the size limit. A helper that keeps writing gets a broken pipe.
-async fn read_limited(reader: pipe::Receiver) -> io::Result<Vec<u8>> {
+async fn read_capped_helper_output(reader: pipe::Receiver) -> io::Result<Vec<u8>> {
     let mut response = Vec::new();
-    reader.take(MAX_RESPONSE_BYTES + 1).read_to_end(&mut response).await?;
+    reader.take(MAX_HELPER_RESPONSE_BYTES + 1).read_to_end(&mut response).await?;
     Ok(response)
 }
 
@@ -109,8 +109,8 @@ mod tests {
             let chunk = vec![b'x'; 1 << 16];
             while writer.write_all(&chunk).is_ok() {}
         });
-        let response = read_limited(reader).await.unwrap();
-        assert_eq!(response.len() as u64, MAX_RESPONSE_BYTES + 1);
+        let response = read_capped_helper_output(reader).await.unwrap();
+        assert_eq!(response.len() as u64, MAX_HELPER_RESPONSE_BYTES + 1);
         // The writer thread stops because the pipe is closed.
         flood.join().unwrap();
     }

@@ -3,18 +3,19 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use futures_util::StreamExt;
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
 use zbus::OwnedObjectPath;
 
 use super::{
-    Systemd, SystemdError, call_error,
+    Systemd, SystemdError,
     proxies::{JobRemovedStream, ManagerProxy},
+    wrap_dbus_call_error,
 };
 
 /// The result of a systemd job that starts or restarts a unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum JobOutcome {
+pub enum UnitJobOutcome {
     /// The job succeeded. The unit is not necessarily running: its condition may have failed, or it
     /// may have exited at once.
     Done,
@@ -26,7 +27,7 @@ pub enum JobOutcome {
     TimedOut,
 }
 
-impl fmt::Display for JobOutcome {
+impl fmt::Display for UnitJobOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => f.write_str("its systemd job is done"),
@@ -43,24 +44,25 @@ type FinishedSystemdJob = (OwnedObjectPath, String);
 /// A subscription to systemd's `JobRemoved` signals. A separate task drains them, because hundreds
 /// of jobs may finish during a boot, and an unread stream would block every reply on the
 /// connection.
-struct JobWatch {
+struct FinishedJobSubscription {
     removed: mpsc::UnboundedReceiver<FinishedSystemdJob>,
     task: JoinHandle<()>,
 }
 
-impl JobWatch {
+impl FinishedJobSubscription {
     async fn subscribe(manager: &ManagerProxy<'_>) -> Result<Self, SystemdError> {
-        let stream = manager.receive_job_removed().await.map_err(call_error("watching jobs"))?;
+        let stream =
+            manager.receive_job_removed().await.map_err(wrap_dbus_call_error("watching jobs"))?;
         match manager.subscribe().await {
             Err(zbus::Error::MethodError(name, ..)) if name.ends_with(".AlreadySubscribed") => {}
-            other => other.map_err(call_error("Subscribe"))?,
+            other => other.map_err(wrap_dbus_call_error("Subscribe"))?,
         }
         let (sender, removed) = mpsc::unbounded_channel();
         Ok(Self { removed, task: tokio::spawn(forward_finished_jobs(stream, sender)) })
     }
 }
 
-impl Drop for JobWatch {
+impl Drop for FinishedJobSubscription {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -81,17 +83,17 @@ async fn forward_finished_jobs(
 impl Systemd {
     /// Starts all units at once, leaving their ordering to systemd, and waits up to `limit` in
     /// total for the jobs. Failed units are reset first, so that their start limit does not apply.
-    pub async fn start(
+    pub async fn start_units(
         &self,
         names: &[String],
         limit: Duration,
-    ) -> Result<BTreeMap<String, JobOutcome>, SystemdError> {
-        self.run_jobs(UnitJobKind::Start, names, limit).await
+    ) -> Result<BTreeMap<String, UnitJobOutcome>, SystemdError> {
+        self.run_unit_jobs(UnitJobKind::Start, names, limit).await
     }
 
     /// Clears the `failed` state and the start limit of units.
-    pub async fn reset_failed(&self, names: &[String]) -> Result<(), SystemdError> {
-        let manager = self.manager().await?;
+    pub async fn reset_failed_units(&self, names: &[String]) -> Result<(), SystemdError> {
+        let manager = self.manager_proxy().await?;
         for name in names {
             // This only fails if the unit has been unloaded, which also resets it.
             let _ = manager.reset_failed_unit(name).await;
@@ -101,23 +103,23 @@ impl Systemd {
 
     /// Restarts those of the units that are running, and waits for the jobs like
     /// [`Systemd::start`].
-    pub async fn restart(
+    pub async fn restart_running_units(
         &self,
         names: &[String],
         limit: Duration,
-    ) -> Result<BTreeMap<String, JobOutcome>, SystemdError> {
-        self.run_jobs(UnitJobKind::Restart, names, limit).await
+    ) -> Result<BTreeMap<String, UnitJobOutcome>, SystemdError> {
+        self.run_unit_jobs(UnitJobKind::Restart, names, limit).await
     }
 
-    async fn run_jobs(
+    async fn run_unit_jobs(
         &self,
         kind: UnitJobKind,
         names: &[String],
         limit: Duration,
-    ) -> Result<BTreeMap<String, JobOutcome>, SystemdError> {
+    ) -> Result<BTreeMap<String, UnitJobOutcome>, SystemdError> {
         let deadline = Instant::now() + limit;
-        let manager = self.manager().await?;
-        let watch = JobWatch::subscribe(&manager).await?;
+        let manager = self.manager_proxy().await?;
+        let watch = FinishedJobSubscription::subscribe(&manager).await?;
         let mut outcomes = BTreeMap::new();
         let mut jobs = Vec::new();
         for name in names {
@@ -130,11 +132,16 @@ impl Systemd {
             match job {
                 Ok(job) => jobs.push((job, name.clone())),
                 Err(error) => {
-                    drop(outcomes.insert(name.clone(), JobOutcome::Refused(chain(&error))));
+                    drop(
+                        outcomes.insert(
+                            name.clone(),
+                            UnitJobOutcome::Refused(format_error_chain(&error)),
+                        ),
+                    );
                 }
             }
         }
-        await_jobs(watch, jobs, deadline, &mut outcomes).await;
+        await_unit_jobs(watch, jobs, deadline, &mut outcomes).await;
         Ok(outcomes)
     }
 }
@@ -145,19 +152,20 @@ enum UnitJobKind {
     Restart,
 }
 
-async fn await_jobs(
-    mut watch: JobWatch,
+async fn await_unit_jobs(
+    mut watch: FinishedJobSubscription,
     mut jobs: Vec<(OwnedObjectPath, String)>,
     deadline: Instant,
-    outcomes: &mut BTreeMap<String, JobOutcome>,
+    outcomes: &mut BTreeMap<String, UnitJobOutcome>,
 ) {
     while !jobs.is_empty() {
         let next = tokio::time::timeout_at(deadline, watch.removed.recv()).await;
         let Ok(Some((job, result))) = next else { break };
-        let outcome = if result == "done" { JobOutcome::Done } else { JobOutcome::Failed(result) };
+        let outcome =
+            if result == "done" { UnitJobOutcome::Done } else { UnitJobOutcome::Failed(result) };
         for (_, name) in jobs.extract_if(.., |(path, _)| *path == job) {
             outcomes.insert(name, outcome.clone());
         }
     }
-    outcomes.extend(jobs.into_iter().map(|(_, name)| (name, JobOutcome::TimedOut)));
+    outcomes.extend(jobs.into_iter().map(|(_, name)| (name, UnitJobOutcome::TimedOut)));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::stop_reason::{WorkloadEvent, WorkloadEventKind},
 };
 use lockkeeper_host::command::HostCommand;
@@ -18,10 +18,10 @@ use super::{Systemd, SystemdError};
 const JOURNALCTL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `MESSAGE_ID` values of systemd's messages about units (`journalctl --catalog`).
-const UNIT_STARTED_ID: &str = "39f53479d3a045ac8e11786248231fbf";
-const UNIT_STOPPED_ID: &str = "9d1aaa27d60140bd96365438aad20286";
-const UNIT_SUCCEEDED_ID: &str = "7ad2d189f7e94e70a38c781354912448";
-const UNIT_FAILED_ID: &str = "d9b373ed55a64feb8242e02dbe79a49c";
+const UNIT_STARTED_MESSAGE_ID: &str = "39f53479d3a045ac8e11786248231fbf";
+const UNIT_STOPPED_MESSAGE_ID: &str = "9d1aaa27d60140bd96365438aad20286";
+const UNIT_SUCCEEDED_MESSAGE_ID: &str = "7ad2d189f7e94e70a38c781354912448";
+const UNIT_FAILED_MESSAGE_ID: &str = "d9b373ed55a64feb8242e02dbe79a49c";
 
 /// The fields that lockkeeper needs from an entry in `journalctl`'s JSON output.
 #[derive(Deserialize)]
@@ -40,7 +40,11 @@ impl Systemd {
     /// Returns the start, stop and failure events of `units`, oldest first, for the kernel boot
     /// with id `boot` (by default the current one). Returns no events if the journal cannot be
     /// read.
-    pub async fn unit_events(&self, boot: Option<&str>, units: &[String]) -> Vec<WorkloadEvent> {
+    pub async fn unit_journal_events(
+        &self,
+        boot: Option<&str>,
+        units: &[String],
+    ) -> Vec<WorkloadEvent> {
         if units.is_empty() {
             return Vec::new();
         }
@@ -53,8 +57,13 @@ impl Systemd {
             || "--boot".to_owned(),
             |id| format!("--boot={}", id.split('+').next().unwrap_or(id).replace('-', "")),
         );
-        let messages = [UNIT_STARTED_ID, UNIT_STOPPED_ID, UNIT_SUCCEEDED_ID, UNIT_FAILED_ID]
-            .map(|id| format!("MESSAGE_ID={id}"));
+        let messages = [
+            UNIT_STARTED_MESSAGE_ID,
+            UNIT_STOPPED_MESSAGE_ID,
+            UNIT_SUCCEEDED_MESSAGE_ID,
+            UNIT_FAILED_MESSAGE_ID,
+        ]
+        .map(|id| format!("MESSAGE_ID={id}"));
         let command = HostCommand::new("journalctl")
             .args(["--quiet", "--no-pager", "--output=json"])
             .arg(format!("--output-fields=MESSAGE_ID,JOB_TYPE,{field}"))
@@ -64,7 +73,7 @@ impl Systemd {
         match timeout(JOURNALCTL_TIMEOUT, command.output()).await {
             Ok(Ok(text)) => text.lines().filter_map(parse_unit_event).collect(),
             Ok(Err(error)) => {
-                debug!("cannot read unit events from the journal: {}", chain(&error));
+                debug!("cannot read unit events from the journal: {}", format_error_chain(&error));
                 Vec::new()
             }
             Err(_) => {
@@ -78,10 +87,11 @@ impl Systemd {
 impl Systemd {
     /// Returns the last lines that a system unit has logged since its latest start, or `None` if
     /// they cannot be read.
-    pub async fn output_since_start(&self, name: &str, lines: usize) -> Option<String> {
+    pub async fn unit_log_tail_since_start(&self, name: &str, lines: usize) -> Option<String> {
         // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
         // while the unit waits for its restart.
-        let micros: u64 = self.common_properties(name).await.ok()?.get("ConditionTimestamp");
+        let micros: u64 =
+            self.read_common_unit_properties(name).await.ok()?.get_or_default("ConditionTimestamp");
         let command = HostCommand::new("journalctl")
             .args(["--quiet", "--no-pager", "--output=cat", "--boot", "--reverse"])
             .arg(format!("--lines={lines}"))
@@ -99,9 +109,9 @@ impl Systemd {
         name: &str,
         at: Timestamp,
     ) -> Result<bool, SystemdError> {
-        let properties = self.common_properties(name).await?;
+        let properties = self.read_common_unit_properties(name).await?;
         for property in ["BindsTo", "Requires", "Requisite", "PartOf", "StopPropagatedFrom"] {
-            for other in properties.get::<Vec<String>>(property) {
+            for other in properties.get_or_default::<Vec<String>>(property) {
                 let other = self.read_unit(&other).await?;
                 let restarted =
                     other.active == "active" && other.since.is_some_and(|since| since > at);
@@ -117,11 +127,11 @@ impl Systemd {
 fn parse_unit_event(line: &str) -> Option<WorkloadEvent> {
     let UnitJournalEntry { at, message, job, unit } = serde_json::from_str(line).ok()?;
     let event = match (message.as_str(), job.as_deref()) {
-        (UNIT_STARTED_ID, _) => WorkloadEventKind::Started,
+        (UNIT_STARTED_MESSAGE_ID, _) => WorkloadEventKind::Started,
         // A restart also logs a stop message, so check the job type.
-        (UNIT_STOPPED_ID, Some("stop")) => WorkloadEventKind::Stopped,
-        (UNIT_SUCCEEDED_ID, _) => WorkloadEventKind::Completed,
-        (UNIT_FAILED_ID, _) => WorkloadEventKind::Failed,
+        (UNIT_STOPPED_MESSAGE_ID, Some("stop")) => WorkloadEventKind::Stopped,
+        (UNIT_SUCCEEDED_MESSAGE_ID, _) => WorkloadEventKind::Completed,
+        (UNIT_FAILED_MESSAGE_ID, _) => WorkloadEventKind::Failed,
         _ => return None,
     };
     let at = Timestamp::from_microsecond(at.parse().ok()?).ok()?;
@@ -136,7 +146,7 @@ mod tests {
     fn stop_request_is_distinguished_from_a_restart() {
         let line = |job: &str| {
             format!(
-                r#"{{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1766415180123456","MESSAGE_ID":"{UNIT_STOPPED_ID}","JOB_TYPE":"{job}","UNIT":"web.service"}}"#
+                r#"{{"__CURSOR":"s=1","__REALTIME_TIMESTAMP":"1766415180123456","MESSAGE_ID":"{UNIT_STOPPED_MESSAGE_ID}","JOB_TYPE":"{job}","UNIT":"web.service"}}"#
             )
         };
         let stopped = parse_unit_event(&line("stop")).unwrap();

@@ -3,7 +3,9 @@
 
 use zbus::OwnedObjectPath;
 
-use super::{Systemd, SystemdError, call_error, is_dbus_error, units::PropertyMap};
+use super::{
+    Systemd, SystemdError, is_dbus_error_named, units::DbusPropertyMap, wrap_dbus_call_error,
+};
 
 /// A user with lingering enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +17,7 @@ pub struct LingeringUser {
 impl LingeringUser {
     /// Returns the name of the system unit that runs this user's service manager.
     #[must_use]
-    pub fn manager_unit(&self) -> String {
+    pub fn service_manager_unit_name(&self) -> String {
         format!("user@{}.service", self.uid)
     }
 }
@@ -25,26 +27,31 @@ impl Systemd {
     pub async fn lingering_users(&self) -> Result<Vec<LingeringUser>, SystemdError> {
         let rows = match self.logind_proxy().await?.list_users().await {
             Err(_) if self.is_logind_absent().await => Vec::new(),
-            rows => rows.map_err(call_error("ListUsers"))?,
+            rows => rows.map_err(wrap_dbus_call_error("ListUsers"))?,
         };
         let mut found = Vec::new();
         for (uid, name, path) in rows.into_iter().filter(|(uid, ..)| *uid != 0) {
-            match self.user_properties(&path).await {
-                Ok(properties) if properties.get("Linger") => {
+            match self.logind_user_properties(&path).await {
+                Ok(properties) if properties.get_or_default("Linger") => {
                     found.push(LingeringUser { name, uid });
                 }
                 Ok(_) => {}
                 // The user's last session has ended since the list was read.
-                Err(error) if is_dbus_error(&error, "UnknownObject") => {}
-                Err(error) => return Err(call_error(format!("reading user {name}"))(error)),
+                Err(error) if is_dbus_error_named(&error, "UnknownObject") => {}
+                Err(error) => {
+                    return Err(wrap_dbus_call_error(format!("reading user {name}"))(error));
+                }
             }
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
 
-    async fn user_properties(&self, path: &OwnedObjectPath) -> zbus::Result<PropertyMap> {
+    async fn logind_user_properties(
+        &self,
+        path: &OwnedObjectPath,
+    ) -> zbus::Result<DbusPropertyMap> {
         let proxy = self.properties_proxy("org.freedesktop.login1", path).await?;
-        proxy.get_all("org.freedesktop.login1.User").await.map(PropertyMap)
+        proxy.get_all("org.freedesktop.login1.User").await.map(DbusPropertyMap)
     }
 }

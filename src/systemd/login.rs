@@ -3,20 +3,21 @@
 
 use std::fs;
 
-use lockkeeper_core::{error::chain, workloads::health::Evidence};
+use lockkeeper_core::{error::format_error_chain, workloads::health::Evidence};
 use zbus::proxy::CacheProperties;
 
 use super::{
-    Systemd, SystemdError, call_error, is_dbus_error,
+    Systemd, SystemdError, is_dbus_error_named,
     proxies::{BusDaemonProxy, InhibitorRow, LoginProxy, ManagerProxy},
+    wrap_dbus_call_error,
 };
 
 /// `SD_LOGIND_ROOT_CHECK_INHIBITORS`: honour block inhibitors even when root requests the reboot.
-const CHECK_INHIBITORS_FLAG: u64 = 1;
+const LOGIND_CHECK_INHIBITORS_FLAG: u64 = 1;
 /// `SD_LOGIND_REBOOT_VIA_KEXEC`: reboot with kexec if a kernel is loaded, and normally otherwise.
-const KEXEC_FLAG: u64 = 2;
+const LOGIND_KEXEC_FLAG: u64 = 2;
 /// `SD_LOGIND_SOFT_REBOOT` (systemd 254 and later).
-const SOFT_REBOOT_FLAG: u64 = 4;
+const LOGIND_SOFT_REBOOT_FLAG: u64 = 4;
 
 /// logind's response to a reboot request.
 #[derive(Debug)]
@@ -30,7 +31,7 @@ pub enum LogindRebootResponse {
 /// Returns the content of logind's file about a scheduled shutdown (`shutdown -r +5`), if there is
 /// one.
 #[must_use]
-pub fn scheduled_shutdown() -> Option<String> {
+pub fn read_scheduled_shutdown_file() -> Option<String> {
     std::fs::read_to_string("/run/systemd/shutdown/scheduled").ok()
 }
 
@@ -40,21 +41,21 @@ impl Systemd {
             .cache_properties(CacheProperties::No)
             .build()
             .await
-            .map_err(call_error("the connection to logind"))
+            .map_err(wrap_dbus_call_error("the connection to logind"))
     }
 
     /// Checks whether any program blocks a shutdown with an inhibitor lock. Needs no privileges.
     pub async fn check_inhibitors(&self) -> Evidence {
         match self.list_inhibitors().await {
             Ok(rows) => inhibitor_evidence(&rows),
-            Err(error) => Evidence::Unknown { why: chain(&error) },
+            Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
         }
     }
 
     async fn list_inhibitors(&self) -> Result<Vec<InhibitorRow>, SystemdError> {
         match self.logind_proxy().await?.list_inhibitors().await {
             Err(_) if self.is_logind_absent().await => Ok(Vec::new()),
-            rows => rows.map_err(call_error("ListInhibitors")),
+            rows => rows.map_err(wrap_dbus_call_error("ListInhibitors")),
         }
     }
 
@@ -72,12 +73,13 @@ impl Systemd {
 
     /// Starts `reboot.target` directly, as `systemctl reboot` does without logind.
     async fn reboot_without_logind(&self) -> Result<LogindRebootResponse, SystemdError> {
-        let manager =
-            ManagerProxy::new(&self.bus).await.map_err(call_error("the connection to systemd"))?;
+        let manager = ManagerProxy::new(&self.bus)
+            .await
+            .map_err(wrap_dbus_call_error("the connection to systemd"))?;
         let started = manager.start_unit("reboot.target", "replace-irreversibly").await;
         started
             .map(|_| LogindRebootResponse::Accepted)
-            .map_err(call_error("starting reboot.target"))
+            .map_err(wrap_dbus_call_error("starting reboot.target"))
     }
 
     /// Asks logind for a reboot. systemd before 257 lets root override every inhibitor, so this
@@ -88,21 +90,21 @@ impl Systemd {
 
     /// Asks logind for a kexec reboot into the loaded kernel.
     pub async fn reboot_by_kexec(&self) -> Result<LogindRebootResponse, SystemdError> {
-        self.request_reboot(Some(KEXEC_FLAG)).await
+        self.request_reboot(Some(LOGIND_KEXEC_FLAG)).await
     }
 
     /// Asks logind for a soft-reboot. Use it only if [`Systemd::soft_reboot_count`] shows that
     /// systemd supports them.
     pub async fn soft_reboot(&self) -> Result<LogindRebootResponse, SystemdError> {
-        self.request_reboot(Some(SOFT_REBOOT_FLAG)).await
+        self.request_reboot(Some(LOGIND_SOFT_REBOOT_FLAG)).await
     }
 
     /// Returns whether logind is preparing a reboot or shutdown. Without logind, returns whether
     /// systemd is stopping.
     pub async fn is_preparing_for_shutdown(&self) -> Result<bool, SystemdError> {
         match self.logind_proxy().await?.preparing_for_shutdown().await {
-            Err(_) if self.is_logind_absent().await => self.is_stopping().await,
-            preparing => preparing.map_err(call_error("reading PreparingForShutdown")),
+            Err(_) if self.is_logind_absent().await => self.is_system_stopping().await,
+            preparing => preparing.map_err(wrap_dbus_call_error("reading PreparingForShutdown")),
         }
     }
 
@@ -112,14 +114,15 @@ impl Systemd {
         match self.is_preparing_for_shutdown().await {
             Ok(true) => Ok(true),
             // logind is among the first services to stop, so ask systemd too.
-            preparing => Ok(self.is_stopping().await? || preparing?),
+            preparing => Ok(self.is_system_stopping().await? || preparing?),
         }
     }
 
-    async fn is_stopping(&self) -> Result<bool, SystemdError> {
+    async fn is_system_stopping(&self) -> Result<bool, SystemdError> {
         let manager = ManagerProxy::new(&self.bus).await;
-        let manager = manager.map_err(call_error("the connection to systemd"))?;
-        Ok(manager.system_state().await.map_err(call_error("reading SystemState"))? == "stopping")
+        let manager = manager.map_err(wrap_dbus_call_error("the connection to systemd"))?;
+        Ok(manager.system_state().await.map_err(wrap_dbus_call_error("reading SystemState"))?
+            == "stopping")
     }
 
     async fn request_reboot(
@@ -140,21 +143,21 @@ impl Systemd {
         let login = self.logind_proxy().await?;
         match call_logind_reboot(&login, fast_reboot_flag).await {
             Ok(()) => Ok(LogindRebootResponse::Accepted),
-            Err(error) if is_dbus_error(&error, "AccessDenied") => {
-                Ok(LogindRebootResponse::Refused(chain(&error)))
+            Err(error) if is_dbus_error_named(&error, "AccessDenied") => {
+                Ok(LogindRebootResponse::Refused(format_error_chain(&error)))
             }
             // Another request came first. If that is a shutdown, treat our request as accepted.
-            Err(error) if is_dbus_error(&error, "OperationInProgress") => {
+            Err(error) if is_dbus_error_named(&error, "OperationInProgress") => {
                 Ok(if self.is_preparing_for_shutdown().await? {
                     LogindRebootResponse::Accepted
                 } else {
-                    LogindRebootResponse::Refused(chain(&error))
+                    LogindRebootResponse::Refused(format_error_chain(&error))
                 })
             }
             Err(_) if fast_reboot_flag.is_none() && self.is_logind_absent().await => {
                 self.reboot_without_logind().await
             }
-            Err(error) => Err(call_error("Reboot")(error)),
+            Err(error) => Err(wrap_dbus_call_error("Reboot")(error)),
         }
     }
 }
@@ -166,11 +169,12 @@ async fn call_logind_reboot(
     fast_reboot_flag: Option<u64>,
 ) -> zbus::Result<()> {
     if let Some(fast_reboot_flag) = fast_reboot_flag {
-        return login.reboot_with_flags(CHECK_INHIBITORS_FLAG | fast_reboot_flag).await;
+        return login.reboot_with_flags(LOGIND_CHECK_INHIBITORS_FLAG | fast_reboot_flag).await;
     }
-    match login.reboot_with_flags(CHECK_INHIBITORS_FLAG).await {
+    match login.reboot_with_flags(LOGIND_CHECK_INHIBITORS_FLAG).await {
         Err(error)
-            if is_dbus_error(&error, "UnknownMethod") || is_dbus_error(&error, "InvalidArgs") =>
+            if is_dbus_error_named(&error, "UnknownMethod")
+                || is_dbus_error_named(&error, "InvalidArgs") =>
         {
             login.reboot(false).await
         }
@@ -193,17 +197,23 @@ fn inhibitor_evidence(rows: &[InhibitorRow]) -> Evidence {
 mod tests {
     use super::*;
 
-    fn row(what: &str, mode: &str) -> InhibitorRow {
+    fn sample_inhibitor_row(what: &str, mode: &str) -> InhibitorRow {
         (what.to_owned(), "apt".to_owned(), "installing".to_owned(), mode.to_owned(), 0, 1)
     }
 
     #[test]
     fn only_blocking_shutdown_inhibitors_count() {
-        let rows =
-            [row("sleep", "block"), row("shutdown", "delay"), row("shutdown:sleep", "block-weak")];
+        let rows = [
+            sample_inhibitor_row("sleep", "block"),
+            sample_inhibitor_row("shutdown", "delay"),
+            sample_inhibitor_row("shutdown:sleep", "block-weak"),
+        ];
         assert_eq!(inhibitor_evidence(&rows), Evidence::No);
         assert_eq!(inhibitor_evidence(&[]), Evidence::No);
         let reasons = vec!["apt inhibits shutdown: installing".to_owned()];
-        assert_eq!(inhibitor_evidence(&[row("idle:shutdown", "block")]), Evidence::Yes { reasons });
+        assert_eq!(
+            inhibitor_evidence(&[sample_inhibitor_row("idle:shutdown", "block")]),
+            Evidence::Yes { reasons }
+        );
     }
 }

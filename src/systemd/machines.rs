@@ -6,7 +6,9 @@ use std::{fs, path::Path};
 use lockkeeper_core::workloads::boot::GuestMachine;
 use zbus::{OwnedObjectPath, proxy::CacheProperties};
 
-use super::{Systemd, SystemdError, call_error, is_dbus_error, proxies::MachinesProxy};
+use super::{
+    Systemd, SystemdError, is_dbus_error_named, proxies::MachinesProxy, wrap_dbus_call_error,
+};
 
 /// This directory has a symlink for each guest that libvirt starts automatically.
 const LIBVIRT_AUTOSTART_DIR: &str = "/etc/libvirt/qemu/autostart";
@@ -18,12 +20,13 @@ const LIBVIRT_GUESTS_CONFIG_FILES: [&str; 2] =
 impl Systemd {
     /// Returns the running guests that nothing would start again after a reboot. The list is empty
     /// if machined is not available.
-    pub async fn manually_started_machines(&self) -> Result<Vec<GuestMachine>, SystemdError> {
+    pub async fn manually_started_guests(&self) -> Result<Vec<GuestMachine>, SystemdError> {
         let machined = MachinesProxy::builder(&self.bus).cache_properties(CacheProperties::No);
-        let machined = machined.build().await.map_err(call_error("the connection to machined"))?;
+        let machined =
+            machined.build().await.map_err(wrap_dbus_call_error("the connection to machined"))?;
         let rows = match machined.list_machines().await {
             Err(error) if is_machined_absent(&error) => return Ok(Vec::new()),
-            rows => rows.map_err(call_error("ListMachines"))?,
+            rows => rows.map_err(wrap_dbus_call_error("ListMachines"))?,
         };
         let mut found = Vec::new();
         for (name, class, service, path) in rows {
@@ -40,19 +43,21 @@ impl Systemd {
                 // Other container managers restart their own containers.
                 continue;
             };
-            match self.machine_unit(&path).await {
+            match self.guest_unit_name(&path).await {
                 Ok(unit) if !unit.ends_with(".service") => found.push(GuestMachine { name, why }),
                 Ok(_) => {}
                 // The machine has stopped since the list was read.
-                Err(error) if is_dbus_error(&error, "UnknownObject") => {}
-                Err(error) => return Err(call_error(format!("reading machine {name}"))(error)),
+                Err(error) if is_dbus_error_named(&error, "UnknownObject") => {}
+                Err(error) => {
+                    return Err(wrap_dbus_call_error(format!("reading machine {name}"))(error));
+                }
             }
         }
         Ok(found)
     }
 
     async fn is_started_by_libvirt(&self, machine: &str) -> Result<bool, SystemdError> {
-        if is_autostarted(Path::new(LIBVIRT_AUTOSTART_DIR), machine) {
+        if is_libvirt_guest_autostarted(Path::new(LIBVIRT_AUTOSTART_DIR), machine) {
             return Ok(true);
         }
         let mut configs =
@@ -61,7 +66,7 @@ impl Systemd {
         Ok(starts && self.read_unit(LIBVIRT_GUESTS_UNIT).await?.active == "active")
     }
 
-    async fn machine_unit(&self, path: &OwnedObjectPath) -> zbus::Result<String> {
+    async fn guest_unit_name(&self, path: &OwnedObjectPath) -> zbus::Result<String> {
         let proxy = self.properties_proxy("org.freedesktop.machine1", path).await?;
         proxy.get("org.freedesktop.machine1.Machine", "Unit").await?.try_into()
     }
@@ -70,13 +75,13 @@ impl Systemd {
 /// Returns whether the error means that machined is not installed or is masked.
 fn is_machined_absent(error: &zbus::Error) -> bool {
     let names = ["ServiceUnknown", "NameHasNoOwner", "UnitMasked", "NoSuchUnit"];
-    names.into_iter().any(|name| is_dbus_error(error, name))
+    names.into_iter().any(|name| is_dbus_error_named(error, name))
 }
 
 /// Returns whether libvirt autostarts the guest that machined calls `machine`. machined's name
 /// looks like `qemu-3-shop`: it omits characters that are invalid in host names, and may be
 /// truncated.
-fn is_autostarted(dir: &Path, machine: &str) -> bool {
+fn is_libvirt_guest_autostarted(dir: &Path, machine: &str) -> bool {
     let letters =
         |text: &str| -> String { text.chars().filter(char::is_ascii_alphanumeric).collect() };
     let name = letters(machine.splitn(3, '-').last().unwrap_or_default());
@@ -97,8 +102,8 @@ mod tests {
         for (machine, expected) in
             [("qemu-3-shopdb-1", true), ("qemu-3-shop", false), ("shop", false)]
         {
-            assert_eq!(is_autostarted(dir.path(), machine), expected, "{machine}");
+            assert_eq!(is_libvirt_guest_autostarted(dir.path(), machine), expected, "{machine}");
         }
-        assert!(!is_autostarted(&dir.path().join("none"), "qemu-3-shopdb-1"));
+        assert!(!is_libvirt_guest_autostarted(&dir.path().join("none"), "qemu-3-shopdb-1"));
     }
 }

@@ -5,36 +5,36 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Systemd, SystemdError, call_error, is_dbus_error};
+use super::{Systemd, SystemdError, is_dbus_error_named, wrap_dbus_call_error};
 
 /// How often systemd is polled while waiting for units to stop or for a re-execution to finish.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SYSTEMD_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Systemd {
     /// Makes systemd reload all unit files (`systemctl daemon-reload`).
-    pub async fn reload(&self) -> Result<(), SystemdError> {
-        self.manager().await?.reload().await.map_err(call_error("Reload"))
+    pub async fn daemon_reload(&self) -> Result<(), SystemdError> {
+        self.manager_proxy().await?.reload().await.map_err(wrap_dbus_call_error("Reload"))
     }
 
     /// Asks systemd to stop a unit, without waiting for it to stop.
-    pub async fn stop(&self, unit: &str) -> Result<(), SystemdError> {
-        let stopped = self.manager().await?.stop_unit(unit, "replace").await;
-        stopped.map(drop).map_err(call_error(format!("StopUnit {unit}")))
+    pub async fn request_unit_stop(&self, unit: &str) -> Result<(), SystemdError> {
+        let stopped = self.manager_proxy().await?.stop_unit(unit, "replace").await;
+        stopped.map(drop).map_err(wrap_dbus_call_error(format!("StopUnit {unit}")))
     }
 
     /// Stops the running units that match `pattern`, and waits until they have ended. systemd kills a unit after
     /// its `TimeoutStopSec=`.
-    pub async fn stop_matching(&self, pattern: &str) -> Result<(), SystemdError> {
+    pub async fn stop_matching_units(&self, pattern: &str) -> Result<(), SystemdError> {
         for unit in self.list_unit_names(&["activating", "active"], &[pattern]).await? {
             // A transient unit that has just ended is unknown to systemd.
-            if let Err(error) = self.stop(&unit).await
+            if let Err(error) = self.request_unit_stop(&unit).await
                 && !self.list_unit_names(&["activating", "active"], &[&unit]).await?.is_empty()
             {
                 return Err(error);
             }
         }
         while !self.list_unit_names(&["deactivating"], &[pattern]).await?.is_empty() {
-            sleep(POLL_INTERVAL).await;
+            sleep(SYSTEMD_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -43,17 +43,18 @@ impl Systemd {
     /// to respond again. systemd keeps its state, so units are not affected.
     pub async fn reexecute(&self, limit: Duration) -> Result<(), SystemdError> {
         let deadline = Instant::now() + limit;
-        match self.manager().await?.reexecute().await {
+        match self.manager_proxy().await?.reexecute().await {
             Err(error)
-                if is_dbus_error(&error, "NoReply") || is_dbus_error(&error, "Disconnected") => {}
+                if is_dbus_error_named(&error, "NoReply")
+                    || is_dbus_error_named(&error, "Disconnected") => {}
             // systemd does not reply to `Reexecute`, as its manual documents.
-            other => other.map_err(call_error("Reexecute"))?,
+            other => other.map_err(wrap_dbus_call_error("Reexecute"))?,
         }
         loop {
             match self.system_state().await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => sleep(POLL_INTERVAL).await,
+                Err(_) => sleep(SYSTEMD_POLL_INTERVAL).await,
             }
         }
     }

@@ -14,18 +14,18 @@ use zbus::{Connection, Fd, OwnedObjectPath, Variant};
 
 use super::{
     proxies::{ManagerProxy, PropertiesProxy},
-    transient::{self, TransientError},
+    transient::{self, TransientUnitError},
 };
 
 /// The time between SIGTERM and SIGKILL when the unit is stopped.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const ONESHOT_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time after the unit's timeout for systemd to stop the unit and report the result.
-const TIMEOUT_GRACE: Duration = Duration::from_secs(30);
+const ONESHOT_TIMEOUT_GRACE: Duration = Duration::from_secs(30);
 /// The syslog(3) priority for warnings.
-const LOG_WARNING: i32 = 4;
+const SYSLOG_WARNING_PRIORITY: i32 = 4;
 /// The interval between polls of the unit starts at this value, and doubles up to the maximum.
-const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const INITIAL_UNIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_UNIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A program to run in a transient one-shot unit.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ pub struct OneshotExit {
 pub enum OneshotError {
     /// systemd or the bus returned an error.
     #[error(transparent)]
-    Systemd(#[from] TransientError),
+    Systemd(#[from] TransientUnitError),
     /// The pipe for the program's output, or the memory file for its input, could not be created.
     #[error("cannot set up the input and output of {unit}")]
     Io { unit: String, source: io::Error },
@@ -73,7 +73,7 @@ pub enum OneshotError {
 
 impl OneshotError {
     /// Returns a closure that wraps an I/O error together with the unit's name.
-    pub fn io(unit: &str) -> impl FnOnce(io::Error) -> Self + '_ {
+    pub fn wrap_io_error(unit: &str) -> impl FnOnce(io::Error) -> Self + '_ {
         move |source| Self::Io { unit: unit.to_owned(), source }
     }
 }
@@ -82,44 +82,44 @@ impl OneshotError {
 ///
 /// If a unit with the same name is still running because its caller died, waits for that unit
 /// first. A unit that has ended is removed. Callers must not run the same unit name concurrently.
-pub async fn run(
+pub async fn run_oneshot_unit(
     bus: &Connection,
     oneshot: &OneshotSpec<'_>,
     input: &[u8],
     output: PipeWriter,
 ) -> std::result::Result<OneshotExit, OneshotError> {
-    let input = input_memfd(input).map_err(OneshotError::io(oneshot.name))?;
-    run_with_stdin_fd(bus, oneshot, input, output).await
+    let input = create_stdin_memfd(input).map_err(OneshotError::wrap_io_error(oneshot.name))?;
+    run_oneshot_with_stdin_fd(bus, oneshot, input, output).await
 }
 
 /// Like [`run`], but takes an open file descriptor as the standard input.
-pub(crate) async fn run_with_stdin_fd(
+pub(crate) async fn run_oneshot_with_stdin_fd(
     bus: &Connection,
     oneshot: &OneshotSpec<'_>,
     input: Option<OwnedFd>,
     output: PipeWriter,
 ) -> std::result::Result<OneshotExit, OneshotError> {
-    let unit = OneshotHandle::new(bus, oneshot.name).await?;
-    let properties = unit_properties(oneshot, input, OwnedFd::from(output));
-    let mut poller = UnitPoller::with_timeout(oneshot.limit + TIMEOUT_GRACE);
+    let unit = OneshotUnitHandle::new(bus, oneshot.name).await?;
+    let properties = oneshot_unit_properties(oneshot, input, OwnedFd::from(output));
+    let mut poller = UnitPoller::with_timeout(oneshot.limit + ONESHOT_TIMEOUT_GRACE);
     loop {
         match unit.manager.start_transient_unit(oneshot.name, "fail", &properties, &[]).await {
             Ok(_) => break,
             Err(zbus::Error::MethodError(error, ..)) if error.ends_with(".UnitExists") => {
                 unit.remove_if_ended().await?;
             }
-            Err(source) => return Err(unit.wrap_error("run")(source)),
+            Err(source) => return Err(unit.wrap_dbus_error("run")(source)),
         }
-        poller.wait(&unit).await?;
+        poller.wait_for_next_poll(&unit).await?;
     }
     // Close our copies of the pipe's write end, or the reader would never see end of file.
     drop(properties);
-    let mut poller = UnitPoller::with_timeout(oneshot.limit + TIMEOUT_GRACE);
+    let mut poller = UnitPoller::with_timeout(oneshot.limit + ONESHOT_TIMEOUT_GRACE);
     let result = loop {
-        if let Some(result) = unit.result().await? {
+        if let Some(result) = unit.exit_if_ended().await? {
             break result;
         }
-        poller.wait(&unit).await?;
+        poller.wait_for_next_poll(&unit).await?;
     };
     unit.remove().await;
     Ok(result)
@@ -127,7 +127,7 @@ pub(crate) async fn run_with_stdin_fd(
 
 /// Puts `input` into a memory file, which stays readable even if this process exits. Returns `None`
 /// for empty input.
-pub(crate) fn input_memfd(input: &[u8]) -> io::Result<Option<OwnedFd>> {
+pub(crate) fn create_stdin_memfd(input: &[u8]) -> io::Result<Option<OwnedFd>> {
     if input.is_empty() {
         return Ok(None);
     }
@@ -137,7 +137,7 @@ pub(crate) fn input_memfd(input: &[u8]) -> io::Result<Option<OwnedFd>> {
     Ok(Some(file.into()))
 }
 
-fn unit_properties<'a>(
+fn oneshot_unit_properties<'a>(
     oneshot: &OneshotSpec<'a>,
     input: Option<OwnedFd>,
     output: OwnedFd,
@@ -152,9 +152,9 @@ fn unit_properties<'a>(
         ("ExecStart", transient::exec_start_property(program, arguments)),
         ("Environment", oneshot.environment.to_vec().into()),
         ("TimeoutStartUSec", usec(oneshot.limit).into()),
-        ("TimeoutStopUSec", usec(STOP_TIMEOUT).into()),
+        ("TimeoutStopUSec", usec(ONESHOT_STOP_TIMEOUT).into()),
         // Suppress systemd's routine start and finish messages. The caller logs the outcome.
-        ("LogLevelMax", LOG_WARNING.into()),
+        ("LogLevelMax", SYSLOG_WARNING_PRIORITY.into()),
     ];
     if let Some(input) = input {
         properties.push(("StandardInputFileDescriptor", Fd::from(input).into()));
@@ -188,31 +188,31 @@ fn sandbox_properties(user: u32) -> [(&'static str, Variant<'static>); 10] {
 }
 
 /// A handle for polling and removing a transient unit.
-struct OneshotHandle<'a> {
+struct OneshotUnitHandle<'a> {
     name: &'a str,
     bus: &'a Connection,
     manager: ManagerProxy<'a>,
 }
 
-impl<'a> OneshotHandle<'a> {
+impl<'a> OneshotUnitHandle<'a> {
     async fn new(bus: &'a Connection, name: &'a str) -> std::result::Result<Self, OneshotError> {
-        Ok(Self { name, bus, manager: transient::manager_proxy(bus, "run", name).await? })
+        Ok(Self { name, bus, manager: transient::systemd_manager_proxy(bus, "run", name).await? })
     }
 
-    fn wrap_error(
+    fn wrap_dbus_error(
         &self,
         action: &'static str,
     ) -> impl FnOnce(zbus::Error) -> OneshotError + use<'a> {
         let unit = self.name;
-        move |source| transient::transient_error(action, unit, source).into()
+        move |source| transient::transient_unit_error(action, unit, source).into()
     }
 
     async fn properties_proxy(&self) -> std::result::Result<PropertiesProxy<'a>, OneshotError> {
         // `LoadUnit` returns an object path even if the unit does not exist.
         let path: OwnedObjectPath =
-            self.manager.load_unit(self.name).await.map_err(self.wrap_error("show"))?;
+            self.manager.load_unit(self.name).await.map_err(self.wrap_dbus_error("show"))?;
         let proxy = PropertiesProxy::builder(self.bus).path(path).build().await;
-        proxy.map_err(self.wrap_error("show"))
+        proxy.map_err(self.wrap_dbus_error("show"))
     }
 
     /// Returns the unit's state (`active`, `failed` or `inactive`) once it has finished, or `None`
@@ -229,12 +229,12 @@ impl<'a> OneshotHandle<'a> {
             let state: String = get("ActiveState").await?.try_into()?;
             zbus::Result::Ok((job == 0).then_some(state))
         };
-        let idle_state = read.await.map_err(self.wrap_error("show"))?;
+        let idle_state = read.await.map_err(self.wrap_dbus_error("show"))?;
         Ok(idle_state.filter(|state| matches!(&**state, "active" | "failed" | "inactive")))
     }
 
     /// Returns how the unit ended, or `None` while it is running.
-    async fn result(&self) -> std::result::Result<Option<OneshotExit>, OneshotError> {
+    async fn exit_if_ended(&self) -> std::result::Result<Option<OneshotExit>, OneshotError> {
         let proxy = self.properties_proxy().await?;
         let Some(state) = self.final_state(&proxy).await? else { return Ok(None) };
         if state == "inactive" {
@@ -249,7 +249,7 @@ impl<'a> OneshotHandle<'a> {
             let status: i32 = get("ExecMainStatus").await?.try_into()?;
             zbus::Result::Ok((result, code, status))
         };
-        let (result, code, status) = read.await.map_err(self.wrap_error("show"))?;
+        let (result, code, status) = read.await.map_err(self.wrap_dbus_error("show"))?;
         // waitid(2): 1 is CLD_EXITED, 2 CLD_KILLED, 3 CLD_DUMPED.
         let signal = matches!(code, 2 | 3).then_some(status);
         Ok(Some(OneshotExit { result, status, signal }))
@@ -279,16 +279,19 @@ struct UnitPoller {
 
 impl UnitPoller {
     fn with_timeout(limit: Duration) -> Self {
-        Self { deadline: Instant::now() + limit, interval: INITIAL_POLL_INTERVAL }
+        Self { deadline: Instant::now() + limit, interval: INITIAL_UNIT_POLL_INTERVAL }
     }
 
-    async fn wait(&mut self, unit: &OneshotHandle<'_>) -> std::result::Result<(), OneshotError> {
+    async fn wait_for_next_poll(
+        &mut self,
+        unit: &OneshotUnitHandle<'_>,
+    ) -> std::result::Result<(), OneshotError> {
         if Instant::now() >= self.deadline {
             unit.remove().await;
             return Err(OneshotError::Stuck { unit: unit.name.to_owned() });
         }
         sleep(self.interval).await;
-        self.interval = (self.interval * 2).min(MAX_POLL_INTERVAL);
+        self.interval = (self.interval * 2).min(MAX_UNIT_POLL_INTERVAL);
         Ok(())
     }
 }
@@ -310,8 +313,12 @@ mod tests {
             user: None,
         };
         let (_reader, writer) = io::pipe().unwrap();
-        let input = input_memfd(b"text").unwrap();
-        let found = transient::property_signatures(unit_properties(&oneshot, input, writer.into()));
+        let input = create_stdin_memfd(b"text").unwrap();
+        let found = transient::property_dbus_signatures(oneshot_unit_properties(
+            &oneshot,
+            input,
+            writer.into(),
+        ));
         let expected = [
             ("Description", "s"),
             ("Type", "s"),
@@ -339,7 +346,11 @@ mod tests {
             user: Some(1000),
         };
         let (_reader, writer) = io::pipe().unwrap();
-        let found = transient::property_signatures(unit_properties(&oneshot, None, writer.into()));
+        let found = transient::property_dbus_signatures(oneshot_unit_properties(
+            &oneshot,
+            None,
+            writer.into(),
+        ));
         let has = |name: &str, kind: &str| found.iter().any(|(n, k)| *n == name && k == kind);
         for (name, kind) in [
             ("User", "s"),
@@ -362,8 +373,10 @@ mod tests {
     #[test]
     fn input_memfd_is_rewound() {
         let mut text = String::new();
-        File::from(input_memfd(b"text").unwrap().unwrap()).read_to_string(&mut text).unwrap();
+        File::from(create_stdin_memfd(b"text").unwrap().unwrap())
+            .read_to_string(&mut text)
+            .unwrap();
         assert_eq!(text, "text");
-        assert!(input_memfd(b"").unwrap().is_none());
+        assert!(create_stdin_memfd(b"").unwrap().is_none());
     }
 }

@@ -19,26 +19,35 @@ use lockkeeper_core::workloads::{
 };
 use rustix::process::geteuid;
 
-const LABEL_PREFIX: &str = "lockkeeper.";
+const CONTAINER_LABEL_PREFIX: &str = "lockkeeper.";
 /// At most this many `lockkeeper.` labels of a container are parsed. Only two are valid.
-const MAX_LABELS: usize = 16;
+const MAX_PARSED_CONTAINER_LABELS: usize = 16;
 /// Length limit for the text of a health timeout.
-const MAX_TIMEOUT_TEXT_LEN: usize = 64;
+const MAX_HEALTH_TIMEOUT_TEXT_LEN: usize = 64;
 /// The unit file section that holds lockkeeper's settings.
-const UNIT_FILE_SECTION: &str = "[X-Lockkeeper]";
+const LOCKKEEPER_UNIT_FILE_SECTION: &str = "[X-Lockkeeper]";
 const MAX_UNIT_FILE_BYTES: u64 = 1 << 20;
 
 /// Parses the restore policy from a container's labels.
 #[must_use]
-pub fn from_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> RestorePolicy {
+pub fn restore_policy_from_labels<S>(
+    container: &str,
+    labels: &HashMap<String, String, S>,
+) -> RestorePolicy {
     let mut restore_policy = RestorePolicy::default();
-    let mut ours: Vec<_> = labels.iter().filter(|(key, _)| key.starts_with(LABEL_PREFIX)).collect();
+    let mut ours: Vec<_> =
+        labels.iter().filter(|(key, _)| key.starts_with(CONTAINER_LABEL_PREFIX)).collect();
     ours.sort();
-    for (key, value) in ours.into_iter().take(MAX_LABELS) {
-        match key.trim_start_matches(LABEL_PREFIX) {
+    for (key, value) in ours.into_iter().take(MAX_PARSED_CONTAINER_LABELS) {
+        match key.trim_start_matches(CONTAINER_LABEL_PREFIX) {
             "restore" => restore_policy.set_restore_mode(container, key, value),
             "health-timeout" => {
-                restore_policy.set_health_timeout(container, key, value, parse_timeout(value));
+                restore_policy.set_health_timeout(
+                    container,
+                    key,
+                    value,
+                    parse_health_timeout(value),
+                );
             }
             _ => restore_policy
                 .warnings
@@ -51,11 +60,11 @@ pub fn from_labels<S>(container: &str, labels: &HashMap<String, String, S>) -> R
 /// Parses the restore policy from a unit's files, where later files override earlier ones. A file
 /// that is writable by anyone but root is skipped with a warning.
 #[must_use]
-pub(crate) fn from_unit_files(unit: &SystemdUnit) -> RestorePolicy {
+pub(crate) fn restore_policy_from_unit_files(unit: &SystemdUnit) -> RestorePolicy {
     let mut restore_policy = RestorePolicy::default();
     for file in &unit.config_files {
         match read_trusted_unit_file(Path::new(file)) {
-            Ok(text) => apply_unit_file(&mut restore_policy, &unit.name, &text),
+            Ok(text) => merge_restore_policy_from_unit_file(&mut restore_policy, &unit.name, &text),
             // The file may have been removed since systemd loaded it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
@@ -90,14 +99,15 @@ fn read_trusted_unit_file(path: &Path) -> io::Result<String> {
 
 /// Applies the `[X-Lockkeeper]` section of one unit file to `restore_policy`. An empty value resets
 /// the setting.
-fn apply_unit_file(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
+fn merge_restore_policy_from_unit_file(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
     let mut in_section = false;
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
-            in_section = line == UNIT_FILE_SECTION;
+            in_section = line == LOCKKEEPER_UNIT_FILE_SECTION;
             continue;
         }
-        let Some((key, value)) = line.split_once('=').filter(|_| in_section && !is_comment(line))
+        let Some((key, value)) =
+            line.split_once('=').filter(|_| in_section && !is_unit_file_comment(line))
         else {
             continue;
         };
@@ -110,28 +120,28 @@ fn apply_unit_file(restore_policy: &mut RestorePolicy, unit: &str, text: &str) {
                     unit,
                     "HealthTimeout",
                     value,
-                    parse_timeout(value),
+                    parse_health_timeout(value),
                 );
             }
             (key, _) => {
                 restore_policy
                     .warnings
-                    .push(format!("{unit}: unknown key {key}= in {UNIT_FILE_SECTION}"));
+                    .push(format!("{unit}: unknown key {key}= in {LOCKKEEPER_UNIT_FILE_SECTION}"));
             }
         }
     }
 }
 
-fn is_comment(line: &str) -> bool {
+fn is_unit_file_comment(line: &str) -> bool {
     line.starts_with(['#', ';'])
 }
 
-fn parse_timeout(value: &str) -> Result<Duration, DurationError> {
+fn parse_health_timeout(value: &str) -> Result<Duration, DurationError> {
     // Reject long values first, because parse errors quote their input.
-    if value.len() > MAX_TIMEOUT_TEXT_LEN {
+    if value.len() > MAX_HEALTH_TIMEOUT_TEXT_LEN {
         Err(DurationError::TooLong)
     } else {
-        duration::parse(value)
+        duration::parse_duration(value)
     }
 }
 
@@ -143,15 +153,15 @@ mod tests {
 
     use super::*;
 
-    fn labels(list: &[(&str, &str)]) -> RestorePolicy {
+    fn policy_from_sample_labels(list: &[(&str, &str)]) -> RestorePolicy {
         let map: HashMap<_, _> =
             list.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        from_labels("container db (docker)", &map)
+        restore_policy_from_labels("container db (docker)", &map)
     }
 
     #[test]
     fn labels_are_parsed_and_a_misspelt_one_is_reported() {
-        let restore_policy = labels(&[
+        let restore_policy = policy_from_sample_labels(&[
             ("lockkeeper.restore", "best-effort"),
             ("lockkeeper.health-timeout", "1m 30s"),
             ("org.example.lockkeeper.restore", "no"),
@@ -159,7 +169,10 @@ mod tests {
         assert_eq!(restore_policy.restore, Some(RestoreMode::BestEffort));
         assert_eq!(restore_policy.health_timeout, Some(Duration::from_secs(90)));
         assert!(restore_policy.warnings.is_empty());
-        let wrong = labels(&[("lockkeeper.restor", "no"), ("lockkeeper.health-timeout", "90")]);
+        let wrong = policy_from_sample_labels(&[
+            ("lockkeeper.restor", "no"),
+            ("lockkeeper.health-timeout", "90"),
+        ]);
         assert_eq!(wrong.effective_mode(), RestoreMode::Required);
         assert_eq!(
             wrong.warnings,
@@ -177,9 +190,14 @@ mod tests {
         let long = "9".repeat(100_000);
         let mut map: HashMap<String, String> = many.into_iter().collect();
         map.insert("lockkeeper.".to_owned() + &"k".repeat(100_000), String::new());
-        assert_eq!(from_labels("container db (docker)", &map).warnings.len(), MAX_LABELS);
-        let restore_policy =
-            labels(&[("lockkeeper.health-timeout", &long), ("lockkeeper.restore", &long)]);
+        assert_eq!(
+            restore_policy_from_labels("container db (docker)", &map).warnings.len(),
+            MAX_PARSED_CONTAINER_LABELS
+        );
+        let restore_policy = policy_from_sample_labels(&[
+            ("lockkeeper.health-timeout", &long),
+            ("lockkeeper.restore", &long),
+        ]);
         assert!(
             restore_policy.warnings.len() == 2
                 && restore_policy.warnings.iter().all(|doubt| doubt.len() < 300)
@@ -189,13 +207,13 @@ mod tests {
     #[test]
     fn only_the_lockkeeper_section_is_read_and_the_last_value_wins() {
         let mut restore_policy = RestorePolicy::default();
-        apply_unit_file(
+        merge_restore_policy_from_unit_file(
             &mut restore_policy,
             "a.service",
             "[Service]\nRestore=no\n[X-Lockkeeper]\n# Restore=no\nRestore = best-effort\nHealthTimeout=2m\n",
         );
         assert_eq!(restore_policy.restore, Some(RestoreMode::BestEffort));
-        apply_unit_file(
+        merge_restore_policy_from_unit_file(
             &mut restore_policy,
             "a.service",
             "[X-Lockkeeper]\nRestore=\nHealthTimeout=\nRestart=no\n",
@@ -216,7 +234,7 @@ mod tests {
         };
         let mode = |mode| fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         mode(0o664);
-        let restore_policy = from_unit_files(&unit);
+        let restore_policy = restore_policy_from_unit_files(&unit);
         assert_eq!(restore_policy.effective_mode(), RestoreMode::Required);
         assert!(
             restore_policy.warnings[0].ends_with("it is writable by users other than root"),
@@ -224,6 +242,9 @@ mod tests {
         );
         mode(0o644);
         let owner = fs::metadata(&path).unwrap().uid();
-        assert_eq!(from_unit_files(&unit).effective_mode() == RestoreMode::No, owner == 0);
+        assert_eq!(
+            restore_policy_from_unit_files(&unit).effective_mode() == RestoreMode::No,
+            owner == 0
+        );
     }
 }

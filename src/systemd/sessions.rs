@@ -7,11 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{error::chain, workloads::health::Evidence};
+use lockkeeper_core::{error::format_error_chain, workloads::health::Evidence};
 use rustix::fs::OFlags;
 use zbus::OwnedObjectPath;
 
-use super::{Systemd, SystemdError, call_error, is_dbus_error, units::PropertyMap};
+use super::{
+    Systemd, SystemdError, is_dbus_error_named, units::DbusPropertyMap, wrap_dbus_call_error,
+};
 
 /// The login session of a human user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,43 +49,45 @@ impl LoginSession {
 
 impl Systemd {
     /// Checks whether any user is logged in. Needs no privileges.
-    pub async fn check_logged_in(&self) -> Evidence {
-        match self.sessions().await {
+    pub async fn check_logged_in_users(&self) -> Evidence {
+        match self.human_login_sessions().await {
             Ok(sessions) if sessions.is_empty() => Evidence::No,
             Ok(sessions) => {
                 Evidence::Yes { reasons: sessions.iter().map(LoginSession::describe).collect() }
             }
-            Err(error) => Evidence::Unknown { why: chain(&error) },
+            Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
         }
     }
 
     /// Returns the sessions of human users (org.freedesktop.login1(5)). Skips the sessions of
     /// greeters, user service managers and background jobs, and any that are closing.
-    pub async fn sessions(&self) -> Result<Vec<LoginSession>, SystemdError> {
+    pub async fn human_login_sessions(&self) -> Result<Vec<LoginSession>, SystemdError> {
         let rows = match self.logind_proxy().await?.list_sessions().await {
             Err(_) if self.is_logind_absent().await => Vec::new(),
-            rows => rows.map_err(call_error("ListSessions"))?,
+            rows => rows.map_err(wrap_dbus_call_error("ListSessions"))?,
         };
         let mut sessions = Vec::new();
         for (id, _, user, _, path) in rows {
             match self.session_properties(&path).await {
                 Ok(properties) => sessions.extend(parse_user_session(user, &properties)),
                 // The session has ended since the list was read.
-                Err(error) if is_dbus_error(&error, "UnknownObject") => {}
-                Err(error) => return Err(call_error(format!("reading session {id}"))(error)),
+                Err(error) if is_dbus_error_named(&error, "UnknownObject") => {}
+                Err(error) => {
+                    return Err(wrap_dbus_call_error(format!("reading session {id}"))(error));
+                }
             }
         }
         Ok(sessions)
     }
 
-    async fn session_properties(&self, path: &OwnedObjectPath) -> zbus::Result<PropertyMap> {
+    async fn session_properties(&self, path: &OwnedObjectPath) -> zbus::Result<DbusPropertyMap> {
         let proxy = self.properties_proxy("org.freedesktop.login1", path).await?;
-        proxy.get_all("org.freedesktop.login1.Session").await.map(PropertyMap)
+        proxy.get_all("org.freedesktop.login1.Session").await.map(DbusPropertyMap)
     }
 }
 
-fn parse_user_session(user: String, properties: &PropertyMap) -> Option<LoginSession> {
-    let text = |name: &str| properties.get::<String>(name);
+fn parse_user_session(user: String, properties: &DbusPropertyMap) -> Option<LoginSession> {
+    let text = |name: &str| properties.get_or_default::<String>(name);
     // The classes of human users are `user`, `user-early`, `user-incomplete` and `user-light`. A
     // session without a class might be one too.
     let class = text("Class");
@@ -114,10 +118,12 @@ mod tests {
 
     use super::*;
 
-    fn properties_with(class: &str, state: &str) -> PropertyMap {
+    fn sample_session_properties(class: &str, state: &str) -> DbusPropertyMap {
         let text = |text: &str| OwnedVariant::try_from(Variant::from(text)).unwrap();
         let pairs = [("Class", class), ("State", state), ("TTY", "pts/3"), ("RemoteHost", "")];
-        PropertyMap(pairs.into_iter().map(|(name, value)| (name.to_owned(), text(value))).collect())
+        DbusPropertyMap(
+            pairs.into_iter().map(|(name, value)| (name.to_owned(), text(value))).collect(),
+        )
     }
 
     #[test]
@@ -133,7 +139,8 @@ mod tests {
             ("lock-screen", "active", false),
             ("", "active", true),
         ] {
-            let found = parse_user_session("anna".to_owned(), &properties_with(class, state));
+            let found =
+                parse_user_session("anna".to_owned(), &sample_session_properties(class, state));
             assert_eq!(found.is_some(), counts, "{class} {state}");
         }
     }

@@ -4,13 +4,13 @@
 use lockkeeper_core::{reboot::reboot_kind, time::BootId};
 use lockkeeper_host::boot::{BootIdError, boot_id};
 
-use super::{Systemd, SystemdError, call_error};
+use super::{Systemd, SystemdError, wrap_dbus_call_error};
 
-const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
+const SYSTEMD_MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 
 /// The current boot could not be identified.
 #[derive(Debug, thiserror::Error)]
-pub enum BootError {
+pub enum CurrentBootIdError {
     /// The kernel's boot id could not be read.
     #[error(transparent)]
     Kernel(#[from] BootIdError),
@@ -22,7 +22,7 @@ pub enum BootError {
 impl Systemd {
     /// Returns an id for the current boot. Unlike the kernel's boot id, it also changes with a
     /// soft-reboot.
-    pub async fn current_boot_id(&self) -> Result<BootId, BootError> {
+    pub async fn current_boot_id(&self) -> Result<BootId, CurrentBootIdError> {
         let kernel = boot_id()?;
         Ok(reboot_kind::compose_boot_id(
             &kernel,
@@ -33,11 +33,11 @@ impl Systemd {
     /// Returns the number of soft-reboots since the kernel booted, or `None` if systemd does not
     /// count them (before version 256).
     pub async fn soft_reboot_count(&self) -> Result<Option<u64>, SystemdError> {
-        let call = || call_error("reading SoftRebootsCount");
+        let call = || wrap_dbus_call_error("reading SoftRebootsCount");
         let proxy =
             self.properties_proxy("org.freedesktop.systemd1", "/org/freedesktop/systemd1").await;
         let proxy = proxy.map_err(call())?;
-        let mut all = proxy.get_all(MANAGER_INTERFACE).await.map_err(call())?;
+        let mut all = proxy.get_all(SYSTEMD_MANAGER_INTERFACE).await.map_err(call())?;
         let count = all.remove("SoftRebootsCount").map(u32::try_from).transpose();
         Ok(count.map_err(call())?.map(u64::from))
     }

@@ -2,7 +2,7 @@
 
 use zbus::proxy::CacheProperties;
 
-use super::{Systemd, SystemdError, call_error, proxies::TimedateProxy};
+use super::{Systemd, SystemdError, proxies::TimedateProxy, wrap_dbus_call_error};
 
 impl Systemd {
     /// Returns whether the kernel considers the clock synchronised, whichever program keeps it so.
@@ -14,7 +14,7 @@ impl Systemd {
             .cache_properties(CacheProperties::No)
             .build()
             .await
-            .map_err(call_error("the connection to timedated"))?;
-        timedate.ntp_synchronized().await.map_err(call_error("reading NTPSynchronized"))
+            .map_err(wrap_dbus_call_error("the connection to timedated"))?;
+        timedate.ntp_synchronized().await.map_err(wrap_dbus_call_error("reading NTPSynchronized"))
     }
 }

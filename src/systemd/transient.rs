@@ -8,11 +8,11 @@ use zbus::{Connection, Variant};
 use super::proxies::ManagerProxy;
 
 /// The unit's stop timeout, long enough for a package transaction to finish.
-const STOP_TIMEOUT_USEC: u64 = 30 * 60 * 1_000_000;
+const TRANSIENT_UNIT_STOP_TIMEOUT_USEC: u64 = 30 * 60 * 1_000_000;
 
 /// A request to systemd about a transient unit failed.
 #[derive(Debug, thiserror::Error)]
-pub enum TransientError {
+pub enum TransientUnitError {
     /// systemd could not be reached, or returned an error.
     #[error("systemd cannot {action} {unit}")]
     Systemd {
@@ -25,7 +25,7 @@ pub enum TransientError {
 
 /// The state of a transient unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UnitState {
+pub enum TransientUnitState {
     /// systemd does not know the unit.
     Gone,
     /// The unit's main process is running, starting or stopping, or its start job is queued.
@@ -37,7 +37,7 @@ pub enum UnitState {
 
 /// The result of starting a transient unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransientStart {
+pub enum TransientUnitStartOutcome {
     /// A new unit was started.
     New,
     /// A unit with that name already exists.
@@ -52,34 +52,37 @@ pub enum TransientStart {
 ///   kernel parameters, talk to local services, and download files that their package does not
 ///   contain.
 /// - systemd unloads the unit as soon as it has ended and none of its processes is left.
-pub async fn start(
+pub async fn start_transient_service(
     bus: &Connection,
     name: &str,
     description: &str,
     program: &Path,
     arguments: &[&str],
-) -> Result<TransientStart, TransientError> {
-    let manager = manager_proxy(bus, "start", name).await?;
+) -> Result<TransientUnitStartOutcome, TransientUnitError> {
+    let manager = systemd_manager_proxy(bus, "start", name).await?;
     let program = program.to_string_lossy();
-    let properties = unit_properties(description, &program, arguments);
+    let properties = transient_unit_properties(description, &program, arguments);
     match manager.start_transient_unit(name, "fail", &properties, &[]).await {
-        Ok(_) => Ok(TransientStart::New),
+        Ok(_) => Ok(TransientUnitStartOutcome::New),
         Err(zbus::Error::MethodError(error, ..)) if error.ends_with(".UnitExists") => {
-            Ok(TransientStart::AlreadyExists)
+            Ok(TransientUnitStartOutcome::AlreadyExists)
         }
-        Err(source) => Err(transient_error("start", name, source)),
+        Err(source) => Err(transient_unit_error("start", name, source)),
     }
 }
 
 /// Returns the current state of a transient unit. A failed unit is reset, so that it can be started
 /// again.
-pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientError> {
-    let manager = manager_proxy(bus, "show", name).await?;
+pub async fn query_transient_unit_state(
+    bus: &Connection,
+    name: &str,
+) -> Result<TransientUnitState, TransientUnitError> {
+    let manager = systemd_manager_proxy(bus, "show", name).await?;
     let rows = manager.list_units_by_patterns(&[], &[name]).await;
-    let rows = rows.map_err(|source| transient_error("show", name, source))?;
-    let Some(row) = rows.first() else { return Ok(UnitState::Gone) };
-    let state = unit_state(&row.3, row.7);
-    if state == UnitState::Ended {
+    let rows = rows.map_err(|source| transient_unit_error("show", name, source))?;
+    let Some(row) = rows.first() else { return Ok(TransientUnitState::Gone) };
+    let state = classify_transient_unit_state(&row.3, row.7);
+    if state == TransientUnitState::Ended {
         // Ignore errors: the unit may not have failed, or may be gone by now.
         let _ = manager.reset_failed_unit(name).await;
     }
@@ -87,27 +90,27 @@ pub async fn state(bus: &Connection, name: &str) -> Result<UnitState, TransientE
 }
 
 /// A unit is inactive while its start job waits in systemd's queue. `job` is 0 if there is no job.
-fn unit_state(active: &str, job: u32) -> UnitState {
+fn classify_transient_unit_state(active: &str, job: u32) -> TransientUnitState {
     match (active, job) {
-        ("inactive" | "failed", 0) => UnitState::Ended,
-        _ => UnitState::Running,
+        ("inactive" | "failed", 0) => TransientUnitState::Ended,
+        _ => TransientUnitState::Running,
     }
 }
 
-pub(super) async fn manager_proxy<'a>(
+pub(super) async fn systemd_manager_proxy<'a>(
     bus: &Connection,
     action: &'static str,
     unit: &str,
-) -> Result<ManagerProxy<'a>, TransientError> {
-    ManagerProxy::new(bus).await.map_err(|source| transient_error(action, unit, source))
+) -> Result<ManagerProxy<'a>, TransientUnitError> {
+    ManagerProxy::new(bus).await.map_err(|source| transient_unit_error(action, unit, source))
 }
 
-pub(super) fn transient_error(
+pub(super) fn transient_unit_error(
     action: &'static str,
     unit: &str,
     source: zbus::Error,
-) -> TransientError {
-    TransientError::Systemd { action, unit: unit.to_owned(), source }
+) -> TransientUnitError {
+    TransientUnitError::Systemd { action, unit: unit.to_owned(), source }
 }
 
 /// Builds an `ExecStart` property. Dollar signs in arguments are doubled, because systemd would
@@ -118,7 +121,7 @@ pub(super) fn exec_start_property<'a>(program: &'a str, arguments: &[&str]) -> V
     vec![(program, argv, false)].into()
 }
 
-fn unit_properties<'a>(
+fn transient_unit_properties<'a>(
     description: &'a str,
     program: &'a str,
     arguments: &[&'a str],
@@ -128,7 +131,7 @@ fn unit_properties<'a>(
         ("Type", "oneshot".into()),
         ("ExecStart", exec_start_property(program, arguments)),
         ("KillMode", "process".into()),
-        ("TimeoutStopUSec", STOP_TIMEOUT_USEC.into()),
+        ("TimeoutStopUSec", TRANSIENT_UNIT_STOP_TIMEOUT_USEC.into()),
         // An out-of-memory kill of one process must not stop the rest of the transaction.
         ("OOMPolicy", "continue".into()),
         ("CollectMode", "inactive-or-failed".into()),
@@ -137,7 +140,7 @@ fn unit_properties<'a>(
 
 /// Returns each property's name and D-Bus type signature.
 #[cfg(test)]
-pub(super) fn property_signatures(
+pub(super) fn property_dbus_signatures(
     properties: Vec<(&'static str, Variant<'_>)>,
 ) -> Vec<(&'static str, String)> {
     let typed = |(name, value): (_, Variant<'_>)| (name, value.value_signature().to_string());
@@ -150,7 +153,7 @@ mod tests {
 
     #[test]
     fn every_property_has_the_type_systemd_expects() {
-        let found = property_signatures(unit_properties("d", "/bin/x", &["a"]));
+        let found = property_dbus_signatures(transient_unit_properties("d", "/bin/x", &["a"]));
         let expected = [
             ("Description", "s"),
             ("Type", "s"),
@@ -172,19 +175,19 @@ mod tests {
     #[test]
     fn only_an_ended_unit_may_be_started_again() {
         for (active_state, state) in [
-            ("activating", UnitState::Running),
-            ("active", UnitState::Running),
-            ("deactivating", UnitState::Running),
-            ("reloading", UnitState::Running),
-            ("inactive", UnitState::Ended),
-            ("failed", UnitState::Ended),
+            ("activating", TransientUnitState::Running),
+            ("active", TransientUnitState::Running),
+            ("deactivating", TransientUnitState::Running),
+            ("reloading", TransientUnitState::Running),
+            ("inactive", TransientUnitState::Ended),
+            ("failed", TransientUnitState::Ended),
         ] {
-            assert_eq!(unit_state(active_state, 0), state, "{active_state}");
+            assert_eq!(classify_transient_unit_state(active_state, 0), state, "{active_state}");
         }
     }
 
     #[test]
     fn a_unit_whose_start_is_queued_has_not_ended() {
-        assert_eq!(unit_state("inactive", 412), UnitState::Running);
+        assert_eq!(classify_transient_unit_state("inactive", 412), TransientUnitState::Running);
     }
 }

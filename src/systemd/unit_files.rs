@@ -4,15 +4,16 @@
 use std::{fs, path::Path};
 
 /// The unit search path, highest precedence first (systemd.unit(5)).
-const UNIT_DIRS: [&str; 4] =
+const UNIT_FILE_SEARCH_DIRS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
 /// Returns whether `unit` can get started on the system under `root`: it is not masked, and it is
 /// enabled if it has a `WantedBy=` line. Also returns `true` if the unit does not exist, because
 /// cron may run the job instead.
 #[must_use]
-pub fn may_start(root: &Path, unit: &str) -> bool {
-    let Some(text) = UNIT_DIRS.iter().find_map(|dir| read_unit_file(&root.join(dir).join(unit)))
+pub fn can_unit_get_started(root: &Path, unit: &str) -> bool {
+    let Some(text) =
+        UNIT_FILE_SEARCH_DIRS.iter().find_map(|dir| read_unit_file(&root.join(dir).join(unit)))
     else {
         return true;
     };
@@ -20,7 +21,8 @@ pub fn may_start(root: &Path, unit: &str) -> bool {
         return false;
     }
     let can_be_enabled = text.lines().any(|line| line.trim_start().starts_with("WantedBy="));
-    !can_be_enabled || UNIT_DIRS.iter().any(|dir| is_wanted(&root.join(dir), unit))
+    !can_be_enabled
+        || UNIT_FILE_SEARCH_DIRS.iter().any(|dir| has_unit_wants_link(&root.join(dir), unit))
 }
 
 /// Reads a unit file. Returns an empty string if the unit is masked by a symlink to /dev/null.
@@ -29,7 +31,7 @@ fn read_unit_file(path: &Path) -> Option<String> {
     if is_masked { Some(String::new()) } else { fs::read_to_string(path).ok() }
 }
 
-fn is_wanted(dir: &Path, unit: &str) -> bool {
+fn has_unit_wants_link(dir: &Path, unit: &str) -> bool {
     let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
     let targets = entries.map(|entry| entry.path());
     let mut wants = targets.filter(|path| path.extension().is_some_and(|end| end == "wants"));
@@ -50,22 +52,25 @@ mod tests {
             fs::create_dir_all(path(at).parent().unwrap()).unwrap();
             fs::write(path(at), text).unwrap();
         };
-        assert!(may_start(root.path(), "a.timer"), "cron may run the job instead");
+        assert!(can_unit_get_started(root.path(), "a.timer"), "cron may run the job instead");
         write("usr/lib/systemd/system/a.timer", "[Timer]\n[Install]\nWantedBy=timers.target\n");
-        assert!(!may_start(root.path(), "a.timer"), "the timer is disabled");
+        assert!(!can_unit_get_started(root.path(), "a.timer"), "the timer is disabled");
         let wants = path("etc/systemd/system/timers.target.wants");
         fs::create_dir_all(&wants).unwrap();
         symlink("/usr/lib/systemd/system/a.timer", wants.join("a.timer")).unwrap();
-        assert!(may_start(root.path(), "a.timer"));
+        assert!(can_unit_get_started(root.path(), "a.timer"));
         write("usr/lib/systemd/system/a.service", "[Service]\nExecStart=/bin/a\n");
-        assert!(may_start(root.path(), "a.service"), "other units may start a static unit");
+        assert!(
+            can_unit_get_started(root.path(), "a.service"),
+            "other units may start a static unit"
+        );
         for mask in ["etc/systemd/system/a.service", "run/systemd/system/a.service"] {
             fs::create_dir_all(path(mask).parent().unwrap()).unwrap();
             symlink("/dev/null", path(mask)).unwrap();
-            assert!(!may_start(root.path(), "a.service"), "{mask}");
+            assert!(!can_unit_get_started(root.path(), "a.service"), "{mask}");
             fs::remove_file(path(mask)).unwrap();
         }
         write("etc/systemd/system/a.service", "");
-        assert!(!may_start(root.path(), "a.service"), "an empty file masks it, too");
+        assert!(!can_unit_get_started(root.path(), "a.service"), "an empty file masks it, too");
     }
 }

@@ -9,11 +9,11 @@ use std::{
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use lockkeeper_core::{
-    baseline::observed::{Port, Transport},
-    error::chain,
-    reboot::stale::{RestartFacts, RestartObstacle},
+    baseline::observed::{Port, TransportProtocol},
+    error::format_error_chain,
+    reboot::stale::{ServiceRestartFacts, ServiceRestartObstacle},
     workloads::{
-        boot::{BootGraph, PODMAN_RESTART},
+        boot::{BootDependencyGraph, PODMAN_RESTART_UNIT},
         health::Evidence,
         record::{SystemdUnit, Units},
         restore_policy::RestorePolicy,
@@ -22,29 +22,33 @@ use lockkeeper_core::{
 };
 use zbus::{OwnedObjectPath, OwnedVariant, proxy::CacheProperties};
 
-use super::{Systemd, SystemdError, call_error, proxies::ManagerProxy};
+use super::{Systemd, SystemdError, proxies::ManagerProxy, wrap_dbus_call_error};
 use crate::restore_policies;
 
 /// The unit types that may be workloads.
 const WORKLOAD_UNIT_PATTERNS: [&str; 6] =
     ["*.service", "*.timer", "*.socket", "*.path", "*.mount", "*.target"];
 /// The D-Bus interface that all unit types implement.
-const UNIT_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
+const UNIT_DBUS_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
 /// systemd treats an empty interface name as "all interfaces of the unit".
-const ALL_INTERFACES: &str = "";
+const ALL_UNIT_DBUS_INTERFACES: &str = "";
 
 impl Systemd {
-    pub(super) async fn manager(&self) -> Result<ManagerProxy<'_>, SystemdError> {
+    pub(super) async fn manager_proxy(&self) -> Result<ManagerProxy<'_>, SystemdError> {
         ManagerProxy::builder(&self.bus)
             .cache_properties(CacheProperties::No)
             .build()
             .await
-            .map_err(call_error("the connection to systemd"))
+            .map_err(wrap_dbus_call_error("the connection to systemd"))
     }
 
     /// Returns systemd's overall state: `starting`, `running`, `degraded`, …
     pub async fn system_state(&self) -> Result<String, SystemdError> {
-        self.manager().await?.system_state().await.map_err(call_error("reading SystemState"))
+        self.manager_proxy()
+            .await?
+            .system_state()
+            .await
+            .map_err(wrap_dbus_call_error("reading SystemState"))
     }
 
     /// Returns the names of the loaded units that are in one of `states` and match one of
@@ -54,8 +58,12 @@ impl Systemd {
         states: &[&str],
         patterns: &[&str],
     ) -> Result<Vec<String>, SystemdError> {
-        let rows = self.manager().await?.list_units_by_patterns(states, patterns).await;
-        Ok(rows.map_err(call_error("ListUnitsByPatterns"))?.into_iter().map(|row| row.0).collect())
+        let rows = self.manager_proxy().await?.list_units_by_patterns(states, patterns).await;
+        Ok(rows
+            .map_err(wrap_dbus_call_error("ListUnitsByPatterns"))?
+            .into_iter()
+            .map(|row| row.0)
+            .collect())
     }
 
     /// Checks whether any unit that matches `patterns` is running, starting, reloading or stopping.
@@ -74,7 +82,7 @@ impl Systemd {
                 let sentence = |name: String| format!("{name} is running");
                 Evidence::Yes { reasons: names.into_iter().map(sentence).collect() }
             }
-            Err(error) => Evidence::Unknown { why: chain(&error) },
+            Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
         }
     }
 
@@ -84,25 +92,34 @@ impl Systemd {
         // Unit types other than targets also need properties from their own interface. A separate
         // `Get` for each would cost the bus about as much as it saves systemd, and the values would
         // be from different moments.
-        let interface =
-            if name.rsplit('.').next() == Some("target") { UNIT_INTERFACE } else { ALL_INTERFACES };
-        Ok(parse_unit(name, &self.read_properties(name, interface).await?))
+        let interface = if name.rsplit('.').next() == Some("target") {
+            UNIT_DBUS_INTERFACE
+        } else {
+            ALL_UNIT_DBUS_INTERFACES
+        };
+        Ok(unit_from_dbus_properties(name, &self.read_unit_properties(name, interface).await?))
     }
 
     /// Keeps a unit loaded until this connection closes. systemd unloads an inactive unit that
     /// nothing refers to, and then forgets which of its conditions was false.
-    pub async fn keep_loaded(&self, name: &str) -> Result<(), SystemdError> {
-        self.manager().await?.ref_unit(name).await.map_err(call_error(format!("RefUnit {name}")))
+    pub async fn keep_unit_loaded(&self, name: &str) -> Result<(), SystemdError> {
+        self.manager_proxy()
+            .await?
+            .ref_unit(name)
+            .await
+            .map_err(wrap_dbus_call_error(format!("RefUnit {name}")))
     }
 
     /// Returns the TCP and UDP ports of a socket unit.
     pub async fn socket_ports(&self, name: &str) -> Result<Vec<Port>, SystemdError> {
-        let listen: Vec<(String, String)> =
-            self.read_properties(name, ALL_INTERFACES).await?.get("Listen");
+        let listen: Vec<(String, String)> = self
+            .read_unit_properties(name, ALL_UNIT_DBUS_INTERFACES)
+            .await?
+            .get_or_default("Listen");
         let parse = |(kind, address): &(String, String)| {
             let transport = match kind.as_str() {
-                "Stream" => Transport::Tcp,
-                "Datagram" => Transport::Udp,
+                "Stream" => TransportProtocol::Tcp,
+                "Datagram" => TransportProtocol::Udp,
                 _ => return None,
             };
             // Paths and vsock addresses do not parse. An interface may follow after `%`.
@@ -114,30 +131,35 @@ impl Systemd {
 
     /// Returns the units that `name` lists in `Requires=`.
     pub async fn required_units(&self, name: &str) -> Result<Vec<String>, SystemdError> {
-        Ok(self.common_properties(name).await?.get("Requires"))
+        Ok(self.read_common_unit_properties(name).await?.get_or_default("Requires"))
     }
 
     /// Reads only the properties that all unit types share. For the others, systemd has to read a
     /// dozen kernel files.
-    pub(super) async fn common_properties(&self, name: &str) -> Result<PropertyMap, SystemdError> {
-        self.read_properties(name, UNIT_INTERFACE).await
+    pub(super) async fn read_common_unit_properties(
+        &self,
+        name: &str,
+    ) -> Result<DbusPropertyMap, SystemdError> {
+        self.read_unit_properties(name, UNIT_DBUS_INTERFACE).await
     }
 
-    async fn read_properties(
+    async fn read_unit_properties(
         &self,
         name: &str,
         interface: &str,
-    ) -> Result<PropertyMap, SystemdError> {
-        let path = self.manager().await?.load_unit(name).await;
-        let path = path.map_err(call_error(format!("LoadUnit {name}")))?;
+    ) -> Result<DbusPropertyMap, SystemdError> {
+        let path = self.manager_proxy().await?.load_unit(name).await;
+        let path = path.map_err(wrap_dbus_call_error(format!("LoadUnit {name}")))?;
         let proxy = self.properties_proxy("org.freedesktop.systemd1", path).await;
-        let proxy = proxy.map_err(call_error(format!("the path of {name}")))?;
-        let all =
-            proxy.get_all(interface).await.map_err(call_error(format!("GetAll of {name}")))?;
+        let proxy = proxy.map_err(wrap_dbus_call_error(format!("the path of {name}")))?;
+        let all = proxy
+            .get_all(interface)
+            .await
+            .map_err(wrap_dbus_call_error(format!("GetAll of {name}")))?;
         if !all.contains_key("ActiveState") {
             return Err(SystemdError::Property { unit: name.to_owned(), property: "ActiveState" });
         }
-        Ok(PropertyMap(all))
+        Ok(DbusPropertyMap(all))
     }
 
     /// Reads the current state of each unit in `names`.
@@ -156,12 +178,12 @@ impl Systemd {
         let mut units = self.read_units(&names).await?;
         units.extend(self.transitioning_units().await?);
         // A bus name only suggests that D-Bus started the service if the name is activatable.
-        let activatable = self.activatable_name_filter().await;
+        let activatable = self.dbus_activatable_predicate().await;
         for unit in units.values_mut().filter(|unit| !activatable(&unit.bus_name)) {
             unit.bus_name.clear();
         }
         for unit in units.values_mut().filter(|unit| unit.should_be_recorded()) {
-            unit.restore_policy = restore_policies::from_unit_files(unit);
+            unit.restore_policy = restore_policies::restore_policy_from_unit_files(unit);
         }
         units.extend(self.failing_units().await?);
         Ok(units)
@@ -169,7 +191,7 @@ impl Systemd {
 
     /// Returns a predicate for whether a bus name is D-Bus activatable. If the bus cannot list
     /// those names, every name counts as activatable.
-    async fn activatable_name_filter(&self) -> impl Fn(&str) -> bool + use<> {
+    async fn dbus_activatable_predicate(&self) -> impl Fn(&str) -> bool + use<> {
         let names = async {
             let bus = zbus::fdo::DBusProxy::new(&self.bus).await.ok()?;
             bus.list_activatable_names().await.ok()
@@ -187,26 +209,32 @@ impl Systemd {
 
     /// Collects the data needed to predict what the next boot will start: the workload units with
     /// their restore policies, all targets, and the guest machines that no service runs.
-    pub async fn read_boot_graph(&self) -> Result<BootGraph, SystemdError> {
+    pub async fn read_boot_graph(&self) -> Result<BootDependencyGraph, SystemdError> {
         let mut units = self.workload_units().await?;
         // While the machine is still booting, the targets that pull in other units are not active
         // yet.
         let mut targets = self.list_unit_names(&[], &["*.target"]).await?;
         targets.retain(|name| !units.contains_key(name));
         units.extend(self.read_units(&targets).await?);
-        let restart = self.read_unit(PODMAN_RESTART).await?;
+        let restart = self.read_unit(PODMAN_RESTART_UNIT).await?;
         if restart.load == "loaded" {
             units.insert(restart.name.clone(), restart);
         }
-        let default = self.common_properties("default.target").await?.get("Id");
-        // machined only runs on the system bus.
+        let default =
+            self.read_common_unit_properties("default.target").await?.get_or_default("Id");
+        // A user's service manager has no machines, because machined only runs on the system bus.
         let machines = match self.runtime_dir() {
-            None => self.manually_started_machines().await?,
+            None => self.manually_started_guests().await?,
             Some(_) => Vec::new(),
         };
-        let ready =
-            self.manager().await?.finish_timestamp().await.ok().and_then(timestamp_from_micros);
-        Ok(BootGraph {
+        let ready = self
+            .manager_proxy()
+            .await?
+            .finish_timestamp()
+            .await
+            .ok()
+            .and_then(timestamp_from_micros);
+        Ok(BootDependencyGraph {
             units,
             default_target: default,
             machines,
@@ -229,7 +257,7 @@ impl Systemd {
             self.list_unit_names(&["failed", "auto-restart", "auto-restart-queued"], &[]).await?;
         let mut units = self.read_units(&names).await?;
         for unit in units.values_mut().filter(|unit| unit.is_failing()) {
-            unit.restore_policy = restore_policies::from_unit_files(unit);
+            unit.restore_policy = restore_policies::restore_policy_from_unit_files(unit);
         }
         units.retain(|_, unit| unit.is_failing());
         Ok(units)
@@ -244,10 +272,10 @@ impl Systemd {
 
     /// Reads the properties that decide whether each unit in `names` can be restarted. Units that
     /// systemd does not know are omitted.
-    pub async fn restart_facts(
+    pub async fn restart_facts_by_unit(
         &self,
         names: &[String],
-    ) -> Result<BTreeMap<String, RestartFacts>, SystemdError> {
+    ) -> Result<BTreeMap<String, ServiceRestartFacts>, SystemdError> {
         // Send all queries at once, because sequential round trips take longer than systemd's own
         // work.
         let all = try_join_all(names.iter().map(|name| self.restart_facts_if_known(name))).await?;
@@ -259,7 +287,7 @@ impl Systemd {
     async fn restart_facts_if_known(
         &self,
         name: &str,
-    ) -> Result<Option<(String, RestartFacts)>, SystemdError> {
+    ) -> Result<Option<(String, ServiceRestartFacts)>, SystemdError> {
         match self.read_restart_facts(name).await {
             Err(SystemdError::Call { call, source: zbus::Error::MethodError(error, ..) })
                 if is_unit_specific_error(&error) =>
@@ -271,55 +299,62 @@ impl Systemd {
         }
     }
 
-    async fn read_restart_facts(&self, name: &str) -> Result<(String, RestartFacts), SystemdError> {
-        let path = self.manager().await?.load_unit(name).await;
-        let path = path.map_err(call_error(format!("LoadUnit {name}")))?;
+    async fn read_restart_facts(
+        &self,
+        name: &str,
+    ) -> Result<(String, ServiceRestartFacts), SystemdError> {
+        let path = self.manager_proxy().await?.load_unit(name).await;
+        let path = path.map_err(wrap_dbus_call_error(format!("LoadUnit {name}")))?;
         let proxy = self.properties_proxy("org.freedesktop.systemd1", path).await;
-        let proxy = proxy.map_err(call_error(format!("the path of {name}")))?;
+        let proxy = proxy.map_err(wrap_dbus_call_error(format!("the path of {name}")))?;
         // Skip the other service properties, for which systemd would read a dozen kernel files.
-        let unit = proxy.get_all(UNIT_INTERFACE).await;
-        let mut all = unit.map_err(call_error(format!("GetAll of {name}")))?;
+        let unit = proxy.get_all(UNIT_DBUS_INTERFACE).await;
+        let mut all = unit.map_err(wrap_dbus_call_error(format!("GetAll of {name}")))?;
         for property in ["Type", "StandardInput"] {
             let value = proxy.get("org.freedesktop.systemd1.Service", property).await;
             all.insert(
                 property.to_owned(),
-                value.map_err(call_error(format!("{property} of {name}")))?,
+                value.map_err(wrap_dbus_call_error(format!("{property} of {name}")))?,
             );
         }
-        Ok((name.to_owned(), parse_restart_facts(&PropertyMap(all))))
+        Ok((name.to_owned(), parse_restart_facts(&DbusPropertyMap(all))))
     }
 
     /// Returns how often systemd has automatically restarted each running service. Omits services
     /// that were never restarted, and those that health verification ignores.
-    pub async fn restart_counts(&self) -> Result<RestartCounts, SystemdError> {
+    pub async fn auto_restart_counts(&self) -> Result<RestartCounts, SystemdError> {
         let states = ["active", "reloading", "refreshing"];
-        let rows = self.manager().await?.list_units_by_patterns(&states, &["*.service"]).await;
-        let rows = rows.map_err(call_error("ListUnitsByPatterns"))?;
+        let rows =
+            self.manager_proxy().await?.list_units_by_patterns(&states, &["*.service"]).await;
+        let rows = rows.map_err(wrap_dbus_call_error("ListUnitsByPatterns"))?;
         // Read only `NRestarts` at first. Reading all properties of a service makes systemd read a
         // dozen kernel files.
-        let all =
-            try_join_all(rows.into_iter().map(|row| self.name_if_restarted(row.0, row.6))).await?;
+        let all = try_join_all(
+            rows.into_iter().map(|row| self.unit_name_if_auto_restarted(row.0, row.6)),
+        )
+        .await?;
         let names: Vec<String> = all.into_iter().flatten().collect();
         let mut units = self.read_units(&names).await?;
         units.retain(|_, unit| {
-            unit.is_workload() && restore_policies::from_unit_files(unit).is_required()
+            unit.is_workload()
+                && restore_policies::restore_policy_from_unit_files(unit).is_required()
         });
         Ok(units.into_iter().map(|(name, unit)| (name, unit.restarts)).collect())
     }
 
     /// Returns `name` if systemd has restarted that service, and `None` if it has not or the
     /// service is gone.
-    async fn name_if_restarted(
+    async fn unit_name_if_auto_restarted(
         &self,
         name: String,
         path: OwnedObjectPath,
     ) -> Result<Option<String>, SystemdError> {
         let proxy = self.properties_proxy("org.freedesktop.systemd1", path).await;
-        let proxy = proxy.map_err(call_error(format!("the path of {name}")))?;
+        let proxy = proxy.map_err(wrap_dbus_call_error(format!("the path of {name}")))?;
         match proxy.get("org.freedesktop.systemd1.Service", "NRestarts").await {
             Ok(count) => Ok((u32::try_from(count).unwrap_or_default() > 0).then_some(name)),
             Err(zbus::Error::MethodError(error, ..)) if is_unit_specific_error(&error) => Ok(None),
-            Err(error) => Err(call_error(format!("NRestarts of {name}"))(error)),
+            Err(error) => Err(wrap_dbus_call_error(format!("NRestarts of {name}"))(error)),
         }
     }
 }
@@ -354,11 +389,11 @@ fn format_unmet_conditions(rows: &[ConditionRow]) -> Vec<String> {
 }
 
 /// A snapshot of all properties of one D-Bus object.
-pub(super) struct PropertyMap(pub(super) HashMap<String, OwnedVariant>);
+pub(super) struct DbusPropertyMap(pub(super) HashMap<String, OwnedVariant>);
 
-impl PropertyMap {
+impl DbusPropertyMap {
     /// Returns the property, or the type's default value if the object does not have it.
-    pub(super) fn get<T>(&self, property: &str) -> T
+    pub(super) fn get_or_default<T>(&self, property: &str) -> T
     where
         T: TryFrom<OwnedVariant> + Default,
     {
@@ -367,23 +402,25 @@ impl PropertyMap {
     }
 
     /// Returns the argument lists of all commands in the given `Exec…` properties.
-    fn commands(&self, properties: &[&str]) -> Vec<Vec<String>> {
-        let all = properties.iter().flat_map(|property| self.get::<Vec<ExecCommandRow>>(property));
+    fn exec_command_lines(&self, properties: &[&str]) -> Vec<Vec<String>> {
+        let all = properties
+            .iter()
+            .flat_map(|property| self.get_or_default::<Vec<ExecCommandRow>>(property));
         all.map(|command| command.1).collect()
     }
 
     /// Returns when the unit entered its current state or, if it is activating, when it began to
     /// start.
-    fn state_since(&self) -> Option<Timestamp> {
-        let starting = self.get::<String>("ActiveState") == "activating";
+    fn unit_state_entered_at(&self) -> Option<Timestamp> {
+        let starting = self.get_or_default::<String>("ActiveState") == "activating";
         let change = if starting { "InactiveExitTimestamp" } else { "StateChangeTimestamp" };
-        timestamp_from_micros(self.get(change))
+        timestamp_from_micros(self.get_or_default(change))
     }
 
     /// Returns whether the unit is an fstab mount with `nofail`. systemd makes every other fstab
     /// mount a requirement of a `*-fs.target`.
     fn is_nofail_mount(&self, name: &str, fragment: &str) -> bool {
-        let required = self.get::<Vec<String>>("RequiredBy");
+        let required = self.get_or_default::<Vec<String>>("RequiredBy");
         name.rsplit('.').next() == Some("mount")
             && fragment.starts_with("/run/systemd/generator")
             && !required.iter().any(|by| by.ends_with("-fs.target"))
@@ -393,12 +430,14 @@ impl PropertyMap {
     fn unmet_conditions(&self) -> Vec<String> {
         [("ConditionResult", "Conditions"), ("AssertResult", "Asserts")]
             .into_iter()
-            .filter(|(result, _)| !self.get::<bool>(result))
-            .flat_map(|(_, list)| format_unmet_conditions(&self.get::<Vec<ConditionRow>>(list)))
+            .filter(|(result, _)| !self.get_or_default::<bool>(result))
+            .flat_map(|(_, list)| {
+                format_unmet_conditions(&self.get_or_default::<Vec<ConditionRow>>(list))
+            })
             .collect()
     }
 
-    fn has_job(&self) -> bool {
+    fn has_pending_unit_job(&self) -> bool {
         let job = self.0.get("Job").and_then(|value| value.try_clone().ok());
         job.and_then(|job| <(u32, OwnedObjectPath)>::try_from(job).ok())
             .is_some_and(|(id, _)| id != 0)
@@ -411,71 +450,72 @@ fn timestamp_from_micros(micros: u64) -> Option<Timestamp> {
     Timestamp::from_microsecond(micros).ok()
 }
 
-fn parse_restart_facts(properties: &PropertyMap) -> RestartFacts {
-    let refuses = properties.get("RefuseManualStop") || properties.get("RefuseManualStart");
-    let connection = properties.get::<String>("StandardInput") == "socket";
-    let obstacle = match (properties.get("Transient"), connection, refuses) {
-        (true, ..) => Some(RestartObstacle::Transient),
-        (_, true, _) => Some(RestartObstacle::PerConnection),
-        (_, _, true) => Some(RestartObstacle::RefusesManualRestart),
+fn parse_restart_facts(properties: &DbusPropertyMap) -> ServiceRestartFacts {
+    let refuses = properties.get_or_default("RefuseManualStop")
+        || properties.get_or_default("RefuseManualStart");
+    let connection = properties.get_or_default::<String>("StandardInput") == "socket";
+    let obstacle = match (properties.get_or_default("Transient"), connection, refuses) {
+        (true, ..) => Some(ServiceRestartObstacle::Transient),
+        (_, true, _) => Some(ServiceRestartObstacle::PerConnection),
+        (_, _, true) => Some(ServiceRestartObstacle::RefusesManualRestart),
         _ => None,
     };
-    RestartFacts {
-        load_state: properties.get("LoadState"),
-        service_type: properties.get("Type"),
+    ServiceRestartFacts {
+        load_state: properties.get_or_default("LoadState"),
+        service_type: properties.get_or_default("Type"),
         obstacle,
-        outdated: properties.get("NeedDaemonReload"),
+        outdated: properties.get_or_default("NeedDaemonReload"),
     }
 }
 
-fn parse_unit(name: &str, properties: &PropertyMap) -> SystemdUnit {
-    let source: String = properties.get("SourcePath");
-    let fragment: String = properties.get("FragmentPath");
+fn unit_from_dbus_properties(name: &str, properties: &DbusPropertyMap) -> SystemdUnit {
+    let source: String = properties.get_or_default("SourcePath");
+    let fragment: String = properties.get_or_default("FragmentPath");
     // Use `SourcePath` only for services: for a mount it is /etc/fstab, or /proc/self/mountinfo if
     // mounted manually.
     let generated = name.ends_with(".service") && !source.is_empty();
     let mut wanted_by = Vec::new();
     for property in ["WantedBy", "RequiredBy", "BoundBy", "UpheldBy"] {
-        wanted_by.extend(properties.get::<Vec<String>>(property));
+        wanted_by.extend(properties.get_or_default::<Vec<String>>(property));
     }
     let mut needs = Vec::new();
     for property in ["Requires", "Requisite", "BindsTo", "PartOf"] {
-        needs.extend(properties.get::<Vec<String>>(property));
+        needs.extend(properties.get_or_default::<Vec<String>>(property));
     }
     let mut settings = vec![fragment.clone()];
-    settings.extend(properties.get::<Vec<String>>("DropInPaths"));
+    settings.extend(properties.get_or_default::<Vec<String>>("DropInPaths"));
     settings.retain(|path| !path.is_empty());
     SystemdUnit {
         name: name.to_owned(),
-        load: properties.get("LoadState"),
-        active: properties.get("ActiveState"),
-        sub: properties.get("SubState"),
-        result: properties.get("Result"),
-        service_type: properties.get("Type"),
-        bus_name: properties.get("BusName"),
-        transient: properties.get("Transient"),
+        load: properties.get_or_default("LoadState"),
+        active: properties.get_or_default("ActiveState"),
+        sub: properties.get_or_default("SubState"),
+        result: properties.get_or_default("Result"),
+        service_type: properties.get_or_default("Type"),
+        bus_name: properties.get_or_default("BusName"),
+        transient: properties.get_or_default("Transient"),
         wanted_by,
-        triggered_by: properties.get("TriggeredBy"),
+        triggered_by: properties.get_or_default("TriggeredBy"),
         requires: needs,
         file: if generated { source } else { fragment.clone() },
-        file_state: properties.get("UnitFileState"),
+        file_state: properties.get_or_default("UnitFileState"),
         config_files: settings,
         restore_policy: RestorePolicy::default(),
-        exec_start: properties.commands(&["ExecStart"]),
-        exec_start_pre: properties.commands(&["ExecCondition", "ExecStartPre"]),
-        exec_stop: properties.commands(&["ExecStop", "ExecStopPost"]),
+        exec_start: properties.exec_command_lines(&["ExecStart"]),
+        exec_start_pre: properties.exec_command_lines(&["ExecCondition", "ExecStartPre"]),
+        exec_stop: properties.exec_command_lines(&["ExecStop", "ExecStopPost"]),
         working_directory: properties
-            .get::<String>("WorkingDirectory")
+            .get_or_default::<String>("WorkingDirectory")
             .trim_start_matches('!')
             .to_owned(),
-        has_job: properties.has_job(),
-        restarts: properties.get("NRestarts"),
+        has_job: properties.has_pending_unit_job(),
+        restarts: properties.get_or_default("NRestarts"),
         nofail: properties.is_nofail_mount(name, &fragment),
-        stop_when_unneeded: properties.get("StopWhenUnneeded"),
-        since: properties.state_since(),
-        stopped_at: timestamp_from_micros(properties.get("InactiveEnterTimestamp")),
+        stop_when_unneeded: properties.get_or_default("StopWhenUnneeded"),
+        since: properties.unit_state_entered_at(),
+        stopped_at: timestamp_from_micros(properties.get_or_default("InactiveEnterTimestamp")),
         unmet_conditions: properties.unmet_conditions(),
-        main_pid: properties.get("MainPID"),
+        main_pid: properties.get_or_default("MainPID"),
     }
 }
 

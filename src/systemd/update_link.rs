@@ -10,11 +10,11 @@ use std::{
 
 /// The paths where systemd looks for the symlink, relative to the root. Only versions newer than
 /// Debian 12's check `/etc`.
-const LINK_PATHS: [&str; 2] = ["system-update", "etc/system-update"];
+const SYSTEM_UPDATE_LINK_PATHS: [&str; 2] = ["system-update", "etc/system-update"];
 
 /// Which program has scheduled an offline update for the next boot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum UpdateLinkOwner {
+pub enum SystemUpdateLinkOwner {
     /// There is no symlink, so the next boot is a normal one.
     Absent,
     /// lockkeeper has scheduled an offline update.
@@ -28,14 +28,19 @@ pub enum UpdateLinkOwner {
 
 /// Returns which program has scheduled an offline update for the system under `root`. A symlink to
 /// `update_dir` is lockkeeper's.
-pub fn find_owner(root: &Path, update_dir: &Path) -> io::Result<UpdateLinkOwner> {
-    let mut owner = UpdateLinkOwner::Absent;
-    for path in LINK_PATHS.map(|path| root.join(path)) {
-        match read_target(&path)? {
+pub fn find_system_update_link_owner(
+    root: &Path,
+    update_dir: &Path,
+) -> io::Result<SystemUpdateLinkOwner> {
+    let mut owner = SystemUpdateLinkOwner::Absent;
+    for path in SYSTEM_UPDATE_LINK_PATHS.map(|path| root.join(path)) {
+        match read_link_target_or_self(&path)? {
             None => {}
-            Some(target) if target == update_dir => owner = UpdateLinkOwner::Lockkeeper,
+            Some(target) if target == update_dir => owner = SystemUpdateLinkOwner::Lockkeeper,
             Some(target) => {
-                return Ok(UpdateLinkOwner::OtherProgram { target: target.display().to_string() });
+                return Ok(SystemUpdateLinkOwner::OtherProgram {
+                    target: target.display().to_string(),
+                });
             }
         }
     }
@@ -43,7 +48,7 @@ pub fn find_owner(root: &Path, update_dir: &Path) -> io::Result<UpdateLinkOwner>
 }
 
 /// Returns the target of the symlink at `path`, or `path` itself if it exists but is not a symlink.
-fn read_target(path: &Path) -> io::Result<Option<PathBuf>> {
+fn read_link_target_or_self(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::read_link(path) {
         Ok(target) => Ok(Some(target)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -54,11 +59,13 @@ fn read_target(path: &Path) -> io::Result<Option<PathBuf>> {
 
 /// Creates the symlink durably, so that the next boot installs lockkeeper's update. Fails if
 /// another program has already scheduled one.
-pub fn create(root: &Path, update_dir: &Path) -> io::Result<()> {
-    match find_owner(root, update_dir)? {
-        UpdateLinkOwner::Lockkeeper => {}
-        UpdateLinkOwner::Absent => symlink(update_dir, root.join(LINK_PATHS[0]))?,
-        UpdateLinkOwner::OtherProgram { target } => {
+pub fn create_system_update_link(root: &Path, update_dir: &Path) -> io::Result<()> {
+    match find_system_update_link_owner(root, update_dir)? {
+        SystemUpdateLinkOwner::Lockkeeper => {}
+        SystemUpdateLinkOwner::Absent => {
+            symlink(update_dir, root.join(SYSTEM_UPDATE_LINK_PATHS[0]))?
+        }
+        SystemUpdateLinkOwner::OtherProgram { target } => {
             return Err(io::Error::other(format!(
                 "another program has already scheduled an offline update: {target}"
             )));
@@ -69,9 +76,9 @@ pub fn create(root: &Path, update_dir: &Path) -> io::Result<()> {
 
 /// Removes lockkeeper's symlink durably, so that the next boot is a normal one. Another program's
 /// symlink is left alone.
-pub fn remove(root: &Path, update_dir: &Path) -> io::Result<()> {
-    for path in LINK_PATHS.map(|path| root.join(path)) {
-        if read_target(&path)?.is_some_and(|target| target == update_dir) {
+pub fn remove_system_update_link(root: &Path, update_dir: &Path) -> io::Result<()> {
+    for path in SYSTEM_UPDATE_LINK_PATHS.map(|path| root.join(path)) {
+        if read_link_target_or_self(&path)?.is_some_and(|target| target == update_dir) {
             fs::remove_file(&path)?;
             File::open(path.parent().unwrap_or(root))?.sync_all()?;
         }
@@ -87,36 +94,50 @@ mod tests {
     fn creating_and_removing_the_link_are_idempotent() {
         let root = tempfile::tempdir().unwrap();
         let update_dir = Path::new("/var/lib/lockkeeper-executor");
-        assert_eq!(find_owner(root.path(), update_dir).unwrap(), UpdateLinkOwner::Absent);
+        assert_eq!(
+            find_system_update_link_owner(root.path(), update_dir).unwrap(),
+            SystemUpdateLinkOwner::Absent
+        );
         for _ in 0..2 {
-            create(root.path(), update_dir).unwrap();
-            assert_eq!(find_owner(root.path(), update_dir).unwrap(), UpdateLinkOwner::Lockkeeper);
+            create_system_update_link(root.path(), update_dir).unwrap();
+            assert_eq!(
+                find_system_update_link_owner(root.path(), update_dir).unwrap(),
+                SystemUpdateLinkOwner::Lockkeeper
+            );
         }
         for _ in 0..2 {
-            remove(root.path(), update_dir).unwrap();
-            assert_eq!(find_owner(root.path(), update_dir).unwrap(), UpdateLinkOwner::Absent);
+            remove_system_update_link(root.path(), update_dir).unwrap();
+            assert_eq!(
+                find_system_update_link_owner(root.path(), update_dir).unwrap(),
+                SystemUpdateLinkOwner::Absent
+            );
         }
     }
 
     #[test]
     fn link_of_another_program_is_neither_replaced_nor_removed() {
         let update_dir = Path::new("/var/lib/lockkeeper-executor");
-        for link_path in LINK_PATHS {
+        for link_path in SYSTEM_UPDATE_LINK_PATHS {
             let root = tempfile::tempdir().unwrap();
             fs::create_dir(root.path().join("etc")).unwrap();
             symlink("/var/lib/PackageKit", root.path().join(link_path)).unwrap();
-            let others = UpdateLinkOwner::OtherProgram { target: "/var/lib/PackageKit".to_owned() };
-            assert_eq!(find_owner(root.path(), update_dir).unwrap(), others);
-            create(root.path(), update_dir).unwrap_err();
-            remove(root.path(), update_dir).unwrap();
-            assert_eq!(find_owner(root.path(), update_dir).unwrap(), others, "{link_path}");
+            let others =
+                SystemUpdateLinkOwner::OtherProgram { target: "/var/lib/PackageKit".to_owned() };
+            assert_eq!(find_system_update_link_owner(root.path(), update_dir).unwrap(), others);
+            create_system_update_link(root.path(), update_dir).unwrap_err();
+            remove_system_update_link(root.path(), update_dir).unwrap();
+            assert_eq!(
+                find_system_update_link_owner(root.path(), update_dir).unwrap(),
+                others,
+                "{link_path}"
+            );
         }
         // systemd treats any file with that name like the symlink.
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("system-update"), "").unwrap();
         assert!(matches!(
-            find_owner(root.path(), update_dir).unwrap(),
-            UpdateLinkOwner::OtherProgram { .. }
+            find_system_update_link_owner(root.path(), update_dir).unwrap(),
+            SystemUpdateLinkOwner::OtherProgram { .. }
         ));
     }
 }

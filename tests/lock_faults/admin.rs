@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use lockkeeper_core::lock::{change::AdminOp, semaphore::Halt};
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_core::lock::{change::SemaphoreAdminOp, semaphore::GroupHalt};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use support::trace::Intent;
 use tokio::time::sleep;
 
@@ -47,7 +47,7 @@ impl Admin {
                     self.halt(&group, None).await?;
                     sleep(lasts).await;
                     let intent = Intent::Resume { group: group.clone() };
-                    self.apply_change(&group, intent, AdminOp::Resume).await?;
+                    self.apply_change(&group, intent, SemaphoreAdminOp::Resume).await?;
                 }
                 AdminAction::TimedHalt => self.halt(&group, Some(1)).await?,
                 AdminAction::Unlock(agent) => self.unlock(&group, agent_name(agent)).await?,
@@ -64,37 +64,37 @@ impl Admin {
 
     pub async fn set_max(&mut self, group: &str, max: u32) -> Result<(), String> {
         let intent = Intent::SetMax { group: group.to_owned(), max };
-        self.apply_change(group, intent, AdminOp::SetMax(max)).await
+        self.apply_change(group, intent, SemaphoreAdminOp::SetMax(max)).await
     }
 
     async fn halt(&mut self, group: &str, for_secs: Option<u64>) -> Result<(), String> {
         let halt = test_halt(for_secs.is_some());
         let intent = Intent::Halt { group: group.to_owned() };
-        self.apply_change(group, intent, AdminOp::Halt { halt, for_secs }).await
+        self.apply_change(group, intent, SemaphoreAdminOp::Halt { halt, for_secs }).await
     }
 
     async fn lock(&mut self, group: &str) -> Result<(), String> {
         let intent = Intent::Lock { group: group.to_owned(), node: MANUAL_NODE_ID.to_owned() };
-        self.apply_change(group, intent, AdminOp::Lock(claim(MANUAL_NODE_ID, ""))).await
+        self.apply_change(group, intent, SemaphoreAdminOp::Lock(claim(MANUAL_NODE_ID, ""))).await
     }
 
     async fn unlock(&mut self, group: &str, node: String) -> Result<(), String> {
         let intent = Intent::Unlock { group: group.to_owned(), node: node.clone() };
-        self.apply_change(group, intent, AdminOp::Unlock(node)).await
+        self.apply_change(group, intent, SemaphoreAdminOp::Unlock(node)).await
     }
 
     async fn apply_change(
         &mut self,
         group: &str,
         intent: Intent,
-        op: AdminOp,
+        op: SemaphoreAdminOp,
     ) -> Result<(), String> {
         self.scribe.declare(&intent).await;
         let change = admin_change(op);
         let request = || async {
-            match self.store.apply_change(group, &change).await {
+            match self.store.apply_semaphore_change(group, &change).await {
                 // A refusal (group full, halted, or already locked) is a valid outcome.
-                Ok(_) | Err(StoreError::Refused(_)) => Ok(()),
+                Ok(_) | Err(LockStoreError::Refused(_)) => Ok(()),
                 Err(error) => Err(error),
             }
         };
@@ -108,7 +108,7 @@ impl Admin {
     async fn act_as_clone(&self, agent: usize) -> Result<(), String> {
         let (node, zero) = (agent_name(agent), Duration::ZERO);
         let groups = &self.scene.plan.agents[agent].groups;
-        let release = || self.store.release(groups, &node, "clone", zero);
+        let release = || self.store.release_slots(groups, &node, "clone", zero);
         retry_while_unreachable("a clone releases", release).await?;
         let left = retry_while_unreachable("a clone leaves", || {
             self.store.leave_queues(groups, &node, "clone")
@@ -132,8 +132,8 @@ fn action_label(action: &AdminAction) -> &'static str {
     }
 }
 
-fn test_halt(is_timed: bool) -> Halt {
-    Halt {
+fn test_halt(is_timed: bool) -> GroupHalt {
+    GroupHalt {
         reason: "web.service does not start".to_owned(),
         by: "admin".to_owned(),
         since: Timestamp::UNIX_EPOCH,

@@ -4,12 +4,12 @@
 use std::{future::Future, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    semaphore::Holder,
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::LockSlotHolder,
 };
 use lockkeeper_lock::{
-    FencingToken, SlotStore, StoreError,
-    etcd::{EtcdAccess, EtcdStore},
+    FencingToken, LockStoreError, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
     claims,
@@ -33,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Creates a lock store without cached state, like that of a freshly started agent.
 pub fn new_store(endpoints: &[String], prefix: &str) -> SlotStore {
-    let store = EtcdStore::new(&EtcdAccess::insecure(endpoints, CALL_TIMEOUT), prefix);
+    let store = EtcdStore::new(&EtcdConnectionSettings::insecure(endpoints, CALL_TIMEOUT), prefix);
     SlotStore::Etcd(store.with_ticket_ttl(TICKET_TTL))
 }
 
@@ -45,24 +45,24 @@ pub fn agent_nonce(agent: usize) -> String {
     format!("nonce-{}", agent_name(agent))
 }
 
-pub fn claim(node: &str, nonce: &str) -> Holder {
-    Holder { nonce: nonce.to_owned(), ..claims::holder(node) }
+pub fn claim(node: &str, nonce: &str) -> LockSlotHolder {
+    LockSlotHolder { nonce: nonce.to_owned(), ..claims::holder(node) }
 }
 
-pub fn admin_change(op: AdminOp) -> SemaphoreChange {
+pub fn admin_change(op: SemaphoreAdminOp) -> SemaphoreChange {
     SemaphoreChange { op, by: "an admin".to_owned(), reason: "because".to_owned() }
 }
 
 /// Repeats `request` while the store is unreachable. Any other error is returned, prefixed with
 /// `context`.
-pub async fn retry_while_unreachable<T, F: Future<Output = Result<T, StoreError>>>(
+pub async fn retry_while_unreachable<T, F: Future<Output = Result<T, LockStoreError>>>(
     context: &str,
     request: impl Fn() -> F,
 ) -> Result<T, String> {
     loop {
         match request().await {
             Ok(answer) => return Ok(answer),
-            Err(StoreError::Unreachable { .. }) => sleep(RETRY_DELAY).await,
+            Err(LockStoreError::Unreachable { .. }) => sleep(RETRY_DELAY).await,
             Err(other) => return Err(format!("{context}: {other}")),
         }
     }
@@ -221,7 +221,10 @@ impl Agent {
         loop {
             let store = self.store();
             let moment = kill.as_ref().map(|(moment, _)| *moment);
-            match self.run_until_killed(moment, store.acquire(&self.groups, &claim, |_| {})).await {
+            match self
+                .run_until_killed(moment, store.acquire_slots(&self.groups, &claim, |_| {}))
+                .await
+            {
                 Some(Ok(token)) => return Ok(Some(token)),
                 Some(Err(error)) => return Err(format!("{} acquires: {error}", self.name)),
                 None => {}
@@ -270,7 +273,7 @@ impl Agent {
             .await
             {
                 Some(Ok(token)) => break token,
-                Some(Err(StoreError::Unreachable { .. })) => sleep(RETRY_DELAY).await,
+                Some(Err(LockStoreError::Unreachable { .. })) => sleep(RETRY_DELAY).await,
                 Some(Err(error)) => return Err(format!("{} leaves: {error}", self.name)),
                 None => self.scene.tally.count("agent killed while it left"),
             }
@@ -288,15 +291,16 @@ impl Agent {
         let mut scribe = IntentLog::new(&self.scene.client, &self.scene.prefix, &admin);
         let store = new_store(&self.scene.endpoints, &self.scene.prefix);
         loop {
-            let views = retry_while_unreachable("view", || store.view(&self.groups)).await?;
+            let views = retry_while_unreachable("view", || store.view_groups(&self.groups)).await?;
             let held = views.iter().filter(|(_, view)| view.slots.holder(&self.name).is_some());
             let held: Vec<_> = held.map(|(group, _)| group).collect();
             for &group in &held {
                 let node = self.name.clone();
                 let intent = Intent::Unlock { group: group.clone(), node: node.clone() };
                 scribe.declare(&intent).await;
-                let unlock = admin_change(AdminOp::Unlock(node));
-                retry_while_unreachable("unlock", || store.apply_change(group, &unlock)).await?;
+                let unlock = admin_change(SemaphoreAdminOp::Unlock(node));
+                retry_while_unreachable("unlock", || store.apply_semaphore_change(group, &unlock))
+                    .await?;
                 scribe.declare(&Intent::Rest).await;
             }
             let waits = views.values().flat_map(|v| &v.queue).any(|t| t.node == self.name);
@@ -328,10 +332,10 @@ impl Agent {
         let mut killed = turn.release_killed;
         loop {
             let store = self.store();
-            let release = store.release(&self.groups, &self.name, &self.nonce, turn.settle);
+            let release = store.release_slots(&self.groups, &self.name, &self.nonce, turn.settle);
             match drop_after_polls(release, killed.take()).await {
                 Some(Ok(())) => break,
-                Some(Err(StoreError::Unreachable { .. })) => sleep(RETRY_DELAY).await,
+                Some(Err(LockStoreError::Unreachable { .. })) => sleep(RETRY_DELAY).await,
                 Some(Err(error)) => return Err(format!("{} releases: {error}", self.name)),
                 None => self.scene.tally.count("agent killed while it released"),
             }

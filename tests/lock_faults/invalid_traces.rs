@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use lockkeeper_core::lock::semaphore::{GroupSemaphore, Halt, Ticket};
+use lockkeeper_core::lock::semaphore::{GroupHalt, GroupSemaphore, LockQueueTicket};
 use support::trace::{
     Change, CheckedTrace, Intent, Trace, TraceAssumptions, Violation, check, intent_key,
 };
@@ -61,7 +61,7 @@ impl TraceBuilder {
     }
 
     fn put_ticket(&mut self, group: &str, node: &str, lease: i64) {
-        let ticket = Ticket::from_claim(&claim(node, node));
+        let ticket = LockQueueTicket::from_claim(&claim(node, node));
         self.put(
             &format!("groups/{group}/queue/{node}"),
             serde_json::to_vec(&ticket).unwrap(),
@@ -111,9 +111,9 @@ impl TraceBuilder {
     }
 }
 
-fn halt() -> Halt {
+fn halt() -> GroupHalt {
     let (reason, by) = ("x".to_owned(), "y".to_owned());
-    Halt { reason, by, since: Timestamp::UNIX_EPOCH, release: None, expires: None }
+    GroupHalt { reason, by, since: Timestamp::UNIX_EPOCH, release: None, expires: None }
 }
 
 const STRICT: TraceAssumptions =

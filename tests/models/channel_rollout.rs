@@ -9,7 +9,7 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_core::channel::{
-    choose::{ChannelNode, choose_release},
+    choose::{ChannelNodeFacts, choose_release},
     listing::{ChannelListing, ReleaseOffer},
     rollout::Rollout,
 };
@@ -48,7 +48,7 @@ fn listing_with_one_day_ramp(version: Version) -> ChannelListing {
 fn simulate_adoption_times(listing: &ChannelListing, random: &mut Random) -> BTreeMap<usize, u64> {
     let mut taken = BTreeMap::new();
     for number in 0..NODES {
-        let node = ChannelNode {
+        let node = ChannelNodeFacts {
             id: format!("{:032x}", number * 7919),
             partial: None,
             current: Some(Version::new(1, 0, 0)),
@@ -64,7 +64,7 @@ fn simulate_adoption_times(listing: &ChannelListing, random: &mut Random) -> BTr
                 break;
             }
             let poll = now + Duration::from_secs(40 * MINUTE + random.below(10 * MINUTE));
-            now = choice.next_change(now).map_or(poll, |turn| turn.min(poll));
+            now = choice.next_rollout_arrival(now).map_or(poll, |turn| turn.min(poll));
             assert!(
                 now < rollout_start() + Duration::from_secs(2 * DAY),
                 "node {number} never gets the release"

@@ -18,15 +18,15 @@ use std::{collections::BTreeSet, time::Duration};
 use lockkeeper_core::{
     cycle::{
         event::Event,
-        explain::explain,
+        explain::explain_agent_state,
         invariants::every_wait_has_a_reason,
         policy::Policy,
-        resume::resume,
-        state::{LockStoreSnapshot, Phase, PhaseTask, State},
+        resume::resume_from_stored_state,
+        state::{LockStoreSnapshot, Phase, PhaseEffectStatus, State},
         step::{Step, next_wakeup, step},
     },
     time::{BootId, Now},
-    window::Schedule,
+    window::MaintenanceSchedule,
 };
 use proptest::{
     collection::vec,
@@ -86,9 +86,13 @@ fn checked_step(state: &State, policy: &Policy, now: Now, event: Event) -> Step 
 /// Calls `resume` and asserts that it is deterministic, and that an immediate second restart keeps
 /// the phase, unless it fails the cycle.
 fn checked_resume(state: State, boot: &BootId, policy: &Policy, now: Now) -> Step {
-    let first = resume(state.clone(), boot, policy, now);
-    assert_eq!(first, resume(state, boot, policy, now), "resume must be deterministic");
-    let again = resume(first.state.clone(), boot, policy, now);
+    let first = resume_from_stored_state(state.clone(), boot, policy, now);
+    assert_eq!(
+        first,
+        resume_from_stored_state(state, boot, policy, now),
+        "resume must be deterministic"
+    );
+    let again = resume_from_stored_state(first.state.clone(), boot, policy, now);
     let has_failed = matches!(again.state.phase, Phase::Failed { halted: false, .. });
     let (second_phase, first_phase) = (again.state.phase.name(), first.state.phase.name());
     assert!(
@@ -112,7 +116,7 @@ fn check_state(step: &Step, policy: &Policy, now: Now) -> Result<(), String> {
             "the next wake-up is not in the future, so the agent would spin: {file}"
         ));
     }
-    let explanation = explain(state, policy, now);
+    let explanation = explain_agent_state(state, policy, now);
     let mut verdicts = explanation.also.iter().chain([&explanation.verdict]);
     verdicts.try_for_each(every_wait_has_a_reason).map_err(|broken| broken.to_string())
 }
@@ -126,7 +130,7 @@ fn world_config(simulation: &Simulation, rules: Implementation) -> WorldConfig {
         // Every second node installs updates during a boot.
         let nightly = Policy { at_boot: n % 2 == 1, ..policy(&node_name(n)) };
         let off = Policy { may_act: false, ..nightly.clone() };
-        let always = Policy { schedule: Schedule::default(), ..nightly.clone() };
+        let always = Policy { schedule: MaintenanceSchedule::default(), ..nightly.clone() };
         [nightly, off, always]
     };
     let releases: Vec<SimulatedRelease> = (1..)
@@ -403,14 +407,14 @@ fn simulations_detect_mutant_agents() {
                 boot.0.clear();
             }
             state.boot_id.0.clear();
-            resume(state, boot, policy, now)
+            resume_from_stored_state(state, boot, policy, now)
         },
         ..checked_implementation()
     };
     let never_retries = Implementation {
         step: |state, policy, now, event| {
             let mut result = step(state, policy, now, event);
-            if let PhaseTask::Later { at, .. } = &mut result.state.task {
+            if let PhaseEffectStatus::Later { at, .. } = &mut result.state.task {
                 *at = at.plus(Duration::from_secs(1_000_000_000));
             }
             result

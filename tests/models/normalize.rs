@@ -7,10 +7,10 @@ use std::rc::Rc;
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        state::{Job, Phase, PhaseTask, PreparationTask, State},
+        state::{Job, Phase, PhaseEffectStatus, PreparationTask, State},
         verdict::{Verdict, VerdictCode},
     },
-    lock::semaphore::Halt,
+    lock::semaphore::GroupHalt,
     time::{BootId, MonotonicTime, Now},
 };
 use support::builders::{self, NIGHT, is_preparation};
@@ -31,9 +31,9 @@ const STALE_EFFECT: EffectId = EffectId(3);
 const NEXT_EFFECT: u64 = 4;
 
 /// Returns the fixed halt that stands for every halt in a normalized world.
-pub fn canonical_halt() -> Halt {
+pub fn canonical_halt() -> GroupHalt {
     let (reason, by) = ("failed".to_owned(), "somebody".to_owned());
-    Halt { reason, by, since: builders::wall(NIGHT), release: None, expires: None }
+    GroupHalt { reason, by, since: builders::wall(NIGHT), release: None, expires: None }
 }
 
 fn start_time() -> Now {
@@ -43,8 +43,8 @@ fn start_time() -> Now {
 /// Normalizes a node's in-flight effects and its new state `next`, after a step at `now`.
 pub fn normalize_node(node: &mut Node, next: &mut State, checks_enabled: bool, now: MonotonicTime) {
     let phase_id = match next.task {
-        PhaseTask::Running { id, .. } => Some(id),
-        PhaseTask::Due | PhaseTask::Later { .. } => None,
+        PhaseEffectStatus::Running { id, .. } => Some(id),
+        PhaseEffectStatus::Due | PhaseEffectStatus::Later { .. } => None,
     };
     for flight in &mut node.agent.in_flight {
         let (normalized_id, awaited) = if is_preparation(&flight.effect) {
@@ -122,15 +122,15 @@ pub fn normalize_state(
     }
 }
 
-fn normalize_task(task: &mut PhaseTask, now: MonotonicTime) {
+fn normalize_task(task: &mut PhaseEffectStatus, now: MonotonicTime) {
     match task {
-        PhaseTask::Due => {}
-        PhaseTask::Running { id, tries, since } => {
+        PhaseEffectStatus::Due => {}
+        PhaseEffectStatus::Running { id, tries, since } => {
             *since = None;
             *id = PHASE_EFFECT;
             *tries = (*tries).min(MAX_COUNTED_TRIES);
         }
-        PhaseTask::Later { at, error, since, tries } => {
+        PhaseEffectStatus::Later { at, error, since, tries } => {
             *tries = (*tries).min(MAX_COUNTED_TRIES);
             *at = normalize_deadline(*at, now);
             *since = start_time().wall;
@@ -210,6 +210,6 @@ pub fn normalize_boot_numbers(node: &mut Node) {
 /// Forgets which effects a crashed agent was running, because it issues them again when it
 /// restarts.
 pub fn normalize_after_crash(state: &mut State) {
-    state.task = PhaseTask::Due;
+    state.task = PhaseEffectStatus::Due;
     state.preparation.task = PreparationTask::Idle;
 }

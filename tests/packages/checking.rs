@@ -1,23 +1,24 @@
 //! Runs the executor's update check with test settings, for the apt and dnf tests.
 
-use lockkeeper_api::executor::CheckReport;
+use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::{PackageSettings, Settings};
-use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_core::packages::choice::AllowedOrigins;
 use lockkeeper_executor::{UpdateSettings, packages};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::PackageError;
 
 /// Checks for updates with the default settings, but accepts packages from all origins.
-pub async fn check(layout: &Layout) -> Result<CheckReport, PackageError> {
+pub async fn check(layout: &SystemPathLayout) -> Result<UpdateCheckReport, PackageError> {
     check_with(layout, |_| {}).await
 }
 
 /// Like [`check`], but lets `change` adjust the package settings first.
 pub async fn check_with(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     change: impl FnOnce(&mut PackageSettings),
-) -> Result<CheckReport, PackageError> {
-    let mut packages = PackageSettings { origins: Origins::All, ..Settings::default().packages };
+) -> Result<UpdateCheckReport, PackageError> {
+    let mut packages =
+        PackageSettings { origins: AllowedOrigins::All, ..Settings::default().packages };
     change(&mut packages);
     let rules = UpdateSettings {
         packages,
@@ -27,5 +28,5 @@ pub async fn check_with(
         channel: None,
         download: Settings::default().download,
     };
-    packages::check::check(layout, &rules, None, None).await
+    packages::check::check_for_package_updates(layout, &rules, None, None).await
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use lockkeeper_core::reboot::stale::StaleProcess;
-use lockkeeper_stale::scan_processes;
+use lockkeeper_stale::scan_for_stale_processes;
 use tempfile::TempDir;
 
 const LIBRARY_SOURCE: &str = "int answer(void) { return 42; }\n";
@@ -75,7 +75,7 @@ fn start_daemon(command: &mut Command) -> ChildGuard {
 /// Returns the PID and the stale file of each process in `running` that a scan reports. Other stale
 /// processes on the host are ignored.
 fn scan_for_stale(running: &[&ChildGuard]) -> Vec<(u32, PathBuf)> {
-    let scan = scan_processes(Path::new("/proc")).unwrap();
+    let scan = scan_for_stale_processes(Path::new("/proc")).unwrap();
     assert!(scan.inspected > 1, "{scan:?}");
     let is_test_process = |process: &StaleProcess| running.iter().any(|r| r.0.id() == process.pid);
     let found = scan.stale.into_iter().filter(is_test_process);
@@ -131,12 +131,12 @@ fn chrooted_processes_are_counted_but_not_reported_as_stale() {
     let inside = start_daemon(Command::new("chroot").arg(programs.path("root")).arg("/daemon"));
     programs.replace_file("root/daemon");
     assert_eq!(scan_for_stale(&[&inside]), []);
-    assert!(scan_processes(Path::new("/proc")).unwrap().in_other_root > 0);
+    assert!(scan_for_stale_processes(Path::new("/proc")).unwrap().in_other_root > 0);
 }
 
 #[test]
 fn scanning_an_empty_proc_directory_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    let error = scan_processes(dir.path()).unwrap_err();
+    let error = scan_for_stale_processes(dir.path()).unwrap_err();
     assert!(error.to_string().starts_with("cannot read "), "{error}");
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use clap::{Args, FromArgMatches};
-use lockkeeper_api::{AGENT_NAME, EXECUTOR_NAME};
+use lockkeeper_api::{AGENT_BUS_NAME, EXECUTOR_BUS_NAME};
 use lockkeeper_config::hub;
 use lockkeeper_rebootctl::config::{self as config_command, ConfigArgs};
 
@@ -229,8 +229,8 @@ fn agent_apparmor_profile_parses() {
 #[test]
 fn executor_is_started_by_dbus_activation() {
     let (activation, unit) = (read_shipped(DBUS_ACTIVATION_FILE), read_shipped(EXECUTOR_UNIT));
-    assert_eq!(unit_values(&activation, "Name"), [EXECUTOR_NAME]);
-    assert_eq!(unit_values(&unit, "BusName"), [EXECUTOR_NAME]);
+    assert_eq!(unit_values(&activation, "Name"), [EXECUTOR_BUS_NAME]);
+    assert_eq!(unit_values(&unit, "BusName"), [EXECUTOR_BUS_NAME]);
     let service = shipped_path(EXECUTOR_UNIT).file_name().unwrap().to_str().unwrap().to_owned();
     assert_eq!(unit_values(&activation, "SystemdService"), [service]);
     assert!(
@@ -272,9 +272,12 @@ fn dbus_policy_is_valid_and_covers_only_lockkeeper_names() {
             .map(|rest| rest.split('"').next().unwrap().to_owned())
             .collect()
     };
-    assert_eq!(names(" own"), [AGENT_NAME, EXECUTOR_NAME]);
+    assert_eq!(names(" own"), [AGENT_BUS_NAME, EXECUTOR_BUS_NAME]);
     for destination in names("send_destination") {
-        assert!([AGENT_NAME, EXECUTOR_NAME].contains(&destination.as_str()), "{destination}");
+        assert!(
+            [AGENT_BUS_NAME, EXECUTOR_BUS_NAME].contains(&destination.as_str()),
+            "{destination}"
+        );
     }
 }
 
@@ -354,7 +357,8 @@ fn needrestart_skips_lockkeeper_units_and_excluded_services() {
     let args = command.get_matches_from(["show", "--json"]);
     let args = ConfigArgs::from_arg_matches(&args).unwrap();
     let mut config_json = Vec::new();
-    config_command::run(&args, root.path(), &mut config_json, &mut Vec::new()).unwrap();
+    config_command::run_config_command(&args, root.path(), &mut config_json, &mut Vec::new())
+        .unwrap();
     let units = [
         "lockkeeperd.service",
         "lockkeeper-executor.service",
@@ -380,9 +384,9 @@ fn hub_default_paths_match_its_unit_and_package() {
     let state = unit_values(&unit, "StateDirectory")[0];
     let built_in = hub::HubSettings::default().embedded_path;
     assert_eq!(built_in.parent(), Some(Path::new("/var/lib").join(state).as_path()));
-    assert!(hub::CONFIG_PATH.ends_with("/lockkeeper-hub/hub.toml"));
+    assert!(hub::HUB_CONFIG_PATH.ends_with("/lockkeeper-hub/hub.toml"));
     let postinst = include_str!("../../debian/lockkeeper-hub.postinst");
-    assert!(postinst.contains(&format!("config={}\n", hub::CONFIG_PATH)));
+    assert!(postinst.contains(&format!("config={}\n", hub::HUB_CONFIG_PATH)));
     assert!(shipped_path("hub/usr/share/lockkeeper-hub/hub.toml").exists());
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_agent::alerts::check_firing;
+use lockkeeper_agent::alerts::check_firing_alerts;
 use lockkeeper_config::settings::AlertSettings;
 use lockkeeper_core::workloads::health::Evidence;
 use lockkeeper_host::clock;
@@ -79,15 +79,15 @@ impl Drop for Prometheus {
 /// Waits until Prometheus has evaluated its rules, and returns the sorted descriptions of the
 /// firing alerts.
 async fn wait_for_firing_alerts(alerts: &AlertSettings) -> Vec<String> {
-    let deadline = clock::since_boot() + Duration::from_secs(60);
+    let deadline = clock::time_since_boot() + Duration::from_secs(60);
     loop {
-        let evidence = check_firing(alerts).await;
+        let evidence = check_firing_alerts(alerts).await;
         match evidence {
             Evidence::Yes { mut reasons } if reasons.len() > 1 || !alerts.ignore.is_empty() => {
                 reasons.sort();
                 return reasons;
             }
-            _ => assert!(clock::since_boot() < deadline, "{evidence:?}"),
+            _ => assert!(clock::time_since_boot() < deadline, "{evidence:?}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -100,7 +100,7 @@ async fn firing_alerts_are_reported_unless_ignored() {
     assert_eq!(all, ["alert DiskFull is firing (db-1)", "alert Watchdog is firing"]);
     let without_watchdog = wait_for_firing_alerts(&server.alert_settings(&["Watch*"])).await;
     assert_eq!(without_watchdog, ["alert DiskFull is firing (db-1)"]);
-    let none = check_firing(&server.alert_settings(&["Watchdog", "DiskFull"])).await;
+    let none = check_firing_alerts(&server.alert_settings(&["Watchdog", "DiskFull"])).await;
     assert_eq!(none, Evidence::No);
 }
 
@@ -111,11 +111,11 @@ async fn a_stopped_server_or_a_wrong_url_yields_unknown() {
     let wrong_url =
         AlertSettings { url: format!("{}/graph", server.url), ..server.alert_settings(&[]) };
     assert!(
-        matches!(check_firing(&wrong_url).await, Evidence::Unknown { .. }),
+        matches!(check_firing_alerts(&wrong_url).await, Evidence::Unknown { .. }),
         "the URL is not the Prometheus API"
     );
     server.child.kill().unwrap();
     server.child.wait().unwrap();
-    let gone = check_firing(&server.alert_settings(&[])).await;
+    let gone = check_firing_alerts(&server.alert_settings(&[])).await;
     assert!(matches!(&gone, Evidence::Unknown { why } if why.contains(&server.url)), "{gone:?}");
 }

@@ -14,7 +14,7 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use lockkeeper_lock::etcd::EtcdAccess;
+use lockkeeper_lock::etcd::EtcdConnectionSettings;
 use support::etcd::{AccessOptions, CLIENT_PORT, Cluster};
 use tempfile::TempDir;
 use tokio::{
@@ -106,11 +106,11 @@ impl RestrictedEtcd {
     }
 
     /// Returns the connection settings of the etcd user `agent`.
-    pub fn access(&self) -> EtcdAccess {
-        EtcdAccess {
+    pub fn access(&self) -> EtcdConnectionSettings {
+        EtcdConnectionSettings {
             user: Some("agent".to_owned()),
             password_file: Some(self.password_file()),
-            ..EtcdAccess::insecure(&self.cluster.endpoints(), Duration::from_secs(5))
+            ..EtcdConnectionSettings::insecure(&self.cluster.endpoints(), Duration::from_secs(5))
         }
     }
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_lock::etcd::EtcdAccess;
+use lockkeeper_lock::etcd::EtcdConnectionSettings;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -132,10 +132,10 @@ impl TlsEtcd {
     }
 
     /// Returns connection settings with all the credentials that the cluster requires.
-    pub fn access(&self) -> EtcdAccess {
-        let mut access = EtcdAccess {
+    pub fn access(&self) -> EtcdConnectionSettings {
+        let mut access = EtcdConnectionSettings {
             ca_file: Some(self.ca.cert_file()),
-            ..EtcdAccess::insecure(&self.cluster.endpoints(), Duration::from_secs(5))
+            ..EtcdConnectionSettings::insecure(&self.cluster.endpoints(), Duration::from_secs(5))
         };
         if self.auth.certificate {
             // The common name is not an etcd user, so only the password can authenticate the
@@ -193,8 +193,11 @@ impl TlsEtcd {
 }
 
 /// Returns `access` with its client certificate replaced.
-pub fn with_certificates(access: EtcdAccess, certificates: &Certificates) -> EtcdAccess {
-    EtcdAccess {
+pub fn with_certificates(
+    access: EtcdConnectionSettings,
+    certificates: &Certificates,
+) -> EtcdConnectionSettings {
+    EtcdConnectionSettings {
         cert_file: Some(certificates.cert.clone()),
         key_file: Some(certificates.key.clone()),
         ..access
@@ -202,8 +205,12 @@ pub fn with_certificates(access: EtcdAccess, certificates: &Certificates) -> Etc
 }
 
 /// Returns `access` with its user and password file replaced.
-pub fn with_user(access: EtcdAccess, user: &str, password_file: &Path) -> EtcdAccess {
-    EtcdAccess {
+pub fn with_user(
+    access: EtcdConnectionSettings,
+    user: &str,
+    password_file: &Path,
+) -> EtcdConnectionSettings {
+    EtcdConnectionSettings {
         user: Some(user.to_owned()),
         password_file: Some(password_file.to_owned()),
         ..access

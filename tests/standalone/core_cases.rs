@@ -12,16 +12,16 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
-        blocker::{Blocker, BlockerKind},
+        blocker::{BlockerProbeResult, CycleBlockerKind},
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event, RecheckHint},
-        explain::explain,
+        explain::explain_agent_state,
         gate,
         invariants::attempts_are_bounded,
         policy::Policy,
-        resume::resume,
+        resume::resume_from_stored_state,
         state::{
-            CycleOutcome, DeniedPlan, FailureCause, HoldOff, Job, Phase, PhaseTask,
+            CycleOutcome, CycleStartDelay, DeniedPlan, FailureCause, Job, Phase, PhaseEffectStatus,
             PreparationTask, RebootRequest, State,
         },
         step::{next_wakeup, step},
@@ -40,7 +40,7 @@ use support::builders::{
 fn expired_hold_off_does_not_cause_a_wakeup_loop() {
     let mut state = idle_state(now(NIGHT, 1000));
     let why = Verdict::new(VerdictCode::Inhibited, "shutdown is inhibited");
-    state.hold_off = Some(HoldOff { until: MonotonicTime(5000), why });
+    state.hold_off = Some(CycleStartDelay { until: MonotonicTime(5000), why });
     assert_eq!(next_wakeup(&state, now(NIGHT, 1000)), MonotonicTime(5000));
     assert_eq!(next_wakeup(&state, now(NIGHT, 5000)), MonotonicTime(65_000));
 }
@@ -56,7 +56,8 @@ fn applying_state(orders: u32) -> State {
 fn agent_restarts_reattach_to_the_apply_without_exceeding_the_attempt_limit() {
     let mut state = applying_state(1);
     for _ in 0..20 {
-        let step = resume(state.clone(), &boot(1), &policy("web-1"), now(NIGHT, 1000));
+        let step =
+            resume_from_stored_state(state.clone(), &boot(1), &policy("web-1"), now(NIGHT, 1000));
         assert_eq!(effect_names(&step), ["apply"]);
         assert_eq!(attempts_are_bounded(&step.state), Ok(()));
         state = step.state;
@@ -67,10 +68,10 @@ fn agent_restarts_reattach_to_the_apply_without_exceeding_the_attempt_limit() {
 fn apply_interrupted_by_ten_reboots_fails_and_halts_the_group() {
     let mut state = applying_state(1);
     for n in 2..=10 {
-        state = resume(state, &boot(n), &policy("web-1"), now(NIGHT, 1000)).state;
+        state = resume_from_stored_state(state, &boot(n), &policy("web-1"), now(NIGHT, 1000)).state;
         assert_eq!(state.phase.name(), "applying");
     }
-    let step = resume(state, &boot(11), &policy("web-1"), now(NIGHT, 1000));
+    let step = resume_from_stored_state(state, &boot(11), &policy("web-1"), now(NIGHT, 1000));
     assert_eq!((step.state.phase.name(), effect_names(&step)), ("failed", vec!["halt"]));
     assert!(step.state.denied.contains_key(&plan(0).id));
 }
@@ -79,7 +80,7 @@ fn apply_interrupted_by_ten_reboots_fails_and_halts_the_group() {
 fn apply_fails_after_repeated_unexpected_outcomes() {
     let mut state = applying_state(1);
     for n in 0..30 {
-        let PhaseTask::Running { id, .. } = state.task else { break };
+        let PhaseEffectStatus::Running { id, .. } = state.task else { break };
         let at = now(NIGHT, 100_000 * n);
         let later = now(NIGHT, 100_000 * n + 90_000);
         state = step(&state, &policy("web-1"), at, done(id, EffectOutcome::Drained)).state;
@@ -122,7 +123,12 @@ fn admin_reboot_is_retried_after_logind_refuses_it() {
 
 #[test]
 fn admin_reboot_request_is_cleared_by_the_reboot() {
-    let step = resume(admin_reboot_state(1), &boot(2), &policy("web-1"), now(NIGHT, 1000));
+    let step = resume_from_stored_state(
+        admin_reboot_state(1),
+        &boot(2),
+        &policy("web-1"),
+        now(NIGHT, 1000),
+    );
     assert_eq!(step.state.phase.name(), "restoring");
     assert_eq!(step.state.request, None);
 }
@@ -130,7 +136,12 @@ fn admin_reboot_request_is_cleared_by_the_reboot() {
 #[test]
 fn soft_reboot_ends_the_rebooting_phase_but_keeps_the_admin_request() {
     let soft_boot = reboot_kind::compose_boot_id(&boot(1).0, 1);
-    let step = resume(admin_reboot_state(1), &soft_boot, &policy("web-1"), now(NIGHT, 1000));
+    let step = resume_from_stored_state(
+        admin_reboot_state(1),
+        &soft_boot,
+        &policy("web-1"),
+        now(NIGHT, 1000),
+    );
     assert_eq!(step.state.phase.name(), "restoring");
     assert!(step.state.request.is_some(), "an admin's reboot request needs a full reboot");
     assert_eq!(
@@ -139,9 +150,14 @@ fn soft_reboot_ends_the_rebooting_phase_but_keeps_the_admin_request() {
     );
     // A power loss during or after the soft reboot changes the kernel's boot id, which counts as a
     // full reboot.
-    let step = resume(step.state, &boot(2), &policy("web-1"), now(NIGHT, 2000));
+    let step = resume_from_stored_state(step.state, &boot(2), &policy("web-1"), now(NIGHT, 2000));
     assert_eq!((step.state.phase.name(), step.state.request), ("restoring", None));
-    let step = resume(admin_reboot_state(1), &boot(1), &policy("web-1"), now(NIGHT, 1000));
+    let step = resume_from_stored_state(
+        admin_reboot_state(1),
+        &boot(1),
+        &policy("web-1"),
+        now(NIGHT, 1000),
+    );
     assert_eq!(step.state.phase.name(), "rebooting");
 }
 
@@ -193,8 +209,11 @@ fn verdict_follows_the_current_policy_after_a_policy_change_aborts_the_cycle() {
     assert_eq!(aborted.phase.name(), "releasing");
     let id = EffectId(aborted.next_effect - 1);
     let steady = step(&aborted, &off, now(NIGHT, 2000), done(id, EffectOutcome::Released)).state;
-    assert_eq!(explain(&steady, &off, now(NIGHT, 3000)).verdict.code, "strategy-off");
-    assert_eq!(explain(&steady, &policy("web-1"), now(NIGHT, 3000)).verdict.code, "ready");
+    assert_eq!(explain_agent_state(&steady, &off, now(NIGHT, 3000)).verdict.code, "strategy-off");
+    assert_eq!(
+        explain_agent_state(&steady, &policy("web-1"), now(NIGHT, 3000)).verdict.code,
+        "ready"
+    );
 }
 
 #[test]
@@ -336,12 +355,12 @@ fn half_hour_inhibitor_after_a_crash_does_not_exhaust_the_reboot_requests() {
     for minute in 0..30 {
         let at = now(NIGHT + minute * 60, 60_000 * u64::try_from(minute).unwrap());
         state = step(&state, &policy("web-1"), at, Event::Tick).state;
-        if let PhaseTask::Running { id, .. } = state.task {
+        if let PhaseEffectStatus::Running { id, .. } = state.task {
             let refused = EffectOutcome::RebootRefused("inhibited by backup".to_owned());
             state = step(&state, &policy("web-1"), at, done(id, refused)).state;
         }
         assert_eq!(state.phase.name(), "rebooting", "after {minute} minutes");
-        assert_eq!(explain(&state, &policy("web-1"), at).also[0].code, "retrying");
+        assert_eq!(explain_agent_state(&state, &policy("web-1"), at).also[0].code, "retrying");
     }
 }
 
@@ -427,28 +446,28 @@ fn cycle_can_be_cancelled_only_before_the_apply() {
 
 #[test]
 fn configured_blockers_stop_the_cycle() {
-    let probed = |phase: Phase, kind: BlockerKind| {
+    let probed = |phase: Phase, kind: CycleBlockerKind| {
         let evidence = Evidence::Yes { reasons: vec!["backup.service is running".to_owned()] };
         let outcome = EffectOutcome::Probed {
             inhibitors: Evidence::No,
             quorum: Evidence::No,
-            blockers: vec![Blocker::new(kind, evidence)],
+            blockers: vec![BlockerProbeResult::new(kind, evidence)],
         };
         let state = with_running_effect(staged_state(now(NIGHT, 0)), phase);
         step(&state, &policy("web-1"), now(NIGHT, 1000), done(EffectId(7), outcome)).state
     };
     let update_job = |now| Job { immediate: now, ..job(Some(plan(0).id)) };
-    let before = probed(Phase::Probing { job: update_job(false) }, BlockerKind::Units);
+    let before = probed(Phase::Probing { job: update_job(false) }, CycleBlockerKind::Units);
     assert_eq!(before.phase, Phase::Steady);
-    let verdict = explain(&before, &policy("web-1"), now(NIGHT, 2000)).verdict;
+    let verdict = explain_agent_state(&before, &policy("web-1"), now(NIGHT, 2000)).verdict;
     assert_eq!(
         (verdict.code.as_str(), verdict.text.as_str()),
         ("unit-running", "backup.service is running")
     );
-    let held = probed(Phase::Preflight { job: update_job(false) }, BlockerKind::Users);
+    let held = probed(Phase::Preflight { job: update_job(false) }, CycleBlockerKind::Users);
     assert_eq!(held.phase.name(), "releasing");
     assert_eq!(held.hold_off.unwrap().why.code, "users-logged-in");
-    let asked_now = probed(Phase::Preflight { job: update_job(true) }, BlockerKind::Users);
+    let asked_now = probed(Phase::Preflight { job: update_job(true) }, CycleBlockerKind::Users);
     assert_eq!(asked_now.phase.name(), "draining");
 }
 
@@ -457,7 +476,10 @@ fn plan_blocker_discards_the_staged_plan_but_other_blockers_keep_it() {
     let outcome = |kind| EffectOutcome::Probed {
         inhibitors: Evidence::No,
         quorum: Evidence::No,
-        blockers: vec![Blocker::new(kind, Evidence::Yes { reasons: vec!["no".to_owned()] })],
+        blockers: vec![BlockerProbeResult::new(
+            kind,
+            Evidence::Yes { reasons: vec!["no".to_owned()] },
+        )],
     };
     let probing = || {
         with_running_effect(
@@ -465,7 +487,7 @@ fn plan_blocker_discards_the_staged_plan_but_other_blockers_keep_it() {
             Phase::Probing { job: job(Some(plan(0).id)) },
         )
     };
-    for (kind, kept) in [(BlockerKind::Plan, false), (BlockerKind::Units, true)] {
+    for (kind, kept) in [(CycleBlockerKind::Plan, false), (CycleBlockerKind::Units, true)] {
         let event = done(EffectId(7), outcome(kind));
         let stepped = step(&probing(), &policy("web-1"), now(NIGHT, 1000), event);
         assert_eq!(stepped.state.staged.is_some(), kept, "{kind:?}");
@@ -476,8 +498,10 @@ fn plan_blocker_discards_the_staged_plan_but_other_blockers_keep_it() {
 #[test]
 fn update_refused_before_the_drain_reports_its_reason_and_backs_off() {
     let why = "dpkg-statoverride names a user that is gone";
-    let blockers =
-        vec![Blocker::new(BlockerKind::Plan, Evidence::Yes { reasons: vec![why.to_owned()] })];
+    let blockers = vec![BlockerProbeResult::new(
+        CycleBlockerKind::Plan,
+        Evidence::Yes { reasons: vec![why.to_owned()] },
+    )];
     let mut state = staged_state(now(NIGHT, 0));
     let (mut at, mut pauses) = (0, Vec::new());
     for _ in 0..9 {
@@ -488,7 +512,7 @@ fn update_refused_before_the_drain_reports_its_reason_and_backs_off() {
         let outcome = EffectOutcome::Probed { inhibitors, quorum, blockers: blockers.clone() };
         let moment = now(NIGHT + seconds, at * 1000);
         state = step(&probing, &policy("web-1"), moment, done(EffectId(7), outcome)).state;
-        let verdict = explain(&state, &policy("web-1"), moment).verdict;
+        let verdict = explain_agent_state(&state, &policy("web-1"), moment).verdict;
         assert_eq!((&*verdict.code, verdict.since), ("update-waits", Some(wall(NIGHT))));
         assert!(verdict.text.contains(why), "{}", verdict.text);
         let pause = state.preparation.next_check.since(moment.mono).as_secs();
@@ -607,10 +631,10 @@ fn node_with_a_refused_update_is_not_reported_as_up_to_date() {
     let refused = done(EffectId(7), EffectOutcome::ApplyRefused(why.to_owned()));
     let mut state = step(&applying_state(1), &policy("web-1"), later(1), refused).state;
     assert_eq!(state.staged, None);
-    state = State { phase: Phase::Steady, task: PhaseTask::Due, hold_off: None, ..state };
+    state = State { phase: Phase::Steady, task: PhaseEffectStatus::Due, hold_off: None, ..state };
     state.preparation.last_ok = Some(wall(NIGHT));
     let verdicts_at = |state: &State, at| {
-        let explanation = explain(state, &policy("web-1"), later(at));
+        let explanation = explain_agent_state(state, &policy("web-1"), later(at));
         let all = [explanation.verdict.clone()].into_iter().chain(explanation.also);
         let waits = all.into_iter().find(|verdict| verdict.code == "update-waits");
         (explanation.verdict.code, waits)

@@ -18,16 +18,16 @@ use std::{
 use lockkeeper_config::settings::LockSelection;
 use lockkeeper_core::{
     container_images::recreate,
-    cycle::{resume::resume, state::State},
-    images::{self, SlotName},
-    lock::{history::HistoryEntry, semaphore::Ticket},
+    cycle::{resume::resume_from_stored_state, state::State},
+    images::{self, ImageSlotName},
+    lock::{history::LockHistoryEntry, semaphore::LockQueueTicket},
     packages::plan::PlanId,
     workloads::record::WorkloadRecord,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::storage::SlotStorage;
-use lockkeeper_lock::{NodeRecord, SlotStore, parse_slots};
-use lockkeeper_packages::plans::{self, Direction};
+use lockkeeper_lock::{NodeRecord, SlotStore, parse_stored_semaphore};
+use lockkeeper_packages::plans::{self, TransactionDirection};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ use serde_json::Value;
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released");
 
 /// A function that returns whether one of a plan's stored documents can be loaded.
-type PlanDocumentCheck = fn(&Layout, &PlanId) -> bool;
+type PlanDocumentCheck = fn(&SystemPathLayout, &PlanId) -> bool;
 
 fn release_dirs() -> Vec<PathBuf> {
     let dirs = fs::read_dir(FIXTURES).unwrap().map(|entry| entry.unwrap().path());
@@ -114,9 +114,13 @@ fn agent_resumes_from_every_phase_stored_by_a_release() {
         assert!(phases.len() >= 16, "samples of {phases:?} only");
         for state in &states {
             let now = state.entered;
-            let resumed =
-                resume(state.clone(), &state.boot_id, &support::builders::policy("web-1"), now)
-                    .state;
+            let resumed = resume_from_stored_state(
+                state.clone(),
+                &state.boot_id,
+                &support::builders::policy("web-1"),
+                now,
+            )
+            .state;
             assert_eq!(resumed.denied, state.denied);
             assert_eq!(
                 resumed.phase.job_holding_slot().is_some(),
@@ -131,17 +135,23 @@ fn agent_resumes_from_every_phase_stored_by_a_release() {
 fn workload_records_and_plans_from_releases_still_load() {
     for release in release_dirs() {
         parse_all_losslessly::<WorkloadRecord>(&release, "record.json");
-        parse_all_losslessly::<recreate::RecreateJournal>(&release, "recreated.json");
+        parse_all_losslessly::<recreate::ContainerUpdateJournal>(&release, "recreated.json");
         let documents: [(&str, PlanDocumentCheck); 6] = [
-            ("plan.json", |layout, id| plans::load(layout, id).unwrap().id == *id),
+            ("plan.json", |layout, id| plans::load_stored_plan(layout, id).unwrap().id == *id),
             ("chosen.json", |layout, id| plans::selection_rules_id(layout, id).unwrap().is_some()),
             ("back.json", |layout, id| plans::load_rollback_plan(layout, id).unwrap().is_some()),
-            ("holds.json", |layout, id| plans::held_packages(layout, id).unwrap().is_some()),
+            ("holds.json", |layout, id| {
+                plans::load_holds_before_rollback(layout, id).unwrap().is_some()
+            }),
             ("result.json", |layout, id| {
-                plans::result(layout, id, Direction::Apply).unwrap().is_some()
+                plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)
+                    .unwrap()
+                    .is_some()
             }),
             ("back-result.json", |layout, id| {
-                plans::result(layout, id, Direction::Rollback).unwrap().is_some()
+                plans::load_transaction_outcome(layout, id, TransactionDirection::Rollback)
+                    .unwrap()
+                    .is_some()
             }),
         ];
         for (name, loads) in documents {
@@ -153,7 +163,8 @@ fn workload_records_and_plans_from_releases_still_load() {
                     &format!("{:?}", dir.file_name().unwrap()),
                     "name of the plan directory",
                 );
-                let layout = Layout::system(dir.parent().unwrap().parent().unwrap());
+                let layout =
+                    SystemPathLayout::for_running_system(dir.parent().unwrap().parent().unwrap());
                 assert!(loads(&layout, &id), "{}", file.display());
             }
         }
@@ -170,7 +181,7 @@ fn etcd_values_from_releases_still_parse() {
             for (key, value) in keys.as_object().unwrap() {
                 let text = value.as_str().unwrap();
                 if key.ends_with("/slots") {
-                    let slots = parse_slots(text.as_bytes(), &origin).unwrap();
+                    let slots = parse_stored_semaphore(text.as_bytes(), &origin).unwrap();
                     let lost = lost_values(
                         &serde_json::from_str(text).unwrap(),
                         &serde_json::to_value(&slots).unwrap(),
@@ -180,9 +191,9 @@ fn etcd_values_from_releases_still_parse() {
                     held += slots.holders.len();
                     halted += usize::from(slots.halt.is_some());
                 } else if key.contains("/history/") {
-                    parse_losslessly::<HistoryEntry>(text, &origin);
+                    parse_losslessly::<LockHistoryEntry>(text, &origin);
                 } else if key.contains("/queue/") {
-                    parse_losslessly::<Ticket>(text, &origin);
+                    parse_losslessly::<LockQueueTicket>(text, &origin);
                 } else if key.starts_with("/nodes/") {
                     parse_losslessly::<NodeRecord>(text, &origin);
                 }
@@ -199,11 +210,12 @@ async fn hub_database_from_releases_keeps_its_slot_holders() {
         let file = dir.path().join("slots.redb");
         fs::copy(release.join("hub/slots.redb"), &file).unwrap();
         let store = SlotStore::Local(
-            lockkeeper_hub::database::open(&file, Duration::from_secs(60)).unwrap(),
+            lockkeeper_hub::database::open_embedded_lock_store(&file, Duration::from_secs(60))
+                .unwrap(),
         );
-        let groups = store.groups().await.unwrap();
+        let groups = store.group_names().await.unwrap();
         assert_eq!(groups, ["web"]);
-        let views = store.view(&groups).await.unwrap();
+        let views = store.view_groups(&groups).await.unwrap();
         let holders: Vec<_> = views.values().flat_map(|view| &view.slots.holders).collect();
         assert_eq!(holders.len(), 1);
         assert_eq!(holders[0].node, "a".repeat(32));
@@ -258,16 +270,17 @@ fn image_slots_from_releases_still_load() {
     for release in release_dirs() {
         let root = release.join("image-slots");
         let storage = SlotStorage::at_root(&root);
-        let [a, b] = [SlotName::A, SlotName::B].map(|name| storage.read_slot(name).unwrap());
+        let [a, b] =
+            [ImageSlotName::A, ImageSlotName::B].map(|name| storage.read_slot(name).unwrap());
         assert!(
             a.confirmed && a.armed_in_boot.is_none() && !b.confirmed && b.armed_in_boot.is_some(),
             "{a:?} {b:?}"
         );
-        assert_eq!(parse_all_losslessly::<images::SlotRecord>(&root, "slot.json").len(), 2);
-        assert!(storage.read_adoption().unwrap().unwrap().complete);
-        assert_eq!(storage.previous_default().unwrap(), Some(SlotName::A));
+        assert_eq!(parse_all_losslessly::<images::StagedImageRecord>(&root, "slot.json").len(), 2);
+        assert!(storage.read_adoption_record().unwrap().unwrap().complete);
+        assert_eq!(storage.previous_default_slot().unwrap(), Some(ImageSlotName::A));
         assert_eq!(storage.offered_image().unwrap(), Some(b.record.unwrap().image));
-        assert!(storage.is_denied(&"3".repeat(64)).unwrap());
+        assert!(storage.is_image_denied(&"3".repeat(64)).unwrap());
     }
 }
 
@@ -279,7 +292,7 @@ fn selection_rules_keep_their_released_ids() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lockkeeper.toml");
         fs::write(&file, text).unwrap();
-        lockkeeper_config::load_file(&file).unwrap().settings.selection_rules_id()
+        lockkeeper_config::load_single_config_file(&file).unwrap().settings.package_selection_hash()
     };
     for (packages, released) in [
         ("", "1fa83878972505d5"),

@@ -13,12 +13,12 @@ use lockkeeper_core::{
         event::{EffectOutcome, Event},
         policy::Policy,
         rollback::RollbackRequest,
-        state::{Job, Phase, PhaseTask, StagedPlan, State},
+        state::{Job, Phase, PhaseEffectStatus, StagedPlan, State},
         step::Step,
     },
     packages::plan::{PackageChange, Plan, PlanId, SystemImage},
     time::{BootId, MonotonicTime, Now},
-    window::{Schedule, Window},
+    window::{MaintenanceSchedule, MaintenanceWindow},
 };
 
 /// 2026-03-04 03:00 UTC, a Wednesday, in Unix seconds: inside the window of [`nightly_schedule`].
@@ -63,7 +63,7 @@ pub fn image_plan(n: u32) -> Plan {
 
 /// Returns a daily maintenance window from 02:00 to 06:00 UTC; no cycle starts in its last 15
 /// minutes.
-pub fn nightly_schedule() -> Schedule {
+pub fn nightly_schedule() -> MaintenanceSchedule {
     let days = [
         Weekday::Monday,
         Weekday::Tuesday,
@@ -73,7 +73,7 @@ pub fn nightly_schedule() -> Schedule {
         Weekday::Saturday,
         Weekday::Sunday,
     ];
-    let window = Window {
+    let window = MaintenanceWindow {
         days: days.to_vec(),
         monthly: Vec::new(),
         start: Time::constant(2, 0, 0, 0),
@@ -81,10 +81,10 @@ pub fn nightly_schedule() -> Schedule {
         end: None,
         zone: TimeZone::UTC,
     };
-    Schedule {
+    MaintenanceSchedule {
         windows: vec![window],
         min_remaining: Duration::from_secs(15 * 60),
-        ..Schedule::default()
+        ..MaintenanceSchedule::default()
     }
 }
 
@@ -150,7 +150,7 @@ pub fn staged_state(at: Now) -> State {
 /// entering the phase is not changed.
 pub fn with_running_effect(mut state: State, phase: Phase) -> State {
     state.phase = phase;
-    state.task = PhaseTask::Running { id: EffectId(7), tries: 0, since: None };
+    state.task = PhaseEffectStatus::Running { id: EffectId(7), tries: 0, since: None };
     state.next_effect = 8;
     state
 }
@@ -158,7 +158,7 @@ pub fn with_running_effect(mut state: State, phase: Phase) -> State {
 /// Returns whether `event` completes the cycle effect that `state` is waiting for.
 pub fn completes_running_effect(state: &State, event: &Event) -> bool {
     match (event, &state.task) {
-        (Event::Done { id, .. }, PhaseTask::Running { id: running, .. }) => id == running,
+        (Event::Done { id, .. }, PhaseEffectStatus::Running { id: running, .. }) => id == running,
         _ => false,
     }
 }

@@ -1,10 +1,10 @@
 //! Builds the holder entry with which a test node claims a lock slot.
 
 use jiff::Timestamp;
-use lockkeeper_core::lock::semaphore::Holder;
+use lockkeeper_core::lock::semaphore::LockSlotHolder;
 
-pub fn holder(node: &str) -> Holder {
-    Holder {
+pub fn holder(node: &str) -> LockSlotHolder {
+    LockSlotHolder {
         node: node.to_owned(),
         name: format!("host-{node}"),
         nonce: format!("nonce-{node}"),

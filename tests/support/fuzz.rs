@@ -11,8 +11,8 @@ use lockkeeper_agent::alerts;
 use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_core::{
     channel::{
-        allowed::{AllowedPackages, NewerVersions},
-        choose::{ChannelNode, choose_release},
+        allowed::{AllowedPackages, NewerInstalledPolicy},
+        choose::{ChannelNodeFacts, choose_release},
         graph::UpdateGraph,
         index::ChunkIndex,
         listing::ChannelListing,
@@ -21,23 +21,24 @@ use lockkeeper_core::{
     },
     fleet::{
         messages::{
-            digest::{EmptyDigestPolicy, build_digest},
+            digest::{EmptyDigestPolicy, build_digest_notification},
             message::Notification,
             webhook,
         },
         overview::{Fleet, FleetMachine},
     },
-    lock::semaphore::is_group_name,
-    packages::choice::Distribution,
-    template::{Template, TemplateKeys, TemplateValue},
+    lock::semaphore::is_valid_lock_group_name,
+    packages::choice::LinuxDistribution,
+    template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue},
     workloads::health::Evidence,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     fleetlock::wire::{
-        FleetLockProblem, LockRequest, MAX_GROUP_NAME_BYTES, MAX_ID_BYTES, NodeRequest,
+        FleetLockProblem, LockOrUnlockRequest, MAX_CLIENT_ID_BYTES, MAX_GROUP_NAME_BYTES,
+        PublishNodeRecordRequest,
     },
-    parse_slots,
+    parse_stored_semaphore,
 };
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
 use semver::Version;
@@ -62,7 +63,7 @@ pub fn listing(data: &[u8]) {
 }
 
 fn check_release_choice(listing: &ChannelListing, current: Option<Version>, now: Timestamp) {
-    let node = ChannelNode {
+    let node = ChannelNodeFacts {
         id: "0123".to_owned(),
         current,
         partial: None,
@@ -75,13 +76,13 @@ fn check_release_choice(listing: &ChannelListing, current: Option<Version>, now:
     for held in &choice.held {
         assert!(!held.to_string().is_empty());
     }
-    assert!(choice.next_change(now).is_none_or(|at| at > now));
+    assert!(choice.next_rollout_arrival(now).is_none_or(|at| at > now));
     let Some(target) = choice.target else { return };
     assert!(target.recalled.is_none() && !node.denied.contains(&target.version));
     if let Some(current) = &node.current {
         assert_ne!(target.version, *current);
         let rollback_target =
-            listing.offer(current).and_then(|offer| listing.rollback_target(offer));
+            listing.find_offer(current).and_then(|offer| listing.rollback_target(offer));
         assert!(target.version > *current || rollback_target == Some(target));
     }
     let is_skipped = |barrier: &Version| {
@@ -101,21 +102,24 @@ pub fn release(data: &[u8]) {
     for set in &release.sets {
         let id = set.distribution.clone();
         let codename = set.codename.clone();
-        let system = Distribution { id, codename, ..Distribution::default() };
+        let system = LinuxDistribution { id, codename, ..LinuxDistribution::default() };
         let allowed = AllowedPackages::from_release(
             "stable",
             &release,
             &(system, set.arch.clone()),
             &[],
-            NewerVersions::Keep,
+            NewerInstalledPolicy::Keep,
         );
         for package in &set.packages {
             let is_safe = |text: &str| !text.contains(['/', '\n', ' ', '\0']) && !text.is_empty();
             assert!(is_safe(&package.name) && is_safe(&package.arch) && is_safe(&package.version));
-            assert_eq!(allowed.version_exclusion(&package.key(), &package.version), None);
-            assert!(allowed.version_exclusion(&package.key(), "0~other").is_some());
-            assert_eq!(allowed.digest_exclusion(&package.key(), Some(&package.sha256)), None);
-            assert!(allowed.digest_exclusion(&package.key(), None).is_some());
+            assert_eq!(allowed.version_exclusion(&package.name_arch_key(), &package.version), None);
+            assert!(allowed.version_exclusion(&package.name_arch_key(), "0~other").is_some());
+            assert_eq!(
+                allowed.digest_exclusion(&package.name_arch_key(), Some(&package.sha256)),
+                None
+            );
+            assert!(allowed.digest_exclusion(&package.name_arch_key(), None).is_some());
         }
     }
 }
@@ -126,7 +130,7 @@ pub fn index(data: &[u8]) {
     let Ok(index) = ChunkIndex::parse(data) else { return };
     assert_eq!(index.to_bytes(), data);
     let mut end = 0;
-    for (number, at) in index.placements() {
+    for (number, at) in index.chunk_offsets_in_image() {
         assert_eq!(at, end);
         end += u64::from(index.chunks()[number as usize].length);
     }
@@ -169,22 +173,29 @@ pub fn omaha(data: &[u8]) {
 
 /// Fuzzes the lock's semaphore as stored in etcd. An accepted value must round-trip.
 pub fn slots(data: &[u8]) {
-    let Ok(slots) = parse_slots(data, "/slots") else { return };
+    let Ok(slots) = parse_stored_semaphore(data, "/slots") else { return };
     let text = serde_json::to_vec(&slots).unwrap();
-    assert_eq!(parse_slots(&text, "/slots").unwrap(), slots);
+    assert_eq!(parse_stored_semaphore(&text, "/slots").unwrap(), slots);
     assert!(slots.available_slots() <= slots.max);
 }
 
 /// Fuzzes `FleetLock` requests and error responses.
 pub fn fleetlock(data: &[u8]) {
-    if let Ok(NodeRequest { id, record: Some(record) }) = serde_json::from_slice(data) {
+    if let Ok(PublishNodeRecordRequest { id, record: Some(record) }) = serde_json::from_slice(data)
+    {
         // Building a digest message exercises both the evaluation of the node record and the
         // forecast.
-        let fleet =
-            Fleet { machines: [(id, FleetMachine::reporting(record))].into(), ..Fleet::default() };
-        let message =
-            build_digest(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH, EmptyDigestPolicy::Send)
-                .unwrap();
+        let fleet = Fleet {
+            machines: [(id, FleetMachine::new_reporting(record))].into(),
+            ..Fleet::default()
+        };
+        let message = build_digest_notification(
+            &fleet,
+            Timestamp::MIN,
+            Timestamp::UNIX_EPOCH,
+            EmptyDigestPolicy::Send,
+        )
+        .unwrap();
         assert!(
             !message
                 .lines
@@ -193,11 +204,13 @@ pub fn fleetlock(data: &[u8]) {
                 .any(|line| line.contains(char::is_control))
         );
     }
-    if let Ok(LockRequest { client_params: params }) = serde_json::from_slice(data)
+    if let Ok(LockOrUnlockRequest { client_params: params }) = serde_json::from_slice(data)
         && params.validation_error().is_none()
     {
-        assert!(!params.id.is_empty() && params.id.len() <= MAX_ID_BYTES);
-        assert!(is_group_name(&params.group) && params.group.len() <= MAX_GROUP_NAME_BYTES);
+        assert!(!params.id.is_empty() && params.id.len() <= MAX_CLIENT_ID_BYTES);
+        assert!(
+            is_valid_lock_group_name(&params.group) && params.group.len() <= MAX_GROUP_NAME_BYTES
+        );
     }
     if let Ok(problem) = serde_json::from_slice::<FleetLockProblem>(data) {
         let text = serde_json::to_vec(&problem).unwrap();
@@ -208,7 +221,7 @@ pub fn fleetlock(data: &[u8]) {
 /// Fuzzes a Prometheus response. Only a successful response may be read as "no alert is firing",
 /// and reasons must not contain control characters.
 pub fn prometheus(data: &[u8]) {
-    match alerts::evaluate_response(data, &["Watchdog".to_owned()]) {
+    match alerts::evaluate_alerts_response(data, &["Watchdog".to_owned()]) {
         Ok(Evidence::No) => {
             // Fields that the parser ignores need not be valid UTF-8.
             let text = String::from_utf8_lossy(data);
@@ -233,8 +246,8 @@ pub fn upstream(data: &[u8]) {
         pairs.map(|(key, value)| (format!("/k{key}"), value.to_owned())).collect();
     let wanted = ["service", "address", "name"].map(|top| format!("/{top}"));
     let (keys, _left_out) =
-        TemplateKeys::select_under_prefix("/k", &wanted, &found).partition_safe();
-    let template = Template::parse(shipped).unwrap();
+        TemplateEtcdKeys::select_under_prefix("/k", &wanted, &found).split_off_unsafe_keys();
+    let template = ConfdTemplate::parse(shipped).unwrap();
     let Ok(text) = template.render(&TemplateValue::Nil, &keys) else { return };
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let braces = line.chars().filter(|letter| "{};".contains(*letter)).count();
@@ -245,14 +258,16 @@ pub fn upstream(data: &[u8]) {
 /// Fuzzes an administrator's template. Rendering must terminate with either text or an error.
 pub fn template(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    if let Ok(body) =
-        webhook::render_body(&text, &Notification::test(&text, Timestamp::UNIX_EPOCH), "topic")
-    {
+    if let Ok(body) = webhook::render_webhook_body(
+        &text,
+        &Notification::new_test_message(&text, Timestamp::UNIX_EPOCH),
+        "topic",
+    ) {
         serde_json::from_str::<serde_json::Value>(&body).unwrap();
     }
-    let Ok(template) = Template::parse(&text) else { return };
+    let Ok(template) = ConfdTemplate::parse(&text) else { return };
     let found = BTreeMap::from([("/a/b".to_owned(), "1".to_owned())]);
-    let keys = TemplateKeys::select_under_prefix("", &["/a".to_owned()], &found);
+    let keys = TemplateEtcdKeys::select_under_prefix("", &["/a".to_owned()], &found);
     if let Err(error) = template.render(&TemplateValue::Nil, &keys) {
         assert!(!error.to_string().ends_with(": "));
     }
@@ -283,7 +298,7 @@ impl SignedChannel {
         let channel_dir = dir.path().join("channel");
         let names = ["stable".to_owned()];
         let lifetimes = SignatureLifetimes::default();
-        let now = clock::wall() - Duration::from_secs(60);
+        let now = clock::wall_clock_now() - Duration::from_secs(60);
         runtime
             .block_on(ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, now))
             .unwrap();
@@ -322,8 +337,8 @@ impl SignedChannel {
     async fn is_accepted(&self, public: &Path) -> bool {
         let store = tempfile::tempdir_in(self.dir.path()).unwrap();
         let client = ChannelClient::new(&self.dir.path().join("root.json"), store.path());
-        match client.open(DirectoryTransport::new(public)).await {
-            Ok(channel) => channel.listing("stable").await.is_ok(),
+        match client.fetch_and_verify_metadata(DirectoryTransport::new(public)).await {
+            Ok(channel) => channel.fetch_listing("stable").await.is_ok(),
             Err(_) => false,
         }
     }

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use lockkeeper_config::hub::HubSettings;
-use lockkeeper_hub::{HubServer, ListenerSecrets, LockHandler, QueuePolicy, ServerLimits};
+use lockkeeper_hub::{
+    FleetLockRequestHandler, HubServer, ListenerSecrets, QueueTimingPolicy, ServerLimits,
+};
 use lockkeeper_lock::{
     SlotStore,
     fleetlock::{FleetLockServer as Reach, FleetLockStore},
@@ -11,30 +13,33 @@ use lockkeeper_lock::{
 use tokio::sync::watch;
 
 /// Hub queue settings without settle time or retry delay, so that tests need not wait.
-pub const NO_DELAY_POLICY: QueuePolicy = QueuePolicy {
+pub const NO_DELAY_POLICY: QueueTimingPolicy = QueueTimingPolicy {
     ticket_ttl: Duration::from_secs(60),
     settle: Duration::ZERO,
     retry_after: Duration::ZERO,
 };
 
 /// Serves `store` until the test ends, and returns the hub's URL.
-pub async fn serve(store: SlotStore, rules: QueuePolicy) -> String {
+pub async fn serve(store: SlotStore, rules: QueueTimingPolicy) -> String {
     serve_with_config(store, rules, &HubSettings::default(), ServerLimits::default()).await
 }
 
 /// Like [`serve`], but with the secrets configured in `hub` and the given limits.
 pub async fn serve_with_config(
     store: SlotStore,
-    rules: QueuePolicy,
+    rules: QueueTimingPolicy,
     hub: &HubSettings,
     limits: ServerLimits,
 ) -> String {
-    let (_publish, secrets) = watch::channel(Arc::new(ListenerSecrets::load(hub).unwrap()));
+    let (_publish, secrets) =
+        watch::channel(Arc::new(ListenerSecrets::load_for_fleetlock(hub).unwrap()));
     let address = "127.0.0.1:0".parse().unwrap();
     let server =
-        HubServer::bind(address, LockHandler::new(store, rules), secrets, limits).await.unwrap();
+        HubServer::bind(address, FleetLockRequestHandler::new(store, rules), secrets, limits)
+            .await
+            .unwrap();
     let address = server.local_addr().unwrap();
-    tokio::spawn(server.run(std::future::pending()));
+    tokio::spawn(server.serve_until_stopped(std::future::pending()));
     let scheme = if hub.tls.is_some() { "https" } else { "http" };
     format!("{scheme}://{address}")
 }
@@ -57,6 +62,6 @@ pub fn client(url: &str) -> SlotStore {
 }
 
 /// Returns `rules` with the given settle time.
-pub fn with_settle(rules: QueuePolicy, settle: Duration) -> QueuePolicy {
-    QueuePolicy { settle, ..rules }
+pub fn with_settle(rules: QueueTimingPolicy, settle: Duration) -> QueueTimingPolicy {
+    QueueTimingPolicy { settle, ..rules }
 }

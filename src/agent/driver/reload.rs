@@ -10,47 +10,47 @@ use lockkeeper_config::{
 use lockkeeper_core::{
     cycle::{
         event::Event,
-        state::{Phase, PhaseTask},
+        state::{Phase, PhaseEffectStatus},
     },
-    error::chain,
-    lock::semaphore::GroupView,
-    text::{self, Precision},
+    error::format_error_chain,
+    lock::semaphore::LockGroupView,
+    text::{self, DurationPrecision},
 };
 use lockkeeper_host::state_file;
 use lockkeeper_lock::configured;
 use tracing::{error, info, warn};
 
 use super::Agent;
-use crate::{error::AgentError, input::now, last_good, lock_switch, policy};
+use crate::{error::AgentError, input::read_clocks, last_good, lock_switch, policy};
 
 /// Timeout for releasing a stale lock slot. A failed release is retried later.
-const STALE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const STALE_SLOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Agent {
     /// Recomputes maintenance windows and freezes for a new time zone. Uses the files as last
     /// loaded, so edits that have not been reloaded do not take effect.
     pub(super) fn apply_time_zone_change(&mut self) -> Result<(), AgentError> {
-        match self.sources.evaluate(&self.paths.config_root) {
-            Ok(loaded) => self.apply_settings(loaded.settings),
-            Err(errors) => self.refuse_reload(chain(&errors)),
+        match self.sources.parse_and_validate(&self.paths.config_root) {
+            Ok(loaded) => self.apply_or_defer_settings(loaded.settings),
+            Err(errors) => self.refuse_config_reload(format_error_chain(&errors)),
         }
     }
 
     /// Reloads the configuration. If it is invalid, keeps the old one and reports the errors.
-    pub(super) fn reload(&mut self) -> Result<(), AgentError> {
-        match config::load(&self.paths.config_root) {
+    pub(super) fn reload_config(&mut self) -> Result<(), AgentError> {
+        match config::load_config(&self.paths.config_root) {
             Ok(loaded) => {
-                last_good::save(&self.paths, &loaded);
+                last_good::save_last_good_config(&self.paths, &loaded);
                 self.config_problem = None;
                 self.sources = loaded.sources;
-                self.apply_settings(loaded.settings)
+                self.apply_or_defer_settings(loaded.settings)
             }
-            Err(errors) => self.refuse_reload(chain(&errors)),
+            Err(errors) => self.refuse_config_reload(format_error_chain(&errors)),
         }
     }
 
     /// Applies `settings`, or makes them pending if they select a different lock.
-    fn apply_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
+    fn apply_or_defer_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
         if settings.lock_selection() == self.settings.lock_selection() {
             self.pending_settings = None;
             return self.activate_settings(settings);
@@ -77,18 +77,18 @@ impl Agent {
     fn may_switch_lock(&self, settings: &Settings) -> bool {
         let is_same_lock =
             || settings.lock_selection().is_same_lock(&self.settings.lock_selection());
-        lock_switch::is_free_of_lock(&self.state)
+        lock_switch::holds_no_lock_slot_or_ticket(&self.state)
             || (self.state.phase.job_holding_slot().is_some() && is_same_lock())
-            || self.is_lock_gone()
+            || self.is_lock_store_gone()
     }
 
     /// Returns whether the node is back in service but keeps failing to release its slot, because
     /// the lock store is gone. If a different lock is configured, there is no point in waiting for
     /// the old one.
-    fn is_lock_gone(&self) -> bool {
+    fn is_lock_store_gone(&self) -> bool {
         let release_keeps_failing = matches!(
             (&self.state.phase, &self.state.task),
-            (Phase::Releasing { .. }, PhaseTask::Later { tries, .. }) if *tries >= lock_switch::MAX_LEAVE_ATTEMPTS
+            (Phase::Releasing { .. }, PhaseEffectStatus::Later { tries, .. }) if *tries >= lock_switch::MAX_LOCK_LEAVE_ATTEMPTS
         );
         // With a reachable etcd, the release may just be waiting for a member to become healthy.
         release_keeps_failing
@@ -99,14 +99,15 @@ impl Agent {
     /// store reverts to an older copy. The main loop awaits the release, so that no new slot is
     /// requested meanwhile. A write that arrives after the timeout finds the lock changed, and has
     /// no effect.
-    pub(super) async fn release_stale_slot(&mut self) {
+    pub(super) async fn release_stale_lock_slot(&mut self) {
         let (Phase::Steady, Some(identity), Some(views)) =
             (&self.state.phase, &self.state.identity, &self.state.store.view)
         else {
             return;
         };
         let node = &self.policy.node;
-        let own_nonce = |view: &GroupView| identity.nonce_of(view.slots.holder(node)?);
+        let own_nonce =
+            |view: &LockGroupView| identity.nonce_matching_holder(view.slots.holder(node)?);
         let Some(nonce) = views.values().find_map(own_nonce) else { return };
         let held = views.iter().filter(|(_, view)| own_nonce(view) == Some(nonce));
         let groups: Vec<String> = held.map(|(group, _)| group.clone()).collect();
@@ -114,27 +115,30 @@ impl Agent {
             "the lock lists this node as holding a slot in {}, which it no longer needs: releasing the slot",
             groups.join(", ")
         );
-        let release = Box::pin(self.store.release(&groups, node, nonce, self.settings.lock.settle));
-        match tokio::time::timeout(STALE_RELEASE_TIMEOUT, release).await {
+        let release =
+            Box::pin(self.store.release_slots(&groups, node, nonce, self.settings.lock.settle));
+        match tokio::time::timeout(STALE_SLOT_RELEASE_TIMEOUT, release).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!("cannot release the stale slot yet: {}", chain(&error)),
+            Ok(Err(error)) => {
+                warn!("cannot release the stale slot yet: {}", format_error_chain(&error))
+            }
             Err(_elapsed) => {
                 warn!(
                     "cannot release the stale slot yet: no response within {}",
-                    text::duration(STALE_RELEASE_TIMEOUT, Precision::Seconds)
+                    text::format_duration(STALE_SLOT_RELEASE_TIMEOUT, DurationPrecision::Seconds)
                 );
             }
         }
         // The cached view of the lock store is now out of date.
         self.state.store = lockkeeper_core::cycle::state::LockStoreSnapshot::default();
-        self.last_store_poll = Some(now().mono);
+        self.last_store_poll = Some(read_clocks().mono);
     }
 
     /// Applies the pending settings as soon as it is safe to switch locks.
     pub(super) fn apply_pending_settings(&mut self) -> Result<(), AgentError> {
         match self.pending_settings.take() {
             Some(settings) if self.may_switch_lock(&settings) => {
-                if self.is_lock_gone()
+                if self.is_lock_store_gone()
                     && !settings.lock_selection().is_same_lock(&self.settings.lock_selection())
                 {
                     warn!(
@@ -144,11 +148,11 @@ impl Agent {
                         self.policy.node
                     );
                 }
-                match state_file::write(
-                    &lock_switch::lock_choice_path(&self.paths),
+                match state_file::write_state_file(
+                    &lock_switch::lock_selection_path(&self.paths),
                     &settings.lock_selection(),
                 ) {
-                    Err(error) if error.is_full() => {
+                    Err(error) if error.is_disk_full_or_read_only() => {
                         self.pending_settings = Some(settings);
                         return Ok(());
                     }
@@ -156,8 +160,10 @@ impl Agent {
                 }
                 self.config_problem = None;
                 lock_switch::leave_fleet_if_needed(&self.paths, &self.settings, &settings);
-                self.store =
-                    Arc::new(configured::store_from_settings(&settings, &self.paths.state_dir));
+                self.store = Arc::new(configured::lock_store_from_settings(
+                    &settings,
+                    &self.paths.state_dir,
+                ));
                 self.state.store = lockkeeper_core::cycle::state::LockStoreSnapshot::default();
                 self.last_store_poll = None;
                 self.activate_settings(settings)
@@ -171,12 +177,13 @@ impl Agent {
 
     fn activate_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
         self.settings = settings;
-        self.policy = policy::from_settings(&self.settings, &self.policy.node, &self.policy.name);
+        self.policy =
+            policy::policy_from_settings(&self.settings, &self.policy.node, &self.policy.name);
         info!("the configuration was reloaded");
         self.handle_event(Event::PolicyChanged).map(drop)
     }
 
-    fn refuse_reload(&mut self, why: String) -> Result<(), AgentError> {
+    fn refuse_config_reload(&mut self, why: String) -> Result<(), AgentError> {
         error!("the configuration was not reloaded, and the old one stays in force: {why}");
         self.config_problem = Some(why);
         self.handle_event(Event::PolicyChanged).map(drop)

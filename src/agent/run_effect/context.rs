@@ -8,13 +8,13 @@ use lockkeeper_config::settings::{
 };
 use lockkeeper_core::{
     cycle::{config_test::ConfigTestScope, event::EffectOutcome, hook::HookPoint},
-    error::chain,
+    error::format_error_chain,
     lock::semaphore::GroupViews,
-    packages::{plan::PlanId, stalled::ScriptWatch},
-    reboot::stale::StaleReport,
+    packages::{plan::PlanId, stalled::MaintainerScriptWatch},
+    reboot::stale::StaleUnitsReport,
 };
 use lockkeeper_host::node;
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_systemd::Systemd;
 use tokio::sync::{Mutex, mpsc::UnboundedSender};
 use tracing::warn;
@@ -22,12 +22,12 @@ use tracing::warn;
 use super::error::EffectError;
 use crate::{
     canary::{self, CanaryError, CanaryHealth, CanaryPublisher},
-    executor_calls::CallError,
+    executor_calls::ExecutorCallError,
     hooks,
-    input::{DriverInput, now},
+    input::{DriverInput, read_clocks},
     network,
     omaha::OmahaHandle,
-    publisher::RecordPublisher,
+    publisher::NodeRecordPublisher,
 };
 
 /// Timeout for verifying the staged packages and requesting a reboot, long enough for a whole point
@@ -37,16 +37,16 @@ pub(super) const APPLY_AT_BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest interval between checks on whether a maintainer script hangs.
-const MAX_SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(15);
+const MAX_HUNG_SCRIPT_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Delay between attempts to find out whether an etcd member runs on this node.
-const MEMBER_QUERY_RETRY_DELAY: Duration = Duration::from_secs(2);
+const ETCD_MEMBER_QUERY_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The settings and handles that an effect uses, captured when it starts.
 pub(super) struct EffectContext {
     pub(super) bus: zbus::Connection,
     pub(super) inputs: UnboundedSender<DriverInput>,
-    pub(super) publisher: RecordPublisher,
+    pub(super) publisher: NodeRecordPublisher,
     pub(super) store: Arc<SlotStore>,
     pub(super) node: String,
     pub(super) name: String,
@@ -77,7 +77,7 @@ pub(super) type EffectResult = Result<EffectOutcome, EffectError>;
 
 /// The result of this node's last update.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum LastUpdate {
+pub(super) enum LastUpdateResult {
     /// The last update succeeded, or there has been none.
     Good,
     /// The last update failed, and is still installed.
@@ -87,57 +87,59 @@ pub(super) enum LastUpdate {
 impl EffectContext {
     /// Returns the groups in which this node must queue: its own, plus the group for etcd members
     /// if it hosts one. Retries until that is known, and passes each error to `report_view`.
-    pub(super) async fn groups_to_queue_in(
+    pub(super) async fn lock_groups_to_queue_in(
         &self,
-        report_view: &impl Fn(Result<GroupViews, StoreError>),
+        report_view: &impl Fn(Result<GroupViews, LockStoreError>),
     ) -> Vec<String> {
         loop {
-            let hosts_member = match node::addresses() {
-                Ok(addresses) => {
-                    self.store.has_local_member(&addresses).await.map_err(|why| why.to_string())
-                }
-                Err(error) => Err(chain(&error)),
+            let hosts_member = match node::node_ip_addresses() {
+                Ok(addresses) => self
+                    .store
+                    .has_local_etcd_member(&addresses)
+                    .await
+                    .map_err(|why| why.to_string()),
+                Err(error) => Err(format_error_chain(&error)),
             };
             match hosts_member {
                 Ok(true) => return self.lock_groups.clone(),
                 Ok(false) => return self.groups.clone(),
-                Err(what) => report_view(Err(StoreError::Unreachable { message: what })),
+                Err(what) => report_view(Err(LockStoreError::Unreachable { message: what })),
             }
-            tokio::time::sleep(MEMBER_QUERY_RETRY_DELAY).await;
+            tokio::time::sleep(ETCD_MEMBER_QUERY_RETRY_DELAY).await;
         }
     }
 
     /// Publishes the verified package versions, if this node is a canary. Errors are only logged,
     /// because the next check tries again.
-    pub(super) async fn publish_to_followers(&self, last: LastUpdate) {
+    pub(super) async fn publish_canary_versions_or_log(&self, last: LastUpdateResult) {
         if self.canary.publish
-            && let Err(why) = self.publish_verified(last).await
+            && let Err(why) = self.publish_canary_versions(last).await
         {
             warn!(
                 "cannot publish this canary's verified versions to its followers: {}",
-                chain(&why)
+                format_error_chain(&why)
             );
         }
     }
 
-    async fn publish_verified(&self, last: LastUpdate) -> Result<(), CanaryError> {
+    async fn publish_canary_versions(&self, last: LastUpdateResult) -> Result<(), CanaryError> {
         let state = Systemd::new(self.bus.clone()).system_state().await?;
         let running = state == "running";
         if !running {
             warn!("not publishing new versions to followers: systemd is {state}");
         }
-        let healthy = running && last == LastUpdate::Good;
+        let healthy = running && last == LastUpdateResult::Good;
         let health = if healthy { CanaryHealth::Healthy } else { CanaryHealth::Unhealthy };
-        let verified = canary::update_verified(&self.state_dir, &self.name, health);
+        let verified = canary::update_verified_versions(&self.state_dir, &self.name, health);
         let Some(verified) = verified.await? else { return Ok(()) };
-        let losses = self.publisher.loss_count();
+        let losses = self.publisher.store_data_loss_count();
         self.canary_publisher
             .publish_if_changed(&self.store, &self.groups, &self.node, verified, losses)
             .await
     }
 
     /// Sends the report on processes that use replaced files to the driver, for display only.
-    pub(super) fn publish_stale_report(&self, stale: Option<StaleReport>) {
+    pub(super) fn send_stale_process_report(&self, stale: Option<StaleUnitsReport>) {
         if let Some(report) = stale {
             let _ = self.inputs.send(DriverInput::StaleProcesses(report));
         }
@@ -161,7 +163,7 @@ impl EffectContext {
             }
         };
         let done = tokio::select! {
-            done = Box::pin(self.run_with_script_watch(executor, work)) => done,
+            done = Box::pin(self.run_with_hung_script_watch(executor, work)) => done,
             never = watch => never,
         };
         let _ = self.inputs.send(DriverInput::Progress(None));
@@ -169,7 +171,7 @@ impl EffectContext {
     }
 
     /// Awaits `work`, and meanwhile reports any maintainer script that seems to hang.
-    pub(super) async fn run_with_script_watch<T>(
+    pub(super) async fn run_with_hung_script_watch<T>(
         &self,
         executor: &ExecutorProxy<'_>,
         work: impl Future<Output = T>,
@@ -177,13 +179,15 @@ impl EffectContext {
         let poll = async {
             let (mut watch, mut reported) = (None, None);
             loop {
-                tokio::time::sleep((self.stalled_after / 4).min(MAX_SCRIPT_POLL_INTERVAL)).await;
+                tokio::time::sleep((self.stalled_after / 4).min(MAX_HUNG_SCRIPT_POLL_INTERVAL))
+                    .await;
                 // An executor from before an upgrade lacks the method.
                 let Ok(response) = executor.running_script().await else { continue };
-                let (script, now) = (response.parse().unwrap_or(None), now());
-                watch = script.map(|script| ScriptWatch::with_sample(watch.take(), script, now));
+                let (script, now) = (response.parse().unwrap_or(None), read_clocks());
+                watch = script
+                    .map(|script| MaintainerScriptWatch::with_sample(watch.take(), script, now));
                 let verdict =
-                    watch.as_ref().and_then(|watch| watch.verdict(self.stalled_after, now));
+                    watch.as_ref().and_then(|watch| watch.stall_verdict(self.stalled_after, now));
                 if verdict != reported {
                     reported.clone_from(&verdict);
                     let _ = self.inputs.send(DriverInput::StalledScript(verdict));
@@ -199,35 +203,41 @@ impl EffectContext {
     }
 
     /// Runs the hooks for `point`. If a hook refuses, returns its reason.
-    pub(super) async fn run_hooks(&self, point: HookPoint) -> Result<Option<String>, CallError> {
-        hooks::run(&self.executor().await?, point, &self.cycle).await
+    pub(super) async fn run_hooks(
+        &self,
+        point: HookPoint,
+    ) -> Result<Option<String>, ExecutorCallError> {
+        hooks::run_hooks_via_executor(&self.executor_proxy().await?, point, &self.cycle).await
     }
 
     /// Runs the on-failure hooks, which may alert people or collect diagnostics. Their result does
     /// not affect the cycle.
     pub(super) async fn run_failure_hooks(&self) {
         if let Err(why) = self.run_hooks(HookPoint::OnFailure).await {
-            warn!("cannot run the on-failure hooks: {}", chain(&why));
+            warn!("cannot run the on-failure hooks: {}", format_error_chain(&why));
         }
     }
 
     /// Returns the `Metered` outcome if downloads must wait because the connection is, or may be,
     /// metered.
-    pub(super) async fn check_metered(&self) -> Option<EffectOutcome> {
+    pub(super) async fn defer_download_if_metered(&self) -> Option<EffectOutcome> {
         if self.download.on_metered == MeteredPolicy::Go {
             return None;
         }
-        let reason = match network::is_metered(&self.bus).await {
+        let reason = match network::is_connection_metered(&self.bus).await {
             Ok(false) => return None,
             Ok(true) => "the connection is metered".to_owned(),
             Err(why) => {
-                format!("whether the connection is metered cannot be determined: {}", chain(&why))
+                format!(
+                    "whether the connection is metered cannot be determined: {}",
+                    format_error_chain(&why)
+                )
             }
         };
         Some(EffectOutcome::Metered(format!("{reason} (download.on_metered is \"wait\")")))
     }
 
-    pub(super) async fn executor(&self) -> Result<ExecutorProxy<'static>, CallError> {
+    pub(super) async fn executor_proxy(&self) -> Result<ExecutorProxy<'static>, ExecutorCallError> {
         Ok(ExecutorProxy::new(&self.bus).await?)
     }
 }
@@ -235,19 +245,19 @@ impl EffectContext {
 /// Checks that this node still holds its slot, which an admin may have taken away. An unreachable
 /// store passes the check, because a granted slot stays valid during an outage. So does FleetLock,
 /// which has no such query.
-pub(super) async fn ensure_slot_held(context: &EffectContext) -> Result<(), EffectError> {
+pub(super) async fn ensure_lock_slot_held(context: &EffectContext) -> Result<(), EffectError> {
     if matches!(*context.store, SlotStore::FleetLock(_)) {
         return Ok(());
     }
     match context.store.held_token(&context.groups, &context.node, &context.nonce).await {
-        Ok(Some(_)) | Err(StoreError::Unreachable { .. }) => Ok(()),
+        Ok(Some(_)) | Err(LockStoreError::Unreachable { .. }) => Ok(()),
         Ok(None) => Err(EffectError::SlotTaken),
         Err(error) => Err(error.into()),
     }
 }
 
-pub(super) async fn ensure_record_published(
-    publisher: &RecordPublisher,
+pub(super) async fn ensure_node_record_published(
+    publisher: &NodeRecordPublisher,
 ) -> Result<(), EffectError> {
     tokio::time::timeout(Duration::from_secs(15), publisher.wait_until_published())
         .await

@@ -10,20 +10,20 @@ use lockkeeper_api::{
 use lockkeeper_config::settings::{BatteryPolicy, BlockerSettings, LoggedInUsersPolicy, Settings};
 use lockkeeper_core::{
     cycle::{
-        blocker::{self, Blocker, BlockerKind},
+        blocker::{self, BlockerProbeResult, CycleBlockerKind},
         config_test::{self, ConfigTestScope},
         event::EffectOutcome,
         gate,
         hook::HookPoint,
         state::{Job, JobPurpose},
     },
-    error::chain,
-    lock::quorum::LeadershipHandover,
+    error::format_error_chain,
+    lock::quorum::EtcdLeadershipHandover,
     packages::plan::PlanId,
-    packages::unfinished::BrokenPackages,
+    packages::unfinished::BrokenPackagePolicy,
     workloads::health::{Evidence, StartingWorkload},
 };
-use lockkeeper_host::{clock, command::FETCH_UNITS, node, power};
+use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
 use lockkeeper_lock::SlotStore;
 use lockkeeper_systemd::Systemd;
 use tracing::{info, warn};
@@ -31,29 +31,31 @@ use tracing::{info, warn};
 use super::{
     container_images,
     context::{
-        APPLY_AT_BOOT_TIMEOUT, EffectContext, EffectResult, ensure_record_published,
-        ensure_slot_held,
+        APPLY_AT_BOOT_TIMEOUT, EffectContext, EffectResult, ensure_lock_slot_held,
+        ensure_node_record_published,
     },
     error::EffectError,
 };
 use crate::{
     alerts,
-    executor_calls::{CallError, QUICK_CALL_TIMEOUT, call_with_timeout, parse_response},
+    executor_calls::{
+        ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
+    },
     rollback,
 };
 
 /// How long before the disruption logged-in users get their last warning.
-const FINAL_WARNING_PERIOD: Duration = Duration::from_secs(10);
+const FINAL_USER_WARNING_PERIOD: Duration = Duration::from_secs(10);
 
 /// Whether cycles are restricted to certain times, in which case the clock must be synchronised.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum CycleTiming {
+pub(super) enum CycleTimeRestriction {
     /// Maintenance windows or freezes are configured.
     Scheduled,
     AnyTime,
 }
 
-impl CycleTiming {
+impl CycleTimeRestriction {
     pub(super) fn from_settings(Settings { schedule, .. }: &Settings) -> Self {
         if schedule.windows.is_empty() && schedule.freezes.is_empty() {
             Self::AnyTime
@@ -73,35 +75,38 @@ pub(super) enum RebootCause {
 }
 
 /// Checks for blockers before the node queues for a slot.
-pub(super) async fn probe(
+pub(super) async fn check_blockers_before_queueing(
     context: EffectContext,
     config: BlockerSettings,
     job: Option<Job>,
-    broken: BrokenPackages,
-    timing: CycleTiming,
+    broken: BrokenPackagePolicy,
+    timing: CycleTimeRestriction,
 ) -> EffectResult {
     if job.as_ref().is_some_and(|job| !job.immediate) {
-        container_images::wait_for_pull(&context).await;
+        container_images::wait_for_container_pull(&context).await;
     }
     find_blockers(&context, &config, job.as_ref(), broken, timing).await
 }
 
 /// Checks for blockers again once the slot is held. Downloads are cancelled only if nothing else
 /// blocks the cycle.
-pub(super) async fn preflight(
+pub(super) async fn check_blockers_holding_lock(
     context: EffectContext,
     config: BlockerSettings,
     job: Option<Job>,
-    broken: BrokenPackages,
-    timing: CycleTiming,
+    broken: BrokenPackagePolicy,
+    timing: CycleTimeRestriction,
 ) -> EffectResult {
     let mut outcome = find_blockers(&context, &config, job.as_ref(), broken, timing).await?;
     if let (EffectOutcome::Probed { inhibitors, quorum, blockers }, Some(job)) =
         (&mut outcome, &job)
         && gate::check_inhibitors_and_quorum(inhibitors, quorum).is_ok()
-        && blocker::check_blockers(job, blockers).is_ok()
+        && blocker::ensure_job_not_blocked(job, blockers).is_ok()
     {
-        blockers.push(Blocker::new(BlockerKind::Work, cancel_downloads(&context).await?));
+        blockers.push(BlockerProbeResult::new(
+            CycleBlockerKind::Work,
+            cancel_downloads(&context).await?,
+        ));
         // Check the plan again: a download that has just finished may have replaced it.
         blockers.push(check_executor_refusal(&context, job).await);
     }
@@ -110,14 +115,14 @@ pub(super) async fn preflight(
 
 /// Cancels the executor's downloads. Returns *yes* if a download is still running.
 async fn cancel_downloads(context: &EffectContext) -> Result<Evidence, EffectError> {
-    let executor = context.executor().await?;
-    match tokio::time::timeout(QUICK_CALL_TIMEOUT, executor.cancel_downloads()).await {
+    let executor = context.executor_proxy().await?;
+    match tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.cancel_downloads()).await {
         Ok(Ok(())) => Ok(Evidence::No),
         // An executor from before an upgrade cannot cancel, so the cycle waits.
-        Ok(Err(error)) if is_unknown_method(&error) => {
-            Ok(Systemd::new(context.bus.clone()).check_busy_units(&[FETCH_UNITS.to_owned()]).await)
-        }
-        Ok(Err(error)) => Err(EffectError::DownloadsNotCancelled(CallError::Reply(error))),
+        Ok(Err(error)) if is_unknown_method(&error) => Ok(Systemd::new(context.bus.clone())
+            .check_busy_units(&[FETCH_UNIT_PATTERN.to_owned()])
+            .await),
+        Ok(Err(error)) => Err(EffectError::DownloadsNotCancelled(ExecutorCallError::Reply(error))),
         Err(_) => {
             let reason = "staging was cancelled, and has not stopped yet".to_owned();
             Ok(Evidence::Yes { reasons: vec![reason] })
@@ -130,8 +135,8 @@ async fn find_blockers(
     context: &EffectContext,
     config: &BlockerSettings,
     job: Option<&Job>,
-    broken: BrokenPackages,
-    timing: CycleTiming,
+    broken: BrokenPackagePolicy,
+    timing: CycleTimeRestriction,
 ) -> EffectResult {
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.check_inhibitors().await;
@@ -139,16 +144,19 @@ async fn find_blockers(
     blockers.extend(match context.scan_unfinished_packages().await {
         Ok(unfinished) => unfinished.blockers(broken).to_vec(),
         Err(error) => {
-            vec![Blocker::new(
-                BlockerKind::PackagesAtWork,
-                Evidence::Unknown { why: chain(&error) },
+            vec![BlockerProbeResult::new(
+                CycleBlockerKind::PackagesAtWork,
+                Evidence::Unknown { why: format_error_chain(&error) },
             )]
         }
     });
-    blockers.push(Blocker::new(BlockerKind::Work, find_running_work(context).await));
-    let uptime = clock::since_boot();
-    if timing == CycleTiming::Scheduled && uptime < blocker::CLOCK_SYNC_TIMEOUT {
-        blockers.push(Blocker::for_clock(
+    blockers.push(BlockerProbeResult::new(
+        CycleBlockerKind::Work,
+        find_work_blocking_disruption(context).await,
+    ));
+    let uptime = clock::time_since_boot();
+    if timing == CycleTimeRestriction::Scheduled && uptime < blocker::CLOCK_SYNC_TIMEOUT {
+        blockers.push(BlockerProbeResult::for_clock_sync(
             uptime,
             systemd.is_clock_synchronised().await.unwrap_or(false),
         ));
@@ -156,7 +164,8 @@ async fn find_blockers(
     if let Some(job) = job {
         blockers.push(check_executor_refusal(context, job).await);
     }
-    let is_unblocked = job.is_none_or(|job| blocker::check_blockers(job, &blockers).is_ok());
+    let is_unblocked =
+        job.is_none_or(|job| blocker::ensure_job_not_blocked(job, &blockers).is_ok());
     // Run the pre-lock hooks last, and only if nothing else blocks the cycle, because they may do
     // real work.
     if inhibitors == Evidence::No
@@ -165,29 +174,29 @@ async fn find_blockers(
     {
         return Ok(EffectOutcome::HookFailed(why));
     }
-    let quorum = match node::addresses() {
+    let quorum = match node::node_ip_addresses() {
         Ok(addresses) => context.store.quorum_risk(&addresses).await,
-        Err(error) => Evidence::Unknown { why: chain(&error) },
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     };
     Ok(EffectOutcome::Probed { inhibitors, quorum, blockers })
 }
 
 /// Asks the executor whether it would refuse the job's plan, rollback or reboot, so that the node
 /// is not drained for nothing.
-async fn check_executor_refusal(context: &EffectContext, job: &Job) -> Blocker {
+async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerProbeResult {
     let kind = match job {
-        Job { purpose: JobPurpose::Rollback, .. } => BlockerKind::Rollback,
-        Job { plan: Some(_), .. } => BlockerKind::Plan,
-        Job { .. } => BlockerKind::Trial,
+        Job { purpose: JobPurpose::Rollback, .. } => CycleBlockerKind::Rollback,
+        Job { plan: Some(_), .. } => CycleBlockerKind::Plan,
+        Job { .. } => CycleBlockerKind::Trial,
     };
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let query = async {
         if job.is_rollback() {
-            let preview = rollback::preview(&context.bus).await?;
-            return Ok(rollback::find_refusal(&preview, plan).map(|why| why.to_string()));
+            let preview = rollback::fetch_rollback_preview(&context.bus).await?;
+            return Ok(rollback::find_rollback_refusal(&preview, plan).map(|why| why.to_string()));
         }
-        let executor = context.executor().await?;
-        let refusal = query_refusal(&executor, plan).await?;
+        let executor = context.executor_proxy().await?;
+        let refusal = query_plan_or_reboot_refusal(&executor, plan).await?;
         if refusal.is_none() && !plan.is_empty() {
             return find_config_test_refusal(context, &executor).await;
         }
@@ -196,85 +205,100 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> Blocker {
     let evidence = match query.await {
         Ok(None) => Evidence::No,
         // The plan stays staged, so that it can start as soon as the configuration is fixed.
-        Ok(Some(why)) if config_test::is_refusal(&why) => {
+        Ok(Some(why)) if config_test::is_config_test_refusal(&why) => {
             let evidence = match context.config_test_scope {
                 ConfigTestScope::Exempt => Evidence::No,
                 ConfigTestScope::Plan | ConfigTestScope::Reboot => {
                     Evidence::Yes { reasons: vec![why] }
                 }
             };
-            return Blocker::new(BlockerKind::ConfigTest, evidence);
+            return BlockerProbeResult::new(CycleBlockerKind::ConfigTest, evidence);
         }
         Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
-        Err(error) => Evidence::Unknown { why: chain(&error) },
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     };
-    Blocker::new(kind, evidence)
+    BlockerProbeResult::new(kind, evidence)
 }
 
 /// Returns the executor's reason against `plan`, or against a reboot if `plan` is empty.
-async fn query_refusal(
+async fn query_plan_or_reboot_refusal(
     executor: &ExecutorProxy<'_>,
     plan: &str,
-) -> Result<Option<String>, CallError> {
-    parse_response(&call_with_timeout(QUICK_CALL_TIMEOUT, executor.against(plan)).await?)
+) -> Result<Option<String>, ExecutorCallError> {
+    parse_executor_response(
+        &call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.against(plan)).await?,
+    )
 }
 
 /// Returns the failing configuration tests that forbid the job's reboot, if it is to reboot.
 async fn find_config_test_refusal(
     context: &EffectContext,
     executor: &ExecutorProxy<'_>,
-) -> Result<Option<String>, CallError> {
+) -> Result<Option<String>, ExecutorCallError> {
     if context.config_test_scope != ConfigTestScope::Reboot {
         return Ok(None);
     }
-    Ok(query_refusal(executor, "").await?.filter(|why| config_test::is_refusal(why)))
+    Ok(query_plan_or_reboot_refusal(executor, "")
+        .await?
+        .filter(|why| config_test::is_config_test_refusal(why)))
 }
 
 /// Asks the executor for running work that a disruption would interrupt. An executor from before an
 /// upgrade may lack the method, which counts as no work.
-async fn find_running_work(context: &EffectContext) -> Evidence {
+async fn find_work_blocking_disruption(context: &EffectContext) -> Evidence {
     let query = async {
-        let call = context.executor().await?.at_work().await;
+        let call = context.executor_proxy().await?.at_work().await;
         if call.as_ref().is_err_and(is_unknown_method) {
             return Ok(Vec::new());
         }
-        parse_response(&call.map_err(CallError::Reply)?)
+        parse_executor_response(&call.map_err(ExecutorCallError::Reply)?)
     };
-    match tokio::time::timeout(QUICK_CALL_TIMEOUT, query).await {
+    match tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, query).await {
         Ok(Ok(reasons)) if reasons.is_empty() => Evidence::No,
         Ok(Ok(reasons)) => Evidence::Yes { reasons },
-        Ok(Err(error)) => Evidence::Unknown { why: chain(&error) },
+        Ok(Err(error)) => Evidence::Unknown { why: format_error_chain(&error) },
         Err(_) => Evidence::Unknown { why: "no answer".to_owned() },
     }
 }
 
 /// Evaluates the conditions configured in `[blockers]`.
-async fn check_configured_blockers(systemd: &Systemd, config: &BlockerSettings) -> Vec<Blocker> {
-    let mut blockers =
-        vec![Blocker::new(BlockerKind::Units, systemd.check_busy_units(&config.units).await)];
+async fn check_configured_blockers(
+    systemd: &Systemd,
+    config: &BlockerSettings,
+) -> Vec<BlockerProbeResult> {
+    let mut blockers = vec![BlockerProbeResult::new(
+        CycleBlockerKind::Units,
+        systemd.check_busy_units(&config.units).await,
+    )];
     if config.users == LoggedInUsersPolicy::Wait {
-        blockers.push(Blocker::new(BlockerKind::Users, systemd.check_logged_in().await));
+        blockers.push(BlockerProbeResult::new(
+            CycleBlockerKind::Users,
+            systemd.check_logged_in_users().await,
+        ));
     }
     if config.battery == BatteryPolicy::Wait {
-        blockers.push(Blocker::new(
-            BlockerKind::Power,
-            power::check_on_battery(Path::new(power::POWER_SUPPLY_DIR)),
+        blockers.push(BlockerProbeResult::new(
+            CycleBlockerKind::Power,
+            power::on_battery_evidence(Path::new(power::POWER_SUPPLY_DIR)),
         ));
     }
     if let Some(alerts) = &config.alerts {
-        blockers.push(Blocker::new(BlockerKind::Alerts, alerts::check_firing(alerts).await));
+        blockers.push(BlockerProbeResult::new(
+            CycleBlockerKind::Alerts,
+            alerts::check_firing_alerts(alerts).await,
+        ));
     }
     blockers
 }
 
 /// Takes the node out of service.
-pub(super) async fn drain(
+pub(super) async fn drain_node(
     context: EffectContext,
     config: BlockerSettings,
     wait: Duration,
 ) -> EffectResult {
-    ensure_record_published(&context.publisher).await?;
-    ensure_slot_held(&context).await?;
+    ensure_node_record_published(&context.publisher).await?;
+    ensure_lock_slot_held(&context).await?;
     hand_over_etcd_leadership(&context.store).await;
     // Warn logged-in users while waiting for load balancers to notice the drain.
     let warning = async {
@@ -294,7 +318,7 @@ pub(super) async fn drain(
 
 /// Returns the node to service by running the in-service hooks. Does nothing if the node was not
 /// drained.
-pub(super) async fn undrain(context: EffectContext) -> EffectResult {
+pub(super) async fn undrain_node(context: EffectContext) -> EffectResult {
     match context.run_hooks(HookPoint::InService).await? {
         Some(why) => Err(EffectError::HookRefused(why)),
         None => Ok(EffectOutcome::Undrained),
@@ -307,16 +331,16 @@ async fn warn_users(context: &EffectContext, notice: Duration) -> Result<(), Eff
     let systemd = Systemd::new(context.bus.clone());
     let mut left = notice;
     while !left.is_zero() {
-        match systemd.check_logged_in().await {
+        match systemd.check_logged_in_users().await {
             Evidence::No => return Ok(()),
             Evidence::Yes { .. } => {}
             // Users may not receive the warning, but they still get the full notice period.
             Evidence::Unknown { why } => warn!("cannot determine who is logged in: {why}"),
         }
-        let executor = context.executor().await?;
-        call_with_timeout(QUICK_CALL_TIMEOUT, executor.announce(left.as_secs())).await?;
-        let pause = if left > FINAL_WARNING_PERIOD {
-            left.div_f32(2.0).max(FINAL_WARNING_PERIOD)
+        let executor = context.executor_proxy().await?;
+        call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.announce(left.as_secs())).await?;
+        let pause = if left > FINAL_USER_WARNING_PERIOD {
+            left.div_f32(2.0).max(FINAL_USER_WARNING_PERIOD)
         } else {
             left
         };
@@ -329,13 +353,15 @@ async fn warn_users(context: &EffectContext, notice: Duration) -> Result<(), Eff
 /// Transfers etcd's leadership to another machine. A failure is only logged, because etcd elects a
 /// new leader anyway when this machine goes down.
 async fn hand_over_etcd_leadership(store: &SlotStore) {
-    let handover = match node::addresses() {
-        Ok(addresses) => store.transfer_leadership(&addresses).await.map_err(|why| why.to_string()),
-        Err(error) => Err(chain(&error)),
+    let handover = match node::node_ip_addresses() {
+        Ok(addresses) => {
+            store.transfer_etcd_leadership(&addresses).await.map_err(|why| why.to_string())
+        }
+        Err(error) => Err(format_error_chain(&error)),
     };
     match handover {
         Err(why) => warn!("cannot hand over etcd's leadership: {why}"),
-        Ok(LeadershipHandover { new_leader: handed_to, warning }) => {
+        Ok(EtcdLeadershipHandover { new_leader: handed_to, warning }) => {
             if let Some(name) = handed_to {
                 info!("etcd's leadership was handed to member {name}");
             }
@@ -349,28 +375,28 @@ async fn hand_over_etcd_leadership(store: &SlotStore) {
 /// Returns an outcome that postpones the effect if workloads are still starting, because they must
 /// not be interrupted. An executor from before an upgrade may lack the method, which counts as
 /// none.
-pub(super) async fn check_still_starting(
+pub(super) async fn postpone_if_workloads_starting(
     executor: &ExecutorProxy<'_>,
 ) -> Result<Option<EffectOutcome>, EffectError> {
-    let call = tokio::time::timeout(QUICK_CALL_TIMEOUT, executor.awaited()).await;
+    let call = tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.awaited()).await;
     let starting: Vec<StartingWorkload> = match call {
         Err(_) => return Err(EffectError::StartingWorkloadsUnknown),
         Ok(Err(error)) if is_unknown_method(&error) => return Ok(None),
-        Ok(response) => parse_response(&response.map_err(CallError::Reply)?)?,
+        Ok(response) => parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?,
     };
     Ok((!starting.is_empty()).then_some(EffectOutcome::StillStarting(starting)))
 }
 
 /// Runs the pre-reboot hooks and asks the executor to reboot. `plan_to_install` is set if the next
 /// boot is to install a plan.
-pub(super) async fn reboot(
+pub(super) async fn run_hooks_and_reboot(
     context: EffectContext,
     boot: String,
     plan_to_install: Option<PlanId>,
     cause: RebootCause,
 ) -> EffectResult {
-    let executor = context.executor().await?;
-    if let Some(outcome) = check_still_starting(&executor).await? {
+    let executor = context.executor_proxy().await?;
+    if let Some(outcome) = postpone_if_workloads_starting(&executor).await? {
         return Ok(outcome);
     }
     if let Some(why) = find_config_test_refusal(&context, &executor).await? {
@@ -379,13 +405,13 @@ pub(super) async fn reboot(
     if let Some(why) = context.run_hooks(HookPoint::PreReboot).await? {
         return Ok(EffectOutcome::HookFailed(why));
     }
-    if let Err(error) = ensure_slot_held(&context).await {
-        return Ok(EffectOutcome::RebootRefused(chain(&error)));
+    if let Err(error) = ensure_lock_slot_held(&context).await {
+        return Ok(EffectOutcome::RebootRefused(format_error_chain(&error)));
     }
     let response = match &plan_to_install {
         None => {
             call_with_timeout(
-                QUICK_CALL_TIMEOUT,
+                QUICK_EXECUTOR_CALL_TIMEOUT,
                 executor.reboot(&boot, cause == RebootCause::Admin),
             )
             .await?
@@ -395,7 +421,7 @@ pub(super) async fn reboot(
                 .await?
         }
     };
-    let report: RebootReport = parse_response(&response)?;
+    let report: RebootReport = parse_executor_response(&response)?;
     match report {
         RebootReport::NotReady { reason } => Ok(EffectOutcome::ApplyRefused(reason)),
         RebootReport::Accepted => Ok(EffectOutcome::RebootAccepted),

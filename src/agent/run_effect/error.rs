@@ -2,28 +2,28 @@
 
 use std::io;
 
-use lockkeeper_core::error::chain;
-use lockkeeper_download::{DownloadError, PacerError, chunks::ChunkDownloadError};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_download::{DownloadError, PacingServerError, chunks::ChunkDownloadError};
 use lockkeeper_host::{layout::StateDirIsSymlink, node::NodeError};
-use lockkeeper_lock::{StoreError, etcd::QuorumError};
+use lockkeeper_lock::{LockStoreError, etcd::QuorumError};
 
-use crate::{canary::CanaryError, executor_calls::CallError};
+use crate::{canary::CanaryError, executor_calls::ExecutorCallError};
 
 /// Why an effect failed. Print it with [`chain`].
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EffectError {
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(#[from] ExecutorCallError),
     #[error(transparent)]
     Canary(#[from] CanaryError),
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] LockStoreError),
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error(transparent)]
     Download(#[from] DownloadError),
     #[error(transparent)]
-    Pacer(#[from] PacerError),
+    Pacer(#[from] PacingServerError),
     #[error(transparent)]
     Chunks(#[from] ChunkDownloadError),
     #[error(transparent)]
@@ -36,10 +36,10 @@ pub(super) enum EffectError {
     Quorum(QuorumError),
     #[error("{0}")]
     StateIsLink(StateDirIsSymlink),
-    #[error("the channel could not be fetched: {} (then: {})", chain(&**.cause), chain(&**.then))]
+    #[error("the channel could not be fetched: {} (then: {})", format_error_chain(&**.cause), format_error_chain(&**.then))]
     ChannelNotFetched { cause: Box<Self>, then: Box<Self> },
     #[error("downloads cannot be cancelled: {0}")]
-    DownloadsNotCancelled(CallError),
+    DownloadsNotCancelled(ExecutorCallError),
     #[error("the slot was taken away (rebootctl unlock)")]
     SlotTaken,
     /// Publishing the node's record timed out. Contains the lock store's last error, if it returned

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time:
 use lockkeeper_api::{
     Json, JsonOrEmpty,
     error::is_unknown_method,
-    executor::{ApplyReport, CheckReport, ExecutorProxy, RollbackReply, RollbackReport},
+    executor::{ExecutorProxy, InstallReport, RollbackReply, RollbackReport, UpdateCheckReport},
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
@@ -18,17 +18,17 @@ use lockkeeper_core::{
         hook::HookPoint,
         state::{CycleOutcome, Phase, State},
     },
-    error::chain,
+    error::format_error_chain,
     lock::{
-        change::{AdminOp, SemaphoreChange},
-        semaphore::{Halt, Holder},
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        semaphore::{GroupHalt, LockSlotHolder},
     },
-    packages::{plan::PlanId, unfinished::BrokenPackages},
-    reboot::stale::StaleReport,
+    packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
+    reboot::stale::StaleUnitsReport,
     workloads::health::HealthReport,
 };
 use lockkeeper_host::{clock, layout, node};
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
     task::{AbortHandle, JoinHandle},
@@ -36,18 +36,20 @@ use tokio::{
 use tracing::warn;
 
 use self::{
-    context::{EffectContext, EffectResult, LastUpdate, ensure_record_published},
-    disruption::{CycleTiming, RebootCause},
+    context::{EffectContext, EffectResult, LastUpdateResult, ensure_node_record_published},
+    disruption::{CycleTimeRestriction, RebootCause},
     error::EffectError,
-    packages::read_reboot_evidence,
+    packages::query_reboot_needed,
 };
 use super::{
     canary::{self, CanaryPublisher},
-    executor_calls::{CallError, QUICK_CALL_TIMEOUT, call_with_timeout, parse_response},
+    executor_calls::{
+        ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
+    },
     hooks,
     input::DriverInput,
     omaha::OmahaHandle,
-    publisher::RecordPublisher,
+    publisher::NodeRecordPublisher,
 };
 
 mod channel;
@@ -60,20 +62,20 @@ mod staging;
 
 /// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
 /// most.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
+const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for an update check, long enough to download all package lists from a slow mirror.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
+const UPDATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Timeout for restarting the services that use replaced files.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(900);
+const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_secs(900);
 /// The most bytes of a rollback's notes that `rebootctl explain` shows.
-const MAX_NOTES_BYTES: usize = 380;
+const MAX_ROLLBACK_NOTES_BYTES: usize = 380;
 
 /// Starts a task for each effect, and tracks the tasks so that they can be aborted.
 #[derive(Debug)]
 pub(crate) struct EffectRunner {
     bus: zbus::Connection,
     inputs: UnboundedSender<DriverInput>,
-    publisher: RecordPublisher,
+    publisher: NodeRecordPublisher,
     node: String,
     name: String,
     state_dir: PathBuf,
@@ -90,7 +92,7 @@ impl EffectRunner {
     pub fn new(
         bus: zbus::Connection,
         inputs: UnboundedSender<DriverInput>,
-        publisher: RecordPublisher,
+        publisher: NodeRecordPublisher,
         node: String,
         name: String,
         state_dir: PathBuf,
@@ -117,7 +119,7 @@ impl EffectRunner {
 
     /// Reports the update progress between the states `old` and `new` to the Omaha server, if the
     /// channel has one.
-    pub fn report_progress(&self, old: &State, new: &State, settings: &Settings) {
+    pub fn report_progress_to_omaha(&self, old: &State, new: &State, settings: &Settings) {
         self.omaha.report_progress(settings.channel.as_ref(), old, new);
     }
 
@@ -143,90 +145,120 @@ impl EffectRunner {
             download: settings.download.clone(),
             state_dir: self.state_dir.clone(),
             canary_publisher: self.canary_publisher.clone(),
-            omaha: self.omaha.with_settings(settings),
-            should_pull: !settings.containers.pull_patterns().is_empty(),
+            omaha: self.omaha.with_check_timing_from(settings),
+            should_pull: !settings.containers.image_globs_to_pull().is_empty(),
             pull_lock: Arc::clone(&self.pull_lock),
-            cycle: hooks::cycle_info(state),
-            config_test_scope: ConfigTestScope::from_state(state),
+            cycle: hooks::build_hook_cycle_info(state),
+            config_test_scope: ConfigTestScope::for_current_job(state),
             stalled_after: settings.packages.stalled_after,
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
         };
-        if !state.may_check() {
-            self.abort_preparation();
+        if !state.may_check_for_updates() {
+            self.abort_update_check_and_staging();
         }
         let effect_name = effect.name();
         match effect {
             Effect::AcquireSlot { reason, release } => {
-                let claim = self.build_claim(state, settings, reason, release);
-                self.start_acquire(id, context, claim);
+                let claim = self.build_lock_claim(state, settings, reason, release);
+                self.start_acquiring_lock_slot(id, context, claim);
             }
             Effect::LeaveQueue => {
                 let acquire_task = self.acquire_task.take();
-                self.spawn(effect_name, id, leave_queue(context, acquire_task));
+                self.spawn_effect_task(effect_name, id, leave_lock_queue(context, acquire_task));
             }
             Effect::Check => {
-                // After a failed cycle, the node checks while it still holds the slot.
-                let last =
-                    state.phase.job_holding_slot().map_or(LastUpdate::Good, |_| LastUpdate::Failed);
-                self.spawn(effect_name, id, check_for_updates(context, last));
+                // After a failed cycle, the node checks for updates while it still holds its lock
+                // slot.
+                let last = state
+                    .phase
+                    .job_holding_slot()
+                    .map_or(LastUpdateResult::Good, |_| LastUpdateResult::Failed);
+                self.spawn_effect_task(effect_name, id, check_for_updates(context, last));
             }
             Effect::Stage(plan) => {
-                let image = staging::image_to_stage(state, &plan);
-                self.spawn(effect_name, id, staging::stage(context, plan, image));
+                let image = staging::system_image_to_stage(state, &plan);
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    staging::stage_update_plan(context, plan, image),
+                );
             }
             Effect::Probe | Effect::Preflight => {
                 let (job, config) = (state.phase.job().cloned(), settings.blockers.clone());
-                let repairs = job.as_ref().is_some_and(|job| gate::needs_repair_step(state, job));
-                let broken = if repairs { BrokenPackages::Repair } else { BrokenPackages::Block };
-                let timing = CycleTiming::from_settings(settings);
+                let repairs =
+                    job.as_ref().is_some_and(|job| gate::needs_package_repair_step(state, job));
+                let broken =
+                    if repairs { BrokenPackagePolicy::Repair } else { BrokenPackagePolicy::Block };
+                let timing = CycleTimeRestriction::from_settings(settings);
                 if effect == Effect::Probe {
-                    self.spawn(
+                    self.spawn_effect_task(
                         effect_name,
                         id,
-                        disruption::probe(context, config, job, broken, timing),
+                        disruption::check_blockers_before_queueing(
+                            context, config, job, broken, timing,
+                        ),
                     );
                 } else {
-                    self.spawn(
+                    self.spawn_effect_task(
                         effect_name,
                         id,
-                        disruption::preflight(context, config, job, broken, timing),
+                        disruption::check_blockers_holding_lock(
+                            context, config, job, broken, timing,
+                        ),
                     );
                 }
             }
             Effect::Drain => {
                 let config = settings.blockers.clone();
-                self.spawn(
+                self.spawn_effect_task(
                     effect_name,
                     id,
-                    disruption::drain(context, config, settings.drain.wait),
+                    disruption::drain_node(context, config, settings.drain.wait),
                 );
             }
-            Effect::Record => self.spawn(effect_name, id, record_workloads(context)),
-            Effect::Apply(plan) => self.spawn(effect_name, id, apply_plan(context, plan)),
-            Effect::RollBack(plan) => self.spawn(effect_name, id, roll_back_plan(context, plan)),
-            Effect::ReadRebootEvidence => {
-                self.spawn(effect_name, id, read_reboot_evidence(context));
+            Effect::Record => self.spawn_effect_task(effect_name, id, record_workloads(context)),
+            Effect::Apply(plan) => {
+                self.spawn_effect_task(effect_name, id, install_update_plan(context, plan))
             }
-            Effect::Repair => self.spawn(effect_name, id, packages::repair(context)),
+            Effect::RollBack(plan) => {
+                self.spawn_effect_task(effect_name, id, roll_back_update_plan(context, plan))
+            }
+            Effect::ReadRebootEvidence => {
+                self.spawn_effect_task(effect_name, id, query_reboot_needed(context));
+            }
+            Effect::Repair => self.spawn_effect_task(
+                effect_name,
+                id,
+                packages::repair_unfinished_packages(context),
+            ),
             Effect::Reboot(boot) => {
                 let by_hand = state.phase.job_holding_slot().is_none_or(|job| job.always_reboot);
                 let cause = if by_hand { RebootCause::Admin } else { RebootCause::Cycle };
-                self.spawn(effect_name, id, disruption::reboot(context, boot.0, None, cause));
-            }
-            Effect::ApplyAtBoot { boot, plan } => {
-                self.spawn(
+                self.spawn_effect_task(
                     effect_name,
                     id,
-                    disruption::reboot(context, boot.0, Some(plan), RebootCause::Admin),
+                    disruption::run_hooks_and_reboot(context, boot.0, None, cause),
+                );
+            }
+            Effect::ApplyAtBoot { boot, plan } => {
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    disruption::run_hooks_and_reboot(
+                        context,
+                        boot.0,
+                        Some(plan),
+                        RebootCause::Admin,
+                    ),
                 );
             }
             Effect::FinishApplyAtBoot(plan) => {
-                self.spawn(effect_name, id, finish_apply_at_boot(context, plan));
+                self.spawn_effect_task(effect_name, id, finish_apply_at_boot(context, plan));
             }
             Effect::Restore => {
                 let plan = state.phase.job_holding_slot().and_then(|job| job.plan.clone());
-                self.spawn(
+                self.spawn_effect_task(
                     effect_name,
                     id,
                     restore_workloads(context, plan, settings.verify.grace),
@@ -237,26 +269,36 @@ impl EffectRunner {
                     state.phase.job_holding_slot().is_some_and(|job| job.rollback_result.is_some());
                 let accept_rollback = rolled_back || matches!(state.phase, Phase::Failed { .. });
                 let in_failed_phase = matches!(state.phase, Phase::Failed { .. });
-                self.spawn(
+                self.spawn_effect_task(
                     effect_name,
                     id,
                     verify_health(context, plan, accept_rollback, in_failed_phase),
                 );
             }
-            Effect::Confirm(plan) => self.spawn(effect_name, id, confirm_update(context, plan)),
-            Effect::Undrain => self.spawn(effect_name, id, disruption::undrain(context)),
+            Effect::Confirm(plan) => {
+                self.spawn_effect_task(effect_name, id, confirm_update(context, plan))
+            }
+            Effect::Undrain => {
+                self.spawn_effect_task(effect_name, id, disruption::undrain_node(context))
+            }
             Effect::Release => {
                 let was_down =
                     !matches!(state.phase, Phase::Releasing { ended: CycleOutcome::Aborted, .. });
-                self.spawn(effect_name, id, release_slot(context, settings.lock.settle, was_down));
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    release_lock_slot(context, settings.lock.settle, was_down),
+                );
             }
-            Effect::Halt(halt) => self.spawn(effect_name, id, publish_halt(context, halt)),
+            Effect::Halt(halt) => {
+                self.spawn_effect_task(effect_name, id, halt_lock_groups(context, halt))
+            }
         }
     }
 
     /// Aborts the check and stage tasks, so that they start no download during a cycle. This also
     /// closes the pipe through which the executor receives an image.
-    fn abort_preparation(&mut self) {
+    fn abort_update_check_and_staging(&mut self) {
         for effect_name in ["check", "stage"] {
             if let Some(task) = self.running.remove(effect_name).filter(|task| !task.is_finished())
             {
@@ -266,18 +308,18 @@ impl EffectRunner {
         }
     }
 
-    fn build_claim(
+    fn build_lock_claim(
         &self,
         state: &State,
         settings: &Settings,
         reason: String,
         release: Option<PlanId>,
-    ) -> Holder {
-        Holder {
+    ) -> LockSlotHolder {
+        LockSlotHolder {
             node: self.node.clone(),
             name: self.name.clone(),
             nonce: state.nonce.clone(),
-            since: clock::wall(),
+            since: clock::wall_clock_now(),
             reason,
             release: release.map(String::from),
             boot_id: state.boot_id.0.clone(),
@@ -286,20 +328,25 @@ impl EffectRunner {
         }
     }
 
-    fn start_acquire(&mut self, id: EffectId, context: EffectContext, claim: Holder) {
+    fn start_acquiring_lock_slot(
+        &mut self,
+        id: EffectId,
+        context: EffectContext,
+        claim: LockSlotHolder,
+    ) {
         if let Some(old) = self.acquire_task.take() {
             old.abort();
         }
         let inputs = self.inputs.clone();
         self.acquire_task = Some(tokio::spawn(async move {
-            let report_view = |view: Result<_, StoreError>| {
-                let view = view.map_err(|error| chain(&error));
+            let report_view = |view: Result<_, LockStoreError>| {
+                let view = view.map_err(|error| format_error_chain(&error));
                 let _ = inputs.send(DriverInput::Event(Event::Store(view)));
             };
-            let groups = context.groups_to_queue_in(&report_view).await;
-            let outcome = match context.store.acquire(&groups, &claim, report_view).await {
+            let groups = context.lock_groups_to_queue_in(&report_view).await;
+            let outcome = match context.store.acquire_slots(&groups, &claim, report_view).await {
                 Ok(_token) => EffectOutcome::SlotGranted,
-                Err(error) => EffectOutcome::Failed(chain(&error)),
+                Err(error) => EffectOutcome::Failed(format_error_chain(&error)),
             };
             let _ = inputs.send(DriverInput::Event(Event::Done { id, outcome }));
         }));
@@ -307,7 +354,7 @@ impl EffectRunner {
 
     /// Runs `work` in a task and sends its outcome to the driver. Aborts any earlier task for the
     /// same kind of effect, whose outcome is no longer needed.
-    fn spawn(
+    fn spawn_effect_task(
         &mut self,
         effect_name: &'static str,
         id: EffectId,
@@ -315,7 +362,9 @@ impl EffectRunner {
     ) {
         let sender = self.inputs.clone();
         let task = tokio::spawn(async move {
-            let outcome = work.await.unwrap_or_else(|error| EffectOutcome::Failed(chain(&error)));
+            let outcome = work
+                .await
+                .unwrap_or_else(|error| EffectOutcome::Failed(format_error_chain(&error)));
             let _ = sender.send(DriverInput::Event(Event::Done { id, outcome }));
         });
         if let Some(old) = self.running.insert(effect_name, task.abort_handle()) {
@@ -324,57 +373,61 @@ impl EffectRunner {
     }
 }
 
-async fn check_for_updates(context: EffectContext, last: LastUpdate) -> EffectResult {
+async fn check_for_updates(context: EffectContext, last: LastUpdateResult) -> EffectResult {
     if let Err(why) = context.scan_unfinished_packages().await {
-        warn!("cannot check for half-installed packages: {}", chain(&why));
+        warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
     }
-    if let Some(metered) = context.check_metered().await {
+    if let Some(metered) = context.defer_download_if_metered().await {
         return Ok(metered);
     }
-    context.publish_to_followers(last).await;
+    context.publish_canary_versions_or_log(last).await;
     let (soaked, no_canary_verdict) =
         canary::load_soaked_versions(&context.store, &context.canary, &context.state_dir)
             .await?
             .unzip();
     let verified = JsonOrEmpty::new(soaked.as_ref())?;
-    let executor = context.executor().await?;
-    let (paced, fetch_error) = match channel::fetch_channel(&context, &executor).await {
+    let executor = context.executor_proxy().await?;
+    let (paced, fetch_error) = match channel::fetch_channel_if_followed(&context, &executor).await {
         Ok(paced) => (paced, None),
         Err(why) => (None, Some(why)),
     };
     let paced = JsonOrEmpty::new(paced.as_ref())?;
-    let response = match call_with_timeout(CHECK_TIMEOUT, executor.check(verified, paced)).await {
-        Ok(response) => response,
-        Err(error) => return Err(check_failure(error, fetch_error)),
-    };
-    let CheckReport { plan, kept_back, reboot, choice, stale, release, notes } =
-        parse_response(&response)?;
-    context.publish_stale_report(stale);
+    let response =
+        match call_with_timeout(UPDATE_CHECK_TIMEOUT, executor.check(verified, paced)).await {
+            Ok(response) => response,
+            Err(error) => return Err(update_check_error(error, fetch_error)),
+        };
+    let UpdateCheckReport { plan, kept_back, reboot, choice, stale, release, notes } =
+        parse_executor_response(&response)?;
+    context.send_stale_process_report(stale);
     let _ = context.inputs.send(DriverInput::CheckNotes(
         notes.into_iter().chain(no_canary_verdict.flatten()).collect(),
     ));
     context.omaha.report_channel_check(context.channel.as_ref(), release.as_ref());
-    let again = channel::publish_report(&context, release, fetch_error.as_ref());
-    container_images::start_pull(&context, executor);
+    let again = channel::send_channel_report_to_driver(&context, release, fetch_error.as_ref());
+    container_images::start_container_pull(&context, executor);
     Ok(EffectOutcome::Checked { plan, kept_back, reboot, choice, again })
 }
 
 /// Builds the error for a failed update check. `fetch_error` is set if fetching the release channel
 /// had already failed before the check.
-fn check_failure(error: CallError, fetch_error: Option<EffectError>) -> EffectError {
+fn update_check_error(error: ExecutorCallError, fetch_error: Option<EffectError>) -> EffectError {
     let error = layout::detect_state_dir_symlink()
         .map_or(EffectError::Call(error), EffectError::StateIsLink);
     match fetch_error {
         // Report the fetch error first: the executor only failed because the fetched files are
         // missing.
-        Some(cause) if !chain(&error).contains(&chain(&cause)) => {
+        Some(cause) if !format_error_chain(&error).contains(&format_error_chain(&cause)) => {
             EffectError::ChannelNotFetched { cause: Box::new(cause), then: Box::new(error) }
         }
         Some(_) | None => error,
     }
 }
 
-async fn leave_queue(context: EffectContext, acquire_task: Option<JoinHandle<()>>) -> EffectResult {
+async fn leave_lock_queue(
+    context: EffectContext,
+    acquire_task: Option<JoinHandle<()>>,
+) -> EffectResult {
     if let Some(acquire_task) = acquire_task {
         acquire_task.abort();
         // Whether the task was aborted or had already finished, it has stopped after this await.
@@ -386,13 +439,13 @@ async fn leave_queue(context: EffectContext, acquire_task: Option<JoinHandle<()>
 }
 
 async fn record_workloads(context: EffectContext) -> EffectResult {
-    call_with_timeout(HEALTH_TIMEOUT, context.executor().await?.record()).await?;
+    call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record()).await?;
     Ok(EffectOutcome::Recorded)
 }
 
 /// Installs a plan. There is no timeout, because an installation must never be abandoned half-way.
-async fn apply_plan(context: EffectContext, plan: PlanId) -> EffectResult {
-    let executor = context.executor().await?;
+async fn install_update_plan(context: EffectContext, plan: PlanId) -> EffectResult {
+    let executor = context.executor_proxy().await?;
     let outcome = parse_apply_outcome(
         context.run_with_progress(&executor, &plan, executor.apply(plan.as_str())).await,
     )?;
@@ -407,45 +460,46 @@ async fn apply_plan(context: EffectContext, plan: PlanId) -> EffectResult {
 /// Completes an installation that ran during boot. There is no timeout, because an interrupted boot
 /// may have left the whole installation to do.
 async fn finish_apply_at_boot(context: EffectContext, plan: PlanId) -> EffectResult {
-    let executor = context.executor().await?;
+    let executor = context.executor_proxy().await?;
     parse_apply_outcome(
         context.run_with_progress(&executor, &plan, executor.finish(plan.as_str())).await,
     )
 }
 
-fn parse_apply_outcome(response: zbus::Result<Json<ApplyReport>>) -> EffectResult {
-    let report: ApplyReport = parse_response(&response.map_err(CallError::Reply)?)?;
+fn parse_apply_outcome(response: zbus::Result<Json<InstallReport>>) -> EffectResult {
+    let report: InstallReport =
+        parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?;
     Ok(match report {
-        ApplyReport::Applied => EffectOutcome::Applied,
-        ApplyReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
-        ApplyReport::Failed { reason, confined_to_packages: true } => {
+        InstallReport::Applied => EffectOutcome::Applied,
+        InstallReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
+        InstallReport::Failed { reason, confined_to_packages: true } => {
             EffectOutcome::PackagesFailed(reason)
         }
-        ApplyReport::Failed { reason, confined_to_packages: false } => {
+        InstallReport::Failed { reason, confined_to_packages: false } => {
             EffectOutcome::ApplyFailed(reason)
         }
     })
 }
 
 /// Rolls back a plan. There is no timeout, because a rollback must never be abandoned half-way.
-async fn roll_back_plan(context: EffectContext, plan: PlanId) -> EffectResult {
-    let executor = context.executor().await?;
+async fn roll_back_update_plan(context: EffectContext, plan: PlanId) -> EffectResult {
+    let executor = context.executor_proxy().await?;
     // For a requested rollback, the preflight has already waited for services that are still
     // starting.
     let response = if context.cycle.rollback {
         context.run_with_progress(&executor, &plan, executor.roll_back(plan.as_str())).await
-    } else if let Some(awaited) = disruption::check_still_starting(&executor).await? {
+    } else if let Some(awaited) = disruption::postpone_if_workloads_starting(&executor).await? {
         return Ok(awaited);
     } else {
         context.run_with_progress(&executor, &plan, executor.undo(plan.as_str())).await
     };
     let RollbackReply { report, notes, log } =
-        parse_response(&response.map_err(CallError::Reply)?)?;
+        parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?;
     let notes = (!notes.is_empty()).then(|| {
         let log = log.map(|log| format!("; log: {log}")).unwrap_or_default();
         format!(
             "an update was rolled back: {}{log}",
-            failure_reason::join_sentences(&notes, MAX_NOTES_BYTES)
+            failure_reason::join_sentences_within_limit(&notes, MAX_ROLLBACK_NOTES_BYTES)
         )
     });
     Ok(match report {
@@ -462,15 +516,16 @@ async fn restore_workloads(
     plan: Option<PlanId>,
     grace: Duration,
 ) -> EffectResult {
-    let executor = context.executor().await?;
+    let executor = context.executor_proxy().await?;
     if let Some(plan) = plan {
-        context.publish_stale_report(restart_stale(&executor, &plan).await?);
+        context.send_stale_process_report(restart_stale_services(&executor, &plan).await?);
     }
     // The timeout covers starting units and containers, waiting for the containers to become
     // healthy, and recreating them with newer images.
     let limit = grace + Duration::from_secs(3600);
-    let restored =
-        parse_response(&call_with_timeout(limit, executor.restore(grace.as_secs())).await?)?;
+    let restored = parse_executor_response(
+        &call_with_timeout(limit, executor.restore(grace.as_secs())).await?,
+    )?;
     // A post-boot hook that fails stays pending, and the node counts as unhealthy until it
     // succeeds.
     context.run_hooks(HookPoint::PostBoot).await?;
@@ -479,15 +534,18 @@ async fn restore_workloads(
 
 /// Restarts the services that use replaced files. Returns `None` if an executor from before an
 /// upgrade is still running and lacks the method.
-async fn restart_stale(
+async fn restart_stale_services(
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
-) -> Result<Option<StaleReport>, CallError> {
-    let call = tokio::time::timeout(RESTART_TIMEOUT, executor.restart_stale(plan.as_str())).await;
+) -> Result<Option<StaleUnitsReport>, ExecutorCallError> {
+    let call =
+        tokio::time::timeout(SERVICE_RESTART_TIMEOUT, executor.restart_stale(plan.as_str())).await;
     match call {
-        Err(_) => Err(CallError::Timeout(RESTART_TIMEOUT)),
+        Err(_) => Err(ExecutorCallError::Timeout(SERVICE_RESTART_TIMEOUT)),
         Ok(Err(error)) if is_unknown_method(&error) => Ok(None),
-        Ok(response) => parse_response(&response.map_err(CallError::Reply)?).map(Some),
+        Ok(response) => {
+            parse_executor_response(&response.map_err(ExecutorCallError::Reply)?).map(Some)
+        }
     }
 }
 
@@ -504,15 +562,15 @@ async fn verify_health(
         context.run_failure_hooks().await;
     }
     let plan = plan.as_ref().map_or("", PlanId::as_str);
-    let executor = context.executor().await?;
+    let executor = context.executor_proxy().await?;
     if !in_failed_phase {
         // Try again to start the workloads that were still down at the last health check. The
         // result is ignored: the check below finds anything that stays down, and an executor from
         // before an upgrade lacks the method.
-        let _ = call_with_timeout(HEALTH_TIMEOUT, executor.restore_again()).await;
+        let _ = call_with_timeout(HEALTH_CHECK_TIMEOUT, executor.restore_again()).await;
     }
-    let mut report: HealthReport = parse_response(
-        &call_with_timeout(HEALTH_TIMEOUT, executor.verify(plan, accept_rollback)).await?,
+    let mut report: HealthReport = parse_executor_response(
+        &call_with_timeout(HEALTH_CHECK_TIMEOUT, executor.verify(plan, accept_rollback)).await?,
     )?;
     report.failing.extend(context.run_hooks(HookPoint::PostBoot).await?);
     Ok(EffectOutcome::Verified(report))
@@ -520,28 +578,34 @@ async fn verify_health(
 
 async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectResult {
     let plan = plan.as_ref().map_or("", PlanId::as_str);
-    call_with_timeout(QUICK_CALL_TIMEOUT, context.executor().await?.confirm(plan)).await?;
-    context.publish_to_followers(LastUpdate::Good).await;
+    call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, context.executor_proxy().await?.confirm(plan))
+        .await?;
+    context.publish_canary_versions_or_log(LastUpdateResult::Good).await;
     Ok(EffectOutcome::Confirmed)
 }
 
 /// Publishes that the node is back in service, and only then releases its slot. The next node thus
 /// drains only after this node, and any etcd member it hosts, is back. A node that never went down
 /// skips the wait for etcd.
-async fn release_slot(context: EffectContext, settle: Duration, was_down: bool) -> EffectResult {
-    ensure_record_published(&context.publisher).await?;
+async fn release_lock_slot(
+    context: EffectContext,
+    settle: Duration,
+    was_down: bool,
+) -> EffectResult {
+    ensure_node_record_published(&context.publisher).await?;
     if was_down {
-        let addresses = node::addresses()?;
+        let addresses = node::node_ip_addresses()?;
         context.store.check_voters_healthy(&addresses).await.map_err(EffectError::Quorum)?;
     }
     let (groups, node, nonce) = (&context.lock_groups, &context.node, &context.nonce);
-    context.store.release(groups, node, nonce, settle).await?;
+    context.store.release_slots(groups, node, nonce, settle).await?;
     Ok(EffectOutcome::Released)
 }
 
-async fn publish_halt(context: EffectContext, halt: Halt) -> EffectResult {
+async fn halt_lock_groups(context: EffectContext, halt: GroupHalt) -> EffectResult {
     let (by, reason) = (halt.by.clone(), halt.reason.clone());
-    let change = SemaphoreChange { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
+    let change =
+        SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs: None }, by, reason };
     let mut halted = Ok(EffectOutcome::Halted);
     for group in &context.groups {
         if let Err(error) = context.store.halt_after_failure(group, &change).await {

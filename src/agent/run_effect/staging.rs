@@ -20,13 +20,13 @@ use super::{
     context::{EffectContext, EffectResult},
     error::EffectError,
 };
-use crate::executor_calls::{call_with_timeout, parse_response};
+use crate::executor_calls::{call_with_timeout, parse_executor_response};
 
 /// Timeout for finding out which chunks are missing, which reads two images and writes one.
-const MISSING_CHUNKS_TIMEOUT: Duration = Duration::from_secs(3600);
+const MISSING_CHUNKS_QUERY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns the system image of the plan being staged, or `None` if the plan has no image.
-pub(super) fn image_to_stage(state: &State, id: &PlanId) -> Option<SystemImage> {
+pub(super) fn system_image_to_stage(state: &State, id: &PlanId) -> Option<SystemImage> {
     match &state.preparation.task {
         PreparationTask::Staging { plan, .. } if plan.id == *id => plan.image.as_deref().cloned(),
         _ => None,
@@ -34,20 +34,20 @@ pub(super) fn image_to_stage(state: &State, id: &PlanId) -> Option<SystemImage> 
 }
 
 /// Downloads and verifies everything that a plan needs.
-pub(super) async fn stage(
+pub(super) async fn stage_update_plan(
     context: EffectContext,
     plan: PlanId,
     image: Option<SystemImage>,
 ) -> EffectResult {
-    if let Some(metered) = context.check_metered().await {
+    if let Some(metered) = context.defer_download_if_metered().await {
         return Ok(metered);
     }
-    let executor = context.executor().await?;
+    let executor = context.executor_proxy().await?;
     let staging = async {
         if let Some(image) = &image {
-            download_image(&context, &executor, &plan, image).await?;
+            download_system_image(&context, &executor, &plan, image).await?;
         }
-        call_with_timeout(STAGE_TIMEOUT, executor.stage(plan.as_str()))
+        call_with_timeout(UPDATE_STAGING_TIMEOUT, executor.stage(plan.as_str()))
             .await
             .map_err(EffectError::Call)
     };
@@ -56,7 +56,7 @@ pub(super) async fn stage(
 }
 
 /// Downloads a plan's system image into an image slot, unless a slot already contains it.
-async fn download_image(
+async fn download_system_image(
     context: &EffectContext,
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
@@ -64,22 +64,23 @@ async fn download_image(
 ) -> Result<(), EffectError> {
     // Without a channel, an administrator has put the image into the slot manually.
     let Some(followed) = &context.channel else { return Ok(()) };
-    let (index, path) = channel::fetch_index(context, followed, image).await?;
-    let missing = parse_response(
-        &call_with_timeout(MISSING_CHUNKS_TIMEOUT, executor.lacks(plan.as_str())).await?,
+    let (index, path) = channel::fetch_chunk_index(context, followed, image).await?;
+    let missing = parse_executor_response(
+        &call_with_timeout(MISSING_CHUNKS_QUERY_TIMEOUT, executor.lacks(plan.as_str())).await?,
     )?;
     let MissingImageData::Chunks(runs) = missing else { return Ok(()) };
-    let remote = channel::mirror_transport(context, followed)?;
-    let pipe = io::pipe().and_then(|(end, start)| Ok((end, wire::pipe_sender(start.into())?)));
+    let remote = channel::channel_mirror_transport(context, followed)?;
+    let pipe =
+        io::pipe().and_then(|(end, start)| Ok((end, wire::chunk_pipe_sender(start.into())?)));
     let (receiver, mut sender) = pipe.map_err(EffectError::Pipe)?;
     let sending = async {
-        let sent = chunks::download_chunks(&remote, &path, &index, &runs, &mut sender).await;
+        let sent = chunks::download_image_chunks(&remote, &path, &index, &runs, &mut sender).await;
         // Close the pipe so that the executor sees end of file.
         drop(sender);
         sent
     };
     let receiving = call_with_timeout(
-        STAGE_TIMEOUT,
+        UPDATE_STAGING_TIMEOUT,
         executor.take_image(plan.as_str(), OwnedFd::from(receiver).into()),
     );
     match tokio::join!(sending, receiving) {
@@ -101,4 +102,4 @@ async fn download_image(
 }
 
 /// Timeout for staging, long enough for a whole point release from a slow mirror.
-pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+pub(super) const UPDATE_STAGING_TIMEOUT: Duration = Duration::from_secs(6 * 3600);

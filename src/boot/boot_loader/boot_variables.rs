@@ -32,9 +32,9 @@ pub enum BootVariable {
 impl BootVariable {
     const fn grub_name(self) -> &'static str {
         match self {
-            Self::OneShot => grub_env::NEXT_ENTRY,
-            Self::Default => grub_env::SAVED_ENTRY,
-            Self::Damaged => grub_env::DAMAGED_ENTRY,
+            Self::OneShot => grub_env::NEXT_ENTRY_VARIABLE,
+            Self::Default => grub_env::SAVED_ENTRY_VARIABLE,
+            Self::Damaged => grub_env::DAMAGED_ENTRY_VARIABLE,
         }
     }
 
@@ -60,7 +60,7 @@ impl BootVariableStore {
     /// Returns the value of a boot variable; empty if it is not set.
     pub fn get(&self, choice: BootVariable) -> io::Result<String> {
         match self {
-            Self::Grub(file) => grub_env::get(file, choice.grub_name()),
+            Self::Grub(file) => grub_env::get_grub_variable(file, choice.grub_name()),
             Self::SystemdBoot(dir) => {
                 let Some(path) = efi_variable_path(dir, choice) else { return Ok(String::new()) };
                 match fs::read(path) {
@@ -81,7 +81,7 @@ impl BootVariableStore {
             Self::Grub(file) => {
                 let named: Vec<_> =
                     values.iter().map(|(choice, value)| (choice.grub_name(), *value)).collect();
-                grub_env::set(file, &named)
+                grub_env::set_grub_variables(file, &named)
             }
             Self::SystemdBoot(dir) => {
                 for (choice, value) in values {
@@ -100,7 +100,7 @@ impl BootVariableStore {
     }
 
     /// Syncs GRUB's environment block to disk. Does nothing for EFI variables.
-    pub fn flush(&self) -> io::Result<()> {
+    pub fn sync_grub_env_to_disk(&self) -> io::Result<()> {
         let Self::Grub(file) = self else { return Ok(()) };
         match File::open(file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -170,7 +170,7 @@ mod tests {
             choices.set(&[(BootVariable::OneShot, "")]).unwrap();
             assert_eq!(choices.get(BootVariable::OneShot).unwrap(), "");
             assert_eq!(choices.get(BootVariable::Default).unwrap(), "x");
-            choices.flush().unwrap();
+            choices.sync_grub_env_to_disk().unwrap();
         }
         let variable = dir.path().join(format!("LoaderEntryDefault-{LOADER_VENDOR_GUID}"));
         assert_eq!(fs::read(variable).unwrap(), [7, 0, 0, 0, b'x', 0, 0, 0]);

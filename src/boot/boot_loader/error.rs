@@ -2,12 +2,12 @@
 
 use std::{io, path::PathBuf};
 
-use lockkeeper_host::trust::UntrustedFile;
+use lockkeeper_host::trust::UntrustedFileError;
 
 /// The next boot's kernel, or the Secure Boot state, cannot be determined from the boot loader's
 /// and firmware's files.
 #[derive(Debug, thiserror::Error)]
-pub enum LoaderError {
+pub enum BootDetectionError {
     #[error("the boot loader {0} is not supported")]
     UnknownLoader(String),
     #[error("the running kernel was not started by GRUB")]
@@ -41,7 +41,7 @@ pub enum LoaderError {
     #[error("the mount table cannot be read: {0}")]
     MountTable(#[source] io::Error),
     #[error(transparent)]
-    Untrusted(#[from] UntrustedFile),
+    Untrusted(#[from] UntrustedFileError),
     #[error("cannot determine whether Secure Boot is enabled: efivarfs is not mounted")]
     NoEfivars,
 }

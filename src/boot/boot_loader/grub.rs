@@ -2,14 +2,14 @@
 //! "Simple configuration handling") and GRUB's environment block (`grub-editenv`).
 
 use super::{
-    error::LoaderError,
+    error::BootDetectionError,
     grub_entry,
-    grub_env::{NEXT_ENTRY, SAVED_ENTRY, lookup},
+    grub_env::{NEXT_ENTRY_VARIABLE, SAVED_ENTRY_VARIABLE, lookup_grub_variable},
     grub_line::{self, GrubToken},
 };
 
 /// Returns the path of the kernel that GRUB starts on an unattended boot.
-pub(super) fn next_kernel_path(menu: &str, variables: &str) -> Option<String> {
+pub(super) fn next_grub_kernel_path(menu: &str, variables: &str) -> Option<String> {
     match GrubMenu::parse(menu)?.selected_entry(variables)?.kernels.as_slice() {
         [kernel] => Some(kernel.clone()),
         _ => None,
@@ -18,20 +18,20 @@ pub(super) fn next_kernel_path(menu: &str, variables: &str) -> Option<String> {
 
 /// Returns the kernel, initrd and command line that GRUB starts on an unattended boot, if the whole
 /// entry is understood.
-pub(super) fn next_boot_entry(
+pub(super) fn next_grub_boot_entry(
     menu: &str,
     variables: &str,
-) -> Result<grub_entry::GrubBootEntry, LoaderError> {
-    if !lookup(variables, NEXT_ENTRY).is_empty() {
-        return Err(LoaderError::GrubOneShot);
+) -> Result<grub_entry::GrubBootEntry, BootDetectionError> {
+    if !lookup_grub_variable(variables, NEXT_ENTRY_VARIABLE).is_empty() {
+        return Err(BootDetectionError::GrubOneShot);
     }
-    let unknown = || LoaderError::UnknownDefault { loader: "GRUB" };
+    let unknown = || BootDetectionError::UnknownDefault { loader: "GRUB" };
     let menu = GrubMenu::parse(menu).ok_or_else(unknown)?;
-    grub_entry::parse(&menu.selected_entry(variables).ok_or_else(unknown)?.commands)
+    grub_entry::parse_grub_entry(&menu.selected_entry(variables).ok_or_else(unknown)?.commands)
 }
 
 /// Finds a menu entry by index, id or title.
-fn find_entry<'a>(entries: &'a [GrubMenuEntry], name: &str) -> Option<&'a GrubMenuEntry> {
+fn find_grub_menu_entry<'a>(entries: &'a [GrubMenuEntry], name: &str) -> Option<&'a GrubMenuEntry> {
     if let Ok(number) = name.parse::<usize>() {
         // An index is unreliable if this entry or an earlier one is conditional, since GRUB
         // evaluates that at boot.
@@ -79,8 +79,8 @@ impl GrubMenu {
         let mut open: Vec<GrubBlock> = Vec::new();
         let mut conditions = 0_u32;
         for line in text.lines().map(str::trim) {
-            let words = grub_line::tokenize(line)?;
-            let (opened, closed) = grub_line::count_if_blocks(&words);
+            let words = grub_line::tokenize_grub_line(line)?;
+            let (opened, closed) = grub_line::count_opened_and_closed_ifs(&words);
             let first = words.first().map_or("", |word| &word.text);
             let opens = words.last().is_some_and(|word| word.is_keyword("{"));
             if let (Some(GrubBlock::Entry(entry)), false) = (open.last_mut(), first == "}") {
@@ -89,7 +89,7 @@ impl GrubMenu {
             match first {
                 "menuentry" | "submenu" => {
                     let conditional = conditions > 0;
-                    let entry = parse_entry_header(&words).filter(|_| opens)?;
+                    let entry = parse_menu_entry_header(&words).filter(|_| opens)?;
                     open.push(GrubBlock::Entry(GrubMenuEntry { conditional, ..entry }));
                 }
                 _ if opens => open.push(GrubBlock::Other),
@@ -109,15 +109,15 @@ impl GrubMenu {
                         entry.kernels.push(path.clone());
                     }
                 }
-                "set" => menu.apply_assignment(&words.get(1)?.text)?,
-                _ => menu.apply_assignment(first)?,
+                "set" => menu.apply_variable_assignment(&words.get(1)?.text)?,
+                _ => menu.apply_variable_assignment(first)?,
             }
             conditions = (conditions + opened).checked_sub(closed)?;
         }
         (open.is_empty() && conditions == 0).then_some(menu)
     }
 
-    fn apply_assignment(&mut self, assignment: &str) -> Option<()> {
+    fn apply_variable_assignment(&mut self, assignment: &str) -> Option<()> {
         match assignment.strip_prefix("default=") {
             None => {}
             Some("${next_entry}") => self.supports_one_shot = true,
@@ -133,7 +133,7 @@ impl GrubMenu {
         let mut entries = &self.entries;
         let mut parts = self.selected_entry_path(variables)?.split('>').peekable();
         while let Some(part) = parts.next() {
-            let entry = find_entry(entries, part)?;
+            let entry = find_grub_menu_entry(entries, part)?;
             if parts.peek().is_none() {
                 return Some(entry).filter(|entry| entry.entries.is_empty());
             }
@@ -146,16 +146,18 @@ impl GrubMenu {
     fn selected_entry_path<'a>(&'a self, variables: &'a str) -> Option<&'a str> {
         // Give up if `prev_saved_entry` (an older one-shot mechanism) or `initrdfail` (Ubuntu's
         // marker of a failed boot) is set: both change the selection.
-        if ["prev_saved_entry", "initrdfail"].iter().any(|name| !lookup(variables, name).is_empty())
+        if ["prev_saved_entry", "initrdfail"]
+            .iter()
+            .any(|name| !lookup_grub_variable(variables, name).is_empty())
         {
             return None;
         }
-        let once = lookup(variables, NEXT_ENTRY);
+        let once = lookup_grub_variable(variables, NEXT_ENTRY_VARIABLE);
         if !once.is_empty() {
             return self.supports_one_shot.then_some(once);
         }
         let choice = match self.default.as_deref()? {
-            "${saved_entry}" => lookup(variables, SAVED_ENTRY),
+            "${saved_entry}" => lookup_grub_variable(variables, SAVED_ENTRY_VARIABLE),
             fixed => fixed,
         };
         match choice {
@@ -167,7 +169,7 @@ impl GrubMenu {
 }
 
 /// Parses an entry header such as `menuentry 'TITLE' --class … $menuentry_id_option 'ID' {`.
-fn parse_entry_header(words: &[GrubToken]) -> Option<GrubMenuEntry> {
+fn parse_menu_entry_header(words: &[GrubToken]) -> Option<GrubMenuEntry> {
     let title = words.get(1).filter(|title| !title.is_keyword("{"))?.text.clone();
     let option = words
         .iter()
@@ -180,20 +182,24 @@ fn parse_entry_header(words: &[GrubToken]) -> Option<GrubMenuEntry> {
 mod tests {
     use super::*;
 
-    const MENU: &str = include_str!("../../../tests/fixtures/kernel/debian-12/grub.cfg");
-    const ONE_SHOT_ENV: &str = include_str!("../../../tests/fixtures/kernel/debian-12/grubenv");
-    const NEWEST: &str = "/boot/vmlinuz-6.1.0-56-cloud-amd64";
-    const EARLIER: &str = "/boot/vmlinuz-6.1.0-54-cloud-amd64";
-    const OLDEST: &str = "/boot/vmlinuz-6.1.0-9-cloud-amd64";
+    const DEBIAN_GRUB_CFG: &str = include_str!("../../../tests/fixtures/kernel/debian-12/grub.cfg");
+    const ONE_SHOT_GRUB_ENV: &str =
+        include_str!("../../../tests/fixtures/kernel/debian-12/grubenv");
+    const NEWEST_KERNEL_PATH: &str = "/boot/vmlinuz-6.1.0-56-cloud-amd64";
+    const EARLIER_KERNEL_PATH: &str = "/boot/vmlinuz-6.1.0-54-cloud-amd64";
+    const OLDEST_KERNEL_PATH: &str = "/boot/vmlinuz-6.1.0-9-cloud-amd64";
 
-    fn menu_with_saved_default() -> String {
-        MENU.replace("set default=\"0\"", "set default=\"${saved_entry}\"")
+    fn grub_menu_with_saved_default() -> String {
+        DEBIAN_GRUB_CFG.replace("set default=\"0\"", "set default=\"${saved_entry}\"")
     }
 
     #[test]
     fn first_entry_boots_by_default() {
-        assert_eq!(next_kernel_path(MENU, "").as_deref(), Some(NEWEST));
-        assert_eq!(next_kernel_path(&menu_with_saved_default(), "").as_deref(), Some(NEWEST));
+        assert_eq!(next_grub_kernel_path(DEBIAN_GRUB_CFG, "").as_deref(), Some(NEWEST_KERNEL_PATH));
+        assert_eq!(
+            next_grub_kernel_path(&grub_menu_with_saved_default(), "").as_deref(),
+            Some(NEWEST_KERNEL_PATH)
+        );
     }
 
     #[test]
@@ -202,22 +208,23 @@ mod tests {
                      6.1.0-54-cloud-amd64";
         let id = "gnulinux-advanced-/dev/sda1>gnulinux-6.1.0-54-cloud-amd64-advanced-/dev/sda1";
         for (choice, expected) in [
-            ("0", Some(NEWEST)),
-            ("1>0", Some(NEWEST)),
-            ("1>2", Some(EARLIER)),
-            (title, Some(EARLIER)),
-            (id, Some(EARLIER)),
-            ("1>4", Some(OLDEST)),
+            ("0", Some(NEWEST_KERNEL_PATH)),
+            ("1>0", Some(NEWEST_KERNEL_PATH)),
+            ("1>2", Some(EARLIER_KERNEL_PATH)),
+            (title, Some(EARLIER_KERNEL_PATH)),
+            (id, Some(EARLIER_KERNEL_PATH)),
+            ("1>4", Some(OLDEST_KERNEL_PATH)),
             ("1", None),
             ("9", None),
             ("gone", None),
             ("0>1", None),
         ] {
-            let menu = MENU.replace("set default=\"0\"", &format!("set default=\"{choice}\""));
-            assert_eq!(next_kernel_path(&menu, "").as_deref(), expected, "{choice}");
+            let menu =
+                DEBIAN_GRUB_CFG.replace("set default=\"0\"", &format!("set default=\"{choice}\""));
+            assert_eq!(next_grub_kernel_path(&menu, "").as_deref(), expected, "{choice}");
             let variables = format!("# GRUB Environment Block\nsaved_entry={choice}\n####");
             assert_eq!(
-                next_kernel_path(&menu_with_saved_default(), &variables).as_deref(),
+                next_grub_kernel_path(&grub_menu_with_saved_default(), &variables).as_deref(),
                 expected,
                 "{choice}"
             );
@@ -226,57 +233,82 @@ mod tests {
 
     #[test]
     fn one_shot_entry_overrides_the_default() {
-        assert!(ONE_SHOT_ENV.contains("\nsaved_entry=1>2\n"), "{ONE_SHOT_ENV}");
-        assert_eq!(next_kernel_path(MENU, ONE_SHOT_ENV).as_deref(), Some(OLDEST));
-        assert_eq!(next_kernel_path(&menu_with_saved_default(), "prev_saved_entry=1>2\n"), None);
+        assert!(ONE_SHOT_GRUB_ENV.contains("\nsaved_entry=1>2\n"), "{ONE_SHOT_GRUB_ENV}");
+        assert_eq!(
+            next_grub_kernel_path(DEBIAN_GRUB_CFG, ONE_SHOT_GRUB_ENV).as_deref(),
+            Some(OLDEST_KERNEL_PATH)
+        );
+        assert_eq!(
+            next_grub_kernel_path(&grub_menu_with_saved_default(), "prev_saved_entry=1>2\n"),
+            None
+        );
     }
 
     #[test]
     fn selected_entry_is_parsed_fully_unless_it_is_one_shot() {
         let search = "insmod gzio\n\tsearch --no-floppy --fs-uuid --set=root 0123-abcd";
-        let menu = menu_with_saved_default().replace("insmod gzio", search);
-        let start = next_boot_entry(&menu, "saved_entry=1>2\n").unwrap();
-        assert_eq!(start.kernel, EARLIER);
-        assert_eq!(start.initrd, EARLIER.replace("vmlinuz", "initrd.img"));
-        assert_eq!(start.command_line, format!("BOOT_IMAGE={EARLIER} root=/dev/sda1 ro quiet"));
+        let menu = grub_menu_with_saved_default().replace("insmod gzio", search);
+        let start = next_grub_boot_entry(&menu, "saved_entry=1>2\n").unwrap();
+        assert_eq!(start.kernel, EARLIER_KERNEL_PATH);
+        assert_eq!(start.initrd, EARLIER_KERNEL_PATH.replace("vmlinuz", "initrd.img"));
+        assert_eq!(
+            start.command_line,
+            format!("BOOT_IMAGE={EARLIER_KERNEL_PATH} root=/dev/sda1 ro quiet")
+        );
         assert_eq!(start.file_system_uuid, "0123-abcd");
         let error_for = |menu: &str, variables: &str| {
-            super::next_boot_entry(menu, variables).unwrap_err().to_string()
+            super::next_grub_boot_entry(menu, variables).unwrap_err().to_string()
         };
-        assert!(error_for(&menu, ONE_SHOT_ENV).starts_with("GRUB has a one-shot entry"));
+        assert!(error_for(&menu, ONE_SHOT_GRUB_ENV).starts_with("GRUB has a one-shot entry"));
         assert!(error_for(&menu, "saved_entry=9").ends_with("which entry GRUB starts next"));
-        assert!(error_for(MENU, "").contains("file system"), "the fixture has no search command");
+        assert!(
+            error_for(DEBIAN_GRUB_CFG, "").contains("file system"),
+            "the fixture has no search command"
+        );
     }
 
     #[test]
     fn ambiguous_or_malformed_menus_yield_no_kernel() {
-        let twice = format!("{MENU}\nset default=\"1>2\"\n");
-        let sometimes = format!("if [ x = y ] ; then\nmenuentry 'other' {{\n}}\nfi\n{MENU}");
-        let variable = MENU.replace("set default=\"0\"", "set default=\"$other\"");
-        let cut = MENU.rsplit_once('}').unwrap().0;
-        let one_line = format!("menuentry 'other' {{ linux /other; }}\n{MENU}");
-        let two = MENU.replacen("\tinitrd", "\tlinux /other\n\tinitrd", 1);
+        let twice = format!("{DEBIAN_GRUB_CFG}\nset default=\"1>2\"\n");
+        let sometimes =
+            format!("if [ x = y ] ; then\nmenuentry 'other' {{\n}}\nfi\n{DEBIAN_GRUB_CFG}");
+        let variable = DEBIAN_GRUB_CFG.replace("set default=\"0\"", "set default=\"$other\"");
+        let cut = DEBIAN_GRUB_CFG.rsplit_once('}').unwrap().0;
+        let one_line = format!("menuentry 'other' {{ linux /other; }}\n{DEBIAN_GRUB_CFG}");
+        let two = DEBIAN_GRUB_CFG.replacen("\tinitrd", "\tlinux /other\n\tinitrd", 1);
         for menu in [&twice, &sometimes, &variable, cut, "", "menuentry x {\n}\n", &one_line, &two]
         {
-            assert_eq!(next_kernel_path(menu, ""), None, "{menu}");
+            assert_eq!(next_grub_kernel_path(menu, ""), None, "{menu}");
         }
     }
 
-    const SERVER: &str = include_str!("../../../tests/fixtures/kernel/ubuntu-24.04/grub.cfg");
-    const CLOUD: &str = include_str!("../../../tests/fixtures/kernel/ubuntu-24.04/grub-cloud.cfg");
+    const UBUNTU_SERVER_GRUB_CFG: &str =
+        include_str!("../../../tests/fixtures/kernel/ubuntu-24.04/grub.cfg");
+    const UBUNTU_CLOUD_GRUB_CFG: &str =
+        include_str!("../../../tests/fixtures/kernel/ubuntu-24.04/grub-cloud.cfg");
 
     #[test]
     fn ubuntu_server_menu_is_parsed() {
         let (newest, earlier) = ("/vmlinuz-6.8.0-51-generic", "/vmlinuz-6.8.0-49-generic");
         let pinned = "gnulinux-advanced-0f-1e>gnulinux-6.8.0-49-generic-advanced-0f-1e";
-        let menu = SERVER.replace("set default=\"0\"", &format!("set default=\"{pinned}\""));
-        assert_eq!(next_kernel_path(SERVER, "").as_deref(), Some(newest));
-        assert_eq!(next_kernel_path(&menu, "").as_deref(), Some(earlier));
-        assert_eq!(next_kernel_path(SERVER, "next_entry=1>2\n").as_deref(), Some(earlier));
-        assert_eq!(next_kernel_path(SERVER, "recordfail=1\n").as_deref(), Some(newest));
-        assert_eq!(next_kernel_path(SERVER, "initrdfail=1\n"), None);
-        assert_eq!(next_kernel_path(SERVER, "next_entry=2\n"), Some("/memtest86+x64.efi".into()));
-        let start = next_boot_entry(&menu, "").unwrap();
+        let menu = UBUNTU_SERVER_GRUB_CFG
+            .replace("set default=\"0\"", &format!("set default=\"{pinned}\""));
+        assert_eq!(next_grub_kernel_path(UBUNTU_SERVER_GRUB_CFG, "").as_deref(), Some(newest));
+        assert_eq!(next_grub_kernel_path(&menu, "").as_deref(), Some(earlier));
+        assert_eq!(
+            next_grub_kernel_path(UBUNTU_SERVER_GRUB_CFG, "next_entry=1>2\n").as_deref(),
+            Some(earlier)
+        );
+        assert_eq!(
+            next_grub_kernel_path(UBUNTU_SERVER_GRUB_CFG, "recordfail=1\n").as_deref(),
+            Some(newest)
+        );
+        assert_eq!(next_grub_kernel_path(UBUNTU_SERVER_GRUB_CFG, "initrdfail=1\n"), None);
+        assert_eq!(
+            next_grub_kernel_path(UBUNTU_SERVER_GRUB_CFG, "next_entry=2\n"),
+            Some("/memtest86+x64.efi".into())
+        );
+        let start = next_grub_boot_entry(&menu, "").unwrap();
         assert_eq!((&*start.kernel, &*start.file_system_uuid), (earlier, "2d-3c"));
         let options = "root=/dev/mapper/ubuntu--vg-ubuntu--lv ro";
         assert_eq!(start.command_line, format!("BOOT_IMAGE={earlier} {options}"));
@@ -285,8 +317,8 @@ mod tests {
     #[test]
     fn ubuntu_cloud_menu_with_initrd_fallback_is_parsed() {
         let newest = "/boot/vmlinuz-6.8.0-1021-aws";
-        assert_eq!(next_kernel_path(CLOUD, "").as_deref(), Some(newest));
-        let start = next_boot_entry(CLOUD, "").unwrap();
+        assert_eq!(next_grub_kernel_path(UBUNTU_CLOUD_GRUB_CFG, "").as_deref(), Some(newest));
+        let start = next_grub_boot_entry(UBUNTU_CLOUD_GRUB_CFG, "").unwrap();
         assert_eq!((&*start.kernel, &*start.initrd), (newest, "/boot/initrd.img-6.8.0-1021-aws"));
         let options = "root=PARTUUID=4b-5a ro console=tty1 console=ttyS0";
         assert_eq!(start.command_line, format!("BOOT_IMAGE={newest} {options}"));

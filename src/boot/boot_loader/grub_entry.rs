@@ -2,7 +2,7 @@
 //! `grub-mkconfig` generates, with literal arguments, so that nothing that affects the boot is
 //! overlooked.
 
-use super::error::LoaderError;
+use super::error::BootDetectionError;
 
 /// The kernel, initrd and command line of a GRUB entry, with paths as GRUB sees them.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(super) struct GrubBootEntry {
 }
 
 /// GRUB commands that do not affect the kernel, initrd or command line.
-const IGNORED_COMMANDS: [&str; 8] = [
+const IGNORED_GRUB_COMMANDS: [&str; 8] = [
     "echo",
     "export",
     "gfxmode",
@@ -32,19 +32,19 @@ const IGNORED_COMMANDS: [&str; 8] = [
 /// one only after that has failed. We follow this branch, because it works without a retry.
 const INITRD_FALLBACK_CONDITION: &str = "if [ \"${initrdfail}\" = 1 ]; then";
 /// Characters that have a special meaning in GRUB's script language.
-const METACHARACTERS: &str = "\\'\"$;&|<>{}()#*?[]~";
+const GRUB_METACHARACTERS: &str = "\\'\"$;&|<>{}()#*?[]~";
 
 /// Parses the lines of a GRUB entry's body.
-pub(super) fn parse(commands: &[String]) -> Result<GrubBootEntry, LoaderError> {
+pub(super) fn parse_grub_entry(commands: &[String]) -> Result<GrubBootEntry, BootDetectionError> {
     let mut parser = GrubEntryParser::default();
     for line in commands {
         parser.parse_command(line.trim())?;
     }
     Ok(GrubBootEntry {
-        kernel: parser.kernel.ok_or(LoaderError::NoKernel)?,
-        initrd: parser.initrd.ok_or(LoaderError::NoInitrd)?,
+        kernel: parser.kernel.ok_or(BootDetectionError::NoKernel)?,
+        initrd: parser.initrd.ok_or(BootDetectionError::NoInitrd)?,
         command_line: parser.command_line,
-        file_system_uuid: parser.file_system.ok_or(LoaderError::NoFileSystem)?,
+        file_system_uuid: parser.file_system.ok_or(BootDetectionError::NoFileSystem)?,
     })
 }
 
@@ -72,7 +72,7 @@ struct GrubIfBlock {
 }
 
 impl GrubEntryParser {
-    fn parse_command(&mut self, line: &str) -> Result<(), LoaderError> {
+    fn parse_command(&mut self, line: &str) -> Result<(), BootDetectionError> {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         let Some((command, rest)) = words.split_first() else { return Ok(()) };
         let on_followed_branch =
@@ -80,9 +80,9 @@ impl GrubEntryParser {
         let without_initrd =
             self.conditions.last().is_some_and(|o| o.is_initrd_fallback && o.in_else);
         match *command {
-            "if" if rest.first() != Some(&"[") => Err(unsupported_line(line)),
-            "if" if line.ends_with(" fi") => check_one_line_if(line),
-            "if" if ends_with_then(line) => {
+            "if" if rest.first() != Some(&"[") => Err(unsupported_grub_line_error(line)),
+            "if" if line.ends_with(" fi") => check_one_line_grub_if(line),
+            "if" if grub_line_ends_with_then(line) => {
                 let with_initrd = line == INITRD_FALLBACK_CONDITION && self.conditions.is_empty();
                 self.conditions.push(GrubIfBlock {
                     is_initrd_fallback: with_initrd,
@@ -92,11 +92,12 @@ impl GrubEntryParser {
             }
             "else" if rest.is_empty() => {
                 let last = self.conditions.last_mut().filter(|last| !last.in_else);
-                last.ok_or_else(|| unsupported_line(line))?.in_else = true;
+                last.ok_or_else(|| unsupported_grub_line_error(line))?.in_else = true;
                 Ok(())
             }
             "fi" if rest.is_empty() => {
-                let last = self.conditions.pop().ok_or_else(|| unsupported_line(line))?;
+                let last =
+                    self.conditions.pop().ok_or_else(|| unsupported_grub_line_error(line))?;
                 if last.root_searched == [true; 2] {
                     self.mark_root_searched();
                 }
@@ -115,17 +116,18 @@ impl GrubEntryParser {
             "set" if is_assignment_to(rest, "root=") && self.file_system.is_none() => Ok(()),
             "set" if is_assignment_to(rest, "gfxpayload=") => Ok(()),
             word if word.starts_with('#') => Ok(()),
-            word if IGNORED_COMMANDS.contains(&word) && is_single_command(line) => Ok(()),
-            _ => Err(unsupported_line(line)),
+            word if IGNORED_GRUB_COMMANDS.contains(&word) && is_single_grub_command(line) => Ok(()),
+            _ => Err(unsupported_grub_line_error(line)),
         }
     }
 
     /// Parses a `search` command. All branches must search for the same UUID, before the kernel is
     /// loaded.
-    fn parse_search(&mut self, words: &[&str]) -> Result<(), LoaderError> {
+    fn parse_search(&mut self, words: &[&str]) -> Result<(), BootDetectionError> {
         let sets_root_by_uuid = words.contains(&"--fs-uuid") && words.contains(&"--set=root");
-        let id =
-            words.last().filter(|id| sets_root_by_uuid && is_literal(id) && !id.starts_with('-'));
+        let id = words
+            .last()
+            .filter(|id| sets_root_by_uuid && is_literal_grub_word(id) && !id.starts_with('-'));
         let same = |id: &&str| self.file_system.as_deref().is_none_or(|known| known == *id);
         match id.copied().filter(|id| same(id) && self.kernel.is_none()) {
             Some(id) => {
@@ -133,7 +135,7 @@ impl GrubEntryParser {
                 self.mark_root_searched();
                 Ok(())
             }
-            None => Err(unsupported_line(&format!("search {}", words.join(" ")))),
+            None => Err(unsupported_grub_line_error(&format!("search {}", words.join(" ")))),
         }
     }
 
@@ -144,13 +146,13 @@ impl GrubEntryParser {
         }
     }
 
-    fn parse_linux(&mut self, words: &[&str]) -> Result<(), LoaderError> {
+    fn parse_linux(&mut self, words: &[&str]) -> Result<(), BootDetectionError> {
         if !self.root_searched {
-            return Err(LoaderError::NoFileSystem);
+            return Err(BootDetectionError::NoFileSystem);
         }
-        let plain = words.iter().all(|word| is_literal(word));
+        let plain = words.iter().all(|word| is_literal_grub_word(word));
         let Some((path, options)) = words.split_first().filter(|_| plain) else {
-            return Err(unsupported_line(&format!("linux {}", words.join(" "))));
+            return Err(unsupported_grub_line_error(&format!("linux {}", words.join(" "))));
         };
         let first = format!("BOOT_IMAGE={path}");
         self.command_line = [&[&*first], options].concat().join(" ");
@@ -158,56 +160,56 @@ impl GrubEntryParser {
         Ok(())
     }
 
-    fn parse_initrd(&mut self, words: &[&str]) -> Result<(), LoaderError> {
+    fn parse_initrd(&mut self, words: &[&str]) -> Result<(), BootDetectionError> {
         match words {
-            [path] if is_literal(path) => {
+            [path] if is_literal_grub_word(path) => {
                 self.initrd = Some((*path).to_owned());
                 Ok(())
             }
-            _ => Err(unsupported_line(&format!("initrd {}", words.join(" ")))),
+            _ => Err(unsupported_grub_line_error(&format!("initrd {}", words.join(" ")))),
         }
     }
 }
 
 /// Accepts a one-line `if` that runs only ignored commands, such as `if [ … ]; then insmod x;
 /// insmod y; fi`.
-fn check_one_line_if(line: &str) -> Result<(), LoaderError> {
+fn check_one_line_grub_if(line: &str) -> Result<(), BootDetectionError> {
     let parts = line.split(';').skip(1).map(str::trim);
     let parts = parts.map(|part| part.strip_prefix("then ").unwrap_or(part));
     let mut commands = parts.map(|part| part.split(' ').next().unwrap_or_default());
-    let all_ignored = commands.all(|word| word == "fi" || IGNORED_COMMANDS.contains(&word));
-    if all_ignored { Ok(()) } else { Err(unsupported_line(line)) }
+    let all_ignored = commands.all(|word| word == "fi" || IGNORED_GRUB_COMMANDS.contains(&word));
+    if all_ignored { Ok(()) } else { Err(unsupported_grub_line_error(line)) }
 }
 
-fn unsupported_line(line: &str) -> LoaderError {
-    LoaderError::UnknownLine { loader: "GRUB", line: line.to_owned() }
+fn unsupported_grub_line_error(line: &str) -> BootDetectionError {
+    BootDetectionError::UnknownLine { loader: "GRUB", line: line.to_owned() }
 }
 
 fn is_assignment_to(words: &[&str], variable: &str) -> bool {
-    matches!(words, [word] if word.starts_with(variable) && is_single_command(word))
+    matches!(words, [word] if word.starts_with(variable) && is_single_grub_command(word))
 }
 
 /// Returns whether a line is a single command, without `;`, `&` or `|`.
-fn is_single_command(line: &str) -> bool {
+fn is_single_grub_command(line: &str) -> bool {
     !line.contains([';', '&', '|'])
 }
 
 /// Returns whether a line has the form `if [ … ]; then` with no further command.
-fn ends_with_then(line: &str) -> bool {
+fn grub_line_ends_with_then(line: &str) -> bool {
     line.strip_suffix("then")
         .and_then(|line| line.trim_end().strip_suffix(';'))
-        .is_some_and(is_single_command)
+        .is_some_and(is_single_grub_command)
 }
 
-fn is_literal(word: &str) -> bool {
-    !word.contains(|letter: char| METACHARACTERS.contains(letter) || letter.is_control())
+fn is_literal_grub_word(word: &str) -> bool {
+    !word.contains(|letter: char| GRUB_METACHARACTERS.contains(letter) || letter.is_control())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ENTRY: &str = "\
+    const SAMPLE_GRUB_ENTRY: &str = "\
 \tload_video
 \tgfxmode $linux_gfx_mode
 \tinsmod gzio
@@ -225,8 +227,8 @@ mod tests {
 \tinitrd\t/initrd.img-6.1.0-56-amd64
 ";
 
-    fn parse_text(entry: &str) -> Result<GrubBootEntry, LoaderError> {
-        parse(&entry.lines().map(str::to_owned).collect::<Vec<_>>())
+    fn parse_grub_entry_text(entry: &str) -> Result<GrubBootEntry, BootDetectionError> {
+        parse_grub_entry(&entry.lines().map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
@@ -238,17 +240,20 @@ mod tests {
                 "BOOT_IMAGE=/vmlinuz-6.1.0-56-amd64 root=UUID=ef-01 ro console=ttyS0,115200".into(),
             file_system_uuid: "ab-cd".into(),
         };
-        assert_eq!(parse_text(ENTRY).unwrap(), expected);
+        assert_eq!(parse_grub_entry_text(SAMPLE_GRUB_ENTRY).unwrap(), expected);
     }
 
     #[test]
     fn initrd_fallback_branch_is_followed() {
-        let (before, loads) = ENTRY.split_once("\techo\t").unwrap();
+        let (before, loads) = SAMPLE_GRUB_ENTRY.split_once("\techo\t").unwrap();
         let without = "\techo 'without'\n\tlinux /vmlinuz-6.1.0-56-amd64 root=x ro panic=-1\n";
         let both = format!(
             "{before}{INITRD_FALLBACK_CONDITION}\n\techo\t{loads}else\n{without}fi\ninitrdfail\n"
         );
-        assert_eq!(parse_text(&both).unwrap(), parse_text(ENTRY).unwrap());
+        assert_eq!(
+            parse_grub_entry_text(&both).unwrap(),
+            parse_grub_entry_text(SAMPLE_GRUB_ENTRY).unwrap()
+        );
         for (from, to) in [
             ("linux /vmlinuz", "linux /other"),
             ("\nelse\n", "\nelse\ninitrd /other\n"),
@@ -257,7 +262,7 @@ mod tests {
         ] {
             let entry = both.replacen(from, to, 1);
             assert_ne!(entry, both, "{from}");
-            assert!(parse_text(&entry).is_err(), "{entry}");
+            assert!(parse_grub_entry_text(&entry).is_err(), "{entry}");
         }
     }
 
@@ -290,15 +295,18 @@ mod tests {
             ("= xy ]; then\n", "= xy ]; then linux /other\n"),
             ("= xy ]; then\n", "= xy ]; linux /other; then\n"),
         ] {
-            let entry = ENTRY.replacen(from, to, 1);
-            assert_ne!(entry, ENTRY, "{from}");
-            let message = parse_text(&entry).unwrap_err().to_string();
+            let entry = SAMPLE_GRUB_ENTRY.replacen(from, to, 1);
+            assert_ne!(entry, SAMPLE_GRUB_ENTRY, "{from}");
+            let message = parse_grub_entry_text(&entry).unwrap_err().to_string();
             assert!(message.starts_with("GRUB's entry has a line"), "{entry}: {message}");
         }
         for missing in ["\tlinux\t", "\tinitrd\t", "  search", "else", "root ab-cd", "root --hint"]
         {
-            let kept = ENTRY.lines().filter(|line| !line.contains(missing)).collect::<Vec<_>>();
-            let message = parse_text(&kept.join("\n")).unwrap_err().to_string();
+            let kept = SAMPLE_GRUB_ENTRY
+                .lines()
+                .filter(|line| !line.contains(missing))
+                .collect::<Vec<_>>();
+            let message = parse_grub_entry_text(&kept.join("\n")).unwrap_err().to_string();
             assert!(message.starts_with("GRUB's entry does not specify"), "{missing}: {message}");
         }
     }

@@ -6,19 +6,19 @@ use std::{fs, io, path::Path};
 
 use lockkeeper_host::state_file;
 
-const HEADER: &str = "# GRUB Environment Block\n";
-const ENV_BLOCK_SIZE: usize = 1024;
+const GRUB_ENV_HEADER: &str = "# GRUB Environment Block\n";
+const GRUB_ENV_BLOCK_SIZE: usize = 1024;
 /// The GRUB variable that selects the entry for the next boot only.
-pub(crate) const NEXT_ENTRY: &str = "next_entry";
+pub(crate) const NEXT_ENTRY_VARIABLE: &str = "next_entry";
 /// The GRUB variable that selects the default entry, if the menu uses `GRUB_DEFAULT=saved`.
-pub(crate) const SAVED_ENTRY: &str = "saved_entry";
+pub(crate) const SAVED_ENTRY_VARIABLE: &str = "saved_entry";
 /// The variable that lockkeeper's GRUB entries set when a slot's kernel or initrd fails its
 /// checksum.
-pub(crate) const DAMAGED_ENTRY: &str = "lockkeeper_damaged";
+pub(crate) const DAMAGED_ENTRY_VARIABLE: &str = "lockkeeper_damaged";
 
 /// Returns the value of a GRUB variable; empty if it is unset or the file does not exist.
-pub fn get(file: &Path, name: &str) -> io::Result<String> {
-    Ok(lookup(&read(file)?, name).to_owned())
+pub fn get_grub_variable(file: &Path, name: &str) -> io::Result<String> {
+    Ok(lookup_grub_variable(&read_grub_env_block(file)?, name).to_owned())
 }
 
 /// Sets GRUB variables durably: replaces the file atomically and reads it back. An empty value
@@ -27,41 +27,43 @@ pub fn get(file: &Path, name: &str) -> io::Result<String> {
 /// # Errors
 /// If the file is not a GRUB environment block, the block is full, or a value reads back
 /// differently.
-pub fn set(file: &Path, values: &[(&str, &str)]) -> io::Result<()> {
-    let mut text = read(file)?;
+pub fn set_grub_variables(file: &Path, values: &[(&str, &str)]) -> io::Result<()> {
+    let mut text = read_grub_env_block(file)?;
     for (name, value) in values {
-        text = with_variable(&text, name, value);
+        text = grub_env_with_variable(&text, name, value);
     }
-    state_file::replace(file, pad_to_block_size(&text)?.as_bytes(), 0o600)?;
-    let written = read(file)?;
-    match values.iter().find(|(name, wanted)| lookup(&written, name) != *wanted) {
+    state_file::replace_file_atomically(file, pad_to_grub_env_size(&text)?.as_bytes(), 0o600)?;
+    let written = read_grub_env_block(file)?;
+    match values.iter().find(|(name, wanted)| lookup_grub_variable(&written, name) != *wanted) {
         None => Ok(()),
         Some((name, _)) => {
-            Err(invalid_data(&format!("{name} has a different value after it was written")))
+            Err(invalid_data_error(&format!("{name} has a different value after it was written")))
         }
     }
 }
 
-fn invalid_data(message: &str) -> io::Error {
+fn invalid_data_error(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message.to_owned())
 }
 
-fn read(file: &Path) -> io::Result<String> {
+fn read_grub_env_block(file: &Path) -> io::Result<String> {
     match fs::read_to_string(file) {
-        Ok(text) if text.len() == ENV_BLOCK_SIZE && text.starts_with(HEADER) => Ok(text),
-        Ok(_) => Err(invalid_data("it is not a GRUB environment block")),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(HEADER.to_owned()),
+        Ok(text) if text.len() == GRUB_ENV_BLOCK_SIZE && text.starts_with(GRUB_ENV_HEADER) => {
+            Ok(text)
+        }
+        Ok(_) => Err(invalid_data_error("it is not a GRUB environment block")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(GRUB_ENV_HEADER.to_owned()),
         Err(error) => Err(error),
     }
 }
 
 /// Returns the value of a variable in the text of an environment block; empty if it is unset.
-pub(super) fn lookup<'a>(text: &'a str, name: &str) -> &'a str {
+pub(super) fn lookup_grub_variable<'a>(text: &'a str, name: &str) -> &'a str {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
     pairs.into_iter().find(|(known, _)| *known == name).map_or("", |(_, value)| value)
 }
 
-fn with_variable(text: &str, name: &str, value: &str) -> String {
+fn grub_env_with_variable(text: &str, name: &str, value: &str) -> String {
     let is_other = |line: &&str| {
         !line.trim_matches('#').is_empty()
             && line.split_once('=').is_none_or(|(known, _)| known != name)
@@ -74,11 +76,11 @@ fn with_variable(text: &str, name: &str, value: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-fn pad_to_block_size(text: &str) -> io::Result<String> {
+fn pad_to_grub_env_size(text: &str) -> io::Result<String> {
     let text = text.trim_end_matches('#');
-    let padding = ENV_BLOCK_SIZE
+    let padding = GRUB_ENV_BLOCK_SIZE
         .checked_sub(text.len())
-        .ok_or_else(|| invalid_data("the environment block is full"))?;
+        .ok_or_else(|| invalid_data_error("the environment block is full"))?;
     Ok(text.to_owned() + &"#".repeat(padding))
 }
 
@@ -90,13 +92,13 @@ mod tests {
     fn variables_are_set_unset_and_kept_in_a_block_of_1024_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("grubenv");
-        set(&file, &[(SAVED_ENTRY, "1>2")]).unwrap();
-        set(&file, &[(NEXT_ENTRY, "lockkeeper-slot-a")]).unwrap();
-        assert_eq!(fs::read(&file).unwrap().len(), ENV_BLOCK_SIZE);
-        assert_eq!(get(&file, NEXT_ENTRY).unwrap(), "lockkeeper-slot-a");
-        set(&file, &[(NEXT_ENTRY, "")]).unwrap();
-        assert_eq!(get(&file, NEXT_ENTRY).unwrap(), "");
-        assert_eq!(get(&file, SAVED_ENTRY).unwrap(), "1>2");
+        set_grub_variables(&file, &[(SAVED_ENTRY_VARIABLE, "1>2")]).unwrap();
+        set_grub_variables(&file, &[(NEXT_ENTRY_VARIABLE, "lockkeeper-slot-a")]).unwrap();
+        assert_eq!(fs::read(&file).unwrap().len(), GRUB_ENV_BLOCK_SIZE);
+        assert_eq!(get_grub_variable(&file, NEXT_ENTRY_VARIABLE).unwrap(), "lockkeeper-slot-a");
+        set_grub_variables(&file, &[(NEXT_ENTRY_VARIABLE, "")]).unwrap();
+        assert_eq!(get_grub_variable(&file, NEXT_ENTRY_VARIABLE).unwrap(), "");
+        assert_eq!(get_grub_variable(&file, SAVED_ENTRY_VARIABLE).unwrap(), "1>2");
     }
 
     #[test]
@@ -104,12 +106,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("grubenv");
         let warning = "# WARNING: Do not edit this file by tools other than grub-editenv!!!\n";
-        let text = format!("{HEADER}{warning}next_entry=\nsaved_entry=0\n");
-        fs::write(&file, text.clone() + &"#".repeat(ENV_BLOCK_SIZE - text.len())).unwrap();
-        set(&file, &[(SAVED_ENTRY, "lockkeeper-slot-b")]).unwrap();
+        let text = format!("{GRUB_ENV_HEADER}{warning}next_entry=\nsaved_entry=0\n");
+        fs::write(&file, text.clone() + &"#".repeat(GRUB_ENV_BLOCK_SIZE - text.len())).unwrap();
+        set_grub_variables(&file, &[(SAVED_ENTRY_VARIABLE, "lockkeeper-slot-b")]).unwrap();
         let text = fs::read_to_string(&file).unwrap();
         assert!(
-            text.starts_with(&format!("{HEADER}{warning}next_entry=\nsaved_entry=lock")),
+            text.starts_with(&format!("{GRUB_ENV_HEADER}{warning}next_entry=\nsaved_entry=lock")),
             "{text}"
         );
     }
@@ -118,12 +120,15 @@ mod tests {
     fn invalid_environment_block_is_not_modified() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("grubenv");
-        for text in ["", "x", &"#".repeat(ENV_BLOCK_SIZE), &format!("{HEADER}#")] {
+        for text in ["", "x", &"#".repeat(GRUB_ENV_BLOCK_SIZE), &format!("{GRUB_ENV_HEADER}#")] {
             fs::write(&file, text).unwrap();
-            assert!(set(&file, &[(NEXT_ENTRY, "a")]).is_err(), "{text}");
+            assert!(set_grub_variables(&file, &[(NEXT_ENTRY_VARIABLE, "a")]).is_err(), "{text}");
             assert_eq!(fs::read_to_string(&file).unwrap(), text);
         }
         fs::remove_file(&file).unwrap();
-        assert!(set(&file, &[(NEXT_ENTRY, &"x".repeat(ENV_BLOCK_SIZE))]).is_err());
+        assert!(
+            set_grub_variables(&file, &[(NEXT_ENTRY_VARIABLE, &"x".repeat(GRUB_ENV_BLOCK_SIZE))])
+                .is_err()
+        );
     }
 }

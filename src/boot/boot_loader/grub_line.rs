@@ -17,7 +17,7 @@ impl GrubToken {
 
 /// Splits a line into tokens and drops its comment; a semicolon is a separate token. Returns `None`
 /// for an unterminated quote or escape.
-pub(super) fn tokenize(line: &str) -> Option<Vec<GrubToken>> {
+pub(super) fn tokenize_grub_line(line: &str) -> Option<Vec<GrubToken>> {
     let mut words = Vec::new();
     let mut word: Option<GrubToken> = None;
     let mut quote = None;
@@ -55,7 +55,7 @@ pub(super) fn tokenize(line: &str) -> Option<Vec<GrubToken>> {
 }
 
 /// Returns how many `if` blocks a line opens and how many it closes.
-pub(super) fn count_if_blocks(words: &[GrubToken]) -> (u32, u32) {
+pub(super) fn count_opened_and_closed_ifs(words: &[GrubToken]) -> (u32, u32) {
     let (mut opened, mut closed) = (0, 0);
     let mut at_command_start = true;
     for word in words {
@@ -71,8 +71,8 @@ pub(super) fn count_if_blocks(words: &[GrubToken]) -> (u32, u32) {
 mod tests {
     use super::*;
 
-    fn texts(line: &str) -> Option<Vec<String>> {
-        Some(tokenize(line)?.into_iter().map(|word| word.text).collect())
+    fn grub_token_texts(line: &str) -> Option<Vec<String>> {
+        Some(tokenize_grub_line(line)?.into_iter().map(|word| word.text).collect())
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
             ("echo \\", None),
         ] {
             let expected = expected.map(|words| words.iter().map(|w| (*w).to_owned()).collect());
-            assert_eq!(texts(line), expected, "{line}");
+            assert_eq!(grub_token_texts(line), expected, "{line}");
         }
     }
 
@@ -105,7 +105,11 @@ mod tests {
             ("echo if fi; echo 'x; fi'", (0, 0)),
             ("'if'; \"fi\"", (0, 0)),
         ] {
-            assert_eq!(count_if_blocks(&tokenize(line).unwrap()), expected, "{line}");
+            assert_eq!(
+                count_opened_and_closed_ifs(&tokenize_grub_line(line).unwrap()),
+                expected,
+                "{line}"
+            );
         }
     }
 }

@@ -6,9 +6,9 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use lockkeeper_host::{layout::Layout, mounts, trust::trusted_file};
+use lockkeeper_host::{layout::SystemPathLayout, mounts, trust::resolve_trusted_file};
 
-pub use self::error::LoaderError;
+pub use self::error::BootDetectionError;
 use self::{
     boot_variables::BootVariableStore,
     efi_variables::{LOADER_VENDOR_GUID, decode_efi_string},
@@ -46,11 +46,13 @@ pub struct KernelBootSpec {
 
 /// Returns the kernel, initrd and command line of the next boot. Fails if users other than root can
 /// modify the kernel or initrd.
-pub fn next_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
-    match read_loader_variable(layout, "LoaderInfo") {
+pub fn next_boot_spec(layout: &SystemPathLayout) -> Result<KernelBootSpec, BootDetectionError> {
+    match read_loader_efi_variable(layout, "LoaderInfo") {
         Some(loader) if loader.starts_with("systemd-boot") => systemd_boot_spec(layout),
-        Some(loader) if !loader.starts_with("GRUB") => Err(LoaderError::UnknownLoader(loader)),
-        None if !looks_like_grub(layout) => Err(LoaderError::NotGrub),
+        Some(loader) if !loader.starts_with("GRUB") => {
+            Err(BootDetectionError::UnknownLoader(loader))
+        }
+        None if !was_probably_booted_by_grub(layout) => Err(BootDetectionError::NotGrub),
         _ => grub_boot_spec(layout),
     }
 }
@@ -58,24 +60,25 @@ pub fn next_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
 /// Returns whether the kernel was probably started by GRUB, which puts `BOOT_IMAGE=` first on the
 /// command line. SYSLINUX does so too, but has its own loader type (the kernel's
 /// `Documentation/arch/x86/boot.rst`).
-fn looks_like_grub(layout: &Layout) -> bool {
-    let read = |path: &str| fs::read_to_string(layout.system_path(path)).unwrap_or_default();
+fn was_probably_booted_by_grub(layout: &SystemPathLayout) -> bool {
+    let read = |path: &str| fs::read_to_string(layout.path_under_root(path)).unwrap_or_default();
     let kind = read(LOADER_TYPE_SYSCTL).trim().parse::<u32>().ok();
     read("proc/cmdline").starts_with("BOOT_IMAGE=")
         && kind.is_none_or(|kind| kind >> 4 != LOADER_TYPE_SYSLINUX)
 }
 
-fn grub_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
-    if layout.system_path("boot/grub/custom.cfg").exists() {
-        return Err(LoaderError::GrubCustomMenu);
+fn grub_boot_spec(layout: &SystemPathLayout) -> Result<KernelBootSpec, BootDetectionError> {
+    if layout.path_under_root("boot/grub/custom.cfg").exists() {
+        return Err(BootDetectionError::GrubCustomMenu);
     }
-    let (menu, variables) = read_grub_files(layout).ok_or(LoaderError::GrubMenuUnreadable)?;
+    let (menu, variables) =
+        read_grub_files(layout).ok_or(BootDetectionError::GrubMenuUnreadable)?;
     let grub_entry::GrubBootEntry {
         kernel,
         initrd,
         command_line: options,
         file_system_uuid: file_system,
-    } = grub::next_boot_entry(&menu, &variables)?;
+    } = grub::next_grub_boot_entry(&menu, &variables)?;
     let file_system_property = ("ID_FS_UUID", &*file_system);
     let file = |loader_path: &str| {
         resolve_loader_path(layout, Path::new("/boot"), file_system_property, loader_path)
@@ -83,14 +86,14 @@ fn grub_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
     Ok(KernelBootSpec { kernel: file(&kernel)?, initrd: file(&initrd)?, command_line: options })
 }
 
-fn systemd_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
-    let partition = read_loader_variable(layout, "LoaderDevicePartUUID");
-    let partition = partition.ok_or(LoaderError::NoPartition)?;
+fn systemd_boot_spec(layout: &SystemPathLayout) -> Result<KernelBootSpec, BootDetectionError> {
+    let partition = read_loader_efi_variable(layout, "LoaderDevicePartUUID");
+    let partition = partition.ok_or(BootDetectionError::NoPartition)?;
     let files = systemd_boot_mount_point(layout)
         .and_then(|mount_point| Some((mount_point, read_systemd_boot_files(layout, mount_point)?)));
-    let (mount_point, (entries, settings)) = files.ok_or(LoaderError::EntriesUnreadable)?;
+    let (mount_point, (entries, settings)) = files.ok_or(BootDetectionError::EntriesUnreadable)?;
     let systemd_boot::SystemdBootEntry { kernel, initrd, command_line: options } =
-        systemd_boot::next_boot_entry(&entries, &settings)?;
+        systemd_boot::next_systemd_boot_entry(&entries, &settings)?;
     let (partition, mount_point) = (partition.to_lowercase(), Path::new("/").join(mount_point));
     let file_system_property = ("ID_PART_ENTRY_UUID", &*partition);
     let file = |loader_path: &str| {
@@ -103,15 +106,18 @@ fn systemd_boot_spec(layout: &Layout) -> Result<KernelBootSpec, LoaderError> {
 /// `file_system_property` is a udev property and value that identify the file system from which the
 /// loader reads.
 fn resolve_loader_path(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     dir: &Path,
     file_system_property: (&str, &str),
     loader_path: &str,
-) -> Result<PathBuf, LoaderError> {
-    let unresolved =
-        || LoaderError::UnresolvedPath { file: loader_path.to_owned(), directory: dir.to_owned() };
-    let mount =
-        |path: &Path| mounts::mount_containing(layout, path).map_err(LoaderError::MountTable);
+) -> Result<PathBuf, BootDetectionError> {
+    let unresolved = || BootDetectionError::UnresolvedPath {
+        file: loader_path.to_owned(),
+        directory: dir.to_owned(),
+    };
+    let mount = |path: &Path| {
+        mounts::mount_containing(layout, path).map_err(BootDetectionError::MountTable)
+    };
     let dir_mount = mount(dir)?;
     let plain = |part: Component<'_>| matches!(part, Component::RootDir | Component::Normal(_));
     let rest = dir_mount.path_in_file_system(dir).and_then(|inside| {
@@ -124,7 +130,7 @@ fn resolve_loader_path(
     {
         return Err(unresolved());
     }
-    Ok(trusted_file(layout.root(), &path)?)
+    Ok(resolve_trusted_file(layout.root(), &path)?)
 }
 
 /// A pending request to the firmware, which a kexec would skip.
@@ -138,9 +144,9 @@ pub enum FirmwareRequest {
 
 /// Returns the request that the firmware is due to handle on the next boot, if any.
 #[must_use]
-pub(crate) fn pending_firmware_request(layout: &Layout) -> Option<FirmwareRequest> {
+pub(crate) fn pending_firmware_request(layout: &SystemPathLayout) -> Option<FirmwareRequest> {
     let read = |name: &str| {
-        let dir = layout.system_path(EFIVARS_DIR);
+        let dir = layout.path_under_root(EFIVARS_DIR);
         fs::read(dir.join(format!("{name}-{EFI_GLOBAL_GUID}"))).ok()
     };
     if read("BootNext").is_some() {
@@ -154,19 +160,19 @@ pub(crate) fn pending_firmware_request(layout: &Layout) -> Option<FirmwareReques
 
 /// Returns whether the machine booted through UEFI rather than BIOS.
 #[must_use]
-pub fn is_uefi(layout: &Layout) -> bool {
-    layout.system_path("sys/firmware/efi").exists()
+pub fn was_booted_by_uefi(layout: &SystemPathLayout) -> bool {
+    layout.path_under_root("sys/firmware/efi").exists()
 }
 
 /// Returns whether Secure Boot is enabled.
 ///
 /// # Errors
 /// If the machine uses UEFI but efivarfs is not mounted.
-pub fn is_secure_boot(layout: &Layout) -> Result<bool, LoaderError> {
-    let dir = layout.system_path(EFIVARS_DIR);
+pub fn is_secure_boot_enabled(layout: &SystemPathLayout) -> Result<bool, BootDetectionError> {
+    let dir = layout.path_under_root(EFIVARS_DIR);
     let has_variables = fs::read_dir(&dir).is_ok_and(|mut all| all.next().is_some());
-    if is_uefi(layout) && !has_variables {
-        return Err(LoaderError::NoEfivars);
+    if was_booted_by_uefi(layout) && !has_variables {
+        return Err(BootDetectionError::NoEfivars);
     }
     // The value follows four bytes of attributes. Firmware without this variable does not support
     // Secure Boot.
@@ -177,8 +183,8 @@ pub fn is_secure_boot(layout: &Layout) -> Result<bool, LoaderError> {
 /// Returns the variable store of the boot loader that started the system at `root`. `base_system`
 /// is the root directory that contains GRUB's files.
 #[must_use]
-pub fn variable_store(root: &Path, base_system: &Path) -> BootVariableStore {
-    let loader = read_loader_variable_at(root, "LoaderInfo");
+pub fn detect_boot_variable_store(root: &Path, base_system: &Path) -> BootVariableStore {
+    let loader = read_loader_efi_variable_at(root, "LoaderInfo");
     if loader.is_some_and(|loader| loader.starts_with("systemd-boot")) {
         BootVariableStore::SystemdBoot(root.join(EFIVARS_DIR))
     } else {
@@ -188,8 +194,8 @@ pub fn variable_store(root: &Path, base_system: &Path) -> BootVariableStore {
 
 /// Returns the udev device path of systemd-boot's partition, if systemd-boot has reported it.
 #[must_use]
-pub fn systemd_boot_partition(layout: &Layout) -> Option<PathBuf> {
-    let id = read_loader_variable(layout, "LoaderDevicePartUUID")?.to_lowercase();
+pub fn systemd_boot_partition(layout: &SystemPathLayout) -> Option<PathBuf> {
+    let id = read_loader_efi_variable(layout, "LoaderDevicePartUUID")?.to_lowercase();
     let is_plain = id.chars().all(|letter| letter.is_ascii_hexdigit() || letter == '-');
     is_plain.then(|| Path::new("/dev/disk/by-partuuid").join(id))
 }
@@ -198,84 +204,84 @@ pub fn systemd_boot_partition(layout: &Layout) -> Option<PathBuf> {
 /// set.
 #[must_use]
 pub fn first_systemd_boot_entry(entries_dir: &Path) -> Option<String> {
-    systemd_boot::first_entry_name(&read_entries(entries_dir)?)
+    systemd_boot::first_boot_entry_file_name(&read_systemd_boot_entries(entries_dir)?)
 }
 
 /// Returns the name that the boot loader reported in `LoaderInfo`, unless it is GRUB.
 #[must_use]
-pub fn non_grub_loader(layout: &Layout) -> Option<String> {
-    read_loader_variable(layout, "LoaderInfo").filter(|loader| !loader.starts_with("GRUB"))
+pub fn non_grub_loader_name(layout: &SystemPathLayout) -> Option<String> {
+    read_loader_efi_variable(layout, "LoaderInfo").filter(|loader| !loader.starts_with("GRUB"))
 }
 
 /// Returns the release of the kernel that the next boot will start, if it can be determined.
 /// Supports systemd-boot with plain entries, and GRUB with a menu generated by `grub-mkconfig`.
 #[must_use]
-pub fn next_kernel(layout: &Layout) -> Option<String> {
-    match read_loader_variable(layout, "LoaderInfo") {
+pub fn next_boot_kernel_release(layout: &SystemPathLayout) -> Option<String> {
+    match read_loader_efi_variable(layout, "LoaderInfo") {
         Some(loader) if loader.starts_with("systemd-boot") => next_systemd_boot_kernel(layout),
         Some(loader) if !loader.starts_with("GRUB") => None,
-        _ => next_grub_kernel(layout),
+        _ => next_grub_kernel_release(layout),
     }
 }
 
-fn next_grub_kernel(layout: &Layout) -> Option<String> {
+fn next_grub_kernel_release(layout: &SystemPathLayout) -> Option<String> {
     let (menu, variables) = read_grub_files(layout)?;
-    let path = grub::next_kernel_path(&menu, &variables)?;
+    let path = grub::next_grub_kernel_path(&menu, &variables)?;
     path.rsplit('/').next()?.strip_prefix("vmlinuz-").map(str::to_owned)
 }
 
 /// Reads GRUB's menu and environment block.
-fn read_grub_files(layout: &Layout) -> Option<(String, String)> {
+fn read_grub_files(layout: &SystemPathLayout) -> Option<(String, String)> {
     // A `loader` directory (Boot Loader Specification) suggests that another boot loader may be in
     // use.
     if BOOT_MOUNT_POINTS
         .iter()
-        .any(|mount_point| layout.system_path(mount_point).join("loader").exists())
+        .any(|mount_point| layout.path_under_root(mount_point).join("loader").exists())
     {
         return None;
     }
-    let read = |path: &str| fs::read_to_string(layout.system_path(path));
+    let read = |path: &str| fs::read_to_string(layout.path_under_root(path));
     let menu = read("boot/grub/grub.cfg").ok()?;
     // GRUB's environment block is optional.
     let variables = read("boot/grub/grubenv").unwrap_or_default();
     Some((menu, variables))
 }
 
-fn next_systemd_boot_kernel(layout: &Layout) -> Option<String> {
+fn next_systemd_boot_kernel(layout: &SystemPathLayout) -> Option<String> {
     let (entries, settings) = read_systemd_boot_files(layout, systemd_boot_mount_point(layout)?)?;
-    systemd_boot::next_kernel_release(&entries, &settings)
+    systemd_boot::next_systemd_boot_kernel_release(&entries, &settings)
 }
 
 /// Returns the mount point of systemd-boot's partition. Returns `None` if there are entries in
 /// several places or unified kernel images, because the files read here then do not determine the
 /// menu order.
-fn systemd_boot_mount_point(layout: &Layout) -> Option<&'static str> {
+fn systemd_boot_mount_point(layout: &SystemPathLayout) -> Option<&'static str> {
     let has_entries =
-        |mount_point: &&str| layout.system_path(mount_point).join("loader/entries").exists();
+        |mount_point: &&str| layout.path_under_root(mount_point).join("loader/entries").exists();
     let mut mount_points = BOOT_MOUNT_POINTS.into_iter().filter(has_entries);
     let mount_point = mount_points.next().filter(|_| mount_points.next().is_none())?;
     let mut images =
-        fs::read_dir(layout.system_path(mount_point).join("EFI/Linux")).into_iter().flatten();
+        fs::read_dir(layout.path_under_root(mount_point).join("EFI/Linux")).into_iter().flatten();
     images.next().is_none().then_some(mount_point)
 }
 
 /// Reads systemd-boot's entries as (file name, contents), and the settings that select among them.
 fn read_systemd_boot_files(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     mount_point: &str,
 ) -> Option<(Vec<(String, String)>, SystemdBootSettings)> {
-    let dir = layout.system_path(mount_point);
+    let dir = layout.path_under_root(mount_point);
     let settings = SystemdBootSettings {
         config: fs::read_to_string(dir.join("loader/loader.conf")).unwrap_or_default(),
-        one_shot: read_loader_variable(layout, "LoaderEntryOneShot"),
-        default: read_loader_variable(layout, "LoaderEntryDefault"),
-        last_booted: read_loader_variable(layout, "LoaderEntryLastBooted"),
+        one_shot: read_loader_efi_variable(layout, "LoaderEntryOneShot"),
+        default: read_loader_efi_variable(layout, "LoaderEntryDefault"),
+        last_booted: read_loader_efi_variable(layout, "LoaderEntryLastBooted"),
     };
-    Some((read_entries(&dir.join("loader/entries"))?, settings))
+    Some((read_systemd_boot_entries(&dir.join("loader/entries"))?, settings))
 }
 
 /// Reads all boot entries in `dir` as (file name, contents); `None` if any is unreadable.
-fn read_entries(dir: &Path) -> Option<Vec<(String, String)>> {
+fn read_systemd_boot_entries(dir: &Path) -> Option<Vec<(String, String)>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(dir).ok()? {
         let entry = entry.ok()?;
@@ -289,11 +295,11 @@ fn read_entries(dir: &Path) -> Option<Vec<(String, String)>> {
 }
 
 /// Reads an EFI variable of the Boot Loader Interface.
-fn read_loader_variable(layout: &Layout, name: &str) -> Option<String> {
-    read_loader_variable_at(layout.root(), name)
+fn read_loader_efi_variable(layout: &SystemPathLayout, name: &str) -> Option<String> {
+    read_loader_efi_variable_at(layout.root(), name)
 }
 
-fn read_loader_variable_at(root: &Path, name: &str) -> Option<String> {
+fn read_loader_efi_variable_at(root: &Path, name: &str) -> Option<String> {
     decode_efi_string(
         &fs::read(root.join(EFIVARS_DIR).join(format!("{name}-{LOADER_VENDOR_GUID}"))).ok()?,
     )
@@ -309,13 +315,17 @@ mod tests {
     struct FakeBootRoot(tempfile::TempDir);
 
     impl FakeBootRoot {
-        fn new() -> (Self, Layout) {
+        fn new() -> (Self, SystemPathLayout) {
             let dir = tempfile::tempdir().unwrap();
-            let layout = Layout::rooted(dir.path(), dir.path(), &dir.path().join("apt.conf"));
+            let layout = SystemPathLayout::for_root_dir(
+                dir.path(),
+                dir.path(),
+                &dir.path().join("apt.conf"),
+            );
             (Self(dir), layout)
         }
 
-        fn write(&self, path: &str, content: &[u8]) {
+        fn write_file(&self, path: &str, content: &[u8]) {
             let path = self.0.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, content).unwrap();
@@ -325,7 +335,10 @@ mod tests {
         fn set_efi_variable(&self, name: &str, text: &str) {
             let units = text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes);
             let bytes: Vec<u8> = [6, 0, 0, 0].into_iter().chain(units).collect();
-            self.write(&format!("sys/firmware/efi/efivars/{name}-{LOADER_VENDOR_GUID}"), &bytes);
+            self.write_file(
+                &format!("sys/firmware/efi/efivars/{name}-{LOADER_VENDOR_GUID}"),
+                &bytes,
+            );
         }
 
         fn path(&self, path: &str) -> PathBuf {
@@ -333,31 +346,31 @@ mod tests {
         }
     }
 
-    const MENU: &str = "set default=\"0\"\nmenuentry 'Debian' {\n\
+    const SAMPLE_GRUB_CFG: &str = "set default=\"0\"\nmenuentry 'Debian' {\n\
                         \tsearch --fs-uuid --set=root ab-cd\n\
                         \tlinux /@/boot/vmlinuz-6.1 root=x ro\n\tinitrd /@/boot/initrd.img-6.1\n}\n";
-    const MOUNTINFO: &str = "30 1 0:39 /@ / rw - btrfs /dev/sda2 rw\n";
+    const SAMPLE_MOUNTINFO: &str = "30 1 0:39 /@ / rw - btrfs /dev/sda2 rw\n";
 
     #[test]
     fn grub_paths_are_resolved_through_the_mount_table() {
         let (system, layout) = FakeBootRoot::new();
         let why = || next_boot_spec(&layout).unwrap_err().to_string();
         for (cmdline, kind) in [("initrd=x root=x", "33"), ("BOOT_IMAGE=/vmlinuz root=x", "50")] {
-            system.write("proc/cmdline", cmdline.as_bytes());
-            system.write(LOADER_TYPE_SYSCTL, kind.as_bytes());
+            system.write_file("proc/cmdline", cmdline.as_bytes());
+            system.write_file(LOADER_TYPE_SYSCTL, kind.as_bytes());
             assert_eq!(why(), "the running kernel was not started by GRUB");
         }
-        system.write(LOADER_TYPE_SYSCTL, b"114\n");
+        system.write_file(LOADER_TYPE_SYSCTL, b"114\n");
         assert!(why().contains("cannot be read"));
-        system.write("boot/grub/grub.cfg", MENU.as_bytes());
+        system.write_file("boot/grub/grub.cfg", SAMPLE_GRUB_CFG.as_bytes());
         assert!(why().contains("mount table"));
-        system.write("proc/self/mountinfo", MOUNTINFO.as_bytes());
-        system.write("sys/class/block/sda2/dev", b"8:2\n");
+        system.write_file("proc/self/mountinfo", SAMPLE_MOUNTINFO.as_bytes());
+        system.write_file("sys/class/block/sda2/dev", b"8:2\n");
         assert!(why().ends_with("is in /boot"));
-        system.write("run/udev/data/b8:2", b"E:ID_FS_UUID=ab-cd\n");
+        system.write_file("run/udev/data/b8:2", b"E:ID_FS_UUID=ab-cd\n");
         assert!(why().contains("cannot inspect"));
         for file in ["boot/vmlinuz-6.1", "boot/initrd.img-6.1"] {
-            system.write(file, b"");
+            system.write_file(file, b"");
         }
         let start = KernelBootSpec {
             kernel: system.path("boot/vmlinuz-6.1"),
@@ -367,25 +380,28 @@ mod tests {
         assert_eq!(next_boot_spec(&layout).unwrap(), start);
         // Three mismatches: a file system mounted over `/boot`, another subvolume, and another
         // disk.
-        let over = format!("{MOUNTINFO}31 30 8:1 / /boot rw - ext4 /dev/sda1 rw\n");
+        let over = format!("{SAMPLE_MOUNTINFO}31 30 8:1 / /boot rw - ext4 /dev/sda1 rw\n");
         for (path, content) in [
             ("proc/self/mountinfo", &*over),
-            ("proc/self/mountinfo", &MOUNTINFO.replace("/@ /", "/.lockkeeper/x/aside /")),
+            ("proc/self/mountinfo", &SAMPLE_MOUNTINFO.replace("/@ /", "/.lockkeeper/x/aside /")),
             ("run/udev/data/b8:2", "E:ID_FS_UUID=ef-01\n"),
         ] {
             let before = fs::read(system.path(path)).unwrap();
-            system.write(path, content.as_bytes());
+            system.write_file(path, content.as_bytes());
             assert!(why().ends_with("is in /boot"), "{content}");
-            system.write(path, &before);
+            system.write_file(path, &before);
         }
-        system.write("boot/grub/grub.cfg", MENU.replace("/boot/vm", "/boot/../boot/vm").as_bytes());
+        system.write_file(
+            "boot/grub/grub.cfg",
+            SAMPLE_GRUB_CFG.replace("/boot/vm", "/boot/../boot/vm").as_bytes(),
+        );
         assert!(why().ends_with("is in /boot"));
-        system.write("boot/grub/grub.cfg", MENU.as_bytes());
+        system.write_file("boot/grub/grub.cfg", SAMPLE_GRUB_CFG.as_bytes());
         assert_eq!(next_boot_spec(&layout).unwrap(), start);
         let writable = fs::Permissions::from_mode(0o666);
         fs::set_permissions(system.path("boot/initrd.img-6.1"), writable).unwrap();
         assert!(why().contains("can be written by others"));
-        system.write("boot/grub/custom.cfg", b"");
+        system.write_file("boot/grub/custom.cfg", b"");
         assert!(why().contains("custom.cfg"));
     }
 
@@ -398,15 +414,15 @@ mod tests {
         system.set_efi_variable("LoaderDevicePartUUID", "AB-CD");
         assert!(why().contains("cannot be read"));
         let entry = "linux /token/6.1/linux\ninitrd /token/6.1/initrd\noptions root=x ro\n";
-        system.write("efi/loader/entries/token-6.1.conf", entry.as_bytes());
+        system.write_file("efi/loader/entries/token-6.1.conf", entry.as_bytes());
         let table =
             "30 1 8:2 / / rw - ext4 /dev/sda2 rw\n31 30 8:1 / /efi rw - vfat /dev/sda1 rw\n";
-        system.write("proc/self/mountinfo", table.as_bytes());
+        system.write_file("proc/self/mountinfo", table.as_bytes());
         for file in ["efi/token/6.1/linux", "efi/token/6.1/initrd"] {
-            system.write(file, b"");
+            system.write_file(file, b"");
         }
         assert!(why().ends_with("is in /efi"));
-        system.write("run/udev/data/b8:1", b"E:ID_PART_ENTRY_UUID=ab-cd\n");
+        system.write_file("run/udev/data/b8:1", b"E:ID_PART_ENTRY_UUID=ab-cd\n");
         let start = KernelBootSpec {
             kernel: system.path("efi/token/6.1/linux"),
             initrd: system.path("efi/token/6.1/initrd"),
@@ -422,55 +438,61 @@ mod tests {
         let (system, layout) = FakeBootRoot::new();
         let path = |name: &str| format!("sys/firmware/efi/efivars/{name}-{EFI_GLOBAL_GUID}");
         assert!(pending_firmware_request(&layout).is_none());
-        system.write(&path("OsIndications"), &[7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+        system.write_file(&path("OsIndications"), &[7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert!(pending_firmware_request(&layout).is_none());
-        system.write(&path("OsIndications"), &[7, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
+        system.write_file(&path("OsIndications"), &[7, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]);
         assert!(pending_firmware_request(&layout).unwrap().to_string().contains("OsIndications"));
-        system.write(&path("BootNext"), &[7, 0, 0, 0, 1, 0]);
+        system.write_file(&path("BootNext"), &[7, 0, 0, 0, 1, 0]);
         assert!(pending_firmware_request(&layout).unwrap().to_string().contains("BootNext"));
     }
 
     #[test]
     fn secure_boot_state_requires_efivarfs_on_uefi() {
         let (system, layout) = FakeBootRoot::new();
-        assert_eq!((is_uefi(&layout), is_secure_boot(&layout).unwrap()), (false, false));
+        assert_eq!(
+            (was_booted_by_uefi(&layout), is_secure_boot_enabled(&layout).unwrap()),
+            (false, false)
+        );
         fs::create_dir_all(system.path("sys/firmware/efi/efivars")).unwrap();
         assert!(
-            is_uefi(&layout)
-                && is_secure_boot(&layout).unwrap_err().to_string().contains("not mounted")
+            was_booted_by_uefi(&layout)
+                && is_secure_boot_enabled(&layout).unwrap_err().to_string().contains("not mounted")
         );
         system.set_efi_variable("LoaderInfo", "GRUB 2.12");
-        assert_eq!((non_grub_loader(&layout), is_secure_boot(&layout).unwrap()), (None, false));
+        assert_eq!(
+            (non_grub_loader_name(&layout), is_secure_boot_enabled(&layout).unwrap()),
+            (None, false)
+        );
         for (value, expected) in [(0, false), (1, true)] {
             let path = format!("sys/firmware/efi/efivars/SecureBoot-{EFI_GLOBAL_GUID}");
-            system.write(&path, &[6, 0, 0, 0, value]);
-            assert_eq!(is_secure_boot(&layout).unwrap(), expected);
+            system.write_file(&path, &[6, 0, 0, 0, value]);
+            assert_eq!(is_secure_boot_enabled(&layout).unwrap(), expected);
         }
     }
 
     #[test]
     fn next_kernel_comes_from_the_loader_that_started_this_boot() {
         let (system, layout) = FakeBootRoot::new();
-        let write = |path: &str, content: &[u8]| system.write(path, content);
+        let write = |path: &str, content: &[u8]| system.write_file(path, content);
         let set = |name: &str, text: &str| system.set_efi_variable(name, text);
-        assert_eq!(next_kernel(&layout), None);
+        assert_eq!(next_boot_kernel_release(&layout), None);
         let menu =
             "set default=\"0\"\nmenuentry 'Debian' {\n\tlinux /vmlinuz-6.1.0-1-amd64 ro\n}\n";
         write("boot/grub/grub.cfg", menu.as_bytes());
-        assert_eq!(next_kernel(&layout).as_deref(), Some("6.1.0-1-amd64"));
+        assert_eq!(next_boot_kernel_release(&layout).as_deref(), Some("6.1.0-1-amd64"));
         let entry = |release| format!("version {release}\nlinux /token/{release}/linux\n");
         write("boot/efi/loader/entries/token-6.1.0-2.conf", entry("6.1.0-2").as_bytes());
         write("boot/efi/loader/entries/token-6.1.0-3.conf", entry("6.1.0-3").as_bytes());
-        assert_eq!(next_kernel(&layout), None, "the active boot loader is ambiguous");
-        assert_eq!(non_grub_loader(&layout), None);
+        assert_eq!(next_boot_kernel_release(&layout), None, "the active boot loader is ambiguous");
+        assert_eq!(non_grub_loader_name(&layout), None);
         set("LoaderInfo", "systemd-boot 252.39-1~deb12u1");
-        assert!(non_grub_loader(&layout).is_some());
-        assert_eq!(next_kernel(&layout).as_deref(), Some("6.1.0-3"));
+        assert!(non_grub_loader_name(&layout).is_some());
+        assert_eq!(next_boot_kernel_release(&layout).as_deref(), Some("6.1.0-3"));
         set("LoaderEntryOneShot", "token-6.1.0-2.conf");
-        assert_eq!(next_kernel(&layout).as_deref(), Some("6.1.0-2"));
+        assert_eq!(next_boot_kernel_release(&layout).as_deref(), Some("6.1.0-2"));
         write("boot/efi/EFI/Linux/image.efi", b"");
-        assert_eq!(next_kernel(&layout), None);
+        assert_eq!(next_boot_kernel_release(&layout), None);
         set("LoaderInfo", "rEFInd");
-        assert_eq!(next_kernel(&layout), None);
+        assert_eq!(next_boot_kernel_release(&layout), None);
     }
 }

@@ -3,9 +3,9 @@
 
 use std::cmp::{Ordering, Reverse};
 
-use lockkeeper_core::{glob::any_matches, packages::deb_version};
+use lockkeeper_core::{glob::matches_any_glob, packages::deb_version};
 
-use super::error::LoaderError;
+use super::error::BootDetectionError;
 
 /// The settings outside the entry files that determine which entry systemd-boot selects.
 #[derive(Debug, Default)]
@@ -30,15 +30,16 @@ pub(super) struct SystemdBootEntry {
 }
 
 /// Entry fields that serve only for display or menu order.
-const IGNORED_FIELDS: [&str; 5] = ["title", "version", "machine-id", "sort-key", "architecture"];
+const IGNORED_BOOT_ENTRY_FIELDS: [&str; 5] =
+    ["title", "version", "machine-id", "sort-key", "architecture"];
 
 /// Returns the release of the kernel that systemd-boot starts on an unattended boot. `files` holds
 /// the entries as (file name, contents).
-pub(super) fn next_kernel_release(
+pub(super) fn next_systemd_boot_kernel_release(
     files: &[(String, String)],
     settings: &SystemdBootSettings,
 ) -> Option<String> {
-    let chosen = selected_entry(files, settings)?;
+    let chosen = selected_systemd_boot_entry(files, settings)?;
     let release = chosen.field("version");
     // Trust the `version` field only if the kernel is in the directory that kernel-install uses for
     // that version.
@@ -48,24 +49,25 @@ pub(super) fn next_kernel_release(
 
 /// Returns the kernel, initrd and command line that systemd-boot starts on an unattended boot, if
 /// every field of the entry is understood.
-pub(super) fn next_boot_entry(
+pub(super) fn next_systemd_boot_entry(
     files: &[(String, String)],
     settings: &SystemdBootSettings,
-) -> Result<SystemdBootEntry, LoaderError> {
+) -> Result<SystemdBootEntry, BootDetectionError> {
     if settings.one_shot.is_some() {
-        return Err(LoaderError::SystemdBootOneShot);
+        return Err(BootDetectionError::SystemdBootOneShot);
     }
-    let chosen = selected_entry(files, settings);
-    let chosen = chosen.ok_or(LoaderError::UnknownDefault { loader: "systemd-boot" })?;
+    let chosen = selected_systemd_boot_entry(files, settings);
+    let chosen = chosen.ok_or(BootDetectionError::UnknownDefault { loader: "systemd-boot" })?;
     let (mut kernels, mut initrds, mut options) = (Vec::new(), Vec::new(), Vec::new());
     for line in chosen.text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         match line.split_once(char::is_whitespace).map(|(name, value)| (name, value.trim())) {
             Some(("linux", value)) => kernels.push(value),
             Some(("initrd", value)) => initrds.push(value),
             Some(("options", value)) => options.push(value),
-            Some((name, _)) if IGNORED_FIELDS.contains(&name) || name.starts_with('#') => {}
+            Some((name, _))
+                if IGNORED_BOOT_ENTRY_FIELDS.contains(&name) || name.starts_with('#') => {}
             _ => {
-                return Err(LoaderError::UnknownLine {
+                return Err(BootDetectionError::UnknownLine {
                     loader: "systemd-boot",
                     line: line.to_owned(),
                 });
@@ -78,17 +80,17 @@ pub(super) fn next_boot_entry(
             initrd: (*initrd).to_owned(),
             command_line: options.join(" "),
         }),
-        _ => Err(LoaderError::NotOneKernel),
+        _ => Err(BootDetectionError::NotOneKernel),
     }
 }
 
 /// Returns the file name of the first entry in systemd-boot's menu.
-pub(super) fn first_entry_name(files: &[(String, String)]) -> Option<String> {
+pub(super) fn first_boot_entry_file_name(files: &[(String, String)]) -> Option<String> {
     let entries = files.iter().map(|(name, text)| BootEntryFile { name, text });
     entries.min_by(BootEntryFile::cmp_menu_order).map(|entry| entry.name.to_owned())
 }
 
-fn selected_entry<'a>(
+fn selected_systemd_boot_entry<'a>(
     files: &'a [(String, String)],
     settings: &SystemdBootSettings,
 ) -> Option<BootEntryFile<'a>> {
@@ -102,7 +104,7 @@ fn selected_entry<'a>(
     entries.sort_by(BootEntryFile::cmp_menu_order);
     let pattern = match settings.one_shot.as_deref().or(settings.default.as_deref()) {
         Some(chosen) => Some(chosen),
-        None => field(&settings.config, "default"),
+        None => find_conf_field_value(&settings.config, "default"),
     };
     let mut entries = entries.into_iter();
     match pattern {
@@ -114,7 +116,7 @@ fn selected_entry<'a>(
         Some(pattern) if pattern.contains(['?', '[', '@']) => None,
         Some(pattern) => {
             let globs = [pattern.to_lowercase()];
-            entries.find(|entry| any_matches(&globs, &entry.name.to_lowercase()))
+            entries.find(|entry| matches_any_glob(&globs, &entry.name.to_lowercase()))
         }
     }
 }
@@ -126,7 +128,7 @@ struct BootEntryFile<'a> {
 
 impl BootEntryFile<'_> {
     fn field(&self, name: &str) -> &str {
-        field(self.text, name).unwrap_or_default()
+        find_conf_field_value(self.text, name).unwrap_or_default()
     }
 
     /// Compares entries in the menu order of the Boot Loader Specification: entries with a sort key
@@ -136,7 +138,7 @@ impl BootEntryFile<'_> {
             let key = entry.field("sort-key").to_owned();
             (key.is_empty(), key, entry.field("machine-id").to_owned())
         };
-        let newest = |a: &str, b: &str| deb_version::compare(b, a);
+        let newest = |a: &str, b: &str| deb_version::compare_deb_versions(b, a);
         let version = || match (self.field("sort-key"), other.field("sort-key")) {
             ("", _) | (_, "") => Ordering::Equal,
             _ => newest(self.field("version"), other.field("version")),
@@ -150,7 +152,7 @@ impl BootEntryFile<'_> {
 }
 
 /// Returns the value of a field in a file with one `name value` pair per line.
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+fn find_conf_field_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let pairs = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));
     pairs.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value.trim())
 }
@@ -159,11 +161,11 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 mod tests {
     use super::*;
 
-    const NEWEST: &str = "6.1.0-56-cloud-amd64";
-    const EARLIER: &str = "6.1.0-54-cloud-amd64";
-    const OLDEST: &str = "6.1.0-9-cloud-amd64";
+    const NEWEST_KERNEL_RELEASE: &str = "6.1.0-56-cloud-amd64";
+    const EARLIER_KERNEL_RELEASE: &str = "6.1.0-54-cloud-amd64";
+    const OLDEST_KERNEL_RELEASE: &str = "6.1.0-9-cloud-amd64";
 
-    fn entries() -> Vec<(String, String)> {
+    fn sample_systemd_boot_entries() -> Vec<(String, String)> {
         macro_rules! entry {
             ($release:literal) => {{
                 const NAME: &str = concat!("0123456789abcdef0123456789abcdef-", $release, ".conf");
@@ -182,55 +184,81 @@ mod tests {
         ]
     }
 
-    fn with_loader_conf(config: &str) -> SystemdBootSettings {
+    fn settings_with_loader_conf(config: &str) -> SystemdBootSettings {
         SystemdBootSettings { config: config.to_owned(), ..SystemdBootSettings::default() }
     }
 
     #[test]
     fn newest_entry_boots_by_default() {
         assert_eq!(
-            next_kernel_release(&entries(), &SystemdBootSettings::default()).as_deref(),
-            Some(NEWEST)
+            next_systemd_boot_kernel_release(
+                &sample_systemd_boot_entries(),
+                &SystemdBootSettings::default()
+            )
+            .as_deref(),
+            Some(NEWEST_KERNEL_RELEASE)
         );
         assert_eq!(
-            next_kernel_release(&entries(), &with_loader_conf("#default x\ntimeout 3\n"))
-                .as_deref(),
-            Some(NEWEST)
+            next_systemd_boot_kernel_release(
+                &sample_systemd_boot_entries(),
+                &settings_with_loader_conf("#default x\ntimeout 3\n")
+            )
+            .as_deref(),
+            Some(NEWEST_KERNEL_RELEASE)
         );
-        assert_eq!(next_kernel_release(&[], &SystemdBootSettings::default()), None);
+        assert_eq!(next_systemd_boot_kernel_release(&[], &SystemdBootSettings::default()), None);
     }
 
     #[test]
     fn default_is_a_glob_and_efi_variables_override_it() {
         for (config, expected) in [
-            ("default *-6.1.0-54-*", Some(EARLIER)),
-            ("timeout 3\ndefault 0123456789ABCDEF*", Some(NEWEST)),
+            ("default *-6.1.0-54-*", Some(EARLIER_KERNEL_RELEASE)),
+            ("timeout 3\ndefault 0123456789ABCDEF*", Some(NEWEST_KERNEL_RELEASE)),
             ("default gone.conf", None),
             ("default @saved", None),
             ("default 012345678[89]*", None),
         ] {
             assert_eq!(
-                next_kernel_release(&entries(), &with_loader_conf(config)).as_deref(),
+                next_systemd_boot_kernel_release(
+                    &sample_systemd_boot_entries(),
+                    &settings_with_loader_conf(config)
+                )
+                .as_deref(),
                 expected,
                 "{config}"
             );
         }
         let name = |release: &str| Some(format!("0123456789abcdef0123456789abcdef-{release}.conf"));
-        let settings =
-            SystemdBootSettings { last_booted: name(OLDEST), ..with_loader_conf("default @saved") };
-        assert_eq!(next_kernel_release(&entries(), &settings).as_deref(), Some(OLDEST));
-        let settings = SystemdBootSettings { default: name(EARLIER), ..settings };
-        assert_eq!(next_kernel_release(&entries(), &settings).as_deref(), Some(EARLIER));
-        let settings = SystemdBootSettings { one_shot: name(OLDEST), ..settings };
-        assert_eq!(next_kernel_release(&entries(), &settings).as_deref(), Some(OLDEST));
+        let settings = SystemdBootSettings {
+            last_booted: name(OLDEST_KERNEL_RELEASE),
+            ..settings_with_loader_conf("default @saved")
+        };
+        assert_eq!(
+            next_systemd_boot_kernel_release(&sample_systemd_boot_entries(), &settings).as_deref(),
+            Some(OLDEST_KERNEL_RELEASE)
+        );
+        let settings = SystemdBootSettings { default: name(EARLIER_KERNEL_RELEASE), ..settings };
+        assert_eq!(
+            next_systemd_boot_kernel_release(&sample_systemd_boot_entries(), &settings).as_deref(),
+            Some(EARLIER_KERNEL_RELEASE)
+        );
+        let settings = SystemdBootSettings { one_shot: name(OLDEST_KERNEL_RELEASE), ..settings };
+        assert_eq!(
+            next_systemd_boot_kernel_release(&sample_systemd_boot_entries(), &settings).as_deref(),
+            Some(OLDEST_KERNEL_RELEASE)
+        );
     }
 
     #[test]
     fn selected_entry_is_parsed_fully_unless_it_is_one_shot() {
-        let dir = format!("/boot/efi/0123456789abcdef0123456789abcdef/{NEWEST}");
-        let read = next_boot_entry(&entries(), &SystemdBootSettings::default()).unwrap();
+        let dir = format!("/boot/efi/0123456789abcdef0123456789abcdef/{NEWEST_KERNEL_RELEASE}");
+        let read = next_systemd_boot_entry(
+            &sample_systemd_boot_entries(),
+            &SystemdBootSettings::default(),
+        )
+        .unwrap();
         assert_eq!(read.kernel, format!("{dir}/linux"));
-        assert_eq!(read.initrd, format!("{dir}/initrd.img-{NEWEST}"));
+        assert_eq!(read.initrd, format!("{dir}/initrd.img-{NEWEST_KERNEL_RELEASE}"));
         let id = "systemd.machine_id=0123456789abcdef0123456789abcdef";
         assert_eq!(read.command_line, format!("root=/dev/sda1 ro quiet {id}"));
         let once = SystemdBootSettings {
@@ -238,31 +266,39 @@ mod tests {
             ..SystemdBootSettings::default()
         };
         assert!(
-            next_boot_entry(&entries(), &once).unwrap_err().to_string().contains("one-shot entry")
+            next_systemd_boot_entry(&sample_systemd_boot_entries(), &once)
+                .unwrap_err()
+                .to_string()
+                .contains("one-shot entry")
         );
         for more in ["devicetree /x.dtb", "uki /x.efi", "initrd /ucode.img", "linux /x", "profile"]
         {
             let with = |(name, text): (String, String)| (name, format!("{text}\n{more}\n"));
-            let files: Vec<(String, String)> = entries().into_iter().map(with).collect();
-            let message =
-                next_boot_entry(&files, &SystemdBootSettings::default()).unwrap_err().to_string();
+            let files: Vec<(String, String)> =
+                sample_systemd_boot_entries().into_iter().map(with).collect();
+            let message = next_systemd_boot_entry(&files, &SystemdBootSettings::default())
+                .unwrap_err()
+                .to_string();
             assert!(message.starts_with("systemd-boot's entry"), "{more}: {message}");
         }
     }
 
     #[test]
     fn boot_counters_and_unexpected_kernel_paths_yield_no_kernel() {
-        let mut counted = entries();
+        let mut counted = sample_systemd_boot_entries();
         counted[0].0 = "x+3.conf".to_owned();
-        assert_eq!(next_kernel_release(&counted, &SystemdBootSettings::default()), None);
-        let mut moved = entries();
+        assert_eq!(
+            next_systemd_boot_kernel_release(&counted, &SystemdBootSettings::default()),
+            None
+        );
+        let mut moved = sample_systemd_boot_entries();
         moved[1].1 = moved[1].1.replace("cloud-amd64/linux", "other/linux");
-        assert_eq!(next_kernel_release(&moved, &SystemdBootSettings::default()), None);
-        let mut first = entries();
+        assert_eq!(next_systemd_boot_kernel_release(&moved, &SystemdBootSettings::default()), None);
+        let mut first = sample_systemd_boot_entries();
         first[2].1 = first[2].1.replace("sort-key   debian", "sort-key   arch");
         assert_eq!(
-            next_kernel_release(&first, &SystemdBootSettings::default()).as_deref(),
-            Some(EARLIER),
+            next_systemd_boot_kernel_release(&first, &SystemdBootSettings::default()).as_deref(),
+            Some(EARLIER_KERNEL_RELEASE),
             "the sort key outranks the version"
         );
     }

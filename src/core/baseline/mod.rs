@@ -16,12 +16,12 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use self::observed::{IpFamily, Port};
-use crate::workloads::container::Engine;
+use crate::workloads::container::ContainerEngine;
 
 /// Something that worked before the update. Facts are stored in the workload record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-pub enum Fact {
+pub enum BaselineFact {
     /// The workload `owner` listened on a port.
     Port {
         port: Port,
@@ -58,11 +58,11 @@ pub enum Fact {
     },
     /// The engine started a new container.
     ContainerStart {
-        engine: Engine,
+        engine: ContainerEngine,
     },
     /// A new container reached `witness`.
     ContainerNetwork {
-        engine: Engine,
+        engine: ContainerEngine,
         witness: SocketAddr,
     },
     /// The unit's program in `config-tests.d` succeeded.
@@ -74,9 +74,9 @@ pub enum Fact {
     Unknown,
 }
 
-impl Fact {
+impl BaselineFact {
     /// The name of [`Self::Connectivity`].
-    pub const CONNECTIVITY: &str = "network access";
+    pub const CONNECTIVITY_NAME: &str = "network access";
 
     /// Returns the name that `verify.ignore` and `rebootctl accept` take. It contains a space, which
     /// tells it from a unit name.
@@ -88,7 +88,7 @@ impl Fact {
             Self::DefaultRoute { family } => format!("route {}", family.to_string().to_lowercase()),
             Self::Address { address } => format!("address {address}"),
             Self::Dns { name, .. } => format!("dns {name}"),
-            Self::Connectivity { .. } => Self::CONNECTIVITY.to_owned(),
+            Self::Connectivity { .. } => Self::CONNECTIVITY_NAME.to_owned(),
             Self::ContainerStart { engine } => format!("engine {engine}"),
             Self::ContainerNetwork { engine, .. } => format!("containers {engine}"),
             Self::ConfigTest { unit } => format!("config {unit}"),
@@ -98,7 +98,7 @@ impl Fact {
 
     /// Returns the workload that the fact is about, if any.
     #[must_use]
-    pub fn owner(&self) -> Option<&str> {
+    pub fn owning_workload(&self) -> Option<&str> {
         match self {
             Self::Port { owner, .. } | Self::Ssh { owner, .. } => Some(owner),
             Self::ConfigTest { unit } => Some(unit),
@@ -108,7 +108,7 @@ impl Fact {
 
     /// Returns the container engine that the fact is about, if any.
     #[must_use]
-    pub const fn engine(&self) -> Option<Engine> {
+    pub const fn engine(&self) -> Option<ContainerEngine> {
         match self {
             Self::ContainerStart { engine } | Self::ContainerNetwork { engine, .. } => {
                 Some(*engine)
@@ -125,7 +125,7 @@ impl Fact {
     }
 }
 
-impl fmt::Display for Fact {
+impl fmt::Display for BaselineFact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Port { owner, public: true, .. } => write!(f, "{owner} listens"),
@@ -150,8 +150,8 @@ pub struct ListedFact {
     pub text: String,
 }
 
-impl From<&Fact> for ListedFact {
-    fn from(fact: &Fact) -> Self {
+impl From<&BaselineFact> for ListedFact {
+    fn from(fact: &BaselineFact) -> Self {
         Self { name: fact.name(), text: fact.to_string() }
     }
 }

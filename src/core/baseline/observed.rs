@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::workloads::container::Engine;
+use crate::workloads::container::ContainerEngine;
 
 /// The units that are SSH servers. Only their ports get a banner probe.
 pub const SSH_UNITS: [&str; 5] =
@@ -20,7 +20,7 @@ pub const WITNESS_PORT: u16 = 53;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Transport {
+pub enum TransportProtocol {
     Tcp,
     Udp,
 }
@@ -28,19 +28,19 @@ pub enum Transport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Port {
     pub number: u16,
-    pub transport: Transport,
+    pub transport: TransportProtocol,
 }
 
 impl Port {
     #[must_use]
     pub const fn tcp(number: u16) -> Self {
-        Self { number, transport: Transport::Tcp }
+        Self { number, transport: TransportProtocol::Tcp }
     }
 }
 
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let transport = if self.transport == Transport::Tcp { "tcp" } else { "udp" };
+        let transport = if self.transport == TransportProtocol::Tcp { "tcp" } else { "udp" };
         write!(f, "{}/{transport}", self.number)
     }
 }
@@ -60,7 +60,7 @@ impl fmt::Display for IpFamily {
 
 /// A listening TCP socket, or an unconnected UDP socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listener {
+pub struct ListeningSocket {
     pub port: Port,
     pub address: IpAddr,
     pub backlog: u32,
@@ -68,15 +68,15 @@ pub struct Listener {
     pub unit: String,
 }
 
-impl Listener {
+impl ListeningSocket {
     #[must_use]
-    pub fn is_public(&self) -> bool {
+    pub fn is_non_loopback(&self) -> bool {
         !self.address.to_canonical().is_loopback()
     }
 
     /// Returns the address at which a process on this machine reaches the socket.
     #[must_use]
-    pub fn local_target(&self) -> SocketAddr {
+    pub fn local_connect_address(&self) -> SocketAddr {
         let address = match self.address {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
@@ -105,7 +105,7 @@ pub struct DefaultRoute {
 /// The result of a TCP connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Reachability {
+pub enum TcpReachability {
     /// The connection was accepted or refused, so packets pass in both directions.
     Answered,
     Silent,
@@ -115,7 +115,7 @@ pub enum Reachability {
 
 /// The result of resolving a host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NameLookup {
+pub struct HostLookupResult {
     /// The error of the machine's own resolver, if it failed.
     pub error: Option<String>,
     /// The name servers that resolve the name when they are queried directly.
@@ -125,7 +125,7 @@ pub struct NameLookup {
 /// The connections that the helper is to make. It lists sockets, addresses and routes in any case.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NetworkProbes {
+pub struct NetworkProbeTargets {
     /// Set before the update: also probe the gateways, and the ports of [`SSH_UNITS`].
     pub discover: bool,
     /// `verify.ignore`: no connection is made to discover an ignored fact.
@@ -138,20 +138,20 @@ pub struct NetworkProbes {
     pub name_servers: Vec<IpAddr>,
 }
 
-/// The state of the machine's network, and the results of [`NetworkProbes`].
+/// The state of the machine's network, and the results of [`NetworkProbeTargets`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NetworkState {
-    pub listeners: Vec<Listener>,
+    pub listeners: Vec<ListeningSocket>,
     pub ephemeral_ports: Option<RangeInclusive<u16>>,
     /// In the kernel's order, in which an interface's primary IPv4 address comes first.
     pub addresses: Vec<InterfaceAddress>,
     pub routes: Vec<DefaultRoute>,
     /// For each probed port, the error if no SSH banner arrived.
     pub ssh: BTreeMap<u16, Result<(), String>>,
-    pub names: BTreeMap<String, NameLookup>,
-    pub lock: BTreeMap<SocketAddr, Reachability>,
-    pub witnesses: BTreeMap<SocketAddr, Reachability>,
+    pub names: BTreeMap<String, HostLookupResult>,
+    pub lock: BTreeMap<SocketAddr, TcpReachability>,
+    pub witnesses: BTreeMap<SocketAddr, TcpReachability>,
 }
 
 impl NetworkState {
@@ -163,19 +163,19 @@ impl NetworkState {
 
     /// Returns the witnesses that answered.
     pub fn answering_witnesses(&self) -> impl Iterator<Item = SocketAddr> {
-        answering(&self.witnesses)
+        answering_addresses(&self.witnesses)
     }
 }
 
-pub(super) fn answering(
-    results: &BTreeMap<SocketAddr, Reachability>,
+pub(super) fn answering_addresses(
+    results: &BTreeMap<SocketAddr, TcpReachability>,
 ) -> impl Iterator<Item = SocketAddr> {
-    results.iter().filter(|(_, result)| **result == Reachability::Answered).map(|(to, _)| *to)
+    results.iter().filter(|(_, result)| **result == TcpReachability::Answered).map(|(to, _)| *to)
 }
 
 /// The result of running a test container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TestContainer {
+pub enum TestContainerOutcome {
     /// The container did not run. The text is the engine's error.
     NotStarted(String),
     /// The container ran, but did not reach a witness.
@@ -186,9 +186,9 @@ pub enum TestContainer {
 
 /// All measurements of one moment. A probe that was not made has no entry.
 #[derive(Clone, Debug, Default)]
-pub struct Measurements {
+pub struct BaselineMeasurements {
     pub network: NetworkState,
-    pub containers: BTreeMap<Engine, TestContainer>,
+    pub containers: BTreeMap<ContainerEngine, TestContainerOutcome>,
     /// For each unit, the output of its configuration test if that failed.
     pub config_tests: BTreeMap<String, Result<(), String>>,
 }

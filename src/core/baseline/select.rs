@@ -7,14 +7,14 @@ use std::{
 };
 
 use super::{
-    Fact,
+    BaselineFact,
     observed::{
-        InterfaceAddress, Listener, Measurements, NetworkState, Port, SSH_UNITS, TestContainer,
-        Transport, answering,
+        BaselineMeasurements, InterfaceAddress, ListeningSocket, NetworkState, Port, SSH_UNITS,
+        TestContainerOutcome, TransportProtocol, answering_addresses,
     },
 };
 use crate::{
-    glob::any_matches,
+    glob::matches_any_glob,
     packages::plan::Plan,
     workloads::{record::WorkloadRecord, restore_policy::RestoreMode},
 };
@@ -70,12 +70,12 @@ const CONTAINER_STACK_PACKAGES: [&str; 16] = [
 #[must_use]
 pub fn changes_container_stack(plan: &Plan) -> bool {
     let globs = CONTAINER_STACK_PACKAGES.map(str::to_owned);
-    plan.packages.iter().any(|package| any_matches(&globs, &package.name))
+    plan.packages.iter().any(|package| matches_any_glob(&globs, &package.name))
 }
 
 /// The machine's settings that tell lasting ports and addresses from passing ones.
 #[derive(Clone, Debug)]
-pub struct NetworkSettings {
+pub struct PortAndAddressSettings {
     /// The ports that `/etc/services` names.
     pub well_known_ports: BTreeSet<Port>,
     /// The ports of the recorded socket units. Their sockets may be in the cgroup of systemd.
@@ -88,70 +88,71 @@ pub struct NetworkSettings {
 
 /// Returns the facts that hold now, except those whose names match `ignore`.
 #[must_use]
-pub fn select_facts(
-    now: &Measurements,
+pub fn select_baseline_facts(
+    now: &BaselineMeasurements,
     record: &WorkloadRecord,
-    settings: &NetworkSettings,
+    settings: &PortAndAddressSettings,
     ignore: &[String],
-) -> Vec<Fact> {
+) -> Vec<BaselineFact> {
     let network = &now.network;
     let mut facts = port_facts(network, record, settings);
     let families: BTreeSet<_> = network.routes.iter().map(|route| route.family).collect();
-    facts.extend(families.into_iter().map(|family| Fact::DefaultRoute { family }));
-    let addresses = network.addresses.iter().filter(|own| is_static(own, network, settings));
-    facts.extend(addresses.map(|own| Fact::Address { address: own.address }));
+    facts.extend(families.into_iter().map(|family| BaselineFact::DefaultRoute { family }));
+    let addresses =
+        network.addresses.iter().filter(|own| is_static_address(own, network, settings));
+    facts.extend(addresses.map(|own| BaselineFact::Address { address: own.address }));
     let name = network.names.iter().find(|(_, lookup)| lookup.error.is_none());
-    facts.extend(
-        name.map(|(name, lookup)| Fact::Dns {
-            name: name.clone(),
-            servers: lookup.servers.clone(),
-        }),
-    );
+    facts.extend(name.map(|(name, lookup)| BaselineFact::Dns {
+        name: name.clone(),
+        servers: lookup.servers.clone(),
+    }));
     facts.extend(connectivity_fact(network));
     for (&engine, result) in &now.containers {
-        if !matches!(result, TestContainer::NotStarted(_)) {
-            facts.push(Fact::ContainerStart { engine });
+        if !matches!(result, TestContainerOutcome::NotStarted(_)) {
+            facts.push(BaselineFact::ContainerStart { engine });
         }
         let witness = network.answering_witnesses().next();
-        let witness = witness.filter(|_| *result == TestContainer::Connected);
-        facts.extend(witness.map(|witness| Fact::ContainerNetwork { engine, witness }));
+        let witness = witness.filter(|_| *result == TestContainerOutcome::Connected);
+        facts.extend(witness.map(|witness| BaselineFact::ContainerNetwork { engine, witness }));
     }
     let passed = now.config_tests.iter().filter(|(_, result)| result.is_ok());
-    facts.extend(passed.map(|(unit, _)| Fact::ConfigTest { unit: unit.clone() }));
-    facts.retain(|fact| !any_matches(ignore, &fact.name()));
+    facts.extend(passed.map(|(unit, _)| BaselineFact::ConfigTest { unit: unit.clone() }));
+    facts.retain(|fact| !matches_any_glob(ignore, &fact.name()));
     facts
 }
 
 fn port_facts(
     network: &NetworkState,
     record: &WorkloadRecord,
-    settings: &NetworkSettings,
-) -> Vec<Fact> {
+    settings: &PortAndAddressSettings,
+) -> Vec<BaselineFact> {
     let transient = UNITS_WITH_TRANSIENT_PORTS.map(str::to_owned);
     let mut ports = BTreeMap::<Port, (String, bool)>::new();
     for listener in &network.listeners {
         let socket_unit = settings.socket_units.get(&listener.port);
-        let owner = required_workload(record, &listener.unit)
-            .or_else(|| required_workload(record, socket_unit?));
-        let Some(owner) = owner.filter(|owner| !any_matches(&transient, owner)) else { continue };
+        let owner = required_workload_of_unit(record, &listener.unit)
+            .or_else(|| required_workload_of_unit(record, socket_unit?));
+        let Some(owner) = owner.filter(|owner| !matches_any_glob(&transient, owner)) else {
+            continue;
+        };
         let counts = if SSH_UNITS.contains(&owner.as_str()) {
             // The other ports of an SSH server are forwarded for sessions.
             network.ssh.get(&listener.port.number).is_some_and(Result::is_ok)
         } else {
-            socket_unit.is_some() || is_lasting(listener, network, settings)
+            socket_unit.is_some() || is_lasting_server_socket(listener, network, settings)
         };
         if counts {
-            ports.entry(listener.port).or_insert((owner, false)).1 |= listener.is_public();
+            ports.entry(listener.port).or_insert((owner, false)).1 |= listener.is_non_loopback();
         }
     }
     let (mut facts, port_counts) = (Vec::new(), count_tcp_ports(network, record));
     for (port, (owner, public)) in ports {
         if SSH_UNITS.contains(&owner.as_str()) {
-            facts.push(Fact::Ssh { port: port.number, owner: owner.clone() });
+            facts.push(BaselineFact::Ssh { port: port.number, owner: owner.clone() });
         }
         let well_known = settings.well_known_ports.contains(&port);
         let owner_ports = port_counts.get(&owner).copied().unwrap_or_default();
-        facts.push(Fact::Port { port, owner, public, well_known, owner_ports });
+        facts.push(BaselineFact::Port { port, owner, public, well_known, owner_ports });
     }
     facts
 }
@@ -161,17 +162,20 @@ pub(super) fn count_tcp_ports(
     network: &NetworkState,
     record: &WorkloadRecord,
 ) -> BTreeMap<String, usize> {
-    let tcp = network.listeners.iter().filter(|listener| listener.port.transport == Transport::Tcp);
+    let tcp = network
+        .listeners
+        .iter()
+        .filter(|listener| listener.port.transport == TransportProtocol::Tcp);
     let open: BTreeSet<_> = tcp.map(|listener| (listener.unit.as_str(), listener.port)).collect();
     let mut counts = BTreeMap::new();
-    for owner in open.into_iter().filter_map(|(unit, _)| required_workload(record, unit)) {
+    for owner in open.into_iter().filter_map(|(unit, _)| required_workload_of_unit(record, unit)) {
         *counts.entry(owner).or_default() += 1;
     }
     counts
 }
 
 /// Returns the name of the required workload whose processes run in the cgroup of `unit`.
-fn required_workload(record: &WorkloadRecord, unit: &str) -> Option<String> {
+fn required_workload_of_unit(record: &WorkloadRecord, unit: &str) -> Option<String> {
     let id = unit.strip_suffix(".scope").and_then(|scope| scope.split_once('-'));
     if let Some(("docker" | "libpod", id)) = id {
         let container = record.containers.iter().find(|container| container.id == id)?;
@@ -183,14 +187,18 @@ fn required_workload(record: &WorkloadRecord, unit: &str) -> Option<String> {
 }
 
 /// Returns whether a socket looks like that of a server, which will have the same port again.
-fn is_lasting(listener: &Listener, network: &NetworkState, settings: &NetworkSettings) -> bool {
+fn is_lasting_server_socket(
+    listener: &ListeningSocket,
+    network: &NetworkState,
+    settings: &PortAndAddressSettings,
+) -> bool {
     let Port { number, transport } = listener.port;
     !network.ephemeral_ports.as_ref().is_some_and(|range| range.contains(&number))
         && match transport {
             // A backlog of 1 is for a single connection, such as a transfer of passive FTP.
-            Transport::Tcp => listener.backlog > 1,
+            TransportProtocol::Tcp => listener.backlog > 1,
             // Clients of UDP bind random ports of the whole range.
-            Transport::Udp => {
+            TransportProtocol::Udp => {
                 settings.well_known_ports.contains(&listener.port)
                     && !CLIENT_UDP_PORTS.contains(&number)
             }
@@ -200,7 +208,11 @@ fn is_lasting(listener: &Listener, network: &NetworkState, settings: &NetworkSet
 /// Returns whether an address is statically configured. The kernel does not tell such addresses
 /// from floating ones and those of container bridges, so it must be in a configuration file, or be
 /// the primary IPv4 address of the uplink.
-fn is_static(own: &InterfaceAddress, network: &NetworkState, settings: &NetworkSettings) -> bool {
+fn is_static_address(
+    own: &InterfaceAddress,
+    network: &NetworkState,
+    settings: &PortAndAddressSettings,
+) -> bool {
     let on_same_link =
         |other: &&InterfaceAddress| other.interface == own.interface && other.address.is_ipv4();
     let is_primary = network.routes.iter().any(|route| route.interface == own.interface)
@@ -213,9 +225,10 @@ fn is_static(own: &InterfaceAddress, network: &NetworkState, settings: &NetworkS
 }
 
 /// A witness on a machine of the lock store fails together with the store, and so proves nothing.
-fn connectivity_fact(network: &NetworkState) -> Option<Fact> {
-    let lock: Vec<_> = answering(&network.lock).collect();
+fn connectivity_fact(network: &NetworkState) -> Option<BaselineFact> {
+    let lock: Vec<_> = answering_addresses(&network.lock).collect();
     let mut witnesses: Vec<_> = network.answering_witnesses().collect();
     witnesses.retain(|witness| network.lock.keys().all(|store| store.ip() != witness.ip()));
-    (!lock.is_empty() || !witnesses.is_empty()).then_some(Fact::Connectivity { lock, witnesses })
+    (!lock.is_empty() || !witnesses.is_empty())
+        .then_some(BaselineFact::Connectivity { lock, witnesses })
 }

@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 
 use super::{
-    archive::Archive,
+    archive::AptArchive,
     release::{Release, ReleasePackage},
 };
-use crate::packages::choice::origin::Distribution;
+use crate::packages::choice::origin::LinuxDistribution;
 
 /// Architecture names of architecture-independent packages, which count as native once installed.
 const INDEPENDENT_ARCHES: [&str; 2] = ["all", "noarch"];
 
 /// A package whose installed version differs from the version in the release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VersionMismatch<'a> {
+pub struct ReleaseVersionMismatch<'a> {
     /// The package's `name:arch` as listed in the release.
     pub package: &'a str,
     pub installed: &'a str,
@@ -24,7 +24,7 @@ pub struct VersionMismatch<'a> {
 
 /// How to treat installed packages that are newer than the release's versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewerVersions {
+pub enum NewerInstalledPolicy {
     /// Keep the newer installed versions.
     Keep,
     /// Downgrade the packages to the release's versions.
@@ -33,7 +33,7 @@ pub enum NewerVersions {
 
 /// Why a release does not allow a package.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReleaseExclusion<'a> {
+pub enum PackageExclusionReason<'a> {
     /// No package is allowed, for the reason given to [`AllowedPackages::nothing`].
     #[error("{0}")]
     Everything(&'a str),
@@ -79,7 +79,7 @@ pub struct AllowedPackages {
     missing_variant: Option<String>,
     downgrades: bool,
     /// Archives that provide the packages, in addition to the node's configured sources.
-    pub archives: Vec<Archive>,
+    pub archives: Vec<AptArchive>,
 }
 
 impl AllowedPackages {
@@ -89,25 +89,26 @@ impl AllowedPackages {
     pub fn from_release(
         channel: &str,
         release: &Release,
-        system: &(Distribution, String),
+        system: &(LinuxDistribution, String),
         variants: &[String],
-        newer: NewerVersions,
+        newer: NewerInstalledPolicy,
     ) -> Self {
         let (distribution, arch) = system;
         let version = &release.version;
-        let Some(set) = release.usable_sets(system, variants).next() else {
-            let Distribution { id, codename, .. } = distribution;
+        let Some(set) = release.sets_usable_on_system(system, variants).next() else {
+            let LinuxDistribution { id, codename, .. } = distribution;
             return Self::nothing(format!(
                 "release {version} of {channel} has nothing for {id} {codename} ({arch})"
             ));
         };
-        let packages = set.packages.iter().map(|package| (package.key(), package.clone()));
+        let packages =
+            set.packages.iter().map(|package| (package.name_arch_key(), package.clone()));
         Self {
             description: format!("release {version} of {channel}"),
             packages: Some(packages.collect()),
             native_arch: arch.clone(),
             missing_variant: variants.first().filter(|variant| **variant != set.arch).cloned(),
-            downgrades: newer == NewerVersions::Downgrade,
+            downgrades: newer == NewerInstalledPolicy::Downgrade,
             archives: set.archives.clone(),
         }
     }
@@ -145,13 +146,17 @@ impl AllowedPackages {
     /// Returns why `version` of `package` (`name:arch`) may not be installed, or `None` if it is
     /// allowed.
     #[must_use]
-    pub fn version_exclusion(&self, package: &str, version: &str) -> Option<ReleaseExclusion<'_>> {
+    pub fn version_exclusion(
+        &self,
+        package: &str,
+        version: &str,
+    ) -> Option<PackageExclusionReason<'_>> {
         let Some(packages) = &self.packages else {
-            return Some(ReleaseExclusion::Everything(&self.description));
+            return Some(PackageExclusionReason::Everything(&self.description));
         };
         match packages.get(package) {
-            None => Some(ReleaseExclusion::NotListed(&self.description)),
-            Some(known) if known.version != version => Some(ReleaseExclusion::OtherVersion {
+            None => Some(PackageExclusionReason::NotListed(&self.description)),
+            Some(known) if known.version != version => Some(PackageExclusionReason::OtherVersion {
                 release: &self.description,
                 version: &known.version,
             }),
@@ -166,13 +171,13 @@ impl AllowedPackages {
         &self,
         package: &str,
         sha256: Option<&str>,
-    ) -> Option<ReleaseExclusion<'_>> {
+    ) -> Option<PackageExclusionReason<'_>> {
         let known = self.packages.as_ref()?.get(package)?;
         let same = sha256.is_some_and(|sha256| sha256.eq_ignore_ascii_case(&known.sha256));
         let release = &self.description;
         (!same).then(|| match &self.missing_variant {
-            Some(variant) => ReleaseExclusion::MissingCpuVariant { release, variant },
-            None => ReleaseExclusion::DigestMismatch(release),
+            Some(variant) => PackageExclusionReason::MissingCpuVariant { release, variant },
+            None => PackageExclusionReason::DigestMismatch(release),
         })
     }
 
@@ -180,12 +185,12 @@ impl AllowedPackages {
     /// switch between architecture-independent and native from one version to the next.
     #[must_use]
     pub fn is_same_package(&self, one: &str, other: &str) -> bool {
-        one == other || self.split_key(one) == self.split_key(other)
+        one == other || self.split_name_and_arch(one) == self.split_name_and_arch(other)
     }
 
     /// Splits `name:arch`. The architecture is `None` for native and architecture-independent
     /// packages.
-    fn split_key<'p>(&self, package: &'p str) -> (&'p str, Option<&'p str>) {
+    fn split_name_and_arch<'p>(&self, package: &'p str) -> (&'p str, Option<&'p str>) {
         let (name, arch) = package.rsplit_once(':').unwrap_or((package, ""));
         let own = INDEPENDENT_ARCHES.contains(&arch) || arch == self.native_arch;
         (name, (!own).then_some(arch))
@@ -197,10 +202,10 @@ impl AllowedPackages {
     pub fn version_mismatches<'a>(
         &'a self,
         installed: &'a BTreeMap<String, String>,
-    ) -> Vec<VersionMismatch<'a>> {
+    ) -> Vec<ReleaseVersionMismatch<'a>> {
         let mismatch = |(package, wanted): (&'a String, &'a ReleasePackage)| {
             let installed = self.installed_version(installed, package)?;
-            let mismatch = VersionMismatch { package, installed, wanted };
+            let mismatch = ReleaseVersionMismatch { package, installed, wanted };
             (*installed != wanted.version).then_some(mismatch)
         };
         self.packages.iter().flatten().filter_map(mismatch).collect()
@@ -213,7 +218,7 @@ impl AllowedPackages {
         installed: &'a BTreeMap<String, String>,
         package: &str,
     ) -> Option<&'a String> {
-        let (name, foreign) = self.split_key(package);
+        let (name, foreign) = self.split_name_and_arch(package);
         let own = || {
             let mut arches = INDEPENDENT_ARCHES.into_iter().chain([self.native_arch.as_str()]);
             arches.find_map(|arch| installed.get(&format!("{name}:{arch}")))
@@ -228,24 +233,24 @@ mod tests {
     use semver::Version;
 
     use super::*;
-    use crate::channel::release::ReleaseSet;
+    use crate::channel::release::ReleaseSystemSet;
 
-    fn system(codename: &str) -> (Distribution, String) {
+    fn sample_debian_system(codename: &str) -> (LinuxDistribution, String) {
         let (id, codename) = ("debian".to_owned(), codename.to_owned());
-        (Distribution { id, codename, ..Distribution::default() }, "amd64".to_owned())
+        (LinuxDistribution { id, codename, ..LinuxDistribution::default() }, "amd64".to_owned())
     }
 
-    fn allowed(codename: &str) -> AllowedPackages {
+    fn sample_allowed_packages(codename: &str) -> AllowedPackages {
         AllowedPackages::from_release(
             "stable",
-            &release(),
-            &system(codename),
+            &sample_release(),
+            &sample_debian_system(codename),
             &[],
-            NewerVersions::Keep,
+            NewerInstalledPolicy::Keep,
         )
     }
 
-    fn release() -> Release {
+    fn sample_release() -> Release {
         let package = ReleasePackage {
             name: "openssl".to_owned(),
             arch: "amd64".to_owned(),
@@ -253,7 +258,7 @@ mod tests {
             sha256: "0f".repeat(32),
             size: 12,
         };
-        let set = ReleaseSet {
+        let set = ReleaseSystemSet {
             distribution: "debian".to_owned(),
             codename: "bookworm".to_owned(),
             arch: "amd64".to_owned(),
@@ -271,17 +276,17 @@ mod tests {
             AllowedPackages::from_release(
                 "stable",
                 release,
-                &system("bookworm"),
+                &sample_debian_system("bookworm"),
                 variants,
-                NewerVersions::Keep,
+                NewerInstalledPolicy::Keep,
             )
             .digest_exclusion("openssl:amd64", Some(sha256))
             .map(|why| why.to_string())
         };
-        let mut release = release();
+        let mut release = sample_release();
         assert_eq!(exclusion(&release, &variants, &plain), None);
         assert!(exclusion(&release, &variants, &fast).unwrap().ends_with("a set for amd64v3"));
-        let mut set = ReleaseSet { arch: "amd64v3".to_owned(), ..release.sets[0].clone() };
+        let mut set = ReleaseSystemSet { arch: "amd64v3".to_owned(), ..release.sets[0].clone() };
         set.packages[0].sha256.clone_from(&fast);
         release.sets.push(set);
         assert_eq!(exclusion(&release, &variants, &fast), None);
@@ -291,7 +296,7 @@ mod tests {
 
     #[test]
     fn only_listed_package_versions_are_allowed() {
-        let allowed = allowed("bookworm");
+        let allowed = sample_allowed_packages("bookworm");
         let exclusion = |package: &str, version: &str| {
             allowed.version_exclusion(package, version).map(|why| why.to_string())
         };
@@ -308,7 +313,7 @@ mod tests {
 
     #[test]
     fn package_file_must_match_the_listed_digest() {
-        let allowed = allowed("bookworm");
+        let allowed = sample_allowed_packages("bookworm");
         let exclusion = |sha256: Option<&str>| allowed.digest_exclusion("openssl:amd64", sha256);
         assert_eq!(exclusion(Some(&"0F".repeat(32))), None);
         assert!(exclusion(Some(&"00".repeat(32))).is_some());
@@ -317,7 +322,7 @@ mod tests {
 
     #[test]
     fn release_without_a_set_for_the_system_allows_nothing() {
-        let allowed = allowed("trixie");
+        let allowed = sample_allowed_packages("trixie");
         let why = "release 2026.9.0 of stable has nothing for debian trixie (amd64)";
         assert_eq!(allowed.blocked_reason(), Some(why));
         assert_eq!(allowed.version_exclusion("openssl:amd64", "3.0.14").unwrap().to_string(), why);
@@ -327,7 +332,7 @@ mod tests {
     fn only_installed_packages_count_as_version_mismatches() {
         let have =
             |version: &str| BTreeMap::from([("openssl:amd64".to_owned(), version.to_owned())]);
-        let allowed = allowed("bookworm");
+        let allowed = sample_allowed_packages("bookworm");
         assert!(allowed.version_mismatches(&have("3.0.14")).is_empty());
         assert!(allowed.version_mismatches(&BTreeMap::new()).is_empty());
         let old = have("3.0.13");
@@ -337,7 +342,7 @@ mod tests {
 
     #[test]
     fn arch_independent_and_native_builds_are_the_same_package() {
-        let allowed = allowed("bookworm");
+        let allowed = sample_allowed_packages("bookworm");
         let have = |arch: &str, version: &str| {
             BTreeMap::from([(format!("openssl:{arch}"), version.to_owned())])
         };

@@ -6,16 +6,16 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// Keyring directories that only root can write. A keyring elsewhere could belong to any user.
-const KEYRING_DIRS: [&str; 3] =
+const ROOT_ONLY_KEYRING_DIRS: [&str; 3] =
     ["/usr/share/keyrings/", "/etc/apt/keyrings/", "/etc/apt/trusted.gpg.d/"];
 /// The maximum number of archives in one set of a release.
-pub(super) const MAX_ARCHIVES: usize = 16;
+pub(super) const MAX_APT_ARCHIVES_PER_SET: usize = 16;
 
 /// One apt archive in the terms of sources.list(5). Like any other archive, it is trusted only
 /// through its own signature, verified with keys on the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Archive {
+pub struct AptArchive {
     /// The archive's base URI: `https://snapshot.example.com/debian/20260901T000000Z`.
     pub uri: String,
     /// The archive's suite, or for a flat repository a path that ends with `/`.
@@ -37,11 +37,11 @@ pub struct Archive {
 #[error(
     "{0}; write it like \"deb [check-valid-until=no] https://snapshot.example.com/debian/2026 bookworm main\""
 )]
-pub struct ArchiveParseError(InvalidArchive);
+pub struct AptArchiveParseError(InvalidAptArchive);
 
 /// Why a release cannot contain an archive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidArchive {
+pub enum InvalidAptArchive {
     #[error("{0:?} does not start with \"deb\"")]
     NotDeb(String),
     #[error("{0:?} has no closing \"]\"")]
@@ -64,21 +64,22 @@ pub enum InvalidArchive {
     #[error("{0:?} is not a valid component")]
     Component(String),
     /// `signed-by` names a file that users other than root may control.
-    #[error("{0:?} is not a keyring file directly in one of {directories}", directories = KEYRING_DIRS.join(", "))]
+    #[error("{0:?} is not a keyring file directly in one of {directories}", directories = ROOT_ONLY_KEYRING_DIRS.join(", "))]
     Keyring(String),
 }
 
-impl Archive {
+impl AptArchive {
     /// Parses a one-line sources.list(5) entry. Only the options `signed-by` and
     /// `check-valid-until=no` are allowed.
-    pub fn parse(line: &str) -> Result<Self, ArchiveParseError> {
-        let invalid =
-            |variant: fn(String) -> InvalidArchive| ArchiveParseError(variant(line.to_owned()));
+    pub fn parse_sources_line(line: &str) -> Result<Self, AptArchiveParseError> {
+        let invalid = |variant: fn(String) -> InvalidAptArchive| {
+            AptArchiveParseError(variant(line.to_owned()))
+        };
         let rest =
-            line.trim().strip_prefix("deb ").ok_or_else(|| invalid(InvalidArchive::NotDeb))?;
+            line.trim().strip_prefix("deb ").ok_or_else(|| invalid(InvalidAptArchive::NotDeb))?;
         let (options, rest) = match rest.trim_start().strip_prefix('[') {
             Some(rest) => {
-                rest.split_once(']').ok_or_else(|| invalid(InvalidArchive::UnclosedOptions))?
+                rest.split_once(']').ok_or_else(|| invalid(InvalidAptArchive::UnclosedOptions))?
             }
             None => ("", rest),
         };
@@ -97,17 +98,17 @@ impl Archive {
                 Some(("check-valid-until", "no")) => archive.may_be_expired = true,
                 _ => {
                     let (line, option) = (line.to_owned(), option.to_owned());
-                    return Err(ArchiveParseError(InvalidArchive::Option { line, option }));
+                    return Err(AptArchiveParseError(InvalidAptArchive::Option { line, option }));
                 }
             }
         }
-        archive.validate().map_err(ArchiveParseError)?;
+        archive.validate().map_err(AptArchiveParseError)?;
         Ok(archive)
     }
 
     /// Rejects values that could change the meaning of the line for apt, and keyrings outside the
     /// root-only directories.
-    pub(super) fn validate(&self) -> Result<(), InvalidArchive> {
+    pub(super) fn validate(&self) -> Result<(), InvalidAptArchive> {
         let is_token = |text: &str, extra_chars: &str| {
             !text.is_empty()
                 && text.len() <= 1000
@@ -115,30 +116,30 @@ impl Archive {
         };
         let rest = self.uri.strip_prefix("https://").or_else(|| self.uri.strip_prefix("http://"));
         if !rest.is_some_and(|rest| is_token(rest, "._~-/:+%@=,")) {
-            return Err(InvalidArchive::Uri(self.uri.clone()));
+            return Err(InvalidAptArchive::Uri(self.uri.clone()));
         }
         if !is_token(&self.suite, "._~-/+")
             || self.suite.ends_with('/') != self.components.is_empty()
         {
-            return Err(InvalidArchive::Suite(self.suite.clone()));
+            return Err(InvalidAptArchive::Suite(self.suite.clone()));
         }
         if let Some(invalid) =
             self.components.iter().find(|component| !is_token(component, "._-/+"))
         {
-            return Err(InvalidArchive::Component(invalid.clone()));
+            return Err(InvalidAptArchive::Component(invalid.clone()));
         }
         let is_trusted_keyring = |path: &String| {
-            let rest = KEYRING_DIRS.iter().find_map(|dir| path.strip_prefix(dir));
+            let rest = ROOT_ONLY_KEYRING_DIRS.iter().find_map(|dir| path.strip_prefix(dir));
             rest.is_some_and(|rest| is_token(rest, "._-+") && !rest.starts_with('.'))
         };
         match self.signed_by.as_ref().filter(|path| !is_trusted_keyring(path)) {
-            Some(path) => Err(InvalidArchive::Keyring(path.clone())),
+            Some(path) => Err(InvalidAptArchive::Keyring(path.clone())),
             None => Ok(()),
         }
     }
 }
 
-impl fmt::Display for Archive {
+impl fmt::Display for AptArchive {
     /// Formats the archive as a sources.list(5) line.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.signed_by.as_ref().map(|path| format!("signed-by={path}"));
@@ -163,7 +164,7 @@ mod tests {
             "deb https://snapshot.example.com/debian/20260901T000000Z bookworm main contrib",
             "deb [signed-by=/usr/share/keyrings/a.gpg check-valid-until=no] http://a.example.com/d ./",
         ] {
-            assert_eq!(Archive::parse(line).unwrap().to_string(), line);
+            assert_eq!(AptArchive::parse_sources_line(line).unwrap().to_string(), line);
         }
     }
 
@@ -185,10 +186,10 @@ mod tests {
             ),
             ("deb", "does not start with"),
         ] {
-            let message = Archive::parse(line).unwrap_err().to_string();
+            let message = AptArchive::parse_sources_line(line).unwrap_err().to_string();
             assert!(message.contains(why), "{message}");
         }
-        let mut archive = Archive::parse("deb http://a.example.com ./").unwrap();
+        let mut archive = AptArchive::parse_sources_line("deb http://a.example.com ./").unwrap();
         archive.uri.push_str(" ./\ndeb http://b.example.com");
         assert!(archive.validate().is_err());
     }

@@ -15,7 +15,7 @@ use super::{
 
 /// The facts about a node that determine which release it may install.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChannelNode {
+pub struct ChannelNodeFacts {
     /// The node's id. Hashed with a release's version, it gives the node's position in that
     /// rollout.
     pub id: String,
@@ -33,12 +33,12 @@ pub struct ChannelNode {
     pub pacing: Option<PacerResponse>,
 }
 
-impl ChannelNode {
+impl ChannelNodeFacts {
     /// Describes the local node from its stored release state and this build's version.
     ///
     /// # Errors
     /// Fails if this build's version is not a valid semantic version.
-    pub fn from_state(
+    pub fn from_release_state(
         state: &NodeReleaseState,
         id: String,
         within: Option<VersionReq>,
@@ -73,12 +73,12 @@ pub struct ReleaseChoice<'a> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct HeldRelease {
     pub version: Version,
-    pub reason: HoldReason,
+    pub reason: ReleaseHoldReason,
 }
 
 /// Why a node may not install a release.
 #[derive(Clone, Debug, PartialEq)]
-pub enum HoldReason {
+pub enum ReleaseHoldReason {
     /// The running release is a dead end: no update is allowed from it.
     DeadEnd(String),
     /// The release was withdrawn from the channel, for the given reason.
@@ -118,25 +118,29 @@ impl fmt::Display for HeldRelease {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let version = &self.version;
         match &self.reason {
-            HoldReason::DeadEnd(why) => {
+            ReleaseHoldReason::DeadEnd(why) => {
                 write!(f, "{version}, which runs here, is a dead end: {why}")
             }
-            HoldReason::Recalled(why) => write!(f, "{version} was recalled: {why}"),
-            HoldReason::Denied => write!(
+            ReleaseHoldReason::Recalled(why) => write!(f, "{version} was recalled: {why}"),
+            ReleaseHoldReason::Denied => write!(
                 f,
                 "{version} failed on this node (run `rebootctl allow {version}` to try it again)"
             ),
-            HoldReason::OutsideVersionRange(req) => write!(f, "{version} is not within {req}"),
-            HoldReason::HeldByPacer(paced) => write!(f, "{version} is {paced}"),
-            HoldReason::Barrier { version: barrier, reason } => {
+            ReleaseHoldReason::OutsideVersionRange(req) => {
+                write!(f, "{version} is not within {req}")
+            }
+            ReleaseHoldReason::HeldByPacer(paced) => write!(f, "{version} is {paced}"),
+            ReleaseHoldReason::Barrier { version: barrier, reason } => {
                 write!(f, "{version} is held by barrier {barrier}: {reason}")
             }
-            HoldReason::UnsupportedUpgradePath(req) => {
+            ReleaseHoldReason::UnsupportedUpgradePath(req) => {
                 write!(f, "{version} can only be installed as an update from {req}")
             }
-            HoldReason::AgentTooOld(required) => write!(f, "{version} needs lockkeeper {required}"),
-            HoldReason::Expired(at) => write!(f, "{version} expired at {at}"),
-            HoldReason::Rollout { share, position, at } => {
+            ReleaseHoldReason::AgentTooOld(required) => {
+                write!(f, "{version} needs lockkeeper {required}")
+            }
+            ReleaseHoldReason::Expired(at) => write!(f, "{version} expired at {at}"),
+            ReleaseHoldReason::Rollout { share, position, at } => {
                 let (share, position) = (format_percent(*share), format_percent(*position));
                 write!(f, "{version} is offered to {share}, this node is at {position}")?;
                 match at {
@@ -163,18 +167,18 @@ fn format_percent(fraction: f64) -> String {
 #[must_use]
 pub fn choose_release<'a>(
     listing: &'a ChannelListing,
-    node: &ChannelNode,
+    node: &ChannelNodeFacts,
     now: Timestamp,
 ) -> ReleaseChoice<'a> {
     let mut held = Vec::new();
     let running = node.current.as_ref();
-    let current = running.and_then(|version| listing.offer(version));
+    let current = running.and_then(|version| listing.find_offer(version));
     if let Some(offer) = current
         && let Some(why) = &offer.dead_end
     {
         let held = vec![HeldRelease {
             version: offer.version.clone(),
-            reason: HoldReason::DeadEnd(why.clone()),
+            reason: ReleaseHoldReason::DeadEnd(why.clone()),
         }];
         return ReleaseChoice { target: None, is_rollback: false, held };
     }
@@ -182,7 +186,7 @@ pub fn choose_release<'a>(
     let mut installed: Vec<&ReleaseOffer> = [node.partial.as_ref(), running]
         .into_iter()
         .flatten()
-        .filter_map(|version| listing.offer(version))
+        .filter_map(|version| listing.find_offer(version))
         .filter(|offer| offer.recalled.is_some())
         .collect();
     installed.sort_by_key(|offer| &offer.version);
@@ -200,7 +204,7 @@ pub fn choose_release<'a>(
     let barrier = candidates.iter().rfind(ahead).copied();
     let mut target = None;
     for offer in candidates {
-        let blocker = hold_reason(offer, barrier, node, now);
+        let blocker = release_hold_reason(offer, barrier, node, now);
         // A pacing server cannot hold back a rollback that the channel orders.
         let blocker =
             blocker.or_else(|| pacer_hold_reason(offer, node).filter(|_| is_forward(offer)));
@@ -218,7 +222,7 @@ pub fn choose_release<'a>(
     {
         held.push(HeldRelease {
             version: offer.version.clone(),
-            reason: HoldReason::Recalled(why.clone()),
+            reason: ReleaseHoldReason::Recalled(why.clone()),
         });
     }
     let is_rollback = target.is_some_and(|offer| !is_forward(offer));
@@ -227,38 +231,38 @@ pub fn choose_release<'a>(
 
 /// Returns why the node may not install `offer`. Reasons that waiting cannot clear are checked
 /// first.
-fn hold_reason(
+fn release_hold_reason(
     offer: &ReleaseOffer,
     barrier: Option<&ReleaseOffer>,
-    node: &ChannelNode,
+    node: &ChannelNodeFacts,
     now: Timestamp,
-) -> Option<HoldReason> {
+) -> Option<ReleaseHoldReason> {
     if let Some(why) = &offer.recalled {
-        return Some(HoldReason::Recalled(why.clone()));
+        return Some(ReleaseHoldReason::Recalled(why.clone()));
     }
     if node.denied.contains(&offer.version) {
-        return Some(HoldReason::Denied);
+        return Some(ReleaseHoldReason::Denied);
     }
     if let Some(within) = node.within.as_ref().filter(|within| !within.matches(&offer.version)) {
-        return Some(HoldReason::OutsideVersionRange(within.clone()));
+        return Some(ReleaseHoldReason::OutsideVersionRange(within.clone()));
     }
     if let Some(barrier) = barrier.filter(|barrier| barrier.version < offer.version) {
         let reason = barrier.active_barrier().unwrap_or_default().to_owned();
-        return Some(HoldReason::Barrier { version: barrier.version.clone(), reason });
+        return Some(ReleaseHoldReason::Barrier { version: barrier.version.clone(), reason });
     }
     let fits = |from: &VersionReq| node.current.as_ref().is_some_and(|runs| from.matches(runs));
     if let Some(from) = offer.from.as_ref().filter(|from| !fits(from)) {
-        return Some(HoldReason::UnsupportedUpgradePath(from.clone()));
+        return Some(ReleaseHoldReason::UnsupportedUpgradePath(from.clone()));
     }
     if let Some(required) = offer.min_agent.as_ref().filter(|need| node.agent_version < **need) {
-        return Some(HoldReason::AgentTooOld(required.clone()));
+        return Some(ReleaseHoldReason::AgentTooOld(required.clone()));
     }
     if let Some(at) = offer.expires.filter(|at| *at <= now) {
-        return Some(HoldReason::Expired(at));
+        return Some(ReleaseHoldReason::Expired(at));
     }
     let (share, position) =
-        (offer.rollout.share(now), RolloutPosition::new(&node.id, &offer.version));
-    (!position.is_within(share)).then(|| HoldReason::Rollout {
+        (offer.rollout.node_share_at(now), RolloutPosition::new(&node.id, &offer.version));
+    (!position.is_within_share(share)).then(|| ReleaseHoldReason::Rollout {
         share,
         position: position.fraction(),
         at: offer.rollout.time_reaching(position),
@@ -267,9 +271,9 @@ fn hold_reason(
 
 /// Returns a hold reason if the pacing server does not allow `offer`. Checked after the channel's
 /// own conditions.
-fn pacer_hold_reason(offer: &ReleaseOffer, node: &ChannelNode) -> Option<HoldReason> {
+fn pacer_hold_reason(offer: &ReleaseOffer, node: &ChannelNodeFacts) -> Option<ReleaseHoldReason> {
     let paced = node.pacing.as_ref().filter(|paced| !paced.versions.contains(&offer.version))?;
-    Some(HoldReason::HeldByPacer(paced.clone()))
+    Some(ReleaseHoldReason::HeldByPacer(paced.clone()))
 }
 
 impl ReleaseChoice<'_> {
@@ -279,17 +283,17 @@ impl ReleaseChoice<'_> {
     pub fn allowed_release<'l>(
         &self,
         listing: &'l ChannelListing,
-        node: &ChannelNode,
+        node: &ChannelNodeFacts,
     ) -> Option<&'l ReleaseOffer> {
         let version = self.target.map(|offer| &offer.version).or(node.current.as_ref())?;
-        listing.offer(version).filter(|offer| offer.recalled.is_none())
+        listing.find_offer(version).filter(|offer| offer.recalled.is_none())
     }
 
     /// Returns the next time at which a rollout reaches this node, which may change the choice.
     #[must_use]
-    pub fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
+    pub fn next_rollout_arrival(&self, now: Timestamp) -> Option<Timestamp> {
         let turns = self.held.iter().filter_map(|held| match held.reason {
-            HoldReason::Rollout { at, .. } => at.filter(|at| *at > now),
+            ReleaseHoldReason::Rollout { at, .. } => at.filter(|at| *at > now),
             _ => None,
         });
         turns.min()
@@ -303,79 +307,107 @@ mod tests {
     use super::*;
     use crate::channel::{listing::RecallAction, rollout::Rollout};
 
-    fn version(text: &str) -> Version {
+    fn parse_version(text: &str) -> Version {
         Version::parse(text).unwrap()
     }
 
-    fn listing(versions: &[&str]) -> ChannelListing {
+    fn sample_channel_listing(versions: &[&str]) -> ChannelListing {
         let mut listing = ChannelListing::new("stable");
-        let offers = versions.iter().map(|v| ReleaseOffer::new(version(v), Rollout::ALL_NODES));
+        let offers =
+            versions.iter().map(|v| ReleaseOffer::new(parse_version(v), Rollout::ALL_NODES));
         listing.releases.extend(offers);
         listing
     }
 
-    fn node(current: Option<&str>) -> ChannelNode {
-        ChannelNode {
+    fn sample_channel_node(current: Option<&str>) -> ChannelNodeFacts {
+        ChannelNodeFacts {
             id: "0123".to_owned(),
-            current: current.map(version),
+            current: current.map(parse_version),
             partial: None,
-            agent_version: version("1.2.0"),
+            agent_version: parse_version("1.2.0"),
             within: None,
             denied: BTreeSet::new(),
             pacing: None,
         }
     }
 
-    fn now() -> Timestamp {
+    fn fixed_now() -> Timestamp {
         Timestamp::from_second(1_800_000_000).unwrap()
     }
 
     /// Returns the chosen version and the messages about held releases.
-    fn decide(listing: &ChannelListing, node: &ChannelNode) -> (Option<String>, Vec<String>) {
-        let choice = choose_release(listing, node, now());
+    fn chosen_and_held_releases(
+        listing: &ChannelListing,
+        node: &ChannelNodeFacts,
+    ) -> (Option<String>, Vec<String>) {
+        let choice = choose_release(listing, node, fixed_now());
         let target = choice.target.map(|offer| offer.version.to_string());
         (target, choice.held.iter().map(ToString::to_string).collect())
     }
 
-    fn chosen(version: &str) -> Option<String> {
+    fn expected_chosen_version(version: &str) -> Option<String> {
         Version::parse(version).ok().map(|version| version.to_string())
     }
 
     #[test]
     fn highest_release_is_chosen_and_never_an_older_one() {
-        let listing = listing(&["2026.10.0", "2026.8.0", "2026.9.0"]);
-        assert_eq!(decide(&listing, &node(None)), (chosen("2026.10.0"), vec![]));
-        assert_eq!(decide(&listing, &node(Some("2026.9.0"))), (chosen("2026.10.0"), vec![]));
-        assert_eq!(decide(&listing, &node(Some("2026.10.0"))), (None, vec![]));
-        assert_eq!(decide(&listing, &node(Some("2026.11.0"))), (None, vec![]));
+        let listing = sample_channel_listing(&["2026.10.0", "2026.8.0", "2026.9.0"]);
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(None)),
+            (expected_chosen_version("2026.10.0"), vec![])
+        );
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(Some("2026.9.0"))),
+            (expected_chosen_version("2026.10.0"), vec![])
+        );
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(Some("2026.10.0"))),
+            (None, vec![])
+        );
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(Some("2026.11.0"))),
+            (None, vec![])
+        );
     }
 
     #[test]
     fn every_barrier_is_installed_before_later_releases() {
-        let mut listing = listing(&["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0"]);
+        let mut listing = sample_channel_listing(&["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0"]);
         for barrier in ["1.1.0", "1.3.0"] {
-            listing.offer_mut(&version(barrier)).unwrap().barrier = Some("new format".to_owned());
+            listing.find_offer_mut(&parse_version(barrier)).unwrap().barrier =
+                Some("new format".to_owned());
         }
         let mut walk = vec![];
-        let mut running = node(None);
-        while let Some(offer) = choose_release(&listing, &running, now()).target {
+        let mut running = sample_channel_node(None);
+        while let Some(offer) = choose_release(&listing, &running, fixed_now()).target {
             walk.push(offer.version.to_string());
             running.current = Some(offer.version.clone());
         }
         assert_eq!(walk, ["1.1.0", "1.3.0", "1.4.0"]);
-        let (_, held) = decide(&listing, &node(Some("1.2.0")));
+        let (_, held) = chosen_and_held_releases(&listing, &sample_channel_node(Some("1.2.0")));
         assert_eq!(held, ["1.4.0 is held by barrier 1.3.0: new format"]);
         // A recalled barrier release no longer holds back later releases.
-        listing.offer_mut(&version("1.1.0")).unwrap().recalled = Some("broken".to_owned());
-        assert_eq!(decide(&listing, &node(None)).0, chosen("1.3.0"));
-        assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, chosen("1.3.0"));
-        listing.offer_mut(&version("1.3.0")).unwrap().recalled = Some("broken".to_owned());
-        assert_eq!(decide(&listing, &node(Some("1.0.0"))).0, chosen("1.4.0"));
+        listing.find_offer_mut(&parse_version("1.1.0")).unwrap().recalled =
+            Some("broken".to_owned());
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(None)).0,
+            expected_chosen_version("1.3.0")
+        );
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(Some("1.0.0"))).0,
+            expected_chosen_version("1.3.0")
+        );
+        listing.find_offer_mut(&parse_version("1.3.0")).unwrap().recalled =
+            Some("broken".to_owned());
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(Some("1.0.0"))).0,
+            expected_chosen_version("1.4.0")
+        );
     }
 
     #[test]
     fn each_hold_reason_has_a_message() {
-        type Change = fn(&mut ReleaseOffer, &mut ChannelNode);
+        type Change = fn(&mut ReleaseOffer, &mut ChannelNodeFacts);
         let cases: [(Change, &str); 9] = [
             (|o, _| o.recalled = Some("boots no more".into()), "2.0.0 was recalled: boots no more"),
             (
@@ -396,40 +428,45 @@ mod tests {
                 |o, _| o.from = Some(">=1.5".parse().unwrap()),
                 "2.0.0 can only be installed as an update from >=1.5",
             ),
-            (|o, _| o.min_agent = Some(version("1.3.0")), "2.0.0 needs lockkeeper 1.3.0"),
-            (|o, _| o.expires = Some(now()), "2.0.0 expired at 2027-01-15T08:00:00Z"),
+            (|o, _| o.min_agent = Some(parse_version("1.3.0")), "2.0.0 needs lockkeeper 1.3.0"),
+            (|o, _| o.expires = Some(fixed_now()), "2.0.0 expired at 2027-01-15T08:00:00Z"),
             (
                 |o, _| o.rollout = Rollout::Share(0.0),
                 "2.0.0 is offered to 0 %, this node is at 51.4 %, and the rollout does not advance automatically",
             ),
             (
                 |o, _| {
-                    let start = now() - Duration::from_secs(36_000);
+                    let start = fixed_now() - Duration::from_secs(36_000);
                     o.rollout = Rollout::Ramp { start, seconds: 86_400, from: 0.0 };
                 },
                 "2.0.0 is offered to 41.7 %, this node is at 51.4 %, about 2027-01-15T10:20:07Z",
             ),
         ];
         for (change, sentence) in cases {
-            let (mut listing, mut node) = (listing(&["2.0.0"]), node(Some("1.0.0")));
+            let (mut listing, mut node) =
+                (sample_channel_listing(&["2.0.0"]), sample_channel_node(Some("1.0.0")));
             change(&mut listing.releases[0], &mut node);
-            assert_eq!(decide(&listing, &node), (None, vec![sentence.to_owned()]));
+            assert_eq!(
+                chosen_and_held_releases(&listing, &node),
+                (None, vec![sentence.to_owned()])
+            );
         }
     }
 
     #[test]
     fn allowed_release_is_the_target_or_else_the_running_release() {
-        let mut listing = listing(&["1.0.0", "2.0.0"]);
+        let mut listing = sample_channel_listing(&["1.0.0", "2.0.0"]);
         let wanted = |listing: &ChannelListing, current: Option<&str>| {
-            let node = node(current);
-            let offer =
-                choose_release(listing, &node, now()).allowed_release(listing, &node).cloned();
+            let node = sample_channel_node(current);
+            let offer = choose_release(listing, &node, fixed_now())
+                .allowed_release(listing, &node)
+                .cloned();
             offer.map(|offer| offer.version.to_string())
         };
-        assert_eq!(wanted(&listing, None), chosen("2.0.0"));
+        assert_eq!(wanted(&listing, None), expected_chosen_version("2.0.0"));
         listing.releases[1].rollout = Rollout::Share(0.0);
-        assert_eq!(wanted(&listing, Some("1.0.0")), chosen("1.0.0"));
-        assert_eq!(wanted(&listing, Some("0.9.0")), chosen("1.0.0"));
+        assert_eq!(wanted(&listing, Some("1.0.0")), expected_chosen_version("1.0.0"));
+        assert_eq!(wanted(&listing, Some("0.9.0")), expected_chosen_version("1.0.0"));
         listing.releases[0].recalled = Some("broken".to_owned());
         assert_eq!(wanted(&listing, Some("1.0.0")), None);
         assert_eq!(
@@ -442,71 +479,110 @@ mod tests {
 
     #[test]
     fn partly_installed_release_blocks_older_releases() {
-        let mut listing = listing(&["1.0.0", "2.0.0", "3.0.0"]);
-        let part = ChannelNode { partial: Some(version("3.0.0")), ..node(Some("1.0.0")) };
+        let mut listing = sample_channel_listing(&["1.0.0", "2.0.0", "3.0.0"]);
+        let part = ChannelNodeFacts {
+            partial: Some(parse_version("3.0.0")),
+            ..sample_channel_node(Some("1.0.0"))
+        };
         assert_eq!(
-            decide(&listing, &part).0,
-            chosen("3.0.0"),
+            chosen_and_held_releases(&listing, &part).0,
+            expected_chosen_version("3.0.0"),
             "the partly installed release is completed"
         );
-        let denied = ChannelNode { denied: [version("3.0.0")].into(), ..part.clone() };
-        assert_eq!(decide(&listing, &denied).0, None);
-        listing.offer_mut(&version("3.0.0")).unwrap().rollout = Rollout::Share(0.0);
-        assert_eq!(decide(&listing, &part).0, None);
-        listing.offer_mut(&version("3.0.0")).unwrap().recalled = Some("broken".to_owned());
-        assert_eq!(decide(&listing, &part).0, None, "the recall names no rollback target");
+        let denied = ChannelNodeFacts { denied: [parse_version("3.0.0")].into(), ..part.clone() };
+        assert_eq!(chosen_and_held_releases(&listing, &denied).0, None);
+        listing.find_offer_mut(&parse_version("3.0.0")).unwrap().rollout = Rollout::Share(0.0);
+        assert_eq!(chosen_and_held_releases(&listing, &part).0, None);
+        listing.find_offer_mut(&parse_version("3.0.0")).unwrap().recalled =
+            Some("broken".to_owned());
+        assert_eq!(
+            chosen_and_held_releases(&listing, &part).0,
+            None,
+            "the recall names no rollback target"
+        );
     }
 
     #[test]
     fn next_change_is_when_the_rollout_reaches_the_node() {
-        let mut listing = listing(&["2.0.0"]);
-        let start = now() - Duration::from_secs(36_000);
+        let mut listing = sample_channel_listing(&["2.0.0"]);
+        let start = fixed_now() - Duration::from_secs(36_000);
         listing.releases[0].rollout = Rollout::Ramp { start, seconds: 86_400, from: 0.0 };
-        let node = node(Some("1.0.0"));
-        let turn = choose_release(&listing, &node, now()).next_change(now()).unwrap();
+        let node = sample_channel_node(Some("1.0.0"));
+        let turn =
+            choose_release(&listing, &node, fixed_now()).next_rollout_arrival(fixed_now()).unwrap();
         assert!(choose_release(&listing, &node, turn).target.is_some());
         assert!(choose_release(&listing, &node, turn - Duration::from_secs(5)).target.is_none());
     }
 
     #[test]
     fn node_on_a_dead_end_release_gets_no_update() {
-        let mut listing = listing(&["1.0.0", "2.0.0"]);
-        listing.offer_mut(&version("1.0.0")).unwrap().dead_end = Some("install again".to_owned());
+        let mut listing = sample_channel_listing(&["1.0.0", "2.0.0"]);
+        listing.find_offer_mut(&parse_version("1.0.0")).unwrap().dead_end =
+            Some("install again".to_owned());
         let sentence = "1.0.0, which runs here, is a dead end: install again";
-        assert_eq!(decide(&listing, &node(Some("1.0.0"))), (None, vec![sentence.to_owned()]));
-        assert_eq!(decide(&listing, &node(None)).0, chosen("2.0.0"));
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(Some("1.0.0"))),
+            (None, vec![sentence.to_owned()])
+        );
+        assert_eq!(
+            chosen_and_held_releases(&listing, &sample_channel_node(None)).0,
+            expected_chosen_version("2.0.0")
+        );
     }
 
     #[test]
     fn rollback_needs_a_recall_and_follows_its_target() {
-        let mut listing = listing(&["1.0.0", "1.1.0", "2.0.0"]);
+        let mut listing = sample_channel_listing(&["1.0.0", "1.1.0", "2.0.0"]);
         let set_rollback_target = |listing: &mut ChannelListing, back: &str| {
-            listing.offer_mut(&version("2.0.0")).unwrap().recall_action =
-                Some(RecallAction::RollBackTo(version(back)));
+            listing.find_offer_mut(&parse_version("2.0.0")).unwrap().recall_action =
+                Some(RecallAction::RollBackTo(parse_version(back)));
         };
         set_rollback_target(&mut listing, "1.0.0");
-        let running = node(Some("2.0.0"));
-        assert_eq!(decide(&listing, &running), (None, vec![]));
-        listing.offer_mut(&version("2.0.0")).unwrap().recalled = Some("eats disks".to_owned());
+        let running = sample_channel_node(Some("2.0.0"));
+        assert_eq!(chosen_and_held_releases(&listing, &running), (None, vec![]));
+        listing.find_offer_mut(&parse_version("2.0.0")).unwrap().recalled =
+            Some("eats disks".to_owned());
         let message = "2.0.0 was recalled: eats disks".to_owned();
-        assert_eq!(decide(&listing, &running), (chosen("1.0.0"), vec![message.clone()]));
-        listing.offer_mut(&version("2.0.0")).unwrap().recall_action = Some(RecallAction::Stay);
-        assert_eq!(decide(&listing, &running), (None, vec![message.clone()]));
+        assert_eq!(
+            chosen_and_held_releases(&listing, &running),
+            (expected_chosen_version("1.0.0"), vec![message.clone()])
+        );
+        listing.find_offer_mut(&parse_version("2.0.0")).unwrap().recall_action =
+            Some(RecallAction::Stay);
+        assert_eq!(chosen_and_held_releases(&listing, &running), (None, vec![message.clone()]));
         // A partly installed recalled release is rolled back too.
-        let part = ChannelNode { partial: Some(version("2.0.0")), ..node(Some("1.1.0")) };
-        assert_eq!(decide(&listing, &part), (None, vec![message.clone()]));
+        let part = ChannelNodeFacts {
+            partial: Some(parse_version("2.0.0")),
+            ..sample_channel_node(Some("1.1.0"))
+        };
+        assert_eq!(chosen_and_held_releases(&listing, &part), (None, vec![message.clone()]));
         set_rollback_target(&mut listing, "1.1.0");
-        assert_eq!(decide(&listing, &part), (chosen("1.1.0"), vec![message.clone()]));
-        assert!(choose_release(&listing, &part, now()).is_rollback);
+        assert_eq!(
+            chosen_and_held_releases(&listing, &part),
+            (expected_chosen_version("1.1.0"), vec![message.clone()])
+        );
+        assert!(choose_release(&listing, &part, fixed_now()).is_rollback);
         // The rollback continues while the older release is only partly installed.
-        let between = ChannelNode { partial: Some(version("1.1.0")), ..node(Some("2.0.0")) };
-        assert_eq!(decide(&listing, &between), (chosen("1.1.0"), vec![message.clone()]));
+        let between = ChannelNodeFacts {
+            partial: Some(parse_version("1.1.0")),
+            ..sample_channel_node(Some("2.0.0"))
+        };
+        assert_eq!(
+            chosen_and_held_releases(&listing, &between),
+            (expected_chosen_version("1.1.0"), vec![message.clone()])
+        );
         // A pacing server cannot hold back the rollback.
         let nothing = PacerResponse { server: "a server".into(), ..PacerResponse::default() };
-        let paced = ChannelNode { pacing: Some(nothing), ..part.clone() };
-        assert_eq!(decide(&listing, &paced), (chosen("1.1.0"), vec![message.clone()]));
+        let paced = ChannelNodeFacts { pacing: Some(nothing), ..part.clone() };
+        assert_eq!(
+            chosen_and_held_releases(&listing, &paced),
+            (expected_chosen_version("1.1.0"), vec![message.clone()])
+        );
         // A newer release with a fix takes precedence over the rollback.
-        listing.releases.push(ReleaseOffer::new(version("2.0.1"), Rollout::ALL_NODES));
-        assert_eq!(decide(&listing, &running), (chosen("2.0.1"), vec![message]));
+        listing.releases.push(ReleaseOffer::new(parse_version("2.0.1"), Rollout::ALL_NODES));
+        assert_eq!(
+            chosen_and_held_releases(&listing, &running),
+            (expected_chosen_version("2.0.1"), vec![message])
+        );
     }
 }

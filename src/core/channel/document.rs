@@ -6,14 +6,14 @@ use semver::Version;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{archive::InvalidArchive, rollout::InvalidShare};
+use super::{archive::InvalidAptArchive, rollout::InvalidRolloutShare};
 
 /// Fields of a document that this version of lockkeeper does not know.
 pub(super) type UnknownFields = BTreeMap<String, Value>;
 
 /// Why a channel document is rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum DocumentError {
+pub enum ChannelDocumentError {
     /// The document is not JSON of the expected structure.
     #[error("cannot be parsed: {0}")]
     Malformed(#[from] serde_json::Error),
@@ -30,16 +30,16 @@ pub enum DocumentError {
         field: String,
     },
     #[error(transparent)]
-    Value(#[from] InvalidValue),
+    Value(#[from] InvalidDocumentValue),
 }
 
 /// An invalid value in a listing, a release, an update graph or a chunk index.
 #[derive(Debug, thiserror::Error)]
-pub enum InvalidValue {
+pub enum InvalidDocumentValue {
     #[error("the listing is for channel {found:?}, not {expected:?}")]
     WrongChannel { found: String, expected: String },
     #[error("the rollout of {release}: {source}")]
-    Rollout { release: Version, source: InvalidShare },
+    Rollout { release: Version, source: InvalidRolloutShare },
     #[error("release {0} is listed twice")]
     DuplicateRelease(Version),
     #[error("the document describes release {found}, not {expected}")]
@@ -59,9 +59,9 @@ pub enum InvalidValue {
     #[error("{text:?} is not a valid package {field}")]
     PackageField { field: &'static str, text: String },
     #[error(transparent)]
-    Archive(#[from] InvalidArchive),
+    Archive(#[from] InvalidAptArchive),
     #[error(transparent)]
-    Image(#[from] InvalidImage),
+    Image(#[from] InvalidSystemImage),
     #[error("the graph has more than {limit} releases or edges")]
     GraphTooLarge { limit: usize },
     #[error("the graph has an edge from {from} to {to}, but only {releases} releases")]
@@ -69,12 +69,12 @@ pub enum InvalidValue {
     #[error("the graph lists a release twice")]
     DuplicateNode,
     #[error("the index {0}")]
-    Index(#[from] InvalidIndex),
+    Index(#[from] InvalidChunkIndex),
 }
 
 /// Why a release cannot contain a system image.
 #[derive(Debug, thiserror::Error)]
-pub enum InvalidImage {
+pub enum InvalidSystemImage {
     #[error("{0:?} is not a valid SHA-256 digest of an image")]
     Digest(String),
     /// The image's version is too long or contains special characters.
@@ -92,7 +92,7 @@ pub enum InvalidImage {
 /// Why a chunk index cannot be parsed or built. The messages have no subject: the caller prefixes
 /// one, such as `the index`.
 #[derive(Debug, thiserror::Error)]
-pub enum InvalidIndex {
+pub enum InvalidChunkIndex {
     #[error("is too short")]
     Truncated,
     #[error("has an unknown format")]
@@ -114,13 +114,16 @@ pub enum InvalidIndex {
 }
 
 /// Deserializes a JSON document without validating its values.
-pub(super) fn parse_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, DocumentError> {
+pub(super) fn parse_json<T: DeserializeOwned>(text: &[u8]) -> Result<T, ChannelDocumentError> {
     Ok(serde_json::from_slice(text)?)
 }
 
 /// Rejects a document whose schema version is not the supported one.
-pub(super) fn check_schema(found: u32, supported: u32) -> Result<(), DocumentError> {
-    if found == supported { Ok(()) } else { Err(DocumentError::Schema { found, supported }) }
+pub(super) fn ensure_supported_schema(
+    found: u32,
+    supported: u32,
+) -> Result<(), ChannelDocumentError> {
+    if found == supported { Ok(()) } else { Err(ChannelDocumentError::Schema { found, supported }) }
 }
 
 /// Rejects unknown fields, because they could be conditions. Fields that start with `x-` are
@@ -128,11 +131,12 @@ pub(super) fn check_schema(found: u32, supported: u32) -> Result<(), DocumentErr
 pub(super) fn reject_unknown_fields(
     location: &str,
     unknown_fields: &UnknownFields,
-) -> Result<(), DocumentError> {
+) -> Result<(), ChannelDocumentError> {
     match unknown_fields.keys().find(|name| !name.starts_with("x-")) {
         None => Ok(()),
-        Some(field) => {
-            Err(DocumentError::UnknownField { location: location.to_owned(), field: field.clone() })
-        }
+        Some(field) => Err(ChannelDocumentError::UnknownField {
+            location: location.to_owned(),
+            field: field.clone(),
+        }),
     }
 }

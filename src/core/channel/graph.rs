@@ -8,7 +8,7 @@ use semver::Version;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::document::{DocumentError, InvalidValue};
+use super::document::{ChannelDocumentError, InvalidDocumentValue};
 
 /// The maximum number of releases, and of edges, in an update graph.
 const MAX_GRAPH_SIZE: usize = 100_000;
@@ -17,12 +17,12 @@ const MAX_GRAPH_SIZE: usize = 100_000;
 /// including `conditionalEdges`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct UpdateGraph {
-    nodes: Vec<GraphNode>,
+    nodes: Vec<UpdateGraphNode>,
     edges: Vec<(usize, usize)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-struct GraphNode {
+struct UpdateGraphNode {
     version: String,
     #[serde(default)]
     metadata: Value,
@@ -30,20 +30,22 @@ struct GraphNode {
 
 impl UpdateGraph {
     /// Parses and validates the response of a Cincinnati server.
-    pub fn parse(text: &[u8]) -> Result<Self, DocumentError> {
+    pub fn parse(text: &[u8]) -> Result<Self, ChannelDocumentError> {
         let graph: Self = serde_json::from_slice(text)?;
         let Self { nodes, edges } = &graph;
         if nodes.len() > MAX_GRAPH_SIZE || edges.len() > MAX_GRAPH_SIZE {
-            return Err(InvalidValue::GraphTooLarge { limit: MAX_GRAPH_SIZE }.into());
+            return Err(InvalidDocumentValue::GraphTooLarge { limit: MAX_GRAPH_SIZE }.into());
         }
         let outside =
             |(from, to): &&(usize, usize)| nodes.get(*from).is_none() || nodes.get(*to).is_none();
         if let Some(&(from, to)) = edges.iter().find(outside) {
-            return Err(InvalidValue::EdgeOutsideGraph { from, to, releases: nodes.len() }.into());
+            return Err(
+                InvalidDocumentValue::EdgeOutsideGraph { from, to, releases: nodes.len() }.into()
+            );
         }
         let distinct: BTreeSet<&str> = nodes.iter().map(|node| node.version.as_str()).collect();
         if distinct.len() != nodes.len() {
-            return Err(InvalidValue::DuplicateNode.into());
+            return Err(InvalidDocumentValue::DuplicateNode.into());
         }
         Ok(graph)
     }
@@ -92,7 +94,7 @@ impl UpdateGraph {
     }
 }
 
-impl GraphNode {
+impl UpdateGraphNode {
     /// Returns whether Fedora's server marks the release as a dead end. Edges may still lead to
     /// such a release.
     fn is_dead_end(&self) -> bool {
@@ -104,7 +106,7 @@ impl GraphNode {
 mod tests {
     use super::*;
 
-    const GRAPH: &str = r#"{
+    const SAMPLE_UPDATE_GRAPH_JSON: &str = r#"{
         "version": 1,
         "nodes": [
             {"version": "1.0.0", "payload": "x", "metadata": {"a": "b"}},
@@ -116,23 +118,25 @@ mod tests {
         "conditionalEdges": [{"edges": [{"from": "1.0.0", "to": "2.0.0"}], "risks": []}]
     }"#;
 
-    fn next(current: Option<&str>) -> Vec<String> {
+    fn next_versions_in_sample_graph(current: Option<&str>) -> Vec<String> {
         let current = current.map(|text| Version::parse(text).unwrap());
-        let found = UpdateGraph::parse(GRAPH.as_bytes()).unwrap().next_releases(current.as_ref());
+        let found = UpdateGraph::parse(SAMPLE_UPDATE_GRAPH_JSON.as_bytes())
+            .unwrap()
+            .next_releases(current.as_ref());
         found.iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn next_releases_follow_direct_edges_only() {
-        assert_eq!(next(Some("1.0.0")), ["1.1.0"]);
-        assert_eq!(next(Some("1.1.0")), ["2.0.0"]);
-        assert_eq!(next(Some("2.0.0")), Vec::<String>::new());
+        assert_eq!(next_versions_in_sample_graph(Some("1.0.0")), ["1.1.0"]);
+        assert_eq!(next_versions_in_sample_graph(Some("1.1.0")), ["2.0.0"]);
+        assert_eq!(next_versions_in_sample_graph(Some("2.0.0")), Vec::<String>::new());
         assert_eq!(
-            next(Some("3.0.0")),
+            next_versions_in_sample_graph(Some("3.0.0")),
             Vec::<String>::new(),
             "the graph does not have this release"
         );
-        assert_eq!(next(None), ["1.0.0", "1.1.0", "2.0.0"]);
+        assert_eq!(next_versions_in_sample_graph(None), ["1.0.0", "1.1.0", "2.0.0"]);
     }
 
     #[test]

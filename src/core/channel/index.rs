@@ -16,7 +16,7 @@
 //! occurrence in the image. A chunk's offset is therefore the sum of the compressed lengths before
 //! it.
 
-use super::document::{DocumentError, InvalidIndex, InvalidValue};
+use super::document::{ChannelDocumentError, InvalidChunkIndex, InvalidDocumentValue};
 
 /// The minimum chunk size in bytes. Only the last chunk of an image may be smaller.
 pub const MIN_CHUNK_SIZE: usize = 4 * 1024;
@@ -28,15 +28,15 @@ pub const MAX_CHUNK_SIZE: usize = 64 * 1024;
 pub(crate) const MAX_COMPRESSED_CHUNK_SIZE: usize = MAX_CHUNK_SIZE + 1024;
 /// The maximum number of chunks in one image, counting repeats. That is 16 GiB at the average chunk
 /// size.
-pub const MAX_PLACEMENTS: usize = 1 << 20;
+pub const MAX_CHUNKS_PER_IMAGE: usize = 1 << 20;
 
-const MAGIC: &[u8; 8] = b"LKPIECE1";
-const HEADER_SIZE: usize = MAGIC.len() + 8;
+const CHUNK_INDEX_MAGIC: &[u8; 8] = b"LKPIECE1";
+const CHUNK_INDEX_HEADER_SIZE: usize = CHUNK_INDEX_MAGIC.len() + 8;
 const CHUNK_ENTRY_SIZE: usize = 40;
 
 /// The index entry of one chunk of a system image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Chunk {
+pub struct ChunkIndexEntry {
     /// The BLAKE3 digest of the uncompressed chunk.
     pub digest: [u8; 32],
     /// The chunk's uncompressed length in bytes.
@@ -50,7 +50,7 @@ pub struct Chunk {
 /// The chunks of one system image, numbered in the order of the data file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkIndex {
-    chunks: Vec<Chunk>,
+    chunks: Vec<ChunkIndexEntry>,
     /// The chunk numbers in image order. A chunk may occur several times.
     placements: Vec<u32>,
     /// The chunk numbers sorted by digest, for binary search.
@@ -63,20 +63,21 @@ impl ChunkIndex {
     ///
     /// # Errors
     /// Fails if the index is malformed, too large or not in its canonical encoding.
-    pub fn parse(bytes: &[u8]) -> Result<Self, DocumentError> {
-        Ok(Self::decode(bytes).map_err(InvalidValue::Index)?)
+    pub fn parse(bytes: &[u8]) -> Result<Self, ChannelDocumentError> {
+        Ok(Self::decode(bytes).map_err(InvalidDocumentValue::Index)?)
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, InvalidIndex> {
-        let (head, rest) = bytes.split_at_checked(HEADER_SIZE).ok_or(InvalidIndex::Truncated)?;
-        let numbers = head.strip_prefix(MAGIC).ok_or(InvalidIndex::Format)?;
+    fn decode(bytes: &[u8]) -> Result<Self, InvalidChunkIndex> {
+        let (head, rest) =
+            bytes.split_at_checked(CHUNK_INDEX_HEADER_SIZE).ok_or(InvalidChunkIndex::Truncated)?;
+        let numbers = head.strip_prefix(CHUNK_INDEX_MAGIC).ok_or(InvalidChunkIndex::Format)?;
         let (count, places) = (read_be_u32(&numbers[..4]), read_be_u32(&numbers[4..]));
         let (count, places) = (count as usize, places as usize);
-        if places > MAX_PLACEMENTS || count > places || count == 0 {
-            return Err(InvalidIndex::ChunkCount);
+        if places > MAX_CHUNKS_PER_IMAGE || count > places || count == 0 {
+            return Err(InvalidChunkIndex::ChunkCount);
         }
         if rest.len() != count * CHUNK_ENTRY_SIZE + places * 4 {
-            return Err(InvalidIndex::Length);
+            return Err(InvalidChunkIndex::Length);
         }
         let (rows, order) = rest.split_at(count * CHUNK_ENTRY_SIZE);
         let mut builder = ChunkIndexBuilder::default();
@@ -84,10 +85,10 @@ impl ChunkIndex {
             let mut digest = [0; 32];
             digest.copy_from_slice(&row[..32]);
             let (length, compressed_length) = (read_be_u32(&row[32..36]), read_be_u32(&row[36..]));
-            builder.add_chunk(digest, length, compressed_length)?;
+            builder.add_chunk_to_data_file(digest, length, compressed_length)?;
         }
         for place in order.chunks_exact(4) {
-            builder.place_chunk(read_be_u32(place))?;
+            builder.place_chunk_in_image(read_be_u32(place))?;
         }
         builder.build()
     }
@@ -95,7 +96,7 @@ impl ChunkIndex {
     /// Serializes the index in its binary format.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut bytes = MAGIC.to_vec();
+        let mut bytes = CHUNK_INDEX_MAGIC.to_vec();
         for count in [self.chunks.len(), self.placements.len()] {
             bytes.extend(u32::try_from(count).unwrap_or(u32::MAX).to_be_bytes());
         }
@@ -122,7 +123,7 @@ impl ChunkIndex {
 
     /// Returns the distinct chunks, indexed by chunk number.
     #[must_use]
-    pub fn chunks(&self) -> &[Chunk] {
+    pub fn chunks(&self) -> &[ChunkIndexEntry] {
         &self.chunks
     }
 
@@ -136,7 +137,7 @@ impl ChunkIndex {
 
     /// Returns the layout of the image from start to end, as pairs of chunk number and byte offset
     /// in the image.
-    pub fn placements(&self) -> impl Iterator<Item = (u32, u64)> {
+    pub fn chunk_offsets_in_image(&self) -> impl Iterator<Item = (u32, u64)> {
         let mut at = 0;
         self.placements.iter().map(move |number| {
             let here = at;
@@ -149,7 +150,7 @@ impl ChunkIndex {
 /// Builds a [`ChunkIndex`] chunk by chunk.
 #[derive(Debug, Default)]
 pub struct ChunkIndexBuilder {
-    chunks: Vec<Chunk>,
+    chunks: Vec<ChunkIndexEntry>,
     placements: Vec<u32>,
     /// The number of distinct chunks that have been placed in the image so far.
     placed: u32,
@@ -160,18 +161,23 @@ pub struct ChunkIndexBuilder {
 impl ChunkIndexBuilder {
     /// Appends a chunk to the data file's layout and returns the chunk's number. Fails if the chunk
     /// is empty or too long.
-    pub fn add_chunk(
+    pub fn add_chunk_to_data_file(
         &mut self,
         digest: [u8; 32],
         length: u32,
         compressed_length: u32,
-    ) -> Result<u32, InvalidIndex> {
+    ) -> Result<u32, InvalidChunkIndex> {
         let fits = |length: u32, max: usize| length > 0 && length as usize <= max;
         if !fits(length, MAX_CHUNK_SIZE) || !fits(compressed_length, MAX_COMPRESSED_CHUNK_SIZE) {
-            return Err(InvalidIndex::ChunkLength);
+            return Err(InvalidChunkIndex::ChunkLength);
         }
-        let number = u32::try_from(self.chunks.len()).map_err(|_| InvalidIndex::ChunkCount)?;
-        self.chunks.push(Chunk { digest, length, compressed_length, offset: self.data_file_size });
+        let number = u32::try_from(self.chunks.len()).map_err(|_| InvalidChunkIndex::ChunkCount)?;
+        self.chunks.push(ChunkIndexEntry {
+            digest,
+            length,
+            compressed_length,
+            offset: self.data_file_size,
+        });
         self.data_file_size += u64::from(compressed_length);
         Ok(number)
     }
@@ -181,12 +187,12 @@ impl ChunkIndexBuilder {
     /// # Errors
     /// Fails if the chunk does not exist, if a chunk with a lower number has not been placed yet,
     /// or if the image has too many chunks.
-    pub fn place_chunk(&mut self, number: u32) -> Result<(), InvalidIndex> {
+    pub fn place_chunk_in_image(&mut self, number: u32) -> Result<(), InvalidChunkIndex> {
         let Some(chunk) = self.chunks.get(number as usize).filter(|_| number <= self.placed) else {
-            return Err(InvalidIndex::Order);
+            return Err(InvalidChunkIndex::Order);
         };
-        if self.placements.len() >= MAX_PLACEMENTS {
-            return Err(InvalidIndex::TooManyPlacements { limit: MAX_PLACEMENTS });
+        if self.placements.len() >= MAX_CHUNKS_PER_IMAGE {
+            return Err(InvalidChunkIndex::TooManyPlacements { limit: MAX_CHUNKS_PER_IMAGE });
         }
         self.placed += u32::from(number == self.placed);
         self.size += u64::from(chunk.length);
@@ -196,17 +202,17 @@ impl ChunkIndexBuilder {
 
     /// Finishes the chunk index. Fails if it is empty, or if a chunk is duplicated or not used in
     /// the image.
-    pub fn build(self) -> Result<ChunkIndex, InvalidIndex> {
+    pub fn build(self) -> Result<ChunkIndex, InvalidChunkIndex> {
         let Self { chunks: pieces, placements: places, placed, size, .. } = self;
         if places.is_empty() || placed as usize != pieces.len() {
-            return Err(InvalidIndex::UnusedChunk);
+            return Err(InvalidChunkIndex::UnusedChunk);
         }
         let mut sorted: Vec<u32> = (0..placed).collect();
         sorted.sort_unstable_by_key(|number| pieces[*number as usize].digest);
         let twice =
             |pair: &[u32]| pieces[pair[0] as usize].digest == pieces[pair[1] as usize].digest;
         if sorted.windows(2).any(twice) {
-            return Err(InvalidIndex::DuplicateChunk);
+            return Err(InvalidChunkIndex::DuplicateChunk);
         }
         Ok(ChunkIndex { chunks: pieces, placements: places, sorted, size })
     }
@@ -234,23 +240,23 @@ pub fn collapse_into_ranges(numbers: impl IntoIterator<Item = u32>) -> Vec<(u32,
 mod tests {
     use super::*;
 
-    fn index() -> ChunkIndex {
+    fn sample_chunk_index() -> ChunkIndex {
         let mut builder = ChunkIndexBuilder::default();
         for (seed, length) in [(7, 5000), (3, 70), (9, 4096)] {
-            builder.add_chunk([seed; 32], length, length / 2).unwrap();
+            builder.add_chunk_to_data_file([seed; 32], length, length / 2).unwrap();
         }
         for number in [0, 1, 0, 2, 1] {
-            builder.place_chunk(number).unwrap();
+            builder.place_chunk_in_image(number).unwrap();
         }
         builder.build().unwrap()
     }
 
     #[test]
     fn index_round_trips() {
-        let index = index();
+        let index = sample_chunk_index();
         assert_eq!(ChunkIndex::parse(&index.to_bytes()).unwrap(), index);
         assert_eq!((index.image_size(), index.data_file_size()), (14236, 4583));
-        let places: Vec<_> = index.placements().collect();
+        let places: Vec<_> = index.chunk_offsets_in_image().collect();
         assert_eq!(places, [(0, 0), (1, 5000), (0, 5070), (2, 10070), (1, 14166)]);
         assert_eq!(index.chunks()[2].offset, 2535);
         assert_eq!((index.find_chunk(&[3; 32]), index.find_chunk(&[4; 32])), (Some(1), None));
@@ -259,13 +265,13 @@ mod tests {
     #[test]
     fn malformed_and_non_canonical_indexes_are_rejected() {
         type Change<'a> = &'a dyn Fn(&mut Vec<u8>);
-        let good = index().to_bytes();
+        let good = sample_chunk_index().to_bytes();
         let refused = |change: Change<'_>| {
             let mut text = good.clone();
             change(&mut text);
             ChunkIndex::parse(&text).unwrap_err().to_string()
         };
-        let order = HEADER_SIZE + 3 * CHUNK_ENTRY_SIZE;
+        let order = CHUNK_INDEX_HEADER_SIZE + 3 * CHUNK_ENTRY_SIZE;
         let cases: [(Change<'_>, &str); 11] = [
             (&|text| text.truncate(10), "too short"),
             (&|text| text[7] = b'2', "unknown format"),
@@ -273,11 +279,15 @@ mod tests {
             (&|text| text.truncate(order), "does not have the length"),
             (&|text| text[8..12].copy_from_slice(&9_u32.to_be_bytes()), "too many chunks"),
             (&|text| text[12] = 0xff, "too many chunks"),
-            (&|text| text[HEADER_SIZE + 33] = 0xff, "too long or empty"),
-            (&|text| text[HEADER_SIZE + 36..HEADER_SIZE + 40].fill(0), "too long or empty"),
+            (&|text| text[CHUNK_INDEX_HEADER_SIZE + 33] = 0xff, "too long or empty"),
+            (
+                &|text| text[CHUNK_INDEX_HEADER_SIZE + 36..CHUNK_INDEX_HEADER_SIZE + 40].fill(0),
+                "too long or empty",
+            ),
             (
                 &|text| {
-                    text[HEADER_SIZE + CHUNK_ENTRY_SIZE..HEADER_SIZE + CHUNK_ENTRY_SIZE + 32]
+                    text[CHUNK_INDEX_HEADER_SIZE + CHUNK_ENTRY_SIZE
+                        ..CHUNK_INDEX_HEADER_SIZE + CHUNK_ENTRY_SIZE + 32]
                         .fill(7);
                 },
                 "a chunk twice",

@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    document::{self, DocumentError, InvalidValue, UnknownFields},
+    document::{self, ChannelDocumentError, InvalidDocumentValue, UnknownFields},
     rollout::Rollout,
 };
 
 /// The schema version of [`ChannelListing`].
-pub const SCHEMA: u32 = 1;
+pub const LISTING_SCHEMA_VERSION: u32 = 1;
 
 /// The releases that a channel offers, with their rollouts and conditions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChannelListing {
-    /// The format version, always [`SCHEMA`].
+    /// The format version, always [`LISTING_SCHEMA_VERSION`].
     pub schema: u32,
     /// The channel's name: `stable`.
     pub channel: String,
@@ -100,7 +100,7 @@ impl ChannelListing {
     #[must_use]
     pub fn new(channel: &str) -> Self {
         Self {
-            schema: SCHEMA,
+            schema: LISTING_SCHEMA_VERSION,
             channel: channel.to_owned(),
             poll_seconds: None,
             releases: Vec::new(),
@@ -110,13 +110,13 @@ impl ChannelListing {
 
     /// Parses and validates the listing of `channel`. A single unknown field rejects the whole
     /// listing, because skipping one release could let a node bypass a barrier.
-    pub fn parse(text: &[u8], channel: &str) -> Result<Self, DocumentError> {
+    pub fn parse(text: &[u8], channel: &str) -> Result<Self, ChannelDocumentError> {
         let listing: Self = document::parse_json(text)?;
-        document::check_schema(listing.schema, SCHEMA)?;
+        document::ensure_supported_schema(listing.schema, LISTING_SCHEMA_VERSION)?;
         document::reject_unknown_fields("the listing", &listing.unknown_fields)?;
         if listing.channel != channel {
             let (found, expected) = (listing.channel, channel.to_owned());
-            return Err(InvalidValue::WrongChannel { found, expected }.into());
+            return Err(InvalidDocumentValue::WrongChannel { found, expected }.into());
         }
         let mut seen = BTreeSet::new();
         for offer in &listing.releases {
@@ -125,10 +125,14 @@ impl ChannelListing {
                 &offer.unknown_fields,
             )?;
             if let Err(source) = offer.rollout.validate() {
-                return Err(InvalidValue::Rollout { release: offer.version.clone(), source }.into());
+                return Err(InvalidDocumentValue::Rollout {
+                    release: offer.version.clone(),
+                    source,
+                }
+                .into());
             }
             if !seen.insert(&offer.version) {
-                return Err(InvalidValue::DuplicateRelease(offer.version.clone()).into());
+                return Err(InvalidDocumentValue::DuplicateRelease(offer.version.clone()).into());
             }
         }
         Ok(listing)
@@ -136,11 +140,11 @@ impl ChannelListing {
 
     /// Returns the offer for the release with the given version.
     #[must_use]
-    pub fn offer(&self, version: &Version) -> Option<&ReleaseOffer> {
+    pub fn find_offer(&self, version: &Version) -> Option<&ReleaseOffer> {
         self.releases.iter().find(|offer| offer.version == *version)
     }
 
-    pub(crate) fn offer_mut(&mut self, version: &Version) -> Option<&mut ReleaseOffer> {
+    pub(crate) fn find_offer_mut(&mut self, version: &Version) -> Option<&mut ReleaseOffer> {
         self.releases.iter_mut().find(|offer| offer.version == *version)
     }
 }
@@ -176,14 +180,16 @@ impl From<RecallAction> for String {
 mod tests {
     use super::*;
 
-    fn listing() -> ChannelListing {
+    fn sample_channel_listing() -> ChannelListing {
         let mut listing = ChannelListing::new("stable");
         listing.releases.push(ReleaseOffer::new(Version::new(2026, 9, 0), Rollout::ALL_NODES));
         listing
     }
 
-    fn parse_error_after(change: impl FnOnce(&mut String, &mut ChannelListing)) -> String {
-        let mut listing = listing();
+    fn listing_parse_error_after_edit(
+        change: impl FnOnce(&mut String, &mut ChannelListing),
+    ) -> String {
+        let mut listing = sample_channel_listing();
         let mut text = serde_json::to_string(&listing).unwrap();
         let before = text.clone();
         change(&mut text, &mut listing);
@@ -195,30 +201,37 @@ mod tests {
 
     #[test]
     fn listing_round_trips() {
-        let text = serde_json::to_string(&listing()).unwrap();
-        assert_eq!(ChannelListing::parse(text.as_bytes(), "stable").unwrap(), listing());
+        let text = serde_json::to_string(&sample_channel_listing()).unwrap();
+        assert_eq!(
+            ChannelListing::parse(text.as_bytes(), "stable").unwrap(),
+            sample_channel_listing()
+        );
     }
 
     #[test]
     fn unknown_fields_and_invalid_values_are_rejected() {
         assert_eq!(
-            parse_error_after(
+            listing_parse_error_after_edit(
                 |text, _| *text = text.replace("\"rollout\"", "\"moon\":1,\"rollout\"")
             ),
             "release 2026.9.0 has the field \"moon\", which this version of lockkeeper does not know"
         );
         assert!(
-            parse_error_after(|text, _| *text = text.replace("share", "phase")).contains("`phase`")
+            listing_parse_error_after_edit(|text, _| *text = text.replace("share", "phase"))
+                .contains("`phase`")
         );
-        let wrong =
-            parse_error_after(|_, listing| listing.releases[0].rollout = Rollout::Share(1.5));
+        let wrong = listing_parse_error_after_edit(|_, listing| {
+            listing.releases[0].rollout = Rollout::Share(1.5)
+        });
         assert!(wrong.starts_with("the rollout of 2026.9.0: 1.5 is not a valid share"), "{wrong}");
         assert_eq!(
-            parse_error_after(|_, listing| listing.channel = "alpha".to_owned()),
+            listing_parse_error_after_edit(|_, listing| listing.channel = "alpha".to_owned()),
             "the listing is for channel \"alpha\", not \"stable\""
         );
         assert_eq!(
-            parse_error_after(|_, listing| listing.releases.push(listing.releases[0].clone())),
+            listing_parse_error_after_edit(|_, listing| listing
+                .releases
+                .push(listing.releases[0].clone())),
             "release 2026.9.0 is listed twice"
         );
     }

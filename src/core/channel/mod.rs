@@ -26,4 +26,4 @@ pub mod release;
 pub mod release_state;
 pub mod rollout;
 
-pub use document::{DocumentError, InvalidImage};
+pub use document::{ChannelDocumentError, InvalidSystemImage};

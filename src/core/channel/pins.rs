@@ -5,15 +5,15 @@ use std::{collections::BTreeMap, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{container_images::name::ImageTag, digest::is_sha256};
+use crate::{container_images::name::TaggedImageReference, digest::is_sha256};
 
 /// The maximum number of container images that one release may pin.
-pub const MAX_PINS: usize = 10_000;
+pub const MAX_CONTAINER_IMAGE_PINS: usize = 10_000;
 
 /// A container image name pinned to a digest: `registry.example.com/shop/web:1@sha256:…`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct ImagePin {
+pub struct ContainerImagePin {
     /// The image name with its tag, as containers refer to it: `registry.example.com/shop/web:1`.
     pub name: String,
     /// The digest of the image's manifest (OCI image specification, "Digests"): `sha256:` and 64
@@ -21,16 +21,16 @@ pub struct ImagePin {
     pub digest: String,
 }
 
-/// A string that is not a valid [`ImagePin`].
+/// A string that is not a valid [`ContainerImagePin`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?} is not a pinned image: write NAME:TAG@sha256:DIGEST")]
-pub struct InvalidPin(String);
+pub struct InvalidContainerImagePin(String);
 
-impl FromStr for ImagePin {
-    type Err = InvalidPin;
+impl FromStr for ContainerImagePin {
+    type Err = InvalidContainerImagePin;
 
-    fn from_str(text: &str) -> Result<Self, InvalidPin> {
-        let invalid = || InvalidPin(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, InvalidContainerImagePin> {
+        let invalid = || InvalidContainerImagePin(text.to_owned());
         let (name, digest) = text.split_once('@').ok_or_else(invalid)?;
         let is_valid_digest = digest.strip_prefix("sha256:").is_some_and(is_sha256);
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-/:".contains(c);
@@ -39,7 +39,7 @@ impl FromStr for ImagePin {
             && name.len() <= 400
             && name.chars().all(plain)
             && tagged
-            && ImageTag::parse(name).is_some();
+            && TaggedImageReference::parse(name).is_some();
         if is_valid_digest && is_valid_name {
             Ok(Self { name: name.to_owned(), digest: digest.to_owned() })
         } else {
@@ -48,16 +48,16 @@ impl FromStr for ImagePin {
     }
 }
 
-impl TryFrom<String> for ImagePin {
-    type Error = InvalidPin;
+impl TryFrom<String> for ContainerImagePin {
+    type Error = InvalidContainerImagePin;
 
-    fn try_from(text: String) -> Result<Self, InvalidPin> {
+    fn try_from(text: String) -> Result<Self, InvalidContainerImagePin> {
         text.parse()
     }
 }
 
-impl From<ImagePin> for String {
-    fn from(ImagePin { name, digest }: ImagePin) -> Self {
+impl From<ContainerImagePin> for String {
+    fn from(ContainerImagePin { name, digest }: ContainerImagePin) -> Self {
         format!("{name}@{digest}")
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     fn pin_needs_a_name_a_tag_and_a_digest() {
         let hex = "0f".repeat(32);
         let text = format!("registry.example.com:5000/shop/web:1@sha256:{hex}");
-        let pin: ImagePin = text.parse().unwrap();
+        let pin: ContainerImagePin = text.parse().unwrap();
         assert_eq!(pin.name, "registry.example.com:5000/shop/web:1");
         assert_eq!(String::from(pin), text);
         for wrong in [
@@ -107,7 +107,7 @@ mod tests {
         ] {
             assert!(
                 wrong
-                    .parse::<ImagePin>()
+                    .parse::<ContainerImagePin>()
                     .unwrap_err()
                     .to_string()
                     .contains("is not a pinned image"),

@@ -25,7 +25,7 @@ impl ChannelListing {
     fn direct_rollback_target(&self, from: &ReleaseOffer) -> Option<&ReleaseOffer> {
         from.recalled.as_ref()?;
         let to = match &from.recall_action {
-            Some(RecallAction::RollBackTo(version)) => self.offer(version),
+            Some(RecallAction::RollBackTo(version)) => self.find_offer(version),
             Some(RecallAction::Stay) => None,
             None => self.legacy_rollback_target(from),
         };
@@ -75,7 +75,7 @@ impl ChannelListing {
         self.releases.iter().any(|offer| {
             offer.version > from.version
                 && offer.recalled.is_none()
-                && offer.rollout.share(now) >= 1.0
+                && offer.rollout.node_share_at(now) >= 1.0
                 && offer.from.as_ref().is_none_or(|range| range.matches(&from.version))
                 && offer.min_agent.is_none()
                 && offer.expires.is_none()
@@ -90,14 +90,14 @@ mod tests {
     use super::*;
     use crate::channel::rollout::Rollout;
 
-    fn now() -> Timestamp {
+    fn fixed_now() -> Timestamp {
         Timestamp::from_second(1_800_000_000).unwrap()
     }
 
     /// Builds a listing from specs such as `1 marked`, `2 recalled`, `3 recalled to 1`, `4 recalled
     /// to stay` or `5`. The number is the major version, and `marked` sets the legacy `downgrade`
     /// flag.
-    fn listing(offers: &[&str]) -> ChannelListing {
+    fn channel_listing_from_specs(offers: &[&str]) -> ChannelListing {
         let mut listing = ChannelListing::new("stable");
         for text in offers {
             let words: Vec<&str> = text.split(' ').collect();
@@ -116,8 +116,8 @@ mod tests {
 
     /// Returns the major version that nodes running the last listed release roll back to, or 0 if
     /// they stay.
-    fn rollback_major(offers: &[&str]) -> u64 {
-        let listing = listing(offers);
+    fn rollback_target_major_version(offers: &[&str]) -> u64 {
+        let listing = channel_listing_from_specs(offers);
         listing.rollback_target(listing.releases.last().unwrap()).map_or(0, |to| to.version.major)
     }
 
@@ -134,7 +134,7 @@ mod tests {
             (&["1", "2", "3 recalled to 7"], 0),
             (&["1", "2 recalled to 1", "3"], 0),
         ] {
-            assert_eq!(rollback_major(offers), to, "{offers:?}");
+            assert_eq!(rollback_target_major_version(offers), to, "{offers:?}");
         }
     }
 
@@ -152,9 +152,9 @@ mod tests {
             // The other recalled release has an explicit action, so the flag is unambiguous.
             (&["1", "2 marked", "3 recalled to stay", "4 recalled"], 2),
         ] {
-            assert_eq!(rollback_major(offers), to, "{offers:?}");
+            assert_eq!(rollback_target_major_version(offers), to, "{offers:?}");
         }
-        let mut listing = listing(&["1 marked", "2 recalled", "3 recalled"]);
+        let mut listing = channel_listing_from_specs(&["1 marked", "2 recalled", "3 recalled"]);
         assert_eq!(listing.rollback_target(&listing.releases[1]), None);
         listing.releases.pop();
         assert_eq!(listing.rollback_target(&listing.releases[1]), Some(&listing.releases[0]));
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn legacy_downgrade_flag_is_set_only_while_needed() {
         let marks = |offers: &[&str]| {
-            let mut listing = listing(offers);
-            listing.update_legacy_fields(now());
+            let mut listing = channel_listing_from_specs(offers);
+            listing.update_legacy_fields(fixed_now());
             let marked = listing.releases.iter().filter(|offer| offer.downgrade);
             marked.map(|offer| offer.version.major).collect::<Vec<_>>()
         };
@@ -180,15 +180,15 @@ mod tests {
         ] {
             assert_eq!(marks(offers), marked, "{offers:?}");
         }
-        let mut rolling_out = listing(&["1", "2 recalled to 1", "3"]);
+        let mut rolling_out = channel_listing_from_specs(&["1", "2 recalled to 1", "3"]);
         rolling_out.releases[2].rollout = Rollout::Share(0.5);
-        rolling_out.update_legacy_fields(now());
+        rolling_out.update_legacy_fields(fixed_now());
         assert!(rolling_out.releases[0].downgrade, "3.0.0 is not yet offered to all nodes");
     }
 
     #[test]
     fn recall_action_is_stored_in_an_extension_field() {
-        let listing = listing(&["1", "2 recalled to 1", "3 recalled to stay"]);
+        let listing = channel_listing_from_specs(&["1", "2 recalled to 1", "3 recalled to stay"]);
         let text = serde_json::to_string(&listing).unwrap();
         assert!(text.contains(r#""x-back-to":"1.0.0""#) && text.contains(r#""x-back-to":"stay""#));
         assert_eq!(ChannelListing::parse(text.as_bytes(), "stable").unwrap(), listing);

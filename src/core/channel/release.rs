@@ -8,26 +8,28 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    archive::{self, Archive},
-    document::{self, DocumentError, InvalidImage, InvalidValue, UnknownFields},
-    pins::{self, ImagePin},
+    archive::{self, AptArchive},
+    document::{
+        self, ChannelDocumentError, InvalidDocumentValue, InvalidSystemImage, UnknownFields,
+    },
+    pins::{self, ContainerImagePin},
 };
 use crate::{
     digest::is_sha256,
-    packages::{choice::origin::Distribution, plan::SystemImage},
+    packages::{choice::origin::LinuxDistribution, plan::SystemImage},
 };
 
 /// The schema version of [`Release`].
-pub const SCHEMA: u32 = 1;
+pub const RELEASE_SCHEMA_VERSION: u32 = 1;
 
 /// The maximum number of packages in one set, which is more than any distribution has.
-const MAX_PACKAGES: usize = 200_000;
+const MAX_PACKAGES_PER_SET: usize = 200_000;
 
 /// How urgent a release is. Shown to administrators, for example by `explain`; nodes do not install
 /// urgent releases sooner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Urgency {
+pub enum ReleaseUrgency {
     Low,
     #[default]
     Medium,
@@ -37,7 +39,7 @@ pub enum Urgency {
     Critical,
 }
 
-impl Urgency {
+impl ReleaseUrgency {
     /// Returns the urgency's lower-case name for display.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -53,7 +55,7 @@ impl Urgency {
 /// One version of a fleet's software: an exact set of packages or an image for each system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Release {
-    /// The format version, always [`SCHEMA`].
+    /// The format version, always [`RELEASE_SCHEMA_VERSION`].
     pub schema: u32,
     /// The release's version. Later releases have higher precedence (<https://semver.org>, item
     /// 11).
@@ -64,14 +66,14 @@ pub struct Release {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub notes: String,
     #[serde(default)]
-    pub urgency: Urgency,
+    pub urgency: ReleaseUrgency,
     /// One set for each distribution and architecture. A node without a matching set installs
     /// nothing.
-    pub sets: Vec<ReleaseSet>,
+    pub sets: Vec<ReleaseSystemSet>,
     /// The container images that the release pins on all systems. `None` leaves container images
     /// unrestricted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub images: Option<Vec<ImagePin>>,
+    pub images: Option<Vec<ContainerImagePin>>,
     #[serde(flatten)]
     unknown_fields: UnknownFields,
 }
@@ -80,7 +82,7 @@ pub struct Release {
 /// both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ReleaseSet {
+pub struct ReleaseSystemSet {
     /// The distribution's `ID` in os-release(5): `debian`.
     pub distribution: String,
     /// The distribution's `VERSION_CODENAME` in os-release(5): `bookworm`.
@@ -89,7 +91,7 @@ pub struct ReleaseSet {
     pub arch: String,
     /// Extra archives for packages that the node's own sources do not provide, or no longer do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub archives: Vec<Archive>,
+    pub archives: Vec<AptArchive>,
     /// Every package that may be installed, each with its only allowed version. A node updates the
     /// packages that it already has and installs their dependencies.
     #[serde(default)]
@@ -118,20 +120,20 @@ pub struct ReleasePackage {
 impl ReleasePackage {
     /// Returns the package's `name:arch` key.
     #[must_use]
-    pub fn key(&self) -> String {
+    pub fn name_arch_key(&self) -> String {
         format!("{}:{}", self.name, self.arch)
     }
 }
 
 impl Release {
     #[must_use]
-    pub fn new(version: Version, created: Timestamp, sets: Vec<ReleaseSet>) -> Self {
+    pub fn new(version: Version, created: Timestamp, sets: Vec<ReleaseSystemSet>) -> Self {
         Self {
-            schema: SCHEMA,
+            schema: RELEASE_SCHEMA_VERSION,
             version,
             created,
             notes: String::new(),
-            urgency: Urgency::default(),
+            urgency: ReleaseUrgency::default(),
             sets,
             images: None,
             unknown_fields: UnknownFields::new(),
@@ -140,40 +142,46 @@ impl Release {
 
     /// Parses and validates a release document. Rejects unknown fields, and a document for a
     /// version other than `version`.
-    pub fn parse(text: &[u8], version: &Version) -> Result<Self, DocumentError> {
+    pub fn parse(text: &[u8], version: &Version) -> Result<Self, ChannelDocumentError> {
         let release: Self = document::parse_json(text)?;
-        document::check_schema(release.schema, SCHEMA)?;
+        document::ensure_supported_schema(release.schema, RELEASE_SCHEMA_VERSION)?;
         document::reject_unknown_fields("the release", &release.unknown_fields)?;
         if release.version != *version {
             let (found, expected) = (release.version, version.clone());
-            return Err(InvalidValue::WrongRelease { found, expected }.into());
+            return Err(InvalidDocumentValue::WrongRelease { found, expected }.into());
         }
         release.validate()?;
         Ok(release)
     }
 
-    fn validate(&self) -> Result<(), InvalidValue> {
+    fn validate(&self) -> Result<(), InvalidDocumentValue> {
         let mut systems = BTreeSet::new();
         for set in &self.sets {
             set.validate()?;
             if !systems.insert((&set.distribution, &set.codename, &set.arch)) {
-                return Err(InvalidValue::DuplicateSet { system: set.system_name() });
+                return Err(InvalidDocumentValue::DuplicateSet { system: set.system_name() });
             }
         }
         let images = self.images.as_deref().unwrap_or_default();
         let mut names = BTreeSet::new();
-        if images.len() > pins::MAX_PINS {
-            return Err(InvalidValue::TooManyImages { limit: pins::MAX_PINS });
+        if images.len() > pins::MAX_CONTAINER_IMAGE_PINS {
+            return Err(InvalidDocumentValue::TooManyImages {
+                limit: pins::MAX_CONTAINER_IMAGE_PINS,
+            });
         }
         match images.iter().find(|pin| !names.insert(&pin.name)) {
-            Some(pin) => Err(InvalidValue::DuplicateImage(pin.name.clone())),
+            Some(pin) => Err(InvalidDocumentValue::DuplicateImage(pin.name.clone())),
             None => Ok(()),
         }
     }
 
     /// Returns the release's set for the given distribution and architecture.
     #[must_use]
-    pub fn find_set(&self, distribution: &Distribution, arch: &str) -> Option<&ReleaseSet> {
+    pub fn find_set_for_system(
+        &self,
+        distribution: &LinuxDistribution,
+        arch: &str,
+    ) -> Option<&ReleaseSystemSet> {
         self.sets.iter().find(|set| {
             set.distribution == distribution.id
                 && set.codename == distribution.codename
@@ -183,43 +191,46 @@ impl Release {
 
     /// Returns the sets that a machine can use, best first: the sets for its CPU variants, then the
     /// set for its base architecture.
-    pub fn usable_sets<'a>(
+    pub fn sets_usable_on_system<'a>(
         &'a self,
-        (distribution, arch): &'a (Distribution, String),
+        (distribution, arch): &'a (LinuxDistribution, String),
         variants: &'a [String],
-    ) -> impl Iterator<Item = &'a ReleaseSet> {
-        variants.iter().chain([arch]).filter_map(|arch| self.find_set(distribution, arch))
+    ) -> impl Iterator<Item = &'a ReleaseSystemSet> {
+        variants
+            .iter()
+            .chain([arch])
+            .filter_map(|arch| self.find_set_for_system(distribution, arch))
     }
 }
 
-impl ReleaseSet {
+impl ReleaseSystemSet {
     /// Describes the set's target system for messages: `debian bookworm (amd64)`.
     #[must_use]
     pub fn system_name(&self) -> String {
         format!("{} {} ({})", self.distribution, self.codename, self.arch)
     }
 
-    fn validate(&self) -> Result<(), InvalidValue> {
-        if self.packages.len() > MAX_PACKAGES {
-            return Err(InvalidValue::TooManyPackages {
+    fn validate(&self) -> Result<(), InvalidDocumentValue> {
+        if self.packages.len() > MAX_PACKAGES_PER_SET {
+            return Err(InvalidDocumentValue::TooManyPackages {
                 system: self.system_name(),
-                limit: MAX_PACKAGES,
+                limit: MAX_PACKAGES_PER_SET,
             });
         }
-        if self.archives.len() > archive::MAX_ARCHIVES {
-            return Err(InvalidValue::TooManyArchives {
+        if self.archives.len() > archive::MAX_APT_ARCHIVES_PER_SET {
+            return Err(InvalidDocumentValue::TooManyArchives {
                 system: self.system_name(),
-                limit: archive::MAX_ARCHIVES,
+                limit: archive::MAX_APT_ARCHIVES_PER_SET,
             });
         }
-        self.archives.iter().try_for_each(Archive::validate)?;
-        self.image.as_ref().map_or(Ok(()), validate_image)?;
+        self.archives.iter().try_for_each(AptArchive::validate)?;
+        self.image.as_ref().map_or(Ok(()), validate_system_image)?;
         let mut seen = BTreeSet::new();
         for package in &self.packages {
             package.validate()?;
-            if !seen.insert(package.key()) {
-                return Err(InvalidValue::DuplicatePackage {
-                    package: package.key(),
+            if !seen.insert(package.name_arch_key()) {
+                return Err(InvalidDocumentValue::DuplicatePackage {
+                    package: package.name_arch_key(),
                     system: self.system_name(),
                 });
             }
@@ -231,7 +242,7 @@ impl ReleaseSet {
 impl ReleasePackage {
     /// Validates the package's fields. deb-version(7) and Debian Policy 5.6.1 define the characters
     /// allowed in versions and names.
-    fn validate(&self) -> Result<(), InvalidValue> {
+    fn validate(&self) -> Result<(), InvalidDocumentValue> {
         let is_token = |text: &str, extra_chars: &str| {
             text.starts_with(|c: char| c.is_ascii_alphanumeric())
                 && text.len() <= 200
@@ -245,30 +256,32 @@ impl ReleasePackage {
         ];
         match parts.into_iter().find(|(fits, ..)| !fits) {
             None => Ok(()),
-            Some((_, field, text)) => Err(InvalidValue::PackageField { field, text: text.clone() }),
+            Some((_, field, text)) => {
+                Err(InvalidDocumentValue::PackageField { field, text: text.clone() })
+            }
         }
     }
 }
 
 /// The maximum size of a system image in bytes. The chunk index separately rejects an image with
 /// too many chunks.
-pub(crate) const MAX_IMAGE_SIZE: u64 = 16 << 30;
+pub(crate) const MAX_SYSTEM_IMAGE_SIZE: u64 = 16 << 30;
 
-fn validate_image(image: &SystemImage) -> Result<(), InvalidImage> {
+fn validate_system_image(image: &SystemImage) -> Result<(), InvalidSystemImage> {
     let SystemImage { version, sha256, size } = image;
     if !is_sha256(sha256) {
-        return Err(InvalidImage::Digest(sha256.clone()));
+        return Err(InvalidSystemImage::Digest(sha256.clone()));
     }
     validate_image_version_and_size(version, *size)
 }
 
 /// Checks that a release may contain a system image with the given version and size in bytes.
-pub fn validate_image_version_and_size(version: &str, size: u64) -> Result<(), InvalidImage> {
-    if !is_safe_name(version) || version.len() > 200 {
-        return Err(InvalidImage::Version(version.to_owned()));
+pub fn validate_image_version_and_size(version: &str, size: u64) -> Result<(), InvalidSystemImage> {
+    if !is_path_and_url_safe_name(version) || version.len() > 200 {
+        return Err(InvalidSystemImage::Version(version.to_owned()));
     }
-    if size == 0 || size > MAX_IMAGE_SIZE {
-        return Err(InvalidImage::Size { size, limit: MAX_IMAGE_SIZE });
+    if size == 0 || size > MAX_SYSTEM_IMAGE_SIZE {
+        return Err(InvalidSystemImage::Size { size, limit: MAX_SYSTEM_IMAGE_SIZE });
     }
     Ok(())
 }
@@ -276,7 +289,7 @@ pub fn validate_image_version_and_size(version: &str, size: u64) -> Result<(), I
 /// Returns whether `name` is short and has no characters that are special to file systems, web
 /// servers or URLs.
 #[must_use]
-pub fn is_safe_name(name: &str) -> bool {
+pub fn is_path_and_url_safe_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.len() <= 240
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "._+-~".contains(c))
@@ -286,7 +299,7 @@ pub fn is_safe_name(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn package() -> ReleasePackage {
+    fn sample_release_package() -> ReleasePackage {
         ReleasePackage {
             name: "openssl".to_owned(),
             arch: "amd64".to_owned(),
@@ -296,8 +309,8 @@ mod tests {
         }
     }
 
-    fn release(packages: Vec<ReleasePackage>) -> Release {
-        let set = ReleaseSet {
+    fn sample_release(packages: Vec<ReleasePackage>) -> Release {
+        let set = ReleaseSystemSet {
             distribution: "debian".to_owned(),
             codename: "bookworm".to_owned(),
             arch: "amd64".to_owned(),
@@ -308,52 +321,52 @@ mod tests {
         Release::new(Version::new(2026, 9, 0), Timestamp::UNIX_EPOCH, vec![set])
     }
 
-    fn parse(text: &str) -> Result<Release, String> {
+    fn parse_release_json(text: &str) -> Result<Release, String> {
         let version = Version::new(2026, 9, 0);
         Release::parse(text.as_bytes(), &version).map_err(|error| error.to_string())
     }
 
-    fn parse_error_after(change: impl FnOnce(&mut Release)) -> String {
-        let mut release = release(vec![package()]);
+    fn release_parse_error_after_edit(change: impl FnOnce(&mut Release)) -> String {
+        let mut release = sample_release(vec![sample_release_package()]);
         change(&mut release);
-        parse(&serde_json::to_string(&release).unwrap()).unwrap_err()
+        parse_release_json(&serde_json::to_string(&release).unwrap()).unwrap_err()
     }
 
     #[test]
     fn release_round_trips() {
-        let release = release(vec![package()]);
-        assert_eq!(parse(&serde_json::to_string(&release).unwrap()).unwrap(), release);
+        let release = sample_release(vec![sample_release_package()]);
+        assert_eq!(parse_release_json(&serde_json::to_string(&release).unwrap()).unwrap(), release);
     }
 
     #[test]
     fn unknown_fields_are_rejected_unless_they_start_with_x() {
-        let text = serde_json::to_string(&release(vec![package()])).unwrap();
+        let text = serde_json::to_string(&sample_release(vec![sample_release_package()])).unwrap();
         let with = |field: &str| text.replacen('{', &format!("{{\"{field}\": true, "), 1);
         assert_eq!(
-            parse(&with("only_on_mondays")).unwrap_err(),
+            parse_release_json(&with("only_on_mondays")).unwrap_err(),
             "the release has the field \"only_on_mondays\", which this version of lockkeeper does not know"
         );
-        parse(&with("x-ticket")).unwrap();
+        parse_release_json(&with("x-ticket")).unwrap();
         let twice = with("notes").replacen("true", "\"a\", \"notes\": \"b\"", 1);
-        assert!(parse(&twice).unwrap_err().contains("duplicate field `notes`"));
+        assert!(parse_release_json(&twice).unwrap_err().contains("duplicate field `notes`"));
     }
 
     #[test]
     fn wrong_version_wrong_schema_and_duplicates_are_rejected() {
         assert_eq!(
-            parse_error_after(|r| r.version = Version::new(2026, 8, 0)),
+            release_parse_error_after_edit(|r| r.version = Version::new(2026, 8, 0)),
             "the document describes release 2026.8.0, not 2026.9.0"
         );
         assert_eq!(
-            parse_error_after(|r| r.schema = 2),
+            release_parse_error_after_edit(|r| r.schema = 2),
             "schema version 2 is not supported; this version of lockkeeper supports 1"
         );
         assert_eq!(
-            parse_error_after(|r| r.sets.push(r.sets[0].clone())),
+            release_parse_error_after_edit(|r| r.sets.push(r.sets[0].clone())),
             "the release has two sets for debian bookworm (amd64)"
         );
         assert_eq!(
-            parse_error_after(|r| r.sets[0].packages.push(package())),
+            release_parse_error_after_edit(|r| r.sets[0].packages.push(sample_release_package())),
             "openssl:amd64 is listed twice for debian bookworm (amd64)"
         );
     }
@@ -369,7 +382,7 @@ mod tests {
             (|p| p.sha256 = "0F".repeat(32), "SHA-256"),
         ];
         for (change, field) in cases {
-            let text = parse_error_after(|r| change(&mut r.sets[0].packages[0]));
+            let text = release_parse_error_after_edit(|r| change(&mut r.sets[0].packages[0]));
             assert!(text.ends_with(&format!("is not a valid package {field}")), "{text}");
         }
     }
@@ -378,11 +391,11 @@ mod tests {
     fn system_image_is_validated_and_needs_no_packages() {
         let image = SystemImage { version: "12.9".to_owned(), sha256: "0f".repeat(32), size: 4096 };
         let round_trip = |image: &SystemImage| {
-            let mut release = release(vec![]);
+            let mut release = sample_release(vec![]);
             release.sets[0].image = Some(image.clone());
             let text = serde_json::to_string(&release).unwrap().replace("\"packages\":[],", "");
             assert!(!text.contains("packages"));
-            parse(&text).map(|read| assert_eq!(read, release))
+            parse_release_json(&text).map(|read| assert_eq!(read, release))
         };
         round_trip(&image).unwrap();
         for (wrong, why) in [
@@ -392,7 +405,7 @@ mod tests {
             ),
             (SystemImage { sha256: "0F".repeat(32), ..image.clone() }, "is not a valid SHA-256"),
             (SystemImage { size: 0, ..image.clone() }, "must not be empty"),
-            (SystemImage { size: MAX_IMAGE_SIZE + 1, ..image }, "or larger than"),
+            (SystemImage { size: MAX_SYSTEM_IMAGE_SIZE + 1, ..image }, "or larger than"),
         ] {
             let message = round_trip(&wrong).unwrap_err();
             assert!(message.contains(why), "{message}");
@@ -401,14 +414,14 @@ mod tests {
 
     #[test]
     fn set_must_match_distribution_and_architecture() {
-        let debian = |codename: &str| Distribution {
+        let debian = |codename: &str| LinuxDistribution {
             id: "debian".to_owned(),
             codename: codename.to_owned(),
-            ..Distribution::default()
+            ..LinuxDistribution::default()
         };
-        let release = release(vec![]);
-        assert!(release.find_set(&debian("bookworm"), "amd64").is_some());
-        assert!(release.find_set(&debian("trixie"), "amd64").is_none());
-        assert!(release.find_set(&debian("bookworm"), "arm64").is_none());
+        let release = sample_release(vec![]);
+        assert!(release.find_set_for_system(&debian("bookworm"), "amd64").is_some());
+        assert!(release.find_set_for_system(&debian("trixie"), "amd64").is_none());
+        assert!(release.find_set_for_system(&debian("bookworm"), "arm64").is_none());
     }
 }

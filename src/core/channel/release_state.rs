@@ -11,8 +11,8 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    pins::{ImagePin, ImagePinPolicy},
-    release::Urgency,
+    pins::{ContainerImagePin, ImagePinPolicy},
+    release::ReleaseUrgency,
 };
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
@@ -20,12 +20,12 @@ use crate::{
 };
 
 /// The schema version of [`NodeReleaseState`].
-pub const SCHEMA: u32 = 1;
+pub const RELEASE_STATE_SCHEMA_VERSION: u32 = 1;
 
 /// A node's persistent record of which channel releases are installed, allowed and denied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReleaseState {
-    /// The format version, always [`SCHEMA`].
+    /// The format version, always [`RELEASE_STATE_SCHEMA_VERSION`].
     pub schema: u32,
     /// The running release: every package of the release that the node uses was found installed.
     pub current: Option<Version>,
@@ -55,7 +55,7 @@ pub struct NodeReleaseState {
 
 /// Why a plan that was made from a channel release must not be started.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReleaseObstacle {
+pub enum ChannelPlanObstacle {
     #[error("release {0} failed on this node (run `rebootctl allow {0}` to try it again)")]
     Denied(Version),
     /// The last check of the channel did not allow the release.
@@ -107,10 +107,10 @@ impl NodeReleaseState {
     pub fn record_allowed(
         &mut self,
         allowed: Option<Version>,
-        images: Option<&[ImagePin]>,
+        images: Option<&[ContainerImagePin]>,
     ) -> bool {
         let before = self.clone();
-        let pinned = |pin: &ImagePin| (pin.name.clone(), pin.digest.clone());
+        let pinned = |pin: &ContainerImagePin| (pin.name.clone(), pin.digest.clone());
         self.images = images.map(|pins| pins.iter().map(pinned).collect());
         self.allowed = allowed;
         *self != before
@@ -118,7 +118,7 @@ impl NodeReleaseState {
 
     /// Records that the channel was verified at `now`, with signatures valid until `until`. Returns
     /// whether the state changed.
-    pub fn record_verified(&mut self, now: Timestamp, until: Timestamp) -> bool {
+    pub fn record_channel_verified(&mut self, now: Timestamp, until: Timestamp) -> bool {
         // A stored time after the signatures' expiry must have come from a wrong clock, so drop it.
         let before = self.last_verified.filter(|latest| *latest < until);
         let latest = before.max(Some(now));
@@ -127,7 +127,7 @@ impl NodeReleaseState {
 
     /// Returns which container images this node may update to under its channel.
     #[must_use]
-    pub fn image_policy(&self) -> ImagePinPolicy {
+    pub fn container_image_policy(&self) -> ImagePinPolicy {
         match &self.images {
             _ if self.allowed.is_none() => ImagePinPolicy::Pinned(BTreeMap::new()),
             Some(pins) => ImagePinPolicy::Pinned(pins.clone()),
@@ -138,28 +138,37 @@ impl NodeReleaseState {
     /// Returns why a plan that was made from a channel release must not be started now, if there is
     /// a reason.
     #[must_use]
-    pub fn plan_obstacle(&self, source: &PlanRelease, now: Timestamp) -> Option<ReleaseObstacle> {
-        let PlanRelease { version, until, .. } = source;
+    pub fn plan_obstacle(
+        &self,
+        source: &PlanSourceRelease,
+        now: Timestamp,
+    ) -> Option<ChannelPlanObstacle> {
+        let PlanSourceRelease { version, until, .. } = source;
         if self.denied.contains(version) {
-            return Some(ReleaseObstacle::Denied(version.clone()));
+            return Some(ChannelPlanObstacle::Denied(version.clone()));
         }
         if self.allowed.as_ref() != Some(version) {
-            return Some(ReleaseObstacle::NotOffered(version.clone()));
+            return Some(ChannelPlanObstacle::NotOffered(version.clone()));
         }
         // If the clock were set back unnoticed, signatures would never expire.
         if let Some(latest) =
             self.last_verified.filter(|latest| now + MAX_CLOCK_STEP_BACK < *latest)
         {
-            return Some(ReleaseObstacle::ClockWentBack(latest));
+            return Some(ChannelPlanObstacle::ClockWentBack(latest));
         }
         (*until <= now)
-            .then(|| ReleaseObstacle::Expired { version: version.clone(), expired_at: *until })
+            .then(|| ChannelPlanObstacle::Expired { version: version.clone(), expired_at: *until })
     }
 
     /// Records the rollback of a release's plan, so that neither the release nor the plan is tried
     /// again. If the plan had been confirmed, the release no longer counts as running. Returns
     /// whether the state changed.
-    pub fn deny(&mut self, version: Version, plan: PlanId, timing: RollbackTiming) -> bool {
+    pub fn deny_release_and_plan(
+        &mut self,
+        version: Version,
+        plan: PlanId,
+        timing: RollbackTiming,
+    ) -> bool {
         if timing == RollbackTiming::AfterConfirmation {
             self.partial.take_if(|partial| *partial == version);
             if self.current.as_ref() == Some(&version) {
@@ -171,14 +180,14 @@ impl NodeReleaseState {
     }
 
     /// Allows a denied release to be tried again. Returns whether it was denied.
-    pub fn allow(&mut self, version: &Version) -> bool {
+    pub fn allow_denied_release(&mut self, version: &Version) -> bool {
         self.failed.remove(version);
         self.denied.remove(version)
     }
 
     /// Returns the denied releases, each with the ids of its failed plans.
     #[must_use]
-    pub fn denials(&self) -> BTreeMap<Version, BTreeSet<PlanId>> {
+    pub fn denied_releases_with_plans(&self) -> BTreeMap<Version, BTreeSet<PlanId>> {
         let failed = |version: &Version| self.failed.get(version).cloned().unwrap_or_default();
         self.denied.iter().map(|version| (version.clone(), failed(version))).collect()
     }
@@ -187,7 +196,7 @@ impl NodeReleaseState {
 impl Default for NodeReleaseState {
     fn default() -> Self {
         Self {
-            schema: SCHEMA,
+            schema: RELEASE_STATE_SCHEMA_VERSION,
             current: None,
             previous: None,
             partial: None,
@@ -202,7 +211,7 @@ impl Default for NodeReleaseState {
 
 /// The channel release that a plan was made from. Stored on disk with the plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanRelease {
+pub struct PlanSourceRelease {
     pub version: Version,
     /// When the channel's signatures expire. The plan is not started after that.
     pub until: Timestamp,
@@ -212,7 +221,7 @@ pub struct PlanRelease {
 
 /// The result of a channel check, as shown to administrators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChannelReport {
+pub struct ChannelCheckReport {
     /// The channel's name. Empty if the node follows no channel.
     pub channel: String,
     /// The release that runs on this node.
@@ -224,7 +233,7 @@ pub struct ChannelReport {
     /// The target release's notes.
     pub notes: String,
     /// The target release's urgency.
-    pub urgency: Urgency,
+    pub urgency: ReleaseUrgency,
     /// One message for each release that is held back, with the reason.
     pub held: Vec<String>,
     /// One message for each package of the target release that cannot be installed.
@@ -242,7 +251,7 @@ pub struct ChannelReport {
 /// The maximum number of unavailable packages that a verdict names.
 const MAX_NAMED_PACKAGES: usize = 5;
 
-impl ChannelReport {
+impl ChannelCheckReport {
     /// Returns the verdicts about the node's release, held releases, unavailable packages and
     /// channel errors.
     #[must_use]
@@ -324,7 +333,11 @@ mod tests {
         }
         let plan = PlanId::parse(&"a".repeat(64)).unwrap();
         for _ in 0..2 {
-            memory.deny(two.clone(), plan.clone(), RollbackTiming::AfterConfirmation);
+            memory.deny_release_and_plan(
+                two.clone(),
+                plan.clone(),
+                RollbackTiming::AfterConfirmation,
+            );
             assert_eq!(memory.current.as_ref(), Some(&one));
         }
     }
@@ -333,20 +346,27 @@ mod tests {
     fn failed_release_is_denied_until_allowed() {
         let (mut memory, version) = (NodeReleaseState::default(), Version::new(1, 0, 0));
         let plan = PlanId::from_packages(&[], &[]);
-        assert!(memory.deny(version.clone(), plan.clone(), RollbackTiming::BeforeConfirmation));
+        assert!(memory.deny_release_and_plan(
+            version.clone(),
+            plan.clone(),
+            RollbackTiming::BeforeConfirmation
+        ));
         assert!(
-            !memory.deny(version.clone(), plan.clone(), RollbackTiming::BeforeConfirmation)
-                && !memory.record_installed(&version, true)
+            !memory.deny_release_and_plan(
+                version.clone(),
+                plan.clone(),
+                RollbackTiming::BeforeConfirmation
+            ) && !memory.record_installed(&version, true)
         );
-        assert_eq!(memory.denials(), [(version.clone(), [plan].into())].into());
+        assert_eq!(memory.denied_releases_with_plans(), [(version.clone(), [plan].into())].into());
         assert!(
-            memory.allow(&version)
-                && !memory.allow(&version)
+            memory.allow_denied_release(&version)
+                && !memory.allow_denied_release(&version)
                 && memory == NodeReleaseState::default()
         );
         memory.denied.insert(version.clone());
         assert_eq!(
-            memory.denials(),
+            memory.denied_releases_with_plans(),
             [(version, BTreeSet::new())].into(),
             "older versions stored no failed plans"
         );
@@ -356,7 +376,7 @@ mod tests {
     fn plan_needs_an_offered_release_valid_signatures_and_a_sane_clock() {
         let at = |second: i64| Timestamp::from_second(second).unwrap();
         let (one, two) = (Version::new(1, 0, 0), Version::new(2, 0, 0));
-        let source = PlanRelease { version: one.clone(), until: at(10_000), complete: true };
+        let source = PlanSourceRelease { version: one.clone(), until: at(10_000), complete: true };
         let mut memory = NodeReleaseState::default();
         assert!(
             memory.plan_obstacle(&source, at(0)).unwrap().to_string().contains("no longer offered")
@@ -367,7 +387,8 @@ mod tests {
         );
         let until = at(10_000);
         assert!(
-            memory.record_verified(at(5000), until) && !memory.record_verified(at(5000), until)
+            memory.record_channel_verified(at(5000), until)
+                && !memory.record_channel_verified(at(5000), until)
         );
         assert_eq!(memory.plan_obstacle(&source, at(5000)), None);
         assert_eq!(
@@ -377,13 +398,16 @@ mod tests {
         );
         let clock_message = "this machine's clock went backwards: the channel was last verified at 1970-01-01T01:23:20Z";
         assert_eq!(memory.plan_obstacle(&source, at(4000)).unwrap().to_string(), clock_message);
-        assert!(!memory.record_verified(at(4000), until), "the latest time is kept");
+        assert!(!memory.record_channel_verified(at(4000), until), "the latest time is kept");
         assert!(
             memory.plan_obstacle(&source, at(10_000)).unwrap().to_string().contains("expired at")
         );
         memory.last_verified = Some(at(70_000));
         assert!(memory.plan_obstacle(&source, at(5000)).is_some());
-        assert!(memory.record_verified(at(5000), until), "a time from a wrong clock is dropped");
+        assert!(
+            memory.record_channel_verified(at(5000), until),
+            "a time from a wrong clock is dropped"
+        );
         assert_eq!(memory.plan_obstacle(&source, at(5000)), None);
         assert!(memory.record_allowed(Some(two), None));
         assert!(
@@ -399,20 +423,20 @@ mod tests {
     fn image_policy_follows_the_allowed_release() {
         let mut memory = NodeReleaseState::default();
         assert_eq!(
-            memory.image_policy(),
+            memory.container_image_policy(),
             ImagePinPolicy::Pinned(BTreeMap::new()),
             "the channel was not checked yet"
         );
         let one = Some(Version::new(1, 0, 0));
         assert!(memory.record_allowed(one.clone(), None));
-        assert_eq!(memory.image_policy(), ImagePinPolicy::ByTag);
-        let pin: ImagePin = format!("web:1@sha256:{}", "0f".repeat(32)).parse().unwrap();
+        assert_eq!(memory.container_image_policy(), ImagePinPolicy::ByTag);
+        let pin: ContainerImagePin = format!("web:1@sha256:{}", "0f".repeat(32)).parse().unwrap();
         assert!(memory.record_allowed(one.clone(), Some(std::slice::from_ref(&pin))));
         assert!(!memory.record_allowed(one, Some(std::slice::from_ref(&pin))));
-        assert!(memory.image_policy().allows_image("web:1", Some(&pin.digest)));
+        assert!(memory.container_image_policy().allows_image("web:1", Some(&pin.digest)));
         assert!(memory.record_allowed(None, None));
         assert_eq!(
-            memory.image_policy(),
+            memory.container_image_policy(),
             ImagePinPolicy::Pinned(BTreeMap::new()),
             "the release was recalled"
         );
@@ -420,9 +444,9 @@ mod tests {
 
     #[test]
     fn report_has_verdicts_only_if_a_channel_is_followed() {
-        assert!(ChannelReport::default().verdicts().is_empty());
+        assert!(ChannelCheckReport::default().verdicts().is_empty());
         let version = |text: &str| Some(Version::parse(text).unwrap());
-        let report = ChannelReport {
+        let report = ChannelCheckReport {
             channel: "stable".to_owned(),
             current: version("1.0.0"),
             target: version("1.1.0"),
@@ -430,7 +454,7 @@ mod tests {
             held: vec!["2.0.0 is not within <2".to_owned()],
             unavailable: (1..=7).map(|n| format!("p{n} 1")).collect(),
             problem: Some("timestamp: it cannot be fetched".to_owned()),
-            ..ChannelReport::default()
+            ..ChannelCheckReport::default()
         };
         let verdicts: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
         let expected = [
@@ -443,7 +467,8 @@ mod tests {
             ("channel-problem", "stable: timestamp: it cannot be fetched"),
         ];
         assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
-        let fresh = ChannelReport { channel: "stable".to_owned(), ..ChannelReport::default() };
+        let fresh =
+            ChannelCheckReport { channel: "stable".to_owned(), ..ChannelCheckReport::default() };
         assert_eq!(fresh.verdicts()[0].text, "no release of stable runs here yet");
     }
 }

@@ -29,20 +29,20 @@ pub enum Rollout {
 /// A rollout fraction that is not between 0 and 1.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{0} is not a valid share: it must be between 0 and 1")]
-pub struct InvalidShare(f64);
+pub struct InvalidRolloutShare(f64);
 
 impl Rollout {
     /// A rollout that offers the release to all nodes at once.
     pub const ALL_NODES: Self = Self::Share(1.0);
 
-    pub(super) fn validate(&self) -> Result<(), InvalidShare> {
+    pub(super) fn validate(&self) -> Result<(), InvalidRolloutShare> {
         let (Self::Share(share) | Self::Ramp { from: share, .. }) = self;
-        if (0.0..=1.0).contains(share) { Ok(()) } else { Err(InvalidShare(*share)) }
+        if (0.0..=1.0).contains(share) { Ok(()) } else { Err(InvalidRolloutShare(*share)) }
     }
 
     /// Returns the fraction of nodes that is offered the release at `now`, between 0 and 1.
     #[must_use]
-    pub fn share(&self, now: Timestamp) -> f64 {
+    pub fn node_share_at(&self, now: Timestamp) -> f64 {
         match self {
             Self::Share(share) => share.clamp(0.0, 1.0),
             Self::Ramp { start, seconds, from } => {
@@ -70,8 +70,8 @@ impl Rollout {
 
     /// Returns a rollout that stays at the fraction reached at `now`.
     #[must_use]
-    pub fn paused(&self, now: Timestamp) -> Self {
-        Self::Share(self.share(now))
+    pub fn paused_at(&self, now: Timestamp) -> Self {
+        Self::Share(self.node_share_at(now))
     }
 }
 
@@ -101,7 +101,7 @@ impl RolloutPosition {
 
     /// Returns whether a rollout to the fraction `share` of the nodes includes this position.
     #[must_use]
-    pub fn is_within(self, share: f64) -> bool {
+    pub fn is_within_share(self, share: f64) -> bool {
         self.0 < share
     }
 
@@ -116,22 +116,31 @@ impl RolloutPosition {
 mod tests {
     use super::*;
 
-    fn at(second: i64) -> Timestamp {
+    fn timestamp_at_second(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
     fn one_day_ramp(from: f64) -> Rollout {
-        Rollout::Ramp { start: at(1000), seconds: 86_400, from }
+        Rollout::Ramp { start: timestamp_at_second(1000), seconds: 86_400, from }
     }
 
     #[test]
     fn ramp_grows_linearly_to_all_nodes() {
         for (now, share) in [(999, 0.0), (1000, 0.1), (1000 + 43_200, 0.55), (1000 + 86_400, 1.0)] {
-            assert!((one_day_ramp(0.1).share(at(now)) - share).abs() < 1e-9, "{now}");
+            assert!(
+                (one_day_ramp(0.1).node_share_at(timestamp_at_second(now)) - share).abs() < 1e-9,
+                "{now}"
+            );
         }
-        assert!((one_day_ramp(0.0).share(at(i64::from(i32::MAX))) - 1.0).abs() < 1e-9);
-        let at_once = Rollout::Ramp { start: at(1000), seconds: 0, from: 0.0 };
-        assert!(at_once.share(at(999)) < 1e-9 && at_once.share(at(1000)) > 0.999);
+        assert!(
+            (one_day_ramp(0.0).node_share_at(timestamp_at_second(i64::from(i32::MAX))) - 1.0).abs()
+                < 1e-9
+        );
+        let at_once = Rollout::Ramp { start: timestamp_at_second(1000), seconds: 0, from: 0.0 };
+        assert!(
+            at_once.node_share_at(timestamp_at_second(999)) < 1e-9
+                && at_once.node_share_at(timestamp_at_second(1000)) > 0.999
+        );
     }
 
     #[test]
@@ -140,10 +149,11 @@ mod tests {
         for node in 0..200 {
             let position = RolloutPosition::new(&format!("node-{node}"), &version);
             let moment = one_day_ramp(0.1).time_reaching(position).unwrap();
-            assert!(position.is_within(one_day_ramp(0.1).share(moment)));
+            assert!(position.is_within_share(one_day_ramp(0.1).node_share_at(moment)));
             let before = moment - Duration::from_secs(3);
             assert!(
-                !position.is_within(one_day_ramp(0.1).share(before)) || position.is_within(0.1)
+                !position.is_within_share(one_day_ramp(0.1).node_share_at(before))
+                    || position.is_within_share(0.1)
             );
         }
         assert_eq!(Rollout::Share(0.4).time_reaching(RolloutPosition(0.6)), None);
@@ -151,9 +161,9 @@ mod tests {
 
     #[test]
     fn paused_rollout_keeps_its_share() {
-        let paused = one_day_ramp(0.0).paused(at(1000 + 21_600));
+        let paused = one_day_ramp(0.0).paused_at(timestamp_at_second(1000 + 21_600));
         assert_eq!(paused, Rollout::Share(0.25));
-        assert!((paused.share(at(1_000_000)) - 0.25).abs() < 1e-9);
+        assert!((paused.node_share_at(timestamp_at_second(1_000_000)) - 0.25).abs() < 1e-9);
     }
 
     #[test]
@@ -163,6 +173,9 @@ mod tests {
             assert!(one_day_ramp(wrong).validate().is_err());
         }
         assert_eq!(one_day_ramp(1.0).validate(), Ok(()));
-        assert_eq!(one_day_ramp(1.0).time_reaching(RolloutPosition(0.9)), Some(at(1001)));
+        assert_eq!(
+            one_day_ramp(1.0).time_reaching(RolloutPosition(0.9)),
+            Some(timestamp_at_second(1001))
+        );
     }
 }

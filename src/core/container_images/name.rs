@@ -1,27 +1,27 @@
 //! Parses and compares container image references, such as `registry.example.com/shop/web:1`.
 
-use crate::digest::hex;
+use crate::digest::encode_hex;
 
 /// The number of hex digits in an abbreviated image id.
-pub(super) const SHORT_ID_LEN: usize = 12;
+pub(super) const SHORT_IMAGE_ID_LEN: usize = 12;
 
 /// A mutable image reference, consisting of a repository and a tag. A registry may point it to
 /// another image at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ImageTag<'a> {
+pub struct TaggedImageReference<'a> {
     /// The repository, such as `registry.example.com/shop/web`.
     pub repository: &'a str,
     /// The tag, which is `latest` if the reference has none.
     pub tag: &'a str,
 }
 
-impl<'a> ImageTag<'a> {
+impl<'a> TaggedImageReference<'a> {
     /// Parses a container's image reference. Returns `None` if the reference is immutable or not in
     /// any registry: a digest, an image id, or an image built by Podman.
     #[must_use]
     pub fn parse(reference: &'a str) -> Option<Self> {
-        let id =
-            reference.len() >= SHORT_ID_LEN && reference.bytes().all(|b| b.is_ascii_hexdigit());
+        let id = reference.len() >= SHORT_IMAGE_ID_LEN
+            && reference.bytes().all(|b| b.is_ascii_hexdigit());
         let fixed = reference.contains('@') || reference.starts_with("sha256:") || id;
         if fixed || reference.starts_with("localhost/") {
             return None;
@@ -39,7 +39,7 @@ impl<'a> ImageTag<'a> {
     /// repository. A locally built image has no digests, and a registry may hold an unrelated image
     /// under the same name.
     #[must_use]
-    pub fn is_origin_of(&self, digests: &[String]) -> bool {
+    pub fn is_origin_of_digests(&self, digests: &[String]) -> bool {
         let from = |digest: &String| {
             let before = digest.split('@').next()?.strip_suffix(self.repository)?;
             Some(before.is_empty() || before.ends_with('/'))
@@ -50,19 +50,19 @@ impl<'a> ImageTag<'a> {
     /// Returns the local tag under which a pulled image is kept until it is used. The tag is a hash
     /// of this reference.
     #[must_use]
-    pub fn holding_tag(&self) -> String {
+    pub fn holding_tag_for_pulled_image(&self) -> String {
         use sha2::Digest as _;
         let name = format!("{}:{}", self.repository, self.tag);
-        hex(&sha2::Sha256::digest(name))[..32].to_owned()
+        encode_hex(&sha2::Sha256::digest(name))[..32].to_owned()
     }
 }
 
 /// Returns whether two image references are equivalent, like `web`, `web:latest` and
 /// `docker.io/library/web`.
 #[must_use]
-pub fn is_same_reference(first: &str, other: &str) -> bool {
+pub fn is_same_image_reference(first: &str, other: &str) -> bool {
     let normalize = |reference| {
-        let ImageTag { repository, tag } = ImageTag::parse(reference)?;
+        let TaggedImageReference { repository, tag } = TaggedImageReference::parse(reference)?;
         let path = repository.strip_prefix("docker.io/").unwrap_or(repository);
         Some((path.strip_prefix("library/").unwrap_or(path), tag))
     };

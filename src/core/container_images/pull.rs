@@ -5,22 +5,22 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::name::{SHORT_ID_LEN, is_same_reference};
+use super::name::{SHORT_IMAGE_ID_LEN, is_same_image_reference};
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
-    workloads::{container::Engine, record::RecordedContainer},
+    workloads::{container::ContainerEngine, record::RecordedContainer},
 };
 
 /// An image reference and the running containers that were created from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImageUsage {
+pub struct ContainerImageUsage {
     /// The image reference, exactly as the containers spell it.
     pub reference: String,
     /// The name and image id of each container.
     pub containers: Vec<(String, String)>,
 }
 
-impl ImageUsage {
+impl ContainerImageUsage {
     /// Groups (container name, image reference, image id) triples by reference, sorted by
     /// reference.
     #[must_use]
@@ -41,7 +41,7 @@ impl ImageUsage {
     pub fn container_with_other_spelling<'a>(&self, all: &'a [Self]) -> Option<&'a str> {
         let otherwise = |other: &&Self| {
             other.reference != self.reference
-                && is_same_reference(&other.reference, &self.reference)
+                && is_same_image_reference(&other.reference, &self.reference)
         };
         let mut containers = all.iter().filter(otherwise).flat_map(|other| &other.containers);
         containers.next().map(|(name, _)| name.as_str())
@@ -57,9 +57,9 @@ impl ImageUsage {
 
 /// The results of pulling container images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PullReport {
+pub struct ImagePullReport {
     /// One result for each image reference that was selected for pulling.
-    pub images: Vec<ImagePull>,
+    pub images: Vec<ImagePullResult>,
     /// The error that prevented pulling any image at all.
     #[serde(default)]
     pub problem: Option<String>,
@@ -67,17 +67,17 @@ pub struct PullReport {
 
 /// The result of pulling one image reference for one engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImagePull {
-    pub engine: Engine,
+pub struct ImagePullResult {
+    pub engine: ContainerEngine,
     /// The image reference, exactly as the containers spell it.
     pub reference: String,
-    pub pull: PullOutcome,
+    pub pull: ImagePullOutcome,
 }
 
 /// The outcome of pulling one image reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
-pub enum PullOutcome {
+pub enum ImagePullOutcome {
     /// Every container already runs the registry's current image.
     Same,
     /// The registry has a different image, which has now been downloaded.
@@ -160,20 +160,20 @@ impl fmt::Display for OutdatedContainer {
     }
 }
 
-impl PullReport {
+impl ImagePullReport {
     /// Returns verdicts that list the newer images and the images that could not be pulled.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
         let (mut newer, mut not_pulled) = (Vec::new(), Vec::new());
-        for ImagePull { engine, reference, pull } in &self.images {
+        for ImagePullResult { engine, reference, pull } in &self.images {
             match pull {
-                PullOutcome::Same => {}
-                PullOutcome::Newer { id, containers } => newer.push(format!(
+                ImagePullOutcome::Same => {}
+                ImagePullOutcome::Newer { id, containers } => newer.push(format!(
                     "{reference} ({engine}): pulled the newer image {}; still using an older one: {}",
                     short_image_id(id),
                     containers.iter().map(OutdatedContainer::to_string).collect::<Vec<_>>().join(", ")
                 )),
-                PullOutcome::NotPulled { why } => not_pulled.push(format!("{reference} ({engine}): {why}")),
+                ImagePullOutcome::NotPulled { why } => not_pulled.push(format!("{reference} ({engine}): {why}")),
             }
         }
         not_pulled.extend(self.problem.clone());
@@ -189,13 +189,13 @@ impl PullReport {
 #[must_use]
 pub fn short_image_id(id: &str) -> &str {
     let digits = id.strip_prefix("sha256:").unwrap_or(id);
-    digits.get(..SHORT_ID_LEN).unwrap_or(digits)
+    digits.get(..SHORT_IMAGE_ID_LEN).unwrap_or(digits)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::container_images::name::ImageTag;
+    use crate::container_images::name::TaggedImageReference;
 
     #[test]
     fn only_mutable_registry_references_parse_as_tags() {
@@ -214,23 +214,25 @@ mod tests {
             ("", None),
         ];
         for (reference, expected) in cases {
-            let found = ImageTag::parse(reference).map(|tag| (tag.repository, tag.tag));
+            let found = TaggedImageReference::parse(reference).map(|tag| (tag.repository, tag.tag));
             assert_eq!(found, expected, "{reference}");
         }
     }
 
     #[test]
     fn image_origin_requires_a_digest_from_the_same_repository() {
-        let tag = ImageTag::parse("library/web:1").unwrap();
-        let from = |digest: &str| tag.is_origin_of(&[digest.to_owned()]);
+        let tag = TaggedImageReference::parse("library/web:1").unwrap();
+        let from = |digest: &str| tag.is_origin_of_digests(&[digest.to_owned()]);
         assert!(from("library/web@sha256:00") && from("docker.io/library/web@sha256:00"));
         assert!(!from("my-library/web@sha256:00") && !from("library/web2@sha256:00"));
-        assert!(!tag.is_origin_of(&[]));
+        assert!(!tag.is_origin_of_digests(&[]));
     }
 
     #[test]
     fn each_reference_has_its_own_holding_tag() {
-        let kept = |reference| ImageTag::parse(reference).unwrap().holding_tag();
+        let kept = |reference| {
+            TaggedImageReference::parse(reference).unwrap().holding_tag_for_pulled_image()
+        };
         assert_eq!(kept("web"), kept("web:latest"));
         assert_ne!(kept("web:1"), kept("web:2"));
         assert_eq!(kept("web").len(), 32);
@@ -240,7 +242,7 @@ mod tests {
     fn containers_are_grouped_by_reference_and_outdated_ones_are_listed() {
         let seen = [("b", "web:1", "old"), ("c", "db:1", "new"), ("a", "web:1", "new")];
         let seen = seen.map(|(a, b, c)| (a.to_owned(), b.to_owned(), c.to_owned()));
-        let all = ImageUsage::group_by_reference(seen.to_vec());
+        let all = ContainerImageUsage::group_by_reference(seen.to_vec());
         let names: Vec<_> = all.iter().map(|named| named.reference.as_str()).collect();
         assert_eq!(names, ["db:1", "web:1"]);
         assert_eq!(all[1].outdated_containers("new"), ["b"]);
@@ -250,13 +252,16 @@ mod tests {
     #[test]
     fn equivalent_spellings_of_a_reference_are_recognised() {
         for other in ["web:latest", "library/web", "docker.io/library/web:latest"] {
-            assert!(is_same_reference("web", other) && is_same_reference(other, "web"), "{other}");
+            assert!(
+                is_same_image_reference("web", other) && is_same_image_reference(other, "web"),
+                "{other}"
+            );
         }
-        assert!(is_same_reference("shop/web:1", "docker.io/shop/web:1"));
+        assert!(is_same_image_reference("shop/web:1", "docker.io/shop/web:1"));
         for other in ["web:1", "shop/web", "registry.example.com/library/web", "localhost/web"] {
-            assert!(!is_same_reference("web", other), "{other}");
+            assert!(!is_same_image_reference("web", other), "{other}");
         }
-        let named = |reference: &str, container: &str| ImageUsage {
+        let named = |reference: &str, container: &str| ContainerImageUsage {
             reference: reference.to_owned(),
             containers: vec![(container.to_owned(), "id".to_owned())],
         };
@@ -268,12 +273,12 @@ mod tests {
 
     #[test]
     fn verdicts_report_only_newer_images_and_failed_pulls() {
-        let image = |reference: &str, pull| ImagePull {
-            engine: Engine::Docker,
+        let image = |reference: &str, pull| ImagePullResult {
+            engine: ContainerEngine::Docker,
             reference: reference.to_owned(),
             pull,
         };
-        let newer = PullOutcome::Newer {
+        let newer = ImagePullOutcome::Newer {
             id: "sha256:0123456789abcdef".to_owned(),
             containers: [
                 ("a", ContainerOwner::Unit("a.service".to_owned()), RecreateDecision::NextCycle),
@@ -291,10 +296,13 @@ mod tests {
             })
             .to_vec(),
         };
-        let not_pulled = PullOutcome::NotPulled { why: "connection refused".to_owned() };
-        let images =
-            vec![image("db:1", PullOutcome::Same), image("web:1", newer), image("x:1", not_pulled)];
-        let report = PullReport { images, problem: Some("podman does not answer".to_owned()) };
+        let not_pulled = ImagePullOutcome::NotPulled { why: "connection refused".to_owned() };
+        let images = vec![
+            image("db:1", ImagePullOutcome::Same),
+            image("web:1", newer),
+            image("x:1", not_pulled),
+        ];
+        let report = ImagePullReport { images, problem: Some("podman does not answer".to_owned()) };
         let verdicts: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
         let expected = [
             (
@@ -306,7 +314,8 @@ mod tests {
             ("images-not-pulled", "x:1 (docker): connection refused; podman does not answer"),
         ];
         assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
-        let same = PullReport { images: vec![image("db:1", PullOutcome::Same)], problem: None };
+        let same =
+            ImagePullReport { images: vec![image("db:1", ImagePullOutcome::Same)], problem: None };
         assert!(same.verdicts().is_empty());
     }
 }

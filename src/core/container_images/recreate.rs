@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{name::is_same_reference, pull::short_image_id};
+use super::{name::is_same_image_reference, pull::short_image_id};
 use crate::{
-    glob::any_matches,
+    glob::matches_any_glob,
     workloads::{
-        container::Engine,
+        container::ContainerEngine,
         engine_commands,
         order::ContainerStartOrder,
         record::{RecordedContainer, SystemdUnit, WorkloadRecord},
@@ -18,14 +18,14 @@ use crate::{
     },
 };
 
-/// The schema version of the stored [`RecreateJournal`].
-pub const SCHEMA: u32 = 1;
+/// The schema version of the stored [`ContainerUpdateJournal`].
+pub const UPDATE_JOURNAL_SCHEMA_VERSION: u32 = 1;
 
 /// The persistent state of container image updates: changes in progress, pulled images and denied
 /// images.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecreateJournal {
-    /// The version of the stored format. See [`SCHEMA`].
+pub struct ContainerUpdateJournal {
+    /// The version of the stored format. See [`UPDATE_JOURNAL_SCHEMA_VERSION`].
     pub schema: u32,
     /// The cycle that started the current changes, identified by the time of its workload record.
     /// No further changes are started in that cycle.
@@ -38,10 +38,10 @@ pub struct RecreateJournal {
     pub denied: Vec<DeniedContainerImage>,
 }
 
-impl Default for RecreateJournal {
+impl Default for ContainerUpdateJournal {
     fn default() -> Self {
         Self {
-            schema: SCHEMA,
+            schema: UPDATE_JOURNAL_SCHEMA_VERSION,
             cycle: None,
             changes: Vec::new(),
             pulled: Vec::new(),
@@ -53,7 +53,7 @@ impl Default for RecreateJournal {
 /// The image that a registry returned for a reference.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PulledImage {
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     pub reference: String,
     /// The id of the pulled image.
     pub id: String,
@@ -69,7 +69,7 @@ pub struct PulledImage {
 /// A container image that was unhealthy on this machine and is not used again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeniedContainerImage {
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     /// The reference by which the image was pulled.
     pub reference: String,
     pub id: String,
@@ -80,7 +80,7 @@ pub struct DeniedContainerImage {
 /// The switch of one image reference to a new image, with the containers that are recreated for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerImageChange {
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     pub reference: String,
     /// The id of the image that the containers ran before the change.
     pub old: String,
@@ -96,14 +96,14 @@ pub struct ContainerImageChange {
 pub struct ContainerToRecreate {
     pub name: String,
     #[serde(rename = "maker")]
-    pub recreator: Recreator,
+    pub recreator: ContainerRecreateMethod,
 }
 
 /// The mechanism that recreates a container. The new container uses the image that its reference
 /// points to at that time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Recreator {
+pub enum ContainerRecreateMethod {
     /// Restarting this systemd unit recreates the container.
     Unit(String),
     /// Running `compose up` for this service recreates the container.
@@ -165,7 +165,7 @@ pub enum ImageChangeStep {
 
 /// The reason why a container cannot be recreated from a newer image.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecreateObstacle {
+pub struct ContainerRecreateObstacle {
     /// The reason as a clause, which messages show after "not recreated:".
     pub why: String,
     /// Whether the container would pick up the reference's new image at its next start. If so, the
@@ -181,19 +181,20 @@ pub fn find_recreate_obstacle(
     record: &WorkloadRecord,
     unit: Option<&SystemdUnit>,
     never: &[String],
-) -> Option<RecreateObstacle> {
+) -> Option<ContainerRecreateObstacle> {
     let owner_obstacle = match (&container.unit, unit) {
-        (Some(name), unit) => find_unit_obstacle(container, name, unit, never),
+        (Some(name), unit) => find_recreate_obstacle_in_unit(container, name, unit, never),
         (None, _) if container.compose.is_none() => {
             Some(obstacle_keeping_old_image("it belongs to no unit or Compose project"))
         }
-        (None, _) if container.engine == Engine::Podman => {
+        (None, _) if container.engine == ContainerEngine::Podman => {
             Some(obstacle_keeping_old_image("Compose projects can be recreated only with Docker"))
         }
         (None, _) => None,
     };
     let follows = container.unit.is_some();
-    let obstacle = |why: String| Some(RecreateObstacle { why, follows_reference: follows });
+    let obstacle =
+        |why: String| Some(ContainerRecreateObstacle { why, follows_reference: follows });
     owner_obstacle.or_else(|| {
         let depends_on_container = |other: &&RecordedContainer| {
             let joined = |name: &String| {
@@ -212,17 +213,19 @@ pub fn find_recreate_obstacle(
     })
 }
 
-fn find_unit_obstacle(
+fn find_recreate_obstacle_in_unit(
     container: &RecordedContainer,
     name: &str,
     unit: Option<&SystemdUnit>,
     never: &[String],
-) -> Option<RecreateObstacle> {
-    let follows = |why: String| Some(RecreateObstacle { why, follows_reference: true });
+) -> Option<ContainerRecreateObstacle> {
+    let follows = |why: String| Some(ContainerRecreateObstacle { why, follows_reference: true });
     let Some(unit) = unit else { return follows(format!("{name} cannot be inspected")) };
     let named = (container.engine, container.name.clone());
-    let mut made =
-        unit.exec_start.iter().filter_map(|command| engine_commands::parse_run_command(command));
+    let mut made = unit
+        .exec_start
+        .iter()
+        .filter_map(|command| engine_commands::parse_container_run_command(command));
     let Some(made) = made.find(|made| made.container == named) else {
         let started = |command: &Vec<String>| {
             engine_commands::container_named_by_command(command).as_ref() == Some(&named)
@@ -234,7 +237,7 @@ fn find_unit_obstacle(
         }
         return follows(format!("the command of {name} does not name the container"));
     };
-    if any_matches(never, name) {
+    if matches_any_glob(never, name) {
         follows(format!("{name} is listed in services.never"))
     } else if made.pulls_at_start
         || unit.exec_start_pre.iter().flatten().any(|word| word.contains("pull"))
@@ -249,14 +252,14 @@ fn find_unit_obstacle(
     }
 }
 
-fn obstacle_keeping_old_image(why: &str) -> RecreateObstacle {
-    RecreateObstacle { why: why.to_owned(), follows_reference: false }
+fn obstacle_keeping_old_image(why: &str) -> ContainerRecreateObstacle {
+    ContainerRecreateObstacle { why: why.to_owned(), follows_reference: false }
 }
 
 /// Sorts the changes, and the containers within each change, so that dependencies come first. See
 /// [`ContainerStartOrder`].
 #[must_use]
-pub fn sort_by_dependencies(
+pub fn sort_image_changes_by_dependency(
     record: &WorkloadRecord,
     mut changes: Vec<ContainerImageChange>,
 ) -> Vec<ContainerImageChange> {
@@ -270,7 +273,7 @@ pub fn sort_by_dependencies(
     }) {
         sorted.push(next);
     }
-    let rank = |engine: Engine, name: &str| {
+    let rank = |engine: ContainerEngine, name: &str| {
         sorted.iter().position(|at| all[*at].engine == engine && all[*at].name == name)
     };
     for change in &mut changes {
@@ -287,20 +290,20 @@ impl ContainerImageChange {
     /// Returns whether both changes concern the same image reference in the same engine.
     #[must_use]
     pub fn has_same_reference(&self, other: &Self) -> bool {
-        self.engine == other.engine && is_same_reference(&self.reference, &other.reference)
+        self.engine == other.engine && is_same_image_reference(&self.reference, &other.reference)
     }
 }
 
 /// Whether the cycle that recreated containers has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CycleState {
+pub enum RecreateCycleStatus {
     /// The cycle can still succeed.
     Running,
     /// The cycle has failed, so every recreated container is rolled back.
     Failed,
 }
 
-impl RecreateJournal {
+impl ContainerUpdateJournal {
     /// Returns the changes whose rollback has not finished.
     #[must_use]
     pub fn pending_rollbacks(&self) -> Vec<ContainerImageChange> {
@@ -312,27 +315,33 @@ impl RecreateJournal {
 
     /// Records a pull, replacing any earlier pull of the same reference.
     pub fn record_pull(&mut self, pulled: PulledImage) {
-        self.forget_pulled(pulled.engine, &pulled.reference);
+        self.forget_pulled_image(pulled.engine, &pulled.reference);
         self.pulled.push(pulled);
     }
 
-    fn forget_pulled(&mut self, engine: Engine, reference: &str) {
-        self.pulled.retain(|p| p.engine != engine || !is_same_reference(&p.reference, reference));
+    fn forget_pulled_image(&mut self, engine: ContainerEngine, reference: &str) {
+        self.pulled
+            .retain(|p| p.engine != engine || !is_same_image_reference(&p.reference, reference));
     }
 
     /// Returns the most recent pull of `reference`.
     #[must_use]
-    pub fn last_pull(&self, engine: Engine, reference: &str) -> Option<&PulledImage> {
+    pub fn last_pull(&self, engine: ContainerEngine, reference: &str) -> Option<&PulledImage> {
         self.pulled
             .iter()
-            .find(|p| p.engine == engine && is_same_reference(&p.reference, reference))
+            .find(|p| p.engine == engine && is_same_image_reference(&p.reference, reference))
     }
 
     /// Returns why the image `id` is denied for `reference`, or `None` if it is allowed.
     #[must_use]
-    pub fn denial_reason(&self, engine: Engine, reference: &str, id: &str) -> Option<&str> {
+    pub fn image_denial_reason(
+        &self,
+        engine: ContainerEngine,
+        reference: &str,
+        id: &str,
+    ) -> Option<&str> {
         let same = |d: &&DeniedContainerImage| {
-            d.engine == engine && is_same_reference(&d.reference, reference) && d.id == id
+            d.engine == engine && is_same_image_reference(&d.reference, reference) && d.id == id
         };
         self.denied.iter().find(same).map(|denied| denied.why.as_str())
     }
@@ -346,7 +355,7 @@ impl RecreateJournal {
         change.step =
             ImageChangeStep::RollingBack { why: why.clone(), tries: before.saturating_add(1) };
         if let Some(why) = why
-            && self.denial_reason(engine, &reference, &new).is_none()
+            && self.image_denial_reason(engine, &reference, &new).is_none()
         {
             self.denied.push(DeniedContainerImage { engine, reference, id: new, why });
         }
@@ -364,7 +373,7 @@ impl RecreateJournal {
     pub fn finish_cycle(&mut self) -> bool {
         let changes = std::mem::take(&mut self.changes);
         for ContainerImageChange { engine, reference, .. } in &changes {
-            self.forget_pulled(*engine, reference);
+            self.forget_pulled_image(*engine, reference);
         }
         self.cycle.take().is_some() || !changes.is_empty()
     }
@@ -372,7 +381,7 @@ impl RecreateJournal {
     /// Returns a message for each unfinished rollback. Unless the cycle has already failed, it also
     /// returns one for each new image that failed, which makes the cycle fail.
     #[must_use]
-    pub fn failure_messages(&self, cycle: CycleState) -> Vec<String> {
+    pub fn failure_messages(&self, cycle: RecreateCycleStatus) -> Vec<String> {
         let sentence = |change: &ContainerImageChange| {
             let ContainerImageChange { engine, reference, old, new, step, .. } = change;
             let (old, new) = (short_image_id(old), short_image_id(new));
@@ -381,7 +390,7 @@ impl RecreateJournal {
                     "{reference} ({engine}) cannot be rolled back from {new} to {old}"
                 )),
                 ImageChangeStep::RollbackEnded { why: Some(why), abandon_reason: left }
-                    if cycle == CycleState::Running =>
+                    if cycle == RecreateCycleStatus::Running =>
                 {
                     let now = left.as_ref().map_or_else(
                         || format!("rolled back to {old}"),

@@ -15,7 +15,7 @@ use crate::workloads::{
 /// Active services in `exempt` are ignored. These are restarted and checked as part of the update,
 /// or their containers belong to another engine.
 #[must_use]
-pub fn find_unchecked_image_user<'a>(
+pub fn find_unverified_service_using_image<'a>(
     services: &'a Units,
     reference: &str,
     exempt: &[&str],
@@ -26,7 +26,7 @@ pub fn find_unchecked_image_user<'a>(
                 .exec_start_pre
                 .iter()
                 .chain(&unit.exec_start)
-                .any(|c| engine_commands::uses_image(c, reference))
+                .any(|c| engine_commands::command_uses_container_image(c, reference))
     };
     services.values().find(would_use_new_image).map(|unit| unit.name.as_str())
 }
@@ -77,14 +77,26 @@ mod tests {
         };
         let running = SystemdUnit { active: "active".to_owned(), ..nightly.clone() };
         let name = "nightly.service";
-        assert_eq!(find_unchecked_image_user(&services(&[&nightly]), "shop:1", &[]), Some(name));
         assert_eq!(
-            find_unchecked_image_user(&services(&[&nightly]), "shop:1", &[name]),
+            find_unverified_service_using_image(&services(&[&nightly]), "shop:1", &[]),
             Some(name)
         );
-        assert_eq!(find_unchecked_image_user(&services(&[&nightly]), "shop:2", &[]), None);
-        assert_eq!(find_unchecked_image_user(&services(&[&running]), "shop:1", &[]), Some(name));
-        assert_eq!(find_unchecked_image_user(&services(&[&running]), "shop:1", &[name]), None);
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&nightly]), "shop:1", &[name]),
+            Some(name)
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&nightly]), "shop:2", &[]),
+            None
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&running]), "shop:1", &[]),
+            Some(name)
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&running]), "shop:1", &[name]),
+            None
+        );
 
         let shop = ComposeService {
             project: "shop".to_owned(),

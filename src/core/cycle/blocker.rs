@@ -17,7 +17,7 @@ pub const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 /// A condition that can keep a cycle from starting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum BlockerKind {
+pub enum CycleBlockerKind {
     /// A user is logged in. Ignored for cycles that were requested with `--now`.
     Users,
     /// A systemd unit listed in `blockers.units` is running.
@@ -48,7 +48,7 @@ pub enum BlockerKind {
     ConfigTest,
 }
 
-impl BlockerKind {
+impl CycleBlockerKind {
     fn blocking_verdict(self, text: String) -> Verdict {
         match self {
             Self::Users => Verdict::new(VerdictCode::UsersLoggedIn, text),
@@ -82,7 +82,7 @@ impl BlockerKind {
         }
     }
 
-    fn unknown_verdict(self, why: &str) -> Verdict {
+    fn probe_unknown_verdict(self, why: &str) -> Verdict {
         let question = match self {
             Self::Users => "who is logged in",
             Self::Units => "which units are running",
@@ -104,30 +104,30 @@ impl BlockerKind {
 
 /// The result of probing for one kind of blocker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Blocker {
-    pub kind: BlockerKind,
+pub struct BlockerProbeResult {
+    pub kind: CycleBlockerKind,
     /// `Yes` means that the cycle is blocked, with one sentence per reason.
     pub evidence: Evidence,
 }
 
-impl Blocker {
+impl BlockerProbeResult {
     /// Returns the clock blocker. A machine without an RTC battery boots with the time of its last
     /// shutdown, which may fall inside a maintenance window. The wait is bounded, because some
     /// machines never synchronise their clock.
     #[must_use]
-    pub fn for_clock(uptime: Duration, synchronised: bool) -> Self {
+    pub fn for_clock_sync(uptime: Duration, synchronised: bool) -> Self {
         let why = "the clock is not synchronised yet, so the schedule cannot be trusted; waiting until it \
                    is, or until ten minutes after the boot";
         let doubtful = !synchronised && uptime < CLOCK_SYNC_TIMEOUT;
         let reasons = vec![why.to_owned()];
         Self::new(
-            BlockerKind::Clock,
+            CycleBlockerKind::Clock,
             if doubtful { Evidence::Yes { reasons } } else { Evidence::No },
         )
     }
 
     #[must_use]
-    pub fn new(kind: BlockerKind, evidence: Evidence) -> Self {
+    pub fn new(kind: CycleBlockerKind, evidence: Evidence) -> Self {
         Self { kind, evidence }
     }
 
@@ -135,7 +135,7 @@ impl Blocker {
     #[must_use]
     pub(crate) fn plan_refusal(&self) -> Option<&[String]> {
         match (&self.evidence, self.kind) {
-            (Evidence::Yes { reasons }, BlockerKind::Plan) => Some(reasons),
+            (Evidence::Yes { reasons }, CycleBlockerKind::Plan) => Some(reasons),
             _ => None,
         }
     }
@@ -144,12 +144,12 @@ impl Blocker {
 /// Returns the executor's reasons for refusing the requested rollback. Returns `None` while a
 /// package manager may be running, because the refusal may then be temporary.
 #[must_use]
-pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<&[String]> {
+pub(crate) fn rollback_refusal(blockers: &[BlockerProbeResult]) -> Option<&[String]> {
     let of_kind = |kind| blockers.iter().filter(move |blocker| blocker.kind == kind);
-    if of_kind(BlockerKind::PackagesAtWork).any(|blocker| blocker.evidence != Evidence::No) {
+    if of_kind(CycleBlockerKind::PackagesAtWork).any(|blocker| blocker.evidence != Evidence::No) {
         return None;
     }
-    of_kind(BlockerKind::Rollback).find_map(|blocker| match &blocker.evidence {
+    of_kind(CycleBlockerKind::Rollback).find_map(|blocker| match &blocker.evidence {
         Evidence::Yes { reasons } => Some(reasons.as_slice()),
         Evidence::No | Evidence::Unknown { .. } => None,
     })
@@ -157,24 +157,26 @@ pub(crate) fn rollback_refusal(blockers: &[Blocker]) -> Option<&[String]> {
 
 /// Checks that none of `blockers` stops `job`, and otherwise fails with the verdict of the first
 /// one that does. A blocker that could not be determined also stops the job.
-pub fn check_blockers(job: &Job, blockers: &[Blocker]) -> Result<(), Verdict> {
-    let applies_to_job = |blocker: &&Blocker| match blocker.kind {
+pub fn ensure_job_not_blocked(job: &Job, blockers: &[BlockerProbeResult]) -> Result<(), Verdict> {
+    let applies_to_job = |blocker: &&BlockerProbeResult| match blocker.kind {
         // An administrator who requests an immediate reboot is usually logged in.
-        BlockerKind::Users => !job.immediate,
+        CycleBlockerKind::Users => !job.immediate,
         // The clock matters only for maintenance windows, which an immediate job ignores.
-        BlockerKind::Clock => !job.immediate,
+        CycleBlockerKind::Clock => !job.immediate,
         // These two only forbid a reboot, and the administrator's command may be meant to fix them.
-        BlockerKind::PackagesBroken | BlockerKind::PackagesChanged if job.caller().is_some() => {
+        CycleBlockerKind::PackagesBroken | CycleBlockerKind::PackagesChanged
+            if job.run_command_caller().is_some() =>
+        {
             false
         }
-        BlockerKind::PackagesBroken => job.plan.is_none() || job.at_boot,
-        BlockerKind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
+        CycleBlockerKind::PackagesBroken => job.plan.is_none() || job.at_boot,
+        CycleBlockerKind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
         _ => true,
     };
     blockers.iter().filter(applies_to_job).try_for_each(|blocker| match &blocker.evidence {
         Evidence::No => Ok(()),
         Evidence::Yes { reasons } => Err(blocker.kind.blocking_verdict(reasons.join("; "))),
-        Evidence::Unknown { why } => Err(blocker.kind.unknown_verdict(why)),
+        Evidence::Unknown { why } => Err(blocker.kind.probe_unknown_verdict(why)),
     })
 }
 
@@ -194,40 +196,50 @@ mod tests {
         };
         let yes = || Evidence::Yes { reasons: vec!["anna is logged in".into()] };
         let unknown = || Evidence::Unknown { why: "no answer".into() };
-        let code =
-            |now, blockers: &[Blocker]| check_blockers(&job(now), blockers).map_err(|v| v.code);
+        let code = |now, blockers: &[BlockerProbeResult]| {
+            ensure_job_not_blocked(&job(now), blockers).map_err(|v| v.code)
+        };
         assert_eq!(code(false, &[]), Ok(()));
-        assert_eq!(code(false, &[Blocker::new(BlockerKind::Users, Evidence::No)]), Ok(()));
         assert_eq!(
-            code(false, &[Blocker::new(BlockerKind::Users, yes())]),
+            code(false, &[BlockerProbeResult::new(CycleBlockerKind::Users, Evidence::No)]),
+            Ok(())
+        );
+        assert_eq!(
+            code(false, &[BlockerProbeResult::new(CycleBlockerKind::Users, yes())]),
             Err("users-logged-in".into())
         );
         assert_eq!(
-            code(false, &[Blocker::new(BlockerKind::Users, unknown())]),
+            code(false, &[BlockerProbeResult::new(CycleBlockerKind::Users, unknown())]),
             Err("probe-unknown".into())
         );
         for (kind, evidence, expected) in [
-            (BlockerKind::Users, yes(), Ok(())),
-            (BlockerKind::Users, unknown(), Ok(())),
-            (BlockerKind::Units, yes(), Err("unit-running".to_owned())),
-            (BlockerKind::Alerts, unknown(), Err("probe-unknown".to_owned())),
-            (BlockerKind::Power, yes(), Err("on-battery".to_owned())),
-            (BlockerKind::Plan, yes(), Err("plan-refused".to_owned())),
-            (BlockerKind::Trial, yes(), Err("image-tried".to_owned())),
-            (BlockerKind::ConfigTest, yes(), Err("config-test-failed".to_owned())),
-            (BlockerKind::Work, yes(), Err("at-work".to_owned())),
+            (CycleBlockerKind::Users, yes(), Ok(())),
+            (CycleBlockerKind::Users, unknown(), Ok(())),
+            (CycleBlockerKind::Units, yes(), Err("unit-running".to_owned())),
+            (CycleBlockerKind::Alerts, unknown(), Err("probe-unknown".to_owned())),
+            (CycleBlockerKind::Power, yes(), Err("on-battery".to_owned())),
+            (CycleBlockerKind::Plan, yes(), Err("plan-refused".to_owned())),
+            (CycleBlockerKind::Trial, yes(), Err("image-tried".to_owned())),
+            (CycleBlockerKind::ConfigTest, yes(), Err("config-test-failed".to_owned())),
+            (CycleBlockerKind::Work, yes(), Err("at-work".to_owned())),
         ] {
-            assert_eq!(code(true, &[Blocker::new(kind, evidence)]), expected, "{kind:?}");
+            assert_eq!(
+                code(true, &[BlockerProbeResult::new(kind, evidence)]),
+                expected,
+                "{kind:?}"
+            );
         }
     }
 
     #[test]
     fn unsynchronised_clock_blocks_scheduled_jobs_for_ten_minutes_after_boot() {
-        let code = |now, seen: &[Blocker]| {
-            check_blockers(&Job { immediate: now, ..Job::default() }, seen).map_err(|v| v.code)
+        let code = |now, seen: &[BlockerProbeResult]| {
+            ensure_job_not_blocked(&Job { immediate: now, ..Job::default() }, seen)
+                .map_err(|v| v.code)
         };
-        let clock =
-            |secs, synchronised| [Blocker::for_clock(Duration::from_secs(secs), synchronised)];
+        let clock = |secs, synchronised| {
+            [BlockerProbeResult::for_clock_sync(Duration::from_secs(secs), synchronised)]
+        };
         assert_eq!(code(false, &clock(20, false)), Err("clock-unset".to_owned()));
         assert_eq!(code(false, &clock(20, true)), Ok(()));
         assert_eq!(code(false, &clock(600, false)), Ok(()));

@@ -9,12 +9,12 @@ use super::{
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
-    glob::any_matches,
+    glob::matches_any_glob,
     packages::plan::{PackageChange, Plan},
 };
 
 /// The agent recognises the executor's refusal by this prefix, so it must not change.
-const FAILURE_PREFIX: &str = "the configuration test of ";
+const CONFIG_TEST_FAILURE_PREFIX: &str = "the configuration test of ";
 
 /// The output of each failing configuration test, by unit.
 pub type ConfigTestFailures = BTreeMap<String, String>;
@@ -33,13 +33,14 @@ pub enum ConfigTestScope {
 impl ConfigTestScope {
     /// Returns the scope for the job of the current phase.
     #[must_use]
-    pub fn from_state(state: &State) -> Self {
+    pub fn for_current_job(state: &State) -> Self {
         let Some(job) = state.phase.job() else { return Self::Exempt };
         let staged = state.staged.as_ref().map(|staged| &staged.plan);
         let plan = staged.filter(|plan| job.plan.as_ref() == Some(&plan.id));
         // A package repair is useful even if the reboot after it is refused.
         let reboot_due = matches!(state.phase, Phase::Rebooting { .. })
-            || (gate::pending_reboot(state).is_some() && !gate::needs_repair_step(state, job));
+            || (gate::pending_reboot_reasons(state).is_some()
+                && !gate::needs_package_repair_step(state, job));
         Self::for_job(job, plan, reboot_due)
     }
 
@@ -47,7 +48,7 @@ impl ConfigTestScope {
         let rolls_back = job.is_rollback() || job.rollback_result.is_some();
         let plan_reboots =
             plan.is_some_and(|plan| plan.packages.iter().any(PackageChange::likely_needs_reboot));
-        if rolls_back || job.recovers_from.is_some() || job.caller().is_some() {
+        if rolls_back || job.recovers_from.is_some() || job.run_command_caller().is_some() {
             Self::Exempt
         } else if reboot_due || plan_reboots || job.always_reboot || job.at_boot {
             Self::Reboot
@@ -62,15 +63,15 @@ impl ConfigTestScope {
 /// Returns whether the test of `unit` is due: the unit or its socket is in `active`, and neither
 /// `workloads.ignore` nor `verify.ignore` exempts it.
 #[must_use]
-pub fn is_test_due(
+pub fn is_config_test_due(
     unit: &str,
     active: &[String],
     workloads_ignore: &[String],
     verify_ignore: &[String],
 ) -> bool {
     activating_units(unit).iter().any(|name| active.contains(name))
-        && !any_matches(workloads_ignore, unit)
-        && !any_matches(verify_ignore, &format!("config {unit}"))
+        && !matches_any_glob(workloads_ignore, unit)
+        && !matches_any_glob(verify_ignore, &format!("config {unit}"))
 }
 
 /// Returns `unit` and, for a service, the socket unit that starts it on demand.
@@ -89,10 +90,12 @@ pub fn plan_changes_any(plan: &Plan, packages: &[String]) -> bool {
 }
 
 /// Returns a verdict for each failing test.
-pub fn failure_verdicts(failures: &ConfigTestFailures) -> impl Iterator<Item = Verdict> {
+pub fn config_test_failure_verdicts(
+    failures: &ConfigTestFailures,
+) -> impl Iterator<Item = Verdict> {
     failures.iter().map(|(unit, output)| {
         let text = format!(
-            "{FAILURE_PREFIX}{unit} fails: {output}; the service would not start again, so its \
+            "{CONFIG_TEST_FAILURE_PREFIX}{unit} fails: {output}; the service would not start again, so its \
              restart, its updates and reboots wait: fix the configuration, or add \
              \"config {unit}\" to verify.ignore"
         );
@@ -102,15 +105,16 @@ pub fn failure_verdicts(failures: &ConfigTestFailures) -> impl Iterator<Item = V
 
 /// Returns the executor's reason for refusing a plan or a reboot, or `None` if no test fails.
 #[must_use]
-pub fn describe_refusal(failures: &ConfigTestFailures) -> Option<String> {
-    let texts: Vec<String> = failure_verdicts(failures).map(|verdict| verdict.text).collect();
+pub fn describe_config_test_refusal(failures: &ConfigTestFailures) -> Option<String> {
+    let texts: Vec<String> =
+        config_test_failure_verdicts(failures).map(|verdict| verdict.text).collect();
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
-/// Returns whether the executor's `reason` comes from [`describe_refusal`].
+/// Returns whether the executor's `reason` comes from [`describe_config_test_refusal`].
 #[must_use]
-pub fn is_refusal(reason: &str) -> bool {
-    reason.starts_with(FAILURE_PREFIX)
+pub fn is_config_test_refusal(reason: &str) -> bool {
+    reason.starts_with(CONFIG_TEST_FAILURE_PREFIX)
 }
 
 #[cfg(test)]
@@ -118,24 +122,24 @@ mod tests {
     use super::*;
     use crate::{
         cycle::{
-            command::CommandCaller,
+            command::RunCommandCallerId,
             state::{FailedCycle, FailureCause, JobPurpose, RollbackResult},
         },
-        packages::plan::testing::plan,
+        packages::plan::testing::sample_update_plan,
     };
 
-    fn strings(names: &[&str]) -> Vec<String> {
+    fn owned_strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
     #[test]
     fn reboots_are_blocked_but_rollbacks_recoveries_and_commands_are_not() {
-        let (tool, libc) = (plan(&["curl"]), plan(&["libc6"]));
+        let (tool, libc) = (sample_update_plan(&["curl"]), sample_update_plan(&["libc6"]));
         let update = || Job { plan: Some(tool.id.clone()), ..Job::default() };
         let (cause, reason) = (FailureCause::Health, String::new);
         let rolled_back = RollbackResult { cause, reason: reason(), complete: true, halted: true };
         let failed = Box::new(FailedCycle { job: update(), cause, reason: reason() });
-        let command = JobPurpose::Command(CommandCaller("admin".to_owned()));
+        let command = JobPurpose::Command(RunCommandCallerId("admin".to_owned()));
         let scope = ConfigTestScope::for_job;
         assert_eq!(scope(&update(), Some(&tool), false), ConfigTestScope::Plan);
         assert_eq!(scope(&Job::default(), None, false), ConfigTestScope::Exempt, "a repair");
@@ -161,7 +165,12 @@ mod tests {
     #[test]
     fn test_is_due_while_its_unit_or_socket_is_active_and_not_ignored() {
         let due = |active: &[&str], workloads: &[&str], verify: &[&str]| {
-            is_test_due("ssh.service", &strings(active), &strings(workloads), &strings(verify))
+            is_config_test_due(
+                "ssh.service",
+                &owned_strings(active),
+                &owned_strings(workloads),
+                &owned_strings(verify),
+            )
         };
         assert!(due(&["ssh.service"], &[], &["ssh 22"]));
         assert!(due(&["ssh.socket"], &[], &[]));
@@ -172,17 +181,20 @@ mod tests {
 
     #[test]
     fn only_a_plan_with_the_package_of_the_service_changes_it() {
-        let owners = strings(&["nginx", "nginx-common"]);
-        assert!(plan_changes_any(&plan(&["curl", "nginx"]), &owners));
-        assert!(!plan_changes_any(&plan(&["curl"]), &owners));
+        let owners = owned_strings(&["nginx", "nginx-common"]);
+        assert!(plan_changes_any(&sample_update_plan(&["curl", "nginx"]), &owners));
+        assert!(!plan_changes_any(&sample_update_plan(&["curl"]), &owners));
     }
 
     #[test]
     fn refusal_is_recognised_and_quotes_the_program() {
-        assert_eq!(describe_refusal(&ConfigTestFailures::new()), None);
+        assert_eq!(describe_config_test_refusal(&ConfigTestFailures::new()), None);
         let failures = [("nginx.service".to_owned(), "no certificate".to_owned())].into();
-        let reason = describe_refusal(&failures).unwrap();
-        assert!(is_refusal(&reason) && reason.contains("nginx.service fails: no certificate"));
-        assert!(!is_refusal("the configuration cannot be read"));
+        let reason = describe_config_test_refusal(&failures).unwrap();
+        assert!(
+            is_config_test_refusal(&reason)
+                && reason.contains("nginx.service fails: no certificate")
+        );
+        assert!(!is_config_test_refusal("the configuration cannot be read"));
     }
 }

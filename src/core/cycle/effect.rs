@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{lock::semaphore::Halt, packages::plan::PlanId, time::BootId};
+use crate::{lock::semaphore::GroupHalt, packages::plan::PlanId, time::BootId};
 
 /// The sequence number of an effect. The `Event::Done` that completes the effect carries the same
 /// number.
@@ -72,7 +72,7 @@ pub enum Effect {
     /// Publish the "in service" status and release the lock slot.
     Release,
     /// Halt the lock group, so that no other node starts an update.
-    Halt(Halt),
+    Halt(GroupHalt),
 }
 
 impl Effect {

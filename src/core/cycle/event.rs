@@ -7,13 +7,13 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    blocker::Blocker, command::CommandEvent, effect::EffectId, job::Acceptance,
-    rollback::RollbackRequest,
+    blocker::BlockerProbeResult, command::RunCommandEvent, effect::EffectId,
+    job::FailureAcceptance, rollback::RollbackRequest,
 };
 use crate::{
     lock::semaphore::GroupViews,
     packages::{
-        choice::KeptBack,
+        choice::KeptBackPackage,
         plan::{Plan, PlanId},
         unfinished::UnfinishedPackages,
     },
@@ -36,9 +36,9 @@ pub enum Event {
     /// An administrator requests the rollback of the last confirmed update.
     RollBack(RollbackRequest),
     /// An administrator accepts the machine's current state despite failures (`rebootctl accept`).
-    Accept(Acceptance),
+    Accept(FailureAcceptance),
     /// A `rebootctl run` command was requested or has ended, or its caller disconnected.
-    Command(CommandEvent),
+    Command(RunCommandEvent),
     /// The result of a scan for running package managers and half-installed packages.
     Packages(UnfinishedPackages),
     /// An effect has completed.
@@ -88,7 +88,7 @@ pub enum EffectOutcome {
         /// The update to install, or `None` if there is none.
         plan: Option<Plan>,
         /// Packages that have a newer version but are not being upgraded.
-        kept_back: Vec<KeptBack>,
+        kept_back: Vec<KeptBackPackage>,
         /// Whether a reboot is already pending.
         reboot: Evidence,
         /// Identifies the package selection rules that produced the plan
@@ -108,7 +108,7 @@ pub enum EffectOutcome {
         /// `Yes` if taking this machine down would put etcd's quorum at risk.
         quorum: Evidence,
         /// The results for all other kinds of blocker.
-        blockers: Vec<Blocker>,
+        blockers: Vec<BlockerProbeResult>,
     },
     /// `AcquireSlot` has obtained a lock slot.
     SlotGranted,

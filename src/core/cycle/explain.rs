@@ -9,17 +9,18 @@ use serde::{Deserialize, Serialize};
 use super::{
     gate,
     package_verdicts::{
-        canary_wait_verdict, denied_plan_verdicts, failed_packages_verdict, mentions_refusal,
-        no_space_verdict, refused_update_verdict, release_upgrade_verdict,
-        rollback_refused_verdict, rolled_back_verdict, security_kept_back_verdict,
+        canary_wait_verdict, denied_plan_verdicts, distribution_upgrade_verdict,
+        failed_packages_verdict, no_space_verdict, refused_update_verdict,
+        rollback_refused_verdict, rolled_back_packages_verdict, security_kept_back_verdict,
+        verdict_mentions_refused_update,
     },
     policy::Policy,
-    state::{HoldOff, Job, JobPurpose, Phase, PhaseTask, PreparationTask, State},
+    state::{CycleStartDelay, Job, JobPurpose, Phase, PhaseEffectStatus, PreparationTask, State},
     verdict::{ConcernLevel, Verdict, VerdictCode},
 };
 use crate::{
     fleet::outage,
-    lock::semaphore::{GroupView, GroupViews, Holder},
+    lock::semaphore::{GroupViews, LockGroupView, LockSlotHolder},
     reboot::rate_limit::already_rebooted_for,
     time::Now,
     workloads::health::Evidence,
@@ -27,7 +28,7 @@ use crate::{
 
 /// Why the agent is acting or waiting, as `rebootctl explain` shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Explanation {
+pub struct AgentExplanation {
     /// The main reason for the agent's current behaviour.
     pub verdict: Verdict,
     /// Additional verdicts that an administrator should know about, such as a failing check or a
@@ -35,7 +36,7 @@ pub struct Explanation {
     pub also: Vec<Verdict>,
 }
 
-impl Explanation {
+impl AgentExplanation {
     /// Adds a verdict that does not derive from the agent's state. Canaries that stopped reporting,
     /// or a broken package source, replace an `up-to-date` verdict, which would be misleading.
     pub fn add_note(&mut self, note: Verdict) {
@@ -54,52 +55,53 @@ impl Explanation {
 
 /// Explains what the agent is doing or waiting for. Every state yields a verdict.
 #[must_use]
-pub fn explain(state: &State, policy: &Policy, now: Now) -> Explanation {
-    let verdict = main_verdict(state, policy, now);
+pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExplanation {
+    let verdict = main_verdict_for_phase(state, policy, now);
     let mut also: Vec<Verdict> = [
         state.preparation.problem.clone(),
-        store_unreachable_verdict(state),
-        reboot_unknown_verdict(state),
+        lock_store_unreachable_verdict(state),
+        reboot_need_unknown_verdict(state),
         ineffective_reboot_verdict(state),
         state.unfinished.clone(),
-        refused_update_verdict(state).filter(|_| !mentions_refusal(&verdict, state)),
-        last_attempt_verdict(state, policy, now),
+        refused_update_verdict(state).filter(|_| !verdict_mentions_refused_update(&verdict, state)),
+        last_blocked_start_verdict(state, policy, now),
         pending_request_verdict(state, &verdict),
         rollback_refused_verdict(state),
-        rolled_back_verdict(state),
-        halted_verdict(state).filter(|_| state.phase.job_holding_slot().is_none()),
+        rolled_back_packages_verdict(state),
+        group_halted_verdict(state).filter(|_| state.phase.job_holding_slot().is_none()),
     ]
     .into_iter()
     .flatten()
-    .chain(slow_check_verdict(state, now))
+    .chain(slow_update_check_verdict(state, now))
     .chain(denied_plan_verdicts(state))
     .chain(failed_packages_verdict(state))
-    .chain(release_upgrade_verdict(state))
+    .chain(distribution_upgrade_verdict(state))
     .chain(no_space_verdict(state))
     .chain(security_kept_back_verdict(state))
-    .chain(retrying_verdict(state))
+    .chain(effect_retry_verdict(state))
     .chain(last_cycle_verdict(state))
     .chain(recent_rollback_notes(state, now))
     .chain(down_without_slot_verdict(state, policy, now))
     .chain(state.identity.as_ref().and_then(|identity| identity.abandoned.clone()))
     .chain(recovery_staged_verdict(state, policy))
-    .chain(still_starting_verdict(state))
+    .chain(workloads_starting_verdict(state))
     .filter(|other| other.code != verdict.code)
     .collect();
     also.dedup();
-    Explanation { verdict, also }
+    AgentExplanation { verdict, also }
 }
 
-fn main_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
+fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
     let at = state.entered.wall;
-    let phase_verdict = |code: VerdictCode, text: String| Verdict::new(code, text).since(at);
-    if let Some(awaited) = still_starting_verdict(state)
+    let phase_verdict =
+        |code: VerdictCode, text: String| Verdict::new(code, text).with_start_time(at);
+    if let Some(awaited) = workloads_starting_verdict(state)
         && !matches!(state.phase, Phase::Failed { .. })
     {
         return awaited;
     }
     match &state.phase {
-        Phase::Steady => idle_verdict(state, policy, now),
+        Phase::Steady => idle_phase_verdict(state, policy, now),
         Phase::Probing { job } => phase_verdict(
             VerdictCode::Probing,
             format!("checking for blockers before {}", describe_job(job)),
@@ -131,7 +133,7 @@ fn main_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
                 describe_job(job)
             ),
         ),
-        Phase::Applying { job, .. } if job.is_image() => phase_verdict(
+        Phase::Applying { job, .. } if job.is_system_image_update() => phase_verdict(
             VerdictCode::Applying,
             format!("checking whether the machine has booted into {}", describe_job(job)),
         ),
@@ -166,7 +168,7 @@ fn main_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
         Phase::Returning { .. } => {
             phase_verdict(VerdictCode::Returning, "putting the node back into service".to_owned())
         }
-        Phase::Undoing { job, reason, .. } if job.is_image() => phase_verdict(
+        Phase::Undoing { job, reason, .. } if job.is_system_image_update() => phase_verdict(
             VerdictCode::Undoing,
             format!("rolling back to the previous system: {reason}"),
         ),
@@ -175,19 +177,19 @@ fn main_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
             format!("rolling back to the previous packages: {reason}"),
         ),
         Phase::Releasing { .. } => match &state.task {
-            PhaseTask::Later { error, .. } if !error.is_empty() => phase_verdict(
+            PhaseEffectStatus::Later { error, .. } if !error.is_empty() => phase_verdict(
                 VerdictCode::Releasing,
                 format!("cannot release the slot yet: {error}"),
             ),
             _ => phase_verdict(VerdictCode::Releasing, "releasing the slot".to_owned()),
         },
         Phase::Failed { job, reason, halted, .. } => {
-            phase_verdict(VerdictCode::Failed, describe_failure(job, reason, *halted))
+            phase_verdict(VerdictCode::Failed, describe_cycle_failure(job, reason, *halted))
         }
     }
 }
 
-fn describe_failure(job: &Job, reason: &str, halted: bool) -> String {
+fn describe_cycle_failure(job: &Job, reason: &str, halted: bool) -> String {
     let summary = match job.purpose {
         JobPurpose::Rollback => "the rollback failed",
         _ if job.plan.is_some() => "the update failed",
@@ -209,7 +211,7 @@ fn last_cycle_verdict(state: &State) -> Option<Verdict> {
     if last.rehearsal {
         let text =
             "the reboot rehearsal succeeded: everything that was running before it came back";
-        return Some(Verdict::new(VerdictCode::Rehearsed, text).since(last.at));
+        return Some(Verdict::new(VerdictCode::Rehearsed, text).with_start_time(last.at));
     }
     let accepted = last.accepted.as_ref()?;
     let why = if accepted.why.is_empty() { String::new() } else { format!(" ({})", accepted.why) };
@@ -218,7 +220,7 @@ fn last_cycle_verdict(state: &State) -> Option<Verdict> {
         accepted.by,
         accepted.failures.join("; ")
     );
-    Some(Verdict::new(VerdictCode::Accepted, text).since(accepted.at))
+    Some(Verdict::new(VerdictCode::Accepted, text).with_start_time(accepted.at))
 }
 
 /// Returns the notes of the last rollback. They are shown for a week, or until the next rollback.
@@ -230,8 +232,11 @@ fn recent_rollback_notes(state: &State, now: Now) -> Option<Verdict> {
 fn down_without_slot_verdict(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
     let back = state.outage.filter(|outage| outage.should_report(now.wall))?.back;
     Some(
-        Verdict::new(VerdictCode::DownWithoutSlot, outage::outage_message(&policy.name, back))
-            .since(back),
+        Verdict::new(
+            VerdictCode::DownWithoutSlot,
+            outage::unplanned_outage_message(&policy.name, back),
+        )
+        .with_start_time(back),
     )
 }
 
@@ -246,9 +251,9 @@ fn recovery_staged_verdict(state: &State, policy: &Policy) -> Option<Verdict> {
     Some(Verdict::new(VerdictCode::CureStaged, text))
 }
 
-fn idle_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
+fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(job) = gate::pending_job(state, policy) {
-        return match gate::may_begin(state, policy, now, &job) {
+        return match gate::may_begin_cycle(state, policy, now, &job) {
             Ok(()) => Verdict::new(
                 VerdictCode::Ready,
                 format!("about to queue for {}", describe_job(&job)),
@@ -259,7 +264,7 @@ fn idle_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     match &state.preparation.task {
         PreparationTask::Checking { .. } => {
             let usual = || Verdict::new(VerdictCode::Checking, "checking for updates");
-            return slow_check_verdict(state, now).unwrap_or_else(usual);
+            return slow_update_check_verdict(state, now).unwrap_or_else(usual);
         }
         PreparationTask::Staging { plan, .. } => {
             let text = format!("staging {} ({})", plan.id.short(), plan.summary());
@@ -290,13 +295,13 @@ fn idle_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(unfinished) = &state.unfinished {
         return unfinished.clone();
     }
-    if let Some(upgrade) = release_upgrade_verdict(state) {
+    if let Some(upgrade) = distribution_upgrade_verdict(state) {
         return upgrade;
     }
     if let Some(no_room) = no_space_verdict(state) {
         return no_room;
     }
-    if let Some(rolled_back) = rolled_back_verdict(state) {
+    if let Some(rolled_back) = rolled_back_packages_verdict(state) {
         return rolled_back;
     }
     if let Some(hole) = security_kept_back_verdict(state) {
@@ -309,18 +314,18 @@ fn idle_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
         // A separate verdict covers the reboot, so do not claim that none is pending.
         Some(at)
             if ineffective_reboot_verdict(state).is_some()
-                || reboot_unknown_verdict(state).is_some() =>
+                || reboot_need_unknown_verdict(state).is_some() =>
         {
-            Verdict::new(VerdictCode::UpToDate, "nothing to install").since(at)
+            Verdict::new(VerdictCode::UpToDate, "nothing to install").with_start_time(at)
         }
         Some(at) => Verdict::new(VerdictCode::UpToDate, "nothing to install and no reboot pending")
-            .since(at),
+            .with_start_time(at),
         None => Verdict::new(VerdictCode::NotChecked, "no check for updates has run yet"),
     }
 }
 
 fn queued_verdict(state: &State, policy: &Policy, job: &Job, at: Timestamp) -> Verdict {
-    if let Some(problem) = store_unreachable_verdict(state) {
+    if let Some(problem) = lock_store_unreachable_verdict(state) {
         return problem;
     }
     let Some(views) = &state.store.view else {
@@ -328,39 +333,39 @@ fn queued_verdict(state: &State, policy: &Policy, job: &Job, at: Timestamp) -> V
             VerdictCode::Queued,
             format!("joining the queue for {}", describe_job(job)),
         )
-        .since(at);
+        .with_start_time(at);
     };
-    if let Some(halted) = halted_verdict(state) {
+    if let Some(halted) = group_halted_verdict(state) {
         return halted;
     }
     let reasons = views.iter().filter_map(|(group, view)| {
         queue_wait_reason(view, &policy.node)
-            .map(|why| format!("{}{why}", group_prefix(views, group)))
+            .map(|why| format!("{}{why}", lock_group_message_prefix(views, group)))
     });
     let text = match reasons.collect::<Vec<_>>().join("; ") {
         none if none.is_empty() => "waiting in the queue for a slot".to_owned(),
         reasons => format!("waiting in the queue: {reasons}"),
     };
-    Verdict::new(VerdictCode::Queued, text).since(at)
+    Verdict::new(VerdictCode::Queued, text).with_start_time(at)
 }
 
 /// Returns a `group: ` prefix for a message, or an empty string if the node is in only one group.
-fn group_prefix(views: &GroupViews, group: &str) -> String {
+fn lock_group_message_prefix(views: &GroupViews, group: &str) -> String {
     if views.len() > 1 { format!("{group}: ") } else { String::new() }
 }
 
 /// Reports that one of this machine's lock groups is halted.
-fn halted_verdict(state: &State) -> Option<Verdict> {
+fn group_halted_verdict(state: &State) -> Option<Verdict> {
     let views = state.store.view.as_ref()?;
     let halt = views.iter().find_map(|(group, view)| Some((group, view.slots.halt.as_ref()?)));
     let (group, halt) = halt?;
     let text = format!(
         "{}the group is halted by {}: {} (run `rebootctl resume` to continue)",
-        group_prefix(views, group),
+        lock_group_message_prefix(views, group),
         halt.by,
         halt.reason
     );
-    Some(Verdict::new(VerdictCode::Halted, text).since(halt.since))
+    Some(Verdict::new(VerdictCode::Halted, text).with_start_time(halt.since))
 }
 
 /// Reports a requested reboot, rehearsal, rollback or installation that has no lock slot yet.
@@ -378,13 +383,13 @@ fn pending_request_verdict(state: &State, verdict: &Verdict) -> Option<Verdict> 
         "{action} was requested and is waiting (`rebootctl cancel` cancels it): {}",
         verdict.text
     );
-    Some(Verdict::new(VerdictCode::RebootRequested, text).since(since))
+    Some(Verdict::new(VerdictCode::RebootRequested, text).with_start_time(since))
 }
 
 /// Reports what blocked the last attempt to start a cycle. Shown until an attempt succeeds, even
 /// outside maintenance windows.
-fn last_attempt_verdict(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
-    let HoldOff { until, why } = state.hold_off.as_ref()?;
+fn last_blocked_start_verdict(state: &State, policy: &Policy, now: Now) -> Option<Verdict> {
+    let CycleStartDelay { until, why } = state.hold_off.as_ref()?;
     let hold_off_expired =
         *until <= now.mono && matches!(state.phase, Phase::Steady | Phase::Probing { .. });
     let matters = why.known_code().is_none_or(|word| word.concern() != ConcernLevel::None)
@@ -397,7 +402,7 @@ fn last_attempt_verdict(state: &State, policy: &Policy, now: Now) -> Option<Verd
 }
 
 /// Returns why `node` cannot get a slot in this lock group now, if the view shows a reason.
-fn queue_wait_reason(view: &GroupView, node: &str) -> Option<String> {
+fn queue_wait_reason(view: &LockGroupView, node: &str) -> Option<String> {
     if let Some(own) = view.slots.holder(node).filter(|holder| holder.is_manual()) {
         let why = &own.reason;
         return Some(format!(
@@ -406,7 +411,7 @@ fn queue_wait_reason(view: &GroupView, node: &str) -> Option<String> {
     }
     let before = view.queue.iter().take_while(|ticket| ticket.node != node).last();
     let queue = before.map(|ticket| format!("behind {}", ticket.name));
-    let holder = |h: &Holder| {
+    let holder = |h: &LockSlotHolder| {
         if h.overdue { format!("{} (overdue)", h.name) } else { h.name.clone() }
     };
     let holders: Vec<String> = view.slots.holders.iter().map(holder).collect();
@@ -422,14 +427,14 @@ fn queue_wait_reason(view: &GroupView, node: &str) -> Option<String> {
     (!reasons.is_empty()).then(|| reasons.join(", "))
 }
 
-fn store_unreachable_verdict(state: &State) -> Option<Verdict> {
+fn lock_store_unreachable_verdict(state: &State) -> Option<Verdict> {
     let (text, since) = state.store.error.as_ref()?;
     let seen = state.store.at.map_or("never".to_owned(), |at| at.to_string());
     let text = format!("the lock store cannot be reached: {text}; last seen: {seen}");
-    Some(Verdict::new(VerdictCode::LockStoreUnreachable, text).since(*since))
+    Some(Verdict::new(VerdictCode::LockStoreUnreachable, text).with_start_time(*since))
 }
 
-fn reboot_unknown_verdict(state: &State) -> Option<Verdict> {
+fn reboot_need_unknown_verdict(state: &State) -> Option<Verdict> {
     match &state.reboot_needed {
         Evidence::Unknown { why } => Some(Verdict::new(
             VerdictCode::RebootUnknown,
@@ -441,17 +446,17 @@ fn reboot_unknown_verdict(state: &State) -> Option<Verdict> {
 
 /// An update check counts as slow after this long. Checks normally take seconds, or a minute or two
 /// on a slow link.
-const SLOW_CHECK_THRESHOLD: Duration = Duration::from_secs(5 * 60);
+const SLOW_UPDATE_CHECK_THRESHOLD: Duration = Duration::from_secs(5 * 60);
 
 /// Reports an update check that is taking unusually long, so that a hang does not go unnoticed.
-fn slow_check_verdict(state: &State, now: Now) -> Option<Verdict> {
+fn slow_update_check_verdict(state: &State, now: Now) -> Option<Verdict> {
     let PreparationTask::Checking { .. } = state.preparation.task else { return None };
     let elapsed = now.mono.since(state.preparation.next_check);
     let text = format!(
         "the check for updates has been running for {} minutes; it times out after half an hour and is then retried",
         elapsed.as_secs() / 60
     );
-    (elapsed >= SLOW_CHECK_THRESHOLD).then(|| Verdict::new(VerdictCode::CheckSlow, text))
+    (elapsed >= SLOW_UPDATE_CHECK_THRESHOLD).then(|| Verdict::new(VerdictCode::CheckSlow, text))
 }
 
 fn ineffective_reboot_verdict(state: &State) -> Option<Verdict> {
@@ -469,13 +474,15 @@ fn ineffective_reboot_verdict(state: &State) -> Option<Verdict> {
     }
 }
 
-fn retrying_verdict(state: &State) -> Option<Verdict> {
+fn effect_retry_verdict(state: &State) -> Option<Verdict> {
     match &state.task {
-        PhaseTask::Later { error, tries, since, .. } if !error.is_empty() => {
+        PhaseEffectStatus::Later { error, tries, since, .. } if !error.is_empty() => {
             let text = format!("{} failed {tries} time(s): {error}", state.phase.name());
-            Some(Verdict::new(VerdictCode::Retrying, text).since(*since))
+            Some(Verdict::new(VerdictCode::Retrying, text).with_start_time(*since))
         }
-        PhaseTask::Due | PhaseTask::Running { .. } | PhaseTask::Later { .. } => None,
+        PhaseEffectStatus::Due
+        | PhaseEffectStatus::Running { .. }
+        | PhaseEffectStatus::Later { .. } => None,
     }
 }
 
@@ -483,7 +490,7 @@ fn describe_job(job: &Job) -> String {
     match &job.plan {
         Some(_) if job.is_rollback() => format!("the {}", job.reason),
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
-        None if job.caller().is_some() => format!("a command ({})", job.reason),
+        None if job.run_command_caller().is_some() => format!("a command ({})", job.reason),
         None => format!("a reboot ({})", job.reason),
     }
 }
@@ -491,7 +498,7 @@ fn describe_job(job: &Job) -> String {
 /// Reports the workloads that are still starting. Returns `None` if the cycle is not waiting for
 /// any.
 #[must_use]
-pub fn still_starting_verdict(state: &State) -> Option<Verdict> {
+pub fn workloads_starting_verdict(state: &State) -> Option<Verdict> {
     let awaited = &state.startup_wait.awaited;
     let failures = match &state.phase {
         Phase::Verifying { healthy_since: Some(_), .. } => return None,
@@ -514,5 +521,8 @@ pub fn still_starting_verdict(state: &State) -> Option<Verdict> {
         text = format!("{text}; not healthy yet: {}", failures.join("; "));
     }
     let since = awaited.iter().filter_map(|awaited| awaited.since).min();
-    Some(Verdict::new(VerdictCode::StillStarting, text).since(since.unwrap_or(state.entered.wall)))
+    Some(
+        Verdict::new(VerdictCode::StillStarting, text)
+            .with_start_time(since.unwrap_or(state.entered.wall)),
+    )
 }

@@ -1,55 +1,64 @@
 //! Builds the reason text for a failure. The text is short enough for `rebootctl status` or a
 //! notification, and quotes the failing program's own error.
 
-use crate::text::{Replacement, one_line, sanitize, truncate};
+use crate::text::{
+    ControlCharReplacement, replace_control_chars, sanitize_to_one_line, truncate_with_ellipsis,
+};
 
 /// The maximum length of a failure reason: five lines of 100 characters.
-pub(crate) const MAX_BYTES: usize = 500;
+pub(crate) const MAX_FAILURE_REASON_BYTES: usize = 500;
 /// When two failure reasons are joined, the first is never shortened below this length.
 const MIN_FIRST_REASON_BYTES: usize = 300;
 /// The space reserved for the last clause of a failure reason, which names the log.
-const LOG_CLAUSE_BYTES: usize = 80;
+const RESERVED_LOG_HINT_BYTES: usize = 80;
 /// The maximum length of a quote from a program's output.
-const MAX_QUOTE_BYTES: usize = 240;
+const MAX_OUTPUT_QUOTE_BYTES: usize = 240;
 const MAX_QUOTED_LINE_BYTES: usize = 200;
 const MAX_QUOTED_LINES: usize = 4;
 /// Only this many lines at the end of a program's output are searched for its error.
-pub const SEARCHED_LINES: usize = 40;
+pub const ERROR_SEARCH_TAIL_LINES: usize = 40;
 
 /// An output line that contains one of these markers is the fatal error, and is quoted without
 /// context.
-const FATAL_MARKS: [&str; 5] = ["[emerg]", "[crit]", "fatal:", "panic:", "panicked at"];
-const ERROR_MARKS: [&str; 6] = ["error", "fatal", "cannot", "can't", "could not", "invalid"];
+const FATAL_LINE_MARKERS: [&str; 5] = ["[emerg]", "[crit]", "fatal:", "panic:", "panicked at"];
+const ERROR_LINE_MARKERS: [&str; 6] = ["error", "fatal", "cannot", "can't", "could not", "invalid"];
 /// Prefixes of the lines in which init tools merely report that another program has failed.
 const INIT_TOOL_PREFIXES: [&str; 4] =
     ["Job for ", "See \"systemctl status", "invoke-rc.d: ", "Could not execute systemctl"];
 
-/// Returns `reason` as a single line of at most [`MAX_BYTES`].
+/// Returns `reason` as a single line of at most [`MAX_FAILURE_REASON_BYTES`].
 #[must_use]
-pub fn limit_length(reason: &str) -> String {
-    shorten(&one_line(reason), MAX_BYTES)
+pub fn shorten_failure_reason(reason: &str) -> String {
+    shorten_by_cutting_middle(&sanitize_to_one_line(reason), MAX_FAILURE_REASON_BYTES)
 }
 
-/// Joins two failure reasons as `first; link: second`, within [`MAX_BYTES`]. Clauses of `second`
+/// Joins two failure reasons as `first; link: second`, within [`MAX_FAILURE_REASON_BYTES`]. Clauses of `second`
 /// that already occur in `first` are dropped.
 #[must_use]
-pub fn join_reasons(first: &str, link: &str, second: &str) -> String {
+pub fn join_failure_reasons(first: &str, link: &str, second: &str) -> String {
     let is_new = |clause: &&str| !first.split("; ").any(|known| known == *clause);
     let new: Vec<&str> = second.split("; ").filter(is_new).collect();
     let second = if new.is_empty() { "the same failure".to_owned() } else { new.join("; ") };
-    let room = MAX_BYTES.saturating_sub(link.len() + "; : ".len());
-    let first = shorten(first, room.saturating_sub(second.len()).max(MIN_FIRST_REASON_BYTES));
-    format!("{first}; {link}: {}", shorten(&second, room.saturating_sub(first.len())))
+    let room = MAX_FAILURE_REASON_BYTES.saturating_sub(link.len() + "; : ".len());
+    let first = shorten_by_cutting_middle(
+        first,
+        room.saturating_sub(second.len()).max(MIN_FIRST_REASON_BYTES),
+    );
+    format!(
+        "{first}; {link}: {}",
+        shorten_by_cutting_middle(&second, room.saturating_sub(first.len()))
+    )
 }
 
 /// Joins as many distinct `sentences` as fit into `max_bytes` (at least one), followed by a count
 /// of the rest.
 #[must_use]
-pub fn join_sentences(sentences: &[String], max_bytes: usize) -> String {
+pub fn join_sentences_within_limit(sentences: &[String], max_bytes: usize) -> String {
     let mut seen = std::collections::BTreeSet::new();
     let mut distinct = sentences.iter().filter(|sentence| seen.insert(*sentence)).peekable();
     let room = max_bytes.saturating_sub("; and 9999 more".len());
-    let mut text = distinct.next().map(|first| shorten(first, room)).unwrap_or_default();
+    let mut text =
+        distinct.next().map(|first| shorten_by_cutting_middle(first, room)).unwrap_or_default();
     while let Some(next) = distinct.next_if(|next| text.len() + 2 + next.len() <= room) {
         text = format!("{text}; {next}");
     }
@@ -61,13 +70,13 @@ pub fn join_sentences(sentences: &[String], max_bytes: usize) -> String {
 
 /// Shortens `text` by cutting out its middle. Both ends matter: a unit's error is in the first
 /// clause of a reason, and a script's error is at the end, before the log's name.
-fn shorten(text: &str, max_bytes: usize) -> String {
+fn shorten_by_cutting_middle(text: &str, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
     }
     let first_clause = text.find("; ").map(|end| end + "; …".len());
-    let first_clause = first_clause.filter(|bytes| bytes + LOG_CLAUSE_BYTES <= max_bytes);
-    let head = truncate(text, first_clause.unwrap_or_default().max(max_bytes / 4));
+    let first_clause = first_clause.filter(|bytes| bytes + RESERVED_LOG_HINT_BYTES <= max_bytes);
+    let head = truncate_with_ellipsis(text, first_clause.unwrap_or_default().max(max_bytes / 4));
     let tail_start = text.len() - max_bytes.saturating_sub(head.len());
     let tail = (tail_start..=text.len()).find_map(|start| text.get(start..));
     format!("{head}{}", tail.unwrap_or_default())
@@ -79,10 +88,10 @@ fn shorten(text: &str, max_bytes: usize) -> String {
 /// The quote is the line that is marked as fatal, if there is one. Otherwise it is the first error
 /// line and the last lines of output.
 #[must_use]
-pub fn quote_error(output: &[&str]) -> String {
+pub fn extract_error_from_output(output: &[&str]) -> String {
     let mut lines: Vec<String> = Vec::new();
     let mut in_unit_status = false;
-    for line in &output[output.len().saturating_sub(SEARCHED_LINES)..] {
+    for line in &output[output.len().saturating_sub(ERROR_SEARCH_TAIL_LINES)..] {
         // `systemctl status` prints a heading and an indented table before the unit's journal.
         in_unit_status =
             line.starts_with(['×', '●', '○']) || (in_unit_status && line.starts_with(' '));
@@ -92,16 +101,16 @@ pub fn quote_error(output: &[&str]) -> String {
     }
     let has =
         |line: &str, marks: &[&str]| marks.iter().any(|mark| line.to_lowercase().contains(mark));
-    if let Some(fatal) = lines.iter().rfind(|line| has(line, &FATAL_MARKS)) {
+    if let Some(fatal) = lines.iter().rfind(|line| has(line, &FATAL_LINE_MARKERS)) {
         return fatal.clone();
     }
-    let error = lines.iter().position(|line| has(line, &ERROR_MARKS));
+    let error = lines.iter().position(|line| has(line, &ERROR_LINE_MARKERS));
     let (mut chosen, mut bytes) = (Vec::new(), 0);
     for index in
         error.into_iter().chain((0..lines.len()).rev().filter(|index| Some(*index) != error))
     {
         bytes += lines[index].len() + 2;
-        if bytes > MAX_QUOTE_BYTES || chosen.len() == MAX_QUOTED_LINES {
+        if bytes > MAX_OUTPUT_QUOTE_BYTES || chosen.len() == MAX_QUOTED_LINES {
             break;
         }
         chosen.push(index);
@@ -133,10 +142,10 @@ fn clean_output_line(line: &str) -> Option<String> {
         ids.is_some_and(|(pid, tid)| pid.parse::<u32>().is_ok() && tid.parse::<u32>().is_ok())
     };
     let words: Vec<&str> = text.split(' ').filter(|word| !is_process(word)).collect();
-    let text = sanitize(&words.join(" "), Replacement::Nothing, &[]);
+    let text = replace_control_chars(&words.join(" "), ControlCharReplacement::Nothing, &[]);
     let is_noise =
         text.is_empty() || INIT_TOOL_PREFIXES.iter().any(|start| text.starts_with(start));
-    (!is_noise).then(|| truncate(&text, MAX_QUOTED_LINE_BYTES))
+    (!is_noise).then(|| truncate_with_ellipsis(&text, MAX_QUOTED_LINE_BYTES))
 }
 
 /// Splits a journal line such as `Dec 26 01:15:48 host nginx[410]: text` into the program and the

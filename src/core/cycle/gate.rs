@@ -10,7 +10,7 @@ use super::{
 use crate::{
     reboot::rate_limit::already_rebooted_for,
     time::Now,
-    window::{WindowStatus, WindowWaitReason},
+    window::{MaintenanceWindowStatus, WindowWaitReason},
     workloads::health::Evidence,
 };
 
@@ -39,7 +39,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         .filter(|staged| staged.choice == policy.selection_rules_id)
         .map(|staged| &staged.plan)
         .filter(|plan| !state.denied.contains_key(&plan.id));
-    let pending = pending_reboot(state);
+    let pending = pending_reboot_reasons(state);
     let repairs = state.repairs.is_repair_due();
     // An installation during boot needs intact packages, so a pending repair goes first. Other
     // updates do the repair themselves.
@@ -97,7 +97,7 @@ pub fn recovery_job(state: &State, policy: &Policy, failed: &Job) -> Option<Job>
 /// Returns whether the last snapshot of the lock store shows none of this machine's groups as
 /// halted. False without a snapshot.
 #[must_use]
-pub fn is_resumed(state: &State) -> bool {
+pub fn is_no_group_halted(state: &State) -> bool {
     let views = state.store.view.as_ref();
     views.is_some_and(|views| views.values().all(|view| view.slots.halt.is_none()))
 }
@@ -105,7 +105,7 @@ pub fn is_resumed(state: &State) -> bool {
 /// Returns the reasons for a pending reboot, unless the last reboot was made for all of them and
 /// did not clear them.
 #[must_use]
-pub(crate) fn pending_reboot(state: &State) -> Option<&Vec<String>> {
+pub(crate) fn pending_reboot_reasons(state: &State) -> Option<&Vec<String>> {
     match &state.reboot_needed {
         Evidence::Yes { reasons } if !already_rebooted_for(reasons, &state.rebooted_for) => {
             Some(reasons)
@@ -115,18 +115,20 @@ pub(crate) fn pending_reboot(state: &State) -> Option<&Vec<String>> {
 }
 
 /// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
-pub fn may_begin(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
+pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     may_stay_queued(state, policy, now, job)?;
-    match window_status(policy, now, job) {
-        Some(WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, next, .. }) => {
-            Err(Verdict::new(
-                VerdictCode::Spread,
-                format!(
-                    "the window is open, but starts are staggered (schedule.spread): this node may start {}",
-                    describe_start_time(next)
-                ),
-            ))
-        }
+    match maintenance_window_status(policy, now, job) {
+        Some(MaintenanceWindowStatus::OpenButWaiting {
+            why: WindowWaitReason::Spread,
+            next,
+            ..
+        }) => Err(Verdict::new(
+            VerdictCode::Spread,
+            format!(
+                "the window is open, but starts are staggered (schedule.spread): this node may start {}",
+                describe_next_window_start(next)
+            ),
+        )),
         _ => Ok(()),
     }
 }
@@ -149,36 +151,38 @@ pub(crate) fn may_stay_queued(
         return Err(hold_off.why.clone());
     }
     // A package repair may not need a reboot, so the reboot rate limit does not block it.
-    if !needs_repair_step(state, job) {
+    if !needs_package_repair_step(state, job) {
         check_reboot_rate_limit(state, now, job)?;
     }
-    match window_status(policy, now, job) {
+    match maintenance_window_status(policy, now, job) {
         None
         | Some(
-            WindowStatus::Open { .. }
-            | WindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. },
+            MaintenanceWindowStatus::Open { .. }
+            | MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. },
         ) => Ok(()),
-        Some(WindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, next, .. }) => {
-            Err(Verdict::new(
-                VerdictCode::WindowTooShort,
-                format!(
-                    "too little of the maintenance window is left; the next opens {}",
-                    describe_start_time(next)
-                ),
-            ))
-        }
-        Some(WindowStatus::Closed { next }) => Err(Verdict::new(
+        Some(MaintenanceWindowStatus::OpenButWaiting {
+            why: WindowWaitReason::TooShort,
+            next,
+            ..
+        }) => Err(Verdict::new(
+            VerdictCode::WindowTooShort,
+            format!(
+                "too little of the maintenance window is left; the next opens {}",
+                describe_next_window_start(next)
+            ),
+        )),
+        Some(MaintenanceWindowStatus::Closed { next }) => Err(Verdict::new(
             VerdictCode::WindowClosed,
             format!(
                 "outside every maintenance window; the next opens {}",
-                describe_start_time(next)
+                describe_next_window_start(next)
             ),
         )),
-        Some(WindowStatus::Frozen { reason, next }) => Err(Verdict::new(
+        Some(MaintenanceWindowStatus::Frozen { reason, next }) => Err(Verdict::new(
             VerdictCode::Frozen,
             format!(
                 "a freeze is in effect ({reason}); the next cycle may begin {}",
-                describe_start_time(next)
+                describe_next_window_start(next)
             ),
         )),
     }
@@ -187,7 +191,7 @@ pub(crate) fn may_stay_queued(
 /// Returns whether `job` has to complete half-installed packages as a separate step. A job with a
 /// plan does that during its installation.
 #[must_use]
-pub fn needs_repair_step(state: &State, job: &Job) -> bool {
+pub fn needs_package_repair_step(state: &State, job: &Job) -> bool {
     job.plan.is_none() && state.repairs.is_repair_due()
 }
 
@@ -195,7 +199,9 @@ pub fn needs_repair_step(state: &State, job: &Job) -> bool {
 /// unless an installation during boot is being retried after an aborted cycle.
 pub(crate) fn check_reboot_rate_limit(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
     let retries_boot_install = job.at_boot && state.aborted_cycles > 0;
-    if job.always_reboot || job.caller().is_some() || (job.plan.is_some() && !retries_boot_install)
+    if job.always_reboot
+        || job.run_command_caller().is_some()
+        || (job.plan.is_some() && !retries_boot_install)
     {
         return Ok(());
     }
@@ -205,7 +211,7 @@ pub(crate) fn check_reboot_rate_limit(state: &State, now: Now, job: &Job) -> Res
 /// Checks whether a running cycle may reboot now: the maintenance window must still be open, unless
 /// the job ignores windows.
 pub(crate) fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
-    if job.immediate || policy.schedule.contains(now.wall) {
+    if job.immediate || policy.schedule.allows_maintenance_at(now.wall) {
         return Ok(());
     }
     Err(Verdict::new(
@@ -234,14 +240,18 @@ pub fn check_inhibitors_and_quorum(
     require_absent(VerdictCode::QuorumAtRisk, "etcd's quorum is at risk", quorum)
 }
 
-fn window_status(policy: &Policy, now: Now, job: &Job) -> Option<WindowStatus> {
+fn maintenance_window_status(
+    policy: &Policy,
+    now: Now,
+    job: &Job,
+) -> Option<MaintenanceWindowStatus> {
     if job.immediate {
         return None;
     }
     let release = job.plan.as_ref().map_or("", |plan| plan.as_str());
-    Some(policy.schedule.status_at(now.wall, policy.spread_position(release)))
+    Some(policy.schedule.status_at(now.wall, policy.staggered_start_position(release)))
 }
 
-fn describe_start_time(next: Option<jiff::Timestamp>) -> String {
+fn describe_next_window_start(next: Option<jiff::Timestamp>) -> String {
     next.map_or_else(|| "in more than a year, if ever".to_owned(), |at| format!("at {at}"))
 }

@@ -35,22 +35,37 @@ pub struct InvariantViolation {
 
 type InvariantResult = Result<(), InvariantViolation>;
 
-fn violation(invariant: &'static str, details: impl Into<String>) -> InvariantResult {
+fn invariant_violation_error(
+    invariant: &'static str,
+    details: impl Into<String>,
+) -> InvariantResult {
     Err(InvariantViolation { invariant, details: details.into() })
 }
 
 /// Checks that at most `max` nodes of a lock group are down.
-pub fn at_most_max_down(slots: &GroupSemaphore, down: &BTreeSet<String>) -> InvariantResult {
+pub fn down_nodes_stay_within_limit(
+    slots: &GroupSemaphore,
+    down: &BTreeSet<String>,
+) -> InvariantResult {
     if down.len() > slots.max as usize {
-        return violation("at most max down", format!("{down:?} are down, max is {}", slots.max));
+        return invariant_violation_error(
+            "at most max down",
+            format!("{down:?} are down, max is {}", slots.max),
+        );
     }
     Ok(())
 }
 
 /// Checks that every node that is down holds a lock slot.
-pub fn down_implies_holder(slots: &GroupSemaphore, down: &BTreeSet<String>) -> InvariantResult {
+pub fn every_down_node_holds_slot(
+    slots: &GroupSemaphore,
+    down: &BTreeSet<String>,
+) -> InvariantResult {
     match down.iter().find(|node| slots.holder(node).is_none()) {
-        Some(node) => violation("down implies holder", format!("{node} is down without a slot")),
+        Some(node) => invariant_violation_error(
+            "down implies holder",
+            format!("{node} is down without a slot"),
+        ),
         None => Ok(()),
     }
 }
@@ -61,14 +76,14 @@ pub(crate) fn slot_is_left_only_by_release(before: &State, after: &State) -> Inv
         before.phase.job_holding_slot().is_some() && after.phase.job_holding_slot().is_none();
     if left && !matches!(before.phase, Phase::Releasing { .. }) {
         let transition = format!("{} → {}", before.phase.name(), after.phase.name());
-        return violation("a slot is left only by releasing it", transition);
+        return invariant_violation_error("a slot is left only by releasing it", transition);
     }
     Ok(())
 }
 
 /// Checks that a node enters the slot-holding phases only after the lock store has granted it a
 /// slot.
-pub(crate) fn holding_begins_with_a_grant(before: &State, after: &State) -> InvariantResult {
+pub(crate) fn slot_holding_begins_with_grant(before: &State, after: &State) -> InvariantResult {
     let entered =
         before.phase.job_holding_slot().is_none() && after.phase.job_holding_slot().is_some();
     let allowed = matches!(
@@ -78,7 +93,7 @@ pub(crate) fn holding_begins_with_a_grant(before: &State, after: &State) -> Inva
     );
     if entered && !allowed {
         let transition = format!("{} → {}", before.phase.name(), after.phase.name());
-        return violation("holding begins with a grant", transition);
+        return invariant_violation_error("holding begins with a grant", transition);
     }
     Ok(())
 }
@@ -98,7 +113,7 @@ pub(crate) fn only_boot_id_proves_reboot(before: &State, after: &State) -> Invar
         _ => false,
     };
     if !ok {
-        return violation(
+        return invariant_violation_error(
             "only a boot id proves a reboot",
             format!("rebooting → {}", after.phase.name()),
         );
@@ -118,7 +133,7 @@ pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -
     };
     match gate::may_reboot(policy, now, job) {
         Ok(()) => Ok(()),
-        Err(verdict) => violation("no reboot outside the window", verdict.text),
+        Err(verdict) => invariant_violation_error("no reboot outside the window", verdict.text),
     }
 }
 
@@ -131,7 +146,9 @@ pub(crate) fn reboots_are_rate_limited(step: &Step, now: Now) -> InvariantResult
         .iter()
         .any(|(_, effect)| matches!(effect, Effect::Reboot(_) | Effect::ApplyAtBoot { .. }));
     match gate::check_reboot_rate_limit(&step.state, now, job) {
-        Err(verdict) if issues_reboot => violation("reboots have a limit", verdict.text),
+        Err(verdict) if issues_reboot => {
+            invariant_violation_error("reboots have a limit", verdict.text)
+        }
         Ok(()) | Err(_) => Ok(()),
     }
 }
@@ -141,7 +158,7 @@ pub(crate) fn no_reboot_during_image_trial(step: &Step) -> InvariantResult {
     let reboots = step.effects.iter().any(|(_, effect)| matches!(effect, Effect::Reboot(_)));
     match step.state.phase.job_holding_slot() {
         Some(job) if reboots && job.is_image_trial() => {
-            violation("no reboot during an image trial", step.state.phase.name())
+            invariant_violation_error("no reboot during an image trial", step.state.phase.name())
         }
         _ => Ok(()),
     }
@@ -174,7 +191,7 @@ pub(crate) fn disruption_requires_slot(step: &Step) -> InvariantResult {
     });
     match disruptive {
         Some((_, effect)) if step.state.phase.job_holding_slot().is_none() => {
-            violation("disruptive effects require a slot", effect.name())
+            invariant_violation_error("disruptive effects require a slot", effect.name())
         }
         _ => Ok(()),
     }
@@ -182,9 +199,9 @@ pub(crate) fn disruption_requires_slot(step: &Step) -> InvariantResult {
 
 /// Checks that no update check or staging runs while a cycle changes the node. Their results would
 /// be unreliable, and must not outlive the cycle.
-pub(crate) fn no_preparation_during_cycle(state: &State) -> InvariantResult {
-    if !state.may_check() && state.preparation.task != PreparationTask::Idle {
-        return violation("no check or staging during a cycle", state.phase.name());
+pub(crate) fn no_check_or_staging_during_cycle(state: &State) -> InvariantResult {
+    if !state.may_check_for_updates() && state.preparation.task != PreparationTask::Idle {
+        return invariant_violation_error("no check or staging during a cycle", state.phase.name());
     }
     Ok(())
 }
@@ -193,13 +210,13 @@ pub(crate) fn no_preparation_during_cycle(state: &State) -> InvariantResult {
 pub fn attempts_are_bounded(state: &State) -> InvariantResult {
     match &state.phase {
         Phase::Applying { attempts: orders, .. } if *orders > MAX_APPLY_ATTEMPTS => {
-            violation("attempts are bounded", format!("{orders} applies"))
+            invariant_violation_error("attempts are bounded", format!("{orders} applies"))
         }
         Phase::Undoing { attempts: orders, .. } if *orders > MAX_ROLLBACK_ATTEMPTS => {
-            violation("attempts are bounded", format!("{orders} rollbacks"))
+            invariant_violation_error("attempts are bounded", format!("{orders} rollbacks"))
         }
         Phase::Rebooting { requests, .. } if *requests > MAX_REBOOT_REQUESTS => {
-            violation("attempts are bounded", format!("{requests} reboot requests"))
+            invariant_violation_error("attempts are bounded", format!("{requests} reboot requests"))
         }
         _ => Ok(()),
     }
@@ -214,20 +231,20 @@ pub(crate) fn apply_is_never_cancelled(
 ) -> InvariantResult {
     let (from, to) = (before.phase.name(), after.phase.name());
     if ["applying", "undoing"].contains(&from) && from != to && !effect_ended {
-        return violation("an apply is never cancelled", format!("{from} → {to}"));
+        return invariant_violation_error("an apply is never cancelled", format!("{from} → {to}"));
     }
     Ok(())
 }
 
 /// Checks that a plan is never installed while it is denied on this node, or while it is being
 /// rolled back on request.
-pub(crate) fn denied_is_never_applied(step: &Step, before: &State) -> InvariantResult {
+pub(crate) fn denied_plan_is_never_applied(step: &Step, before: &State) -> InvariantResult {
     let rolls_back = step.state.phase.job_holding_slot().is_some_and(Job::is_rollback);
     for (_, effect) in &step.effects {
         if let Effect::Apply(plan) | Effect::ApplyAtBoot { plan, .. } = effect
             && (rolls_back || before.denied.contains_key(plan))
         {
-            return violation("a denied plan is never applied", plan.short());
+            return invariant_violation_error("a denied plan is never applied", plan.short());
         }
     }
     Ok(())
@@ -245,12 +262,12 @@ pub(crate) fn rollback_requires_failure_or_request(step: &Step) -> InvariantResu
     let requested = gate::pending_rollback(&step.state).map(|request| &request.plan);
     let may_roll_back = |plan| step.state.denied.contains_key(plan) || requested == Some(plan);
     if let Some(plan) = rollback.filter(|plan| !may_roll_back(*plan)) {
-        return violation(invariant, format!("{} has not failed", plan.short()));
+        return invariant_violation_error(invariant, format!("{} has not failed", plan.short()));
     }
     let already_attempted =
         step.state.phase.job_holding_slot().is_some_and(|job| job.rollback_result.is_some());
     if rollback.is_some() && already_attempted {
-        return violation(invariant, "the plan is rolled back twice");
+        return invariant_violation_error(invariant, "the plan is rolled back twice");
     }
     match &step.state.phase {
         Phase::Returning { job, ended } | Phase::Releasing { job, ended } => {
@@ -264,7 +281,7 @@ pub(crate) fn rollback_requires_failure_or_request(step: &Step) -> InvariantResu
             };
             let details =
                 "the cycle's outcome contradicts its rollback, or the group is not halted";
-            if consistent { Ok(()) } else { violation(invariant, details) }
+            if consistent { Ok(()) } else { invariant_violation_error(invariant, details) }
         }
         _ => Ok(()),
     }
@@ -297,7 +314,7 @@ pub(crate) fn undrain_follows_drain(before: &State, after: &State) -> InvariantR
     };
     if releases && !allowed {
         let transition = format!("{} → {}", before.phase.name(), after.phase.name());
-        return violation("an undrain follows every drain", transition);
+        return invariant_violation_error("an undrain follows every drain", transition);
     }
     Ok(())
 }
@@ -306,7 +323,7 @@ pub(crate) fn undrain_follows_drain(before: &State, after: &State) -> InvariantR
 pub fn every_wait_has_a_reason(verdict: &Verdict) -> InvariantResult {
     if verdict.code.is_empty() || verdict.text.is_empty() {
         let details = format!("code {:?}, text {:?}", verdict.code, verdict.text);
-        return violation("every wait has a reason", details);
+        return invariant_violation_error("every wait has a reason", details);
     }
     Ok(())
 }
@@ -321,17 +338,17 @@ pub fn check_step_invariants(
     effect_ended: bool,
 ) -> InvariantResult {
     slot_is_left_only_by_release(before, &step.state)?;
-    holding_begins_with_a_grant(before, &step.state)?;
+    slot_holding_begins_with_grant(before, &step.state)?;
     only_boot_id_proves_reboot(before, &step.state)?;
     no_reboot_outside_window(step, policy, now)?;
     reboots_are_rate_limited(step, now)?;
     no_reboot_during_image_trial(step)?;
     disruption_requires_slot(step)?;
-    no_preparation_during_cycle(&step.state)?;
+    no_check_or_staging_during_cycle(&step.state)?;
     attempts_are_bounded(&step.state)?;
     apply_is_never_cancelled(before, &step.state, effect_ended)?;
-    denied_is_never_applied(step, before)?;
+    denied_plan_is_never_applied(step, before)?;
     rollback_requires_failure_or_request(step)?;
     undrain_follows_drain(before, &step.state)?;
-    every_wait_has_a_reason(&super::explain::explain(&step.state, policy, now).verdict)
+    every_wait_has_a_reason(&super::explain::explain_agent_state(&step.state, policy, now).verdict)
 }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::command::CommandCaller;
+use super::command::RunCommandCallerId;
 use crate::packages::plan::PlanId;
 
 /// The work of one cycle: an update, a reboot, a rollback or an administrator's command.
@@ -28,7 +28,7 @@ pub struct Job {
     pub missing: Vec<String>,
     pub halting: HaltPolicy,
     /// Set when an administrator has accepted the machine despite failures.
-    pub accepted: Option<Acceptance>,
+    pub accepted: Option<FailureAcceptance>,
     /// The failed cycle that this job tries to recover from. The machine has been out of service
     /// since that failure.
     pub recovers_from: Option<Box<FailedCycle>>,
@@ -48,7 +48,7 @@ pub enum JobPurpose {
     /// Reboots without installing anything, to test whether all workloads come back.
     Rehearsal,
     /// Waits while this `rebootctl run` caller runs its command, and installs nothing.
-    Command(CommandCaller),
+    Command(RunCommandCallerId),
 }
 
 /// Whether a failure of the job halts the lock group.
@@ -82,11 +82,11 @@ struct StoredJob {
     #[serde(default, skip_serializing_if = "is_false")]
     alone: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    accepted: Option<Acceptance>,
+    accepted: Option<FailureAcceptance>,
     #[serde(default, skip_serializing_if = "is_false")]
     rehearsal: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    command: Option<CommandCaller>,
+    command: Option<RunCommandCallerId>,
     #[serde(default, skip_serializing_if = "is_false")]
     rollback: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,9 +121,9 @@ impl From<StoredJob> for Job {
 impl From<Job> for StoredJob {
     fn from(job: Job) -> Self {
         Self {
-            image: job.is_image(),
+            image: job.is_system_image_update(),
             rehearsal: job.purpose == JobPurpose::Rehearsal,
-            command: job.caller().cloned(),
+            command: job.run_command_caller().cloned(),
             rollback: job.is_rollback(),
             alone: job.halting == HaltPolicy::IfRollbackFails,
             plan: job.plan,
@@ -157,7 +157,7 @@ pub struct FailedCycle {
 /// An administrator's decision to accept a machine although workloads or health checks are failing
 /// (`rebootctl accept`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Acceptance {
+pub struct FailureAcceptance {
     /// The administrator who accepted the machine.
     pub by: String,
     /// The administrator's explanation. May be empty.
@@ -215,12 +215,12 @@ impl Job {
         self.purpose == JobPurpose::Rollback
     }
 
-    pub(crate) fn is_image(&self) -> bool {
+    pub(crate) fn is_system_image_update(&self) -> bool {
         self.purpose == JobPurpose::Image
     }
 
     /// Returns the `rebootctl run` caller, if this job runs a command.
-    pub(crate) fn caller(&self) -> Option<&CommandCaller> {
+    pub(crate) fn run_command_caller(&self) -> Option<&RunCommandCallerId> {
         if let JobPurpose::Command(caller) = &self.purpose { Some(caller) } else { None }
     }
 
@@ -228,7 +228,7 @@ impl Job {
     /// rolled back. A reboot abandons such an image unless it was confirmed.
     #[must_use]
     pub(crate) fn is_image_trial(&self) -> bool {
-        self.is_image() && self.plan.is_some() && self.rollback_result.is_none()
+        self.is_system_image_update() && self.plan.is_some() && self.rollback_result.is_none()
     }
 }
 
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn stored_jobs_round_trip_unchanged() {
-        let command = JobPurpose::Command(CommandCaller("admin".to_owned()));
+        let command = JobPurpose::Command(RunCommandCallerId("admin".to_owned()));
         for (purpose, flags) in [
             (JobPurpose::Update, r#""image":false,"undone":null"#),
             (JobPurpose::Update, r#""image":false,"undone":null,"missing":["web"],"alone":true"#),

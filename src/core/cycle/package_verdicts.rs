@@ -26,7 +26,7 @@ pub(super) fn refused_update_verdict(state: &State) -> Option<Verdict> {
         "an update{package_list} is pending, because it could not be installed: {}",
         refused.why
     );
-    Some(Verdict::new(VerdictCode::UpdateWaits, text).since(refused.since))
+    Some(Verdict::new(VerdictCode::UpdateWaits, text).with_start_time(refused.since))
 }
 
 /// Reports packages that failed to install and are now left out of updates.
@@ -37,7 +37,10 @@ pub(super) fn failed_packages_verdict(state: &State) -> Option<Verdict> {
         faulty.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect();
     let text = format!(
         "an update is kept back: {}",
-        failure_reason::join_sentences(&entries, failure_reason::MAX_BYTES)
+        failure_reason::join_sentences_within_limit(
+            &entries,
+            failure_reason::MAX_FAILURE_REASON_BYTES
+        )
     );
     (!entries.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
 }
@@ -48,14 +51,14 @@ pub(super) fn rollback_refused_verdict(state: &State) -> Option<Verdict> {
 
 /// Reports package versions that `rebootctl rollback` has removed, and that the archive still
 /// offers.
-pub(super) fn rolled_back_verdict(state: &State) -> Option<Verdict> {
+pub(super) fn rolled_back_packages_verdict(state: &State) -> Option<Verdict> {
     Some(Verdict::new(
         VerdictCode::RolledBack,
-        describe_kept_back(state, &KeepBackCode::RolledBack)?,
+        describe_kept_back_updates(state, &KeepBackCode::RolledBack)?,
     ))
 }
 
-pub(super) fn mentions_refusal(verdict: &Verdict, state: &State) -> bool {
+pub(super) fn verdict_mentions_refused_update(verdict: &Verdict, state: &State) -> bool {
     state.refused.as_ref().is_some_and(|refused| verdict.text.contains(&refused.why))
 }
 
@@ -66,12 +69,12 @@ pub(super) fn denied_plan_verdicts(state: &State) -> impl Iterator<Item = Verdic
         let text = format!(
             "{id} failed on this machine: {why} (run `rebootctl allow {id}` to try it again)"
         );
-        Some(Verdict::new(VerdictCode::Denied, text).since(denied.at))
+        Some(Verdict::new(VerdictCode::Denied, text).with_start_time(denied.at))
     })
 }
 
 /// Reports that this machine is being upgraded to another release of its distribution.
-pub(super) fn release_upgrade_verdict(state: &State) -> Option<Verdict> {
+pub(super) fn distribution_upgrade_verdict(state: &State) -> Option<Verdict> {
     let why = state.preparation.kept_back.iter().map(|kept| &kept.why);
     let why = why.into_iter().find(|why| why.code == KeepBackCode::NewRelease)?;
     Some(Verdict::new(VerdictCode::NewRelease, &why.text))
@@ -79,16 +82,22 @@ pub(super) fn release_upgrade_verdict(state: &State) -> Option<Verdict> {
 
 /// Reports updates that are kept back for lack of disk space.
 pub(super) fn no_space_verdict(state: &State) -> Option<Verdict> {
-    Some(Verdict::new(VerdictCode::NoRoom, describe_kept_back(state, &KeepBackCode::Space)?))
+    Some(Verdict::new(
+        VerdictCode::NoRoom,
+        describe_kept_back_updates(state, &KeepBackCode::Space)?,
+    ))
 }
 
 /// Reports updates that the canary group has not verified yet, or whose soak time has not passed.
 pub(super) fn canary_wait_verdict(state: &State) -> Option<Verdict> {
-    Some(Verdict::new(VerdictCode::CanaryWaits, describe_kept_back(state, &KeepBackCode::Canary)?))
+    Some(Verdict::new(
+        VerdictCode::CanaryWaits,
+        describe_kept_back_updates(state, &KeepBackCode::Canary)?,
+    ))
 }
 
 /// Names the first update that is kept back with `code`, and counts the others.
-fn describe_kept_back(state: &State, code: &KeepBackCode) -> Option<String> {
+fn describe_kept_back_updates(state: &State, code: &KeepBackCode) -> Option<String> {
     let mut kept = state.preparation.kept_back.iter().filter(|kept| kept.why.code == *code);
     let first = kept.next()?;
     let more = match kept.count() {
@@ -117,5 +126,6 @@ pub(super) fn security_kept_back_verdict(state: &State) -> Option<Verdict> {
         more => format!("; and {more} more"),
     };
     let text = format!("security updates are kept back: {entries}{more}");
-    (!kept_back.is_empty()).then(|| Verdict::new(VerdictCode::SecurityWaits, text).since(since))
+    (!kept_back.is_empty())
+        .then(|| Verdict::new(VerdictCode::SecurityWaits, text).with_start_time(since))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use crate::window::Schedule;
+use crate::window::MaintenanceSchedule;
 
 /// The settings that the state machine bases its decisions on.
 #[derive(Clone, Debug, PartialEq)]
@@ -13,7 +13,7 @@ pub struct Policy {
     /// reboots.
     pub may_act: bool,
     /// The maintenance windows and freezes.
-    pub schedule: Schedule,
+    pub schedule: MaintenanceSchedule,
     /// The delay between the agent's start and its first update check.
     pub first_check_delay: Duration,
     /// The time between update checks.
@@ -44,14 +44,14 @@ impl Policy {
     /// Returns this node's position (0.0 to 1.0) in the staggered start order for `release`. It
     /// hashes the node id with the release, so that different nodes go first each time.
     #[must_use]
-    pub fn spread_position(&self, release: &str) -> f64 {
+    pub fn staggered_start_position(&self, release: &str) -> f64 {
         hash_to_fraction(&[self.node.as_bytes(), release.as_bytes()])
     }
 
     /// Returns `base` plus or minus up to `spread`. The jitter is derived deterministically from
     /// `seed` and `round`.
     #[must_use]
-    pub(crate) fn with_jitter(
+    pub(crate) fn jittered_duration(
         base: Duration,
         spread: Duration,
         seed: &str,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The progress of staging, an installation or a rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct UpdateTaskProgress {
     /// The operation in progress, such as `staging` or `installing`.
     pub doing: String,
     pub percent: u8,

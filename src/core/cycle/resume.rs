@@ -3,8 +3,8 @@
 
 use super::{
     policy::Policy,
-    startup_wait::StartupWait,
-    state::{CycleOutcome, FailureCause, Job, Phase, PhaseTask, PreparationTask, State},
+    startup_wait::WorkloadStartupWait,
+    state::{CycleOutcome, FailureCause, Job, Phase, PhaseEffectStatus, PreparationTask, State},
     step::{StateMachine, Step, failure::restore_failure_if_recovery_interrupted},
 };
 use crate::{
@@ -15,7 +15,12 @@ use crate::{
 /// Continues from the stored `state`; `boot` is the current boot id. The returned effects are
 /// idempotent, because they may have run, partly or fully, before the agent stopped.
 #[must_use]
-pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Step {
+pub fn resume_from_stored_state(
+    mut state: State,
+    boot: &BootId,
+    policy: &Policy,
+    now: Now,
+) -> Step {
     let rebooted = state.boot_id != *boot;
     let soft = rebooted && state.boot_id.is_same_kernel_boot(boot);
     if rebooted {
@@ -37,9 +42,9 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
         state.reboots.record_reboot(boot, now, by);
     }
     state.boot_id = boot.clone();
-    state.task = PhaseTask::Due;
+    state.task = PhaseEffectStatus::Due;
     state.preparation.task = PreparationTask::Idle;
-    let first = Policy::with_jitter(
+    let first = Policy::jittered_duration(
         policy.first_check_delay,
         policy.check_spread,
         &policy.node,
@@ -118,13 +123,13 @@ pub fn resume(mut state: State, boot: &BootId, policy: &Policy, now: Now) -> Ste
     }
     if rebooted || state.phase != before {
         state.entered = now;
-        state.startup_wait = StartupWait::default();
+        state.startup_wait = WorkloadStartupWait::default();
     }
     let mut machine = StateMachine::new(state, policy, now);
     if rebooted {
         machine.fail_if_attempts_exhausted();
     }
-    machine.advance();
+    machine.advance_without_event();
     machine.into_step()
 }
 

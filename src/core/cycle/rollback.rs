@@ -41,6 +41,6 @@ impl RollbackRequest {
             self.reason,
             self.refused.as_ref()?
         );
-        Some(Verdict::new(VerdictCode::RollbackRefused, text).since(self.at))
+        Some(Verdict::new(VerdictCode::RollbackRefused, text).with_start_time(self.at))
     }
 }

@@ -10,7 +10,7 @@ use crate::{time::MonotonicTime, workloads::health::StartingWorkload};
 /// The workloads that were still starting at the last health poll, and the total time spent waiting
 /// for such workloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct StartupWait {
+pub struct WorkloadStartupWait {
     /// The workloads that systemd or a container engine was still starting at the last poll.
     #[serde(default)]
     pub awaited: Vec<StartingWorkload>,
@@ -22,7 +22,7 @@ pub struct StartupWait {
     before: Duration,
 }
 
-impl StartupWait {
+impl WorkloadStartupWait {
     /// Records the workloads that a health poll at `now` found still starting.
     pub fn record_poll(&mut self, awaited: Vec<StartingWorkload>, now: MonotonicTime) {
         match self.since {
@@ -52,8 +52,8 @@ mod tests {
     fn timeout_is_paused_while_a_workload_is_starting() {
         let one_starting =
             || vec![StartingWorkload { text: "x".to_owned(), since: None, required: true }];
-        let mut wait = StartupWait::default();
-        let used = |wait: &StartupWait, at| {
+        let mut wait = WorkloadStartupWait::default();
+        let used = |wait: &WorkloadStartupWait, at| {
             wait.elapsed_excluding_waits(MonotonicTime(1_000), MonotonicTime(at)).as_millis()
         };
         assert_eq!(used(&wait, 5_000), 4_000);

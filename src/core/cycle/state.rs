@@ -7,26 +7,26 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use super::job::{
-    Acceptance, CycleOutcome, FailedCycle, FailureCause, HaltPolicy, Job, JobPurpose,
+    CycleOutcome, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, JobPurpose,
     RollbackResult,
 };
 use super::{
-    command::{Command, CommandCaller, CommandTurn},
+    command::{Command, RunCommandCallerId, RunCommandProgress},
     effect::EffectId,
     event::RecheckHint,
-    identity::Identity,
+    identity::MachineIdentity,
     job::is_false,
     rollback::RollbackRequest,
-    startup_wait::StartupWait,
+    startup_wait::WorkloadStartupWait,
     verdict::Verdict,
 };
 use crate::{
     fleet::outage::UnplannedOutage,
     lock::semaphore::GroupViews,
     packages::{
-        choice::KeptBack,
+        choice::KeptBackPackage,
         plan::{Plan, PlanId},
-        unfinished::RepairTracker,
+        unfinished::PackageRepairTracker,
     },
     reboot::rate_limit::RebootHistory,
     time::{BootId, MonotonicTime, Now},
@@ -34,26 +34,26 @@ use crate::{
 };
 
 /// The format version of the state file. The agent refuses to read a newer version.
-pub const SCHEMA: u32 = 1;
+pub const AGENT_STATE_SCHEMA_VERSION: u32 = 1;
 /// The name of the state file in the agent's state directory.
-pub const STATE_FILE_NAME: &str = "state.json";
+pub const AGENT_STATE_FILE_NAME: &str = "state.json";
 
 /// The status published to load balancers while the machine can serve traffic.
-pub const IN_SERVICE: &str = "in-service";
+pub const SERVICE_STATUS_IN_SERVICE: &str = "in-service";
 /// The status published to load balancers while the machine is out of service.
-pub const DOWN: &str = "down";
+pub const SERVICE_STATUS_DOWN: &str = "down";
 
 /// Everything that the agent's state machine remembers between events.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct State {
-    /// The format version of the state file ([`SCHEMA`]).
+    /// The format version of the state file ([`AGENT_STATE_SCHEMA_VERSION`]).
     pub schema: u32,
     /// Distinguishes this machine's latest slot request from those of other machines with the same
     /// node id.
     pub nonce: String,
     /// The machine that this state belongs to. Version 0.1 stored none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
+    pub identity: Option<MachineIdentity>,
     /// The id of the boot in which this state was last written.
     pub boot_id: BootId,
     /// The id that the next effect will get.
@@ -62,10 +62,10 @@ pub struct State {
     /// When the node entered the current phase.
     pub entered: Now,
     /// The status of the current phase's effect.
-    pub task: PhaseTask,
+    pub task: PhaseEffectStatus,
     /// The state of update checks and staging, which run independently of the cycle.
     #[serde(rename = "supply")]
-    pub preparation: Preparation,
+    pub preparation: UpdatePreparation,
     /// The plan that is downloaded, verified and ready to install.
     pub staged: Option<StagedPlan>,
     /// Whether a reboot is pending, according to the last check.
@@ -80,7 +80,7 @@ pub struct State {
     pub unfinished: Option<Verdict>,
     /// Tracks which half-installed packages lockkeeper still has to try to repair.
     #[serde(default)]
-    pub repairs: RepairTracker,
+    pub repairs: PackageRepairTracker,
     /// An administrator's pending reboot request. Only an actual reboot fulfils it.
     pub request: Option<RebootRequest>,
     /// When an administrator asked for pending work to be done without waiting for a maintenance
@@ -101,7 +101,7 @@ pub struct State {
     /// Plans that failed on this node. They are never retried automatically.
     pub denied: BTreeMap<PlanId, DeniedPlan>,
     /// The pause before the next attempt to start a cycle, and its reason.
-    pub hold_off: Option<HoldOff>,
+    pub hold_off: Option<CycleStartDelay>,
     /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
     /// back-off.
     #[serde(default)]
@@ -110,7 +110,7 @@ pub struct State {
     /// The workloads that are still starting, as observed in the current phase.
     #[serde(default)]
     #[serde(rename = "patience")]
-    pub startup_wait: StartupWait,
+    pub startup_wait: WorkloadStartupWait,
     /// An update that is still pending because its installation was refused.
     #[serde(default)]
     pub refused: Option<RefusedUpdate>,
@@ -208,7 +208,7 @@ pub enum Phase {
 /// The status of the current phase's effect: due, running, or scheduled for later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "is", rename_all = "kebab-case")]
-pub enum PhaseTask {
+pub enum PhaseEffectStatus {
     /// The effect has not been issued yet.
     #[default]
     Due,
@@ -235,7 +235,7 @@ pub enum PhaseTask {
 
 /// The state of update preparation: checking for updates, and staging them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Preparation {
+pub struct UpdatePreparation {
     pub task: PreparationTask,
     /// When the next update check is due. While a check is running, the time at which it started.
     pub next_check: MonotonicTime,
@@ -255,7 +255,7 @@ pub struct Preparation {
     pub offered: Option<PlanId>,
     /// Packages that had a newer version at the last check but are not being upgraded.
     #[serde(default)]
-    pub kept_back: Vec<KeptBack>,
+    pub kept_back: Vec<KeptBackPackage>,
     /// Since when security updates have been kept back for reasons that need an administrator's
     /// action.
     #[serde(default)]
@@ -324,12 +324,12 @@ pub struct RefusedUpdate {
     /// When the update was first refused. No update has been installed since.
     pub since: Timestamp,
     /// The packages of the refused update.
-    pub packages: Vec<KeptBack>,
+    pub packages: Vec<KeptBackPackage>,
 }
 
 /// A pause before the agent's next attempt to start a cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct HoldOff {
+pub struct CycleStartDelay {
     pub until: MonotonicTime,
     /// The verdict that ended the last attempt, and caused the pause.
     pub why: Verdict,
@@ -345,7 +345,7 @@ pub struct LastCycle {
     pub plan: Option<PlanId>,
     /// Set if an administrator accepted the machine despite failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub accepted: Option<Acceptance>,
+    pub accepted: Option<FailureAcceptance>,
     /// The cycle was a reboot rehearsal, and all workloads came back.
     #[serde(default, skip_serializing_if = "is_false")]
     pub rehearsal: bool,
@@ -367,15 +367,15 @@ impl State {
     #[must_use]
     pub fn new(nonce: String, boot_id: BootId, now: Now) -> Self {
         Self {
-            schema: SCHEMA,
+            schema: AGENT_STATE_SCHEMA_VERSION,
             nonce,
             identity: None,
             boot_id,
             next_effect: 1,
             phase: Phase::Steady,
             entered: now,
-            task: PhaseTask::Due,
-            preparation: Preparation {
+            task: PhaseEffectStatus::Due,
+            preparation: UpdatePreparation {
                 task: PreparationTask::Idle,
                 next_check: now.mono,
                 requested: false,
@@ -393,7 +393,7 @@ impl State {
             rebooted_for: Vec::new(),
             reboots: RebootHistory::default(),
             unfinished: None,
-            repairs: RepairTracker::default(),
+            repairs: PackageRepairTracker::default(),
             request: None,
             immediate_apply_since: None,
             command: None,
@@ -402,7 +402,7 @@ impl State {
             denied: BTreeMap::new(),
             hold_off: None,
             aborted_cycles: 0,
-            startup_wait: StartupWait::default(),
+            startup_wait: WorkloadStartupWait::default(),
             refused: None,
             last: None,
             rollback_notes: None,
@@ -414,15 +414,18 @@ impl State {
 impl State {
     /// Returns the progress of the `rebootctl run` request made by `caller`.
     #[must_use]
-    pub fn command_turn(&self, caller: &CommandCaller) -> CommandTurn {
+    pub fn run_command_progress(&self, caller: &RunCommandCallerId) -> RunCommandProgress {
         let waits = self.command.as_ref().is_some_and(|command| command.caller == *caller);
-        let holds = self.phase.job_holding_slot().is_some_and(|job| job.caller() == Some(caller));
+        let holds = self
+            .phase
+            .job_holding_slot()
+            .is_some_and(|job| job.run_command_caller() == Some(caller));
         match self.phase {
-            Phase::Running { .. } if waits && holds => CommandTurn::Go,
-            Phase::Failed { .. } if holds => CommandTurn::Failed,
-            _ if waits => CommandTurn::Waiting,
-            _ if holds => CommandTurn::Ending,
-            _ => CommandTurn::Over,
+            Phase::Running { .. } if waits && holds => RunCommandProgress::Go,
+            Phase::Failed { .. } if holds => RunCommandProgress::Failed,
+            _ if waits => RunCommandProgress::Waiting,
+            _ if holds => RunCommandProgress::Ending,
+            _ => RunCommandProgress::Over,
         }
     }
 
@@ -442,7 +445,7 @@ impl State {
     /// Returns whether update checks may run, which requires that no cycle is changing the machine.
     /// A failed machine keeps checking, because a newer version often fixes the failure.
     #[must_use]
-    pub fn may_check(&self) -> bool {
+    pub fn may_check_for_updates(&self) -> bool {
         match &self.phase {
             Phase::Failed { halted, cause, .. } => *halted && *cause != FailureCause::Reboot,
             phase => phase.job_holding_slot().is_none(),
@@ -523,14 +526,14 @@ impl Phase {
 
     /// Returns the status to publish to load balancers: `in-service`, `draining` or `down`.
     #[must_use]
-    pub fn service_status(&self) -> &'static str {
+    pub fn load_balancer_status(&self) -> &'static str {
         match self {
             Self::Steady
             | Self::Probing { .. }
             | Self::Queued { .. }
             | Self::Leaving
             | Self::Preflight { .. }
-            | Self::Releasing { .. } => IN_SERVICE,
+            | Self::Releasing { .. } => SERVICE_STATUS_IN_SERVICE,
             Self::Draining { .. }
             | Self::Recording { .. }
             | Self::Returning { ended: CycleOutcome::Aborted, .. } => "draining",
@@ -543,7 +546,7 @@ impl Phase {
             | Self::Confirming { .. }
             | Self::Returning { .. }
             | Self::Undoing { .. }
-            | Self::Failed { .. } => DOWN,
+            | Self::Failed { .. } => SERVICE_STATUS_DOWN,
         }
     }
 }

@@ -181,7 +181,7 @@ impl Verdict {
 
     /// Sets the time since which the verdict has applied.
     #[must_use]
-    pub fn since(mut self, at: Timestamp) -> Self {
+    pub fn with_start_time(mut self, at: Timestamp) -> Self {
         self.since = Some(at);
         self
     }

@@ -1,13 +1,13 @@
 //! `doctor` findings for machines that share a machine id.
 
-use super::finding::{DoctorFinding, trouble};
+use super::finding::{DoctorFinding, trouble_finding};
 use crate::{
     cycle::verdict::VerdictCode,
     fleet::{duplicates, overview::Fleet},
 };
 
 /// Returns the commands that fix a duplicate machine id.
-pub(super) fn fix_commands() -> Vec<String> {
+pub(super) fn machine_id_fix_commands() -> Vec<String> {
     vec![
         format!(
             "{}  # as root on each clone, while it holds no slot",
@@ -18,12 +18,16 @@ pub(super) fn fix_commands() -> Vec<String> {
 }
 
 /// Adds a finding for each machine id that several machines of `fleet` share, keeping the worst findings first.
-pub fn add_findings(findings: &mut Vec<DoctorFinding>, fleet: &Fleet) {
+pub fn add_duplicate_machine_id_findings(findings: &mut Vec<DoctorFinding>, fleet: &Fleet) {
     let found: Vec<DoctorFinding> = (fleet.machines.values())
         .filter_map(|machine| {
-            duplicates::duplicate_id_message(&duplicates::duplicate_names(&machine.record))
+            duplicates::duplicate_machine_id_message(&duplicates::hosts_sharing_machine_id(
+                &machine.record,
+            ))
         })
-        .map(|text| trouble("duplicate-machine-id", text).with_commands(fix_commands()))
+        .map(|text| {
+            trouble_finding("duplicate-machine-id", text).with_commands(machine_id_fix_commands())
+        })
         .collect();
     if found.is_empty() {
         return;

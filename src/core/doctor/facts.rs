@@ -4,36 +4,36 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{restart_exemptions::RestartExemptions, updaters::OtherUpdaters};
+use super::{restart_exemptions::ForeignRestartExemptions, updaters::OtherUpdaters};
 use crate::{
     cycle::verdict::Verdict,
     fleet::{overview, record::RelayedRecord},
     lock::{
         quorum::EtcdCluster,
-        semaphore::{GroupView, Halt, Holder},
+        semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
     },
 };
 
 /// A problem that has lasted longer than this is not going to fix itself.
-const PERSISTENT_AFTER: SignedDuration = SignedDuration::from_hours(24);
+const PERSISTENT_PROBLEM_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// Everything that `doctor` has observed about this machine and the lock store.
 #[derive(Clone, Debug)]
 pub struct DoctorFacts {
     /// The facts about this machine; `None` if `doctor` examines only a lock store given on the
     /// command line.
-    pub machine: Option<MachineFacts>,
+    pub machine: Option<DoctorMachineFacts>,
     /// The facts about the fleet's lock store; `None` if this machine uses none.
-    pub store: Option<StoreFacts>,
+    pub store: Option<DoctorLockStoreFacts>,
 }
 
 /// The facts that `doctor` has observed about the local machine.
 #[derive(Clone, Debug)]
-pub struct MachineFacts {
+pub struct DoctorMachineFacts {
     /// The configured strategy, or the error in the configuration.
-    pub mode: Result<StrategyKind, String>,
+    pub mode: Result<UpdateStrategyKind, String>,
     /// The state of the agent, or why the agent does not respond.
-    pub agent: Result<AgentFacts, String>,
+    pub agent: Result<DoctorAgentFacts, String>,
     /// Whether the clock is synchronised, or why that is unknown.
     pub clock_synchronised: Result<bool, String>,
     /// The other programs that update or reboot this machine, or why they cannot be determined.
@@ -63,12 +63,12 @@ pub struct MachineFacts {
     /// another.
     pub workloads_at_risk: Vec<String>,
     /// The exemptions of needrestart and `policy-rc.d`, which lockkeeper does not respect.
-    pub restart_exemptions: RestartExemptions,
+    pub restart_exemptions: ForeignRestartExemptions,
 }
 
 /// The configured update strategy, reduced to the cases that `doctor` distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StrategyKind {
+pub enum UpdateStrategyKind {
     /// lockkeeper never changes the machine.
     Off,
     /// The machine updates and reboots without a fleet lock.
@@ -79,14 +79,14 @@ pub enum StrategyKind {
 
 /// The state that a running agent reports to `doctor`.
 #[derive(Clone, Debug, Default)]
-pub struct AgentFacts {
+pub struct DoctorAgentFacts {
     pub version: String,
     /// All verdicts that `rebootctl explain` shows.
     pub verdicts: Vec<AgedVerdict>,
     /// The agent has never rebooted this machine.
     pub never_rebooted: bool,
     /// The halts that the agent sees, each with its group name.
-    pub halts: Vec<(String, Halt)>,
+    pub halts: Vec<(String, GroupHalt)>,
 }
 
 /// A verdict from `rebootctl explain`, and whether it has persisted for long.
@@ -102,14 +102,14 @@ impl AgedVerdict {
     #[must_use]
     pub fn new(verdict: Verdict, now: Timestamp) -> Self {
         let persistent =
-            verdict.since.is_none_or(|since| now.duration_since(since) > PERSISTENT_AFTER);
+            verdict.since.is_none_or(|since| now.duration_since(since) > PERSISTENT_PROBLEM_AGE);
         Self { verdict, persistent }
     }
 }
 
 /// The facts that `doctor` has observed about a fleet's lock store.
 #[derive(Clone, Debug)]
-pub struct StoreFacts {
+pub struct DoctorLockStoreFacts {
     /// The `etcdctl` command line for this cluster (`etcdctl --endpoints=…`).
     pub etcdctl: String,
     /// The options with which `rebootctl` reaches this store (` --endpoint …`); empty on a machine
@@ -120,30 +120,30 @@ pub struct StoreFacts {
     /// The state of the etcd cluster, or why no member is reachable.
     pub cluster: Result<EtcdCluster, String>,
     /// Each group's lock, or why it cannot be read.
-    pub groups: BTreeMap<String, Result<GroupView, String>>,
+    pub groups: BTreeMap<String, Result<LockGroupView, String>>,
     /// All nodes that have published a record, by node id, or why the records cannot be read.
-    pub nodes: Result<BTreeMap<String, NodeFacts>, String>,
+    pub nodes: Result<BTreeMap<String, DoctorNodeFacts>, String>,
 }
 
 /// The facts that `doctor` has read about one node from the lock store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeFacts {
+pub struct DoctorNodeFacts {
     /// Host name.
     pub name: String,
     /// The cycle phase that the node last published.
     pub phase: String,
     /// The node's agent has sent a heartbeat within the last minute. For a hub's client, see
-    /// [`NodeFacts::from_hub_client`].
+    /// [`DoctorNodeFacts::from_hub_client`].
     pub alive: bool,
 }
 
-impl NodeFacts {
+impl DoctorNodeFacts {
     /// Builds the facts for a FleetLock client that holds a slot. The protocol has no heartbeat,
     /// and only our agents send a `record`. So the client counts as alive while its record is
     /// recent, and for an hour after it took the slot unless a hub has marked it as overdue.
     #[must_use]
     pub fn from_hub_client(
-        holder: &Holder,
+        holder: &LockSlotHolder,
         record: Option<&RelayedRecord>,
         now: Timestamp,
     ) -> Self {

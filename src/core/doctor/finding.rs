@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The severity of a `doctor` finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Severity {
+pub enum FindingSeverity {
     /// The check found no problem.
     Ok,
     /// Information that needs no action.
@@ -19,7 +19,7 @@ pub enum Severity {
 /// One result of `rebootctl doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DoctorFinding {
-    pub severity: Severity,
+    pub severity: FindingSeverity,
     /// The finding's stable identifier, such as `quorum-lost`.
     pub code: String,
     /// A description of the finding and its consequences.
@@ -29,7 +29,7 @@ pub struct DoctorFinding {
 }
 
 impl DoctorFinding {
-    pub(super) fn new(severity: Severity, code: &str, text: impl Into<String>) -> Self {
+    pub(super) fn new(severity: FindingSeverity, code: &str, text: impl Into<String>) -> Self {
         Self { severity, code: code.to_owned(), text: text.into(), commands: Vec::new() }
     }
 
@@ -39,24 +39,24 @@ impl DoctorFinding {
     }
 }
 
-pub(super) fn trouble(code: &str, text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding::new(Severity::Trouble, code, text)
+pub(super) fn trouble_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(FindingSeverity::Trouble, code, text)
 }
 
-pub(super) fn warning(code: &str, text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding::new(Severity::Warning, code, text)
+pub(super) fn warning_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(FindingSeverity::Warning, code, text)
 }
 
-pub(super) fn note(code: &str, text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding::new(Severity::Note, code, text)
+pub(super) fn note_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(FindingSeverity::Note, code, text)
 }
 
-pub(super) fn healthy(code: &str, text: impl Into<String>) -> DoctorFinding {
-    DoctorFinding::new(Severity::Ok, code, text)
+pub(super) fn healthy_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+    DoctorFinding::new(FindingSeverity::Ok, code, text)
 }
 
 /// Returns whether any finding has the severity `Trouble`, so that an administrator must act.
 #[must_use]
 pub fn has_trouble(findings: &[DoctorFinding]) -> bool {
-    findings.iter().any(|finding| finding.severity == Severity::Trouble)
+    findings.iter().any(|finding| finding.severity == FindingSeverity::Trouble)
 }

@@ -6,10 +6,11 @@
 
 pub use self::{
     facts::{
-        AgedVerdict, AgentFacts, DoctorFacts, MachineFacts, NodeFacts, StoreFacts, StrategyKind,
+        AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorLockStoreFacts, DoctorMachineFacts,
+        DoctorNodeFacts, UpdateStrategyKind,
     },
-    finding::{DoctorFinding, Severity, has_trouble},
-    restart_exemptions::{RestartExemption, RestartExemptions},
+    finding::{DoctorFinding, FindingSeverity, has_trouble},
+    restart_exemptions::{ForeignRestartExemptions, RestartExemptionFile},
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
@@ -27,14 +28,14 @@ mod verdicts;
 
 /// Derives the findings from `facts`, most severe first.
 #[must_use]
-pub fn diagnose(facts: &DoctorFacts) -> Vec<DoctorFinding> {
+pub fn diagnose_machine_and_lock_store(facts: &DoctorFacts) -> Vec<DoctorFinding> {
     let mut findings = Vec::new();
     if let Some(store) = &facts.store {
-        findings.extend(etcd::diagnose(store, facts.machine.is_some()));
-        findings.extend(lock::diagnose(store));
+        findings.extend(etcd::diagnose_etcd_cluster(store, facts.machine.is_some()));
+        findings.extend(lock::diagnose_lock_store(store));
     }
     if let Some(machine) = &facts.machine {
-        findings.extend(machine::diagnose(machine, facts.store.is_some()));
+        findings.extend(machine::diagnose_local_machine(machine, facts.store.is_some()));
     }
     // The sort is stable, so related findings stay together.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
@@ -45,15 +46,18 @@ pub fn diagnose(facts: &DoctorFacts) -> Vec<DoctorFinding> {
 #[cfg(test)]
 mod testing {
     use super::{
-        OtherUpdaters, RestartExemptions,
-        facts::{AgentFacts, MachineFacts, StrategyKind},
+        ForeignRestartExemptions, OtherUpdaters,
+        facts::{DoctorAgentFacts, DoctorMachineFacts, UpdateStrategyKind},
     };
 
     /// Returns the facts of a machine without any problem.
-    pub fn healthy_machine() -> MachineFacts {
-        MachineFacts {
-            mode: Ok(StrategyKind::Fleet),
-            agent: Ok(AgentFacts { version: "0.1.0".to_owned(), ..AgentFacts::default() }),
+    pub fn healthy_machine_facts() -> DoctorMachineFacts {
+        DoctorMachineFacts {
+            mode: Ok(UpdateStrategyKind::Fleet),
+            agent: Ok(DoctorAgentFacts {
+                version: "0.1.0".to_owned(),
+                ..DoctorAgentFacts::default()
+            }),
             clock_synchronised: Ok(true),
             other_updaters: Ok(OtherUpdaters::default()),
             unrunnable_checks: Vec::new(),
@@ -66,7 +70,7 @@ mod testing {
             kernel_origin_excluded: None,
             without_rollback: Vec::new(),
             workloads_at_risk: Vec::new(),
-            restart_exemptions: RestartExemptions::default(),
+            restart_exemptions: ForeignRestartExemptions::default(),
         }
     }
 }

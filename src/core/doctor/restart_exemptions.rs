@@ -1,22 +1,22 @@
 //! Exemptions from service restarts that an administrator has configured for other programs, and
 //! that lockkeeper does not respect. `doctor` and `migrate unattended-upgrades` report them.
 
-use super::finding::{DoctorFinding, Severity, warning};
+use super::finding::{DoctorFinding, FindingSeverity, warning_finding};
 
 /// A file that keeps another program from restarting services.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RestartExemption {
+pub struct RestartExemptionFile {
     pub file: String,
     /// What lockkeeper does despite the file, and which setting replaces it.
     pub advice: &'static str,
 }
 
-impl RestartExemption {
+impl RestartExemptionFile {
     /// Recognises exemptions in a needrestart configuration file, without running its Perl. The
     /// main file ships with a list of its own, so only separate statements count there.
     #[must_use]
     pub fn from_needrestart(file: &str, text: &str) -> Option<Self> {
-        let code: String = code_lines(text).flat_map(str::split_whitespace).collect();
+        let code: String = non_comment_lines(text).flat_map(str::split_whitespace).collect();
         let code = code.replace(['\'', '"'], "").replace("}->{", "}{");
         let is_main_file = file.ends_with("/needrestart/needrestart.conf");
         let setting = if is_main_file { "{override_rc}{" } else { "{override_rc}" };
@@ -36,33 +36,39 @@ impl RestartExemption {
         let advice = "package scripts respect policy-rc.d, but lockkeeper does not when it restarts or \
             restores services: list those that it must not restart in services.never, and those that it \
             must not start in workloads.ignore";
-        code_lines(text)
+        non_comment_lines(text)
             .any(|line| line != "exit 0")
             .then(|| Self { file: file.to_owned(), advice })
     }
 }
 
 /// Returns the lines of a script that are neither empty nor comments.
-fn code_lines(text: &str) -> impl Iterator<Item = &str> {
+fn non_comment_lines(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
 /// The foreign restart exemptions of a machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RestartExemptions {
-    pub found: Vec<RestartExemption>,
+pub struct ForeignRestartExemptions {
+    pub found: Vec<RestartExemptionFile>,
     /// `services.never` is not empty, so the administrator may have carried the exemptions over.
     pub has_own_list: bool,
 }
 
 /// `is_enabled` is false while lockkeeper's strategy is "off", so that it restarts nothing.
-pub(super) fn diagnose(exemptions: &RestartExemptions, is_enabled: bool) -> Vec<DoctorFinding> {
-    let severity =
-        if is_enabled && !exemptions.has_own_list { Severity::Warning } else { Severity::Note };
-    let to_finding = |RestartExemption { file, advice }: &RestartExemption| {
+pub(super) fn diagnose_restart_exemptions(
+    exemptions: &ForeignRestartExemptions,
+    is_enabled: bool,
+) -> Vec<DoctorFinding> {
+    let severity = if is_enabled && !exemptions.has_own_list {
+        FindingSeverity::Warning
+    } else {
+        FindingSeverity::Note
+    };
+    let to_finding = |RestartExemptionFile { file, advice }: &RestartExemptionFile| {
         let edit =
             "editor /etc/lockkeeper/lockkeeper.toml  # in [services]: never = [\"NAME.service\"]";
-        let finding = warning("exemptions-ignored", format!("{file}: {advice}"));
+        let finding = warning_finding("exemptions-ignored", format!("{file}: {advice}"));
         DoctorFinding { severity, ..finding.with_commands([edit.to_owned()]) }
     };
     exemptions.found.iter().map(to_finding).collect()
@@ -87,7 +93,7 @@ mod tests {
             (own, "$nrconf{override_rc}{qr(^docker)} = 1;\n$nrconf{kernelhints} = 0;", false),
         ] {
             assert_eq!(
-                RestartExemption::from_needrestart(file, text).is_some(),
+                RestartExemptionFile::from_needrestart(file, text).is_some(),
                 expected,
                 "{text}"
             );
@@ -96,15 +102,15 @@ mod tests {
 
     #[test]
     fn policy_that_forbids_is_a_warning_until_services_never_is_set() {
-        assert_eq!(RestartExemption::from_policy_rc("/p", "#!/bin/sh\n\nexit 0\n"), None);
-        let policy = RestartExemption::from_policy_rc("/p", "#!/bin/sh\nexit 101\n").unwrap();
+        assert_eq!(RestartExemptionFile::from_policy_rc("/p", "#!/bin/sh\n\nexit 0\n"), None);
+        let policy = RestartExemptionFile::from_policy_rc("/p", "#!/bin/sh\nexit 101\n").unwrap();
         for (is_enabled, has_own_list, severity) in [
-            (true, false, Severity::Warning),
-            (true, true, Severity::Note),
-            (false, false, Severity::Note),
+            (true, false, FindingSeverity::Warning),
+            (true, true, FindingSeverity::Note),
+            (false, false, FindingSeverity::Note),
         ] {
-            let exemptions = RestartExemptions { found: vec![policy.clone()], has_own_list };
-            let findings = diagnose(&exemptions, is_enabled);
+            let exemptions = ForeignRestartExemptions { found: vec![policy.clone()], has_own_list };
+            let findings = diagnose_restart_exemptions(&exemptions, is_enabled);
             assert_eq!(findings[0].severity, severity);
             assert!(findings[0].text.contains("services.never"));
         }

@@ -1,34 +1,35 @@
 //! `doctor` findings about other programs that update this machine, such as unattended-upgrades.
 
 use super::{
-    facts::{MachineFacts, StrategyKind},
-    finding::{DoctorFinding, Severity, note, trouble, warning},
+    facts::{DoctorMachineFacts, UpdateStrategyKind},
+    finding::{DoctorFinding, FindingSeverity, note_finding, trouble_finding, warning_finding},
     updaters::{CronAptActivity, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
-pub(super) fn diagnose(machine: &MachineFacts) -> Vec<DoctorFinding> {
+pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<DoctorFinding> {
     let updaters = match &machine.other_updaters {
         Ok(found) => found,
         Err(why) => {
             let text =
                 format!("cannot determine whether other programs update this machine: {why}");
-            return vec![note("neighbours-unknown", text)];
+            return vec![note_finding("neighbours-unknown", text)];
         }
     };
-    let is_enabled = matches!(machine.mode, Ok(StrategyKind::Standalone | StrategyKind::Fleet));
+    let is_enabled =
+        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
     // While lockkeeper is off, another updater is welcome, so report it only as a note.
     let adjust_severity = |finding: DoctorFinding| {
-        let severity = if is_enabled { finding.severity } else { Severity::Note };
+        let severity = if is_enabled { finding.severity } else { FindingSeverity::Note };
         DoctorFinding { severity, ..finding }
     };
-    let no_updater = matches!(machine.mode, Ok(StrategyKind::Off))
+    let no_updater = matches!(machine.mode, Ok(UpdateStrategyKind::Off))
         && updaters.switched_over
         && updaters.unattended_upgrades == UnattendedUpgradesActivity::Inactive;
     [
         no_updater.then(no_updater_finding),
-        check_unattended_upgrades(updaters.unattended_upgrades, is_enabled).map(adjust_severity),
-        check_cron_apt(updaters.cron_apt).map(adjust_severity),
-        check_package_kit(updaters.package_kit).map(adjust_severity),
+        diagnose_unattended_upgrades(updaters.unattended_upgrades, is_enabled).map(adjust_severity),
+        diagnose_cron_apt(updaters.cron_apt).map(adjust_severity),
+        diagnose_package_kit(updaters.package_kit).map(adjust_severity),
         updaters.snaps.then(snap_refresh_finding),
     ]
     .into_iter()
@@ -38,13 +39,13 @@ pub(super) fn diagnose(machine: &MachineFacts) -> Vec<DoctorFinding> {
 
 fn no_updater_finding() -> DoctorFinding {
     let text = "nothing installs updates here: unattended-upgrades was disabled in favour of lockkeeper, whose strategy is \"off\"";
-    warning("nobody-updates", text).with_commands([
+    warning_finding("nobody-updates", text).with_commands([
         "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else".to_owned(),
         "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again".to_owned(),
     ])
 }
 
-fn check_unattended_upgrades(
+fn diagnose_unattended_upgrades(
     activity: UnattendedUpgradesActivity,
     is_enabled: bool,
 ) -> Option<DoctorFinding> {
@@ -53,12 +54,12 @@ fn check_unattended_upgrades(
         UnattendedUpgradesActivity::Reboots if is_enabled => {
             let text = "unattended-upgrades installs updates and reboots independently of lockkeeper: without a slot, \
                 outside the windows, and with no rollback";
-            trouble("unattended-upgrades-reboots", text)
+            trouble_finding("unattended-upgrades-reboots", text)
         }
         UnattendedUpgradesActivity::Installs | UnattendedUpgradesActivity::Reboots => {
             let text = "unattended-upgrades installs updates independently of lockkeeper: without a slot, outside the \
                 windows, and with no rollback";
-            warning("unattended-upgrades-runs", text)
+            warning_finding("unattended-upgrades-runs", text)
         }
     };
     let dry_run = "rebootctl migrate unattended-upgrades --dry-run  # shows its settings, and which have no equivalent";
@@ -67,33 +68,36 @@ fn check_unattended_upgrades(
     Some(finding.with_commands(commands.into_iter().flatten().map(str::to_owned)))
 }
 
-fn check_cron_apt(activity: CronAptActivity) -> Option<DoctorFinding> {
+fn diagnose_cron_apt(activity: CronAptActivity) -> Option<DoctorFinding> {
     let text = "cron-apt installs updates independently of lockkeeper: without a slot, outside the windows, and with no rollback";
     let commands = [
         "grep -rn upgrade /etc/cron-apt/action.d  # add -d where it is missing, or else".to_owned(),
         "apt-get remove cron-apt".to_owned(),
     ];
     (activity == CronAptActivity::Installs)
-        .then(|| warning("cron-apt-runs", text).with_commands(commands))
+        .then(|| warning_finding("cron-apt-runs", text).with_commands(commands))
 }
 
-fn check_package_kit(activity: PackageKitActivity) -> Option<DoctorFinding> {
+fn diagnose_package_kit(activity: PackageKitActivity) -> Option<DoctorFinding> {
     let mask = "systemctl mask packagekit-offline-update.service".to_owned();
     if activity == PackageKitActivity::UpdatePending {
         let text = "a user has requested an offline update: PackageKit will install it at the next reboot, even one by \
             lockkeeper, and then reboot once more";
         let cancel = "busctl call org.freedesktop.PackageKit /org/freedesktop/PackageKit \
                       org.freedesktop.PackageKit.Offline Cancel  # cancels this update";
-        return Some(warning("package-kit-waits", text).with_commands([cancel.to_owned(), mask]));
+        return Some(
+            warning_finding("package-kit-waits", text).with_commands([cancel.to_owned(), mask]),
+        );
     }
     let text = "PackageKit can install updates at a reboot if a user requests it (system-update.target); no update is requested now";
-    (activity == PackageKitActivity::Idle).then(|| note("package-kit", text).with_commands([mask]))
+    (activity == PackageKitActivity::Idle)
+        .then(|| note_finding("package-kit", text).with_commands([mask]))
 }
 
 fn snap_refresh_finding() -> DoctorFinding {
     let text = "snapd refreshes the snaps of this machine, and restarts their services, without a slot \
                 and outside the windows";
-    note("snaps-refresh", text).with_commands([
+    note_finding("snaps-refresh", text).with_commands([
         "snap refresh --hold  # refresh them yourself, with `snap refresh NAME`".to_owned(),
     ])
 }
@@ -101,17 +105,23 @@ fn snap_refresh_finding() -> DoctorFinding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::{testing::healthy_machine, updaters::OtherUpdaters};
+    use crate::doctor::{testing::healthy_machine_facts, updaters::OtherUpdaters};
 
-    fn finding_codes(mode: StrategyKind, neighbours: OtherUpdaters) -> Vec<(String, Severity)> {
-        let machine =
-            MachineFacts { mode: Ok(mode), other_updaters: Ok(neighbours), ..healthy_machine() };
-        let found = diagnose(&machine);
+    fn updater_conflict_finding_codes(
+        mode: UpdateStrategyKind,
+        neighbours: OtherUpdaters,
+    ) -> Vec<(String, FindingSeverity)> {
+        let machine = DoctorMachineFacts {
+            mode: Ok(mode),
+            other_updaters: Ok(neighbours),
+            ..healthy_machine_facts()
+        };
+        let found = diagnose_updater_conflicts(&machine);
         assert!(found.iter().all(|finding| !finding.commands.is_empty()), "{found:?}");
         found.into_iter().map(|finding| (finding.code, finding.severity)).collect()
     }
 
-    fn code(code: &str, severity: Severity) -> (String, Severity) {
+    fn code_and_severity(code: &str, severity: FindingSeverity) -> (String, FindingSeverity) {
         (code.to_owned(), severity)
     }
 
@@ -123,31 +133,37 @@ mod tests {
             with_activity(UnattendedUpgradesActivity::Installs),
             with_activity(UnattendedUpgradesActivity::Reboots),
         );
-        let noted = [code("unattended-upgrades-runs", Severity::Note)];
+        let noted = [code_and_severity("unattended-upgrades-runs", FindingSeverity::Note)];
         assert_eq!(
-            finding_codes(StrategyKind::Fleet, runs),
-            [code("unattended-upgrades-runs", Severity::Warning)]
+            updater_conflict_finding_codes(UpdateStrategyKind::Fleet, runs),
+            [code_and_severity("unattended-upgrades-runs", FindingSeverity::Warning)]
         );
-        assert_eq!(finding_codes(StrategyKind::Off, runs), noted);
-        assert_eq!(finding_codes(StrategyKind::Off, reboots), noted);
-        let bad = [code("unattended-upgrades-reboots", Severity::Trouble)];
-        assert_eq!(finding_codes(StrategyKind::Standalone, reboots), bad);
-        assert_eq!(finding_codes(StrategyKind::Standalone, OtherUpdaters::default()), []);
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Off, runs), noted);
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Off, reboots), noted);
+        let bad = [code_and_severity("unattended-upgrades-reboots", FindingSeverity::Trouble)];
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Standalone, reboots), bad);
+        assert_eq!(
+            updater_conflict_finding_codes(
+                UpdateStrategyKind::Standalone,
+                OtherUpdaters::default()
+            ),
+            []
+        );
     }
 
     #[test]
     fn machine_without_any_updater_gets_a_warning() {
         let switched = OtherUpdaters { switched_over: true, ..OtherUpdaters::default() };
         assert_eq!(
-            finding_codes(StrategyKind::Off, switched),
-            [code("nobody-updates", Severity::Warning)]
+            updater_conflict_finding_codes(UpdateStrategyKind::Off, switched),
+            [code_and_severity("nobody-updates", FindingSeverity::Warning)]
         );
-        assert_eq!(finding_codes(StrategyKind::Standalone, switched), []);
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Standalone, switched), []);
         let on =
             OtherUpdaters { unattended_upgrades: UnattendedUpgradesActivity::Installs, ..switched };
         assert_eq!(
-            finding_codes(StrategyKind::Off, on),
-            [code("unattended-upgrades-runs", Severity::Note)]
+            updater_conflict_finding_codes(UpdateStrategyKind::Off, on),
+            [code_and_severity("unattended-upgrades-runs", FindingSeverity::Note)]
         );
     }
 
@@ -159,20 +175,26 @@ mod tests {
             snaps: true,
             ..OtherUpdaters::default()
         };
-        let quiet = [code("package-kit", Severity::Note), code("snaps-refresh", Severity::Note)];
-        let cron = code("cron-apt-runs", Severity::Warning);
-        assert_eq!(finding_codes(StrategyKind::Fleet, all), [&[cron][..], &quiet].concat());
+        let quiet = [
+            code_and_severity("package-kit", FindingSeverity::Note),
+            code_and_severity("snaps-refresh", FindingSeverity::Note),
+        ];
+        let cron = code_and_severity("cron-apt-runs", FindingSeverity::Warning);
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Fleet, all),
+            [&[cron][..], &quiet].concat()
+        );
         let waits = OtherUpdaters {
             package_kit: PackageKitActivity::UpdatePending,
             ..OtherUpdaters::default()
         };
         assert_eq!(
-            finding_codes(StrategyKind::Fleet, waits),
-            [code("package-kit-waits", Severity::Warning)]
+            updater_conflict_finding_codes(UpdateStrategyKind::Fleet, waits),
+            [code_and_severity("package-kit-waits", FindingSeverity::Warning)]
         );
         assert_eq!(
-            finding_codes(StrategyKind::Off, waits),
-            [code("package-kit-waits", Severity::Note)]
+            updater_conflict_finding_codes(UpdateStrategyKind::Off, waits),
+            [code_and_severity("package-kit-waits", FindingSeverity::Note)]
         );
     }
 
@@ -191,7 +213,7 @@ mod tests {
             ("update\nupgrade -y -o Dpkg::Options::=--force-confold\n", CronAptActivity::Installs),
             ("dist-upgrade -y -oDir::Cache=/var/d\n", CronAptActivity::Installs),
         ] {
-            assert_eq!(CronAptActivity::from_actions(actions), expected, "{actions}");
+            assert_eq!(CronAptActivity::from_action_files(actions), expected, "{actions}");
         }
     }
 }

@@ -50,8 +50,8 @@ impl CronAptActivity {
     /// Determines cron-apt's activity from its action files, in which each line holds arguments for
     /// apt-get; see cron-apt(8).
     #[must_use]
-    pub fn from_actions(actions: &str) -> Self {
-        const INSTALL_COMMANDS: [&str; 5] =
+    pub fn from_action_files(actions: &str) -> Self {
+        const APT_GET_INSTALL_COMMANDS: [&str; 5] =
             ["upgrade", "dist-upgrade", "full-upgrade", "install", "dselect-upgrade"];
         let prevents_install = |word: &str| match word.strip_prefix("--") {
             Some(long) => ["download-only", "simulate", "dry-run", "just-print"].contains(&long),
@@ -60,7 +60,7 @@ impl CronAptActivity {
         let installs = |line: &str| {
             let mut words = line.split_whitespace();
             !line.trim_start().starts_with('#')
-                && words.clone().any(|word| INSTALL_COMMANDS.contains(&word))
+                && words.clone().any(|word| APT_GET_INSTALL_COMMANDS.contains(&word))
                 && !words.any(prevents_install)
         };
         if actions.lines().any(installs) { Self::Installs } else { Self::Inactive }

@@ -4,12 +4,12 @@
 use super::{
     duplicates,
     facts::AgedVerdict,
-    finding::{DoctorFinding, Severity},
+    finding::{DoctorFinding, FindingSeverity},
     lock,
 };
 use crate::{
     cycle::verdict::{ConcernLevel, Verdict, VerdictCode},
-    lock::semaphore::Halt,
+    lock::semaphore::GroupHalt,
 };
 
 /// Returns a finding for each verdict that is severe or persistent enough to need attention.
@@ -21,9 +21,9 @@ pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorF
             // The severity of a halt depends on its cause; see `halt_findings`.
             ConcernLevel::NeedsAction if verdict_code == VerdictCode::Halted => return None,
             ConcernLevel::Transient if !long => return None,
-            ConcernLevel::Warning if !long => Severity::Warning,
+            ConcernLevel::Warning if !long => FindingSeverity::Warning,
             ConcernLevel::Transient | ConcernLevel::Warning | ConcernLevel::NeedsAction => {
-                Severity::Trouble
+                FindingSeverity::Trouble
             }
         };
         let code = match verdict_code {
@@ -39,12 +39,14 @@ pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorF
 
 /// Returns findings for the halts that the agent sees. Used only if `doctor` does not read the lock
 /// store itself.
-pub(super) fn halt_findings(halts: &[(String, Halt)]) -> impl Iterator<Item = DoctorFinding> {
-    halts.iter().map(|(group, halt)| lock::halt_finding(group, halt, &format!(" --group {group}")))
+pub(super) fn halt_findings(halts: &[(String, GroupHalt)]) -> impl Iterator<Item = DoctorFinding> {
+    halts
+        .iter()
+        .map(|(group, halt)| lock::group_halt_finding(group, halt, &format!(" --group {group}")))
 }
 
 /// Returns a finding if the agent reports that this machine went down without a lock slot.
-pub(super) fn outage_finding(verdicts: &[AgedVerdict]) -> Option<DoctorFinding> {
+pub(super) fn unplanned_outage_finding(verdicts: &[AgedVerdict]) -> Option<DoctorFinding> {
     let found = verdicts
         .iter()
         .find(|aged| aged.verdict.known_code() == Some(VerdictCode::DownWithoutSlot));
@@ -75,7 +77,7 @@ fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
             "journalctl -u lockkeeper-executor -n 50",
         ],
         VerdictCode::CanarySilent => &["rebootctl nodes  # shows which machines are reporting"],
-        VerdictCode::DuplicateMachineId => return duplicates::fix_commands(),
+        VerdictCode::DuplicateMachineId => return duplicates::machine_id_fix_commands(),
         VerdictCode::DiskFull => &["df -h"],
         VerdictCode::SourceSilent => &["apt-get update  # shows the source's error"],
         VerdictCode::RebootLimit => {
@@ -110,7 +112,7 @@ mod tests {
     fn each_verdict_has_the_severity_of_its_concern_and_suggests_a_command() {
         for &word in VerdictCode::ALL {
             let found = |long| {
-                let verdict = Verdict::new(word, "it is so").since(Timestamp::UNIX_EPOCH);
+                let verdict = Verdict::new(word, "it is so").with_start_time(Timestamp::UNIX_EPOCH);
                 let finding = diagnose(&[AgedVerdict { verdict, persistent: long }]).next();
                 assert!(finding.iter().all(|found| !found.commands.is_empty()), "{word:?}");
                 finding.map(|found| found.severity)
@@ -118,9 +120,11 @@ mod tests {
             let expected = match word.concern() {
                 _ if word == VerdictCode::Halted => [None, None],
                 ConcernLevel::None => [None, None],
-                ConcernLevel::Transient => [None, Some(Severity::Trouble)],
-                ConcernLevel::Warning => [Some(Severity::Warning), Some(Severity::Trouble)],
-                ConcernLevel::NeedsAction => [Some(Severity::Trouble); 2],
+                ConcernLevel::Transient => [None, Some(FindingSeverity::Trouble)],
+                ConcernLevel::Warning => {
+                    [Some(FindingSeverity::Warning), Some(FindingSeverity::Trouble)]
+                }
+                ConcernLevel::NeedsAction => [Some(FindingSeverity::Trouble); 2],
             };
             assert_eq!([found(false), found(true)], expected, "{word:?}");
         }

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use super::overview::{Fleet, FleetMachine};
 use crate::{
     cycle::verdict::{ConcernLevel, VerdictCode},
-    lock::semaphore::{Halt, Holder},
+    lock::semaphore::{GroupHalt, LockSlotHolder},
     text,
 };
 
@@ -66,7 +66,7 @@ pub struct FleetTrouble<'a> {
 
 /// Returns all problems that need an administrator, most urgent first.
 #[must_use]
-pub fn find_troubles(
+pub fn find_fleet_troubles(
     fleet: &Fleet,
     now: Timestamp,
     unchecked_after: Option<Duration>,
@@ -74,12 +74,11 @@ pub fn find_troubles(
     let holders = fleet.holders();
     let overdue = holders.values().filter(|(holder, _)| holder.overdue);
     let mut found: Vec<_> =
-        overdue.map(|(holder, groups)| overdue_trouble(fleet, holder, groups)).collect();
+        overdue.map(|(holder, groups)| overdue_holder_trouble(fleet, holder, groups)).collect();
     found.extend(
-        fleet
-            .groups
-            .iter()
-            .filter_map(|(group, view)| Some(halt_trouble(group, view.slots.halt.as_ref()?))),
+        fleet.groups.iter().filter_map(|(group, view)| {
+            Some(halted_group_trouble(group, view.slots.halt.as_ref()?))
+        }),
     );
     for (id, machine) in &fleet.machines {
         let name = &machine.record.name;
@@ -105,7 +104,8 @@ pub fn find_troubles(
         let candidates = [
             (
                 TroubleKind::Unchecked,
-                unchecked_after.and_then(|limit| describe_missed_checks(machine, now, limit)),
+                unchecked_after
+                    .and_then(|limit| describe_missed_update_checks(machine, now, limit)),
             ),
             (
                 TroubleKind::SecurityKeptBack,
@@ -122,7 +122,11 @@ pub fn find_troubles(
     found
 }
 
-fn overdue_trouble<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> FleetTrouble<'a> {
+fn overdue_holder_trouble<'a>(
+    fleet: &Fleet,
+    holder: &'a LockSlotHolder,
+    groups: &[&str],
+) -> FleetTrouble<'a> {
     let last = fleet
         .machines
         .get(&holder.node)
@@ -144,7 +148,7 @@ fn overdue_trouble<'a>(fleet: &Fleet, holder: &'a Holder, groups: &[&str]) -> Fl
     }
 }
 
-fn halt_trouble<'a>(group: &'a str, halt: &Halt) -> FleetTrouble<'a> {
+fn halted_group_trouble<'a>(group: &'a str, halt: &GroupHalt) -> FleetTrouble<'a> {
     let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
     FleetTrouble {
         kind: TroubleKind::Halted,
@@ -158,7 +162,7 @@ fn halt_trouble<'a>(group: &'a str, halt: &Halt) -> FleetTrouble<'a> {
     }
 }
 
-fn describe_missed_checks(
+fn describe_missed_update_checks(
     machine: &FleetMachine,
     now: Timestamp,
     limit: Duration,
@@ -174,7 +178,11 @@ fn describe_missed_checks(
                 .unwrap_or_else(|| machine.status_line())
         };
         let text = || {
-            format!("no successful check{qualifier} for {}: {}", text::elapsed(since, now), why())
+            format!(
+                "no successful check{qualifier} for {}: {}",
+                text::format_elapsed(since, now),
+                why()
+            )
         };
         (u64::try_from(age).ok()? >= limit).then(text)
     };

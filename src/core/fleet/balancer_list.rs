@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{cycle::state::IN_SERVICE, template::TemplateKeys};
+use crate::{cycle::state::SERVICE_STATUS_IN_SERVICE, template::TemplateEtcdKeys};
 
-/// The newest schema version of [`BackendList`] that this build supports.
-pub const SCHEMA: u32 = 1;
+/// The newest schema version of [`LoadBalancerBackends`] that this build supports.
+pub const BACKEND_LIST_SCHEMA: u32 = 1;
 /// The key prefix under which each machine publishes its service state.
-const SERVICE_KEY: &str = "service";
+const SERVICE_STATE_KEY_PREFIX: &str = "service";
 
 /// Identifies the etcd cluster and revision from which a backend list was read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoreVersion {
+pub struct EtcdStoreVersion {
     /// The etcd cluster id. A cluster that is recreated with the same settings gets the same id.
     #[serde(rename = "store")]
     pub cluster: u64,
@@ -26,7 +26,7 @@ pub struct StoreVersion {
     pub revision: i64,
 }
 
-impl StoreVersion {
+impl EtcdStoreVersion {
     /// Returns whether the store was recreated or restored from a backup since `before`.
     fn was_reset_since(self, before: Self) -> bool {
         self.cluster != before.cluster || self.revision < before.revision
@@ -35,11 +35,11 @@ impl StoreVersion {
 
 /// The last known list of machines for a load balancer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackendList {
+pub struct LoadBalancerBackends {
     schema: u32,
     /// The cluster and revision from which the list was read.
     #[serde(flatten)]
-    store: StoreVersion,
+    store: EtcdStoreVersion,
     /// The key prefix under which the list was read.
     prefix: String,
     /// For each machine, the values that it has published, by kind of key (`service`, `address`,
@@ -49,30 +49,32 @@ pub struct BackendList {
     missed: BTreeSet<String>,
 }
 
-impl BackendList {
+impl LoadBalancerBackends {
     /// Builds the list from `keys`, read from `store` under `prefix`; `known` is the previous list.
     /// If the store was reset, or more than half of the in-service machines vanished at once, the
     /// vanished machines keep their last values until they publish new ones.
     #[must_use]
     pub fn from_keys(
         known: Option<&Self>,
-        store: StoreVersion,
+        store: EtcdStoreVersion,
         prefix: &str,
-        keys: &TemplateKeys,
+        keys: &TemplateEtcdKeys,
     ) -> Self {
         let prefix = prefix.to_owned();
-        let mut now = Self { schema: SCHEMA, store, prefix, ..Self::default() };
+        let mut now = Self { schema: BACKEND_LIST_SCHEMA, store, prefix, ..Self::default() };
         for (key, value) in keys.iter() {
-            if let Some((kind, machine)) = split_key(key) {
+            if let Some((kind, machine)) = split_key_kind_and_machine(key) {
                 let values = now.machines.entry(machine.to_owned()).or_default();
                 values.insert(kind.to_owned(), value.to_owned());
             }
         }
-        now.machines.retain(|_, values| values.contains_key(SERVICE_KEY));
+        now.machines.retain(|_, values| values.contains_key(SERVICE_STATE_KEY_PREFIX));
         // A different prefix means a different fleet, so the previous list does not apply.
         let Some(known) = known.filter(|known| known.prefix == now.prefix) else { return now };
         let is_in_service = |values: &BTreeMap<String, String>| {
-            values.get(SERVICE_KEY).is_some_and(|word| word == IN_SERVICE)
+            values
+                .get(SERVICE_STATE_KEY_PREFIX)
+                .is_some_and(|word| word == SERVICE_STATUS_IN_SERVICE)
         };
         let in_service = known.machines.iter().filter(|(_, values)| is_in_service(values));
         let (all, lost) = in_service.fold((0, 0), |(all, lost), (machine, _)| {
@@ -93,7 +95,7 @@ impl BackendList {
     #[must_use]
     pub fn equals_ignoring_revision(&self, before: &Self) -> bool {
         let revision = self.store.revision;
-        let known = Self { store: StoreVersion { revision, ..before.store }, ..before.clone() };
+        let known = Self { store: EtcdStoreVersion { revision, ..before.store }, ..before.clone() };
         *self == known
     }
 
@@ -104,7 +106,7 @@ impl BackendList {
 
     /// Returns `keys` plus the last known keys of the machines that have vanished from the store.
     #[must_use]
-    pub fn with_missing_keys(&self, keys: &TemplateKeys) -> TemplateKeys {
+    pub fn with_vanished_machine_keys(&self, keys: &TemplateEtcdKeys) -> TemplateEtcdKeys {
         let missed = self.missed.iter().filter_map(|machine| {
             let values = self.machines.get(machine)?.iter();
             Some(values.map(move |(kind, value)| (format!("/{kind}/{machine}"), value.clone())))
@@ -129,7 +131,7 @@ impl BackendList {
 }
 
 /// Splits a key such as `/service/MACHINE` into its kind and machine.
-fn split_key(key: &str) -> Option<(&str, &str)> {
+fn split_key_kind_and_machine(key: &str) -> Option<(&str, &str)> {
     let (kind, machine) = key.strip_prefix('/')?.split_once('/')?;
     (!machine.contains('/')).then_some((kind, machine))
 }
@@ -138,7 +140,7 @@ fn split_key(key: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn keys(machines: &[(&str, &str)]) -> TemplateKeys {
+    fn sample_service_keys(machines: &[(&str, &str)]) -> TemplateEtcdKeys {
         let pairs = machines.iter().flat_map(|(machine, word)| {
             [
                 (format!("/service/{machine}"), (*word).to_owned()),
@@ -151,121 +153,184 @@ mod tests {
 
     /// Returns the keys that a load balancer gets after the lists `before`, followed by `last` read
     /// from `store`.
-    fn balancer_keys(
+    fn balancer_keys_after_reads(
         before: &[&[(&str, &str)]],
-        store: StoreVersion,
+        store: EtcdStoreVersion,
         last: &[(&str, &str)],
-    ) -> TemplateKeys {
-        let known = before.iter().fold(None, |known: Option<BackendList>, list| {
-            Some(BackendList::from_keys(known.as_ref(), ORIGINAL_STORE, "/l", &keys(list)))
+    ) -> TemplateEtcdKeys {
+        let known = before.iter().fold(None, |known: Option<LoadBalancerBackends>, list| {
+            Some(LoadBalancerBackends::from_keys(
+                known.as_ref(),
+                ORIGINAL_STORE,
+                "/l",
+                &sample_service_keys(list),
+            ))
         });
-        BackendList::from_keys(known.as_ref(), store, "/l", &keys(last))
-            .with_missing_keys(&keys(last))
+        LoadBalancerBackends::from_keys(known.as_ref(), store, "/l", &sample_service_keys(last))
+            .with_vanished_machine_keys(&sample_service_keys(last))
     }
 
-    const ORIGINAL_STORE: StoreVersion = StoreVersion { cluster: 1, revision: 100 };
-    const OTHER_STORE: StoreVersion = StoreVersion { cluster: 2, revision: 100 };
-    const IN: &str = "in-service";
-    const OUT: &str = "draining";
+    const ORIGINAL_STORE: EtcdStoreVersion = EtcdStoreVersion { cluster: 1, revision: 100 };
+    const OTHER_STORE: EtcdStoreVersion = EtcdStoreVersion { cluster: 2, revision: 100 };
+    const IN_SERVICE_STATE: &str = "in-service";
+    const DRAINING_STATE: &str = "draining";
 
     #[test]
     fn machines_missing_from_a_new_cluster_are_kept() {
-        let both = [("1", IN), ("2", IN)];
-        assert_eq!(balancer_keys(&[&both], OTHER_STORE, &[]), keys(&both));
+        let both = [("1", IN_SERVICE_STATE), ("2", IN_SERVICE_STATE)];
         assert_eq!(
-            balancer_keys(&[&both], OTHER_STORE, &[("1", OUT)]),
-            keys(&[("1", OUT), ("2", IN)])
+            balancer_keys_after_reads(&[&both], OTHER_STORE, &[]),
+            sample_service_keys(&both)
         );
         assert_eq!(
-            balancer_keys(&[&[("1", IN), ("2", OUT)]], OTHER_STORE, &[("1", IN)]),
-            keys(&[("1", IN), ("2", OUT)])
+            balancer_keys_after_reads(&[&both], OTHER_STORE, &[("1", DRAINING_STATE)]),
+            sample_service_keys(&[("1", DRAINING_STATE), ("2", IN_SERVICE_STATE)])
+        );
+        assert_eq!(
+            balancer_keys_after_reads(
+                &[&[("1", IN_SERVICE_STATE), ("2", DRAINING_STATE)]],
+                OTHER_STORE,
+                &[("1", IN_SERVICE_STATE)]
+            ),
+            sample_service_keys(&[("1", IN_SERVICE_STATE), ("2", DRAINING_STATE)])
         );
     }
 
     #[test]
     fn lower_revision_counts_as_a_store_reset() {
-        let both = [("1", IN), ("2", IN)];
-        let recreated = StoreVersion { revision: 4, ..ORIGINAL_STORE };
+        let both = [("1", IN_SERVICE_STATE), ("2", IN_SERVICE_STATE)];
+        let recreated = EtcdStoreVersion { revision: 4, ..ORIGINAL_STORE };
         assert_eq!(
-            balancer_keys(&[&both], recreated, &[("1", OUT)]),
-            keys(&[("1", OUT), ("2", IN)])
+            balancer_keys_after_reads(&[&both], recreated, &[("1", DRAINING_STATE)]),
+            sample_service_keys(&[("1", DRAINING_STATE), ("2", IN_SERVICE_STATE)])
         );
-        let later = StoreVersion { revision: 101, ..ORIGINAL_STORE };
+        let later = EtcdStoreVersion { revision: 101, ..ORIGINAL_STORE };
         assert_eq!(
-            balancer_keys(&[&both], later, &[("1", OUT)]),
-            keys(&[("1", OUT)]),
+            balancer_keys_after_reads(&[&both], later, &[("1", DRAINING_STATE)]),
+            sample_service_keys(&[("1", DRAINING_STATE)]),
             "removed by hand"
         );
     }
 
     #[test]
     fn lists_that_differ_only_in_revision_are_equal() {
-        let list = |store, word| BackendList::from_keys(None, store, "/l", &keys(&[("1", word)]));
-        let later = StoreVersion { revision: 101, ..ORIGINAL_STORE };
-        assert!(list(later, IN).equals_ignoring_revision(&list(ORIGINAL_STORE, IN)));
-        assert!(!list(later, OUT).equals_ignoring_revision(&list(ORIGINAL_STORE, IN)));
-        assert!(!list(OTHER_STORE, IN).equals_ignoring_revision(&list(ORIGINAL_STORE, IN)));
+        let list = |store, word| {
+            LoadBalancerBackends::from_keys(None, store, "/l", &sample_service_keys(&[("1", word)]))
+        };
+        let later = EtcdStoreVersion { revision: 101, ..ORIGINAL_STORE };
+        assert!(
+            list(later, IN_SERVICE_STATE)
+                .equals_ignoring_revision(&list(ORIGINAL_STORE, IN_SERVICE_STATE))
+        );
+        assert!(
+            !list(later, DRAINING_STATE)
+                .equals_ignoring_revision(&list(ORIGINAL_STORE, IN_SERVICE_STATE))
+        );
+        assert!(
+            !list(OTHER_STORE, IN_SERVICE_STATE)
+                .equals_ignoring_revision(&list(ORIGINAL_STORE, IN_SERVICE_STATE))
+        );
     }
 
     #[test]
     fn missing_machine_is_kept_until_it_publishes_again() {
-        let first =
-            BackendList::from_keys(None, ORIGINAL_STORE, "/l", &keys(&[("1", IN), ("2", IN)]));
-        let emptied = BackendList::from_keys(Some(&first), OTHER_STORE, "/l", &keys(&[]));
+        let first = LoadBalancerBackends::from_keys(
+            None,
+            ORIGINAL_STORE,
+            "/l",
+            &sample_service_keys(&[("1", IN_SERVICE_STATE), ("2", IN_SERVICE_STATE)]),
+        );
+        let emptied = LoadBalancerBackends::from_keys(
+            Some(&first),
+            OTHER_STORE,
+            "/l",
+            &sample_service_keys(&[]),
+        );
         assert_eq!(emptied.newly_missing(Some(&first)), ["web-1", "web-2"]);
-        let one_back =
-            BackendList::from_keys(Some(&emptied), OTHER_STORE, "/l", &keys(&[("1", OUT)]));
+        let one_back = LoadBalancerBackends::from_keys(
+            Some(&emptied),
+            OTHER_STORE,
+            "/l",
+            &sample_service_keys(&[("1", DRAINING_STATE)]),
+        );
         assert_eq!(one_back.newly_missing(Some(&emptied)), [""; 0]);
-        let list = keys(&[("1", OUT)]);
-        assert_eq!(one_back.with_missing_keys(&list), keys(&[("1", OUT), ("2", IN)]));
-        let all_back = BackendList::from_keys(
+        let list = sample_service_keys(&[("1", DRAINING_STATE)]);
+        assert_eq!(
+            one_back.with_vanished_machine_keys(&list),
+            sample_service_keys(&[("1", DRAINING_STATE), ("2", IN_SERVICE_STATE)])
+        );
+        let all_back = LoadBalancerBackends::from_keys(
             Some(&one_back),
             OTHER_STORE,
             "/l",
-            &keys(&[("1", OUT), ("2", OUT)]),
+            &sample_service_keys(&[("1", DRAINING_STATE), ("2", DRAINING_STATE)]),
         );
-        let removed =
-            BackendList::from_keys(Some(&all_back), OTHER_STORE, "/l", &keys(&[("1", OUT)]));
-        assert_eq!(removed.with_missing_keys(&keys(&[("1", OUT)])), keys(&[("1", OUT)]));
+        let removed = LoadBalancerBackends::from_keys(
+            Some(&all_back),
+            OTHER_STORE,
+            "/l",
+            &sample_service_keys(&[("1", DRAINING_STATE)]),
+        );
+        assert_eq!(
+            removed.with_vanished_machine_keys(&sample_service_keys(&[("1", DRAINING_STATE)])),
+            sample_service_keys(&[("1", DRAINING_STATE)])
+        );
     }
 
     #[test]
     fn machines_are_kept_if_more_than_half_vanish_at_once() {
-        let three = [("1", IN), ("2", IN), ("3", IN)];
-        assert_eq!(balancer_keys(&[&three], ORIGINAL_STORE, &[("1", IN)]), keys(&three));
+        let three = [("1", IN_SERVICE_STATE), ("2", IN_SERVICE_STATE), ("3", IN_SERVICE_STATE)];
         assert_eq!(
-            balancer_keys(&[&three], ORIGINAL_STORE, &three[..2]),
-            keys(&three[..2]),
+            balancer_keys_after_reads(&[&three], ORIGINAL_STORE, &[("1", IN_SERVICE_STATE)]),
+            sample_service_keys(&three)
+        );
+        assert_eq!(
+            balancer_keys_after_reads(&[&three], ORIGINAL_STORE, &three[..2]),
+            sample_service_keys(&three[..2]),
             "removed by hand"
         );
-        let all_but_one_left = [("1", IN), ("2", OUT), ("3", OUT)];
+        let all_but_one_left =
+            [("1", IN_SERVICE_STATE), ("2", DRAINING_STATE), ("3", DRAINING_STATE)];
         assert_eq!(
-            balancer_keys(&[&all_but_one_left], ORIGINAL_STORE, &[("1", IN)]),
-            keys(&[("1", IN)])
+            balancer_keys_after_reads(
+                &[&all_but_one_left],
+                ORIGINAL_STORE,
+                &[("1", IN_SERVICE_STATE)]
+            ),
+            sample_service_keys(&[("1", IN_SERVICE_STATE)])
         );
     }
 
     #[test]
     fn changing_the_prefix_discards_the_previous_list() {
-        let known =
-            BackendList::from_keys(None, ORIGINAL_STORE, "/l", &keys(&[("1", IN), ("2", IN)]));
-        let other = keys(&[("3", IN)]);
+        let known = LoadBalancerBackends::from_keys(
+            None,
+            ORIGINAL_STORE,
+            "/l",
+            &sample_service_keys(&[("1", IN_SERVICE_STATE), ("2", IN_SERVICE_STATE)]),
+        );
+        let other = sample_service_keys(&[("3", IN_SERVICE_STATE)]);
         assert_eq!(
-            BackendList::from_keys(Some(&known), ORIGINAL_STORE, "/m", &other)
-                .with_missing_keys(&other),
+            LoadBalancerBackends::from_keys(Some(&known), ORIGINAL_STORE, "/m", &other)
+                .with_vanished_machine_keys(&other),
             other
         );
     }
 
     #[test]
     fn keys_that_belong_to_no_machine_are_not_tracked() {
-        let other: TemplateKeys = [("/a".to_owned(), "b".to_owned())].into_iter().collect();
-        let known = BackendList::from_keys(None, ORIGINAL_STORE, "/l", &other);
+        let other: TemplateEtcdKeys = [("/a".to_owned(), "b".to_owned())].into_iter().collect();
+        let known = LoadBalancerBackends::from_keys(None, ORIGINAL_STORE, "/l", &other);
         assert!(known.is_empty());
         assert_eq!(
-            BackendList::from_keys(Some(&known), OTHER_STORE, "/l", &TemplateKeys::default())
-                .with_missing_keys(&TemplateKeys::default()),
-            TemplateKeys::default()
+            LoadBalancerBackends::from_keys(
+                Some(&known),
+                OTHER_STORE,
+                "/l",
+                &TemplateEtcdKeys::default()
+            )
+            .with_vanished_machine_keys(&TemplateEtcdKeys::default()),
+            TemplateEtcdKeys::default()
         );
     }
 }

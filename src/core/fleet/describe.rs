@@ -4,14 +4,14 @@ use jiff::Timestamp;
 
 use super::{
     record::{
-        ALWAYS_OPEN, NodeRecord, NodeReport, NodeTimings, PackageCount, PendingWork, RecordWriter,
-        SoftwareVersions,
+        ALWAYS_OPEN_WINDOW, NodeRecord, NodeTimings, NodeUpdateStatus, PackageCount,
+        PendingMaintenance, RecordWriterId, SoftwareVersions,
     },
-    timeline::{Timeline, job_subject},
+    timeline::{CycleTimingHistory, describe_job_packages_or_reason},
 };
 use crate::{
     cycle::{
-        explain::Explanation,
+        explain::AgentExplanation,
         gate,
         job::Job,
         policy::Policy,
@@ -19,33 +19,33 @@ use crate::{
         verdict::{ConcernLevel, Verdict, VerdictCode},
     },
     packages::{
-        choice::KeptBack,
-        plan::{InclusionReason, Plan, PlanId},
+        choice::KeptBackPackage,
+        plan::{PackageInclusionReason, Plan, PlanId},
     },
     text,
     time::Now,
-    window::{OpenPeriod, Schedule, WindowStatus},
+    window::{MaintenanceOpening, MaintenanceSchedule, MaintenanceWindowStatus},
     workloads::health::Evidence,
 };
 
 /// Number of upcoming maintenance windows that a record lists, and thus how far a forecast can see.
-const MAX_OPENINGS: usize = 14;
+const MAX_PUBLISHED_WINDOW_OPENINGS: usize = 14;
 /// Limits on the number and size of list entries, which keep a record small whatever happens on the
 /// machine.
-const MAX_LIST_ENTRIES: usize = 6;
-const MAX_ENTRY_BYTES: usize = 400;
+const MAX_NODE_RECORD_LIST_ENTRIES: usize = 6;
+const MAX_NODE_RECORD_ENTRY_BYTES: usize = 400;
 
 /// The inputs from which a machine's record is built.
 #[derive(Clone, Copy, Debug)]
-pub struct RecordInputs<'a> {
+pub struct NodeRecordInputs<'a> {
     pub state: &'a State,
     pub policy: &'a Policy,
     /// The verdicts that `rebootctl explain` shows.
-    pub explanation: &'a Explanation,
+    pub explanation: &'a AgentExplanation,
     /// The agent's timing data from earlier cycles.
-    pub timeline: &'a Timeline,
+    pub timeline: &'a CycleTimingHistory,
     /// Packages whose available updates are not installed.
-    pub kept_back: &'a [KeptBack],
+    pub kept_back: &'a [KeptBackPackage],
     /// The machine's lock groups.
     pub groups: &'a [String],
     pub versions: &'a SoftwareVersions,
@@ -56,19 +56,20 @@ pub struct RecordInputs<'a> {
 /// Builds the machine's record. The record does not contain `now`, so an idle agent has nothing new
 /// to publish.
 #[must_use]
-pub fn build_node_record(inputs: &RecordInputs<'_>, now: Now) -> NodeRecord {
-    let RecordInputs { state, policy, explanation, timeline, kept_back, .. } = *inputs;
+pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord {
+    let NodeRecordInputs { state, policy, explanation, timeline, kept_back, .. } = *inputs;
     let job = state.phase.job().cloned().or_else(|| gate::pending_job(state, policy));
-    let place = policy
-        .spread_position(job.as_ref().and_then(|job| job.plan.as_ref()).map_or("", PlanId::as_str));
+    let place = policy.staggered_start_position(
+        job.as_ref().and_then(|job| job.plan.as_ref()).map_or("", PlanId::as_str),
+    );
     let opening = policy.schedule.status_at(now.wall, place);
-    let pending_work = |job: Job| PendingWork {
+    let pending_work = |job: Job| PendingMaintenance {
         since: timeline.wanted_since.unwrap_or(state.entered.wall),
-        subject: job_subject(state, &job),
+        subject: describe_job_packages_or_reason(state, &job),
         openings: if job.immediate {
-            vec![ALWAYS_OPEN]
+            vec![ALWAYS_OPEN_WINDOW]
         } else {
-            upcoming_openings(&policy.schedule, place, now.wall)
+            upcoming_window_openings(&policy.schedule, place, now.wall)
         },
         blocked: gate::may_stay_queued(state, policy, now, &Job { immediate: true, ..job })
             .is_err(),
@@ -77,18 +78,18 @@ pub fn build_node_record(inputs: &RecordInputs<'_>, now: Now) -> NodeRecord {
         also.known_code().is_some_and(|word| word.concern() != ConcernLevel::None)
     };
     let shorten = |also: &Verdict| Verdict {
-        text: text::truncated_line(&also.text, MAX_ENTRY_BYTES),
+        text: text::sanitize_and_truncate_line(&also.text, MAX_NODE_RECORD_ENTRY_BYTES),
         ..also.clone()
     };
     let verdicts = explanation.also.iter().chain([&explanation.verdict]);
     let broken_sources = verdicts.filter(|verdict| verdict.has_code(VerdictCode::SourceSilent));
-    let report = NodeReport {
+    let report = NodeUpdateStatus {
         verdict: explanation.verdict.code.clone(),
         other_verdicts: explanation
             .also
             .iter()
             .filter(is_concerning)
-            .take(2 * MAX_LIST_ENTRIES)
+            .take(2 * MAX_NODE_RECORD_LIST_ENTRIES)
             .map(shorten)
             .collect(),
         groups: inputs.groups.to_vec(),
@@ -105,8 +106,8 @@ pub fn build_node_record(inputs: &RecordInputs<'_>, now: Now) -> NodeRecord {
         reboot: match &state.reboot_needed {
             Evidence::Yes { reasons } => reasons
                 .iter()
-                .take(MAX_LIST_ENTRIES)
-                .map(|why| text::truncated_line(why, MAX_ENTRY_BYTES))
+                .take(MAX_NODE_RECORD_LIST_ENTRIES)
+                .map(|why| text::sanitize_and_truncate_line(why, MAX_NODE_RECORD_ENTRY_BYTES))
                 .collect(),
             Evidence::No | Evidence::Unknown { .. } => Vec::new(),
         },
@@ -114,16 +115,16 @@ pub fn build_node_record(inputs: &RecordInputs<'_>, now: Now) -> NodeRecord {
         last_check: state.preparation.last_ok,
         source_broken_since: broken_sources.filter_map(|verdict| verdict.since).min(),
         last_cycle: timeline.last_cycle.clone(),
-        window_open: opening.may_begin(),
+        window_open: opening.may_begin_cycle(),
         next_opening: match opening {
-            WindowStatus::Open { .. } => None,
-            WindowStatus::OpenButWaiting { next, .. }
-            | WindowStatus::Closed { next }
-            | WindowStatus::Frozen { next, .. } => next,
+            MaintenanceWindowStatus::Open { .. } => None,
+            MaintenanceWindowStatus::OpenButWaiting { next, .. }
+            | MaintenanceWindowStatus::Closed { next }
+            | MaintenanceWindowStatus::Frozen { next, .. } => next,
         },
         pending_work: job.map(pending_work),
         timings: NodeTimings { median_cycle_secs: timeline.median_cycle_secs(), ..inputs.pace },
-        writer: state.identity.as_ref().map(|identity| RecordWriter {
+        writer: state.identity.as_ref().map(|identity| RecordWriterId {
             installation: identity.installation.clone(),
             boot: state.boot_id.0.clone(),
         }),
@@ -132,8 +133,11 @@ pub fn build_node_record(inputs: &RecordInputs<'_>, now: Now) -> NodeRecord {
     NodeRecord {
         name: policy.name.clone(),
         phase: state.phase.name().to_owned(),
-        text: text::truncate(&explanation.verdict.text, 10 * MAX_ENTRY_BYTES),
-        service: state.phase.service_status().to_owned(),
+        text: text::truncate_with_ellipsis(
+            &explanation.verdict.text,
+            10 * MAX_NODE_RECORD_ENTRY_BYTES,
+        ),
+        service: state.phase.load_balancer_status().to_owned(),
         report: Some(Box::new(report)),
         ..NodeRecord::default()
     }
@@ -145,19 +149,28 @@ fn count_packages(plan: &Plan) -> PackageCount {
         security: plan
             .packages
             .iter()
-            .filter(|package| package.inclusion_reason() == InclusionReason::Security)
+            .filter(|package| package.inclusion_reason() == PackageInclusionReason::Security)
             .count(),
     }
 }
 
 /// Returns the upcoming time ranges in which a machine may begin a cycle; see
-/// [`PendingWork::openings`]. `place` is the machine's position in the schedule's spread.
+/// [`PendingMaintenance::openings`]. `place` is the machine's position in the schedule's spread.
 #[must_use]
-pub fn upcoming_openings(schedule: &Schedule, place: f64, now: Timestamp) -> Vec<(i64, i64)> {
-    let remaining = i64::try_from(schedule.min_remaining.as_secs()).unwrap_or(ALWAYS_OPEN.1).max(1);
-    let bounds = |span: OpenPeriod| {
-        let first = schedule.earliest_start(span, place)?.as_second().max(ALWAYS_OPEN.0);
-        Some((first, span.closes.map_or(ALWAYS_OPEN.1, |closes| closes.as_second() - remaining)))
+pub fn upcoming_window_openings(
+    schedule: &MaintenanceSchedule,
+    place: f64,
+    now: Timestamp,
+) -> Vec<(i64, i64)> {
+    let remaining =
+        i64::try_from(schedule.min_remaining.as_secs()).unwrap_or(ALWAYS_OPEN_WINDOW.1).max(1);
+    let bounds = |span: MaintenanceOpening| {
+        let first =
+            schedule.earliest_staggered_start(span, place)?.as_second().max(ALWAYS_OPEN_WINDOW.0);
+        Some((
+            first,
+            span.closes.map_or(ALWAYS_OPEN_WINDOW.1, |closes| closes.as_second() - remaining),
+        ))
     };
-    schedule.openings(now).filter_map(bounds).take(MAX_OPENINGS).collect()
+    schedule.openings(now).filter_map(bounds).take(MAX_PUBLISHED_WINDOW_OPENINGS).collect()
 }

@@ -2,21 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use super::record::{EarlierWriter, NodeRecord, NodeReport};
+use super::record::{EarlierRecordWriter, NodeRecord, NodeUpdateStatus};
 use crate::text;
 
 /// An earlier writer is forgotten once the current one has reported this many update checks without
 /// being overwritten.
-const CHECKS_UNTIL_FORGOTTEN: u8 = 3;
-const MAX_EARLIER_WRITERS: usize = 8;
+const UPDATE_CHECKS_TO_FORGET_WRITER: u8 = 3;
+const MAX_EARLIER_RECORD_WRITERS: usize = 8;
 /// Host names and ids of earlier writers are truncated to this many bytes.
-const MAX_NAME_BYTES: usize = 64;
+const MAX_WRITER_NAME_BYTES: usize = 64;
 
 /// Returns `record` with its list of earlier writers filled in from `previous`, the stored record
 /// that it replaces.
 #[must_use]
-pub fn with_earlier_writers(record: &NodeRecord, previous: Option<&NodeRecord>) -> NodeRecord {
-    let earlier = previous.and_then(|previous| earlier_writers(record, previous));
+pub fn with_earlier_record_writers(
+    record: &NodeRecord,
+    previous: Option<&NodeRecord>,
+) -> NodeRecord {
+    let earlier = previous.and_then(|previous| earlier_record_writers(record, previous));
     let mut record = record.clone();
     if let Some(report) = &mut record.report {
         report.earlier_writers = earlier.unwrap_or_default();
@@ -24,8 +27,11 @@ pub fn with_earlier_writers(record: &NodeRecord, previous: Option<&NodeRecord>) 
     record
 }
 
-fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<EarlierWriter>> {
-    let (new, old): (&NodeReport, &NodeReport) =
+fn earlier_record_writers(
+    record: &NodeRecord,
+    previous: &NodeRecord,
+) -> Option<Vec<EarlierRecordWriter>> {
+    let (new, old): (&NodeUpdateStatus, &NodeUpdateStatus) =
         (record.report.as_ref()?, previous.report.as_ref()?);
     let (writer, last_writer) = (new.writer.as_ref()?, old.writer.as_ref()?);
     let mut earlier = old.earlier_writers.clone();
@@ -34,7 +40,7 @@ fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<Ear
         for other in &mut earlier {
             other.checks = other.checks.saturating_add(checked);
         }
-        earlier.retain(|other| other.checks < CHECKS_UNTIL_FORGOTTEN);
+        earlier.retain(|other| other.checks < UPDATE_CHECKS_TO_FORGET_WRITER);
         return Some(earlier);
     }
     // A machine never returns to an earlier boot, so the writer in between was another machine.
@@ -50,37 +56,45 @@ fn earlier_writers(record: &NodeRecord, previous: &NodeRecord) -> Option<Vec<Ear
     {
         other.duplicate = false;
     }
-    earlier.push(EarlierWriter {
-        name: text::truncated_line(&previous.name, MAX_NAME_BYTES),
-        installation: text::truncated_line(&last_writer.installation, MAX_NAME_BYTES),
-        boot: text::truncated_line(&last_writer.boot, MAX_NAME_BYTES),
+    earlier.push(EarlierRecordWriter {
+        name: text::sanitize_and_truncate_line(&previous.name, MAX_WRITER_NAME_BYTES),
+        installation: text::sanitize_and_truncate_line(
+            &last_writer.installation,
+            MAX_WRITER_NAME_BYTES,
+        ),
+        boot: text::sanitize_and_truncate_line(&last_writer.boot, MAX_WRITER_NAME_BYTES),
         duplicate: returned || differs,
         checks: 0,
     });
-    earlier.drain(..earlier.len().saturating_sub(MAX_EARLIER_WRITERS));
+    earlier.drain(..earlier.len().saturating_sub(MAX_EARLIER_RECORD_WRITERS));
     Some(earlier)
 }
 
 /// Returns the host names of all machines that write this stored record; empty if there is only one
 /// machine.
 #[must_use]
-pub fn duplicate_names(record: &NodeRecord) -> Vec<String> {
+pub fn hosts_sharing_machine_id(record: &NodeRecord) -> Vec<String> {
     let earlier = record.report.iter().flat_map(|report| &report.earlier_writers);
     let mut names: BTreeSet<&str> =
         earlier.filter(|other| other.duplicate).map(|other| other.name.as_str()).collect();
     if !names.is_empty() {
         names.insert(&record.name);
     }
-    names.into_iter().map(|name| text::truncated_line(name, MAX_NAME_BYTES)).collect()
+    names
+        .into_iter()
+        .map(|name| text::sanitize_and_truncate_line(name, MAX_WRITER_NAME_BYTES))
+        .collect()
 }
 
 /// Returns the message that these machines share a machine id, or `None` if `names` is empty.
 #[must_use]
-pub fn duplicate_id_message(names: &[String]) -> Option<String> {
+pub fn duplicate_machine_id_message(names: &[String]) -> Option<String> {
     let machines = match names {
         [] => return None,
         [name] => format!("several machines named {name}"),
-        names => text::abbreviated_list(names.iter().map(String::as_str), MAX_EARLIER_WRITERS),
+        names => {
+            text::abbreviated_list(names.iter().map(String::as_str), MAX_EARLIER_RECORD_WRITERS)
+        }
     };
     Some(format!(
         "duplicate machine id: {machines} share it, so the fleet and its load balancers see only one of them; on \

@@ -8,19 +8,19 @@ use std::{
 use jiff::Timestamp;
 
 use super::{
-    overview::{Fleet, NOT_REPORTING, UNKNOWN_VERDICT},
-    record::{NodeRecord, NodeReport},
+    overview::{Fleet, NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+    record::{NodeRecord, NodeUpdateStatus},
 };
 use crate::{
     cycle::{
-        state::{DOWN, IN_SERVICE},
+        state::{SERVICE_STATUS_DOWN, SERVICE_STATUS_IN_SERVICE},
         verdict::VerdictCode,
     },
-    lock::semaphore::Halt,
+    lock::semaphore::GroupHalt,
 };
 
 /// The prefix of the names of all Prometheus alerts that lockkeeper ships.
-pub const ALERT_PREFIX: &str = "Lockkeeper";
+pub const PROMETHEUS_ALERT_PREFIX: &str = "Lockkeeper";
 
 /// Renders the Prometheus metrics of one machine.
 #[must_use]
@@ -31,7 +31,7 @@ pub fn render_machine_metrics(record: &NodeRecord) -> String {
             || report.other_verdicts.iter().any(|also| also.code == word.code())
     };
     let cycle = report.last_cycle.as_ref();
-    let mut out = GaugeWriter::default();
+    let mut out = PrometheusGaugeWriter::default();
     out.write_series(
         "build_info",
         "The agent's version.",
@@ -45,7 +45,7 @@ pub fn render_machine_metrics(record: &NodeRecord) -> String {
     out.write_flag(
         "in_service",
         "Whether the machine is in service.",
-        record.service == IN_SERVICE,
+        record.service == SERVICE_STATUS_IN_SERVICE,
     );
     out.write_value("staged_packages", "Packages that are ready to install.", report.staged.all);
     out.write_value(
@@ -102,7 +102,7 @@ pub fn render_machine_metrics(record: &NodeRecord) -> String {
 /// Renders the Prometheus metrics of a fleet. `fleet` is `None` if the lock store cannot be read.
 #[must_use]
 pub fn render_fleet_metrics(fleet: Option<&Fleet>, message_problems: &[String]) -> String {
-    let mut out = GaugeWriter::default();
+    let mut out = PrometheusGaugeWriter::default();
     out.write_flag("hub_store_up", "Whether the hub can read the lock store.", fleet.is_some());
     if let Some(fleet) = fleet {
         out.write_flag(
@@ -116,7 +116,7 @@ pub fn render_fleet_metrics(fleet: Option<&Fleet>, message_problems: &[String]) 
     out.0
 }
 
-fn write_group_metrics(out: &mut GaugeWriter, fleet: &Fleet) {
+fn write_group_metrics(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
     let groups = || fleet.groups.iter().map(|(group, view)| (("group", group.as_str()), view));
     out.write_series(
         "group_slots",
@@ -139,7 +139,7 @@ fn write_group_metrics(out: &mut GaugeWriter, fleet: &Fleet) {
         groups().map(|(group, view)| ([group], u8::from(view.settling))),
     );
     let halts = groups().flat_map(|(group, view)| {
-        let deliberate = view.slots.halt.as_ref().map(Halt::is_deliberate);
+        let deliberate = view.slots.halt.as_ref().map(GroupHalt::is_by_administrator);
         [("admin", true), ("update", false)]
             .map(|(cause, is)| ([group, ("cause", cause)], u8::from(deliberate == Some(is))))
     });
@@ -163,15 +163,18 @@ fn write_group_metrics(out: &mut GaugeWriter, fleet: &Fleet) {
     );
 }
 
-fn write_machine_counts(out: &mut GaugeWriter, fleet: &Fleet) {
+fn write_machine_counts(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
     let all = || fleet.machines.values();
-    let states = [IN_SERVICE, "draining", DOWN, NOT_REPORTING].map(|state| {
-        ([("state", state)], all().filter(|machine| machine.service() == state).count())
-    });
+    let states = [SERVICE_STATUS_IN_SERVICE, "draining", SERVICE_STATUS_DOWN, NOT_REPORTING_LABEL]
+        .map(|state| {
+            ([("state", state)], all().filter(|machine| machine.service() == state).count())
+        });
     out.write_series("nodes", "Machines by service state.", states);
     // Only known verdict codes become labels, so that no client can create new time series.
-    let codes =
-        VerdictCode::ALL.iter().map(|word| word.code()).chain([NOT_REPORTING, UNKNOWN_VERDICT]);
+    let codes = VerdictCode::ALL
+        .iter()
+        .map(|word| word.code())
+        .chain([NOT_REPORTING_LABEL, UNKNOWN_VERDICT]);
     let mut verdicts: BTreeMap<&str, usize> = codes.map(|code| (code, 0)).collect();
     for (code, count) in fleet.verdict_counts() {
         let code = if verdicts.contains_key(code) { code } else { UNKNOWN_VERDICT };
@@ -182,7 +185,7 @@ fn write_machine_counts(out: &mut GaugeWriter, fleet: &Fleet) {
         "Machines by verdict.",
         verdicts.into_iter().map(|(code, count)| ([("code", code)], count)),
     );
-    let count = |is: fn(&NodeReport) -> bool| {
+    let count = |is: fn(&NodeUpdateStatus) -> bool| {
         all().filter(|machine| machine.report().is_some_and(is)).count()
     };
     out.write_value(
@@ -199,9 +202,9 @@ fn write_machine_counts(out: &mut GaugeWriter, fleet: &Fleet) {
 }
 
 #[derive(Default)]
-struct GaugeWriter(String);
+struct PrometheusGaugeWriter(String);
 
-impl GaugeWriter {
+impl PrometheusGaugeWriter {
     fn write_series<'a, const N: usize, V: Display>(
         &mut self,
         name: &str,

@@ -8,14 +8,14 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{cycle::state::Phase, lock::semaphore::Holder};
+use crate::{cycle::state::Phase, lock::semaphore::LockSlotHolder};
 
 /// The newest schema version of [`MissingMachines`] that this build supports.
-pub const SCHEMA: u32 = 1;
+pub const MISSING_MACHINES_SCHEMA: u32 = 1;
 /// Interval between scans for missing machines, unless a configured time limit needs more frequent
 /// ones.
-const MAX_SCAN_INTERVAL: Duration = Duration::from_secs(15 * 60);
-const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_secs(15 * 60);
+const MIN_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The configured time limits for machines that have stopped reporting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ impl MissingMachinePolicy {
     #[must_use]
     pub fn scan_interval(&self) -> Duration {
         let shortest = self.forget_after.into_iter().chain(self.free_slots_after).min();
-        shortest.map_or(MAX_SCAN_INTERVAL, |time| {
-            (time / 4).clamp(MIN_SCAN_INTERVAL, MAX_SCAN_INTERVAL)
+        shortest.map_or(MAX_MISSING_MACHINE_SCAN_INTERVAL, |time| {
+            (time / 4).clamp(MIN_MISSING_MACHINE_SCAN_INTERVAL, MAX_MISSING_MACHINE_SCAN_INTERVAL)
         })
     }
 }
@@ -43,12 +43,12 @@ pub struct MissingMachines {
     schema: u32,
     /// Minimum number of seconds between the last scan and the next one.
     every: u64,
-    machines: BTreeMap<String, Silence>,
+    machines: BTreeMap<String, MachineSilence>,
 }
 
 /// How long a machine has not reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Silence {
+pub struct MachineSilence {
     /// The etcd revision of the machine's last record. A different revision at the next scan means
     /// that the machine reported in between.
     #[serde(rename = "told")]
@@ -64,7 +64,7 @@ impl MissingMachines {
     pub fn after_scan(&self, missing: BTreeMap<String, i64>, interval: Duration) -> Self {
         let silence = |machine: &String, revision: i64| {
             let known = self.machines.get(machine).filter(|known| known.revision == revision);
-            Silence {
+            MachineSilence {
                 revision,
                 secs: known.map_or(0, |known| known.secs.saturating_add(self.every)),
             }
@@ -73,7 +73,11 @@ impl MissingMachines {
             let silence = silence(&machine, revision);
             (machine, silence)
         });
-        Self { schema: SCHEMA, every: interval.as_secs(), machines: machines.collect() }
+        Self {
+            schema: MISSING_MACHINES_SCHEMA,
+            every: interval.as_secs(),
+            machines: machines.collect(),
+        }
     }
 
     /// Returns for how many seconds `machine` has been missing, or 0 if its record's `revision` has
@@ -88,7 +92,7 @@ impl MissingMachines {
 
     /// Returns the missing machines, by node id.
     #[must_use]
-    pub fn machines(&self) -> &BTreeMap<String, Silence> {
+    pub fn machines(&self) -> &BTreeMap<String, MachineSilence> {
         &self.machines
     }
 }
@@ -113,7 +117,7 @@ pub enum MissingMachineAction {
 pub fn decide_missing_machine_action(
     rules: &MissingMachinePolicy,
     secs: u64,
-    held: &[&Holder],
+    held: &[&LockSlotHolder],
 ) -> MissingMachineAction {
     let has_elapsed = |limit: Option<Duration>| limit.is_some_and(|limit| secs >= limit.as_secs());
     // Only an administrator releases a slot that was taken manually.
@@ -169,24 +173,25 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
-    fn missing(machines: &[(&str, i64)]) -> BTreeMap<String, i64> {
+    fn missing_machine_revisions(machines: &[(&str, i64)]) -> BTreeMap<String, i64> {
         machines.iter().map(|(machine, revision)| ((*machine).to_owned(), *revision)).collect()
     }
 
-    fn holder(nonce: &str) -> Holder {
-        Holder {
+    fn sample_lock_holder(nonce: &str) -> LockSlotHolder {
+        LockSlotHolder {
             name: "web-1".into(),
             nonce: nonce.into(),
             expected_secs: 3600,
-            ..testing::holder("a")
+            ..testing::sample_lock_holder("a")
         }
     }
 
     #[test]
     fn missing_time_accumulates_per_scan_and_resets_with_each_report() {
-        let first = MissingMachines::default().after_scan(missing(&[("a", 7), ("b", 8)]), MINUTE);
-        let second = first.after_scan(missing(&[("a", 7), ("b", 9)]), 2 * MINUTE);
-        let third = second.after_scan(missing(&[("a", 7), ("b", 9)]), MINUTE);
+        let first = MissingMachines::default()
+            .after_scan(missing_machine_revisions(&[("a", 7), ("b", 8)]), MINUTE);
+        let second = first.after_scan(missing_machine_revisions(&[("a", 7), ("b", 9)]), 2 * MINUTE);
+        let third = second.after_scan(missing_machine_revisions(&[("a", 7), ("b", 9)]), MINUTE);
         let secs = |missed: &MissingMachines| -> Vec<u64> {
             missed.machines().values().map(|silence| silence.secs).collect()
         };
@@ -196,9 +201,9 @@ mod tests {
             [third.missing_secs("a", 7), third.missing_secs("a", 8), third.missing_secs("c", 7)],
             [180, 0, 0]
         );
-        let back = third.after_scan(missing(&[("b", 9)]), MINUTE);
+        let back = third.after_scan(missing_machine_revisions(&[("b", 9)]), MINUTE);
         assert_eq!(
-            secs(&back.after_scan(missing(&[("a", 7)]), MINUTE)),
+            secs(&back.after_scan(missing_machine_revisions(&[("a", 7)]), MINUTE)),
             [0],
             "reported in between"
         );
@@ -209,7 +214,7 @@ mod tests {
         let rules = MissingMachinePolicy { forget_after: Some(MINUTE), free_slots_after: None };
         let year = 365 * 24 * 3600;
         assert_eq!(
-            decide_missing_machine_action(&rules, year, &[&holder("n")]),
+            decide_missing_machine_action(&rules, year, &[&sample_lock_holder("n")]),
             MissingMachineAction::CheckIfGone
         );
         assert_eq!(decide_missing_machine_action(&rules, 59, &[]), MissingMachineAction::Keep);
@@ -219,16 +224,20 @@ mod tests {
 
         let rules = MissingMachinePolicy { free_slots_after: Some(MINUTE), ..rules };
         assert_eq!(
-            decide_missing_machine_action(&rules, 3599, &[&holder("n")]),
+            decide_missing_machine_action(&rules, 3599, &[&sample_lock_holder("n")]),
             MissingMachineAction::CheckIfGone,
             "the holder expects to need an hour"
         );
         assert_eq!(
-            decide_missing_machine_action(&rules, 3600, &[&holder("n")]),
+            decide_missing_machine_action(&rules, 3600, &[&sample_lock_holder("n")]),
             MissingMachineAction::ReleaseSlots
         );
         assert_eq!(
-            decide_missing_machine_action(&rules, year, &[&holder("n"), &holder("")]),
+            decide_missing_machine_action(
+                &rules,
+                year,
+                &[&sample_lock_holder("n"), &sample_lock_holder("")]
+            ),
             MissingMachineAction::Keep,
             "taken by hand"
         );

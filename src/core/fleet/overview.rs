@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     duplicates,
-    record::{NodeRecord, NodeReport, RelayedRecord, shared},
+    record::{NodeRecord, NodeUpdateStatus, RelayedRecord, shared},
 };
 use crate::{
-    lock::semaphore::{GroupViews, Holder},
+    lock::semaphore::{GroupViews, LockSlotHolder},
     text,
 };
 
 /// Replaces the verdict and service state of a machine that has stopped reporting, so that the
 /// machine does not appear healthy.
-pub const NOT_REPORTING: &str = "not-heard";
+pub const NOT_REPORTING_LABEL: &str = "not-heard";
 /// Replaces the verdict of an agent that is too old to publish one.
 pub const UNKNOWN_VERDICT: &str = "unknown";
 
@@ -50,7 +50,7 @@ pub struct FleetMachine {
 impl Fleet {
     /// Returns each lock holder by node id, with the groups in which it holds a slot.
     #[must_use]
-    pub fn holders(&self) -> BTreeMap<&str, (&Holder, Vec<&str>)> {
+    pub fn holders(&self) -> BTreeMap<&str, (&LockSlotHolder, Vec<&str>)> {
         let mut holders = BTreeMap::new();
         for (group, view) in &self.groups {
             for holder in &view.slots.holders {
@@ -81,7 +81,7 @@ impl Fleet {
 impl FleetMachine {
     /// Creates the entry for a machine that is currently reporting.
     #[must_use]
-    pub fn reporting(record: NodeRecord) -> Self {
+    pub fn new_reporting(record: NodeRecord) -> Self {
         Self { record: Arc::new(record), silent_secs: None }
     }
 
@@ -100,24 +100,24 @@ impl FleetMachine {
 
     /// Returns the machine's update status, if it publishes one.
     #[must_use]
-    pub fn report(&self) -> Option<&NodeReport> {
+    pub fn report(&self) -> Option<&NodeUpdateStatus> {
         self.record.report.as_deref()
     }
 
-    /// Returns the machine's verdict code, [`NOT_REPORTING`] or [`UNKNOWN_VERDICT`].
+    /// Returns the machine's verdict code, [`NOT_REPORTING_LABEL`] or [`UNKNOWN_VERDICT`].
     #[must_use]
     pub fn verdict(&self) -> &str {
         if self.silent_secs.is_some() {
-            NOT_REPORTING
+            NOT_REPORTING_LABEL
         } else {
             self.report().map_or(UNKNOWN_VERDICT, |report| &report.verdict)
         }
     }
 
-    /// Returns the machine's service state, or [`NOT_REPORTING`].
+    /// Returns the machine's service state, or [`NOT_REPORTING_LABEL`].
     #[must_use]
     pub fn service(&self) -> &str {
-        if self.silent_secs.is_some() { NOT_REPORTING } else { &self.record.service }
+        if self.silent_secs.is_some() { NOT_REPORTING_LABEL } else { &self.record.service }
     }
 
     /// Returns the machine's lock groups; empty if it does not publish them.
@@ -129,10 +129,10 @@ impl FleetMachine {
     /// Returns the machine's status as one line of text.
     #[must_use]
     pub fn status_line(&self) -> String {
-        let mut status = text::truncated_line(&self.record.text, usize::MAX);
-        if let Some(duplicate) =
-            duplicates::duplicate_id_message(&duplicates::duplicate_names(&self.record))
-        {
+        let mut status = text::sanitize_and_truncate_line(&self.record.text, usize::MAX);
+        if let Some(duplicate) = duplicates::duplicate_machine_id_message(
+            &duplicates::hosts_sharing_machine_id(&self.record),
+        ) {
             status = format!("{status}; {duplicate}");
         }
         match self.silent_secs {

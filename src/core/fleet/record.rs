@@ -26,13 +26,13 @@ pub struct NodeRecord {
     pub address: Option<String>,
     /// The machine's update status. Agents of version 0.1.0 publish none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub report: Option<Box<NodeReport>>,
+    pub report: Option<Box<NodeUpdateStatus>>,
 }
 
 /// The update status of a machine. All times are by the machine's own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeReport {
+pub struct NodeUpdateStatus {
     /// The code of the machine's main verdict.
     pub verdict: String,
     /// The other verdicts from `rebootctl explain` that may block updates.
@@ -62,24 +62,24 @@ pub struct NodeReport {
     pub next_opening: Option<Timestamp>,
     /// The update or reboot that the machine is waiting to perform.
     #[serde(rename = "wanted")]
-    pub pending_work: Option<PendingWork>,
+    pub pending_work: Option<PendingMaintenance>,
     /// The machine's typical cycle duration and configured intervals.
     #[serde(rename = "pace")]
     pub timings: NodeTimings,
     /// The agent that wrote this record.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub writer: Option<RecordWriter>,
+    pub writer: Option<RecordWriterId>,
     /// The agents that recently wrote this record in other boots; filled in when the record is
     /// stored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub earlier_writers: Vec<EarlierWriter>,
+    pub earlier_writers: Vec<EarlierRecordWriter>,
 }
 
 /// Identifies the agent that wrote a record, so that machines with the same machine id can be
 /// detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RecordWriter {
+pub struct RecordWriterId {
     /// The random id of the agent's installation.
     pub installation: String,
     /// The boot id under which the agent wrote the record.
@@ -89,7 +89,7 @@ pub struct RecordWriter {
 /// An agent that previously wrote the same node record, in another boot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct EarlierWriter {
+pub struct EarlierRecordWriter {
     /// The earlier writer's host name.
     pub name: String,
     /// The random id of the earlier writer's installation.
@@ -147,7 +147,7 @@ pub struct FinishedCycle {
 /// An update or reboot that a machine is waiting to perform.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PendingWork {
+pub struct PendingMaintenance {
     /// Since when the machine has continuously had pending work.
     pub since: Timestamp,
     /// The names of the packages to update, or the reason for the reboot.
@@ -161,7 +161,7 @@ pub struct PendingWork {
 }
 
 /// The opening (first and last Unix second) of a machine that may begin a cycle at any time.
-pub const ALWAYS_OPEN: (i64, i64) = (0, 253_402_207_200);
+pub const ALWAYS_OPEN_WINDOW: (i64, i64) = (0, 253_402_207_200);
 
 /// A machine's typical cycle duration and configured intervals, in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

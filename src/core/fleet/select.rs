@@ -8,7 +8,7 @@ use super::overview::{Fleet, FleetMachine};
 
 /// A sort order for machines. Ties are sorted by host name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SortOrder {
+pub enum MachineSortOrder {
     /// Sorts by host name; `web-2` comes before `web-10`.
     #[default]
     Name,
@@ -25,7 +25,7 @@ pub enum SortOrder {
     Waiting,
 }
 
-impl SortOrder {
+impl MachineSortOrder {
     /// Each sort order with the name by which users select it.
     pub const ALL: [(&str, Self); 6] = [
         ("name", Self::Name),
@@ -39,10 +39,10 @@ impl SortOrder {
 
 /// The error for a name that is not a [`SortOrder`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("sort by one of: {}", SortOrder::ALL.map(|(name, _)| name).join(", "))]
+#[error("sort by one of: {}", MachineSortOrder::ALL.map(|(name, _)| name).join(", "))]
 pub struct UnknownSortOrder;
 
-impl FromStr for SortOrder {
+impl FromStr for MachineSortOrder {
     type Err = UnknownSortOrder;
 
     fn from_str(word: &str) -> Result<Self, UnknownSortOrder> {
@@ -60,7 +60,7 @@ pub struct MachineSelection {
     pub group: String,
     /// Matches machines whose host name contains this text, ignoring case.
     pub name: String,
-    pub sort: SortOrder,
+    pub sort: MachineSortOrder,
 }
 
 impl MachineSelection {
@@ -78,15 +78,15 @@ impl MachineSelection {
             fleet.machines.iter().filter(|(_, machine)| matches(machine)).collect();
         found.sort_by_cached_key(|&(_, machine)| natural_sort_key(&machine.record.name));
         match self.sort {
-            SortOrder::Name => {}
-            SortOrder::Verdict => found.sort_by_key(|&(_, machine)| machine.verdict()),
-            SortOrder::Group => found.sort_by_key(|&(_, machine)| machine.groups()),
-            SortOrder::Staged => found.sort_by_key(|(_, machine)| {
+            MachineSortOrder::Name => {}
+            MachineSortOrder::Verdict => found.sort_by_key(|&(_, machine)| machine.verdict()),
+            MachineSortOrder::Group => found.sort_by_key(|&(_, machine)| machine.groups()),
+            MachineSortOrder::Staged => found.sort_by_key(|(_, machine)| {
                 Reverse(machine.report().map(|report| (report.staged.security, report.staged.all)))
             }),
-            SortOrder::Checked => found
+            MachineSortOrder::Checked => found
                 .sort_by_key(|(_, machine)| machine.report().and_then(|report| report.last_check)),
-            SortOrder::Waiting => found.sort_by_key(|(_, machine)| {
+            MachineSortOrder::Waiting => found.sort_by_key(|(_, machine)| {
                 let wanted = machine.report().and_then(|report| report.pending_work.as_ref());
                 wanted.map_or(Timestamp::MAX, |wanted| wanted.since)
             }),

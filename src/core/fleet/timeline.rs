@@ -15,14 +15,14 @@ use crate::{
     text,
 };
 
-/// The newest schema version of [`Timeline`] that this build supports.
-pub const SCHEMA: u32 = 1;
+/// The newest schema version of [`CycleTimingHistory`] that this build supports.
+pub const CYCLE_TIMING_HISTORY_SCHEMA: u32 = 1;
 /// Number of recent cycles from which the median cycle duration is computed.
 const MAX_RECORDED_CYCLES: usize = 5;
 
 /// An agent's timing history. No decision depends on it, so losing it is harmless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timeline {
+pub struct CycleTimingHistory {
     schema: u32,
     pub(super) known_since: Option<Timestamp>,
     pub(super) wanted_since: Option<Timestamp>,
@@ -33,16 +33,18 @@ pub struct Timeline {
     took: Vec<u32>,
 }
 
-impl Timeline {
+impl CycleTimingHistory {
     /// Returns the timeline after the agent has reached `state`.
     #[must_use]
-    pub fn updated(&self, state: &State, policy: &Policy, now: Timestamp) -> Self {
-        let mut next = Self { schema: SCHEMA, ..self.clone() };
+    pub fn updated_for_agent_state(&self, state: &State, policy: &Policy, now: Timestamp) -> Self {
+        let mut next = Self { schema: CYCLE_TIMING_HISTORY_SCHEMA, ..self.clone() };
         next.known_since.get_or_insert(now);
         // Ignore cycles that run an administrator's command: they say nothing about how long
         // updates take.
-        if let Some(job) = state.phase.job_holding_slot().filter(|job| job.caller().is_none()) {
-            next.running.get_or_insert_with(|| (now, job_subject(state, job)));
+        if let Some(job) =
+            state.phase.job_holding_slot().filter(|job| job.run_command_caller().is_none())
+        {
+            next.running.get_or_insert_with(|| (now, describe_job_packages_or_reason(state, job)));
         } else if let Some((began, what)) = next.running.take()
             && let Some(last) =
                 state.last.as_ref().filter(|last| last.ended != CycleOutcome::Aborted)
@@ -81,12 +83,12 @@ pub(super) fn median(mut values: Vec<u32>) -> Option<u32> {
 }
 
 /// Describes `job` by the names of its packages, or by its reason if it has none.
-pub(super) fn job_subject(state: &State, job: &Job) -> String {
+pub(super) fn describe_job_packages_or_reason(state: &State, job: &Job) -> String {
     let plan = state.staged.as_ref().map(|staged| &staged.plan);
     match plan.filter(|plan| Some(&plan.id) == job.plan.as_ref() && !plan.packages.is_empty()) {
         Some(plan) => {
             text::abbreviated_list(plan.packages.iter().map(|package| package.name.as_str()), 8)
         }
-        None => text::truncated_line(&job.reason, 200),
+        None => text::sanitize_and_truncate_line(&job.reason, 200),
     }
 }

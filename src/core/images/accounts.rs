@@ -51,21 +51,26 @@ pub enum AccountConflict {
 
 /// Merges two account files: all of the machine's entries, followed by the accounts that exist only
 /// in the image.
-pub fn merge(kind: AccountFileKind, image: &str, machine: &str) -> Result<String, AccountConflict> {
+pub fn merge_account_files(
+    kind: AccountFileKind,
+    image: &str,
+    machine: &str,
+) -> Result<String, AccountConflict> {
     let lines = || machine.lines().filter(|line| !line.is_empty());
     let mut names = BTreeMap::new();
     let mut numbers = BTreeMap::new();
     for line in lines() {
-        names.insert(account_name(line), account_id(line));
-        numbers.insert(account_id(line), account_name(line));
+        names.insert(account_name_in_line(line), uid_or_gid_in_line(line));
+        numbers.insert(uid_or_gid_in_line(line), account_name_in_line(line));
     }
     let mut merged: Vec<&str> = lines().collect();
     for line in image.lines().filter(|line| !line.is_empty()) {
-        let (image_id, machine_id) = (account_id(line), names.get(account_name(line)));
+        let (image_id, machine_id) =
+            (uid_or_gid_in_line(line), names.get(account_name_in_line(line)));
         match (kind, machine_id) {
             (AccountFileKind::Numbered, Some(machine_id)) if *machine_id != image_id => {
                 return Err(AccountConflict::DifferentId {
-                    name: account_name(line).to_owned(),
+                    name: account_name_in_line(line).to_owned(),
                     on_machine: (*machine_id).to_owned(),
                     in_image: image_id.to_owned(),
                 });
@@ -75,7 +80,7 @@ pub fn merge(kind: AccountFileKind, image: &str, machine: &str) -> Result<String
                 return Err(AccountConflict::SharedId {
                     number: image_id.to_owned(),
                     on_machine: numbers[image_id].to_owned(),
-                    in_image: account_name(line).to_owned(),
+                    in_image: account_name_in_line(line).to_owned(),
                 });
             }
             (_, None) => merged.push(line),
@@ -84,11 +89,11 @@ pub fn merge(kind: AccountFileKind, image: &str, machine: &str) -> Result<String
     Ok(merged.join("\n") + "\n")
 }
 
-fn account_name(line: &str) -> &str {
+fn account_name_in_line(line: &str) -> &str {
     line.split(':').next().unwrap_or_default()
 }
 
-fn account_id(line: &str) -> &str {
+fn uid_or_gid_in_line(line: &str) -> &str {
     line.split(':').nth(2).unwrap_or_default()
 }
 
@@ -96,28 +101,38 @@ fn account_id(line: &str) -> &str {
 mod tests {
     use super::*;
 
-    const MACHINE: &str =
+    const SAMPLE_MACHINE_PASSWD: &str =
         "root:x:0:0:root:/root:/bin/bash\nadmin:x:1000:1000::/home/admin:/bin/sh\n";
 
     #[test]
     fn machine_accounts_win_and_image_only_accounts_are_added() {
         let image = "root:x:0:0:root:/root:/bin/sh\n_web:x:998:998::/:/bin/false\n";
-        let merged = merge(AccountFileKind::Numbered, image, MACHINE).unwrap();
-        assert_eq!(merged, format!("{MACHINE}_web:x:998:998::/:/bin/false\n"));
+        let merged =
+            merge_account_files(AccountFileKind::Numbered, image, SAMPLE_MACHINE_PASSWD).unwrap();
+        assert_eq!(merged, format!("{SAMPLE_MACHINE_PASSWD}_web:x:998:998::/:/bin/false\n"));
         let shadow =
-            merge(AccountFileKind::Named, "root:*:1\n_web:!:1\n", "root:secret:2\n").unwrap();
+            merge_account_files(AccountFileKind::Named, "root:*:1\n_web:!:1\n", "root:secret:2\n")
+                .unwrap();
         assert_eq!(shadow, "root:secret:2\n_web:!:1\n");
     }
 
     #[test]
     fn conflicting_ids_are_rejected() {
-        let other = merge(AccountFileKind::Numbered, "_web:x:1000:1000::/:\n", MACHINE)
-            .unwrap_err()
-            .to_string();
+        let other = merge_account_files(
+            AccountFileKind::Numbered,
+            "_web:x:1000:1000::/:\n",
+            SAMPLE_MACHINE_PASSWD,
+        )
+        .unwrap_err()
+        .to_string();
         assert!(other.contains("admin") && other.contains("_web"), "{other}");
-        let moved = merge(AccountFileKind::Numbered, "admin:x:1001:1001::/:\n", MACHINE)
-            .unwrap_err()
-            .to_string();
+        let moved = merge_account_files(
+            AccountFileKind::Numbered,
+            "admin:x:1001:1001::/:\n",
+            SAMPLE_MACHINE_PASSWD,
+        )
+        .unwrap_err()
+        .to_string();
         assert!(moved.contains("1000") && moved.contains("1001"), "{moved}");
     }
 

@@ -16,17 +16,17 @@ use serde::{Deserialize, Serialize};
 use super::time::BootId;
 
 /// Prefix of the slots' boot loader entry ids; the slot name follows.
-const BOOT_ENTRY_PREFIX: &str = "lockkeeper-slot-";
+const SLOT_BOOT_ENTRY_PREFIX: &str = "lockkeeper-slot-";
 
 /// Identifies one of the two image slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum SlotName {
+pub enum ImageSlotName {
     A,
     B,
 }
 
-impl SlotName {
+impl ImageSlotName {
     pub const ALL: [Self; 2] = [Self::A, Self::B];
 
     /// Parses a slot name (`a` or `b`).
@@ -46,7 +46,7 @@ impl SlotName {
     /// Returns the id of this slot's entry in the boot loader's menu.
     #[must_use]
     pub fn boot_entry_id(self) -> String {
-        format!("{BOOT_ENTRY_PREFIX}{}", self.as_str())
+        format!("{SLOT_BOOT_ENTRY_PREFIX}{}", self.as_str())
     }
 
     /// Returns the slot that a boot loader entry id refers to. systemd-boot uses the entry's file
@@ -54,11 +54,11 @@ impl SlotName {
     #[must_use]
     pub fn from_boot_entry_id(id: &str) -> Option<Self> {
         let id = id.strip_suffix(".conf").unwrap_or(id);
-        Self::parse(id.strip_prefix(BOOT_ENTRY_PREFIX)?)
+        Self::parse(id.strip_prefix(SLOT_BOOT_ENTRY_PREFIX)?)
     }
 }
 
-impl fmt::Display for SlotName {
+impl fmt::Display for ImageSlotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -78,7 +78,7 @@ pub enum TrialBootMethod {
 /// Describes the image staged in a slot (`slot.json`), as read back from disk at the end of
 /// staging.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotRecord {
+pub struct StagedImageRecord {
     /// Format version, currently 1.
     pub schema: u32,
     /// `IMAGE_VERSION` from the image's `os-release`, or else `VERSION_ID`; empty if it has
@@ -98,9 +98,9 @@ pub struct SlotRecord {
 
 /// The facts that are stored on disk about one image slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SlotOnDisk {
+pub struct ImageSlotOnDisk {
     /// The staged image; `None` if staging into this slot has never completed.
-    pub record: Option<SlotRecord>,
+    pub record: Option<StagedImageRecord>,
     /// Whether the slot has been confirmed after a trial boot.
     pub confirmed: bool,
     /// The boot during which the slot was armed for a trial; `None` if it never was.
@@ -114,23 +114,23 @@ pub struct SlotOnDisk {
 
 /// Which image slot is running, and which ones the boot loader is set to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotBootState {
+pub struct ImageSlotBootState {
     /// The running slot; `None` for the base system.
-    pub running: Option<SlotName>,
+    pub running: Option<ImageSlotName>,
     /// The slot selected for the next boot only.
-    pub one_shot: Option<SlotName>,
+    pub one_shot: Option<ImageSlotName>,
     /// The boot loader's default slot; `None` for the base system.
-    pub default: Option<SlotName>,
+    pub default: Option<ImageSlotName>,
     /// The slot that the boot loader refused to start because its kernel or initrd was damaged or
     /// had no checksums. Cleared when that slot is staged or armed again.
-    pub damaged: Option<SlotName>,
+    pub damaged: Option<ImageSlotName>,
     pub boot_id: BootId,
 }
 
 /// Where an image slot is in its life cycle: staged, booted on trial, then confirmed or failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "state", content = "reason", rename_all = "lowercase")]
-pub enum SlotState {
+pub enum ImageSlotState {
     /// The slot holds no bootable image.
     Empty,
     /// The slot holds an image that may be booted once on trial.
@@ -145,7 +145,7 @@ pub enum SlotState {
     Bad(String),
 }
 
-impl SlotState {
+impl ImageSlotState {
     /// Returns the state's name as shown by `rebootctl slots`.
     #[must_use]
     pub const fn name(&self) -> &'static str {
@@ -173,69 +173,69 @@ impl SlotState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSlotsReport {
     /// The running slot; `None` for the base system.
-    pub running: Option<SlotName>,
+    pub running: Option<ImageSlotName>,
     /// The boot loader's default slot; `None` for the base system.
-    pub default: Option<SlotName>,
+    pub default: Option<ImageSlotName>,
     /// The slot that was offered to the update cycle and has not been tried yet.
     #[serde(default)]
-    pub offered: Option<SlotName>,
+    pub offered: Option<ImageSlotName>,
     pub slots: Vec<ImageSlotStatus>,
 }
 
 /// One image slot in an [`ImageSlotsReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageSlotStatus {
-    pub name: SlotName,
+    pub name: ImageSlotName,
     #[serde(flatten)]
-    pub state: SlotState,
+    pub state: ImageSlotState,
     /// How many more times the slot may be booted without being confirmed.
     pub tries_left: u32,
     /// The staged image; `None` if the slot is empty.
-    pub record: Option<SlotRecord>,
+    pub record: Option<StagedImageRecord>,
 }
 
 /// Derives a slot's state from its files and the boot loader's settings.
 #[must_use]
-pub fn derive_slot_state(
-    name: SlotName,
-    on_disk: &SlotOnDisk,
-    boot_state: &SlotBootState,
-) -> SlotState {
+pub fn derive_image_slot_state(
+    name: ImageSlotName,
+    on_disk: &ImageSlotOnDisk,
+    boot_state: &ImageSlotBootState,
+) -> ImageSlotState {
     if on_disk.record.is_none() {
-        return SlotState::Empty;
+        return ImageSlotState::Empty;
     }
     if boot_state.running == Some(name) {
-        return if on_disk.confirmed { SlotState::Good } else { SlotState::Trying };
+        return if on_disk.confirmed { ImageSlotState::Good } else { ImageSlotState::Trying };
     }
     // The initrd can refuse even a confirmed slot; it then makes the boot loader start another
     // system.
     let refused = on_disk.initrd_log.last().is_some_and(|line| line.starts_with("refused "));
     if on_disk.confirmed && refused {
-        return SlotState::Bad(describe_trial_failure(on_disk));
+        return ImageSlotState::Bad(describe_trial_failure(on_disk));
     }
     let no_unconfirmed_boot = on_disk.confirmed || on_disk.initrd_log.is_empty();
     if boot_state.damaged == Some(name) && on_disk.armed_in_boot.is_some() && no_unconfirmed_boot {
         let why = "the boot loader found its kernel or its initrd damaged, and did not start it";
-        return SlotState::Bad(why.to_owned());
+        return ImageSlotState::Bad(why.to_owned());
     }
     if on_disk.confirmed {
-        return SlotState::Good;
+        return ImageSlotState::Good;
     }
     if boot_state.one_shot == Some(name) && on_disk.initrd_log.is_empty() {
-        return SlotState::Armed;
+        return ImageSlotState::Armed;
     }
     match &on_disk.armed_in_boot {
-        None => SlotState::Staged,
+        None => ImageSlotState::Staged,
         // The trial was recorded, but arming was interrupted before the boot loader was configured.
         Some(boot) if *boot == boot_state.boot_id && on_disk.initrd_log.is_empty() => {
-            SlotState::Staged
+            ImageSlotState::Staged
         }
-        Some(_) => SlotState::Bad(describe_trial_failure(on_disk)),
+        Some(_) => ImageSlotState::Bad(describe_trial_failure(on_disk)),
     }
 }
 
 /// Explains why a trial boot failed, based on the initrd's log.
-fn describe_trial_failure(on_disk: &SlotOnDisk) -> String {
+fn describe_trial_failure(on_disk: &ImageSlotOnDisk) -> String {
     let log = &on_disk.initrd_log;
     let last_argument_of = |event: &str| {
         let mut lines = log.iter().rev();
@@ -263,24 +263,24 @@ fn describe_trial_failure(on_disk: &SlotOnDisk) -> String {
 
 /// An operation is not allowed in the current state of the image slots.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SlotStateError {
+pub enum ImageSlotStateError {
     #[error(
         "neither slot is free: each is running, is the boot loader's default, or is armed for the next boot"
     )]
     NoneFree,
     /// The slot to be booted on trial is already running.
     #[error("slot {0} is already running")]
-    Running(SlotName),
+    Running(ImageSlotName),
     /// The slot to be booted on trial is already the boot loader's default.
     #[error("the next boot starts slot {0} anyway: it is the default")]
-    Default(SlotName),
+    Default(ImageSlotName),
     /// The slot to be booted on trial has no image.
     #[error("slot {0} is empty")]
-    Empty(SlotName),
+    Empty(ImageSlotName),
     /// The slot's last trial boot failed.
     #[error("slot {name} was tried already and failed: {reason}; pass --again to try it anyway")]
     FailedBefore {
-        name: SlotName,
+        name: ImageSlotName,
         /// Why the earlier trial boot failed.
         reason: String,
     },
@@ -289,10 +289,10 @@ pub enum SlotStateError {
     NoSlotRunning,
     /// A slot that would be removed is running.
     #[error("the machine is running slot {0}: run `rebootctl slots leave` and reboot first")]
-    StillRunning(SlotName),
+    StillRunning(ImageSlotName),
     /// A slot that would be removed is the boot loader's default.
     #[error("the boot loader starts slot {0} by default: run `rebootctl slots leave` first")]
-    StillDefault(SlotName),
+    StillDefault(ImageSlotName),
 }
 
 /// Whether an image that has failed may be tried again.
@@ -306,57 +306,61 @@ pub enum FailedImagePolicy {
 
 /// Selects the slot for the next image, never one that is running or that the boot loader is set to
 /// start. Prefers an empty slot, then a bad one, then an untried one, then a good one.
-pub fn select_writable_slot(
-    states: &[(SlotName, SlotState); 2],
-    boot_state: &SlotBootState,
-) -> Result<SlotName, SlotStateError> {
-    let in_use = |name: &SlotName| {
+pub fn select_writable_image_slot(
+    states: &[(ImageSlotName, ImageSlotState); 2],
+    boot_state: &ImageSlotBootState,
+) -> Result<ImageSlotName, ImageSlotStateError> {
+    let in_use = |name: &ImageSlotName| {
         [boot_state.running, boot_state.default, boot_state.one_shot].contains(&Some(*name))
     };
-    let rank = |state: &SlotState| match state {
-        SlotState::Empty => Some(0),
-        SlotState::Bad(_) => Some(1),
-        SlotState::Staged => Some(2),
-        SlotState::Good => Some(3),
-        SlotState::Armed | SlotState::Trying => None,
+    let rank = |state: &ImageSlotState| match state {
+        ImageSlotState::Empty => Some(0),
+        ImageSlotState::Bad(_) => Some(1),
+        ImageSlotState::Staged => Some(2),
+        ImageSlotState::Good => Some(3),
+        ImageSlotState::Armed | ImageSlotState::Trying => None,
     };
     let free = states.iter().filter(|(name, _)| !in_use(name));
     let ranked = free.filter_map(|(name, state)| Some((rank(state)?, *name)));
-    ranked.min().map(|(_, name)| name).ok_or(SlotStateError::NoneFree)
+    ranked.min().map(|(_, name)| name).ok_or(ImageSlotStateError::NoneFree)
 }
 
 /// Checks that a slot may be booted on trial.
-pub fn check_can_try(
-    name: SlotName,
-    state: &SlotState,
-    boot_state: &SlotBootState,
+pub fn check_trial_boot_allowed(
+    name: ImageSlotName,
+    state: &ImageSlotState,
+    boot_state: &ImageSlotBootState,
     retry: FailedImagePolicy,
-) -> Result<(), SlotStateError> {
+) -> Result<(), ImageSlotStateError> {
     if boot_state.running == Some(name) {
-        return Err(SlotStateError::Running(name));
+        return Err(ImageSlotStateError::Running(name));
     }
     if boot_state.default == Some(name) {
-        return Err(SlotStateError::Default(name));
+        return Err(ImageSlotStateError::Default(name));
     }
     match state {
-        SlotState::Empty => Err(SlotStateError::Empty(name)),
-        SlotState::Bad(why) if retry == FailedImagePolicy::Refuse => {
-            Err(SlotStateError::FailedBefore { name, reason: why.clone() })
+        ImageSlotState::Empty => Err(ImageSlotStateError::Empty(name)),
+        ImageSlotState::Bad(why) if retry == FailedImagePolicy::Refuse => {
+            Err(ImageSlotStateError::FailedBefore { name, reason: why.clone() })
         }
         _ => Ok(()),
     }
 }
 
 /// Returns the running slot, which is the only one that may be confirmed as the default.
-pub fn confirmable_slot(boot_state: &SlotBootState) -> Result<SlotName, SlotStateError> {
-    boot_state.running.ok_or(SlotStateError::NoSlotRunning)
+pub fn confirmable_image_slot(
+    boot_state: &ImageSlotBootState,
+) -> Result<ImageSlotName, ImageSlotStateError> {
+    boot_state.running.ok_or(ImageSlotStateError::NoSlotRunning)
 }
 
 /// Checks that the slots may be removed: neither is running or the boot loader's default.
-pub fn check_can_abandon(boot_state: &SlotBootState) -> Result<(), SlotStateError> {
+pub fn check_image_slots_removable(
+    boot_state: &ImageSlotBootState,
+) -> Result<(), ImageSlotStateError> {
     match (boot_state.running, boot_state.default) {
-        (Some(name), _) => Err(SlotStateError::StillRunning(name)),
-        (None, Some(name)) => Err(SlotStateError::StillDefault(name)),
+        (Some(name), _) => Err(ImageSlotStateError::StillRunning(name)),
+        (None, Some(name)) => Err(ImageSlotStateError::StillDefault(name)),
         (None, None) => Ok(()),
     }
 }
@@ -365,23 +369,23 @@ pub fn check_can_abandon(boot_state: &SlotBootState) -> Result<(), SlotStateErro
 mod tests {
     use super::*;
 
-    fn boot(id: &str) -> BootId {
+    fn sample_boot_id(id: &str) -> BootId {
         BootId(id.to_owned())
     }
 
-    fn in_base_system(id: &str) -> SlotBootState {
-        SlotBootState {
+    fn boot_state_in_base_system(id: &str) -> ImageSlotBootState {
+        ImageSlotBootState {
             running: None,
             one_shot: None,
             default: None,
             damaged: None,
-            boot_id: boot(id),
+            boot_id: sample_boot_id(id),
         }
     }
 
-    fn staged() -> SlotOnDisk {
+    fn sample_staged_slot() -> ImageSlotOnDisk {
         let text = String::new;
-        let record = SlotRecord {
+        let record = StagedImageRecord {
             schema: 1,
             version: text(),
             image: text(),
@@ -390,51 +394,92 @@ mod tests {
             kernel: text(),
             initrd: text(),
         };
-        SlotOnDisk { record: Some(record), ..SlotOnDisk::default() }
+        ImageSlotOnDisk { record: Some(record), ..ImageSlotOnDisk::default() }
     }
 
-    fn tried(trail: &[&str]) -> SlotOnDisk {
+    fn sample_trial_booted_slot(trail: &[&str]) -> ImageSlotOnDisk {
         let trail = trail.iter().map(|line| (*line).to_owned()).collect();
-        SlotOnDisk { armed_in_boot: Some(boot("1")), initrd_log: trail, ..staged() }
+        ImageSlotOnDisk {
+            armed_in_boot: Some(sample_boot_id("1")),
+            initrd_log: trail,
+            ..sample_staged_slot()
+        }
     }
 
     #[test]
     fn a_slot_goes_from_staged_to_good_or_bad() {
-        let armed = SlotBootState { one_shot: Some(SlotName::A), ..in_base_system("1") };
-        let in_slot = SlotBootState { running: Some(SlotName::A), ..in_base_system("2") };
+        let armed = ImageSlotBootState {
+            one_shot: Some(ImageSlotName::A),
+            ..boot_state_in_base_system("1")
+        };
+        let in_slot = ImageSlotBootState {
+            running: Some(ImageSlotName::A),
+            ..boot_state_in_base_system("2")
+        };
         assert_eq!(
-            derive_slot_state(SlotName::A, &SlotOnDisk::default(), &in_base_system("1")),
-            SlotState::Empty
+            derive_image_slot_state(
+                ImageSlotName::A,
+                &ImageSlotOnDisk::default(),
+                &boot_state_in_base_system("1")
+            ),
+            ImageSlotState::Empty
         );
         assert_eq!(
-            derive_slot_state(SlotName::A, &staged(), &in_base_system("1")),
-            SlotState::Staged
+            derive_image_slot_state(
+                ImageSlotName::A,
+                &sample_staged_slot(),
+                &boot_state_in_base_system("1")
+            ),
+            ImageSlotState::Staged
         );
-        assert_eq!(derive_slot_state(SlotName::A, &tried(&[]), &armed), SlotState::Armed);
-        let later = SlotBootState { boot_id: boot("2"), ..armed.clone() };
         assert_eq!(
-            derive_slot_state(SlotName::A, &tried(&[]), &later),
-            SlotState::Armed,
+            derive_image_slot_state(ImageSlotName::A, &sample_trial_booted_slot(&[]), &armed),
+            ImageSlotState::Armed
+        );
+        let later = ImageSlotBootState { boot_id: sample_boot_id("2"), ..armed.clone() };
+        assert_eq!(
+            derive_image_slot_state(ImageSlotName::A, &sample_trial_booted_slot(&[]), &later),
+            ImageSlotState::Armed,
             "still armed after a power cut"
         );
-        let kept = derive_slot_state(SlotName::A, &tried(&["begun", "entered"]), &later);
-        assert!(matches!(kept, SlotState::Bad(_)), "GRUB could not clear its one-shot entry");
-        assert_eq!(
-            derive_slot_state(SlotName::A, &tried(&["begun", "entered"]), &in_slot),
-            SlotState::Trying
+        let kept = derive_image_slot_state(
+            ImageSlotName::A,
+            &sample_trial_booted_slot(&["begun", "entered"]),
+            &later,
         );
-        let good = SlotOnDisk { confirmed: true, ..tried(&["begun", "entered"]) };
-        for here in [&in_slot, &in_base_system("3"), &armed] {
-            assert_eq!(derive_slot_state(SlotName::A, &good, here), SlotState::Good);
+        assert!(matches!(kept, ImageSlotState::Bad(_)), "GRUB could not clear its one-shot entry");
+        assert_eq!(
+            derive_image_slot_state(
+                ImageSlotName::A,
+                &sample_trial_booted_slot(&["begun", "entered"]),
+                &in_slot
+            ),
+            ImageSlotState::Trying
+        );
+        let good =
+            ImageSlotOnDisk { confirmed: true, ..sample_trial_booted_slot(&["begun", "entered"]) };
+        for here in [&in_slot, &boot_state_in_base_system("3"), &armed] {
+            assert_eq!(
+                derive_image_slot_state(ImageSlotName::A, &good, here),
+                ImageSlotState::Good
+            );
         }
-        assert_eq!(derive_slot_state(SlotName::A, &good, &in_base_system("1")).tries_left(), 0);
+        assert_eq!(
+            derive_image_slot_state(ImageSlotName::A, &good, &boot_state_in_base_system("1"))
+                .tries_left(),
+            0
+        );
     }
 
     #[test]
     fn interrupted_arming_does_not_use_up_the_trial() {
         assert_eq!(
-            derive_slot_state(SlotName::A, &tried(&[]), &in_base_system("1")),
-            SlotState::Staged
+            derive_image_slot_state(
+                ImageSlotName::A,
+                &sample_trial_booted_slot(&[]),
+                &boot_state_in_base_system("1")
+            ),
+            ImageSlotState::Staged
         );
     }
 
@@ -447,9 +492,11 @@ mod tests {
             (&["begun", "entered", "deadline 120"], "within 120 s"),
             (&["begun", "refused it has no /sbin/init"], "refused it: it has no /sbin/init"),
         ] {
-            let SlotState::Bad(why) =
-                derive_slot_state(SlotName::A, &tried(trail), &in_base_system("2"))
-            else {
+            let ImageSlotState::Bad(why) = derive_image_slot_state(
+                ImageSlotName::A,
+                &sample_trial_booted_slot(trail),
+                &boot_state_in_base_system("2"),
+            ) else {
                 panic!("{trail:?}");
             };
             assert!(why.contains(part), "{why}");
@@ -458,129 +505,191 @@ mod tests {
 
     #[test]
     fn slot_reported_damaged_by_the_boot_loader_is_bad() {
-        let here = SlotBootState { damaged: Some(SlotName::A), ..in_base_system("2") };
-        let why = |found: &SlotOnDisk| match derive_slot_state(SlotName::A, found, &here) {
-            SlotState::Bad(why) => why,
-            other => panic!("{other:?}"),
+        let here = ImageSlotBootState {
+            damaged: Some(ImageSlotName::A),
+            ..boot_state_in_base_system("2")
         };
-        assert!(why(&tried(&[])).contains("damaged"));
-        assert!(why(&tried(&["begun", "entered"])).contains("a panic"), "it was started after all");
-        let good = |trail| SlotOnDisk { confirmed: true, ..tried(trail) };
+        let why =
+            |found: &ImageSlotOnDisk| match derive_image_slot_state(ImageSlotName::A, found, &here)
+            {
+                ImageSlotState::Bad(why) => why,
+                other => panic!("{other:?}"),
+            };
+        assert!(why(&sample_trial_booted_slot(&[])).contains("damaged"));
+        assert!(
+            why(&sample_trial_booted_slot(&["begun", "entered"])).contains("a panic"),
+            "it was started after all"
+        );
+        let good = |trail| ImageSlotOnDisk { confirmed: true, ..sample_trial_booted_slot(trail) };
         assert!(why(&good(&["begun", "entered"])).contains("damaged"));
         let refused = good(&["begun", "entered", "begun", "refused x"]);
         assert!(why(&refused).contains("it: x"));
-        let forgotten = derive_slot_state(SlotName::A, &refused, &in_base_system("2"));
+        let forgotten =
+            derive_image_slot_state(ImageSlotName::A, &refused, &boot_state_in_base_system("2"));
         assert!(
-            matches!(forgotten, SlotState::Bad(_)),
+            matches!(forgotten, ImageSlotState::Bad(_)),
             "stays bad after the default entry has changed"
         );
         assert_eq!(
-            derive_slot_state(SlotName::A, &staged(), &here),
-            SlotState::Staged,
+            derive_image_slot_state(ImageSlotName::A, &sample_staged_slot(), &here),
+            ImageSlotState::Staged,
             "the damage report was for an earlier image"
         );
-        let inside = SlotBootState { running: Some(SlotName::A), ..here };
+        let inside = ImageSlotBootState { running: Some(ImageSlotName::A), ..here };
         assert_eq!(
-            derive_slot_state(SlotName::A, &good(&["begun", "entered"]), &inside),
-            SlotState::Good
+            derive_image_slot_state(ImageSlotName::A, &good(&["begun", "entered"]), &inside),
+            ImageSlotState::Good
         );
     }
 
     #[test]
     fn running_default_or_armed_slot_is_never_overwritten() {
-        let states = |a: SlotState, b: SlotState| [(SlotName::A, a), (SlotName::B, b)];
-        let bad = || SlotState::Bad(String::new());
-        let here = in_base_system("1");
+        let states =
+            |a: ImageSlotState, b: ImageSlotState| [(ImageSlotName::A, a), (ImageSlotName::B, b)];
+        let bad = || ImageSlotState::Bad(String::new());
+        let here = boot_state_in_base_system("1");
         assert_eq!(
-            select_writable_slot(&states(SlotState::Empty, SlotState::Empty), &here),
-            Ok(SlotName::A)
+            select_writable_image_slot(
+                &states(ImageSlotState::Empty, ImageSlotState::Empty),
+                &here
+            ),
+            Ok(ImageSlotName::A)
         );
-        assert_eq!(select_writable_slot(&states(SlotState::Good, bad()), &here), Ok(SlotName::B));
         assert_eq!(
-            select_writable_slot(&states(SlotState::Staged, SlotState::Good), &here),
-            Ok(SlotName::A)
+            select_writable_image_slot(&states(ImageSlotState::Good, bad()), &here),
+            Ok(ImageSlotName::B)
         );
-        let by_default = SlotBootState { default: Some(SlotName::A), ..in_base_system("1") };
         assert_eq!(
-            select_writable_slot(&states(SlotState::Empty, SlotState::Good), &by_default),
-            Ok(SlotName::B)
+            select_writable_image_slot(
+                &states(ImageSlotState::Staged, ImageSlotState::Good),
+                &here
+            ),
+            Ok(ImageSlotName::A)
         );
-        let both = SlotBootState { running: Some(SlotName::B), ..by_default };
-        assert!(select_writable_slot(&states(SlotState::Good, SlotState::Trying), &both).is_err());
-        let next = SlotBootState { one_shot: Some(SlotName::B), ..in_base_system("1") };
+        let by_default = ImageSlotBootState {
+            default: Some(ImageSlotName::A),
+            ..boot_state_in_base_system("1")
+        };
         assert_eq!(
-            select_writable_slot(&states(SlotState::Good, SlotState::Armed), &next),
-            Ok(SlotName::A)
+            select_writable_image_slot(
+                &states(ImageSlotState::Empty, ImageSlotState::Good),
+                &by_default
+            ),
+            Ok(ImageSlotName::B)
+        );
+        let both = ImageSlotBootState { running: Some(ImageSlotName::B), ..by_default };
+        assert!(
+            select_writable_image_slot(
+                &states(ImageSlotState::Good, ImageSlotState::Trying),
+                &both
+            )
+            .is_err()
+        );
+        let next = ImageSlotBootState {
+            one_shot: Some(ImageSlotName::B),
+            ..boot_state_in_base_system("1")
+        };
+        assert_eq!(
+            select_writable_image_slot(&states(ImageSlotState::Good, ImageSlotState::Armed), &next),
+            Ok(ImageSlotName::A)
         );
     }
 
     #[test]
     fn try_confirm_and_abandon_check_the_slot_state() {
-        let bad = SlotState::Bad("a panic".to_owned());
+        let bad = ImageSlotState::Bad("a panic".to_owned());
         assert!(
-            check_can_try(
-                SlotName::A,
-                &SlotState::Empty,
-                &in_base_system("1"),
+            check_trial_boot_allowed(
+                ImageSlotName::A,
+                &ImageSlotState::Empty,
+                &boot_state_in_base_system("1"),
                 FailedImagePolicy::Allow
             )
             .is_err()
         );
         assert!(
-            check_can_try(
-                SlotName::A,
-                &SlotState::Staged,
-                &in_base_system("1"),
+            check_trial_boot_allowed(
+                ImageSlotName::A,
+                &ImageSlotState::Staged,
+                &boot_state_in_base_system("1"),
                 FailedImagePolicy::Refuse
             )
             .is_ok()
         );
         assert!(
-            check_can_try(SlotName::A, &bad, &in_base_system("1"), FailedImagePolicy::Refuse)
-                .unwrap_err()
-                .to_string()
-                .contains("a panic")
+            check_trial_boot_allowed(
+                ImageSlotName::A,
+                &bad,
+                &boot_state_in_base_system("1"),
+                FailedImagePolicy::Refuse
+            )
+            .unwrap_err()
+            .to_string()
+            .contains("a panic")
         );
         assert!(
-            check_can_try(SlotName::A, &bad, &in_base_system("1"), FailedImagePolicy::Allow)
-                .is_ok()
+            check_trial_boot_allowed(
+                ImageSlotName::A,
+                &bad,
+                &boot_state_in_base_system("1"),
+                FailedImagePolicy::Allow
+            )
+            .is_ok()
         );
-        let inside = SlotBootState { running: Some(SlotName::A), ..in_base_system("1") };
+        let inside = ImageSlotBootState {
+            running: Some(ImageSlotName::A),
+            ..boot_state_in_base_system("1")
+        };
         assert!(
-            check_can_try(SlotName::A, &SlotState::Good, &inside, FailedImagePolicy::Allow)
-                .is_err()
+            check_trial_boot_allowed(
+                ImageSlotName::A,
+                &ImageSlotState::Good,
+                &inside,
+                FailedImagePolicy::Allow
+            )
+            .is_err()
         );
-        let by_default = SlotBootState { default: Some(SlotName::A), ..in_base_system("1") };
-        let why =
-            check_can_try(SlotName::A, &SlotState::Good, &by_default, FailedImagePolicy::Allow)
-                .unwrap_err()
-                .to_string();
+        let by_default = ImageSlotBootState {
+            default: Some(ImageSlotName::A),
+            ..boot_state_in_base_system("1")
+        };
+        let why = check_trial_boot_allowed(
+            ImageSlotName::A,
+            &ImageSlotState::Good,
+            &by_default,
+            FailedImagePolicy::Allow,
+        )
+        .unwrap_err()
+        .to_string();
         assert!(why.contains("it is the default"), "{why}");
         assert!(
-            check_can_try(
-                SlotName::A,
-                &SlotState::Good,
-                &in_base_system("1"),
+            check_trial_boot_allowed(
+                ImageSlotName::A,
+                &ImageSlotState::Good,
+                &boot_state_in_base_system("1"),
                 FailedImagePolicy::Refuse
             )
             .is_ok()
         );
-        assert_eq!(confirmable_slot(&inside), Ok(SlotName::A));
-        assert!(confirmable_slot(&in_base_system("1")).is_err());
-        assert!(check_can_abandon(&inside).is_err());
+        assert_eq!(confirmable_image_slot(&inside), Ok(ImageSlotName::A));
+        assert!(confirmable_image_slot(&boot_state_in_base_system("1")).is_err());
+        assert!(check_image_slots_removable(&inside).is_err());
         assert!(
-            check_can_abandon(&SlotBootState { default: Some(SlotName::B), ..in_base_system("1") })
-                .is_err()
+            check_image_slots_removable(&ImageSlotBootState {
+                default: Some(ImageSlotName::B),
+                ..boot_state_in_base_system("1")
+            })
+            .is_err()
         );
-        assert!(check_can_abandon(&in_base_system("1")).is_ok());
+        assert!(check_image_slots_removable(&boot_state_in_base_system("1")).is_ok());
     }
 
     #[test]
     fn boot_entry_ids_map_back_to_their_slots() {
-        for name in SlotName::ALL {
-            assert_eq!(SlotName::from_boot_entry_id(&name.boot_entry_id()), Some(name));
+        for name in ImageSlotName::ALL {
+            assert_eq!(ImageSlotName::from_boot_entry_id(&name.boot_entry_id()), Some(name));
         }
-        assert_eq!(SlotName::from_boot_entry_id("lockkeeper-slot-c"), None);
-        assert_eq!(SlotName::from_boot_entry_id("gnulinux-simple"), None);
+        assert_eq!(ImageSlotName::from_boot_entry_id("lockkeeper-slot-c"), None);
+        assert_eq!(ImageSlotName::from_boot_entry_id("gnulinux-simple"), None);
     }
 }

@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     halts::halts_lifted_by_resume,
-    history::{HistoryAction, HistoryEntry},
-    semaphore::{GroupSemaphore, Halt, Holder, SemaphoreRefusal},
+    history::{LockHistoryAction, LockHistoryEntry},
+    semaphore::{GroupHalt, GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
 };
 
 /// An administrative change to a group's semaphore, with its author and reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SemaphoreChange {
-    pub op: AdminOp,
+    pub op: SemaphoreAdminOp,
     /// The author of the change: a host name, or an administrator on a host.
     pub by: String,
     /// The reason for the change; may be empty.
@@ -23,28 +23,28 @@ pub struct SemaphoreChange {
 /// An administrative operation on a group's semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum AdminOp {
+pub enum SemaphoreAdminOp {
     /// Sets the number of lock slots.
     SetMax(u32),
     /// Takes a lock slot manually on behalf of a node.
-    Lock(Holder),
+    Lock(LockSlotHolder),
     /// Forcibly releases the lock slot of the node with this id, no matter who took it.
     Unlock(String),
     /// Halts the group, so that no node gets a lock slot.
     Halt {
-        halt: Halt,
+        halt: GroupHalt,
         /// If set, the halt expires after this many seconds, measured by the lock store.
         for_secs: Option<u64>,
     },
     /// Lifts the halts that [`halts_lifted_by_resume`] selects.
     Resume,
     /// Removes exactly this halt, because its time limit has expired.
-    EndHalt(Halt),
+    EndHalt(GroupHalt),
     /// Marks a holder as having held its lock slot for longer than it expected.
     MarkOverdue {
         /// Node id.
         node: String,
-        /// Identifies the holder's installation; see [`Holder::nonce`].
+        /// Identifies the holder's installation; see [`LockSlotHolder::nonce`].
         nonce: String,
     },
 }
@@ -53,28 +53,30 @@ impl SemaphoreChange {
     /// Returns the semaphore with this change applied, or an error if the semaphore's rules forbid
     /// the change.
     pub fn apply(&self, slots: &GroupSemaphore) -> Result<GroupSemaphore, SemaphoreRefusal> {
-        self.reapply(slots, slots)
+        self.apply_on_retry(slots, slots)
     }
 
     /// Like [`Self::apply`], for a retried write. A `resume` selects its halts in `first`, the
     /// semaphore that the first attempt read: that attempt may have succeeded, and the retry must
     /// not lift the next halt.
-    pub fn reapply(
+    pub fn apply_on_retry(
         &self,
         first: &GroupSemaphore,
         slots: &GroupSemaphore,
     ) -> Result<GroupSemaphore, SemaphoreRefusal> {
         match &self.op {
-            AdminOp::SetMax(max) => slots.with_max(*max),
-            AdminOp::Lock(holder) => slots.admit(holder, 0),
-            AdminOp::Unlock(node) => Ok(slots.without_holder(node)),
-            AdminOp::Halt { halt, .. } => Ok(slots.with_halt(halt.clone())),
-            AdminOp::Resume => {
+            SemaphoreAdminOp::SetMax(max) => slots.with_max(*max),
+            SemaphoreAdminOp::Lock(holder) => slots.admit(holder, 0),
+            SemaphoreAdminOp::Unlock(node) => Ok(slots.without_holder(node)),
+            SemaphoreAdminOp::Halt { halt, .. } => Ok(slots.with_halt(halt.clone())),
+            SemaphoreAdminOp::Resume => {
                 let lifted = halts_lifted_by_resume(&self.by, first.halts());
                 Ok(slots.retain_halts(|halt| !lifted.contains(&halt)))
             }
-            AdminOp::EndHalt(ended) => Ok(slots.retain_halts(|halt| halt != ended)),
-            AdminOp::MarkOverdue { node, nonce } => Ok(slots.with_overdue(node, nonce)),
+            SemaphoreAdminOp::EndHalt(ended) => Ok(slots.retain_halts(|halt| halt != ended)),
+            SemaphoreAdminOp::MarkOverdue { node, nonce } => {
+                Ok(slots.with_holder_marked_overdue(node, nonce))
+            }
         }
     }
 
@@ -82,54 +84,56 @@ impl SemaphoreChange {
     #[must_use]
     pub fn halt_duration_secs(&self) -> Option<u64> {
         match &self.op {
-            AdminOp::Halt { for_secs, .. } => *for_secs,
-            AdminOp::SetMax(_)
-            | AdminOp::Lock(_)
-            | AdminOp::Unlock(_)
-            | AdminOp::Resume
-            | AdminOp::EndHalt(_)
-            | AdminOp::MarkOverdue { .. } => None,
+            SemaphoreAdminOp::Halt { for_secs, .. } => *for_secs,
+            SemaphoreAdminOp::SetMax(_)
+            | SemaphoreAdminOp::Lock(_)
+            | SemaphoreAdminOp::Unlock(_)
+            | SemaphoreAdminOp::Resume
+            | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::MarkOverdue { .. } => None,
         }
     }
 
     /// Builds the history entry for this change. `before` is the semaphore before the change.
     #[must_use]
-    pub fn history_entry(&self, before: &GroupSemaphore, at: Timestamp) -> HistoryEntry {
+    pub fn history_entry(&self, before: &GroupSemaphore, at: Timestamp) -> LockHistoryEntry {
         let holder_name =
             |node: &str| before.holder(node).map(|h| h.name.clone()).unwrap_or_default();
         let (action, node, name) = match &self.op {
-            AdminOp::SetMax(max) => {
-                (HistoryAction::MaxSet, String::new(), format!("{} -> {max}", before.max))
+            SemaphoreAdminOp::SetMax(max) => {
+                (LockHistoryAction::MaxSet, String::new(), format!("{} -> {max}", before.max))
             }
-            AdminOp::Lock(holder) => {
-                (HistoryAction::LockedByHand, holder.node.clone(), holder.name.clone())
+            SemaphoreAdminOp::Lock(holder) => {
+                (LockHistoryAction::LockedByHand, holder.node.clone(), holder.name.clone())
             }
-            AdminOp::Unlock(node) => {
-                (HistoryAction::UnlockedByForce, node.clone(), holder_name(node))
+            SemaphoreAdminOp::Unlock(node) => {
+                (LockHistoryAction::UnlockedByForce, node.clone(), holder_name(node))
             }
-            AdminOp::Halt { .. } => (HistoryAction::Halted, String::new(), String::new()),
-            AdminOp::Resume | AdminOp::EndHalt(_) => {
+            SemaphoreAdminOp::Halt { .. } => {
+                (LockHistoryAction::Halted, String::new(), String::new())
+            }
+            SemaphoreAdminOp::Resume | SemaphoreAdminOp::EndHalt(_) => {
                 let halted = self.apply(before).is_ok_and(|after| after.halt.is_some());
                 (
-                    HistoryAction::Resumed,
+                    LockHistoryAction::Resumed,
                     String::new(),
                     if halted { "still halted" } else { "" }.to_owned(),
                 )
             }
-            AdminOp::MarkOverdue { node, .. } => {
-                (HistoryAction::Overdue, node.clone(), holder_name(node))
+            SemaphoreAdminOp::MarkOverdue { node, .. } => {
+                (LockHistoryAction::Overdue, node.clone(), holder_name(node))
             }
         };
         let release = match &self.op {
-            AdminOp::Halt { halt, .. } => halt.release.clone(),
-            AdminOp::Lock(holder) => holder.release.clone(),
-            AdminOp::SetMax(_)
-            | AdminOp::Unlock(_)
-            | AdminOp::Resume
-            | AdminOp::EndHalt(_)
-            | AdminOp::MarkOverdue { .. } => None,
+            SemaphoreAdminOp::Halt { halt, .. } => halt.release.clone(),
+            SemaphoreAdminOp::Lock(holder) => holder.release.clone(),
+            SemaphoreAdminOp::SetMax(_)
+            | SemaphoreAdminOp::Unlock(_)
+            | SemaphoreAdminOp::Resume
+            | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::MarkOverdue { .. } => None,
         };
         let (by, reason) = (self.by.clone(), self.reason.clone());
-        HistoryEntry { at, action, node, name, by, reason, release }
+        LockHistoryEntry { at, action, node, name, by, reason, release }
     }
 }

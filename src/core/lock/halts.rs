@@ -6,21 +6,21 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::semaphore::{GroupSemaphore, GroupViews, Halt};
+use super::semaphore::{GroupHalt, GroupSemaphore, GroupViews};
 use crate::time::MonotonicTime;
 
-impl Halt {
+impl GroupHalt {
     /// Returns whether an administrator created this halt, rather than a machine whose update
     /// failed.
     #[must_use]
-    pub(crate) fn is_deliberate(&self) -> bool {
+    pub(crate) fn is_by_administrator(&self) -> bool {
         self.by.starts_with("an admin") || self.expires.is_some()
     }
 
     /// Returns whether `other` is a duplicate of this halt. An administrator's halts are
     /// distinguished by reason, a machine's by plan.
     fn is_repeated_by(&self, other: &Self) -> bool {
-        let both_failures = !self.is_deliberate() && !other.is_deliberate();
+        let both_failures = !self.is_by_administrator() && !other.is_by_administrator();
         (&self.by, &self.release) == (&other.by, &other.release)
             && (both_failures || self.reason == other.reason)
     }
@@ -33,28 +33,28 @@ impl Halt {
 impl GroupSemaphore {
     /// Returns all halts of the group: failures first, then administrators' halts without a time
     /// limit, then timed halts, latest expiry first.
-    pub fn halts(&self) -> impl Iterator<Item = &Halt> {
+    pub fn halts(&self) -> impl Iterator<Item = &GroupHalt> {
         self.halt.iter().chain(&self.more_halts)
     }
 
     /// Returns the semaphore with `halt` added. A repeated halt counts once, and can only extend
     /// the earlier one. A machine may correct the reason that it gave for a plan.
     #[must_use]
-    pub fn with_halt(&self, halt: Halt) -> Self {
-        let mut halts: Vec<Halt> = self.halts().cloned().collect();
+    pub fn with_halt(&self, halt: GroupHalt) -> Self {
+        let mut halts: Vec<GroupHalt> = self.halts().cloned().collect();
         match halts.iter_mut().find(|earlier| earlier.is_repeated_by(&halt)) {
             Some(earlier) if halt.outlasts(earlier) => *earlier = halt,
             Some(earlier) if halt.release.is_some() => earlier.reason = halt.reason,
             Some(_) => {}
             None => halts.push(halt),
         }
-        halts.sort_by_key(|halt| (halt.is_deliberate(), halt.expires.map(Reverse)));
+        halts.sort_by_key(|halt| (halt.is_by_administrator(), halt.expires.map(Reverse)));
         self.with_halts(halts)
     }
 
     /// Returns the semaphore with only the halts that `keep` accepts.
     #[must_use]
-    pub fn retain_halts(&self, keep: impl Fn(&Halt) -> bool) -> Self {
+    pub fn retain_halts(&self, keep: impl Fn(&GroupHalt) -> bool) -> Self {
         self.with_halts(self.halts().filter(|halt| keep(halt)).cloned().collect())
     }
 
@@ -65,7 +65,7 @@ impl GroupSemaphore {
         self.retain_halts(|halt| timed_halt_active || halt.expires.is_none())
     }
 
-    fn with_halts(&self, halts: Vec<Halt>) -> Self {
+    fn with_halts(&self, halts: Vec<GroupHalt>) -> Self {
         let mut halts = halts.into_iter();
         Self { halt: halts.next(), more_halts: halts.collect(), ..self.clone() }
     }
@@ -78,10 +78,10 @@ impl GroupSemaphore {
 /// leave them in place.
 pub fn halts_lifted_by_resume<'a>(
     caller: &str,
-    halts: impl Iterator<Item = &'a Halt>,
-) -> Vec<&'a Halt> {
+    halts: impl Iterator<Item = &'a GroupHalt>,
+) -> Vec<&'a GroupHalt> {
     let (mut deliberate, mut failures): (Vec<_>, Vec<_>) =
-        halts.partition(|halt| halt.is_deliberate());
+        halts.partition(|halt| halt.is_by_administrator());
     if failures.iter().any(|halt| halt.by == caller) {
         failures.retain(|halt| halt.by == caller);
         return failures;
@@ -99,16 +99,20 @@ pub fn halts_lifted_by_resume<'a>(
 /// seen the same halt, as it does for [holders](super::overdue). An observer that has just started
 /// leaves the expiry to other observers and to the lease.
 #[derive(Clone, Debug, Default)]
-pub struct HaltExpiryTracker(BTreeMap<String, Vec<(Halt, MonotonicTime)>>);
+pub struct HaltExpiryTracker(BTreeMap<String, Vec<(GroupHalt, MonotonicTime)>>);
 
 impl HaltExpiryTracker {
     /// Records the current halts, and returns the expired ones with their group names.
-    pub fn find_expired(&mut self, views: &GroupViews, now: MonotonicTime) -> Vec<(String, Halt)> {
+    pub fn find_expired(
+        &mut self,
+        views: &GroupViews,
+        now: MonotonicTime,
+    ) -> Vec<(String, GroupHalt)> {
         let mut expired = Vec::new();
         for (group, view) in views {
             let known = self.0.entry(group.clone()).or_default();
             let earlier = std::mem::take(known);
-            for (halt, secs) in view.slots.halts().filter_map(with_duration_secs) {
+            for (halt, secs) in view.slots.halts().filter_map(halt_with_duration_secs) {
                 let seen = earlier.iter().find(|(seen, _)| seen == halt);
                 let since = seen.map_or(now, |(_, since)| *since);
                 known.push((halt.clone(), since));
@@ -123,7 +127,7 @@ impl HaltExpiryTracker {
 
 /// Returns a timed halt with its duration in seconds, or `None` if it has no time limit. Start and
 /// expiry come from the same clock, so they can be subtracted.
-fn with_duration_secs(halt: &Halt) -> Option<(&Halt, u64)> {
+fn halt_with_duration_secs(halt: &GroupHalt) -> Option<(&GroupHalt, u64)> {
     let secs = halt.expires?.as_second() - halt.since.as_second();
     Some((halt, u64::try_from(secs).ok().filter(|secs| *secs > 0)?))
 }
@@ -133,10 +137,10 @@ mod tests {
     use jiff::Timestamp;
 
     use super::*;
-    use crate::lock::semaphore::GroupView;
+    use crate::lock::semaphore::LockGroupView;
 
-    fn halt(secs: Option<i64>) -> Halt {
-        Halt {
+    fn sample_admin_halt(secs: Option<i64>) -> GroupHalt {
+        GroupHalt {
             reason: "a sale".into(),
             by: "an admin".into(),
             since: Timestamp::UNIX_EPOCH,
@@ -145,29 +149,35 @@ mod tests {
         }
     }
 
-    fn has_expired(halts: &mut HaltExpiryTracker, halt: Option<Halt>, secs: u64) -> bool {
+    fn has_halt_expired(halts: &mut HaltExpiryTracker, halt: Option<GroupHalt>, secs: u64) -> bool {
         let slots = GroupSemaphore { halt, ..GroupSemaphore::default() };
-        let views = [("g".to_owned(), GroupView { slots, ..GroupView::default() })].into();
+        let views = [("g".to_owned(), LockGroupView { slots, ..LockGroupView::default() })].into();
         !halts.find_expired(&views, MonotonicTime(secs * 1000)).is_empty()
     }
 
-    fn failure(by: &str, reason: &str) -> Halt {
-        Halt { by: by.into(), reason: reason.into(), release: Some("plan".into()), ..halt(None) }
+    fn sample_failure_halt(by: &str, reason: &str) -> GroupHalt {
+        GroupHalt {
+            by: by.into(),
+            reason: reason.into(),
+            release: Some("plan".into()),
+            ..sample_admin_halt(None)
+        }
     }
 
     #[test]
     fn a_repeated_halt_counts_once_and_is_never_shortened() {
-        let timed = GroupSemaphore::default().with_halt(halt(Some(60)));
-        assert_eq!(timed.with_halt(halt(Some(30))), timed);
-        for longer in [halt(Some(90)), halt(None)] {
+        let timed = GroupSemaphore::default().with_halt(sample_admin_halt(Some(60)));
+        assert_eq!(timed.with_halt(sample_admin_halt(Some(30))), timed);
+        for longer in [sample_admin_halt(Some(90)), sample_admin_halt(None)] {
             assert_eq!(
                 timed.with_halt(longer.clone()),
                 GroupSemaphore::default().with_halt(longer)
             );
         }
-        let failed = |reason| GroupSemaphore::default().with_halt(failure("web-1", reason));
+        let failed =
+            |reason| GroupSemaphore::default().with_halt(sample_failure_halt("web-1", reason));
         assert_eq!(
-            failed("bad release").with_halt(failure("web-1", "it was not")),
+            failed("bad release").with_halt(sample_failure_halt("web-1", "it was not")),
             failed("it was not")
         );
     }
@@ -175,35 +185,39 @@ mod tests {
     #[test]
     fn timed_halt_expires_while_a_failure_halt_remains() {
         let slots = GroupSemaphore::default()
-            .with_halt(halt(Some(60)))
-            .with_halt(failure("web-1", "bad release"));
-        let views = [("g".to_owned(), GroupView { slots, ..GroupView::default() })].into();
+            .with_halt(sample_admin_halt(Some(60)))
+            .with_halt(sample_failure_halt("web-1", "bad release"));
+        let views = [("g".to_owned(), LockGroupView { slots, ..LockGroupView::default() })].into();
         let mut observer = HaltExpiryTracker::default();
         assert_eq!(observer.find_expired(&views, MonotonicTime(0)), []);
         assert_eq!(
             observer.find_expired(&views, MonotonicTime(60_000)),
-            [("g".to_owned(), halt(Some(60)))]
+            [("g".to_owned(), sample_admin_halt(Some(60)))]
         );
     }
 
     #[test]
     fn timed_halt_expires_by_the_observers_clock() {
         let mut observer = HaltExpiryTracker::default();
-        assert!(!has_expired(&mut observer, Some(halt(Some(60))), 1000));
-        assert!(!has_expired(&mut observer, Some(halt(Some(60))), 1059));
-        assert!(has_expired(&mut observer, Some(halt(Some(60))), 1060));
+        assert!(!has_halt_expired(&mut observer, Some(sample_admin_halt(Some(60))), 1000));
+        assert!(!has_halt_expired(&mut observer, Some(sample_admin_halt(Some(60))), 1059));
+        assert!(has_halt_expired(&mut observer, Some(sample_admin_halt(Some(60))), 1060));
         assert!(
-            !has_expired(&mut HaltExpiryTracker::default(), Some(halt(Some(60))), 1060),
+            !has_halt_expired(
+                &mut HaltExpiryTracker::default(),
+                Some(sample_admin_halt(Some(60))),
+                1060
+            ),
             "a new observer waits"
         );
         assert!(
-            !has_expired(&mut observer, Some(halt(Some(90))), 1060),
+            !has_halt_expired(&mut observer, Some(sample_admin_halt(Some(90))), 1060),
             "a different halt is timed separately"
         );
         assert!(
-            !has_expired(&mut observer, Some(halt(None)), 1_000_000),
+            !has_halt_expired(&mut observer, Some(sample_admin_halt(None)), 1_000_000),
             "lasts until the group is resumed"
         );
-        assert!(!has_expired(&mut observer, None, 1_000_000));
+        assert!(!has_halt_expired(&mut observer, None, 1_000_000));
     }
 }

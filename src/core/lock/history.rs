@@ -3,15 +3,15 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::semaphore::Holder;
+use super::semaphore::LockSlotHolder;
 
 /// One change in the history of a group's semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct HistoryEntry {
+pub struct LockHistoryEntry {
     /// Time of the change, by its author's wall clock; for display only.
     pub at: Timestamp,
     #[serde(rename = "what")]
-    pub action: HistoryAction,
+    pub action: LockHistoryAction,
     /// Id of the affected node; empty if the change concerns the whole group.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
@@ -30,7 +30,7 @@ pub struct HistoryEntry {
 /// The kind of change that a history entry records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum HistoryAction {
+pub enum LockHistoryAction {
     /// A node acquired a lock slot through the queue.
     Locked,
     /// A node released its lock slot.
@@ -48,7 +48,7 @@ pub enum HistoryAction {
     Overdue,
 }
 
-impl HistoryAction {
+impl LockHistoryAction {
     /// Returns the action's stable name, as it is serialized and displayed.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -65,11 +65,11 @@ impl HistoryAction {
     }
 }
 
-impl HistoryEntry {
+impl LockHistoryEntry {
     /// Creates the history entry for an action that `holder` performs itself, such as locking or
     /// unlocking.
     #[must_use]
-    pub fn from_holder(action: HistoryAction, holder: &Holder, at: Timestamp) -> Self {
+    pub fn from_holder(action: LockHistoryAction, holder: &LockSlotHolder, at: Timestamp) -> Self {
         Self {
             at,
             action,

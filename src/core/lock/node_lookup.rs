@@ -2,7 +2,7 @@
 
 /// A node that a user's query can match.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KnownNode {
+pub struct NodeLookupCandidate {
     /// Node id.
     pub id: String,
     /// Host name.
@@ -11,27 +11,27 @@ pub struct KnownNode {
 
 /// The error for a query that matches several nodes.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{word} matches several nodes: {}; use the node id", list(nodes.iter()))]
+#[error("{word} matches several nodes: {}; use the node id", format_node_list(nodes.iter()))]
 pub struct AmbiguousNode {
     word: String,
-    nodes: Vec<KnownNode>,
+    nodes: Vec<NodeLookupCandidate>,
 }
 
 /// Minimum length of a query that is matched as a node id prefix.
-const MIN_ID_PREFIX_LEN: usize = 4;
+const MIN_NODE_ID_PREFIX_LEN: usize = 4;
 
 /// Returns the id of the node that `query` names, `None` if no node matches, or an error if several
 /// do. `id_from_machine_id` is the node id that results if `query` is read as a machine id.
 pub fn resolve_node_id(
     query: &str,
     id_from_machine_id: Option<String>,
-    known: &[KnownNode],
+    known: &[NodeLookupCandidate],
 ) -> Result<Option<String>, AmbiguousNode> {
     let lower = query.to_ascii_lowercase();
     if let Some(node) = known.iter().find(|node| node.id == query || node.id == lower) {
         return Ok(Some(node.id.clone()));
     }
-    let single_match = |matches: Vec<&KnownNode>| match matches.as_slice() {
+    let single_match = |matches: Vec<&NodeLookupCandidate>| match matches.as_slice() {
         [] => Ok(None),
         [node] => Ok(Some(node.id.clone())),
         _ => Err(AmbiguousNode {
@@ -39,7 +39,8 @@ pub fn resolve_node_id(
             nodes: matches.into_iter().cloned().collect(),
         }),
     };
-    let mut named: Vec<&KnownNode> = known.iter().filter(|node| node.name == query).collect();
+    let mut named: Vec<&NodeLookupCandidate> =
+        known.iter().filter(|node| node.name == query).collect();
     named.sort();
     named.dedup();
     if let Some(id) = single_match(named)? {
@@ -48,16 +49,17 @@ pub fn resolve_node_id(
     if let Some(id) = id_from_machine_id.filter(|id| known.iter().any(|node| node.id == *id)) {
         return Ok(Some(id));
     }
-    let has_prefix =
-        |node: &&KnownNode| query.len() >= MIN_ID_PREFIX_LEN && node.id.starts_with(&lower);
-    let mut prefix_matches: Vec<&KnownNode> = known.iter().filter(has_prefix).collect();
+    let has_prefix = |node: &&NodeLookupCandidate| {
+        query.len() >= MIN_NODE_ID_PREFIX_LEN && node.id.starts_with(&lower)
+    };
+    let mut prefix_matches: Vec<&NodeLookupCandidate> = known.iter().filter(has_prefix).collect();
     prefix_matches.sort();
     prefix_matches.dedup();
     single_match(prefix_matches)
 }
 
 /// Formats nodes as a comma-separated list of `name (id)`.
-pub fn list<'a>(nodes: impl Iterator<Item = &'a KnownNode>) -> String {
+pub fn format_node_list<'a>(nodes: impl Iterator<Item = &'a NodeLookupCandidate>) -> String {
     nodes.map(|node| format!("{} ({})", node.name, node.id)).collect::<Vec<_>>().join(", ")
 }
 
@@ -68,7 +70,7 @@ mod tests {
     #[test]
     fn node_is_found_by_id_prefix_name_or_machine_id() {
         let known = [("ce57809b54", "web-1"), ("ce5aaaaaaa", "web-2"), ("0011223344", "web-2")]
-            .map(|(id, name)| KnownNode { id: id.to_owned(), name: name.to_owned() });
+            .map(|(id, name)| NodeLookupCandidate { id: id.to_owned(), name: name.to_owned() });
         let resolve = |word: &str| resolve_node_id(word, None, &known);
         for word in ["ce57809b54", "CE57809B54", "ce57", "web-1"] {
             assert_eq!(resolve(word), Ok(Some("ce57809b54".to_owned())), "{word}");

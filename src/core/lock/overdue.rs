@@ -5,26 +5,26 @@
 
 use std::collections::BTreeMap;
 
-use super::semaphore::{GroupViews, Holder};
+use super::semaphore::{GroupViews, LockSlotHolder};
 use crate::time::MonotonicTime;
 
 /// Tracks when this process first saw each lock holder, in order to detect overdue ones.
 #[derive(Clone, Debug, Default)]
-pub struct OverdueTracker {
+pub struct OverdueHolderTracker {
     first_seen: BTreeMap<AcquisitionKey, MonotonicTime>,
 }
 
 /// Identifies one acquisition of a lock slot: group, node id, nonce and time of acquisition.
 type AcquisitionKey = (String, String, String, jiff::Timestamp);
 
-impl OverdueTracker {
+impl OverdueHolderTracker {
     /// Records the current holders, and returns those that are overdue but not yet marked, with
     /// their group names. A holder without an expected duration is never overdue.
     pub fn find_overdue(
         &mut self,
         views: &GroupViews,
         now: MonotonicTime,
-    ) -> Vec<(String, Holder)> {
+    ) -> Vec<(String, LockSlotHolder)> {
         let mut seen = BTreeMap::new();
         let mut found = Vec::new();
         for (group, view) in views {
@@ -49,45 +49,46 @@ impl OverdueTracker {
 mod tests {
 
     use super::*;
-    use crate::lock::semaphore::{GroupSemaphore, GroupView, testing};
+    use crate::lock::semaphore::{GroupSemaphore, LockGroupView, testing};
 
-    fn holder(node: &str, expected_secs: u64) -> Holder {
-        Holder {
+    fn sample_lock_holder(node: &str, expected_secs: u64) -> LockSlotHolder {
+        LockSlotHolder {
             name: node.into(),
             nonce: "n".into(),
             reason: String::new(),
             expected_secs,
-            ..testing::holder(node)
+            ..testing::sample_lock_holder(node)
         }
     }
 
-    fn views(slots: GroupSemaphore) -> GroupViews {
-        [("g".to_owned(), GroupView { slots, ..GroupView::default() })].into()
+    fn sample_group_views(slots: GroupSemaphore) -> GroupViews {
+        [("g".to_owned(), LockGroupView { slots, ..LockGroupView::default() })].into()
     }
 
-    fn overdue_nodes(
-        overdue: &mut OverdueTracker,
+    fn newly_overdue_nodes(
+        overdue: &mut OverdueHolderTracker,
         slots: &GroupSemaphore,
         secs: u64,
     ) -> Vec<String> {
-        let found = overdue.find_overdue(&views(slots.clone()), MonotonicTime(secs * 1000));
+        let found =
+            overdue.find_overdue(&sample_group_views(slots.clone()), MonotonicTime(secs * 1000));
         found.into_iter().map(|(_, holder)| holder.node).collect()
     }
 
     #[test]
     fn holder_is_overdue_after_its_expected_time_by_the_observers_clock() {
-        let mut observer = OverdueTracker::default();
-        let held = GroupSemaphore::default().admit(&holder("a", 60), 0).unwrap();
-        assert_eq!(overdue_nodes(&mut observer, &held, 1000), [""; 0]);
-        assert_eq!(overdue_nodes(&mut observer, &held, 1059), [""; 0]);
-        assert_eq!(overdue_nodes(&mut observer, &held, 1060), ["a"]);
+        let mut observer = OverdueHolderTracker::default();
+        let held = GroupSemaphore::default().admit(&sample_lock_holder("a", 60), 0).unwrap();
+        assert_eq!(newly_overdue_nodes(&mut observer, &held, 1000), [""; 0]);
+        assert_eq!(newly_overdue_nodes(&mut observer, &held, 1059), [""; 0]);
+        assert_eq!(newly_overdue_nodes(&mut observer, &held, 1060), ["a"]);
         assert_eq!(
-            overdue_nodes(&mut observer, &held.with_overdue("a", "n"), 1100),
+            newly_overdue_nodes(&mut observer, &held.with_holder_marked_overdue("a", "n"), 1100),
             [""; 0],
             "reported only once"
         );
         assert_eq!(
-            overdue_nodes(&mut OverdueTracker::default(), &held, 1100),
+            newly_overdue_nodes(&mut OverdueHolderTracker::default(), &held, 1100),
             [""; 0],
             "a new observer waits"
         );
@@ -95,13 +96,13 @@ mod tests {
 
     #[test]
     fn reacquiring_resets_the_timer_and_holder_without_estimate_is_never_overdue() {
-        let mut observer = OverdueTracker::default();
-        let held = GroupSemaphore::default().admit(&holder("a", 60), 0).unwrap();
-        overdue_nodes(&mut observer, &held, 0);
-        overdue_nodes(&mut observer, &GroupSemaphore::default(), 50);
-        assert_eq!(overdue_nodes(&mut observer, &held, 61), [""; 0]);
-        let by_hand = GroupSemaphore::default().admit(&holder("b", 0), 0).unwrap();
-        overdue_nodes(&mut observer, &by_hand, 0);
-        assert_eq!(overdue_nodes(&mut observer, &by_hand, 1_000_000), [""; 0]);
+        let mut observer = OverdueHolderTracker::default();
+        let held = GroupSemaphore::default().admit(&sample_lock_holder("a", 60), 0).unwrap();
+        newly_overdue_nodes(&mut observer, &held, 0);
+        newly_overdue_nodes(&mut observer, &GroupSemaphore::default(), 50);
+        assert_eq!(newly_overdue_nodes(&mut observer, &held, 61), [""; 0]);
+        let by_hand = GroupSemaphore::default().admit(&sample_lock_holder("b", 0), 0).unwrap();
+        newly_overdue_nodes(&mut observer, &by_hand, 0);
+        assert_eq!(newly_overdue_nodes(&mut observer, &by_hand, 1_000_000), [""; 0]);
     }
 }

@@ -4,9 +4,9 @@
 //! a machine that hosts an etcd member goes down only while all voting members are healthy, and
 //! counts as back in service only when they are healthy again.
 
-use super::quorum_error::ClusterFault;
+use super::quorum_error::EtcdClusterFault;
 pub use super::quorum_error::{
-    ClusterUnhealthy, MemberLocationUnknown, MemberProblem, QuorumPause,
+    ClusterUnhealthy, EtcdMemberProblem, MemberLocationUnknown, QuorumPause,
 };
 use crate::workloads::health::Evidence;
 
@@ -25,7 +25,7 @@ pub struct EtcdCluster {
     /// The currently active etcd alarms.
     pub alarms: Vec<EtcdAlarm>,
     /// The configured etcd endpoints that were queried.
-    pub endpoints: Vec<QueriedEndpoint>,
+    pub endpoints: Vec<QueriedEtcdEndpoint>,
     /// A request that needs a quorum succeeded while this snapshot was taken.
     pub quorum_confirmed: bool,
     /// The error, if etcd refused to list its members. In that case only the members at the
@@ -46,21 +46,21 @@ pub struct EtcdMember {
     pub peer_urls: Vec<String>,
     /// The member is a Raft learner: it replicates the log but does not vote.
     pub learner: bool,
-    pub location: MemberLocation,
+    pub location: EtcdMemberLocation,
     /// The status that the member reported, or why it could not be queried.
-    pub status: Result<MemberStatus, MemberStatusError>,
+    pub status: Result<EtcdMemberStatus, EtcdMemberStatusError>,
 }
 
 /// Why the status of an etcd member could not be queried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberStatusError {
+pub struct EtcdMemberStatusError {
     pub message: String,
     /// True if nothing responds at the member's address. If false, something else responded or the
     /// member could not be queried, so it may still be healthy.
     pub unresponsive: bool,
 }
 
-impl MemberStatusError {
+impl EtcdMemberStatusError {
     /// Creates the error for an etcd member at whose address nothing responds.
     #[must_use]
     pub fn no_response(why: &str) -> Self {
@@ -76,7 +76,7 @@ impl MemberStatusError {
 
 /// Whether an etcd member runs on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MemberLocation {
+pub enum EtcdMemberLocation {
     Local,
     Remote,
     /// The member's location cannot be determined; holds the reason.
@@ -85,7 +85,7 @@ pub enum MemberLocation {
 
 /// The status that an etcd member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberStatus {
+pub struct EtcdMemberStatus {
     /// The etcd version, such as `3.5.16`; empty if we lack the permission to query it.
     pub version: String,
     /// The Raft leader as this member sees it.
@@ -126,7 +126,7 @@ pub struct EtcdAlarm {
 
 /// The result of querying one configured etcd endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueriedEndpoint {
+pub struct QueriedEtcdEndpoint {
     /// The endpoint's URL, as configured.
     pub url: String,
     /// Id of the etcd member that responded at this endpoint, or the error if none did.
@@ -135,7 +135,7 @@ pub struct QueriedEndpoint {
 
 /// The result of moving etcd's leadership away from this machine before it goes down.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeadershipHandover {
+pub struct EtcdLeadershipHandover {
     /// Name of the new etcd leader, if leadership was handed over.
     pub new_leader: Option<String>,
     /// A warning about how etcd is affected while this machine is down, if it is.
@@ -152,26 +152,26 @@ impl EtcdMember {
     /// Returns whether the etcd member runs on this machine.
     #[must_use]
     pub fn is_local(&self) -> bool {
-        self.location == MemberLocation::Local
+        self.location == EtcdMemberLocation::Local
     }
 
     /// Returns why the etcd member is unhealthy, or `None` if it is healthy. `max_raft_index` is
     /// the highest Raft index in the cluster.
     #[must_use]
-    pub fn health_problem(&self, max_raft_index: u64) -> Option<MemberProblem> {
+    pub fn health_problem(&self, max_raft_index: u64) -> Option<EtcdMemberProblem> {
         match &self.status {
             Err(error) if self.name.is_empty() => {
-                Some(MemberProblem::NotStarted(error.message.clone()))
+                Some(EtcdMemberProblem::NotStarted(error.message.clone()))
             }
-            Err(error) => Some(MemberProblem::NoResponse(error.message.clone())),
-            Ok(status) if status.leader == RaftLeader::None => Some(MemberProblem::NoLeader),
+            Err(error) => Some(EtcdMemberProblem::NoResponse(error.message.clone())),
+            Ok(status) if status.leader == RaftLeader::None => Some(EtcdMemberProblem::NoLeader),
             Ok(status) if !status.errors.is_empty() => {
-                Some(MemberProblem::Errors(status.errors.clone()))
+                Some(EtcdMemberProblem::Errors(status.errors.clone()))
             }
             Ok(status) => {
                 let behind =
                     max_raft_index.saturating_sub(status.raft_index.unwrap_or(max_raft_index));
-                (behind > MAX_RAFT_LAG).then_some(MemberProblem::Behind(behind))
+                (behind > MAX_RAFT_LAG).then_some(EtcdMemberProblem::Behind(behind))
             }
         }
     }
@@ -218,7 +218,7 @@ impl EtcdCluster {
 
     /// Returns each unhealthy voting member with its problem.
     #[must_use]
-    pub(crate) fn unhealthy_voters(&self) -> Vec<(&EtcdMember, MemberProblem)> {
+    pub(crate) fn unhealthy_voters(&self) -> Vec<(&EtcdMember, EtcdMemberProblem)> {
         let max_raft_index = self.max_raft_index();
         self.voters()
             .filter_map(|member| Some((member, member.health_problem(max_raft_index)?)))
@@ -255,7 +255,7 @@ impl EtcdCluster {
     /// leader.
     #[must_use]
     pub fn has_restricted_status(&self) -> bool {
-        let is_restricted = |status: &MemberStatus| status.leader == RaftLeader::Hidden;
+        let is_restricted = |status: &EtcdMemberStatus| status.leader == RaftLeader::Hidden;
         self.members.iter().any(|member| member.status.as_ref().is_ok_and(is_restricted))
     }
 
@@ -279,7 +279,7 @@ impl EtcdCluster {
     /// entirely on this machine, loses its quorum with every reboot. That is allowed, because the
     /// lock is durable and the quorum returns with the machine.
     #[must_use]
-    pub fn quorum_risk(&self) -> Evidence {
+    pub fn quorum_risk_if_rebooted(&self) -> Evidence {
         if let Err(error) = self.has_local_member() {
             return Evidence::Unknown { why: error.to_string() };
         }
@@ -298,7 +298,7 @@ impl EtcdCluster {
                 ),
             };
         }
-        let faults = self.faults().into_iter().chain(self.too_many_local_voters());
+        let faults = self.faults().into_iter().chain(self.too_many_local_voters_fault());
         let reasons: Vec<String> = faults.map(|fault| fault.to_string()).collect();
         if reasons.is_empty() { Evidence::No } else { Evidence::Yes { reasons } }
     }
@@ -306,11 +306,11 @@ impl EtcdCluster {
     /// Returns a fault if so many voters run on this machine that it can never go down. Clusters of
     /// one or two voters, and clusters that run entirely on this machine, are exempt.
     #[must_use]
-    pub(crate) fn too_many_local_voters(&self) -> Option<ClusterFault> {
+    pub(crate) fn too_many_local_voters_fault(&self) -> Option<EtcdClusterFault> {
         let (voters, remote) =
             (self.voters().count(), self.voters().filter(|m| !m.is_local()).count());
         (remote < self.quorum_size() && remote > 0 && voters > 2).then(|| {
-            ClusterFault::TooManyLocalVoters {
+            EtcdClusterFault::TooManyLocalVoters {
                 here: voters - remote,
                 voters,
                 needed: self.quorum_size(),
@@ -330,7 +330,7 @@ impl EtcdCluster {
 
     /// Returns a warning if etcd unavoidably loses its quorum while this machine is down.
     #[must_use]
-    pub fn quorum_pause(&self) -> Option<QuorumPause> {
+    pub fn quorum_pause_warning(&self) -> Option<QuorumPause> {
         let here = self.voters().filter(|member| member.is_local()).count();
         let voters = self.voters().count();
         (here > 0 && voters - here < self.quorum_size()).then_some(QuorumPause { here, voters })
@@ -340,7 +340,7 @@ impl EtcdCluster {
     /// with the highest Raft index. Returns `None` if the leader is not local or there is no
     /// candidate.
     #[must_use]
-    pub fn leadership_transfer(&self) -> Option<(&EtcdMember, &EtcdMember)> {
+    pub fn plan_leadership_transfer(&self) -> Option<(&EtcdMember, &EtcdMember)> {
         let leader = self.leader().filter(|member| member.is_local())?;
         let max_raft_index = self.max_raft_index();
         let is_candidate = |member: &&EtcdMember| {
@@ -351,9 +351,9 @@ impl EtcdCluster {
     }
 
     /// Returns a fault for each active alarm and each unhealthy voter.
-    fn faults(&self) -> Vec<ClusterFault> {
+    fn faults(&self) -> Vec<EtcdClusterFault> {
         let unhealthy = self.unhealthy_voters().into_iter();
-        let unhealthy = unhealthy.map(|(member, problem)| ClusterFault::UnhealthyMember {
+        let unhealthy = unhealthy.map(|(member, problem)| EtcdClusterFault::UnhealthyMember {
             member: member.display_name(),
             problem,
         });
@@ -361,18 +361,18 @@ impl EtcdCluster {
     }
 
     /// Converts an etcd alarm into a fault that names the member which raised it.
-    pub(crate) fn alarm_fault(&self, alarm: &EtcdAlarm) -> ClusterFault {
+    pub(crate) fn alarm_fault(&self, alarm: &EtcdAlarm) -> EtcdClusterFault {
         let member = self.member(alarm.member);
         let title = member.map_or_else(|| format!("{:x}", alarm.member), EtcdMember::display_name);
-        ClusterFault::Alarm { member: title, alarm: alarm.kind.clone() }
+        EtcdClusterFault::Alarm { member: title, alarm: alarm.kind.clone() }
     }
 
     fn find_unknown_location(&self) -> Option<MemberLocationUnknown> {
         self.members.iter().find_map(|member| match &member.location {
-            MemberLocation::Unknown(why) => {
+            EtcdMemberLocation::Unknown(why) => {
                 Some(MemberLocationUnknown { member: member.display_name(), why: why.clone() })
             }
-            MemberLocation::Local | MemberLocation::Remote => None,
+            EtcdMemberLocation::Local | EtcdMemberLocation::Remote => None,
         })
     }
 }

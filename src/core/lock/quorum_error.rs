@@ -3,7 +3,7 @@
 
 /// Why an etcd member is unhealthy.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MemberProblem {
+pub enum EtcdMemberProblem {
     /// The member was added but has never started; holds the error of the status request.
     #[error("it has not started yet: {0}")]
     NotStarted(String),
@@ -22,11 +22,11 @@ pub enum MemberProblem {
 
 /// A problem in the etcd cluster that keeps a machine with an etcd member from going down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ClusterFault {
+pub(crate) enum EtcdClusterFault {
     #[error("etcd member {member} has raised the alarm {alarm}")]
     Alarm { member: String, alarm: String },
     #[error("etcd member {member} is unhealthy ({problem})")]
-    UnhealthyMember { member: String, problem: MemberProblem },
+    UnhealthyMember { member: String, problem: EtcdMemberProblem },
     #[error(
         "{here} of etcd's {voters} voting members run on this machine: {} would be left, \
          {needed} are needed; move one elsewhere",
@@ -37,8 +37,8 @@ pub(crate) enum ClusterFault {
 
 /// The etcd cluster has active alarms or unhealthy voters.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", .0.iter().map(ClusterFault::to_string).collect::<Vec<_>>().join("; "))]
-pub struct ClusterUnhealthy(pub(super) Vec<ClusterFault>);
+#[error("{}", .0.iter().map(EtcdClusterFault::to_string).collect::<Vec<_>>().join("; "))]
+pub struct ClusterUnhealthy(pub(super) Vec<EtcdClusterFault>);
 
 /// It cannot be determined on which machine an etcd member runs.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

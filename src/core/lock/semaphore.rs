@@ -18,40 +18,40 @@ pub const MAX_GROUPS_PER_NODE: usize = 8;
 
 /// Returns whether `text` is a valid lock group name: letters, digits, `.` and `-`.
 #[must_use]
-pub fn is_group_name(text: &str) -> bool {
+pub fn is_valid_lock_group_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.' || byte == b'-';
     !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// Snapshots of several lock groups, by group name.
-pub type GroupViews = BTreeMap<String, GroupView>;
+pub type GroupViews = BTreeMap<String, LockGroupView>;
 
 /// Schema version of the stored semaphore. A store rejects a newer version rather than drop fields
 /// that it does not know.
-pub const SCHEMA: u32 = 1;
+pub const SEMAPHORE_SCHEMA: u32 = 1;
 
 /// The semaphore of one lock group, stored under `<prefix>/groups/<group>/slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupSemaphore {
-    /// The version of the stored format; see [`SCHEMA`].
+    /// The version of the stored format; see [`SEMAPHORE_SCHEMA`].
     pub schema: u32,
     /// How many nodes may be down at once; at least 1.
     pub max: u32,
     /// The nodes that currently hold a lock slot, sorted by node id.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<LockSlotHolder>,
     /// While this is set, no node gets a lock slot. If the group has several halts, this is the one
     /// that lasts longest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub halt: Option<Halt>,
+    pub halt: Option<GroupHalt>,
     /// The group's remaining [halts](super::halts). Version 0.1 ignores this field, and drops it
     /// when it writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub more_halts: Vec<Halt>,
+    pub more_halts: Vec<GroupHalt>,
 }
 
 /// A node that holds a lock slot. The same type describes a claim, that is, a request for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Holder {
+pub struct LockSlotHolder {
     /// Node id: the application-specific machine id, 32 hex digits.
     pub node: String,
     /// Host name, for display.
@@ -82,7 +82,7 @@ fn is_zero(secs: &u64) -> bool {
 
 /// A halt of a lock group: no node gets a slot until the halt is lifted or expires.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Halt {
+pub struct GroupHalt {
     /// Human-readable reason for the halt.
     pub reason: String,
     /// The author of the halt: a node's host name, or an administrator.
@@ -101,12 +101,12 @@ pub struct Halt {
 
 /// A node's entry in the queue for a lock slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct LockQueueTicket {
     /// Node id.
     pub node: String,
     /// Host name, for display.
     pub name: String,
-    /// Identifies the node's installation; see [`Holder::nonce`].
+    /// Identifies the node's installation; see [`LockSlotHolder::nonce`].
     pub nonce: String,
     /// Why the node needs a lock slot.
     pub reason: String,
@@ -117,10 +117,10 @@ pub struct Ticket {
 
 /// A snapshot of one lock group: its semaphore and its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct GroupView {
+pub struct LockGroupView {
     pub slots: GroupSemaphore,
     /// The waiting nodes, in queue order.
-    pub queue: Vec<Ticket>,
+    pub queue: Vec<LockQueueTicket>,
     /// The group is in its settle time after an unlock, during which no node gets a slot.
     pub settling: bool,
 }
@@ -134,7 +134,7 @@ pub enum SemaphoreRefusal {
         max: u32,
     },
     #[error("the group is halted by {}: {}", .0.by, .0.reason)]
-    Halted(Halt),
+    Halted(GroupHalt),
     /// Another machine holds or waits for a lock slot under the same node id.
     #[error(
         "node id {node} is in use by another installation ({name}): two machines share one machine-id"
@@ -160,11 +160,17 @@ pub enum SemaphoreRefusal {
 
 impl Default for GroupSemaphore {
     fn default() -> Self {
-        Self { schema: SCHEMA, max: 1, holders: Vec::new(), halt: None, more_halts: Vec::new() }
+        Self {
+            schema: SEMAPHORE_SCHEMA,
+            max: 1,
+            holders: Vec::new(),
+            halt: None,
+            more_halts: Vec::new(),
+        }
     }
 }
 
-impl Holder {
+impl LockSlotHolder {
     /// Returns whether an administrator took this slot manually, so that no agent will release it.
     #[must_use]
     pub fn is_manual(&self) -> bool {
@@ -172,7 +178,7 @@ impl Holder {
     }
 
     /// Returns the refusal for `claim`, a different claim under this holder's node id.
-    fn conflict_with(&self, claim: &Self) -> SemaphoreRefusal {
+    fn refusal_for_conflicting_claim(&self, claim: &Self) -> SemaphoreRefusal {
         if self.is_manual() || claim.is_manual() {
             return SemaphoreRefusal::AlreadyHeld {
                 name: self.name.clone(),
@@ -187,11 +193,11 @@ impl GroupSemaphore {
     /// Returns the number of free slots. It is 0 if `max` was lowered below the number of holders.
     #[must_use]
     pub fn available_slots(&self) -> u32 {
-        self.available_with_quarantine(0)
+        self.free_slots_ignoring_overdue(0)
     }
 
     /// Returns the number of free slots, ignoring up to `quarantine` overdue holders.
-    fn available_with_quarantine(&self, quarantine: u32) -> u32 {
+    fn free_slots_ignoring_overdue(&self, quarantine: u32) -> u32 {
         let overdue = self.holders.iter().filter(|h| h.overdue).count();
         let counted = self.holders.len() - overdue.min(quarantine as usize);
         self.max.saturating_sub(u32::try_from(counted).unwrap_or(u32::MAX))
@@ -205,7 +211,7 @@ impl GroupSemaphore {
 
     /// Returns the holder with this node id, if it has a slot.
     #[must_use]
-    pub fn holder(&self, node: &str) -> Option<&Holder> {
+    pub fn holder(&self, node: &str) -> Option<&LockSlotHolder> {
         self.holders.iter().find(|h| h.node == node)
     }
 
@@ -215,18 +221,18 @@ impl GroupSemaphore {
     /// Idempotent: a claim that already holds a slot (same node, same nonce) leaves the semaphore
     /// unchanged, even if the group has been halted since. Two manual claims count as the same
     /// claim only if their reasons match.
-    pub fn admit(&self, claim: &Holder, quarantine: u32) -> Result<Self, SemaphoreRefusal> {
+    pub fn admit(&self, claim: &LockSlotHolder, quarantine: u32) -> Result<Self, SemaphoreRefusal> {
         if let Some(held) = self.holder(&claim.node) {
             let same = held.nonce == claim.nonce;
             if same && (!held.is_manual() || held.reason == claim.reason) {
                 return Ok(self.clone());
             }
-            return Err(held.conflict_with(claim));
+            return Err(held.refusal_for_conflicting_claim(claim));
         }
         if let Some(halt) = &self.halt {
             return Err(SemaphoreRefusal::Halted(halt.clone()));
         }
-        if self.available_with_quarantine(quarantine) == 0 {
+        if self.free_slots_ignoring_overdue(quarantine) == 0 {
             return Err(SemaphoreRefusal::Full { max: self.max });
         }
         let mut next = self.clone();
@@ -254,7 +260,7 @@ impl GroupSemaphore {
 
     /// Returns the semaphore with the holder that has this node id and nonce marked as overdue.
     #[must_use]
-    pub(crate) fn with_overdue(&self, node: &str, nonce: &str) -> Self {
+    pub(crate) fn with_holder_marked_overdue(&self, node: &str, nonce: &str) -> Self {
         let mut next = self.clone();
         for holder in next.holders.iter_mut().filter(|h| h.node == node && h.nonce == nonce) {
             holder.overdue = true;
@@ -263,10 +269,10 @@ impl GroupSemaphore {
     }
 }
 
-impl Ticket {
+impl LockQueueTicket {
     /// Creates the queue ticket for `claim`.
     #[must_use]
-    pub fn from_claim(claim: &Holder) -> Self {
+    pub fn from_claim(claim: &LockSlotHolder) -> Self {
         Self {
             node: claim.node.clone(),
             name: claim.name.clone(),
@@ -281,10 +287,10 @@ impl Ticket {
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::pedantic, clippy::unwrap_used, reason = "only for tests")]
 pub mod testing {
-    use super::{Holder, Timestamp};
+    use super::{LockSlotHolder, Timestamp};
 
-    pub fn holder(node: &str) -> Holder {
-        Holder {
+    pub fn sample_lock_holder(node: &str) -> LockSlotHolder {
+        LockSlotHolder {
             node: node.to_owned(),
             name: format!("host-{node}"),
             nonce: format!("nonce-{node}"),
@@ -304,12 +310,12 @@ mod tests {
 
     use super::*;
 
-    fn claim(node: &str, nonce: &str) -> Holder {
-        Holder { nonce: nonce.into(), ..testing::holder(node) }
+    fn sample_lock_claim(node: &str, nonce: &str) -> LockSlotHolder {
+        LockSlotHolder { nonce: nonce.into(), ..testing::sample_lock_holder(node) }
     }
 
-    fn halt(reason: &str) -> Halt {
-        Halt {
+    fn sample_halt(reason: &str) -> GroupHalt {
+        GroupHalt {
             reason: reason.into(),
             by: "web-1".into(),
             since: Timestamp::UNIX_EPOCH,
@@ -320,7 +326,8 @@ mod tests {
 
     #[test]
     fn second_manual_lock_with_a_different_reason_is_refused() {
-        let by_hand = |reason: &str| Holder { reason: reason.into(), ..claim("a", "") };
+        let by_hand =
+            |reason: &str| LockSlotHolder { reason: reason.into(), ..sample_lock_claim("a", "") };
         let locked = GroupSemaphore::default().admit(&by_hand("disk swap"), 0).unwrap();
         assert_eq!(locked.admit(&by_hand("disk swap"), 0).unwrap(), locked);
         let refused = locked.admit(&by_hand("firmware"), 0).unwrap_err();
@@ -329,51 +336,60 @@ mod tests {
 
     #[test]
     fn a_claim_is_admitted_while_a_slot_is_free() {
-        let one = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
+        let one = GroupSemaphore::default().admit(&sample_lock_claim("a", "n"), 0).unwrap();
         assert!(one.is_held_by("a", "n"));
         assert_eq!(one.available_slots(), 0);
-        assert_eq!(one.admit(&claim("b", "n"), 0), Err(SemaphoreRefusal::Full { max: 1 }));
+        assert_eq!(
+            one.admit(&sample_lock_claim("b", "n"), 0),
+            Err(SemaphoreRefusal::Full { max: 1 })
+        );
     }
 
     #[test]
     fn admitting_twice_changes_nothing_even_after_a_halt() {
-        let held =
-            GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap().with_halt(halt("x"));
-        assert_eq!(held.admit(&claim("a", "n"), 0), Ok(held));
+        let held = GroupSemaphore::default()
+            .admit(&sample_lock_claim("a", "n"), 0)
+            .unwrap()
+            .with_halt(sample_halt("x"));
+        assert_eq!(held.admit(&sample_lock_claim("a", "n"), 0), Ok(held));
     }
 
     #[test]
     fn cloned_node_id_is_distinguished_from_a_manual_lock() {
-        let held = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
+        let held = GroupSemaphore::default().admit(&sample_lock_claim("a", "n"), 0).unwrap();
         assert!(matches!(
-            held.admit(&claim("a", "m"), 0),
+            held.admit(&sample_lock_claim("a", "m"), 0),
             Err(SemaphoreRefusal::DuplicateNode { .. })
         ));
         assert!(matches!(
-            held.admit(&claim("a", ""), 0),
+            held.admit(&sample_lock_claim("a", ""), 0),
             Err(SemaphoreRefusal::AlreadyHeld { .. })
         ));
-        let by_hand = GroupSemaphore::default().admit(&claim("a", ""), 0).unwrap();
+        let by_hand = GroupSemaphore::default().admit(&sample_lock_claim("a", ""), 0).unwrap();
         assert!(matches!(
-            by_hand.admit(&claim("a", "n"), 0),
+            by_hand.admit(&sample_lock_claim("a", "n"), 0),
             Err(SemaphoreRefusal::AlreadyHeld { .. })
         ));
     }
 
     #[test]
     fn a_halted_group_admits_nobody_until_it_is_resumed() {
-        let halted = GroupSemaphore::default().with_halt(halt("bad release"));
+        let halted = GroupSemaphore::default().with_halt(sample_halt("bad release"));
         assert_eq!(
-            halted.admit(&claim("a", "n"), 0),
-            Err(SemaphoreRefusal::Halted(halt("bad release")))
+            halted.admit(&sample_lock_claim("a", "n"), 0),
+            Err(SemaphoreRefusal::Halted(sample_halt("bad release")))
         );
-        assert!(halted.retain_halts(|_| false).admit(&claim("a", "n"), 0).is_ok());
+        assert!(halted.retain_halts(|_| false).admit(&sample_lock_claim("a", "n"), 0).is_ok());
     }
 
     #[test]
     fn max_below_the_number_of_holders_keeps_them_and_admits_nobody() {
         let two = GroupSemaphore::default().with_max(2).unwrap();
-        let full = two.admit(&claim("a", "n"), 0).unwrap().admit(&claim("b", "n"), 0).unwrap();
+        let full = two
+            .admit(&sample_lock_claim("a", "n"), 0)
+            .unwrap()
+            .admit(&sample_lock_claim("b", "n"), 0)
+            .unwrap();
         let lowered = full.with_max(1).unwrap();
         assert_eq!((lowered.holders.len(), lowered.available_slots()), (2, 0));
         assert_eq!(lowered.without_holder("a").available_slots(), 0);
@@ -383,21 +399,27 @@ mod tests {
 
     #[test]
     fn an_overdue_holder_stops_counting_only_where_quarantine_allows_it() {
-        let held = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
-        let overdue = held.with_overdue("a", "n");
-        assert_eq!(held.with_overdue("a", "other"), held);
-        assert_eq!(overdue.admit(&claim("b", "n"), 0), Err(SemaphoreRefusal::Full { max: 1 }));
-        assert_eq!(held.admit(&claim("b", "n"), 1), Err(SemaphoreRefusal::Full { max: 1 }));
-        let both = overdue.admit(&claim("b", "n"), 1).unwrap();
+        let held = GroupSemaphore::default().admit(&sample_lock_claim("a", "n"), 0).unwrap();
+        let overdue = held.with_holder_marked_overdue("a", "n");
+        assert_eq!(held.with_holder_marked_overdue("a", "other"), held);
         assert_eq!(
-            both.with_overdue("b", "n").admit(&claim("c", "n"), 1),
+            overdue.admit(&sample_lock_claim("b", "n"), 0),
+            Err(SemaphoreRefusal::Full { max: 1 })
+        );
+        assert_eq!(
+            held.admit(&sample_lock_claim("b", "n"), 1),
+            Err(SemaphoreRefusal::Full { max: 1 })
+        );
+        let both = overdue.admit(&sample_lock_claim("b", "n"), 1).unwrap();
+        assert_eq!(
+            both.with_holder_marked_overdue("b", "n").admit(&sample_lock_claim("c", "n"), 1),
             Err(SemaphoreRefusal::Full { max: 1 })
         );
     }
 
     #[test]
     fn stored_json_format_is_stable() {
-        let held = GroupSemaphore::default().admit(&claim("a", "n"), 0).unwrap();
+        let held = GroupSemaphore::default().admit(&sample_lock_claim("a", "n"), 0).unwrap();
         let json = serde_json::to_string(&held).unwrap();
         assert_eq!(
             json,
@@ -407,7 +429,7 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Op {
+    enum SemaphoreTestOp {
         Admit(u8, bool),
         Without(u8),
         Max(u32),
@@ -415,33 +437,38 @@ mod tests {
         Resume,
     }
 
-    fn ops() -> impl Strategy<Value = Vec<Op>> {
+    fn arbitrary_semaphore_ops() -> impl Strategy<Value = Vec<SemaphoreTestOp>> {
         let op = prop_oneof![
-            4 => (0u8..5, any::<bool>()).prop_map(|(n, m)| Op::Admit(n, m)),
-            3 => (0u8..5).prop_map(Op::Without),
-            1 => (0u32..4).prop_map(Op::Max),
-            1 => Just(Op::Halt),
-            1 => Just(Op::Resume),
+            4 => (0u8..5, any::<bool>()).prop_map(|(n, m)| SemaphoreTestOp::Admit(n, m)),
+            3 => (0u8..5).prop_map(SemaphoreTestOp::Without),
+            1 => (0u32..4).prop_map(SemaphoreTestOp::Max),
+            1 => Just(SemaphoreTestOp::Halt),
+            1 => Just(SemaphoreTestOp::Resume),
         ];
         prop::collection::vec(op, 0..60)
     }
 
-    fn apply(slots: &GroupSemaphore, op: &Op) -> Result<GroupSemaphore, SemaphoreRefusal> {
+    fn apply_semaphore_op(
+        slots: &GroupSemaphore,
+        op: &SemaphoreTestOp,
+    ) -> Result<GroupSemaphore, SemaphoreRefusal> {
         match op {
-            Op::Admit(n, m) => slots.admit(&claim(&n.to_string(), if *m { "m" } else { "n" }), 0),
-            Op::Without(n) => Ok(slots.without_holder(&n.to_string())),
-            Op::Max(max) => slots.with_max(*max),
-            Op::Halt => Ok(slots.with_halt(halt("x"))),
-            Op::Resume => Ok(slots.retain_halts(|_| false)),
+            SemaphoreTestOp::Admit(n, m) => {
+                slots.admit(&sample_lock_claim(&n.to_string(), if *m { "m" } else { "n" }), 0)
+            }
+            SemaphoreTestOp::Without(n) => Ok(slots.without_holder(&n.to_string())),
+            SemaphoreTestOp::Max(max) => slots.with_max(*max),
+            SemaphoreTestOp::Halt => Ok(slots.with_halt(sample_halt("x"))),
+            SemaphoreTestOp::Resume => Ok(slots.retain_halts(|_| false)),
         }
     }
 
     proptest! {
         #[test]
-        fn no_node_is_admitted_beyond_max_or_during_a_halt(ops in ops()) {
+        fn no_node_is_admitted_beyond_max_or_during_a_halt(ops in arbitrary_semaphore_ops()) {
             let mut slots = GroupSemaphore::default();
             for op in ops {
-                let Ok(next) = apply(&slots, &op) else { continue };
+                let Ok(next) = apply_semaphore_op(&slots, &op) else { continue };
                 if next.holders.len() > slots.holders.len() {
                     prop_assert!(next.holders.len() <= next.max as usize);
                     prop_assert!(slots.halt.is_none());

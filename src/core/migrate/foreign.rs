@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::lock::semaphore::{ETCD_MEMBERS_GROUP, is_group_name};
+use crate::lock::semaphore::{ETCD_MEMBERS_GROUP, is_valid_lock_group_name};
 
 /// The program whose reboot lock is imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -19,7 +19,7 @@ pub enum ForeignLockProgram {
 
 /// A slot holder in the other program's lock, with its node id in lockkeeper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct ForeignHolder {
+pub struct ForeignLockHolder {
     /// The holder's id in the other program.
     pub id: String,
     /// The holder's node id in lockkeeper.
@@ -32,24 +32,24 @@ pub struct ForeignSemaphore {
     /// How many nodes may be down at once; at least 1.
     pub max: u32,
     /// The nodes that hold a slot; at most `max`.
-    pub holders: Vec<ForeignHolder>,
+    pub holders: Vec<ForeignLockHolder>,
 }
 
 /// The other program's semaphores by lockkeeper group name, with an error for each that is invalid.
-pub type ForeignSemaphores = BTreeMap<String, Result<ForeignSemaphore, ForeignGroupError>>;
+pub type ForeignSemaphores = BTreeMap<String, Result<ForeignSemaphore, LockImportGroupError>>;
 
 /// Why a group cannot be migrated.
 #[derive(Debug, thiserror::Error)]
-pub enum ForeignGroupError {
+pub enum LockImportGroupError {
     #[error("{key}: {problem}")]
-    Key { key: String, problem: ForeignKeyProblem },
+    Key { key: String, problem: ForeignLockKeyProblem },
     #[error("two semaphores would become the group {0:?}")]
     SameGroup(String),
 }
 
 /// Why an etcd key of the other program, or its value, is not a valid semaphore.
 #[derive(Debug, thiserror::Error)]
-pub enum ForeignKeyProblem {
+pub enum ForeignLockKeyProblem {
     #[error("not a semaphore key")]
     NotASemaphoreKey,
     #[error("the group name {ETCD_MEMBERS_GROUP} is reserved by lockkeeper")]
@@ -71,7 +71,7 @@ pub enum ForeignKeyProblem {
 }
 
 /// The group of a machine that configures none, in both locksmith and lockkeeper.
-const DEFAULT_GROUP: &str = "default";
+const DEFAULT_LOCK_GROUP: &str = "default";
 /// Maximum length of a node id, in bytes.
 const MAX_NODE_ID_LEN: usize = 256;
 
@@ -120,14 +120,15 @@ impl ForeignLockProgram {
             let (group, semaphore) = match self.group_from_key(key) {
                 Some(group) => (
                     group,
-                    check_group_name(group).and_then(|()| self.parse_semaphore(value, &node)),
+                    check_imported_group_name(group)
+                        .and_then(|()| self.parse_semaphore(value, &node)),
                 ),
-                None => (key.as_str(), Err(ForeignKeyProblem::NotASemaphoreKey)),
+                None => (key.as_str(), Err(ForeignLockKeyProblem::NotASemaphoreKey)),
             };
-            let semaphore =
-                semaphore.map_err(|problem| ForeignGroupError::Key { key: key.clone(), problem });
+            let semaphore = semaphore
+                .map_err(|problem| LockImportGroupError::Key { key: key.clone(), problem });
             if found.insert(group.to_owned(), semaphore).is_some() {
-                let why = ForeignGroupError::SameGroup(group.to_owned());
+                let why = LockImportGroupError::SameGroup(group.to_owned());
                 found.insert(group.to_owned(), Err(why));
             }
         }
@@ -137,7 +138,7 @@ impl ForeignLockProgram {
     fn group_from_key(self, key: &str) -> Option<&str> {
         let rest = key.strip_prefix(self.key_prefix())?;
         let group = match self {
-            Self::Locksmith if rest == "semaphore" => return Some(DEFAULT_GROUP),
+            Self::Locksmith if rest == "semaphore" => return Some(DEFAULT_LOCK_GROUP),
             Self::Locksmith => rest.strip_prefix("groups/")?.strip_suffix("/semaphore")?,
             Self::Airlock => rest.strip_prefix("groups/")?.strip_suffix("/v1/semaphore")?,
         };
@@ -148,19 +149,19 @@ impl ForeignLockProgram {
         self,
         value: &str,
         node: impl Fn(&str) -> Option<String>,
-    ) -> Result<ForeignSemaphore, ForeignKeyProblem> {
+    ) -> Result<ForeignSemaphore, ForeignLockKeyProblem> {
         let (max, free, ids) = self.parse_json(value).map_err(|error| {
-            ForeignKeyProblem::Malformed { program: self, error, value: value.to_owned() }
+            ForeignLockKeyProblem::Malformed { program: self, error, value: value.to_owned() }
         })?;
         let max = u32::try_from(max).ok().filter(|max| *max > 0);
-        let max = max.ok_or_else(|| ForeignKeyProblem::Max(value.to_owned()))?;
+        let max = max.ok_or_else(|| ForeignLockKeyProblem::Max(value.to_owned()))?;
         if ids.len() > max as usize {
-            return Err(ForeignKeyProblem::TooManyHolders { holders: ids.len(), max });
+            return Err(ForeignLockKeyProblem::TooManyHolders { holders: ids.len(), max });
         }
         if free.is_some_and(|free| usize::try_from(free) != Ok(max as usize - ids.len())) {
-            return Err(ForeignKeyProblem::Inconsistent(value.to_owned()));
+            return Err(ForeignLockKeyProblem::Inconsistent(value.to_owned()));
         }
-        Ok(ForeignSemaphore { max, holders: map_holders(ids, node)? })
+        Ok(ForeignSemaphore { max, holders: map_holders_to_node_ids(ids, node)? })
     }
 
     /// Parses a semaphore's JSON into its `max`, its free slots (if the format has them) and its
@@ -180,10 +181,10 @@ impl ForeignLockProgram {
 
 /// Maps the holders' ids to lockkeeper node ids. Fails on an invalid id, or if a node appears
 /// twice.
-fn map_holders(
+fn map_holders_to_node_ids(
     ids: Vec<String>,
     node: impl Fn(&str) -> Option<String>,
-) -> Result<Vec<ForeignHolder>, ForeignKeyProblem> {
+) -> Result<Vec<ForeignLockHolder>, ForeignLockKeyProblem> {
     let mut nodes = BTreeSet::new();
     ids.into_iter()
         .map(|id| {
@@ -191,23 +192,27 @@ fn map_holders(
                 || id.len() > MAX_NODE_ID_LEN
                 || !id.bytes().all(|b| b.is_ascii_graphic())
             {
-                return Err(ForeignKeyProblem::HolderId(id));
+                return Err(ForeignLockKeyProblem::HolderId(id));
             }
             let node = node(&id).unwrap_or_else(|| id.clone());
             if !nodes.insert(node.clone()) {
-                return Err(ForeignKeyProblem::DuplicateHolder(id));
+                return Err(ForeignLockKeyProblem::DuplicateHolder(id));
             }
-            Ok(ForeignHolder { id, node })
+            Ok(ForeignLockHolder { id, node })
         })
         .collect()
 }
 
 /// Checks that `group` is a valid group name in lockkeeper, and is not reserved.
-fn check_group_name(group: &str) -> Result<(), ForeignKeyProblem> {
+fn check_imported_group_name(group: &str) -> Result<(), ForeignLockKeyProblem> {
     if group == ETCD_MEMBERS_GROUP {
-        return Err(ForeignKeyProblem::ReservedGroup);
+        return Err(ForeignLockKeyProblem::ReservedGroup);
     }
-    if is_group_name(group) { Ok(()) } else { Err(ForeignKeyProblem::GroupName(group.to_owned())) }
+    if is_valid_lock_group_name(group) {
+        Ok(())
+    } else {
+        Err(ForeignLockKeyProblem::GroupName(group.to_owned()))
+    }
 }
 
 /// Quotes and truncates untrusted text for an error message.

@@ -8,10 +8,12 @@ use std::{
 
 use serde::Serialize;
 
-pub use self::foreign::{ForeignHolder, ForeignLockProgram, ForeignSemaphore, ForeignSemaphores};
+pub use self::foreign::{
+    ForeignLockHolder, ForeignLockProgram, ForeignSemaphore, ForeignSemaphores,
+};
 use super::{
-    lock::semaphore::{GroupSemaphore, GroupView},
-    text::one_line,
+    lock::semaphore::{GroupSemaphore, LockGroupView},
+    text::sanitize_to_one_line,
 };
 
 mod foreign;
@@ -19,30 +21,30 @@ pub mod unattended;
 
 /// The current state of a lock group in lockkeeper's store, before the migration.
 #[derive(Clone, Debug, Default)]
-pub struct LocalGroupState {
+pub struct LockGroupBeforeImport {
     /// Whether the group exists in the store.
     pub exists: bool,
     /// The group's slots and queue, or the defaults if the group does not exist yet.
-    pub view: GroupView,
+    pub view: LockGroupView,
     /// Whether an administrator has set the group's `max` manually.
     pub max_set_manually: bool,
 }
 
 /// The changes that a lock migration makes, for each group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct LockMigrationPlan {
+pub struct LockImportPlan {
     /// The program whose lock is imported.
     pub source: ForeignLockProgram,
     /// The outcome for each group, by group name.
-    pub groups: BTreeMap<String, GroupMigration>,
+    pub groups: BTreeMap<String, LockImportGroupOutcome>,
 }
 
 /// The planned or actual outcome of migrating one lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum GroupMigration {
+pub enum LockImportGroupOutcome {
     /// The group can be migrated with these changes, which may be empty.
-    Go(GroupMigrationChanges),
+    Go(LockImportGroupChanges),
     /// The group is left unchanged, for the given reason.
     Refused(String),
     /// The group was only partly migrated, because of a concurrent change. Running the migration
@@ -52,15 +54,15 @@ pub enum GroupMigration {
 
 /// The changes that a migration makes to one lock group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct GroupMigrationChanges {
+pub struct LockImportGroupChanges {
     /// Whether the migration creates the group in lockkeeper's store.
     pub created: bool,
     /// The group's `max` before and after, if it changes.
     pub max: Option<(u32, u32)>,
     /// The holders that get a slot in lockkeeper's lock.
-    pub take: Vec<ForeignHolder>,
+    pub take: Vec<ForeignLockHolder>,
     /// The holders that already have a slot in lockkeeper's lock.
-    pub present: Vec<ForeignHolder>,
+    pub present: Vec<ForeignLockHolder>,
     /// How many holders of `take` fit before `max` is raised. They are locked first, so that no
     /// other node takes their slots.
     #[serde(skip)]
@@ -70,39 +72,43 @@ pub struct GroupMigrationChanges {
 /// Plans the migration of the groups in `found`. `local_groups` holds the state of the groups with
 /// the same names in lockkeeper's store.
 #[must_use]
-pub fn plan_lock_migration(
+pub fn plan_lock_import(
     source: ForeignLockProgram,
     found: &ForeignSemaphores,
-    local_groups: &BTreeMap<String, LocalGroupState>,
-) -> LockMigrationPlan {
-    let none = LocalGroupState::default();
+    local_groups: &BTreeMap<String, LockGroupBeforeImport>,
+) -> LockImportPlan {
+    let none = LockGroupBeforeImport::default();
     let step =
-        |(group, theirs): (&String, &Result<ForeignSemaphore, foreign::ForeignGroupError>)| {
+        |(group, theirs): (&String, &Result<ForeignSemaphore, foreign::LockImportGroupError>)| {
             let ours = local_groups.get(group).unwrap_or(&none);
             let theirs = theirs.as_ref().map_err(ToString::to_string);
-            let changes = theirs.and_then(|theirs| plan_group_changes(source, group, theirs, ours));
-            (group.clone(), changes.map_or_else(GroupMigration::Refused, GroupMigration::Go))
+            let changes =
+                theirs.and_then(|theirs| plan_lock_group_import(source, group, theirs, ours));
+            (
+                group.clone(),
+                changes.map_or_else(LockImportGroupOutcome::Refused, LockImportGroupOutcome::Go),
+            )
         };
-    LockMigrationPlan { source, groups: found.iter().map(step).collect() }
+    LockImportPlan { source, groups: found.iter().map(step).collect() }
 }
 
-fn plan_group_changes(
+fn plan_lock_group_import(
     source: ForeignLockProgram,
     group: &str,
     theirs: &ForeignSemaphore,
-    local: &LocalGroupState,
-) -> Result<GroupMigrationChanges, String> {
+    local: &LockGroupBeforeImport,
+) -> Result<LockImportGroupChanges, String> {
     let slots = &local.view.slots;
-    let max = plan_max_change(source, group, theirs.max, local)?;
-    let holds = |held: &&ForeignHolder| slots.holder(&held.node).is_some();
+    let max = plan_max_slots_change(source, group, theirs.max, local)?;
+    let holds = |held: &&ForeignLockHolder| slots.holder(&held.node).is_some();
     let (present, take): (Vec<_>, Vec<_>) = theirs.holders.iter().partition(holds);
-    let take: Vec<ForeignHolder> = take.into_iter().cloned().collect();
+    let take: Vec<ForeignLockHolder> = take.into_iter().cloned().collect();
     if !take.is_empty() {
-        check_room_for_holders(group, theirs.max, take.len(), slots)?;
+        check_room_for_imported_holders(group, theirs.max, take.len(), slots)?;
     }
     let first = take.len().min(slots.available_slots() as usize);
     let present = present.into_iter().cloned().collect();
-    Ok(GroupMigrationChanges {
+    Ok(LockImportGroupChanges {
         created: !local.exists && (max.is_some() || !take.is_empty()),
         max,
         take,
@@ -113,11 +119,11 @@ fn plan_group_changes(
 
 /// Returns the group's `max` before and after, if it changes. Fails rather than override a value
 /// that an administrator chose.
-fn plan_max_change(
+fn plan_max_slots_change(
     source: ForeignLockProgram,
     group: &str,
     theirs: u32,
-    local: &LocalGroupState,
+    local: &LockGroupBeforeImport,
 ) -> Result<Option<(u32, u32)>, String> {
     let ours = local.view.slots.max;
     if ours == theirs {
@@ -134,7 +140,7 @@ fn plan_max_change(
 }
 
 /// Checks that the group is not halted, and has room for `additional` more holders.
-fn check_room_for_holders(
+fn check_room_for_imported_holders(
     group: &str,
     max: u32,
     additional: usize,
@@ -155,15 +161,15 @@ fn check_room_for_holders(
     Ok(())
 }
 
-impl LockMigrationPlan {
+impl LockImportPlan {
     /// Returns whether any group was refused or only partly migrated.
     #[must_use]
     pub fn is_incomplete(&self) -> bool {
-        self.groups.values().any(|step| !matches!(step, GroupMigration::Go(_)))
+        self.groups.values().any(|step| !matches!(step, LockImportGroupOutcome::Go(_)))
     }
 }
 
-impl GroupMigrationChanges {
+impl LockImportGroupChanges {
     /// Returns whether the group needs no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -171,7 +177,7 @@ impl GroupMigrationChanges {
     }
 }
 
-impl Display for LockMigrationPlan {
+impl Display for LockImportPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.groups.is_empty() {
             return writeln!(
@@ -182,23 +188,27 @@ impl Display for LockMigrationPlan {
         }
         for (group, step) in &self.groups {
             match step {
-                GroupMigration::Refused(why) => {
-                    writeln!(f, "{group}: refused, nothing is changed: {}", one_line(why))?;
+                LockImportGroupOutcome::Refused(why) => {
+                    writeln!(
+                        f,
+                        "{group}: refused, nothing is changed: {}",
+                        sanitize_to_one_line(why)
+                    )?;
                 }
-                GroupMigration::Stopped(why) => {
-                    writeln!(f, "{group}: stopped halfway: {}", one_line(why))?;
+                LockImportGroupOutcome::Stopped(why) => {
+                    writeln!(f, "{group}: stopped halfway: {}", sanitize_to_one_line(why))?;
                 }
-                GroupMigration::Go(changes) if changes.created => {
+                LockImportGroupOutcome::Go(changes) if changes.created => {
                     write!(f, "{group} (new):\n{changes}")?;
                 }
-                GroupMigration::Go(changes) => write!(f, "{group}:\n{changes}")?,
+                LockImportGroupOutcome::Go(changes) => write!(f, "{group}:\n{changes}")?,
             }
         }
         Ok(())
     }
 }
 
-impl Display for GroupMigrationChanges {
+impl Display for LockImportGroupChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_empty() {
             writeln!(f, "  nothing to do")?;
@@ -216,9 +226,13 @@ impl Display for GroupMigrationChanges {
     }
 }
 
-impl Display for ForeignHolder {
+impl Display for ForeignLockHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&one_line(&self.node))?;
-        if self.id == self.node { Ok(()) } else { write!(f, " (machine {})", one_line(&self.id)) }
+        f.write_str(&sanitize_to_one_line(&self.node))?;
+        if self.id == self.node {
+            Ok(())
+        } else {
+            write!(f, " (machine {})", sanitize_to_one_line(&self.id))
+        }
     }
 }

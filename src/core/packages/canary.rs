@@ -2,9 +2,9 @@
 //! verified.
 //!
 //! A canary publishes its installed versions once it has passed its health checks with them
-//! ([`CanaryRecord`]). A follower may install a version if any canary has verified it, that canary
+//! ([`CanaryVerifiedVersions`]). A follower may install a version if any canary has verified it, that canary
 //! has not rolled it back, and the soak time has passed. The follower measures the soak time on its
-//! own clock, from when it first saw the version ([`SoakTracker`]), so clocks of different machines
+//! own clock, from when it first saw the version ([`CanarySoakTracker`]), so clocks of different machines
 //! are never compared.
 
 use std::{
@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::cycle::verdict::{Verdict, VerdictCode};
 
-/// Schema version of [`CanaryRecord`] and [`SoakTracker`].
-pub const SCHEMA: u32 = 1;
+/// Schema version of [`CanaryVerifiedVersions`] and [`CanarySoakTracker`].
+pub const CANARY_RECORD_SCHEMA: u32 = 1;
 
-/// Maximum length of [`CanaryRecord::superseded`]. This is about 60 kB in etcd and covers months of
+/// Maximum length of [`CanaryVerifiedVersions::superseded`]. This is about 60 kB in etcd and covers months of
 /// a distribution's updates.
-const MAX_SUPERSEDED: usize = 1000;
+const MAX_SUPERSEDED_CANARY_VERSIONS: usize = 1000;
 
 /// The package versions that one canary has installed and passed its health checks with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CanaryRecord {
+pub struct CanaryVerifiedVersions {
     pub schema: u32,
     /// Host name of the canary.
     pub name: String,
@@ -38,17 +38,17 @@ pub struct CanaryRecord {
     pub superseded: Vec<(String, String)>,
 }
 
-impl CanaryRecord {
+impl CanaryVerifiedVersions {
     /// Creates an empty record for the canary with the host name `name`.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let (packages, superseded) = Default::default();
-        Self { schema: SCHEMA, name: name.to_owned(), packages, superseded }
+        Self { schema: CANARY_RECORD_SCHEMA, name: name.to_owned(), packages, superseded }
     }
 
     /// Updates the record with the `installed` versions. A downgrade withdraws every newer version of its package.
     /// New versions are added only if the canary is `healthy`.
-    pub fn update(
+    pub fn update_from_installed(
         &mut self,
         installed: BTreeMap<String, String>,
         healthy: bool,
@@ -74,7 +74,8 @@ impl CanaryRecord {
             });
         self.superseded.extend(replaced);
         self.superseded.retain(|(package, version)| installed.get(package) != Some(version));
-        self.superseded.drain(..self.superseded.len().saturating_sub(MAX_SUPERSEDED));
+        self.superseded
+            .drain(..self.superseded.len().saturating_sub(MAX_SUPERSEDED_CANARY_VERSIONS));
         self.packages = installed;
     }
 
@@ -90,7 +91,7 @@ pub type SoakedVersionMap = BTreeMap<String, BTreeSet<String>>;
 
 /// Tracks when a follower first saw each package version on a canary. Stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SoakTracker {
+pub struct CanarySoakTracker {
     pub schema: u32,
     /// Name of the canary group that this node follows.
     pub group: String,
@@ -119,7 +120,7 @@ pub struct SoakedVersions {
 
 /// Why a follower may not install a version yet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotVerified<'a> {
+pub enum CanaryKeepBackReason<'a> {
     /// The canary group is halted, which blocks all versions.
     #[error("{group} is halted: {reason}")]
     Halted { group: &'a str, reason: &'a str },
@@ -131,11 +132,16 @@ pub enum NotVerified<'a> {
     Unknown { group: &'a str, version: &'a str },
 }
 
-impl SoakTracker {
+impl CanarySoakTracker {
     /// Creates a tracker for `group` that has seen no versions yet.
     #[must_use]
     pub fn new(group: &str) -> Self {
-        Self { schema: SCHEMA, group: group.to_owned(), since: BTreeMap::new(), silent_since: None }
+        Self {
+            schema: CANARY_RECORD_SCHEMA,
+            group: group.to_owned(),
+            since: BTreeMap::new(),
+            silent_since: None,
+        }
     }
 
     /// Records whether any canary is `alive`. If none is, returns a verdict which warns that no new
@@ -147,19 +153,19 @@ impl SoakTracker {
                 machine with canary.publish = true in that group, or correct canary.follow",
             self.group
         );
-        Some(Verdict::new(VerdictCode::CanarySilent, text).since(self.silent_since?))
+        Some(Verdict::new(VerdictCode::CanarySilent, text).with_start_time(self.silent_since?))
     }
 
     /// Updates the tracker from the canaries' records: new versions begin to soak, and versions
     /// that no canary lists any more are dropped. A first-seen time in the future (the clock was
     /// set back) is reset to `now`.
-    pub fn observe_records<'a>(
+    pub fn observe_canary_versions<'a>(
         &mut self,
-        verified: impl IntoIterator<Item = &'a CanaryRecord>,
+        verified: impl IntoIterator<Item = &'a CanaryVerifiedVersions>,
         now: Timestamp,
     ) {
         let mut seen: BTreeMap<String, BTreeMap<String, Timestamp>> = BTreeMap::new();
-        for (package, version) in verified.into_iter().flat_map(CanaryRecord::versions) {
+        for (package, version) in verified.into_iter().flat_map(CanaryVerifiedVersions::versions) {
             let known = self.since.get(package).and_then(|versions| versions.get(version));
             let since = known.map_or(now, |known| (*known).min(now));
             seen.entry(package.clone()).or_default().insert(version.clone(), since);
@@ -194,13 +200,13 @@ impl SoakTracker {
 impl SoakedVersions {
     /// Returns the value for a halted canary group, which allows no versions.
     #[must_use]
-    pub fn halted(why: String) -> Self {
+    pub fn for_halted_canary_group(why: String) -> Self {
         Self { halted: Some(why), ..Self::default() }
     }
 
     /// Treats every version that is still soaking as allowed.
     #[must_use]
-    pub fn after_soak(mut self) -> Self {
+    pub fn with_soak_assumed_over(mut self) -> Self {
         for (package, versions) in std::mem::take(&mut self.soaking_until) {
             self.allowed.entry(package).or_default().extend(versions.into_keys());
         }
@@ -214,17 +220,17 @@ impl SoakedVersions {
         group: &'a str,
         package: &str,
         version: &'a str,
-    ) -> Option<NotVerified<'a>> {
+    ) -> Option<CanaryKeepBackReason<'a>> {
         if let Some(reason) = &self.halted {
-            return Some(NotVerified::Halted { group, reason });
+            return Some(CanaryKeepBackReason::Halted { group, reason });
         }
         if self.allowed.get(package).is_some_and(|versions| versions.contains(version)) {
             return None;
         }
         let at = self.soaking_until.get(package).and_then(|versions| versions.get(version));
         Some(match at {
-            Some(&until) => NotVerified::Soaking { group, version, until },
-            None => NotVerified::Unknown { group, version },
+            Some(&until) => CanaryKeepBackReason::Soaking { group, version, until },
+            None => CanaryKeepBackReason::Unknown { group, version },
         })
     }
 }
@@ -235,41 +241,54 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn at(hours: i64) -> Timestamp {
+    fn timestamp_at_hour(hours: i64) -> Timestamp {
         Timestamp::from_second(hours * 3600).unwrap()
     }
 
-    fn canary(packages: &[(&str, &str)]) -> CanaryRecord {
+    fn sample_canary_record(packages: &[(&str, &str)]) -> CanaryVerifiedVersions {
         let packages = packages.iter().map(|(p, v)| ((*p).to_owned(), (*v).to_owned())).collect();
-        CanaryRecord { packages, ..CanaryRecord::new("canary-1") }
+        CanaryVerifiedVersions { packages, ..CanaryVerifiedVersions::new("canary-1") }
     }
 
-    fn install(record: &mut CanaryRecord, packages: &[(&str, &str)], healthy: bool) {
+    fn record_canary_install(
+        record: &mut CanaryVerifiedVersions,
+        packages: &[(&str, &str)],
+        healthy: bool,
+    ) {
         let number = |version: &str| version.parse::<usize>().unwrap();
-        record.update(canary(packages).packages, healthy, |a, b| number(a) > number(b));
+        record.update_from_installed(sample_canary_record(packages).packages, healthy, |a, b| {
+            number(a) > number(b)
+        });
     }
 
-    fn listed_versions(record: &CanaryRecord) -> Vec<String> {
+    fn listed_canary_versions(record: &CanaryVerifiedVersions) -> Vec<String> {
         let all = record.versions().map(|(package, version)| format!("{package}{version}"));
         all.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     #[test]
     fn versions_in_quick_succession_each_finish_their_own_soak() {
-        let (mut record, mut soaking) = (CanaryRecord::new("canary-1"), SoakTracker::new("canary"));
+        let (mut record, mut soaking) =
+            (CanaryVerifiedVersions::new("canary-1"), CanarySoakTracker::new("canary"));
         for hour in 1..=5 {
-            install(&mut record, &[("a:all", &hour.to_string())], true);
-            soaking.observe_records([&record], at(hour));
+            record_canary_install(&mut record, &[("a:all", &hour.to_string())], true);
+            soaking.observe_canary_versions([&record], timestamp_at_hour(hour));
         }
         for hour in 1..=5 {
-            assert!(!is_allowed(&soaking.soaked_versions(DAY, at(hour + 23)), &hour.to_string()));
-            assert!(is_allowed(&soaking.soaked_versions(DAY, at(hour + 24)), &hour.to_string()));
+            assert!(!is_version_allowed(
+                &soaking.soaked_versions(DAY, timestamp_at_hour(hour + 23)),
+                &hour.to_string()
+            ));
+            assert!(is_version_allowed(
+                &soaking.soaked_versions(DAY, timestamp_at_hour(hour + 24)),
+                &hour.to_string()
+            ));
         }
     }
 
     #[test]
     fn only_a_rollback_withdraws_a_version() {
-        let mut record = CanaryRecord::new("canary-1");
+        let mut record = CanaryVerifiedVersions::new("canary-1");
         for (installed, healthy, expected) in [
             (&[("a", "1"), ("lib", "1")][..], true, "a1 lib1"),
             // The upgrade removes a library.
@@ -282,109 +301,143 @@ mod tests {
             (&[("a", "5")], true, "a1 a5 lib1"),
             (&[("a", "1")], true, "a1 lib1"),
         ] {
-            install(&mut record, installed, healthy);
-            assert_eq!(listed_versions(&record).join(" "), expected, "{installed:?}");
+            record_canary_install(&mut record, installed, healthy);
+            assert_eq!(listed_canary_versions(&record).join(" "), expected, "{installed:?}");
         }
     }
 
     #[test]
     fn the_record_keeps_only_the_newest_superseded_versions() {
-        let mut record = CanaryRecord::new("canary-1");
-        let names: Vec<String> = (0..MAX_SUPERSEDED / 2).map(|n| n.to_string()).collect();
+        let mut record = CanaryVerifiedVersions::new("canary-1");
+        let names: Vec<String> =
+            (0..MAX_SUPERSEDED_CANARY_VERSIONS / 2).map(|n| n.to_string()).collect();
         for version in ["1", "2", "3", "4"] {
             let installed: Vec<_> = names.iter().map(|name| (name.as_str(), version)).collect();
-            install(&mut record, &installed, true);
+            record_canary_install(&mut record, &installed, true);
         }
-        assert_eq!(record.superseded.len(), MAX_SUPERSEDED);
+        assert_eq!(record.superseded.len(), MAX_SUPERSEDED_CANARY_VERSIONS);
         assert!(record.superseded.iter().all(|(_, version)| version != "1"));
     }
 
     #[test]
     fn the_record_is_compatible_with_older_agents() {
         #[derive(Deserialize)]
-        struct Older {
+        struct OlderCanaryRecord {
             schema: u32,
             packages: BTreeMap<String, String>,
         }
         let older = r#"{"schema":1,"name":"canary-1","packages":{"a:all":"1"}}"#;
-        let mut record: CanaryRecord = serde_json::from_str(older).unwrap();
-        assert_eq!(record, canary(&[("a:all", "1")]));
-        install(&mut record, &[("a:all", "2")], true);
-        let read: Older = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
-        assert_eq!((read.schema, read.packages), (1, canary(&[("a:all", "2")]).packages));
+        let mut record: CanaryVerifiedVersions = serde_json::from_str(older).unwrap();
+        assert_eq!(record, sample_canary_record(&[("a:all", "1")]));
+        record_canary_install(&mut record, &[("a:all", "2")], true);
+        let read: OlderCanaryRecord =
+            serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
+        assert_eq!(
+            (read.schema, read.packages),
+            (1, sample_canary_record(&[("a:all", "2")]).packages)
+        );
     }
 
-    fn is_allowed(soaked: &SoakedVersions, version: &str) -> bool {
+    fn is_version_allowed(soaked: &SoakedVersions, version: &str) -> bool {
         soaked.keep_back_reason("canary", "a:all", version).is_none()
     }
 
     #[test]
     fn a_version_is_allowed_once_it_has_soaked_and_not_before() {
-        let mut soaking = SoakTracker::new("canary");
-        soaking.observe_records([&canary(&[("a:all", "1")])], at(0));
-        soaking.observe_records([&canary(&[("a:all", "1")])], at(23));
-        let early = soaking.soaked_versions(DAY, at(23));
-        assert!(!is_allowed(&early, "1"));
+        let mut soaking = CanarySoakTracker::new("canary");
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "1")])],
+            timestamp_at_hour(0),
+        );
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "1")])],
+            timestamp_at_hour(23),
+        );
+        let early = soaking.soaked_versions(DAY, timestamp_at_hour(23));
+        assert!(!is_version_allowed(&early, "1"));
         let message = early.keep_back_reason("canary", "a:all", "1").unwrap().to_string();
         assert_eq!(message, "canary has verified 1; it may be installed at 1970-01-02T00:00:00Z");
-        let soaked = soaking.soaked_versions(DAY, at(24));
-        assert!(is_allowed(&soaked, "1") && !is_allowed(&soaked, "2"));
+        let soaked = soaking.soaked_versions(DAY, timestamp_at_hour(24));
+        assert!(is_version_allowed(&soaked, "1") && !is_version_allowed(&soaked, "2"));
         assert_eq!(
             soaked.keep_back_reason("canary", "b:all", "1").unwrap().to_string(),
             "no node of canary has verified 1"
         );
         assert!(
-            is_allowed(&soaking.soaked_versions(Duration::ZERO, at(0)), "1"),
+            is_version_allowed(&soaking.soaked_versions(Duration::ZERO, timestamp_at_hour(0)), "1"),
             "a soak time of zero allows the version at once"
         );
     }
 
     #[test]
     fn a_halted_canary_group_allows_nothing() {
-        let soaked = SoakedVersions::halted("app-2 does not start (canary-1)".into());
+        let soaked =
+            SoakedVersions::for_halted_canary_group("app-2 does not start (canary-1)".into());
         let message = soaked.keep_back_reason("canary", "a:all", "1").unwrap().to_string();
         assert_eq!(message, "canary is halted: app-2 does not start (canary-1)");
     }
 
     #[test]
     fn one_canary_is_enough_and_versions_soak_independently() {
-        let mut soaking = SoakTracker::new("canary");
-        soaking.observe_records([&canary(&[("a:all", "1")])], at(0));
-        let two = [canary(&[("a:all", "1")]), canary(&[("a:all", "2")])];
-        soaking.observe_records(&two, at(20));
-        let soaked = soaking.soaked_versions(DAY, at(30));
-        assert!(is_allowed(&soaked, "1") && !is_allowed(&soaked, "2"));
-        let soaked = soaking.soaked_versions(DAY, at(44));
-        assert!(is_allowed(&soaked, "1") && is_allowed(&soaked, "2"));
+        let mut soaking = CanarySoakTracker::new("canary");
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "1")])],
+            timestamp_at_hour(0),
+        );
+        let two =
+            [sample_canary_record(&[("a:all", "1")]), sample_canary_record(&[("a:all", "2")])];
+        soaking.observe_canary_versions(&two, timestamp_at_hour(20));
+        let soaked = soaking.soaked_versions(DAY, timestamp_at_hour(30));
+        assert!(is_version_allowed(&soaked, "1") && !is_version_allowed(&soaked, "2"));
+        let soaked = soaking.soaked_versions(DAY, timestamp_at_hour(44));
+        assert!(is_version_allowed(&soaked, "1") && is_version_allowed(&soaked, "2"));
     }
 
     #[test]
     fn soak_restarts_for_a_version_that_all_canaries_dropped() {
-        let mut soaking = SoakTracker::new("canary");
-        soaking.observe_records([&canary(&[("a:all", "2")])], at(0));
-        soaking.observe_records([&canary(&[("a:all", "1")])], at(20));
+        let mut soaking = CanarySoakTracker::new("canary");
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "2")])],
+            timestamp_at_hour(0),
+        );
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "1")])],
+            timestamp_at_hour(20),
+        );
         assert!(
-            !is_allowed(&soaking.soaked_versions(DAY, at(30)), "2"),
+            !is_version_allowed(&soaking.soaked_versions(DAY, timestamp_at_hour(30)), "2"),
             "version 2 was rolled back"
         );
-        soaking.observe_records([&canary(&[("a:all", "2")])], at(30));
-        assert!(!is_allowed(&soaking.soaked_versions(DAY, at(53)), "2"));
-        assert!(is_allowed(&soaking.soaked_versions(DAY, at(54)), "2"));
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "2")])],
+            timestamp_at_hour(30),
+        );
+        assert!(!is_version_allowed(&soaking.soaked_versions(DAY, timestamp_at_hour(53)), "2"));
+        assert!(is_version_allowed(&soaking.soaked_versions(DAY, timestamp_at_hour(54)), "2"));
     }
 
     #[test]
     fn a_clock_that_was_set_back_never_shortens_the_wait() {
-        let mut soaking = SoakTracker::new("canary");
-        soaking.observe_records([&canary(&[("a:all", "1")])], at(100));
-        soaking.observe_records([&canary(&[("a:all", "1")])], at(10));
-        assert!(!is_allowed(&soaking.soaked_versions(DAY, at(33)), "1"));
-        assert!(is_allowed(&soaking.soaked_versions(DAY, at(34)), "1"));
-        assert!(!is_allowed(&soaking.soaked_versions(Duration::MAX, at(1_000_000)), "1"));
+        let mut soaking = CanarySoakTracker::new("canary");
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "1")])],
+            timestamp_at_hour(100),
+        );
+        soaking.observe_canary_versions(
+            [&sample_canary_record(&[("a:all", "1")])],
+            timestamp_at_hour(10),
+        );
+        assert!(!is_version_allowed(&soaking.soaked_versions(DAY, timestamp_at_hour(33)), "1"));
+        assert!(is_version_allowed(&soaking.soaked_versions(DAY, timestamp_at_hour(34)), "1"));
+        assert!(!is_version_allowed(
+            &soaking.soaked_versions(Duration::MAX, timestamp_at_hour(1_000_000)),
+            "1"
+        ));
     }
 
     #[test]
     fn canary_silent_verdict_dates_from_the_first_check_without_a_canary() {
-        let mut soaking = SoakTracker::new("canary");
+        let mut soaking = CanarySoakTracker::new("canary");
         for (secs, alive, since) in
             [(1, false, Some(1)), (2, false, Some(1)), (3, true, None), (4, false, Some(4))]
         {

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::PlanId;
 use crate::container_images::{
-    name::is_same_reference,
+    name::is_same_image_reference,
     pull::short_image_id,
-    recreate::{self, RecreateJournal},
+    recreate::{self, ContainerUpdateJournal},
 };
 
 /// Minimum number of hex digits with which an administrator can abbreviate a plan id.
@@ -20,7 +20,7 @@ const MIN_IMAGE_ID_PREFIX: usize = 12;
 
 /// Everything that is denied on this node, except for the denied plans in the agent's own state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Denials {
+pub struct DeniedUpdates {
     /// Denied channel releases, each with its plans that are known to have failed.
     pub releases: BTreeMap<Version, BTreeSet<PlanId>>,
     /// Denied container images.
@@ -61,7 +61,7 @@ pub struct DenialsToLift {
 
 /// Why the argument of `rebootctl allow` does not identify a denial.
 #[derive(Debug, thiserror::Error)]
-pub enum LiftError {
+pub enum LiftDenialError {
     /// The name is a prefix of several plan ids.
     #[error(
         "\"{name}\" matches several plans: {}",
@@ -80,7 +80,7 @@ pub enum LiftError {
     },
 }
 
-impl Denials {
+impl DeniedUpdates {
     /// Resolves `name` to the denials to lift. The name may be a release version, a prefix of a
     /// plan id or image id, an image reference, a distribution codename or a package. `plans` are
     /// the plans that the agent denies.
@@ -91,11 +91,11 @@ impl Denials {
     ///
     /// # Errors
     /// If `name` matches no denial, or matches several plans.
-    pub fn resolve_name(
+    pub fn find_denials_to_lift(
         &self,
         plans: &BTreeSet<PlanId>,
         name: &str,
-    ) -> Result<DenialsToLift, LiftError> {
+    ) -> Result<DenialsToLift, LiftDenialError> {
         let release_plans = self.releases.values().flatten();
         let matching: BTreeSet<&PlanId> = plans
             .iter()
@@ -105,7 +105,7 @@ impl Denials {
             .collect();
         if matching.len() > 1 {
             let plans = matching.into_iter().cloned().collect();
-            return Err(LiftError::Ambiguous { name: name.to_owned(), plans });
+            return Err(LiftDenialError::Ambiguous { name: name.to_owned(), plans });
         }
         let is_match = |(version, failed): &(&Version, &BTreeSet<PlanId>)| {
             version.to_string() == name || failed.iter().any(|plan| matching.contains(plan))
@@ -121,7 +121,7 @@ impl Denials {
             images: self
                 .images
                 .iter()
-                .filter(|image| image_matches_name(image, name))
+                .filter(|image| denied_image_matches_name(image, name))
                 .cloned()
                 .collect(),
             upgrades: self
@@ -140,7 +140,7 @@ impl Denials {
         }
     }
 
-    fn not_denied_error(&self, plans: &BTreeSet<PlanId>, name: &str) -> LiftError {
+    fn not_denied_error(&self, plans: &BTreeSet<PlanId>, name: &str) -> LiftDenialError {
         let all = DenialsToLift {
             releases: self.releases.keys().cloned().collect(),
             plans: plans.clone(),
@@ -151,18 +151,18 @@ impl Denials {
         };
         let name = name.to_owned();
         if all == DenialsToLift::default() {
-            LiftError::NothingDenied(name)
+            LiftDenialError::NothingDenied(name)
         } else {
-            LiftError::NotDenied { name, denied: Box::new(all) }
+            LiftDenialError::NotDenied { name, denied: Box::new(all) }
         }
     }
 }
 
-fn image_matches_name(image: &recreate::DeniedContainerImage, name: &str) -> bool {
+fn denied_image_matches_name(image: &recreate::DeniedContainerImage, name: &str) -> bool {
     let digits = |id| str::strip_prefix(id, "sha256:").unwrap_or(id);
     let by_id =
         digits(name).len() >= MIN_IMAGE_ID_PREFIX && digits(&image.id).starts_with(digits(name));
-    is_same_reference(&image.reference, name) || by_id
+    is_same_image_reference(&image.reference, name) || by_id
 }
 
 impl DenialsToLift {
@@ -183,7 +183,7 @@ impl DenialsToLift {
 
     /// Removes the selected container images from the denied images in `journal`. Returns whether
     /// any was removed.
-    pub fn lift_images(&self, journal: &mut RecreateJournal) -> bool {
+    pub fn lift_container_image_denials(&self, journal: &mut ContainerUpdateJournal) -> bool {
         let before = journal.denied.len();
         journal.denied.retain(|image| !self.images.contains(image));
         before != journal.denied.len()
@@ -193,33 +193,40 @@ impl DenialsToLift {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::container::Engine;
+    use crate::workloads::container::ContainerEngine;
 
-    fn plan(digits: &str) -> PlanId {
+    fn sample_plan_id(digits: &str) -> PlanId {
         PlanId::parse(&format!("{digits:0<64}")).unwrap()
     }
 
-    fn image(reference: &str, digits: &str) -> recreate::DeniedContainerImage {
+    fn sample_denied_container_image(
+        reference: &str,
+        digits: &str,
+    ) -> recreate::DeniedContainerImage {
         recreate::DeniedContainerImage {
-            engine: Engine::Docker,
+            engine: ContainerEngine::Docker,
             reference: reference.to_owned(),
             id: format!("sha256:{digits:0<64}"),
             why: "it is unhealthy".to_owned(),
         }
     }
 
-    fn denials() -> (Denials, BTreeSet<PlanId>) {
+    fn sample_denials() -> (DeniedUpdates, BTreeSet<PlanId>) {
         let releases = [
-            (Version::new(1, 0, 0), [plan("aaaaaa1"), plan("cccccc")].into()),
+            (Version::new(1, 0, 0), [sample_plan_id("aaaaaa1"), sample_plan_id("cccccc")].into()),
             (Version::new(2, 0, 0), BTreeSet::new()),
         ];
-        let images = vec![image("web:1", "0123456789ab"), image("db:1", "0123456789ac")];
-        let plans = [plan("aaaaaa1"), plan("aaaaaa2"), plan("bbbbbb")].into();
+        let images = vec![
+            sample_denied_container_image("web:1", "0123456789ab"),
+            sample_denied_container_image("db:1", "0123456789ac"),
+        ];
+        let plans =
+            [sample_plan_id("aaaaaa1"), sample_plan_id("aaaaaa2"), sample_plan_id("bbbbbb")].into();
         let (upgrades, own) = (["trixie".to_owned()].into(), ["bookworm".to_owned()].into());
         let packages = ["lab-app".to_owned()].into();
-        let rollbacks = [(plan("dddddd"), ["lab-app".to_owned()].into())].into();
+        let rollbacks = [(sample_plan_id("dddddd"), ["lab-app".to_owned()].into())].into();
         (
-            Denials {
+            DeniedUpdates {
                 releases: releases.into(),
                 images,
                 upgrades,
@@ -231,47 +238,57 @@ mod tests {
         )
     }
 
-    fn lifted(name: &str) -> Vec<String> {
-        let (denials, plans) = denials();
-        denials.resolve_name(&plans, name).unwrap().descriptions()
+    fn describe_lifted_denials(name: &str) -> Vec<String> {
+        let (denials, plans) = sample_denials();
+        denials.find_denials_to_lift(&plans, name).unwrap().descriptions()
     }
 
     #[test]
     fn a_release_and_its_plans_are_lifted_together() {
         let both = ["release 1.0.0", "plan aaaaaa100000"];
-        assert_eq!(lifted("1.0.0"), both);
-        assert_eq!(lifted("aaaaaa1"), both);
-        assert_eq!(lifted("cccccc0"), both, "a plan that the agent no longer lists");
-        assert_eq!(lifted("2.0.0"), ["release 2.0.0"]);
-        assert_eq!(lifted("bbbbbb"), ["plan bbbbbb000000"]);
+        assert_eq!(describe_lifted_denials("1.0.0"), both);
+        assert_eq!(describe_lifted_denials("aaaaaa1"), both);
+        assert_eq!(
+            describe_lifted_denials("cccccc0"),
+            both,
+            "a plan that the agent no longer lists"
+        );
+        assert_eq!(describe_lifted_denials("2.0.0"), ["release 2.0.0"]);
+        assert_eq!(describe_lifted_denials("bbbbbb"), ["plan bbbbbb000000"]);
     }
 
     #[test]
     fn an_image_is_matched_by_reference_or_id() {
         let web = ["image web:1 (docker, 0123456789ab)"];
         for name in ["web:1", "0123456789ab", "sha256:0123456789ab0"] {
-            assert_eq!(lifted(name), web, "{name}");
+            assert_eq!(describe_lifted_denials(name), web, "{name}");
         }
-        let (denials, plans) = denials();
-        let lift = denials.resolve_name(&plans, "web:1").unwrap();
-        let mut journal = RecreateJournal { denied: denials.images, ..RecreateJournal::default() };
-        assert!(lift.lift_images(&mut journal) && !lift.lift_images(&mut journal));
-        assert_eq!(journal.denied, [image("db:1", "0123456789ac")]);
+        let (denials, plans) = sample_denials();
+        let lift = denials.find_denials_to_lift(&plans, "web:1").unwrap();
+        let mut journal =
+            ContainerUpdateJournal { denied: denials.images, ..ContainerUpdateJournal::default() };
+        assert!(
+            lift.lift_container_image_denials(&mut journal)
+                && !lift.lift_container_image_denials(&mut journal)
+        );
+        assert_eq!(journal.denied, [sample_denied_container_image("db:1", "0123456789ac")]);
     }
 
     #[test]
     fn an_upgrade_is_matched_by_codename_even_if_already_allowed() {
-        assert_eq!(lifted("trixie"), ["the upgrade to trixie"]);
-        assert_eq!(lifted("bookworm"), ["the upgrade to bookworm"]);
-        assert_eq!(lifted("lab-app"), ["package lab-app"]);
-        assert_eq!(lifted("dddddd"), ["package lab-app"]);
+        assert_eq!(describe_lifted_denials("trixie"), ["the upgrade to trixie"]);
+        assert_eq!(describe_lifted_denials("bookworm"), ["the upgrade to bookworm"]);
+        assert_eq!(describe_lifted_denials("lab-app"), ["package lab-app"]);
+        assert_eq!(describe_lifted_denials("dddddd"), ["package lab-app"]);
     }
 
     #[test]
     fn an_unknown_name_is_an_error_that_lists_all_denials() {
-        let (denials, plans) = denials();
-        let refused = |name: &str| denials.resolve_name(&plans, name).unwrap_err().to_string();
-        let both = [plan("aaaaaa1"), plan("aaaaaa2")].map(String::from).join(", ");
+        let (denials, plans) = sample_denials();
+        let refused =
+            |name: &str| denials.find_denials_to_lift(&plans, name).unwrap_err().to_string();
+        let both =
+            [sample_plan_id("aaaaaa1"), sample_plan_id("aaaaaa2")].map(String::from).join(", ");
         assert_eq!(refused("aaaaaa"), format!("\"aaaaaa\" matches several plans: {both}"));
         let all = "denied: release 1.0.0, release 2.0.0, plan aaaaaa100000, plan aaaaaa200000, \
                    plan bbbbbb000000, image web:1 (docker, 0123456789ab), \
@@ -279,8 +296,10 @@ mod tests {
         for name in ["bbbbb", "3.0.0", "web:2", "0123456789", ""] {
             assert_eq!(refused(name), format!("\"{name}\" is not denied here; {all}"));
         }
-        let nothing =
-            Denials::default().resolve_name(&BTreeSet::new(), "web").unwrap_err().to_string();
+        let nothing = DeniedUpdates::default()
+            .find_denials_to_lift(&BTreeSet::new(), "web")
+            .unwrap_err()
+            .to_string();
         assert_eq!(nothing, "\"web\" is not denied here, nor is anything else");
     }
 }

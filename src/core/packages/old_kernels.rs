@@ -40,7 +40,7 @@ fn is_same_kernel(release: &str, kernel: &str) -> bool {
 /// Returns the updated list of known good kernels: `running` first, then the most recent other
 /// entry of `before`.
 #[must_use]
-pub fn known_good_kernels(before: &[String], running: &str) -> Vec<String> {
+pub fn updated_known_good_kernels(before: &[String], running: &str) -> Vec<String> {
     let others = before.iter().filter(|release| *release != running).take(1);
     std::iter::once(running.to_owned()).chain(others.cloned()).collect()
 }
@@ -49,13 +49,13 @@ pub fn known_good_kernels(before: &[String], running: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn strings(names: &[&str]) -> Vec<String> {
+    fn owned_strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
     #[test]
     fn only_packages_of_kernels_that_are_not_kept_are_removable() {
-        let unneeded = strings(&[
+        let unneeded = owned_strings(&[
             "linux-image-6.8.0-51-generic",
             "linux-image-unsigned-6.8.0-51-generic:amd64",
             "linux-main-modules-zfs-6.8.0-51-generic",
@@ -79,13 +79,14 @@ mod tests {
             "libssl3",
             "zfs-6.8.0-51-generic",
         ]);
-        let kept = strings(&["6.8.0-52-generic", "6.8.0-53-generic"]);
+        let kept = owned_strings(&["6.8.0-52-generic", "6.8.0-53-generic"]);
         assert_eq!(removable_kernel_packages(&unneeded, &kept), unneeded[..8]);
     }
 
     #[test]
     fn the_kernel_that_worked_before_the_running_one_is_remembered() {
-        let after = |before: &[&str], running| known_good_kernels(&strings(before), running);
+        let after =
+            |before: &[&str], running| updated_known_good_kernels(&owned_strings(before), running);
         assert_eq!(after(&[], "1"), ["1"]);
         assert_eq!(after(&["1"], "2"), ["2", "1"]);
         assert_eq!(after(&["2", "1"], "2"), ["2", "1"]);

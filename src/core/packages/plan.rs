@@ -6,8 +6,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::choice::kept_back::{KeepBackReason, KeptBack};
-use crate::digest::{hex, is_sha256};
+use super::choice::kept_back::{KeepBackReason, KeptBackPackage};
+use crate::digest::{encode_hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.
 ///
@@ -25,7 +25,7 @@ pub struct BadPlanId(String);
 impl PlanId {
     /// Computes the id of a set of package changes and removals. Their order does not matter.
     #[must_use]
-    pub fn from_packages(packages: &[PackageChange], removes: &[Removal]) -> Self {
+    pub fn from_packages(packages: &[PackageChange], removes: &[PackageRemoval]) -> Self {
         let changes =
             packages.iter().map(|p| format!("{}:{}={} {}\n", p.name, p.arch, p.to, p.sha256));
         let removes = removes.iter().map(|p| format!("{}:{}-{}\n", p.name, p.arch, p.version));
@@ -35,14 +35,14 @@ impl PlanId {
         for line in &lines {
             hash.update(line.as_bytes());
         }
-        Self(hex(&hash.finalize()))
+        Self(encode_hex(&hash.finalize()))
     }
 
     /// Computes the id of a plan that installs a system image.
     #[must_use]
     pub fn from_image(image: &SystemImage) -> Self {
         let SystemImage { version, sha256, size } = image;
-        Self(hex(&Sha256::digest(format!("image {version} {sha256} {size}\n"))))
+        Self(encode_hex(&Sha256::digest(format!("image {version} {sha256} {size}\n"))))
     }
 
     /// Parses a plan id from untrusted text, which must be 64 lower-case hex digits.
@@ -104,7 +104,7 @@ pub struct PackageChange {
 
 /// A package that a plan removes. Its configuration files are kept.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Removal {
+pub struct PackageRemoval {
     /// Binary package name, without architecture.
     pub name: String,
     /// Debian architecture.
@@ -113,10 +113,10 @@ pub struct Removal {
     pub version: String,
 }
 
-impl Removal {
+impl PackageRemoval {
     /// Returns the change that reinstalls the removed package, with an empty digest and size.
     #[must_use]
-    pub fn reversed(&self) -> PackageChange {
+    pub fn reinstall_change(&self) -> PackageChange {
         PackageChange {
             name: self.name.clone(),
             arch: self.arch.clone(),
@@ -129,7 +129,7 @@ impl Removal {
     }
 }
 
-impl fmt::Display for Removal {
+impl fmt::Display for PackageRemoval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name, self.version)
     }
@@ -137,7 +137,7 @@ impl fmt::Display for Removal {
 
 /// Why a package is in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InclusionReason {
+pub enum PackageInclusionReason {
     /// The new version comes from a security archive.
     Security,
     /// The new version is an ordinary update.
@@ -146,7 +146,7 @@ pub enum InclusionReason {
     Needed,
 }
 
-impl InclusionReason {
+impl PackageInclusionReason {
     /// Returns the name of the reason as it is shown to users.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -162,28 +162,28 @@ impl PackageChange {
     /// Returns why the package is in the plan. Debian's and Ubuntu's security archives are
     /// recognized by "security" in their names.
     #[must_use]
-    pub fn inclusion_reason(&self) -> InclusionReason {
+    pub fn inclusion_reason(&self) -> PackageInclusionReason {
         if self.from.is_none() {
-            InclusionReason::Needed
+            PackageInclusionReason::Needed
         } else if self.origin.to_ascii_lowercase().contains("security") {
-            InclusionReason::Security
+            PackageInclusionReason::Security
         } else {
-            InclusionReason::Update
+            PackageInclusionReason::Update
         }
     }
 
-    /// Returns whether updating this package probably needs a reboot (see [`in_use_until_reboot`]).
+    /// Returns whether updating this package probably needs a reboot (see [`is_package_in_use_until_reboot`]).
     /// This is only a forecast for display: after the update, the reboot evidence decides.
     #[must_use]
     pub fn likely_needs_reboot(&self) -> bool {
-        in_use_until_reboot(&self.name)
+        is_package_in_use_until_reboot(&self.name)
     }
 }
 
 /// Returns whether the old version of a package stays in use until a reboot. That applies to
 /// kernels, microcode, libc, systemd and D-Bus, by their Debian or Fedora names.
 #[must_use]
-pub fn in_use_until_reboot(name: &str) -> bool {
+pub fn is_package_in_use_until_reboot(name: &str) -> bool {
     let is_core_component =
         ["libc6", "glibc", "systemd", "dbus", "dbus-broker", "dbus-daemon"].contains(&name);
     is_core_component || is_kernel_or_microcode(name)
@@ -221,7 +221,7 @@ pub struct Plan {
     pub packages: Vec<PackageChange>,
     /// The packages to remove, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub removes: Vec<Removal>,
+    pub removes: Vec<PackageRemoval>,
     /// The image that replaces the running system. A plan with an image has no packages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Box<SystemImage>>,
@@ -230,8 +230,8 @@ pub struct Plan {
 impl Plan {
     /// Lists every package of the plan as kept back for the reason `why`.
     #[must_use]
-    pub fn kept_back(&self, why: &KeepBackReason) -> Vec<KeptBack> {
-        let kept = |package: &PackageChange| KeptBack {
+    pub fn all_packages_as_kept_back(&self, why: &KeepBackReason) -> Vec<KeptBackPackage> {
+        let kept = |package: &PackageChange| KeptBackPackage {
             name: package.name.clone(),
             arch: package.arch.clone(),
             installed: package.from.clone(),
@@ -278,7 +278,7 @@ impl Plan {
 
     /// Sets the packages that the plan removes, and recomputes its id.
     #[must_use]
-    pub fn with_removals(self, mut removes: Vec<Removal>) -> Self {
+    pub fn with_removals(self, mut removes: Vec<PackageRemoval>) -> Self {
         removes.sort();
         Self { id: PlanId::from_packages(&self.packages, &removes), removes, ..self }
     }
@@ -303,7 +303,7 @@ impl Plan {
     /// system, for example to the boot sector or the EFI system partition.
     #[must_use]
     pub fn boot_loader_package(&self) -> Option<&str> {
-        const LOADERS: [&str; 12] = [
+        const BOOT_LOADER_PACKAGES: [&str; 12] = [
             "grub",
             "shim",
             "systemd-boot",
@@ -318,12 +318,14 @@ impl Plan {
             "s390-tools",
         ];
         let names = self.packages.iter().map(|package| package.name.as_str());
-        names.into_iter().find(|name| LOADERS.iter().any(|loader| name.starts_with(loader)))
+        names
+            .into_iter()
+            .find(|name| BOOT_LOADER_PACKAGES.iter().any(|loader| name.starts_with(loader)))
     }
 
     /// Returns the plan's first kernel or microcode package. Such packages change files in `/boot`.
     #[must_use]
-    pub fn kernel_package(&self) -> Option<&str> {
+    pub fn kernel_or_microcode_package(&self) -> Option<&str> {
         let mut names = self.packages.iter().map(|package| package.name.as_str());
         names.find(|name| is_kernel_or_microcode(name))
     }
@@ -342,7 +344,12 @@ impl Plan {
 pub mod testing {
     use super::{PackageChange, Plan};
 
-    pub fn change(name: &str, arch: &str, from: Option<&str>, to: &str) -> PackageChange {
+    pub fn sample_package_change(
+        name: &str,
+        arch: &str,
+        from: Option<&str>,
+        to: &str,
+    ) -> PackageChange {
         PackageChange {
             name: name.to_owned(),
             arch: arch.to_owned(),
@@ -355,8 +362,8 @@ pub mod testing {
     }
 
     /// Returns a plan that upgrades each named package from version 1 to version 2.
-    pub fn plan(names: &[&str]) -> Plan {
-        let changes = names.iter().map(|name| change(name, "all", Some("1"), "2"));
+    pub fn sample_update_plan(names: &[&str]) -> Plan {
+        let changes = names.iter().map(|name| sample_package_change(name, "all", Some("1"), "2"));
         Plan::new(changes.collect()).unwrap()
     }
 }
@@ -379,7 +386,7 @@ mod tests {
             assert_ne!(changed.id, PlanId::from_packages(&[], &[]));
             assert!(!changed.has_valid_id(), "{changed:?}");
         }
-        let removed = Removal { name: "a".into(), arch: "all".into(), version: "1".into() };
+        let removed = PackageRemoval { name: "a".into(), arch: "all".into(), version: "1".into() };
         assert!(!Plan { removes: vec![removed], ..plan }.has_valid_id());
     }
 }

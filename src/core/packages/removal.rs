@@ -1,11 +1,11 @@
 //! Decides whether an update may remove an installed package.
 
-use super::choice::SelectionRules;
-use crate::glob::any_matches;
+use super::choice::PackageSelectionRules;
+use crate::glob::matches_any_glob;
 
 /// An installed package that an update would remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RemovalCandidate {
+pub struct PackageRemovalCandidate {
     /// Package name, without architecture.
     pub name: String,
     /// The package is marked `Essential` or `Protected`.
@@ -18,7 +18,7 @@ pub struct RemovalCandidate {
 
 /// Why a package must not be removed. The message is printed after the package's name.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RemovalObstacle {
+pub enum PackageRemovalObstacle {
     /// The configuration allows no removals.
     #[error("packages.removals is \"refuse\"")]
     Refused,
@@ -44,19 +44,19 @@ pub enum RemovalObstacle {
 
 /// Returns why `package` must not be removed, or `None` if it may be.
 #[must_use]
-pub fn removal_obstacle(
-    rules: &SelectionRules,
-    package: &RemovalCandidate,
-) -> Option<RemovalObstacle> {
-    let matches_any = |globs: &[String]| any_matches(globs, &package.name);
+pub fn package_removal_obstacle(
+    rules: &PackageSelectionRules,
+    package: &PackageRemovalCandidate,
+) -> Option<PackageRemovalObstacle> {
+    let matches_any = |globs: &[String]| matches_any_glob(globs, &package.name);
     let obstacles = [
-        (!rules.removals, RemovalObstacle::Refused),
-        (package.essential, RemovalObstacle::Essential),
-        (package.held, RemovalObstacle::Held),
-        (package.is_running_kernel, RemovalObstacle::RunningKernel),
-        (package.name == "lockkeeper", RemovalObstacle::Lockkeeper),
-        (matches_any(&rules.deny), RemovalObstacle::Denied),
-        (!rules.allow.is_empty() && !matches_any(&rules.allow), RemovalObstacle::NotAllowed),
+        (!rules.removals, PackageRemovalObstacle::Refused),
+        (package.essential, PackageRemovalObstacle::Essential),
+        (package.held, PackageRemovalObstacle::Held),
+        (package.is_running_kernel, PackageRemovalObstacle::RunningKernel),
+        (package.name == "lockkeeper", PackageRemovalObstacle::Lockkeeper),
+        (matches_any(&rules.deny), PackageRemovalObstacle::Denied),
+        (!rules.allow.is_empty() && !matches_any(&rules.allow), PackageRemovalObstacle::NotAllowed),
     ];
     obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why))
 }
@@ -64,40 +64,47 @@ pub fn removal_obstacle(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packages::choice::{Distribution, Origins};
+    use crate::packages::choice::{AllowedOrigins, LinuxDistribution};
 
     #[test]
     fn essential_held_and_denied_packages_are_not_removable() {
-        let mut rules = SelectionRules::new(&Origins::All, Distribution::default()).unwrap();
-        let old = RemovalCandidate {
+        let mut rules =
+            PackageSelectionRules::new(&AllowedOrigins::All, LinuxDistribution::default()).unwrap();
+        let old = PackageRemovalCandidate {
             name: "old".into(),
             essential: false,
             held: false,
             is_running_kernel: false,
         };
-        assert_eq!(removal_obstacle(&rules, &old), Some(RemovalObstacle::Refused));
+        assert_eq!(package_removal_obstacle(&rules, &old), Some(PackageRemovalObstacle::Refused));
         rules.removals = true;
-        assert_eq!(removal_obstacle(&rules, &old), None);
+        assert_eq!(package_removal_obstacle(&rules, &old), None);
         for (package, why) in [
-            (RemovalCandidate { essential: true, ..old.clone() }, RemovalObstacle::Essential),
-            (RemovalCandidate { held: true, ..old.clone() }, RemovalObstacle::Held),
             (
-                RemovalCandidate { is_running_kernel: true, ..old.clone() },
-                RemovalObstacle::RunningKernel,
+                PackageRemovalCandidate { essential: true, ..old.clone() },
+                PackageRemovalObstacle::Essential,
+            ),
+            (PackageRemovalCandidate { held: true, ..old.clone() }, PackageRemovalObstacle::Held),
+            (
+                PackageRemovalCandidate { is_running_kernel: true, ..old.clone() },
+                PackageRemovalObstacle::RunningKernel,
             ),
             (
-                RemovalCandidate { name: "lockkeeper".into(), ..old.clone() },
-                RemovalObstacle::Lockkeeper,
+                PackageRemovalCandidate { name: "lockkeeper".into(), ..old.clone() },
+                PackageRemovalObstacle::Lockkeeper,
             ),
         ] {
-            assert_eq!(removal_obstacle(&rules, &package), Some(why));
+            assert_eq!(package_removal_obstacle(&rules, &package), Some(why));
         }
         rules.deny = vec!["o*".into()];
-        assert_eq!(removal_obstacle(&rules, &old), Some(RemovalObstacle::Denied));
+        assert_eq!(package_removal_obstacle(&rules, &old), Some(PackageRemovalObstacle::Denied));
         rules.deny = vec![];
         rules.allow = vec!["new".into()];
-        assert_eq!(removal_obstacle(&rules, &old), Some(RemovalObstacle::NotAllowed));
+        assert_eq!(
+            package_removal_obstacle(&rules, &old),
+            Some(PackageRemovalObstacle::NotAllowed)
+        );
         rules.allow.push("old".into());
-        assert_eq!(removal_obstacle(&rules, &old), None);
+        assert_eq!(package_removal_obstacle(&rules, &old), None);
     }
 }

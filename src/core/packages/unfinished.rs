@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     cycle::{
-        blocker::{Blocker, BlockerKind},
+        blocker::{BlockerProbeResult, CycleBlockerKind},
         verdict::{Verdict, VerdictCode},
     },
     workloads::health::Evidence,
@@ -41,7 +41,7 @@ pub struct UnfinishedPackages {
 
 /// Why the state of the packages forbids a reboot.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RebootObstacle {
+pub enum PackageRebootObstacle {
     /// A package manager is running: [`UnfinishedPackages::lock_holder`].
     #[error("{0}")]
     Busy(String),
@@ -52,7 +52,7 @@ pub enum RebootObstacle {
 
 /// Whether half-installed packages block a cycle, or are repaired by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BrokenPackages {
+pub enum BrokenPackagePolicy {
     /// Half-installed packages keep the cycle from starting.
     Block,
     /// The cycle finishes the installation of half-installed packages.
@@ -63,33 +63,34 @@ impl UnfinishedPackages {
     /// Returns why the state of the packages forbids any reboot now, regardless of who requested
     /// it.
     #[must_use]
-    pub fn reboot_obstacle(&self) -> Option<RebootObstacle> {
-        let broken =
-            || (!self.broken.is_empty()).then(|| RebootObstacle::Broken(self.broken.clone()));
-        self.lock_holder.clone().map(RebootObstacle::Busy).or_else(broken)
+    pub fn reboot_obstacle(&self) -> Option<PackageRebootObstacle> {
+        let broken = || {
+            (!self.broken.is_empty()).then(|| PackageRebootObstacle::Broken(self.broken.clone()))
+        };
+        self.lock_holder.clone().map(PackageRebootObstacle::Busy).or_else(broken)
     }
 
     /// Returns the package-related blockers to check before a cycle disturbs the node.
     #[must_use]
-    pub fn blockers(&self, broken: BrokenPackages) -> [Blocker; 3] {
+    pub fn blockers(&self, broken: BrokenPackagePolicy) -> [BlockerProbeResult; 3] {
         let blocker = |kind, reason: Option<String>| {
             let yes = |reason| Evidence::Yes { reasons: vec![reason] };
-            Blocker::new(kind, reason.map_or(Evidence::No, yes))
+            BlockerProbeResult::new(kind, reason.map_or(Evidence::No, yes))
         };
         let changed = self.changed.map(|secs| format!("packages were changed {secs} s ago"));
-        let blocks = broken == BrokenPackages::Block && !self.broken.is_empty();
+        let blocks = broken == BrokenPackagePolicy::Block && !self.broken.is_empty();
         let broken = blocks.then(|| half_installed_message(&self.broken));
         [
-            blocker(BlockerKind::PackagesAtWork, self.lock_holder.clone()),
-            blocker(BlockerKind::PackagesBroken, broken),
-            blocker(BlockerKind::PackagesChanged, changed),
+            blocker(CycleBlockerKind::PackagesAtWork, self.lock_holder.clone()),
+            blocker(CycleBlockerKind::PackagesBroken, broken),
+            blocker(CycleBlockerKind::PackagesChanged, changed),
         ]
     }
 
     /// Returns a verdict that reports half-installed packages. Returns `None` while a package
     /// manager is running, because they are expected then.
     #[must_use]
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub fn half_installed_verdict(&self) -> Option<Verdict> {
         let all: Vec<String> =
             self.broken.iter().chain(&self.broken_before_boot).cloned().collect();
         let should_report = self.lock_holder.is_none() && !all.is_empty();
@@ -101,14 +102,14 @@ impl UnfinishedPackages {
 /// Tracks which half-installed packages the next cycle should repair, and which repairs were
 /// already attempted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RepairTracker {
+pub struct PackageRepairTracker {
     /// The packages that were half installed at the last inspection.
     broken: Vec<String>,
     /// The packages that were half installed before the last repair. Each is repaired only once.
     tried: Vec<String>,
 }
 
-impl RepairTracker {
+impl PackageRepairTracker {
     /// Records the latest report on half-installed packages, unless a package manager is running.
     pub(crate) fn observe_packages(&mut self, report: &UnfinishedPackages) {
         if report.lock_holder.is_none() {
@@ -153,8 +154,8 @@ mod tests {
         assert!(message.contains("`dpkg --configure -a`"), "{message}");
         let busy = "dpkg (pid 8) holds /var/lib/dpkg/lock".to_owned();
         let seen = UnfinishedPackages { lock_holder: Some(busy.clone()), ..seen };
-        assert_eq!(seen.reboot_obstacle(), Some(RebootObstacle::Busy(busy)));
-        assert_eq!(seen.verdict(), None);
+        assert_eq!(seen.reboot_obstacle(), Some(PackageRebootObstacle::Busy(busy)));
+        assert_eq!(seen.half_installed_verdict(), None);
     }
 
     #[test]
@@ -164,10 +165,10 @@ mod tests {
             UnfinishedPackages { broken_before_boot: outlived, ..UnfinishedPackages::default() };
         assert_eq!(seen.reboot_obstacle(), None);
         assert!(
-            seen.blockers(BrokenPackages::Block)
+            seen.blockers(BrokenPackagePolicy::Block)
                 .iter()
                 .all(|blocker| blocker.evidence == Evidence::No)
         );
-        assert!(seen.verdict().unwrap().text.contains("gone-tool"));
+        assert!(seen.half_installed_verdict().unwrap().text.contains("gone-tool"));
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::time::BootId;
 
 /// The format version of the stored [`KexecHistory`].
-pub const SCHEMA: u32 = 2;
+pub const KEXEC_HISTORY_SCHEMA: u32 = 2;
 
 /// The history of kexec attempts. It is written before each kexec reboot is requested, and updated
 /// once the result is known.
@@ -48,7 +48,7 @@ impl From<StoredKexecHistory> for KexecHistory {
     fn from(stored: StoredKexecHistory) -> Self {
         match stored {
             StoredKexecHistory::V2 { asked, failed } => {
-                Self { schema: SCHEMA, pending: asked, failed }
+                Self { schema: KEXEC_HISTORY_SCHEMA, pending: asked, failed }
             }
             StoredKexecHistory::V1 { kernel, failed: true, .. } => {
                 Self { failed: BTreeSet::from([kernel]), ..Self::default() }
@@ -62,7 +62,7 @@ impl From<StoredKexecHistory> for KexecHistory {
 
 impl Default for KexecHistory {
     fn default() -> Self {
-        Self { schema: SCHEMA, pending: None, failed: BTreeSet::new() }
+        Self { schema: KEXEC_HISTORY_SCHEMA, pending: None, failed: BTreeSet::new() }
     }
 }
 
@@ -79,7 +79,7 @@ pub enum KexecObstacle {
 
 /// How the running kernel was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StartedBy {
+pub enum KernelStartedBy {
     /// A normal boot through the firmware and the boot loader.
     BootLoader,
     /// The previous kernel started this one through kexec.
@@ -102,16 +102,17 @@ impl KexecHistory {
     /// Resolves a kexec request from an earlier boot. Its kernel counts as failed if the current
     /// boot did not come through kexec, unless the request was withdrawn.
     #[must_use]
-    pub fn resolve_request(mut self, current_boot: &BootId, started_by: StartedBy) -> Self {
+    pub fn resolve_request(mut self, current_boot: &BootId, started_by: KernelStartedBy) -> Self {
         let finished = self.pending.take_if(|asked| asked.boot != *current_boot);
-        let failed = finished.filter(|asked| !asked.withdrawn && started_by != StartedBy::Kexec);
+        let failed =
+            finished.filter(|asked| !asked.withdrawn && started_by != KernelStartedBy::Kexec);
         self.failed.extend(failed.map(|asked| asked.kernel));
         self
     }
 
     /// Returns whether a kernel that was loaded for kexec during this boot may still be loaded.
     #[must_use]
-    pub fn may_be_loaded(&self, current_boot: &BootId) -> bool {
+    pub fn may_have_kernel_loaded(&self, current_boot: &BootId) -> bool {
         self.pending.as_ref().is_some_and(|asked| asked.boot == *current_boot && !asked.withdrawn)
     }
 
@@ -150,51 +151,75 @@ impl KexecHistory {
 mod tests {
     use super::*;
 
-    fn boot(id: &str) -> BootId {
+    fn sample_boot_id(id: &str) -> BootId {
         BootId(id.to_owned())
     }
 
-    fn requested() -> KexecHistory {
-        KexecHistory::default().with_request(boot("a"), "/boot/one".to_owned())
+    fn history_with_kexec_request() -> KexecHistory {
+        KexecHistory::default().with_request(sample_boot_id("a"), "/boot/one".to_owned())
     }
 
     #[test]
     fn kexec_is_requested_at_most_once_per_boot() {
         assert!(
-            requested()
-                .obstacle_for(&boot("a"), "/boot/two")
+            history_with_kexec_request()
+                .obstacle_for(&sample_boot_id("a"), "/boot/two")
                 .unwrap()
                 .to_string()
                 .contains("in this boot")
         );
-        assert_eq!(requested().resolve_request(&boot("a"), StartedBy::BootLoader), requested());
-        assert!(
-            requested().with_request_withdrawn().obstacle_for(&boot("a"), "/boot/one").is_some()
+        assert_eq!(
+            history_with_kexec_request()
+                .resolve_request(&sample_boot_id("a"), KernelStartedBy::BootLoader),
+            history_with_kexec_request()
         );
-        assert!(requested().without_request().is_empty());
+        assert!(
+            history_with_kexec_request()
+                .with_request_withdrawn()
+                .obstacle_for(&sample_boot_id("a"), "/boot/one")
+                .is_some()
+        );
+        assert!(history_with_kexec_request().without_request().is_empty());
     }
 
     #[test]
     fn every_kernel_that_failed_to_boot_is_remembered() {
-        let one = requested().resolve_request(&boot("b"), StartedBy::BootLoader);
-        let two = one.clone().with_request(boot("b"), "/boot/two".to_owned());
-        let both = two.clone().resolve_request(&boot("c"), StartedBy::BootLoader);
+        let one = history_with_kexec_request()
+            .resolve_request(&sample_boot_id("b"), KernelStartedBy::BootLoader);
+        let two = one.clone().with_request(sample_boot_id("b"), "/boot/two".to_owned());
+        let both = two.clone().resolve_request(&sample_boot_id("c"), KernelStartedBy::BootLoader);
         for kernel in ["/boot/one", "/boot/two"] {
-            assert!(both.obstacle_for(&boot("c"), kernel).unwrap().to_string().contains(kernel));
+            assert!(
+                both.obstacle_for(&sample_boot_id("c"), kernel)
+                    .unwrap()
+                    .to_string()
+                    .contains(kernel)
+            );
         }
-        assert_eq!(both.obstacle_for(&boot("c"), "/boot/three"), None);
-        assert_eq!(two.resolve_request(&boot("c"), StartedBy::Kexec), one);
-        assert!(requested().resolve_request(&boot("b"), StartedBy::Kexec).is_empty());
+        assert_eq!(both.obstacle_for(&sample_boot_id("c"), "/boot/three"), None);
+        assert_eq!(two.resolve_request(&sample_boot_id("c"), KernelStartedBy::Kexec), one);
+        assert!(
+            history_with_kexec_request()
+                .resolve_request(&sample_boot_id("b"), KernelStartedBy::Kexec)
+                .is_empty()
+        );
     }
 
     #[test]
     fn unloaded_kernel_is_not_marked_as_failed() {
-        assert!(requested().may_be_loaded(&boot("a")) && !requested().may_be_loaded(&boot("b")));
-        assert!(!requested().with_request_withdrawn().may_be_loaded(&boot("a")));
         assert!(
-            requested()
+            history_with_kexec_request().may_have_kernel_loaded(&sample_boot_id("a"))
+                && !history_with_kexec_request().may_have_kernel_loaded(&sample_boot_id("b"))
+        );
+        assert!(
+            !history_with_kexec_request()
                 .with_request_withdrawn()
-                .resolve_request(&boot("b"), StartedBy::BootLoader)
+                .may_have_kernel_loaded(&sample_boot_id("a"))
+        );
+        assert!(
+            history_with_kexec_request()
+                .with_request_withdrawn()
+                .resolve_request(&sample_boot_id("b"), KernelStartedBy::BootLoader)
                 .is_empty()
         );
     }
@@ -203,14 +228,15 @@ mod tests {
     fn both_history_formats_are_parsed() {
         let read = |text: &str| serde_json::from_str::<KexecHistory>(text).unwrap();
         let first = r#"{"schema":1,"boot":"a","kernel":"/boot/one","failed":"#;
-        assert_eq!(read(&format!("{first}false}}")), requested());
+        assert_eq!(read(&format!("{first}false}}")), history_with_kexec_request());
         assert_eq!(
             read(&format!("{first}true}}")),
-            requested().resolve_request(&boot("b"), StartedBy::BootLoader)
+            history_with_kexec_request()
+                .resolve_request(&sample_boot_id("b"), KernelStartedBy::BootLoader)
         );
-        let both = requested()
-            .resolve_request(&boot("b"), StartedBy::BootLoader)
-            .with_request(boot("b"), "/boot/two".to_owned());
+        let both = history_with_kexec_request()
+            .resolve_request(&sample_boot_id("b"), KernelStartedBy::BootLoader)
+            .with_request(sample_boot_id("b"), "/boot/two".to_owned());
         assert_eq!(read(&serde_json::to_string(&both).unwrap()), both);
     }
 }

@@ -86,7 +86,7 @@ impl RebootHistory {
                     reboot`",
                 self.count
             );
-            return Err(Verdict::new(VerdictCode::RebootLimit, text).since(at));
+            return Err(Verdict::new(VerdictCode::RebootLimit, text).with_start_time(at));
         }
         if last.has_min_interval_passed(boot, now) {
             return Ok(());
@@ -95,7 +95,7 @@ impl RebootHistory {
             "this machine was rebooted at {at}, and no update was installed since: the next reboot ({reason}) \
                 waits until an hour has passed, or run `rebootctl reboot` to skip this limit"
         );
-        Err(Verdict::new(VerdictCode::RebootTooSoon, text).since(at))
+        Err(Verdict::new(VerdictCode::RebootTooSoon, text).with_start_time(at))
     }
 }
 
@@ -126,40 +126,47 @@ mod tests {
     use super::*;
     use crate::time::MonotonicTime;
 
-    const HOUR: i64 = 3600;
+    const HOUR_SECS: i64 = 3600;
 
-    fn now(wall: i64, mono: i64) -> Now {
+    fn fake_now(wall: i64, mono: i64) -> Now {
         let wall = Timestamp::from_second(1_772_593_200 + wall).unwrap();
         Now { wall, mono: MonotonicTime(u64::try_from(mono * 1000).unwrap()) }
     }
 
-    fn boot(name: &str) -> BootId {
+    fn sample_boot_id(name: &str) -> BootId {
         BootId(name.to_owned())
     }
 
-    fn verdict_code(reboots: &RebootHistory, in_boot: &str, at: Now) -> String {
-        let result = reboots.check_rate_limit(&boot(in_boot), at, "driver-7");
+    fn rate_limit_verdict_code(reboots: &RebootHistory, in_boot: &str, at: Now) -> String {
+        let result = reboots.check_rate_limit(&sample_boot_id(in_boot), at, "driver-7");
         result.map_or_else(|why| why.code, |()| "yes".to_owned())
     }
 
     #[test]
     fn reboots_are_an_hour_apart_even_if_the_wall_clock_jumps() {
         let mut reboots = RebootHistory::default();
-        assert_eq!(verdict_code(&reboots, "a", now(0, 5)), "yes");
-        reboots.record_reboot(&boot("b"), now(0, 10), RebootInitiator::Agent);
-        for wall in [-400 * HOUR, 0, 5, 400 * HOUR] {
+        assert_eq!(rate_limit_verdict_code(&reboots, "a", fake_now(0, 5)), "yes");
+        reboots.record_reboot(&sample_boot_id("b"), fake_now(0, 10), RebootInitiator::Agent);
+        for wall in [-400 * HOUR_SECS, 0, 5, 400 * HOUR_SECS] {
             assert_eq!(
-                verdict_code(&reboots, "b", now(wall, 10 + HOUR - 1)),
+                rate_limit_verdict_code(&reboots, "b", fake_now(wall, 10 + HOUR_SECS - 1)),
                 "reboot-too-soon",
                 "{wall}"
             );
-            assert_eq!(verdict_code(&reboots, "b", now(wall, 10 + HOUR)), "yes", "{wall}");
+            assert_eq!(
+                rate_limit_verdict_code(&reboots, "b", fake_now(wall, 10 + HOUR_SECS)),
+                "yes",
+                "{wall}"
+            );
         }
         // The machine has been power-cycled since the recorded reboot.
-        assert_eq!(verdict_code(&reboots, "c", now(60, 10)), "reboot-too-soon");
-        assert_eq!(verdict_code(&reboots, "c", now(HOUR, 10)), "yes");
-        assert_eq!(verdict_code(&reboots, "c", now(-HOUR, 10)), "reboot-too-soon");
-        assert_eq!(verdict_code(&reboots, "c", now(-HOUR, HOUR)), "yes");
+        assert_eq!(rate_limit_verdict_code(&reboots, "c", fake_now(60, 10)), "reboot-too-soon");
+        assert_eq!(rate_limit_verdict_code(&reboots, "c", fake_now(HOUR_SECS, 10)), "yes");
+        assert_eq!(
+            rate_limit_verdict_code(&reboots, "c", fake_now(-HOUR_SECS, 10)),
+            "reboot-too-soon"
+        );
+        assert_eq!(rate_limit_verdict_code(&reboots, "c", fake_now(-HOUR_SECS, HOUR_SECS)), "yes");
     }
 
     #[test]
@@ -167,20 +174,48 @@ mod tests {
         let mut reboots = RebootHistory::default();
         reboots.observe_installed_packages("v1");
         for n in 0..3 {
-            assert_eq!(verdict_code(&reboots, "b", now(n * HOUR, (n + 1) * HOUR)), "yes", "{n}");
-            reboots.record_reboot(&boot("b"), now(n * HOUR, n * HOUR), RebootInitiator::Agent);
+            assert_eq!(
+                rate_limit_verdict_code(
+                    &reboots,
+                    "b",
+                    fake_now(n * HOUR_SECS, (n + 1) * HOUR_SECS)
+                ),
+                "yes",
+                "{n}"
+            );
+            reboots.record_reboot(
+                &sample_boot_id("b"),
+                fake_now(n * HOUR_SECS, n * HOUR_SECS),
+                RebootInitiator::Agent,
+            );
         }
         reboots.observe_installed_packages("v1");
-        assert_eq!(verdict_code(&reboots, "b", now(90 * HOUR, 90 * HOUR)), "reboot-limit");
+        assert_eq!(
+            rate_limit_verdict_code(&reboots, "b", fake_now(90 * HOUR_SECS, 90 * HOUR_SECS)),
+            "reboot-limit"
+        );
         // An administrator's reboot neither counts toward the limit nor resets it.
-        reboots.record_reboot(&boot("b"), now(90 * HOUR, 90 * HOUR), RebootInitiator::Admin);
-        assert_eq!(verdict_code(&reboots, "b", now(99 * HOUR, 99 * HOUR)), "reboot-limit");
+        reboots.record_reboot(
+            &sample_boot_id("b"),
+            fake_now(90 * HOUR_SECS, 90 * HOUR_SECS),
+            RebootInitiator::Admin,
+        );
+        assert_eq!(
+            rate_limit_verdict_code(&reboots, "b", fake_now(99 * HOUR_SECS, 99 * HOUR_SECS)),
+            "reboot-limit"
+        );
         reboots.observe_installed_packages("v2");
-        assert_eq!(verdict_code(&reboots, "b", now(90 * HOUR, 90 * HOUR)), "reboot-too-soon");
-        assert_eq!(verdict_code(&reboots, "b", now(99 * HOUR, 99 * HOUR)), "yes");
-        reboots.record_reboot(&boot("b"), now(0, 0), RebootInitiator::Agent);
+        assert_eq!(
+            rate_limit_verdict_code(&reboots, "b", fake_now(90 * HOUR_SECS, 90 * HOUR_SECS)),
+            "reboot-too-soon"
+        );
+        assert_eq!(
+            rate_limit_verdict_code(&reboots, "b", fake_now(99 * HOUR_SECS, 99 * HOUR_SECS)),
+            "yes"
+        );
+        reboots.record_reboot(&sample_boot_id("b"), fake_now(0, 0), RebootInitiator::Agent);
         reboots.reset_after_update();
-        assert_eq!(verdict_code(&reboots, "b", now(0, 1)), "yes");
+        assert_eq!(rate_limit_verdict_code(&reboots, "b", fake_now(0, 1)), "yes");
     }
 
     #[test]

@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-const PACKAGE_SUFFIX: &str = " asks for a reboot";
-const SERVICE_SUFFIX: &str = " still uses files that were replaced";
+const PACKAGE_REBOOT_REASON_SUFFIX: &str = " asks for a reboot";
+const SERVICE_REBOOT_REASON_SUFFIX: &str = " still uses files that were replaced";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RebootReason<'a> {
@@ -30,8 +30,8 @@ impl<'a> RebootReason<'a> {
     /// Parses a stored reason sentence. Unrecognised text becomes [`Self::Other`].
     #[must_use]
     pub fn parse(sentence: &'a str) -> Self {
-        let package = sentence.strip_suffix(PACKAGE_SUFFIX).map(Self::Package);
-        let service = || sentence.strip_suffix(SERVICE_SUFFIX).map(Self::Service);
+        let package = sentence.strip_suffix(PACKAGE_REBOOT_REASON_SUFFIX).map(Self::Package);
+        let service = || sentence.strip_suffix(SERVICE_REBOOT_REASON_SUFFIX).map(Self::Service);
         package
             .or_else(service)
             .or_else(|| Self::parse_kernel(sentence))
@@ -49,8 +49,8 @@ impl<'a> RebootReason<'a> {
 impl fmt::Display for RebootReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Package(name) => write!(f, "{name}{PACKAGE_SUFFIX}"),
-            Self::Service(name) => write!(f, "{name}{SERVICE_SUFFIX}"),
+            Self::Package(name) => write!(f, "{name}{PACKAGE_REBOOT_REASON_SUFFIX}"),
+            Self::Service(name) => write!(f, "{name}{SERVICE_REBOOT_REASON_SUFFIX}"),
             Self::Kernel { next, version, running } => {
                 let version = version.map(|version| format!(" as {version}")).unwrap_or_default();
                 write!(f, "kernel {next} is installed{version}, {running} runs")

@@ -13,7 +13,7 @@ use crate::{
 /// Packages that require a reboot only to restart userspace programs, so a soft-reboot is enough.
 /// Any package not listed here might be a kernel, microcode, firmware, a boot loader, or part of
 /// the initramfs.
-const USERSPACE_PACKAGES: [&str; 18] = [
+const SOFT_REBOOT_PACKAGES: [&str; 18] = [
     "dbus",
     "dbus-broker",
     "dbus-daemon",
@@ -35,7 +35,7 @@ const USERSPACE_PACKAGES: [&str; 18] = [
 ];
 
 /// Packages that require a reboot only to load a new kernel, so kexec is enough.
-const KERNEL_PACKAGES: [&str; 1] = ["linux-base"];
+const KEXEC_REBOOT_PACKAGES: [&str; 1] = ["linux-base"];
 const KERNEL_PACKAGE_PREFIXES: [&str; 2] = ["linux-image-", "linux-modules-"];
 
 /// The faster alternatives to a full reboot that the administrator allows (`reboot.fast`).
@@ -106,7 +106,7 @@ impl RebootKind {
 
 /// The facts about a pending reboot from which its kind is chosen.
 #[derive(Clone, Debug)]
-pub struct RebootFacts<'a> {
+pub struct RebootKindInputs<'a> {
     /// The reboot reasons that come from packages and from the root file system.
     pub packages: &'a Evidence,
     /// The reboot reasons that come from services that still use replaced files.
@@ -121,7 +121,10 @@ pub struct RebootFacts<'a> {
 /// Chooses between a soft-reboot and a full reboot. `obstacle` is the reason why this machine
 /// cannot soft-reboot, if there is one.
 #[must_use]
-pub fn choose_soft_or_full(facts: &RebootFacts<'_>, obstacle: Option<String>) -> RebootKind {
+pub fn choose_soft_or_full_reboot(
+    facts: &RebootKindInputs<'_>,
+    obstacle: Option<String>,
+) -> RebootKind {
     match soft_reboot_rejection(facts).or(obstacle) {
         Some(why) => RebootKind::Full { why },
         None => RebootKind::Soft,
@@ -131,16 +134,17 @@ pub fn choose_soft_or_full(facts: &RebootFacts<'_>, obstacle: Option<String>) ->
 /// Replaces a full reboot with kexec if all reboot reasons concern the kernel or userspace. `next`
 /// is the path of the kernel to boot, or the reason why kexec cannot be used.
 #[must_use]
-pub fn prefer_kexec(
+pub fn prefer_kexec_over_full_reboot(
     kind: RebootKind,
-    facts: &RebootFacts<'_>,
+    facts: &RebootKindInputs<'_>,
     next: Result<String, String>,
 ) -> RebootKind {
     if kind == RebootKind::Soft {
         return kind;
     }
-    let needs_firmware =
-        |reason: RebootReason<'_>| !is_userspace_reason(reason) && !is_kernel_reason(reason);
+    let needs_firmware = |reason: RebootReason<'_>| {
+        !is_userspace_reboot_reason(reason) && !is_kernel_reboot_reason(reason)
+    };
     match unconditional_full_reboot_reason(facts)
         .or_else(|| {
             describe_first_matching_reason(facts, needs_firmware, "the firmware may be involved")
@@ -153,8 +157,8 @@ pub fn prefer_kexec(
 }
 
 /// Returns why a soft-reboot is not enough, or `None` if it is.
-fn soft_reboot_rejection(facts: &RebootFacts<'_>) -> Option<String> {
-    let needs_more_than_userspace = |reason: RebootReason<'_>| !is_userspace_reason(reason);
+fn soft_reboot_rejection(facts: &RebootKindInputs<'_>) -> Option<String> {
+    let needs_more_than_userspace = |reason: RebootReason<'_>| !is_userspace_reboot_reason(reason);
     let why = unconditional_full_reboot_reason(facts).or_else(|| {
         describe_first_matching_reason(
             facts,
@@ -171,7 +175,7 @@ fn soft_reboot_rejection(facts: &RebootFacts<'_>) -> Option<String> {
 
 /// Returns why the kind of reboot cannot be derived from the reboot reasons: an administrator
 /// requested it, or the reasons are unknown or empty.
-fn unconditional_full_reboot_reason(facts: &RebootFacts<'_>) -> Option<String> {
+fn unconditional_full_reboot_reason(facts: &RebootKindInputs<'_>) -> Option<String> {
     if facts.requested_by_admin {
         return Some("an administrator requested the reboot".to_owned());
     }
@@ -185,7 +189,7 @@ fn unconditional_full_reboot_reason(facts: &RebootFacts<'_>) -> Option<String> {
 
 /// Finds the first reboot reason that matches `needs_more`, and returns it prefixed with `why`.
 fn describe_first_matching_reason(
-    facts: &RebootFacts<'_>,
+    facts: &RebootKindInputs<'_>,
     needs_more: impl Fn(RebootReason<'_>) -> bool,
     why: &str,
 ) -> Option<String> {
@@ -196,7 +200,7 @@ fn describe_first_matching_reason(
 
 /// Returns all reboot reasons, from both packages and services.
 #[must_use]
-pub fn all_reboot_reasons(facts: &RebootFacts<'_>) -> Vec<String> {
+pub fn all_reboot_reasons(facts: &RebootKindInputs<'_>) -> Vec<String> {
     let reasons_in = |evidence: &Evidence| match evidence {
         Evidence::Yes { reasons } => reasons.clone(),
         Evidence::No | Evidence::Unknown { .. } => Vec::new(),
@@ -204,10 +208,10 @@ pub fn all_reboot_reasons(facts: &RebootFacts<'_>) -> Vec<String> {
     [reasons_in(facts.packages), reasons_in(facts.services)].concat()
 }
 
-fn is_kernel_reason(reason: RebootReason<'_>) -> bool {
+fn is_kernel_reboot_reason(reason: RebootReason<'_>) -> bool {
     match reason {
         RebootReason::Package(name) => {
-            KERNEL_PACKAGES.contains(&name)
+            KEXEC_REBOOT_PACKAGES.contains(&name)
                 || KERNEL_PACKAGE_PREFIXES.iter().any(|start| name.starts_with(start))
         }
         RebootReason::Kernel { .. } => true,
@@ -215,9 +219,9 @@ fn is_kernel_reason(reason: RebootReason<'_>) -> bool {
     }
 }
 
-fn is_userspace_reason(reason: RebootReason<'_>) -> bool {
+fn is_userspace_reboot_reason(reason: RebootReason<'_>) -> bool {
     match reason {
-        RebootReason::Package(name) => USERSPACE_PACKAGES.contains(&name),
+        RebootReason::Package(name) => SOFT_REBOOT_PACKAGES.contains(&name),
         RebootReason::Service(_) => true,
         RebootReason::Kernel { .. } | RebootReason::Other(_) => false,
     }
@@ -234,19 +238,19 @@ pub fn compose_boot_id(kernel: &str, soft_reboots: u64) -> BootId {
 mod tests {
     use super::*;
 
-    fn yes(reasons: &[&str]) -> Evidence {
+    fn yes_evidence(reasons: &[&str]) -> Evidence {
         Evidence::Yes { reasons: reasons.iter().map(|r| (*r).to_owned()).collect() }
     }
 
-    fn choose_kind(
+    fn choose_reboot_kind(
         packages: &Evidence,
         services: &Evidence,
         tried: &[&str],
         by_hand: bool,
     ) -> RebootKind {
         let tried: Vec<String> = tried.iter().map(|r| (*r).to_owned()).collect();
-        choose_soft_or_full(
-            &RebootFacts {
+        choose_soft_or_full_reboot(
+            &RebootKindInputs {
                 packages,
                 services,
                 failed_soft_reboot_reasons: &tried,
@@ -264,18 +268,31 @@ mod tests {
     }
 
     const STALE_SERVICE_REASON: &str = "dbus.service still uses files that were replaced";
-    const DBUS_REASON: &str = "dbus asks for a reboot";
+    const DBUS_PACKAGE_REBOOT_REASON: &str = "dbus asks for a reboot";
 
     #[test]
     fn soft_reboot_is_chosen_only_if_all_reasons_are_in_userspace() {
         let no = Evidence::No;
         assert_eq!(
-            choose_kind(&yes(&[DBUS_REASON, "libc6 asks for a reboot"]), &no, &[], false),
+            choose_reboot_kind(
+                &yes_evidence(&[DBUS_PACKAGE_REBOOT_REASON, "libc6 asks for a reboot"]),
+                &no,
+                &[],
+                false
+            ),
             RebootKind::Soft
         );
-        assert_eq!(choose_kind(&no, &yes(&[STALE_SERVICE_REASON]), &[], false), RebootKind::Soft);
         assert_eq!(
-            choose_kind(&yes(&[DBUS_REASON]), &yes(&[STALE_SERVICE_REASON]), &[], false),
+            choose_reboot_kind(&no, &yes_evidence(&[STALE_SERVICE_REASON]), &[], false),
+            RebootKind::Soft
+        );
+        assert_eq!(
+            choose_reboot_kind(
+                &yes_evidence(&[DBUS_PACKAGE_REBOOT_REASON]),
+                &yes_evidence(&[STALE_SERVICE_REASON]),
+                &[],
+                false
+            ),
             RebootKind::Soft
         );
         for other in [
@@ -291,9 +308,9 @@ mod tests {
             "the root from before plan 0123456789ab waits for the next boot",
             "x still uses files that were replaced asks for a reboot",
         ] {
-            let message = full_reboot_reason(choose_kind(
-                &yes(&[DBUS_REASON, other]),
-                &yes(&[STALE_SERVICE_REASON]),
+            let message = full_reboot_reason(choose_reboot_kind(
+                &yes_evidence(&[DBUS_PACKAGE_REBOOT_REASON, other]),
+                &yes_evidence(&[STALE_SERVICE_REASON]),
                 &[],
                 false,
             ));
@@ -306,36 +323,56 @@ mod tests {
         let no = Evidence::No;
         let unknown = Evidence::Unknown { why: "x".into() };
         assert!(
-            full_reboot_reason(choose_kind(&unknown, &yes(&[STALE_SERVICE_REASON]), &[], false))
-                .ends_with(": x")
+            full_reboot_reason(choose_reboot_kind(
+                &unknown,
+                &yes_evidence(&[STALE_SERVICE_REASON]),
+                &[],
+                false
+            ))
+            .ends_with(": x")
         );
-        assert!(full_reboot_reason(choose_kind(&no, &no, &[], false)).starts_with("nothing"));
-        assert!(full_reboot_reason(choose_kind(&no, &unknown, &[], false)).starts_with("nothing"));
         assert!(
-            full_reboot_reason(choose_kind(&no, &yes(&[STALE_SERVICE_REASON]), &[], true))
-                .starts_with("an admin")
+            full_reboot_reason(choose_reboot_kind(&no, &no, &[], false)).starts_with("nothing")
         );
         assert!(
-            full_reboot_reason(choose_kind(
+            full_reboot_reason(choose_reboot_kind(&no, &unknown, &[], false))
+                .starts_with("nothing")
+        );
+        assert!(
+            full_reboot_reason(choose_reboot_kind(
                 &no,
-                &yes(&[STALE_SERVICE_REASON]),
+                &yes_evidence(&[STALE_SERVICE_REASON]),
+                &[],
+                true
+            ))
+            .starts_with("an admin")
+        );
+        assert!(
+            full_reboot_reason(choose_reboot_kind(
+                &no,
+                &yes_evidence(&[STALE_SERVICE_REASON]),
                 &[STALE_SERVICE_REASON],
                 false
             ))
             .ends_with("did not help")
         );
         assert_eq!(
-            choose_kind(&no, &yes(&[STALE_SERVICE_REASON]), &[DBUS_REASON], false),
+            choose_reboot_kind(
+                &no,
+                &yes_evidence(&[STALE_SERVICE_REASON]),
+                &[DBUS_PACKAGE_REBOOT_REASON],
+                false
+            ),
             RebootKind::Soft
         );
-        let facts = RebootFacts {
+        let facts = RebootKindInputs {
             packages: &no,
-            services: &yes(&[STALE_SERVICE_REASON]),
+            services: &yes_evidence(&[STALE_SERVICE_REASON]),
             failed_soft_reboot_reasons: &[],
             requested_by_admin: false,
         };
         assert_eq!(
-            full_reboot_reason(choose_soft_or_full(&facts, Some("too old".into()))),
+            full_reboot_reason(choose_soft_or_full_reboot(&facts, Some("too old".into()))),
             "too old"
         );
     }
@@ -345,15 +382,15 @@ mod tests {
     #[test]
     fn kexec_is_chosen_only_if_all_reasons_are_in_kernel_or_userspace() {
         let choose = |reasons: &[&str], by_hand, next: Result<&str, &str>| {
-            let (packages, services) = (yes(reasons), Evidence::No);
-            let facts = RebootFacts {
+            let (packages, services) = (yes_evidence(reasons), Evidence::No);
+            let facts = RebootKindInputs {
                 packages: &packages,
                 services: &services,
                 failed_soft_reboot_reasons: &[],
                 requested_by_admin: by_hand,
             };
             let next = next.map(str::to_owned).map_err(str::to_owned);
-            prefer_kexec(choose_soft_or_full(&facts, None), &facts, next)
+            prefer_kexec_over_full_reboot(choose_soft_or_full_reboot(&facts, None), &facts, next)
         };
         let (kernel, build) = (
             RebootReason::Kernel {
@@ -370,7 +407,7 @@ mod tests {
             .to_string(),
         );
         for reasons in [
-            vec!["linux-image-6.1.0-56-amd64 asks for a reboot", DBUS_REASON],
+            vec!["linux-image-6.1.0-56-amd64 asks for a reboot", DBUS_PACKAGE_REBOOT_REASON],
             vec!["linux-base asks for a reboot"],
             vec![&*kernel, "linux-modules-6.8.0-51-generic asks for a reboot"],
             vec![&*build],
@@ -398,15 +435,23 @@ mod tests {
             assert_eq!(message, format!("the firmware may be involved: {reason}"));
         }
         // A soft-reboot stays preferred over kexec, unless an earlier soft-reboot did not help.
-        assert_eq!(choose(&[DBUS_REASON], false, NEXT_KERNEL), RebootKind::Soft);
-        let (packages, no, tried) = (yes(&[DBUS_REASON]), Evidence::No, [DBUS_REASON.to_owned()]);
-        let facts = RebootFacts {
+        assert_eq!(choose(&[DBUS_PACKAGE_REBOOT_REASON], false, NEXT_KERNEL), RebootKind::Soft);
+        let (packages, no, tried) = (
+            yes_evidence(&[DBUS_PACKAGE_REBOOT_REASON]),
+            Evidence::No,
+            [DBUS_PACKAGE_REBOOT_REASON.to_owned()],
+        );
+        let facts = RebootKindInputs {
             packages: &packages,
             services: &no,
             failed_soft_reboot_reasons: &tried,
             requested_by_admin: false,
         };
-        let kind = prefer_kexec(choose_soft_or_full(&facts, None), &facts, Ok("k".to_owned()));
+        let kind = prefer_kexec_over_full_reboot(
+            choose_soft_or_full_reboot(&facts, None),
+            &facts,
+            Ok("k".to_owned()),
+        );
         assert_eq!(kind, RebootKind::Kexec { kernel: "k".to_owned() });
     }
 

@@ -2,11 +2,12 @@
 //! ones.
 
 use super::{
-    TemplateKeys, error::TemplateErrorKind, keys::ChildFilter, printf::printf, value::TemplateValue,
+    TemplateEtcdKeys, error::TemplateErrorKind, keys::ChildKeyFilter,
+    printf::format_like_go_printf, value::TemplateValue,
 };
 
 /// The name of each template function, with its minimum and maximum number of arguments.
-const FUNCTIONS: &[(&str, usize, usize)] = &[
+const TEMPLATE_FUNCTION_ARITIES: &[(&str, usize, usize)] = &[
     // confd's key functions
     ("exists", 1, 1),
     ("get", 1, 1),
@@ -41,36 +42,37 @@ const FUNCTIONS: &[(&str, usize, usize)] = &[
     ("printf", 1, usize::MAX),
 ];
 
-pub(super) fn is_function(name: &str) -> bool {
-    FUNCTIONS.iter().any(|(known, ..)| *known == name)
+pub(super) fn is_template_function(name: &str) -> bool {
+    TEMPLATE_FUNCTION_ARITIES.iter().any(|(known, ..)| *known == name)
 }
 
 /// Calls the template function `name`. Errors include the function's name.
-pub(super) fn call_function(
+pub(super) fn call_template_function(
     name: &str,
     arguments: &[TemplateValue],
-    keys: &TemplateKeys,
+    keys: &TemplateEtcdKeys,
 ) -> Result<TemplateValue, TemplateErrorKind> {
-    let Some(&(function, min_args, max_args)) = FUNCTIONS.iter().find(|(known, ..)| *known == name)
+    let Some(&(function, min_args, max_args)) =
+        TEMPLATE_FUNCTION_ARITIES.iter().find(|(known, ..)| *known == name)
     else {
         return Err(TemplateErrorKind::UnknownFunction(name.to_owned()));
     };
     if !(min_args..=max_args).contains(&arguments.len()) {
         return Err(TemplateErrorKind::ArgumentCount { function, given: arguments.len() });
     }
-    call_key_function(name, arguments, keys)
-        .or_else(|| call_string_function(name, arguments))
-        .unwrap_or_else(|| call_go_builtin(name, arguments))
+    call_confd_key_function(name, arguments, keys)
+        .or_else(|| call_template_string_function(name, arguments))
+        .unwrap_or_else(|| call_go_template_builtin(name, arguments))
         .map_err(|mistake| TemplateErrorKind::InFunction { function, mistake: Box::new(mistake) })
 }
 
 type FunctionResult = Result<TemplateValue, TemplateErrorKind>;
 
 /// Calls one of confd's key functions. Returns `None` if `name` is not one of them.
-fn call_key_function(
+fn call_confd_key_function(
     name: &str,
     arguments: &[TemplateValue],
-    keys: &TemplateKeys,
+    keys: &TemplateEtcdKeys,
 ) -> Option<FunctionResult> {
     let known = ["exists", "get", "getv", "gets", "getvs", "ls", "lsdir"];
     known.contains(&name).then(|| {
@@ -90,33 +92,38 @@ fn call_key_function(
                 keys.get(key).map(|v| TemplateValue::Text(v.to_owned())).ok_or_else(missing)
             }
             ("gets", _) => {
-                let all = keys.matching(key)?.into_iter();
+                let all = keys.entries_matching_glob(key)?.into_iter();
                 Ok(TemplateValue::List(
                     all.map(|(key, value)| TemplateValue::KeyValue(key, value)).collect(),
                 ))
             }
             ("getvs", _) => {
                 let mut values: Vec<_> =
-                    keys.matching(key)?.into_iter().map(|(_, value)| value).collect();
+                    keys.entries_matching_glob(key)?.into_iter().map(|(_, value)| value).collect();
                 values.sort();
                 Ok(TemplateValue::from_strings(values))
             }
-            ("lsdir", _) => {
-                Ok(TemplateValue::from_strings(keys.list_children(key, ChildFilter::Directories)))
-            }
-            _ => Ok(TemplateValue::from_strings(keys.list_children(key, ChildFilter::All))),
+            ("lsdir", _) => Ok(TemplateValue::from_strings(
+                keys.list_children(key, ChildKeyFilter::Directories),
+            )),
+            _ => Ok(TemplateValue::from_strings(keys.list_children(key, ChildKeyFilter::All))),
         }
     })
 }
 
-fn call_string_function(name: &str, arguments: &[TemplateValue]) -> Option<FunctionResult> {
+fn call_template_string_function(
+    name: &str,
+    arguments: &[TemplateValue],
+) -> Option<FunctionResult> {
     let outcome = |found: Result<String, TemplateErrorKind>| found.map(TemplateValue::Text);
     Some(match (name, arguments) {
         ("base", [path]) => outcome(expect_string(path).map(path_base)),
         ("dir", [path]) => outcome(expect_string(path).map(path_dir)),
         ("toUpper", [value]) => outcome(expect_string(value).map(str::to_uppercase)),
         ("toLower", [value]) => outcome(expect_string(value).map(str::to_lowercase)),
-        ("split", [value, by]) => expect_two_strings(value, by).map(|(value, by)| split(value, by)),
+        ("split", [value, by]) => {
+            expect_two_strings(value, by).map(|(value, by)| split_into_template_list(value, by))
+        }
         ("contains", [value, part]) => expect_two_strings(value, part)
             .map(|(value, part)| TemplateValue::Bool(value.contains(part))),
         ("trimSuffix", [value, end]) => outcome(
@@ -143,16 +150,16 @@ fn call_string_function(name: &str, arguments: &[TemplateValue]) -> Option<Funct
     })
 }
 
-fn call_go_builtin(name: &str, arguments: &[TemplateValue]) -> FunctionResult {
+fn call_go_template_builtin(name: &str, arguments: &[TemplateValue]) -> FunctionResult {
     let first = arguments.first();
     let last_argument = || arguments.last().cloned().unwrap_or(TemplateValue::Nil);
     match (name, arguments) {
         ("eq", [one, others @ ..]) => {
             let same: Result<Vec<bool>, TemplateErrorKind> =
-                others.iter().map(|other| values_equal(one, other)).collect();
+                others.iter().map(|other| template_values_equal(one, other)).collect();
             Ok(TemplateValue::Bool(same?.contains(&true)))
         }
-        ("ne", [one, other]) => Ok(TemplateValue::Bool(!values_equal(one, other)?)),
+        ("ne", [one, other]) => Ok(TemplateValue::Bool(!template_values_equal(one, other)?)),
         ("lt" | "le" | "gt" | "ge", [one, other]) => {
             let order = match (one, other) {
                 (TemplateValue::Int(one), TemplateValue::Int(other)) => one.cmp(other),
@@ -191,10 +198,10 @@ fn call_go_builtin(name: &str, arguments: &[TemplateValue]) -> FunctionResult {
             found.cloned().ok_or(TemplateErrorKind::OutOfRange { index: *at, length: list.len() })
         }
         ("index", _) => Err(TemplateErrorKind::NeedsListAndIndex),
-        ("print", _) => Ok(TemplateValue::Text(go_print(arguments))),
+        ("print", _) => Ok(TemplateValue::Text(format_like_go_print(arguments))),
         ("printf", _) => {
             let format = first.map(expect_string).transpose()?.unwrap_or_default();
-            printf(format, &arguments[1..]).map(TemplateValue::Text)
+            format_like_go_printf(format, &arguments[1..]).map(TemplateValue::Text)
         }
         _ => Err(TemplateErrorKind::UnknownFunction(name.to_owned())),
     }
@@ -214,7 +221,10 @@ fn expect_two_strings<'a>(
     Ok((expect_string(one)?, expect_string(other)?))
 }
 
-fn values_equal(one: &TemplateValue, other: &TemplateValue) -> Result<bool, TemplateErrorKind> {
+fn template_values_equal(
+    one: &TemplateValue,
+    other: &TemplateValue,
+) -> Result<bool, TemplateErrorKind> {
     match (one, other) {
         (TemplateValue::Text(_), TemplateValue::Text(_))
         | (TemplateValue::Int(_), TemplateValue::Int(_))
@@ -227,7 +237,7 @@ fn not_comparable_error(one: &TemplateValue, other: &TemplateValue) -> TemplateE
     TemplateErrorKind::NotComparable(one.type_description(), other.type_description())
 }
 
-fn split(value: &str, by: &str) -> TemplateValue {
+fn split_into_template_list(value: &str, by: &str) -> TemplateValue {
     if by.is_empty() {
         return TemplateValue::from_strings(value.chars().map(String::from));
     }
@@ -235,7 +245,7 @@ fn split(value: &str, by: &str) -> TemplateValue {
 }
 
 /// Implements Go's `print`, which puts a space between two operands if neither is a string.
-fn go_print(values: &[TemplateValue]) -> String {
+fn format_like_go_print(values: &[TemplateValue]) -> String {
     let is_text = |value: &TemplateValue| matches!(value, TemplateValue::Text(_));
     let mut output = String::new();
     for (index, value) in values.iter().enumerate() {

@@ -9,12 +9,12 @@ pub(super) enum TemplateSegment {
     /// Literal text, which is copied to the output unchanged.
     Text(String),
     /// The line number and the tokens of a `{{ … }}` action.
-    Action(usize, Vec<Token>),
+    Action(usize, Vec<TemplateToken>),
 }
 
 /// A token inside a `{{ … }}` action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Token {
+pub(super) enum TemplateToken {
     /// A function name or a keyword.
     Identifier(String),
     /// The current value, `.`.
@@ -32,17 +32,17 @@ pub(super) enum Token {
     Punctuation(&'static str),
 }
 
-const PUNCTUATION: [&str; 6] = [":=", "=", "|", "(", ")", ","];
+const TEMPLATE_PUNCTUATION_TOKENS: [&str; 6] = [":=", "=", "|", "(", ")", ","];
 
 /// Splits a template into segments. Drops comments, and the whitespace next to the trim markers
 /// `{{-` and `-}}`.
-pub(super) fn lex(text: &str) -> Result<Vec<TemplateSegment>, TemplateError> {
+pub(super) fn lex_template(text: &str) -> Result<Vec<TemplateSegment>, TemplateError> {
     let mut segments = Vec::new();
     let (mut rest, mut line, mut trim) = (text, 1, false);
     while let Some((before, after)) = rest.split_once("{{") {
         let action_line = line + count_newlines(before);
         let before = if trim { before.trim_start() } else { before };
-        let (after, trims_before) = strip_trim_marker(after);
+        let (after, trims_before) = strip_template_trim_marker(after);
         let before = if trims_before { before.trim_end() } else { before };
         if !before.is_empty() {
             segments.push(TemplateSegment::Text(before.to_owned()));
@@ -58,7 +58,7 @@ pub(super) fn lex(text: &str) -> Result<Vec<TemplateSegment>, TemplateError> {
             trim = end.1;
             &after[..after.len() - close.len()]
         } else {
-            let length = action_length(after)
+            let length = template_action_length(after)
                 .ok_or_else(|| error_here(TemplateErrorKind::UnclosedAction))?;
             let (mut inner, _) = after.split_at(length);
             trim = inner.ends_with(" -") || inner.ends_with("\n-") || inner.ends_with("\t-");
@@ -67,7 +67,7 @@ pub(super) fn lex(text: &str) -> Result<Vec<TemplateSegment>, TemplateError> {
             }
             segments.push(TemplateSegment::Action(
                 action_line,
-                tokenize_action(inner).map_err(error_here)?,
+                tokenize_template_action(inner).map_err(error_here)?,
             ));
             &after[..length + 2]
         };
@@ -86,7 +86,7 @@ fn count_newlines(text: &str) -> usize {
 }
 
 /// Strips the trim marker `- ` from the text after `{{`, and returns whether it was present.
-fn strip_trim_marker(after: &str) -> (&str, bool) {
+fn strip_template_trim_marker(after: &str) -> (&str, bool) {
     match after.strip_prefix('-').and_then(|rest| rest.strip_prefix(char::is_whitespace)) {
         Some(rest) => (rest, true),
         None => (after, false),
@@ -94,7 +94,7 @@ fn strip_trim_marker(after: &str) -> (&str, bool) {
 }
 
 /// Returns the offset of the first `}}` that is outside string literals.
-fn action_length(text: &str) -> Option<usize> {
+fn template_action_length(text: &str) -> Option<usize> {
     let mut at = 0;
     while at < text.len() {
         let rest = &text[at..];
@@ -109,7 +109,7 @@ fn action_length(text: &str) -> Option<usize> {
     None
 }
 
-fn tokenize_action(action: &str) -> Result<Vec<Token>, TemplateErrorKind> {
+fn tokenize_template_action(action: &str) -> Result<Vec<TemplateToken>, TemplateErrorKind> {
     let mut found = Vec::new();
     let (mut rest, mut blank) = (action, true);
     while let Some(first) = rest.chars().next() {
@@ -117,33 +117,35 @@ fn tokenize_action(action: &str) -> Result<Vec<Token>, TemplateErrorKind> {
             first.len_utf8()
         } else if first == '"' || first == '`' {
             let (text, taken) = lex_string_literal(rest)?;
-            found.push(Token::Text(text));
+            found.push(TemplateToken::Text(text));
             taken
         } else if first == '.' {
             let name = leading_identifier(&rest[1..]);
             found.push(if name.is_empty() {
-                Token::Dot
+                TemplateToken::Dot
             } else {
-                Token::Field { name: name.to_owned(), is_chained: !blank }
+                TemplateToken::Field { name: name.to_owned(), is_chained: !blank }
             });
             1 + name.len()
         } else if first == '$' {
             let name = leading_identifier(&rest[1..]);
-            found.push(Token::Variable(name.to_owned()));
+            found.push(TemplateToken::Variable(name.to_owned()));
             1 + name.len()
         } else if first.is_ascii_digit() || first == '-' || first == '+' {
             let (number, taken) = lex_integer(rest)?;
-            found.push(Token::Int(number));
+            found.push(TemplateToken::Int(number));
             taken
-        } else if let Some(sign) = PUNCTUATION.iter().find(|sign| rest.starts_with(**sign)) {
-            found.push(Token::Punctuation(sign));
+        } else if let Some(sign) =
+            TEMPLATE_PUNCTUATION_TOKENS.iter().find(|sign| rest.starts_with(**sign))
+        {
+            found.push(TemplateToken::Punctuation(sign));
             sign.len()
         } else {
             let name = leading_identifier(rest);
             if name.is_empty() {
                 return Err(TemplateErrorKind::UnknownCharacter(first));
             }
-            found.push(Token::Identifier(name.to_owned()));
+            found.push(TemplateToken::Identifier(name.to_owned()));
             name.len()
         };
         blank = first.is_whitespace() || matches!(first, '(' | '|' | ',' | '=');
@@ -193,6 +195,6 @@ fn lex_string_literal(text: &str) -> Result<(String, usize), TemplateErrorKind> 
 mod tests {
     #[test]
     fn trim_marker_may_be_followed_by_multibyte_whitespace() {
-        assert_eq!(super::strip_trim_marker("-\u{a0}.x"), (".x", true));
+        assert_eq!(super::strip_template_trim_marker("-\u{a0}.x"), (".x", true));
     }
 }

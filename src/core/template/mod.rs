@@ -19,19 +19,19 @@ mod render;
 mod value;
 
 use self::parser::TemplateNode;
-pub use self::{error::TemplateError, keys::TemplateKeys, value::TemplateValue};
+pub use self::{error::TemplateError, keys::TemplateEtcdKeys, value::TemplateValue};
 
 /// A parsed template.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Template(Vec<TemplateNode>);
+pub struct ConfdTemplate(Vec<TemplateNode>);
 
-impl Template {
+impl ConfdTemplate {
     /// Parses a template.
     ///
     /// # Errors
     /// Returns the first syntax error or unsupported construct.
     pub fn parse(text: &str) -> Result<Self, TemplateError> {
-        parser::parse(lexer::lex(text)?).map(Self)
+        parser::parse_template_segments(lexer::lex_template(text)?).map(Self)
     }
 
     /// Renders the template with `dot` as the value of `.`, and with `keys` for confd's functions.
@@ -41,8 +41,8 @@ impl Template {
     pub fn render(
         &self,
         dot: &TemplateValue,
-        keys: &TemplateKeys,
+        keys: &TemplateEtcdKeys,
     ) -> Result<String, TemplateError> {
-        render::render(&self.0, dot, keys)
+        render::render_template(&self.0, dot, keys)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{error::TemplateErrorKind, value::TemplateValue};
 
-pub(super) fn printf(
+pub(super) fn format_like_go_printf(
     format: &str,
     arguments: &[TemplateValue],
 ) -> Result<String, TemplateErrorKind> {

@@ -1,20 +1,20 @@
 //! Evaluates a template's syntax tree and produces the output text.
 
 use super::{
-    TemplateKeys,
+    TemplateEtcdKeys,
     error::{TemplateError, TemplateErrorKind},
-    functions::call_function,
+    functions::call_template_function,
     parser::{
-        ControlBlock, ControlBlockKind, Operand, OperandTerm, Pipeline, PipelineCommand,
-        TemplateNode,
+        OperandTerm, Pipeline, PipelineCommand, TemplateBlockKind, TemplateControlBlock,
+        TemplateNode, TemplateOperand,
     },
     value::TemplateValue,
 };
 
-pub(super) fn render(
+pub(super) fn render_template(
     nodes: &[TemplateNode],
     dot: &TemplateValue,
-    keys: &TemplateKeys,
+    keys: &TemplateEtcdKeys,
 ) -> Result<String, TemplateError> {
     let variables = vec![(String::new(), dot.clone())];
     let mut renderer = TemplateRenderer { keys, variables, output: String::new() };
@@ -23,7 +23,7 @@ pub(super) fn render(
 }
 
 struct TemplateRenderer<'a> {
-    keys: &'a TemplateKeys,
+    keys: &'a TemplateEtcdKeys,
     /// The variables in scope, innermost last. The first is `$`.
     variables: Vec<(String, TemplateValue)>,
     output: String,
@@ -41,12 +41,17 @@ impl TemplateRenderer<'_> {
             match node {
                 TemplateNode::Text(text) => self.output.push_str(text),
                 TemplateNode::Print(line, value) => {
-                    let value = self.eval_pipeline(value, dot).map_err(error_on_line(*line))?;
+                    let value = self
+                        .eval_pipeline(value, dot)
+                        .map_err(template_error_mapper_for_line(*line))?;
                     self.output.push_str(&value.to_string());
                 }
                 TemplateNode::Assign { line, name, declares: new, value } => {
-                    let value = self.eval_pipeline(value, dot).map_err(error_on_line(*line))?;
-                    self.assign_variable(name, *new, value).map_err(error_on_line(*line))?;
+                    let value = self
+                        .eval_pipeline(value, dot)
+                        .map_err(template_error_mapper_for_line(*line))?;
+                    self.assign_variable(name, *new, value)
+                        .map_err(template_error_mapper_for_line(*line))?;
                 }
                 TemplateNode::Block(block) => self.render_block(block, dot)?,
             }
@@ -72,10 +77,10 @@ impl TemplateRenderer<'_> {
 
     fn render_block(
         &mut self,
-        block: &ControlBlock,
+        block: &TemplateControlBlock,
         dot: &TemplateValue,
     ) -> Result<(), TemplateError> {
-        let ControlBlock {
+        let TemplateControlBlock {
             line,
             kind,
             variables: names,
@@ -83,10 +88,10 @@ impl TemplateRenderer<'_> {
             body,
             else_body: otherwise,
         } = block;
-        let value = self.eval_pipeline(over, dot).map_err(error_on_line(*line))?;
+        let value = self.eval_pipeline(over, dot).map_err(template_error_mapper_for_line(*line))?;
         let outer = self.variables.len();
         match (kind, &value) {
-            (ControlBlockKind::Range, TemplateValue::List(list)) if !list.is_empty() => {
+            (TemplateBlockKind::Range, TemplateValue::List(list)) if !list.is_empty() => {
                 for (index, item) in (0..).zip(list) {
                     let bindings = [TemplateValue::Int(index), item.clone()];
                     let skipped = bindings.len() - names.len();
@@ -96,17 +101,17 @@ impl TemplateRenderer<'_> {
                     self.variables.truncate(outer);
                 }
             }
-            (ControlBlockKind::Range, TemplateValue::List(_)) => {
+            (TemplateBlockKind::Range, TemplateValue::List(_)) => {
                 self.render_nodes(otherwise, dot)?;
             }
-            (ControlBlockKind::Range, other) => {
-                return Err(error_on_line(*line)(TemplateErrorKind::RangeNeedsList(
-                    other.type_description(),
-                )));
+            (TemplateBlockKind::Range, other) => {
+                return Err(template_error_mapper_for_line(*line)(
+                    TemplateErrorKind::RangeNeedsList(other.type_description()),
+                ));
             }
-            (ControlBlockKind::If | ControlBlockKind::With, _) => {
+            (TemplateBlockKind::If | TemplateBlockKind::With, _) => {
                 self.variables.extend(names.iter().map(|name| (name.clone(), value.clone())));
-                let inner = if *kind == ControlBlockKind::With { &value } else { dot };
+                let inner = if *kind == TemplateBlockKind::With { &value } else { dot };
                 if value.is_truthy() {
                     self.render_nodes(body, inner)?;
                 } else {
@@ -149,12 +154,15 @@ impl TemplateRenderer<'_> {
             arguments.push(self.eval_operand(operand, dot)?);
         }
         arguments.extend(piped);
-        select_fields(call_function(function, &arguments, self.keys)?, &first.fields)
+        select_template_fields(
+            call_template_function(function, &arguments, self.keys)?,
+            &first.fields,
+        )
     }
 
     fn eval_operand(
         &self,
-        operand: &Operand,
+        operand: &TemplateOperand,
         dot: &TemplateValue,
     ) -> Result<TemplateValue, TemplateErrorKind> {
         let value = match &operand.term {
@@ -166,20 +174,20 @@ impl TemplateRenderer<'_> {
             OperandTerm::Text(text) => TemplateValue::Text(text.clone()),
             OperandTerm::Int(number) => TemplateValue::Int(*number),
             OperandTerm::Bool(value) => TemplateValue::Bool(*value),
-            OperandTerm::Function(name) => call_function(name, &[], self.keys)?,
+            OperandTerm::Function(name) => call_template_function(name, &[], self.keys)?,
             OperandTerm::Parenthesized(pipeline) => self.eval_pipeline(pipeline, dot)?,
         };
-        select_fields(value, &operand.fields)
+        select_template_fields(value, &operand.fields)
     }
 }
 
-fn select_fields(
+fn select_template_fields(
     value: TemplateValue,
     fields: &[String],
 ) -> Result<TemplateValue, TemplateErrorKind> {
     fields.iter().try_fold(value, |value, field| value.field(field))
 }
 
-fn error_on_line(line: usize) -> impl Fn(TemplateErrorKind) -> TemplateError {
+fn template_error_mapper_for_line(line: usize) -> impl Fn(TemplateErrorKind) -> TemplateError {
     move |mistake| TemplateError { line, kind: mistake }
 }

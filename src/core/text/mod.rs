@@ -5,11 +5,14 @@ mod times;
 mod untrusted;
 
 pub use self::{
-    durations::{DURATION_UNITS, Precision, ago, duration, elapsed},
-    times::{TimeStyle, localize_timestamps, time, utc},
+    durations::{
+        DURATION_UNITS, DurationPrecision, format_duration, format_elapsed, format_time_ago,
+    },
+    times::{TimeStyle, format_local_time, format_utc, localize_timestamps},
     untrusted::{
-        Replacement, abbreviated_list, is_terminal_control, one_line, sanitize, sanitized_prefix,
-        shell_quote, truncate, truncated_line,
+        ControlCharReplacement, abbreviated_list, is_terminal_control, replace_control_chars,
+        sanitize_and_truncate_line, sanitize_to_one_line, sanitized_prefix, shell_quote,
+        truncate_with_ellipsis,
     },
 };
 

@@ -21,7 +21,7 @@ pub enum TimeStyle {
 
 /// Formats `at` as local time in `zone`.
 #[must_use]
-pub fn time(at: Timestamp, zone: &TimeZone, style: TimeStyle) -> String {
+pub fn format_local_time(at: Timestamp, zone: &TimeZone, style: TimeStyle) -> String {
     let local = at.to_zoned_datetime(zone.clone());
     let format = match style {
         TimeStyle::Full => "%Y-%m-%d %H:%M:%S %Z",
@@ -35,7 +35,7 @@ pub fn time(at: Timestamp, zone: &TimeZone, style: TimeStyle) -> String {
 
 /// Formats `at` as RFC 3339 in UTC, in whole seconds.
 #[must_use]
-pub fn utc(at: Timestamp) -> String {
+pub fn format_utc(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
@@ -54,7 +54,7 @@ pub fn localize_timestamps(text: &str, zone: &TimeZone) -> String {
         let (before, from) = rest.split_at(digit);
         shown.push_str(before);
         let length = if let Some((at, length)) = parse_leading_timestamp(from) {
-            shown.push_str(&time(at, zone, TimeStyle::Full));
+            shown.push_str(&format_local_time(at, zone, TimeStyle::Full));
             length
         } else {
             let word = from.find(|letter: char| !letter.is_ascii_alphanumeric());
@@ -99,7 +99,7 @@ mod tests {
             ("2026-12-23T23:10:05Z", TimeStyle::Date, "Thu 24 Dec 00:10"),
             ("2026-12-23T23:10:05Z", TimeStyle::Weekday, "Thu 00:10"),
         ] {
-            assert_eq!(time(at.parse().unwrap(), &berlin, style), shown);
+            assert_eq!(format_local_time(at.parse().unwrap(), &berlin, style), shown);
         }
     }
 

@@ -3,7 +3,7 @@
 
 /// The text that is substituted for a terminal control character.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replacement {
+pub enum ControlCharReplacement {
     /// Replace control characters with a space, so that words stay apart.
     Space,
     /// Remove control characters.
@@ -12,7 +12,7 @@ pub enum Replacement {
     Mark,
 }
 
-impl Replacement {
+impl ControlCharReplacement {
     const fn text(self) -> &'static str {
         match self {
             Self::Space => " ",
@@ -31,7 +31,11 @@ pub fn is_terminal_control(character: char) -> bool {
 
 /// Replaces the terminal control characters in `text`, except for those in `keep`.
 #[must_use]
-pub fn sanitize(text: &str, replacement: Replacement, keep: &[char]) -> String {
+pub fn replace_control_chars(
+    text: &str,
+    replacement: ControlCharReplacement,
+    keep: &[char],
+) -> String {
     text.replace(
         |letter| is_terminal_control(letter) && !keep.contains(&letter),
         replacement.text(),
@@ -40,26 +44,30 @@ pub fn sanitize(text: &str, replacement: Replacement, keep: &[char]) -> String {
 
 /// Returns `text` as a single line, with each terminal control character replaced by a space.
 #[must_use]
-pub fn one_line(text: &str) -> String {
-    sanitize(text, Replacement::Space, &[])
+pub fn sanitize_to_one_line(text: &str) -> String {
+    replace_control_chars(text, ControlCharReplacement::Space, &[])
 }
 
 /// Sanitises `text` like [`one_line`], and truncates it to at most `max_bytes`.
 #[must_use]
-pub fn truncated_line(text: &str, max_bytes: usize) -> String {
-    truncate(&one_line(text), max_bytes)
+pub fn sanitize_and_truncate_line(text: &str, max_bytes: usize) -> String {
+    truncate_with_ellipsis(&sanitize_to_one_line(text), max_bytes)
 }
 
 /// Returns the first `max_chars` characters of `text` as a sanitised single line, without an
 /// ellipsis.
 #[must_use]
-pub fn sanitized_prefix(text: &str, replacement: Replacement, max_chars: usize) -> String {
-    sanitize(text, replacement, &[]).chars().take(max_chars).collect()
+pub fn sanitized_prefix(
+    text: &str,
+    replacement: ControlCharReplacement,
+    max_chars: usize,
+) -> String {
+    replace_control_chars(text, replacement, &[]).chars().take(max_chars).collect()
 }
 
 /// Truncates `text` to at most `max_bytes`, ending with an ellipsis if anything was removed.
 #[must_use]
-pub fn truncate(text: &str, max_bytes: usize) -> String {
+pub fn truncate_with_ellipsis(text: &str, max_bytes: usize) -> String {
     if text.len() <= max_bytes {
         return text.to_owned();
     }
@@ -72,7 +80,7 @@ pub fn truncate(text: &str, max_bytes: usize) -> String {
 pub fn abbreviated_list<'a>(names: impl IntoIterator<Item = &'a str>, max_names: usize) -> String {
     let mut names = names.into_iter();
     let first: Vec<String> =
-        names.by_ref().take(max_names).map(|name| truncated_line(name, 80)).collect();
+        names.by_ref().take(max_names).map(|name| sanitize_and_truncate_line(name, 80)).collect();
     match names.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
@@ -85,7 +93,7 @@ pub fn shell_quote(word: &str) -> String {
     if word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
         return word.to_owned();
     }
-    format!("'{}'", truncated_line(word, 256).replace('\'', r"'\''"))
+    format!("'{}'", sanitize_and_truncate_line(word, 256).replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
@@ -95,8 +103,11 @@ mod tests {
     #[test]
     fn control_characters_are_replaced_unless_kept() {
         let text = "a\x1b[2J\u{202e}ü\n\tb";
-        assert_eq!(one_line(text), "a [2J ü  b");
-        assert_eq!(sanitize(text, Replacement::Mark, &['\n']), "a\u{fffd}[2J\u{fffd}ü\n\u{fffd}b");
-        assert_eq!(sanitized_prefix(text, Replacement::Nothing, 5), "a[2Jü");
+        assert_eq!(sanitize_to_one_line(text), "a [2J ü  b");
+        assert_eq!(
+            replace_control_chars(text, ControlCharReplacement::Mark, &['\n']),
+            "a\u{fffd}[2J\u{fffd}ü\n\u{fffd}b"
+        );
+        assert_eq!(sanitized_prefix(text, ControlCharReplacement::Nothing, 5), "a[2Jü");
     }
 }

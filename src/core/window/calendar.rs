@@ -9,26 +9,28 @@ use jiff::{
     tz::{AmbiguousOffset, AmbiguousTimestamp, TimeZone},
 };
 
-use super::definition::{Freeze, MAX_WINDOW_LENGTH, MonthlyWeekday, Window};
+use super::definition::{MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow, MonthlyWeekday};
 
 /// One concrete occurrence of a window or freeze, from `opens` (inclusive) to `closes` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Occurrence {
+pub(super) struct WindowOccurrence {
     pub(super) opens: Timestamp,
     pub(super) closes: Timestamp,
 }
 
-impl Window {
+impl MaintenanceWindow {
     /// Returns the window's occurrences near `instant`. They include every occurrence that contains
     /// `instant` or ends at it, and possibly others.
     pub(super) fn occurrences_around(
         &self,
         instant: Timestamp,
-    ) -> impl Iterator<Item = Occurrence> + '_ {
+    ) -> impl Iterator<Item = WindowOccurrence> + '_ {
         // Search a few extra days: a time zone may skip an entire date (Apia, 2011), and a skipped
         // start time takes effect on the day after its own date.
-        let first = self.date_at(sub_saturating(instant, self.length())).saturating_sub(days(2));
-        let last = self.date_at(instant).saturating_add(days(1));
+        let first = self
+            .date_at(timestamp_sub_saturating(instant, self.length()))
+            .saturating_sub(day_span(2));
+        let last = self.date_at(instant).saturating_add(day_span(1));
         date_range(first, last).filter_map(|date| self.occurrence_on(date))
     }
 
@@ -40,10 +42,10 @@ impl Window {
 
     /// Returns when the window next opens, strictly after `instant`.
     pub(super) fn next_opening_after(&self, instant: Timestamp) -> Option<Timestamp> {
-        let first = self.date_at(instant).saturating_sub(days(2));
+        let first = self.date_at(instant).saturating_sub(day_span(2));
         // A monthly rule such as "the fifth Monday" can recur up to seventeen weeks apart.
         let search_days = if self.monthly.is_empty() { 11 } else { 17 * 7 + 4 };
-        let last = first.saturating_add(days(search_days));
+        let last = first.saturating_add(day_span(search_days));
         date_range(first, last)
             .filter_map(|date| self.occurrence_on(date))
             .map(|found| found.opens)
@@ -51,20 +53,23 @@ impl Window {
     }
 
     /// Returns the occurrence that starts on `date`, if the window opens on that day.
-    fn occurrence_on(&self, date: Date) -> Option<Occurrence> {
+    fn occurrence_on(&self, date: Date) -> Option<WindowOccurrence> {
         if !self.days.contains(&date.weekday())
             && !self.monthly.iter().any(|day| day.matches_date(date))
         {
             return None;
         }
-        let opens = first_instant(&self.zone, date.to_datetime(self.start));
+        let opens = first_instant_of_local_time(&self.zone, date.to_datetime(self.start));
         let Some(end) = self.end else {
-            return Some(Occurrence { opens, closes: add_saturating(opens, self.length()) });
+            return Some(WindowOccurrence {
+                opens,
+                closes: timestamp_add_saturating(opens, self.length()),
+            });
         };
         let last = if end > self.start { date } else { date.tomorrow().ok()? };
-        let closes = first_instant(&self.zone, last.to_datetime(end));
+        let closes = first_instant_of_local_time(&self.zone, last.to_datetime(end));
         // A clock change may skip the entire window.
-        (opens < closes).then_some(Occurrence { opens, closes })
+        (opens < closes).then_some(WindowOccurrence { opens, closes })
     }
 
     fn length(&self) -> Duration {
@@ -82,36 +87,39 @@ impl MonthlyWeekday {
     }
 }
 
-impl Freeze {
+impl MaintenanceFreeze {
     /// Returns the period from the first instant of `from` to the last instant of `to`, which may
     /// be empty.
-    pub(super) fn occurrence(&self) -> Occurrence {
-        let opens = first_instant(&self.zone, self.from.to_datetime(Time::midnight()));
+    pub(super) fn frozen_period(&self) -> WindowOccurrence {
+        let opens =
+            first_instant_of_local_time(&self.zone, self.from.to_datetime(Time::midnight()));
         let closes = match self.to.tomorrow() {
-            Ok(after) => last_instant(&self.zone, after.to_datetime(Time::midnight())),
+            Ok(after) => {
+                last_instant_of_local_time(&self.zone, after.to_datetime(Time::midnight()))
+            }
             Err(_) => Timestamp::MAX,
         };
-        Occurrence { opens, closes }
+        WindowOccurrence { opens, closes }
     }
 }
 
 /// Returns the first instant at which clocks in `zone` show `at`, or jump past it.
-pub(super) fn first_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
+pub(super) fn first_instant_of_local_time(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
         AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => {
-            clamp_to_supported_range(found.earlier(), at)
+            clamp_to_timestamp_range(found.earlier(), at)
         }
         AmbiguousOffset::Gap { .. } => clock_change_instant(zone, found),
     }
 }
 
 /// Returns the last instant at which clocks in `zone` show `at`, or jump past it.
-fn last_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
+fn last_instant_of_local_time(zone: &TimeZone, at: DateTime) -> Timestamp {
     let found = zone.to_ambiguous_timestamp(at);
     match found.offset() {
         AmbiguousOffset::Unambiguous { .. } | AmbiguousOffset::Fold { .. } => {
-            clamp_to_supported_range(found.later(), at)
+            clamp_to_timestamp_range(found.later(), at)
         }
         AmbiguousOffset::Gap { .. } => clock_change_instant(zone, found),
     }
@@ -121,7 +129,7 @@ fn last_instant(zone: &TimeZone, at: DateTime) -> Timestamp {
 /// that time read with the new UTC offset, and at or before that time read with the old offset.
 fn clock_change_instant(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timestamp {
     let (Ok(before), Ok(after)) = (skipped.earlier(), skipped.later()) else {
-        return clamp_to_supported_range(skipped.later(), skipped.datetime());
+        return clamp_to_timestamp_range(skipped.later(), skipped.datetime());
     };
     let offset = zone.to_offset(after);
     zone.following(before)
@@ -132,22 +140,22 @@ fn clock_change_instant(zone: &TimeZone, skipped: AmbiguousTimestamp) -> Timesta
 }
 
 /// Clamps a local time that is outside the supported range to the earliest or the latest timestamp.
-fn clamp_to_supported_range(found: Result<Timestamp, jiff::Error>, at: DateTime) -> Timestamp {
+fn clamp_to_timestamp_range(found: Result<Timestamp, jiff::Error>, at: DateTime) -> Timestamp {
     let bound = if at.year() < 0 { Timestamp::MIN } else { Timestamp::MAX };
     found.unwrap_or(bound)
 }
 
 /// Returns `instant + by`, saturating at the latest supported timestamp.
-pub(super) fn add_saturating(instant: Timestamp, by: Duration) -> Timestamp {
+pub(super) fn timestamp_add_saturating(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_add(by).unwrap_or(Timestamp::MAX)
 }
 
 /// Returns `instant − by`, saturating at the earliest supported timestamp.
-pub(super) fn sub_saturating(instant: Timestamp, by: Duration) -> Timestamp {
+pub(super) fn timestamp_sub_saturating(instant: Timestamp, by: Duration) -> Timestamp {
     instant.saturating_sub(by).unwrap_or(Timestamp::MIN)
 }
 
-fn days(count: i64) -> Days {
+fn day_span(count: i64) -> Days {
     Days::new().days(count)
 }
 

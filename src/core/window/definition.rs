@@ -9,7 +9,7 @@ use jiff::{
 
 /// How far the schedule is searched for the start or end of an opening: a year, to cover every
 /// clock change, plus a month. An opening that extends further counts as unbounded.
-pub const SEARCH_HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
+pub const SCHEDULE_SEARCH_HORIZON: Duration = Duration::from_secs(400 * 24 * 60 * 60);
 
 /// The maximum length of a maintenance window. Longer windows are truncated.
 pub const MAX_WINDOW_LENGTH: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -25,7 +25,7 @@ pub struct MonthlyWeekday {
 
 /// A recurring maintenance window.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Window {
+pub struct MaintenanceWindow {
     /// The weekdays on which the window opens; it may close days later. At least one of this and
     /// [`Self::monthly`] is non-empty.
     pub days: Vec<Weekday>,
@@ -44,7 +44,7 @@ pub struct Window {
 
 /// A range of dates on which no maintenance happens, even inside a window.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Freeze {
+pub struct MaintenanceFreeze {
     /// The first date of the freeze.
     pub from: Date,
     /// The last date of the freeze, inclusive.

@@ -6,20 +6,20 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{
-    calendar::{Occurrence, add_saturating, sub_saturating},
-    definition::{Freeze, SEARCH_HORIZON, Window},
+    calendar::{WindowOccurrence, timestamp_add_saturating, timestamp_sub_saturating},
+    definition::{MaintenanceFreeze, MaintenanceWindow, SCHEDULE_SEARCH_HORIZON},
 };
 
 /// One opening: a maximal period in which the node may be taken down. The end is exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenPeriod {
-    /// When the period starts; `None` if it has been open for longer than [`SEARCH_HORIZON`].
+pub struct MaintenanceOpening {
+    /// When the period starts; `None` if it has been open for longer than [`SCHEDULE_SEARCH_HORIZON`].
     pub opens: Option<Timestamp>,
-    /// When the period ends; `None` if not within [`SEARCH_HORIZON`].
+    /// When the period ends; `None` if not within [`SCHEDULE_SEARCH_HORIZON`].
     pub closes: Option<Timestamp>,
 }
 
-impl OpenPeriod {
+impl MaintenanceOpening {
     /// Returns the period's length, or `None` if either end is unbounded.
     #[must_use]
     pub fn length(&self) -> Option<Duration> {
@@ -31,19 +31,23 @@ impl OpenPeriod {
 /// A schedule prepared for searching from one instant: its freezes are resolved to timestamps, and
 /// the search has an upper bound.
 pub(super) struct ScheduleSearch<'a> {
-    windows: &'a [Window],
-    freezes: Vec<(Occurrence, &'a str)>,
+    windows: &'a [MaintenanceWindow],
+    freezes: Vec<(WindowOccurrence, &'a str)>,
     until: Timestamp,
 }
 
 impl<'a> ScheduleSearch<'a> {
-    pub(super) fn new(windows: &'a [Window], freezes: &'a [Freeze], now: Timestamp) -> Self {
+    pub(super) fn new(
+        windows: &'a [MaintenanceWindow],
+        freezes: &'a [MaintenanceFreeze],
+        now: Timestamp,
+    ) -> Self {
         let freezes = freezes
             .iter()
-            .map(|freeze| (freeze.occurrence(), freeze.reason.as_str()))
+            .map(|freeze| (freeze.frozen_period(), freeze.reason.as_str()))
             .filter(|(frozen, _)| frozen.opens < frozen.closes)
             .collect();
-        Self { windows, freezes, until: add_saturating(now, SEARCH_HORIZON) }
+        Self { windows, freezes, until: timestamp_add_saturating(now, SCHEDULE_SEARCH_HORIZON) }
     }
 
     /// Returns the reason of the first listed freeze that contains `instant`, if any.
@@ -59,8 +63,8 @@ impl<'a> ScheduleSearch<'a> {
     }
 
     /// Returns the opening that contains `instant`, which must not be inside a freeze.
-    pub(super) fn opening_containing(&self, instant: Timestamp) -> Option<OpenPeriod> {
-        self.is_in_window(instant).then(|| OpenPeriod {
+    pub(super) fn opening_containing(&self, instant: Timestamp) -> Option<MaintenanceOpening> {
+        self.is_in_window(instant).then(|| MaintenanceOpening {
             opens: self.opening_start(instant),
             closes: self.opening_end(instant),
         })
@@ -68,18 +72,21 @@ impl<'a> ScheduleSearch<'a> {
 
     /// Returns the openings that start at or after `from`, in order. `from` must not be in the
     /// middle of an opening.
-    pub(super) fn openings(&self, from: Timestamp) -> impl Iterator<Item = OpenPeriod> + '_ {
+    pub(super) fn openings(
+        &self,
+        from: Timestamp,
+    ) -> impl Iterator<Item = MaintenanceOpening> + '_ {
         std::iter::successors(self.opening_from(from), |span| self.opening_from(span.closes?))
     }
 
     /// Returns the first opening that starts at or after `from`.
-    pub(super) fn opening_from(&self, from: Timestamp) -> Option<OpenPeriod> {
+    pub(super) fn opening_from(&self, from: Timestamp) -> Option<MaintenanceOpening> {
         let mut at = from;
         while at < self.until {
             if let Some(end) = self.freezes_at(at).map(|(frozen, _)| frozen.closes).max() {
                 at = end;
             } else if self.is_in_window(at) {
-                return Some(OpenPeriod { opens: Some(at), closes: self.opening_end(at) });
+                return Some(MaintenanceOpening { opens: Some(at), closes: self.opening_end(at) });
             } else {
                 let windows = self.windows.iter();
                 at = windows.filter_map(|window| window.next_opening_after(at)).min()?;
@@ -99,14 +106,14 @@ impl<'a> ScheduleSearch<'a> {
     fn opening_end(&self, instant: Timestamp) -> Option<Timestamp> {
         let freeze_starts =
             self.freezes.iter().map(|(frozen, _)| frozen.opens).filter(|start| *start > instant);
-        let limit = add_saturating(instant, SEARCH_HORIZON);
+        let limit = timestamp_add_saturating(instant, SCHEDULE_SEARCH_HORIZON);
         let ends = [self.merged_windows_end(instant, limit), freeze_starts.min()];
         ends.into_iter().flatten().min().filter(|end| *end < limit)
     }
 
     /// Returns the start of the chain of overlapping and adjoining windows that contains `instant`.
     fn merged_windows_start(&self, instant: Timestamp) -> Option<Timestamp> {
-        let limit = sub_saturating(instant, SEARCH_HORIZON);
+        let limit = timestamp_sub_saturating(instant, SCHEDULE_SEARCH_HORIZON);
         let mut start = instant;
         loop {
             let further = self
@@ -145,24 +152,24 @@ impl<'a> ScheduleSearch<'a> {
         }
     }
 
-    fn freezes_at(&self, instant: Timestamp) -> impl Iterator<Item = &(Occurrence, &'a str)> {
+    fn freezes_at(&self, instant: Timestamp) -> impl Iterator<Item = &(WindowOccurrence, &'a str)> {
         self.freezes
             .iter()
             .filter(move |(frozen, _)| frozen.opens <= instant && instant < frozen.closes)
     }
 }
 
-/// An iterator over a schedule's openings, returned by [`super::Schedule::openings`].
-pub struct Openings<'a> {
+/// An iterator over a schedule's openings, returned by [`super::MaintenanceSchedule::openings`].
+pub struct ScheduleOpeningsIter<'a> {
     view: ScheduleSearch<'a>,
-    current: Option<OpenPeriod>,
+    current: Option<MaintenanceOpening>,
     from: Option<Timestamp>,
 }
 
-impl<'a> Openings<'a> {
+impl<'a> ScheduleOpeningsIter<'a> {
     pub(super) fn new(
         view: ScheduleSearch<'a>,
-        current: Option<OpenPeriod>,
+        current: Option<MaintenanceOpening>,
         now: Timestamp,
     ) -> Self {
         let from = current.map_or(Some(now), |span| span.closes);
@@ -170,10 +177,10 @@ impl<'a> Openings<'a> {
     }
 }
 
-impl Iterator for Openings<'_> {
-    type Item = OpenPeriod;
+impl Iterator for ScheduleOpeningsIter<'_> {
+    type Item = MaintenanceOpening;
 
-    fn next(&mut self) -> Option<OpenPeriod> {
+    fn next(&mut self) -> Option<MaintenanceOpening> {
         if let Some(span) = self.current.take() {
             return Some(span);
         }

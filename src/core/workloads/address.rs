@@ -3,7 +3,7 @@
 
 /// A container's connection to one network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NetworkAttachment {
+pub struct ContainerNetworkAttachment {
     pub container: String,
     pub network: String,
     /// The static IP address that the container is configured with, if any.
@@ -15,14 +15,14 @@ pub struct NetworkAttachment {
 /// Returns the name of the container that occupies the static address of `container`, provided that
 /// the occupant has no static address itself and can therefore move.
 #[must_use]
-pub fn find_address_holder<'a>(
-    attachments: &'a [NetworkAttachment],
+pub fn find_container_occupying_address<'a>(
+    attachments: &'a [ContainerNetworkAttachment],
     container: &str,
 ) -> Option<&'a str> {
     let wanted = attachments
         .iter()
         .filter(|place| place.container == container && place.static_address.is_some());
-    let holds = |wanted: &NetworkAttachment| {
+    let holds = |wanted: &ContainerNetworkAttachment| {
         attachments.iter().find(|other| {
             other.container != container
                 && other.network == wanted.network
@@ -43,7 +43,7 @@ mod tests {
             |container: &str, network: &str, fixed: Option<&str>, address: Option<&str>| {
                 let [container, network] = [container, network].map(str::to_owned);
                 let [fixed, address] = [fixed, address].map(|text| text.map(str::to_owned));
-                NetworkAttachment { container, network, static_address: fixed, address }
+                ContainerNetworkAttachment { container, network, static_address: fixed, address }
             };
         let (first, second) = (Some("10.0.0.3"), Some("10.0.0.4"));
         let wants = attachment("dns", "lan", first, None);
@@ -54,12 +54,12 @@ mod tests {
             (attachment("web", "other", None, first), None),
         ] {
             assert_eq!(
-                find_address_holder(&[wants.clone(), other.clone()], "dns"),
+                find_container_occupying_address(&[wants.clone(), other.clone()], "dns"),
                 expected,
                 "{other:?}"
             );
         }
         let free = [attachment("dns", "lan", None, None), attachment("web", "lan", None, None)];
-        assert_eq!(find_address_holder(&free, "dns"), None);
+        assert_eq!(find_container_occupying_address(&free, "dns"), None);
     }
 }

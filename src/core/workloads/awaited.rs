@@ -25,7 +25,7 @@ impl ObservedWorkloads {
         let units = self.units.values().filter(|unit| {
             unit.is_still_starting(self.observed_at)
                 && unit.is_workload()
-                && !(unit.is_running_job() && record.jobs.contains(&unit.name))
+                && !(unit.is_running_oneshot() && record.jobs.contains(&unit.name))
         });
         let units = units.map(|unit| StartingWorkload {
             text: unit.describe_state(),
@@ -60,14 +60,14 @@ mod tests {
         workload_state::ContainerMap,
     };
 
-    fn at(second: i64) -> Option<Timestamp> {
+    fn timestamp_at_second(second: i64) -> Option<Timestamp> {
         Timestamp::from_second(second).ok()
     }
 
     /// Records the units `before` with a healthy `container`, then observes `now` and `container`
     /// 100 s after they started. Returns the workloads that are still starting, and the failure
     /// messages.
-    fn starting_and_failing(
+    fn starting_and_failing_workloads(
         before: &[SystemdUnit],
         now: SystemdUnit,
         container: Container,
@@ -79,11 +79,14 @@ mod tests {
         let record =
             WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &by_name(before), &[healthy]);
         let key = (container.engine, container.name.clone());
-        let container = Container { started: at(1000), ..container };
+        let container = Container { started: timestamp_at_second(1000), ..container };
         let observed = ObservedWorkloads {
-            units: by_name(&[SystemdUnit { since: now.since.or(at(1000)), ..now }]),
+            units: by_name(&[SystemdUnit {
+                since: now.since.or(timestamp_at_second(1000)),
+                ..now
+            }]),
             containers: ContainerMap::from([(key, container)]),
-            observed_at: at(1100),
+            observed_at: timestamp_at_second(1100),
             ..ObservedWorkloads::default()
         };
         let awaited = observed
@@ -135,12 +138,12 @@ mod tests {
                 SystemdUnit { restarts: 1, ..in_state("activating", "auto-restart") },
                 failing("db.service waits to be restarted (success, restarted 1 times so far)"),
             ),
-            (vec![db()], restarted(at(1095)), failing(text)),
-            (vec![db()], restarted(at(1000)), awaited(text, true)),
+            (vec![db()], restarted(timestamp_at_second(1095)), failing(text)),
+            (vec![db()], restarted(timestamp_at_second(1000)), awaited(text, true)),
             (vec![db()], db(), (vec![], vec![])),
         ] {
             assert_eq!(
-                starting_and_failing(&before, now.clone(), running_container("web")),
+                starting_and_failing_workloads(&before, now.clone(), running_container("web")),
                 expected,
                 "{now:?}"
             );
@@ -163,12 +166,12 @@ mod tests {
             (checked(ContainerHealth::Unhealthy, 90, 300), false),
         ] {
             let (awaited, failing) =
-                starting_and_failing(&[], running_service("x.service"), now.clone());
+                starting_and_failing_workloads(&[], running_service("x.service"), now.clone());
             let expected = if is_awaited { vec![(text.to_owned(), true)] } else { vec![] };
             assert_eq!(awaited, expected, "{now:?}");
             assert_eq!(failing.is_empty(), is_awaited, "{now:?}");
         }
-        let healthy = starting_and_failing(
+        let healthy = starting_and_failing_workloads(
             &[],
             running_service("x.service"),
             checked(ContainerHealth::Healthy, 180, 300),

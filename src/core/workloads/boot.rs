@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     container::engine_starts_at_boot,
     record::{
-        Engine, RecordedContainer, RecordedUnit, RestartPolicy, SystemdUnit, Units, WorkloadRecord,
+        ContainerEngine, RecordedContainer, RecordedUnit, RestartPolicy, SystemdUnit, Units,
+        WorkloadRecord,
     },
     restore_policy::RestoreMode,
 };
@@ -23,12 +24,12 @@ fn has_volatile_unit_file(unit: &RecordedUnit) -> bool {
 }
 
 /// The unit that starts Podman containers with the restart policy `always` at boot.
-pub const PODMAN_RESTART: &str = "podman-restart.service";
+pub const PODMAN_RESTART_UNIT: &str = "podman-restart.service";
 
 /// Whether and how a workload comes back after a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum AfterReboot {
+pub enum WorkloadAfterReboot {
     /// systemd or the container engine starts the workload. lockkeeper starts it only if they fail
     /// to.
     ByItself,
@@ -41,7 +42,7 @@ pub enum AfterReboot {
     Lost,
 }
 
-impl AfterReboot {
+impl WorkloadAfterReboot {
     /// Returns the text for the "comes back" column of `rebootctl workloads`.
     #[must_use]
     pub const fn label(self) -> &'static str {
@@ -56,8 +57,8 @@ impl AfterReboot {
 
 /// A snapshot of systemd's dependency graph, used to predict which units start at boot.
 #[derive(Clone, Debug, Default)]
-pub struct BootGraph {
-    /// The active units that may be workloads, all targets, and [`PODMAN_RESTART`].
+pub struct BootDependencyGraph {
+    /// The active units that may be workloads, all targets, and [`PODMAN_RESTART_UNIT`].
     pub units: Units,
     /// The unit that `default.target` resolves to.
     pub default_target: String,
@@ -80,7 +81,7 @@ pub struct GuestMachine {
     pub why: &'static str,
 }
 
-impl BootGraph {
+impl BootDependencyGraph {
     /// Returns the unit that pulls in `name` at boot, or `None` if `name` is not started at boot.
     fn pulled_in_by(&self, name: &str) -> Option<&str> {
         self.find_parent_toward_default_target(name, &mut BTreeSet::new())
@@ -116,86 +117,97 @@ impl BootGraph {
         visited.contains(name)
     }
 
-    pub(crate) fn predict_unit(&self, unit: &RecordedUnit) -> (AfterReboot, String) {
+    pub(crate) fn predict_unit_after_reboot(
+        &self,
+        unit: &RecordedUnit,
+    ) -> (WorkloadAfterReboot, String) {
         if let Some(why) = &unit.skip_reason {
-            return (AfterReboot::LeftDown, why.clone());
+            return (WorkloadAfterReboot::LeftDown, why.clone());
         }
         match self.pulled_in_by(&unit.name) {
             _ if has_volatile_unit_file(unit) => (
-                AfterReboot::Lost,
+                WorkloadAfterReboot::Lost,
                 format!("its unit file {} does not survive a reboot", unit.file),
             ),
             _ if unit.name == self.default_target => {
-                (AfterReboot::ByItself, "it is the default target".to_owned())
+                (WorkloadAfterReboot::ByItself, "it is the default target".to_owned())
             }
-            Some(by) => (AfterReboot::ByItself, by.to_owned()),
+            Some(by) => (WorkloadAfterReboot::ByItself, by.to_owned()),
             None if unit.restore == RestoreMode::No => {
-                (AfterReboot::LeftDown, "Restore=no".to_owned())
+                (WorkloadAfterReboot::LeftDown, "Restore=no".to_owned())
             }
-            None => (AfterReboot::StartedByLockkeeper, "nothing pulls it in at boot".to_owned()),
+            None => {
+                (WorkloadAfterReboot::StartedByLockkeeper, "nothing pulls it in at boot".to_owned())
+            }
         }
     }
 
-    pub(crate) fn predict_container(
+    pub(crate) fn predict_container_after_reboot(
         &self,
         record: &WorkloadRecord,
         container: &RecordedContainer,
-    ) -> (AfterReboot, String) {
+    ) -> (WorkloadAfterReboot, String) {
         if let Some(why) = &container.skip_reason {
-            return (AfterReboot::LeftDown, why.clone());
+            return (WorkloadAfterReboot::LeftDown, why.clone());
         }
         if let Some(unit) = &container.unit {
             let recorded = record.units.iter().find(|recorded| recorded.name == *unit);
-            return match recorded.map(|recorded| self.predict_unit(recorded)) {
+            return match recorded.map(|recorded| self.predict_unit_after_reboot(recorded)) {
                 Some((comes, _)) => (comes, format!("{unit} runs it")),
                 None if self.pulled_in_by(unit).is_some() => {
-                    (AfterReboot::ByItself, format!("{unit} runs it"))
+                    (WorkloadAfterReboot::ByItself, format!("{unit} runs it"))
                 }
-                None => self.predict_root_user_unit(unit),
+                None => self.predict_root_user_unit_at_boot(unit),
             };
         }
         if let Some(id) = &container.missing_namespace_owner {
             let id: String = id.chars().take(12).collect();
             let why =
                 format!("it shares the network of container {id}, which is gone: recreate it");
-            return (AfterReboot::Lost, why);
+            return (WorkloadAfterReboot::Lost, why);
         }
         if container.removes_itself {
-            return (AfterReboot::Lost, "its engine removes it when it stops (--rm)".to_owned());
+            return (
+                WorkloadAfterReboot::Lost,
+                "its engine removes it when it stops (--rm)".to_owned(),
+            );
         }
         if engine_starts_at_boot(container.engine, container.policy) {
-            return (AfterReboot::ByItself, format!("restart policy {}", container.policy));
+            return (WorkloadAfterReboot::ByItself, format!("restart policy {}", container.policy));
         }
-        let always =
-            container.engine == Engine::Podman && container.policy == RestartPolicy::Always;
-        if always && self.pulled_in_by(PODMAN_RESTART).is_some() {
-            return (AfterReboot::ByItself, PODMAN_RESTART.to_owned());
+        let always = container.engine == ContainerEngine::Podman
+            && container.policy == RestartPolicy::Always;
+        if always && self.pulled_in_by(PODMAN_RESTART_UNIT).is_some() {
+            return (WorkloadAfterReboot::ByItself, PODMAN_RESTART_UNIT.to_owned());
         }
         if container.restore == RestoreMode::No {
-            return (AfterReboot::LeftDown, "lockkeeper.restore=no".to_owned());
+            return (WorkloadAfterReboot::LeftDown, "lockkeeper.restore=no".to_owned());
         }
-        (AfterReboot::StartedByLockkeeper, format!("restart policy {}", container.policy))
+        (WorkloadAfterReboot::StartedByLockkeeper, format!("restart policy {}", container.policy))
     }
 
     /// Predicts the outcome for a container whose unit is not started by the system manager. The
     /// unit may belong to root's user manager instead.
-    fn predict_root_user_unit(&self, unit: &str) -> (AfterReboot, String) {
+    fn predict_root_user_unit_at_boot(&self, unit: &str) -> (WorkloadAfterReboot, String) {
         let Some(manager) =
             self.root_user_manager.as_ref().filter(|manager| manager.units.contains_key(unit))
         else {
-            return (AfterReboot::Lost, format!("{unit} runs it, but nothing starts that unit"));
+            return (
+                WorkloadAfterReboot::Lost,
+                format!("{unit} runs it, but nothing starts that unit"),
+            );
         };
         let runs = format!("{unit} in root's user manager runs it");
         match manager.pulled_in_by(unit) {
-            Some(_) if self.root_lingers => (AfterReboot::ByItself, runs),
+            Some(_) if self.root_lingers => (WorkloadAfterReboot::ByItself, runs),
             Some(_) => (
-                AfterReboot::Lost,
+                WorkloadAfterReboot::Lost,
                 format!(
                     "{runs}, but that manager stops when root logs out: run `loginctl enable-linger`"
                 ),
             ),
             None => (
-                AfterReboot::Lost,
+                WorkloadAfterReboot::Lost,
                 format!("{runs}, but nothing starts that unit at boot: add an [Install] section"),
             ),
         }

@@ -28,17 +28,23 @@ pub enum HealthCheckOutcome {
 /// `failed_before` already failed before the update and are ignored, unless they cannot be run at
 /// all.
 #[must_use]
-pub fn failure_messages(results: &[HealthCheckResult], failed_before: &[String]) -> Vec<String> {
-    counted_failures(results, failed_before).map(|(_, text)| text.clone()).collect()
+pub fn health_check_failure_messages(
+    results: &[HealthCheckResult],
+    failed_before: &[String],
+) -> Vec<String> {
+    counted_health_check_failures(results, failed_before).map(|(_, text)| text.clone()).collect()
 }
 
 /// Returns the names of the checks that [`failure_messages`] reports.
 #[must_use]
-pub fn failed_check_names(results: &[HealthCheckResult], failed_before: &[String]) -> Vec<String> {
-    counted_failures(results, failed_before).map(|(name, _)| name.clone()).collect()
+pub fn failed_health_check_names(
+    results: &[HealthCheckResult],
+    failed_before: &[String],
+) -> Vec<String> {
+    counted_health_check_failures(results, failed_before).map(|(name, _)| name.clone()).collect()
 }
 
-fn counted_failures<'a>(
+fn counted_health_check_failures<'a>(
     results: &'a [HealthCheckResult],
     failed_before: &'a [String],
 ) -> impl Iterator<Item = (&'a String, &'a String)> {
@@ -54,7 +60,7 @@ fn counted_failures<'a>(
 /// Returns the failure messages of optional checks, which are reported but do not affect the node's
 /// health.
 #[must_use]
-pub fn optional_failure_messages(results: &[HealthCheckResult]) -> Vec<&str> {
+pub fn optional_health_check_failures(results: &[HealthCheckResult]) -> Vec<&str> {
     let reported = results.iter().filter(|finding| !finding.required);
     reported.filter_map(|finding| finding.outcome.message()).collect()
 }
@@ -64,7 +70,7 @@ pub fn optional_failure_messages(results: &[HealthCheckResult]) -> Vec<&str> {
 /// # Errors
 /// Returns the messages of required checks that cannot be run. Such a check would keep the node
 /// unhealthy forever, and skipping it would update the node unchecked.
-pub fn failures_before_update(
+pub fn health_failures_before_update(
     results: &[HealthCheckResult],
 ) -> Result<Vec<(&str, &str)>, Vec<&str>> {
     let (mut failing, mut unable) = (Vec::new(), Vec::new());
@@ -93,41 +99,52 @@ impl HealthCheckOutcome {
 mod tests {
     use super::*;
 
-    fn result(name: &str, required: bool, outcome: HealthCheckOutcome) -> HealthCheckResult {
+    fn health_check_result(
+        name: &str,
+        required: bool,
+        outcome: HealthCheckOutcome,
+    ) -> HealthCheckResult {
         HealthCheckResult { name: name.to_owned(), required, outcome }
     }
 
-    fn failed(text: &str) -> HealthCheckOutcome {
+    fn failed_health_outcome(text: &str) -> HealthCheckOutcome {
         HealthCheckOutcome::Failed(text.to_owned())
     }
 
-    fn cannot_run(text: &str) -> HealthCheckOutcome {
+    fn cannot_run_health_outcome(text: &str) -> HealthCheckOutcome {
         HealthCheckOutcome::CannotRun(text.to_owned())
     }
 
     #[test]
     fn earlier_failure_is_ignored_unless_the_check_cannot_run() {
         let findings = [
-            result("a", true, HealthCheckOutcome::Passed),
-            result("b", true, failed("b fails")),
-            result("c", true, failed("c fails")),
-            result("d", true, cannot_run("d cannot be made")),
-            result("e", false, failed("e fails")),
+            health_check_result("a", true, HealthCheckOutcome::Passed),
+            health_check_result("b", true, failed_health_outcome("b fails")),
+            health_check_result("c", true, failed_health_outcome("c fails")),
+            health_check_result("d", true, cannot_run_health_outcome("d cannot be made")),
+            health_check_result("e", false, failed_health_outcome("e fails")),
         ];
         let known = ["b".to_owned(), "d".to_owned()];
-        assert_eq!(failure_messages(&findings, &known), ["c fails", "d cannot be made"]);
-        assert_eq!(optional_failure_messages(&findings), ["e fails"]);
+        assert_eq!(
+            health_check_failure_messages(&findings, &known),
+            ["c fails", "d cannot be made"]
+        );
+        assert_eq!(optional_health_check_failures(&findings), ["e fails"]);
     }
 
     #[test]
     fn required_check_that_cannot_run_blocks_the_update() {
         let mut findings = vec![
-            result("a", true, failed("a fails")),
-            result("b", true, HealthCheckOutcome::Passed),
-            result("c", false, cannot_run("c cannot be made")),
+            health_check_result("a", true, failed_health_outcome("a fails")),
+            health_check_result("b", true, HealthCheckOutcome::Passed),
+            health_check_result("c", false, cannot_run_health_outcome("c cannot be made")),
         ];
-        assert_eq!(failures_before_update(&findings), Ok(vec![("a", "a fails")]));
-        findings.push(result("d", true, cannot_run("d cannot be made")));
-        assert_eq!(failures_before_update(&findings), Err(vec!["d cannot be made"]));
+        assert_eq!(health_failures_before_update(&findings), Ok(vec![("a", "a fails")]));
+        findings.push(health_check_result(
+            "d",
+            true,
+            cannot_run_health_outcome("d cannot be made"),
+        ));
+        assert_eq!(health_failures_before_update(&findings), Err(vec!["d cannot be made"]));
     }
 }

@@ -5,13 +5,13 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::{AfterReboot, BootGraph},
+    boot::{BootDependencyGraph, WorkloadAfterReboot},
     owner::{WorkloadOwner, WorkloadStarter},
     record::WorkloadRecord,
     restore_policy::RestoreMode,
     unit::SystemdUnit,
 };
-use crate::glob::any_matches;
+use crate::glob::matches_any_glob;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkloadKind {
@@ -44,10 +44,10 @@ pub struct ClusterManagers {
 }
 
 /// Services of cluster managers that can move any workload to another machine.
-const GENERAL_MANAGER_SERVICES: [&str; 2] = ["pacemaker.service", "corosync.service"];
+const GENERAL_CLUSTER_MANAGER_SERVICES: [&str; 2] = ["pacemaker.service", "corosync.service"];
 /// Services of cluster managers that can move only systemd units to another machine. `*` is a
 /// wildcard.
-const UNIT_MANAGER_SERVICES: [&str; 8] = [
+const UNIT_ONLY_CLUSTER_MANAGER_SERVICES: [&str; 8] = [
     "keepalived.service",
     "patroni.service",
     "patroni@*.service",
@@ -78,7 +78,7 @@ pub struct ClusterManagerUnit {
 impl ClusterManagers {
     /// Returns the names and glob patterns of the services that indicate a cluster manager.
     pub fn service_patterns() -> impl Iterator<Item = &'static str> {
-        GENERAL_MANAGER_SERVICES.into_iter().chain(UNIT_MANAGER_SERVICES)
+        GENERAL_CLUSTER_MANAGER_SERVICES.into_iter().chain(UNIT_ONLY_CLUSTER_MANAGER_SERVICES)
     }
 
     /// Detects cluster managers among `units`. A service counts if it is enabled, or in any state
@@ -91,7 +91,7 @@ impl ClusterManagers {
         });
         let names = in_use.map(|unit| unit.name.clone());
         let (managing_all, mut managing_units): (Vec<_>, Vec<_>) =
-            names.partition(|name| GENERAL_MANAGER_SERVICES.contains(&name.as_str()));
+            names.partition(|name| GENERAL_CLUSTER_MANAGER_SERVICES.contains(&name.as_str()));
         if drbd_loaded && !managing_units.iter().any(|name| name.starts_with("drbd")) {
             managing_units.push(DRBD_MODULE_NAME.to_owned());
         }
@@ -100,7 +100,7 @@ impl ClusterManagers {
 
     /// Represents a failed detection, which is treated as if a cluster manager were present.
     #[must_use]
-    pub fn unknown(why: String) -> Self {
+    pub fn from_detection_failure(why: String) -> Self {
         Self { unknown: Some(why), ..Self::default() }
     }
 
@@ -108,18 +108,19 @@ impl ClusterManagers {
     /// records written by older versions. `start_anyway` is true if the workload is listed in
     /// `workloads.start_anyway`.
     #[must_use]
-    pub fn ownership(
+    pub fn decide_workload_ownership(
         &self,
         kind: WorkloadKind,
         starter: Option<WorkloadStarter>,
         start_anyway: bool,
-    ) -> Ownership {
+    ) -> WorkloadOwnership {
         let starter = starter.unwrap_or(WorkloadStarter::Nobody);
-        let skipped = |owner, why: &str| Ownership { owner, skip_reason: Some(why.to_owned()) };
+        let skipped =
+            |owner, why: &str| WorkloadOwnership { owner, skip_reason: Some(why.to_owned()) };
         let owner = starter.owner();
         match (kind, starter) {
             (_, WorkloadStarter::Boot | WorkloadStarter::CreatingUnit) => {
-                return Ownership { owner, skip_reason: None };
+                return WorkloadOwnership { owner, skip_reason: None };
             }
             (WorkloadKind::Mount, _) => {
                 return skipped(
@@ -128,7 +129,7 @@ impl ClusterManagers {
                 );
             }
             _ if start_anyway => {
-                return Ownership { owner: WorkloadOwner::Person, skip_reason: None };
+                return WorkloadOwnership { owner: WorkloadOwner::Person, skip_reason: None };
             }
             _ => {}
         }
@@ -149,23 +150,27 @@ impl ClusterManagers {
                 );
                 skipped(WorkloadOwner::Orchestrator, &why)
             }
-            None => Ownership { owner, skip_reason: None },
+            None => WorkloadOwnership { owner, skip_reason: None },
         }
     }
 }
 
 /// A workload's owner, and whether lockkeeper is responsible for restoring the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ownership {
+pub struct WorkloadOwnership {
     pub owner: WorkloadOwner,
     /// Why lockkeeper neither starts the workload nor requires it to run. `None` if lockkeeper
     /// restores it.
     pub skip_reason: Option<String>,
 }
 
-impl Ownership {
+impl WorkloadOwnership {
     /// Stores the ownership decision in the fields of a recorded unit or container.
-    fn apply_to(self, starter: &mut Option<WorkloadStarter>, skip_reason: &mut Option<String>) {
+    fn store_in_workload_fields(
+        self,
+        starter: &mut Option<WorkloadStarter>,
+        skip_reason: &mut Option<String>,
+    ) {
         if self.owner == WorkloadOwner::Orchestrator
             && starter.is_none_or(|current| current == WorkloadStarter::Nobody)
         {
@@ -179,9 +184,9 @@ impl WorkloadRecord {
     /// Fills in who starts each recorded workload after a reboot, based on systemd's dependency
     /// graph.
     #[must_use]
-    pub fn with_starters(mut self, boot: &BootGraph) -> Self {
+    pub fn with_starters(mut self, boot: &BootDependencyGraph) -> Self {
         let starter_for = |comes| {
-            if comes == AfterReboot::ByItself {
+            if comes == WorkloadAfterReboot::ByItself {
                 WorkloadStarter::Boot
             } else {
                 WorkloadStarter::Nobody
@@ -190,7 +195,7 @@ impl WorkloadRecord {
         let containers: Vec<WorkloadStarter> = self
             .containers
             .iter()
-            .map(|container| starter_for(boot.predict_container(&self, container).0))
+            .map(|container| starter_for(boot.predict_container_after_reboot(&self, container).0))
             .collect();
         for (container, predicted) in self.containers.iter_mut().zip(containers) {
             let starter =
@@ -212,7 +217,7 @@ impl WorkloadRecord {
             {
                 WorkloadStarter::Nobody
             } else {
-                starter_for(boot.predict_unit(recorded).0)
+                starter_for(boot.predict_unit_after_reboot(recorded).0)
             });
         }
         let by_hand = self.units.iter().filter(|unit| {
@@ -238,8 +243,8 @@ impl WorkloadRecord {
         start_anyway_globs: &[String],
     ) -> Self {
         for unit in &mut self.units {
-            let start_anyway = any_matches(start_anyway_globs, &unit.name);
-            let ownership = managers.ownership(
+            let start_anyway = matches_any_glob(start_anyway_globs, &unit.name);
+            let ownership = managers.decide_workload_ownership(
                 WorkloadKind::from_unit_name(&unit.name),
                 unit.starter,
                 start_anyway,
@@ -249,17 +254,20 @@ impl WorkloadRecord {
             let unmounted = needs.map(|mount| {
                 format!("it needs {mount}, and lockkeeper does not mount file systems")
             });
-            ownership.apply_to(&mut unit.starter, &mut unit.skip_reason);
+            ownership.store_in_workload_fields(&mut unit.starter, &mut unit.skip_reason);
             unit.skip_reason = unit.skip_reason.take().or(unmounted);
             if unit.skip_reason.is_some() {
                 unit.restore = RestoreMode::No;
             }
         }
         for container in &mut self.containers {
-            let start_anyway = any_matches(start_anyway_globs, &container.name);
-            let ownership =
-                managers.ownership(WorkloadKind::Container, container.starter, start_anyway);
-            ownership.apply_to(&mut container.starter, &mut container.skip_reason);
+            let start_anyway = matches_any_glob(start_anyway_globs, &container.name);
+            let ownership = managers.decide_workload_ownership(
+                WorkloadKind::Container,
+                container.starter,
+                start_anyway,
+            );
+            ownership.store_in_workload_fields(&mut container.starter, &mut container.skip_reason);
             if container.skip_reason.is_some() {
                 container.restore = RestoreMode::No;
             }
@@ -294,27 +302,27 @@ mod tests {
         unit::testing::{running_service, to_strings},
     };
 
-    fn manager_unit(name: &str, active: &str, file: &str) -> ClusterManagerUnit {
+    fn sample_cluster_manager_unit(name: &str, active: &str, file: &str) -> ClusterManagerUnit {
         let [name, active, file] = [name, active, file].map(str::to_owned);
         ClusterManagerUnit { name, load: "loaded".to_owned(), active, file_state: file }
     }
 
-    fn managers(name: &str) -> ClusterManagers {
-        ClusterManagers::detect(&[manager_unit(name, "active", "enabled")], false)
+    fn sample_cluster_managers(name: &str) -> ClusterManagers {
+        ClusterManagers::detect(&[sample_cluster_manager_unit(name, "active", "enabled")], false)
     }
 
     #[test]
     fn cluster_manager_is_detected_when_running_or_enabled() {
         let gone = ClusterManagerUnit {
             load: "not-found".to_owned(),
-            ..manager_unit("x", "inactive", "")
+            ..sample_cluster_manager_unit("x", "inactive", "")
         };
         for (unit, drbd, of_all, of_units) in [
-            (manager_unit("pacemaker.service", "active", "disabled"), false, 1, 0),
-            (manager_unit("corosync.service", "inactive", "enabled"), false, 1, 0),
-            (manager_unit("pacemaker.service", "failed", "disabled"), false, 1, 0),
-            (manager_unit("pacemaker.service", "inactive", "disabled"), false, 0, 0),
-            (manager_unit("patroni@main.service", "active", "enabled"), false, 0, 1),
+            (sample_cluster_manager_unit("pacemaker.service", "active", "disabled"), false, 1, 0),
+            (sample_cluster_manager_unit("corosync.service", "inactive", "enabled"), false, 1, 0),
+            (sample_cluster_manager_unit("pacemaker.service", "failed", "disabled"), false, 1, 0),
+            (sample_cluster_manager_unit("pacemaker.service", "inactive", "disabled"), false, 0, 0),
+            (sample_cluster_manager_unit("patroni@main.service", "active", "enabled"), false, 0, 1),
             (
                 ClusterManagerUnit { name: "pacemaker.service".to_owned(), ..gone.clone() },
                 false,
@@ -322,7 +330,7 @@ mod tests {
                 0,
             ),
             (gone, true, 0, 1),
-            (manager_unit("drbd.service", "active", "enabled"), true, 0, 1),
+            (sample_cluster_manager_unit("drbd.service", "active", "enabled"), true, 0, 1),
         ] {
             let detected = ClusterManagers::detect(std::slice::from_ref(&unit), drbd);
             assert_eq!(
@@ -337,9 +345,9 @@ mod tests {
     #[test]
     fn ownership_decides_whether_a_workload_is_restored() {
         let none = ClusterManagers::default;
-        let unknown = || ClusterManagers::unknown("no answer".to_owned());
-        let all = || managers("pacemaker.service");
-        let roles = || managers("keepalived.service");
+        let unknown = || ClusterManagers::from_detection_failure("no answer".to_owned());
+        let all = || sample_cluster_managers("pacemaker.service");
+        let roles = || sample_cluster_managers("keepalived.service");
         let (boot, nobody) = (Some(WorkloadStarter::Boot), Some(WorkloadStarter::Nobody));
         // (kind, starter, cluster managers, listed in `start_anyway`, expected owner, lockkeeper
         // restores it)
@@ -445,7 +453,7 @@ mod tests {
             (WorkloadKind::Mount, nobody, none(), true, WorkloadOwner::Person, false),
             (WorkloadKind::Mount, None, none(), false, WorkloadOwner::Person, false),
         ] {
-            let ownership = managers.ownership(kind, starter, start_anyway);
+            let ownership = managers.decide_workload_ownership(kind, starter, start_anyway);
             let found = (ownership.owner, ownership.skip_reason.is_none());
             assert_eq!(
                 found,
@@ -478,10 +486,10 @@ mod tests {
             target("multi-user.target", "graphical.target"),
             target("local-fs.target", "multi-user.target"),
         ];
-        let boot = BootGraph {
+        let boot = BootDependencyGraph {
             units: units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect(),
             default_target: "graphical.target".to_owned(),
-            ..BootGraph::default()
+            ..BootDependencyGraph::default()
         };
         let always = Container { policy: RestartPolicy::Always, ..running_container("always") };
         let record = WorkloadRecord::new(
@@ -501,10 +509,13 @@ mod tests {
         let always = ["shop-db.service", "srv-shared.mount", "vault.service"];
         assert_eq!(skipped(&ClusterManagers::default(), &[]), always);
         assert_eq!(
-            skipped(&managers("pacemaker.service"), &[]),
+            skipped(&sample_cluster_managers("pacemaker.service"), &[]),
             ["report.service", "shop-db.service", "srv-shared.mount", "vault.service", "by-hand"]
         );
-        assert_eq!(skipped(&managers("pacemaker.service"), &["report*", "by-hand"]), always);
+        assert_eq!(
+            skipped(&sample_cluster_managers("pacemaker.service"), &["report*", "by-hand"]),
+            always
+        );
         let web = record.units.iter().find(|unit| unit.name == "web.service");
         assert_eq!(web.and_then(|web| web.mounts.as_deref()), Some("srv-shared.mount"));
     }

@@ -10,7 +10,7 @@ use super::{owner::WorkloadStarter, restore_policy::RestorePolicy, unit::RESTART
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Engine {
+pub enum ContainerEngine {
     Docker,
     Podman,
 }
@@ -31,7 +31,7 @@ pub enum RestartPolicy {
 /// The current state of a container, as reported by its engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     pub name: String,
     pub id: String,
     /// The image reference that the container was created with.
@@ -110,7 +110,7 @@ pub enum ContainerHealth {
     Unhealthy,
 }
 
-impl fmt::Display for Engine {
+impl fmt::Display for ContainerEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Docker => "docker",
@@ -133,24 +133,26 @@ impl fmt::Display for RestartPolicy {
 /// Returns whether `engine` starts a container with this restart policy at boot. This includes
 /// `on-failure`, because a shutdown kills most programs with a signal, which counts as a failure.
 #[must_use]
-pub(crate) fn engine_starts_at_boot(engine: Engine, policy: RestartPolicy) -> bool {
+pub(crate) fn engine_starts_at_boot(engine: ContainerEngine, policy: RestartPolicy) -> bool {
     let starts = match policy {
         RestartPolicy::No => false,
         RestartPolicy::OnFailure | RestartPolicy::UnlessStopped | RestartPolicy::Always => true,
     };
     // Podman has no daemon, so only `podman-restart.service` can start its containers at boot.
-    engine == Engine::Docker && starts
+    engine == ContainerEngine::Docker && starts
 }
 
 /// Container fixtures for tests.
 #[cfg(test)]
 pub(crate) mod testing {
-    use super::{Container, ContainerHealth, Duration, Engine, RestartPolicy, RestorePolicy};
+    use super::{
+        Container, ContainerEngine, ContainerHealth, Duration, RestartPolicy, RestorePolicy,
+    };
 
     /// Returns a running Docker container with default settings.
     pub fn running_container(name: &str) -> Container {
         Container {
-            engine: Engine::Docker,
+            engine: ContainerEngine::Docker,
             name: name.to_owned(),
             image: "busybox".to_owned(),
             policy: RestartPolicy::No,
@@ -199,13 +201,13 @@ pub struct ComposeLabels {
 pub struct ComposeDependency {
     pub service: String,
     /// The condition that the dependency must meet before the dependent service starts.
-    pub until: DependencyCondition,
+    pub until: ContainerStartCondition,
 }
 
 /// The state that a container must reach before containers that depend on it are started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum DependencyCondition {
+pub enum ContainerStartCondition {
     /// Compose's `service_completed_successfully`. Such a dependency had already exited when the
     /// workload record was taken.
     Completed,
@@ -229,9 +231,9 @@ impl ComposeLabels {
         let depends_on = parts.map(|part| {
             let (service, rest) = part.split_once(':').unwrap_or((part, ""));
             let until = match rest.split(':').next().unwrap_or_default() {
-                "service_healthy" => DependencyCondition::Healthy,
-                "service_completed_successfully" => DependencyCondition::Completed,
-                _ => DependencyCondition::Started,
+                "service_healthy" => ContainerStartCondition::Healthy,
+                "service_completed_successfully" => ContainerStartCondition::Completed,
+                _ => ContainerStartCondition::Started,
             };
             ComposeDependency { service: service.to_owned(), until }
         });
@@ -246,7 +248,7 @@ mod tests {
 
     #[test]
     fn only_docker_starts_containers_at_boot_by_restart_policy() {
-        let docker = |policy| engine_starts_at_boot(Engine::Docker, policy);
+        let docker = |policy| engine_starts_at_boot(ContainerEngine::Docker, policy);
         assert!(
             docker(RestartPolicy::Always)
                 && docker(RestartPolicy::UnlessStopped)
@@ -254,7 +256,7 @@ mod tests {
         );
         assert!(
             !docker(RestartPolicy::No)
-                && !engine_starts_at_boot(Engine::Podman, RestartPolicy::Always)
+                && !engine_starts_at_boot(ContainerEngine::Podman, RestartPolicy::Always)
         );
     }
 }

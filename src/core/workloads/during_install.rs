@@ -10,10 +10,10 @@ use std::{
 use jiff::Timestamp;
 
 use super::{
-    boot::BootGraph,
+    boot::BootDependencyGraph,
     owner::WorkloadStarter,
     record::{
-        Engine, RecordedContainer, RecordedUnit, StoppedContainer, SystemdUnit, Units,
+        ContainerEngine, RecordedContainer, RecordedUnit, StoppedContainer, SystemdUnit, Units,
         WorkloadRecord,
     },
     workload_state::ContainerMap,
@@ -27,9 +27,9 @@ pub struct PostInstallSnapshot {
     /// The recorded containers that are no longer running but still exist.
     pub containers: ContainerMap,
     /// The container engines that were queried successfully.
-    pub queried_engines: BTreeSet<Engine>,
+    pub queried_engines: BTreeSet<ContainerEngine>,
     /// When the service of each container engine was started. Engines without a service are absent.
-    pub engine_start_times: BTreeMap<Engine, Timestamp>,
+    pub engine_start_times: BTreeMap<ContainerEngine, Timestamp>,
     /// When the package database was last modified, or `None` if that cannot be determined.
     pub last_package_change: Option<Timestamp>,
 }
@@ -42,7 +42,7 @@ impl WorkloadRecord {
         mut self,
         now: &Self,
         snapshot: &PostInstallSnapshot,
-        boot: &BootGraph,
+        boot: &BootDependencyGraph,
     ) -> Self {
         let taken = self.taken;
         let mut dropped_units = BTreeSet::new();
@@ -100,7 +100,7 @@ impl PostInstallSnapshot {
     fn should_unit_stay_down(
         &self,
         recorded: &RecordedUnit,
-        boot: &BootGraph,
+        boot: &BootDependencyGraph,
         taken: Timestamp,
     ) -> bool {
         let Some(now) = self.units.get(&recorded.name) else { return false };
@@ -170,15 +170,20 @@ mod tests {
     const LOCAL_UNIT_FILE: &str = "/etc/systemd/system/own.service";
     const PACKAGED_UNIT_FILE: &str = "/usr/lib/systemd/system/own.service";
 
-    fn at(second: i64) -> Option<Timestamp> {
+    fn timestamp_at_second(second: i64) -> Option<Timestamp> {
         Timestamp::from_second(second).ok()
     }
 
-    fn record(units: &Units, containers: &[Container], boot: &BootGraph) -> WorkloadRecord {
-        WorkloadRecord::new(String::new(), at(100).unwrap(), units, containers).with_starters(boot)
+    fn sample_workload_record(
+        units: &Units,
+        containers: &[Container],
+        boot: &BootDependencyGraph,
+    ) -> WorkloadRecord {
+        WorkloadRecord::new(String::new(), timestamp_at_second(100).unwrap(), units, containers)
+            .with_starters(boot)
     }
 
-    fn units(all: &[&SystemdUnit]) -> Units {
+    fn units_by_name(all: &[&SystemdUnit]) -> Units {
         all.iter().map(|unit| (unit.name.clone(), (*unit).clone())).collect()
     }
 
@@ -190,7 +195,7 @@ mod tests {
             sub: "dead".to_owned(),
             wanted_by: Vec::new(),
             file: file.to_owned(),
-            since: at(second),
+            since: timestamp_at_second(second),
             ..running_service("own.service")
         };
         let enabled = |unit: SystemdUnit| SystemdUnit {
@@ -202,8 +207,10 @@ mod tests {
             requires: to_strings(&["docker.service"]),
             ..stopped(LOCAL_UNIT_FILE, 150)
         };
-        let docker =
-            |second| SystemdUnit { since: at(second), ..running_service("docker.service") };
+        let docker = |second| SystemdUnit {
+            since: timestamp_at_second(second),
+            ..running_service("docker.service")
+        };
         // (current unit, its dependency, was enabled before, is restored)
         for (now, needed, was_enabled, restored) in [
             (stopped(LOCAL_UNIT_FILE, 150), docker(1), false, false),
@@ -230,18 +237,18 @@ mod tests {
                 file: now.file.clone(),
                 ..running_service("own.service")
             };
-            let boot = BootGraph {
-                units: units(&[&before]),
+            let boot = BootDependencyGraph {
+                units: units_by_name(&[&before]),
                 default_target: "multi-user.target".to_owned(),
-                ..BootGraph::default()
+                ..BootDependencyGraph::default()
             };
-            let record = record(&boot.units, &[], &boot);
+            let record = sample_workload_record(&boot.units, &[], &boot);
             let seen = PostInstallSnapshot {
-                units: units(&[&now, &needed]),
-                last_package_change: at(200),
+                units: units_by_name(&[&now, &needed]),
+                last_package_change: timestamp_at_second(200),
                 ..PostInstallSnapshot::default()
             };
-            let boot = BootGraph { units: Units::new(), ..boot };
+            let boot = BootDependencyGraph { units: Units::new(), ..boot };
             let nothing = WorkloadRecord { units: Vec::new(), ..record.clone() };
             let updated = record.without_manually_stopped(&nothing, &seen, &boot);
             assert_eq!(!updated.units.is_empty(), restored, "{now:?} {needed:?}");
@@ -255,7 +262,7 @@ mod tests {
         let ended = |second, code| Container {
             running: false,
             status: "exited".to_owned(),
-            finished: at(second),
+            finished: timestamp_at_second(second),
             exit_code: code,
             ..before.clone()
         };
@@ -269,18 +276,25 @@ mod tests {
             (Some(ended(170, 137)), 160, false),
             (None, 1, false),
         ] {
-            let record =
-                record(&Units::new(), std::slice::from_ref(&before), &BootGraph::default());
-            let stopped = now
-                .iter()
-                .map(|_| StoppedContainer { engine: Engine::Docker, name: "shop".to_owned() });
+            let record = sample_workload_record(
+                &Units::new(),
+                std::slice::from_ref(&before),
+                &BootDependencyGraph::default(),
+            );
+            let stopped = now.iter().map(|_| StoppedContainer {
+                engine: ContainerEngine::Docker,
+                name: "shop".to_owned(),
+            });
             let nothing = WorkloadRecord { containers: Vec::new(), ..record.clone() };
-            let nothing = nothing.with_stopped(stopped.collect());
+            let nothing = nothing.with_stopped_containers(stopped.collect());
             let existing = now.iter().map(|now| ((now.engine, now.name.clone()), now.clone()));
             let seen = PostInstallSnapshot {
                 containers: existing.collect(),
-                queried_engines: BTreeSet::from([Engine::Docker]),
-                engine_start_times: BTreeMap::from([(Engine::Docker, at(engine).unwrap())]),
+                queried_engines: BTreeSet::from([ContainerEngine::Docker]),
+                engine_start_times: BTreeMap::from([(
+                    ContainerEngine::Docker,
+                    timestamp_at_second(engine).unwrap(),
+                )]),
                 ..PostInstallSnapshot::default()
             };
             let unreachable =
@@ -288,14 +302,15 @@ mod tests {
             let unknown = record.clone().without_manually_stopped(
                 &nothing,
                 &unreachable,
-                &BootGraph::default(),
+                &BootDependencyGraph::default(),
             );
             assert_eq!(
                 unknown.containers.len(),
                 1,
                 "the container stays in the record if its engine does not respond"
             );
-            let updated = record.without_manually_stopped(&nothing, &seen, &BootGraph::default());
+            let updated =
+                record.without_manually_stopped(&nothing, &seen, &BootDependencyGraph::default());
             assert_eq!(!updated.containers.is_empty(), restored, "{now:?} {engine}");
             // The container is recorded as stopped, to detect later whether its engine starts it
             // anyway.
@@ -309,12 +324,22 @@ mod tests {
 
     #[test]
     fn container_revived_by_an_engine_restart_still_counts_as_stopped() {
-        let shop = |second| Container { started: at(second), ..running_container("shop") };
-        let stopped = vec![StoppedContainer { engine: Engine::Docker, name: "shop".to_owned() }];
-        let before = record(&Units::new(), &[], &BootGraph::default()).with_stopped(stopped);
+        let shop = |second| Container {
+            started: timestamp_at_second(second),
+            ..running_container("shop")
+        };
+        let stopped =
+            vec![StoppedContainer { engine: ContainerEngine::Docker, name: "shop".to_owned() }];
+        let before = sample_workload_record(&Units::new(), &[], &BootDependencyGraph::default())
+            .with_stopped_containers(stopped);
         for (engine, started, by_hand) in [(1, 150, true), (150, 149, false), (150, 170, true)] {
-            let now = record(&Units::new(), &[shop(started)], &BootGraph::default());
-            let engines = BTreeMap::from([(Engine::Docker, at(engine).unwrap())]);
+            let now = sample_workload_record(
+                &Units::new(),
+                &[shop(started)],
+                &BootDependencyGraph::default(),
+            );
+            let engines =
+                BTreeMap::from([(ContainerEngine::Docker, timestamp_at_second(engine).unwrap())]);
             let seen = PostInstallSnapshot {
                 engine_start_times: engines,
                 ..PostInstallSnapshot::default()

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use super::{
-    container::{Container, Engine},
+    container::{Container, ContainerEngine},
     unit::SystemdUnit,
 };
-use crate::container_images::name::is_same_reference;
+use crate::container_images::name::is_same_image_reference;
 
 /// Identifies a container by its engine and name.
-pub type ContainerKey = (Engine, String);
+pub type ContainerKey = (ContainerEngine, String);
 
 /// Returns the container that `docker run --name NAME …`, `docker create --name NAME …` or `docker
 /// start NAME` refers to.
@@ -18,7 +18,7 @@ pub type ContainerKey = (Engine, String);
 pub fn container_named_by_command(command: &[String]) -> Option<ContainerKey> {
     let (engine, verb, rest) = split_engine_command(command)?;
     let name = match verb {
-        "run" | "create" => name_option(rest)?,
+        "run" | "create" => find_container_name_option(rest)?,
         "start" => rest.iter().rfind(|word| !word.starts_with('-'))?.clone(),
         _ => return None,
     };
@@ -39,9 +39,9 @@ pub(crate) struct ContainerRunCommand {
 /// Parses `docker run --name NAME …`, which creates a new container at each start. Returns `None`
 /// for other commands, including `docker start NAME`.
 #[must_use]
-pub(crate) fn parse_run_command(command: &[String]) -> Option<ContainerRunCommand> {
+pub(crate) fn parse_container_run_command(command: &[String]) -> Option<ContainerRunCommand> {
     let (engine, verb, rest) = split_engine_command(command)?;
-    let named = (engine, name_option(rest).filter(|_| verb == "run")?);
+    let named = (engine, find_container_name_option(rest).filter(|_| verb == "run")?);
     let has = |option: &str| rest.iter().any(|word| word == option);
     let policy = rest.iter().enumerate().find_map(|(at, word)| match word.strip_prefix("--pull") {
         Some("") => rest.get(at + 1).map(String::as_str),
@@ -58,9 +58,11 @@ pub(crate) fn parse_run_command(command: &[String]) -> Option<ContainerRunComman
 
 /// Returns the engine and the command if the command runs a new container without `--name`.
 #[must_use]
-pub(crate) fn parse_unnamed_run_command(command: &[String]) -> Option<(Engine, &[String])> {
+pub(crate) fn parse_unnamed_run_command(
+    command: &[String],
+) -> Option<(ContainerEngine, &[String])> {
     let (engine, verb, rest) = split_engine_command(command)?;
-    (verb == "run" && name_option(rest).is_none()).then_some((engine, command))
+    (verb == "run" && find_container_name_option(rest).is_none()).then_some((engine, command))
 }
 
 /// Returns whether `command` is a `docker rm` or `podman rm` of `container`.
@@ -74,10 +76,10 @@ pub fn removes_container(command: &[String], container: &ContainerKey) -> bool {
 /// Returns whether `command` invokes Docker or Podman with the image `reference`, directly or
 /// through a shell.
 #[must_use]
-pub fn uses_image(command: &[String], reference: &str) -> bool {
+pub fn command_uses_container_image(command: &[String], reference: &str) -> bool {
     let all = split_shell_words(command);
     all.iter().any(|word| matches!(basename(word), "docker" | "podman"))
-        && all.iter().any(|word| is_same_reference(word, reference))
+        && all.iter().any(|word| is_same_image_reference(word, reference))
 }
 
 /// Returns whether `command` runs a Compose project in the foreground, that is, `up` without
@@ -85,7 +87,7 @@ pub fn uses_image(command: &[String], reference: &str) -> bool {
 #[must_use]
 pub(crate) fn is_foreground_compose_up(command: &[String]) -> bool {
     let all = split_shell_words(command);
-    let Some(at) = all.iter().position(is_compose) else { return false };
+    let Some(at) = all.iter().position(is_compose_command_word) else { return false };
     let rest = &all[at + 1..];
     rest.contains(&"up") && !rest.iter().any(|word| matches!(*word, "-d" | "--detach"))
 }
@@ -96,7 +98,7 @@ pub(crate) fn is_foreground_compose_up(command: &[String]) -> bool {
 pub fn is_compose_deployment(command: &[String]) -> bool {
     const DEPLOYING_SUBCOMMANDS: [&str; 7] =
         ["up", "down", "create", "start", "stop", "restart", "rm"];
-    const OTHER_SUBCOMMANDS: [&str; 12] = [
+    const COMPOSE_NON_DEPLOYING_SUBCOMMANDS: [&str; 12] = [
         "attach", "build", "config", "events", "exec", "logs", "ps", "pull", "run", "top", "wait",
         "watch",
     ];
@@ -106,15 +108,15 @@ pub fn is_compose_deployment(command: &[String]) -> bool {
         return false;
     }
     let all = split_shell_words(command);
-    let Some(at) = all.iter().position(is_compose) else { return false };
-    let verb = all[at + 1..]
-        .iter()
-        .find(|word| DEPLOYING_SUBCOMMANDS.contains(word) || OTHER_SUBCOMMANDS.contains(word));
+    let Some(at) = all.iter().position(is_compose_command_word) else { return false };
+    let verb = all[at + 1..].iter().find(|word| {
+        DEPLOYING_SUBCOMMANDS.contains(word) || COMPOSE_NON_DEPLOYING_SUBCOMMANDS.contains(word)
+    });
     verb.is_some_and(|verb| DEPLOYING_SUBCOMMANDS.contains(verb))
         && !is_foreground_compose_up(command)
 }
 
-fn is_compose(word: &&str) -> bool {
+fn is_compose_command_word(word: &&str) -> bool {
     matches!(basename(word), "compose" | "docker-compose" | "docker-compose-v1" | "podman-compose")
 }
 
@@ -131,11 +133,11 @@ fn basename(word: &str) -> &str {
 
 /// Splits a Docker or Podman command into the engine, the subcommand and its arguments. `container
 /// run` is treated as `run`.
-fn split_engine_command(command: &[String]) -> Option<(Engine, &str, &[String])> {
+fn split_engine_command(command: &[String]) -> Option<(ContainerEngine, &str, &[String])> {
     let (program, rest) = command.split_first()?;
     let engine = match basename(program) {
-        "docker" => Engine::Docker,
-        "podman" => Engine::Podman,
+        "docker" => ContainerEngine::Docker,
+        "podman" => ContainerEngine::Podman,
         _ => return None,
     };
     let rest = if rest.first()? == "container" { &rest[1..] } else { rest };
@@ -148,7 +150,7 @@ fn split_engine_command(command: &[String]) -> Option<(Engine, &str, &[String])>
 /// The engine's options end at the image, but the image cannot be identified among the arguments.
 /// So a `--name` of the program inside the container is mistaken for the engine's if the engine's
 /// is absent. That is harmless, because no container of that name exists then.
-fn name_option(words: &[String]) -> Option<String> {
+fn find_container_name_option(words: &[String]) -> Option<String> {
     words.iter().zip(words.iter().skip(1).map(Some).chain([None])).find_map(|(word, next)| {
         if word == "--name" {
             next.cloned()
@@ -161,7 +163,7 @@ fn name_option(words: &[String]) -> Option<String> {
 /// Returns whether a container name looks engine-generated, like `brave_bohr`. The engine appends a
 /// digit if the name is taken.
 #[must_use]
-pub fn is_generated_name(name: &str) -> bool {
+pub fn is_generated_container_name(name: &str) -> bool {
     let word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase());
     let name = name.strip_suffix(|letter: char| letter.is_ascii_digit()).unwrap_or(name);
     name.split_once('_').is_some_and(|(first, second)| word(first) && word(second))
@@ -181,8 +183,8 @@ pub(crate) fn match_unnamed_containers_to_units(
             let candidates = running.iter().filter(|container| {
                 container.engine == engine
                     && container.unit.is_none()
-                    && is_generated_name(&container.name)
-                    && uses_image(command, &container.image)
+                    && is_generated_container_name(&container.name)
+                    && command_uses_container_image(command, &container.image)
                     && !found.contains_key(&(engine, container.name.clone()))
             });
             let start_time_gap = |container: &&&Container| {
@@ -200,7 +202,7 @@ pub(crate) fn match_unnamed_containers_to_units(
 mod tests {
     use super::*;
 
-    fn words(text: &str) -> Vec<String> {
+    fn split_into_words(text: &str) -> Vec<String> {
         text.split(' ').map(str::to_owned).collect()
     }
 
@@ -213,7 +215,11 @@ mod tests {
             ("/usr/bin/podman run docker.io/shop/web:1", true),
             ("/usr/bin/notify shop/web:1", false),
         ] {
-            assert_eq!(uses_image(&words(command), "shop/web:1"), expected, "{command}");
+            assert_eq!(
+                command_uses_container_image(&split_into_words(command), "shop/web:1"),
+                expected,
+                "{command}"
+            );
         }
     }
 
@@ -228,7 +234,7 @@ mod tests {
             ("/usr/bin/docker compose down", false),
             ("/usr/bin/docker run compose-docs up", false),
         ] {
-            assert_eq!(is_foreground_compose_up(&words(command)), expected, "{command}");
+            assert_eq!(is_foreground_compose_up(&split_into_words(command)), expected, "{command}");
         }
     }
 
@@ -246,33 +252,37 @@ mod tests {
             ("vim compose.yml up -d", false),
             ("docker run compose-docs up", false),
         ] {
-            assert_eq!(is_compose_deployment(&words(command)), expected, "{command}");
+            assert_eq!(is_compose_deployment(&split_into_words(command)), expected, "{command}");
         }
     }
 
     #[test]
     fn the_container_of_a_command_is_found_by_its_name() {
-        let docker = |name: &str| Some((Engine::Docker, name.to_owned()));
+        let docker = |name: &str| Some((ContainerEngine::Docker, name.to_owned()));
         for (command, expected) in [
             ("/usr/bin/docker run --rm --name web -p 80:80 nginx", docker("web")),
             ("docker run --name=web nginx", docker("web")),
             ("/usr/bin/docker container run --name web nginx", docker("web")),
             ("/usr/bin/docker start -a web", docker("web")),
-            ("/usr/bin/podman run --name web x", Some((Engine::Podman, "web".to_owned()))),
+            ("/usr/bin/podman run --name web x", Some((ContainerEngine::Podman, "web".to_owned()))),
             ("/usr/bin/docker run nginx", None),
             ("/usr/bin/docker run --name", None),
             ("/usr/bin/docker pull nginx", None),
             ("/bin/sh -c docker run --name web nginx", None),
             ("/usr/bin/docker", None),
         ] {
-            assert_eq!(container_named_by_command(&words(command)), expected, "{command}");
+            assert_eq!(
+                container_named_by_command(&split_into_words(command)),
+                expected,
+                "{command}"
+            );
         }
     }
 
     #[test]
     fn only_a_named_run_command_recreates_its_container() {
         let made = |command| {
-            parse_run_command(&words(command))
+            parse_container_run_command(&split_into_words(command))
                 .map(|made| (made.container.1, made.removes_old_container, made.pulls_at_start))
         };
         let web = |clears, pulls| Some(("web".to_owned(), clears, pulls));
@@ -293,7 +303,7 @@ mod tests {
 
     #[test]
     fn only_a_command_that_names_the_container_removes_it() {
-        let web = (Engine::Docker, "web".to_owned());
+        let web = (ContainerEngine::Docker, "web".to_owned());
         for (command, expected) in [
             ("/usr/bin/docker rm -f web", true),
             ("/usr/bin/docker container rm web", true),
@@ -301,7 +311,7 @@ mod tests {
             ("/usr/bin/docker stop web", false),
             ("/usr/bin/podman rm web", false),
         ] {
-            assert_eq!(removes_container(&words(command), &web), expected, "{command}");
+            assert_eq!(removes_container(&split_into_words(command), &web), expected, "{command}");
         }
     }
 }

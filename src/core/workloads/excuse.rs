@@ -17,7 +17,7 @@ impl WorkloadRecord {
         }
         self.units.retain(|unit| unit.name != name);
         self.containers.retain(|container| container.to_string() != name);
-        self.baseline.retain(|fact| fact.name() != name && fact.owner() != Some(name));
+        self.baseline.retain(|fact| fact.name() != name && fact.owning_workload() != Some(name));
         for known in [&mut self.failing, &mut self.checks] {
             if !known.iter().any(|known| known == name) {
                 known.push(name.to_owned());
@@ -29,13 +29,13 @@ impl WorkloadRecord {
 
 /// The error for a name that matches no missing workload and no failing check.
 #[derive(Debug, thiserror::Error)]
-#[error("\"{typed}\" is not missing here{}", format_alternatives(missing))]
-pub struct NotMissingError {
+#[error("\"{typed}\" is not missing here{}", format_missing_workloads_hint(missing))]
+pub struct WorkloadNotMissingError {
     typed: String,
     missing: Vec<String>,
 }
 
-fn format_alternatives(missing: &[String]) -> String {
+fn format_missing_workloads_hint(missing: &[String]) -> String {
     match missing {
         [] => ", and no other workload or check is missing or failing".to_owned(),
         all => format!("; missing or failing: {}", all.join(", ")),
@@ -47,10 +47,10 @@ fn format_alternatives(missing: &[String]) -> String {
 ///
 /// # Errors
 /// Fails if no entry matches.
-pub fn resolve_typed_name<'a>(
+pub fn find_missing_by_user_input<'a>(
     missing: &'a [String],
     typed: &str,
-) -> Result<Vec<&'a str>, NotMissingError> {
+) -> Result<Vec<&'a str>, WorkloadNotMissingError> {
     let is_match = |name: &&String| {
         let local_name = name.split_once(": ").map_or(name.as_str(), |(_, own)| own);
         let container = local_name.strip_prefix("container ").and_then(|own| own.rsplit_once(" ("));
@@ -64,7 +64,7 @@ pub fn resolve_typed_name<'a>(
     if !matching.is_empty() {
         return Ok(matching);
     }
-    Err(NotMissingError { typed: typed.to_owned(), missing: missing.to_vec() })
+    Err(WorkloadNotMissingError { typed: typed.to_owned(), missing: missing.to_vec() })
 }
 
 #[cfg(test)]
@@ -79,7 +79,7 @@ mod tests {
         workload_state::ObservedWorkloads,
     };
 
-    fn record() -> WorkloadRecord {
+    fn sample_workload_record() -> WorkloadRecord {
         let web = running_service("web.service");
         let units: Units = [(web.name.clone(), web)].into();
         WorkloadRecord::new(
@@ -92,28 +92,34 @@ mod tests {
 
     #[test]
     fn excused_workload_is_no_longer_missing() {
-        let alice = record();
-        let record = record().with_user("alice".to_owned(), alice);
+        let alice = sample_workload_record();
+        let record = sample_workload_record().with_user("alice".to_owned(), alice);
         let nothing = ObservedWorkloads::default();
-        assert_eq!(nothing.missing_names(&record), ["web.service", "container db (docker)"]);
+        assert_eq!(
+            nothing.missing_workload_names(&record),
+            ["web.service", "container db (docker)"]
+        );
         let excused = record.with_excused("web.service").with_excused("container db (docker)");
-        assert_eq!(nothing.missing_names(&excused), [""; 0]);
+        assert_eq!(nothing.missing_workload_names(&excused), [""; 0]);
         assert_eq!(nothing.failure_messages(&excused), [""; 0]);
         assert_eq!(
-            nothing.missing_names(&excused.users["alice"]).len(),
+            nothing.missing_workload_names(&excused.users["alice"]).len(),
             2,
             "alice's workloads are not affected"
         );
         let excused = excused.with_excused("alice: web.service");
-        assert_eq!(nothing.missing_names(&excused.users["alice"]), ["container db (docker)"]);
+        assert_eq!(
+            nothing.missing_workload_names(&excused.users["alice"]),
+            ["container db (docker)"]
+        );
         assert_eq!(excused.clone().with_excused("web.service"), excused, "excusing is idempotent");
     }
 
     #[test]
     fn excused_check_may_fail() {
-        let checks = record().with_excused("check 10-disk.sh").checks;
+        let checks = sample_workload_record().with_excused("check 10-disk.sh").checks;
         assert_eq!(checks, ["check 10-disk.sh"]);
-        assert_eq!(record().users, BTreeMap::new());
+        assert_eq!(sample_workload_record().users, BTreeMap::new());
     }
 
     #[test]
@@ -122,16 +128,25 @@ mod tests {
             ["web.service", "container web (docker)", "check 10-disk.sh", "alice: web.timer"]
                 .map(str::to_owned);
         assert_eq!(
-            resolve_typed_name(&missing, "web").unwrap(),
+            find_missing_by_user_input(&missing, "web").unwrap(),
             ["web.service", "container web (docker)"]
         );
-        assert_eq!(resolve_typed_name(&missing, "web.timer").unwrap(), ["alice: web.timer"]);
-        assert_eq!(resolve_typed_name(&missing, "10-disk.sh").unwrap(), ["check 10-disk.sh"]);
-        assert_eq!(resolve_typed_name(&missing, "container web (docker)").unwrap().len(), 1);
-        let refused = resolve_typed_name(&missing, "we").unwrap_err().to_string();
+        assert_eq!(
+            find_missing_by_user_input(&missing, "web.timer").unwrap(),
+            ["alice: web.timer"]
+        );
+        assert_eq!(
+            find_missing_by_user_input(&missing, "10-disk.sh").unwrap(),
+            ["check 10-disk.sh"]
+        );
+        assert_eq!(
+            find_missing_by_user_input(&missing, "container web (docker)").unwrap().len(),
+            1
+        );
+        let refused = find_missing_by_user_input(&missing, "we").unwrap_err().to_string();
         assert!(refused.contains("missing or failing: web.service, container web"), "{refused}");
         assert!(
-            resolve_typed_name(&[], "web")
+            find_missing_by_user_input(&[], "web")
                 .unwrap_err()
                 .to_string()
                 .contains("no other workload or check")

@@ -7,7 +7,7 @@ use crate::time::MonotonicTime;
 
 /// A workload that keeps crashing looks healthy in some polls. After this long without a failure,
 /// it counts as recovered.
-const RECOVERY_TIME: Duration = Duration::from_secs(15);
+const WORKLOAD_RECOVERED_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug)]
 struct FailureStreak {
@@ -24,11 +24,13 @@ pub struct FailureStreaks(BTreeMap<String, FailureStreak>);
 impl FailureStreaks {
     /// Records that `name` fails now, and returns how long it has failed in this way. An empty
     /// `error` continues the streak, because a new attempt may not have printed its error yet.
-    pub fn record(&mut self, name: &str, error: &str, now: MonotonicTime) -> Duration {
+    pub fn record_failure(&mut self, name: &str, error: &str, now: MonotonicTime) -> Duration {
         let error: String = error.chars().filter(|character| !character.is_ascii_digit()).collect();
         let new = FailureStreak { error: error.clone(), first: now, last: now };
         let streak = self.0.entry(name.to_owned()).or_insert_with(|| new.clone());
-        if now.since(streak.last) > RECOVERY_TIME || (!error.is_empty() && error != streak.error) {
+        if now.since(streak.last) > WORKLOAD_RECOVERED_AFTER
+            || (!error.is_empty() && error != streak.error)
+        {
             *streak = new;
         }
         streak.last = now;
@@ -41,17 +43,21 @@ mod tests {
     use super::*;
 
     /// Returns the length of the streak after failures at the given seconds.
-    fn streak_secs(failures: &[(u64, &str)]) -> u64 {
+    fn failure_streak_secs(failures: &[(u64, &str)]) -> u64 {
         let mut streaks = FailureStreaks::default();
         let at = |secs| MonotonicTime::default().plus(Duration::from_secs(secs));
-        let lengths = failures.iter().map(|(secs, error)| streaks.record("a", error, at(*secs)));
+        let lengths =
+            failures.iter().map(|(secs, error)| streaks.record_failure("a", error, at(*secs)));
         lengths.collect::<Vec<_>>().last().unwrap().as_secs()
     }
 
     #[test]
     fn a_streak_lasts_while_the_same_error_returns() {
-        assert_eq!(streak_secs(&[(0, "pid 7: bad"), (10, ""), (20, "pid 19: bad")]), 20);
-        assert_eq!(streak_secs(&[(0, "no database"), (10, "no schema"), (20, "no schema")]), 10);
-        assert_eq!(streak_secs(&[(0, "bad"), (30, "bad")]), 0, "it ran in between");
+        assert_eq!(failure_streak_secs(&[(0, "pid 7: bad"), (10, ""), (20, "pid 19: bad")]), 20);
+        assert_eq!(
+            failure_streak_secs(&[(0, "no database"), (10, "no schema"), (20, "no schema")]),
+            10
+        );
+        assert_eq!(failure_streak_secs(&[(0, "bad"), (30, "bad")]), 0, "it ran in between");
     }
 }

@@ -21,7 +21,7 @@ impl ObservedWorkloads {
 
     /// Returns the newly failed units that are pulled in at boot. They may merely have been started
     /// too early.
-    pub fn failed_at_boot<'a>(
+    pub fn newly_failed_boot_units<'a>(
         &'a self,
         record: &'a WorkloadRecord,
     ) -> impl Iterator<Item = String> + 'a {
@@ -31,7 +31,7 @@ impl ObservedWorkloads {
                 && !unit.wanted_by.is_empty()
                 && !unit.name.starts_with("systemd-")
         };
-        self.new_failures(record).filter(pulled).map(|unit| unit.name.clone())
+        self.newly_failed_units(record).filter(pulled).map(|unit| unit.name.clone())
     }
 
     /// Returns the failed recorded units that can be reset safely, because they count as missing
@@ -55,8 +55,8 @@ impl ObservedWorkloads {
         &self,
         record: &WorkloadRecord,
     ) -> (Vec<String>, Vec<String>) {
-        let restored: Vec<String> = self.failed_at_boot(record).collect();
-        let failed = self.new_failures(record).filter(|unit| unit.active == "failed");
+        let restored: Vec<String> = self.newly_failed_boot_units(record).collect();
+        let failed = self.newly_failed_units(record).filter(|unit| unit.active == "failed");
         let remaining = failed.filter(|unit| !restored.contains(&unit.name));
         let is_recorded = |name: &&String| {
             record.units.iter().any(|unit| unit.name == **name && unit.restore != RestoreMode::No)
@@ -78,7 +78,7 @@ impl ObservedWorkloads {
     }
 
     /// Returns the units that are failing now but were not failing before the update.
-    pub fn new_failures<'a>(
+    pub fn newly_failed_units<'a>(
         &'a self,
         record: &'a WorkloadRecord,
     ) -> impl Iterator<Item = &'a SystemdUnit> + 'a {
@@ -88,7 +88,7 @@ impl ObservedWorkloads {
                 || self.failed_before.contains(&u.name)
                 || self.stop_reasons.contains_key(&u.name)
                 || u.nofail
-                || is_timed_job(u)
+                || is_timer_started_oneshot(u)
         };
         self.units.values().filter(move |u| u.is_failing() && !known(u))
     }
@@ -101,7 +101,7 @@ fn is_daemon(unit: &SystemdUnit) -> bool {
 }
 
 /// Returns whether `unit` is a oneshot job started by a timer, which will run it again anyway.
-fn is_timed_job(unit: &SystemdUnit) -> bool {
+fn is_timer_started_oneshot(unit: &SystemdUnit) -> bool {
     unit.service_type == "oneshot"
         && unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
 }
@@ -122,11 +122,11 @@ mod tests {
         SystemdUnit { active, sub, result, ..running_service(name) }
     }
 
-    fn failed(name: &str) -> SystemdUnit {
+    fn sample_failed_unit(name: &str) -> SystemdUnit {
         unit_in_state(name, "failed", "failed", "exit-code")
     }
 
-    fn by_name(units: &[SystemdUnit]) -> Units {
+    fn units_by_name(units: &[SystemdUnit]) -> Units {
         units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect()
     }
 
@@ -136,10 +136,11 @@ mod tests {
             restarts: 2,
             ..unit_in_state("loop.service", "activating", "auto-restart", "signal")
         };
-        let before = by_name(&[failed("old.service"), running_service("web.service")]);
+        let before =
+            units_by_name(&[sample_failed_unit("old.service"), running_service("web.service")]);
         let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
-        let units = ["old.service", "new.service", "web.service"].map(failed);
-        let units = by_name(&[units.to_vec(), vec![looping]].concat());
+        let units = ["old.service", "new.service", "web.service"].map(sample_failed_unit);
+        let units = units_by_name(&[units.to_vec(), vec![looping]].concat());
         let now = ObservedWorkloads { units, ..ObservedWorkloads::default() };
         assert_eq!(
             now.failure_messages(&record),
@@ -149,25 +150,26 @@ mod tests {
                 "new.service is failed (exit-code)",
             ]
         );
-        assert_eq!(now.failed_at_boot(&record).collect::<Vec<_>>(), ["new.service"]);
+        assert_eq!(now.newly_failed_boot_units(&record).collect::<Vec<_>>(), ["new.service"]);
     }
 
     #[test]
     fn earlier_failures_and_timer_jobs_do_not_count_against_the_update() {
         let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &Units::new(), &[]);
-        let job = SystemdUnit { service_type: "oneshot".to_owned(), ..failed("job.service") };
+        let job =
+            SystemdUnit { service_type: "oneshot".to_owned(), ..sample_failed_unit("job.service") };
         let by = |by: &str| SystemdUnit { triggered_by: to_strings(&[by]), ..job.clone() };
         for (unit, counts) in [
             (job.clone(), true),
             (by("job.timer"), false),
             (by("job.path"), true),
             (SystemdUnit { service_type: "simple".to_owned(), ..by("job.timer") }, true),
-            (failed("legacy.service"), false),
-            (failed("stopped.service"), false),
-            (SystemdUnit { nofail: true, ..failed("mnt-backup.mount") }, false),
+            (sample_failed_unit("legacy.service"), false),
+            (sample_failed_unit("stopped.service"), false),
+            (SystemdUnit { nofail: true, ..sample_failed_unit("mnt-backup.mount") }, false),
         ] {
             let now = ObservedWorkloads {
-                units: by_name(std::slice::from_ref(&unit)),
+                units: units_by_name(std::slice::from_ref(&unit)),
                 failed_before: to_strings(&["legacy.service"]),
                 stop_reasons: [("stopped.service".to_owned(), StopReason::Stopped)].into(),
                 ..ObservedWorkloads::default()
@@ -178,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_rollback_resets_only_new_failures_and_starts_no_job() {
-        let unwanted = |name| SystemdUnit { wanted_by: Vec::new(), ..failed(name) };
+        let unwanted = |name| SystemdUnit { wanted_by: Vec::new(), ..sample_failed_unit(name) };
         let by_socket =
             |name| SystemdUnit { triggered_by: to_strings(&["a.socket"]), ..unwanted(name) };
         let before = [
@@ -188,16 +190,16 @@ mod tests {
             running_service("a.socket"),
         ];
         let record =
-            WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &by_name(&before), &[]);
-        let units = by_name(&[
+            WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units_by_name(&before), &[]);
+        let units = units_by_name(&[
             by_socket("old.service"),
-            failed("web.service"),
+            sample_failed_unit("web.service"),
             by_socket("engine.service"),
-            failed("firewall.service"),
+            sample_failed_unit("firewall.service"),
             by_socket("ssh.service"),
             by_socket("ssh@1.service"),
             SystemdUnit { service_type: "oneshot".to_owned(), ..by_socket("job.service") },
-            SystemdUnit { load: "not-found".to_owned(), ..failed("removed.service") },
+            SystemdUnit { load: "not-found".to_owned(), ..sample_failed_unit("removed.service") },
         ]);
         let now = ObservedWorkloads { units, ..ObservedWorkloads::default() };
         assert_eq!(now.units_to_reset_before_rollback(&record), ["web.service"]);
@@ -208,13 +210,14 @@ mod tests {
 
     #[test]
     fn unit_file_that_appears_after_boot_needs_a_daemon_reload() {
-        let before = by_name(&[running_service("app.service")]);
+        let before = units_by_name(&[running_service("app.service")]);
         let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
         let gone = SystemdUnit {
             load: "not-found".to_owned(),
             ..unit_in_state("app.service", "inactive", "dead", "")
         };
-        let now = ObservedWorkloads { units: by_name(&[gone]), ..ObservedWorkloads::default() };
+        let now =
+            ObservedWorkloads { units: units_by_name(&[gone]), ..ObservedWorkloads::default() };
         assert!(!now.needs_daemon_reload(&record));
         let now =
             ObservedWorkloads { existing_unit_files: vec![record.units[0].file.clone()], ..now };

@@ -93,15 +93,18 @@ impl HealthReport {
 mod tests {
     use super::*;
 
-    fn yes(reasons: &[&str]) -> Evidence {
+    fn yes_evidence(reasons: &[&str]) -> Evidence {
         Evidence::Yes { reasons: reasons.iter().map(|r| (*r).to_owned()).collect() }
     }
 
     #[test]
     fn yes_outweighs_unknown_and_unknown_outweighs_no() {
         let unknown = || Evidence::Unknown { why: "x".into() };
-        assert_eq!(combine_evidence([unknown(), yes(&["a"])]), yes(&["a"]));
-        assert_eq!(combine_evidence([yes(&["a"]), yes(&["b"])]), yes(&["a", "b"]));
+        assert_eq!(combine_evidence([unknown(), yes_evidence(&["a"])]), yes_evidence(&["a"]));
+        assert_eq!(
+            combine_evidence([yes_evidence(&["a"]), yes_evidence(&["b"])]),
+            yes_evidence(&["a", "b"])
+        );
         assert_eq!(combine_evidence([Evidence::No, unknown()]), unknown());
         assert_eq!(combine_evidence([Evidence::No, Evidence::No]), Evidence::No);
     }

@@ -42,8 +42,8 @@ pub fn find_instance_successors(
 ) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for (old, pattern) in replaceable {
-        let mut instances = running.values().filter(|unit| glob::matches(pattern, &unit.name));
-        if let Some(new) = instances.find(|unit| is_new_instance(record, unit)) {
+        let mut instances = running.values().filter(|unit| glob::matches_glob(pattern, &unit.name));
+        if let Some(new) = instances.find(|unit| is_newly_started_unit_instance(record, unit)) {
             found.insert(old.clone(), new.name.clone());
         }
     }
@@ -53,7 +53,7 @@ pub fn find_instance_successors(
 /// Returns whether a script or an administrator has started `unit` since the record was taken. An
 /// instance that another unit pulls in never counts, because it may have been active without being
 /// recorded, like an enabled `wg-quick@wg0.service`.
-fn is_new_instance(record: &WorkloadRecord, unit: &SystemdUnit) -> bool {
+fn is_newly_started_unit_instance(record: &WorkloadRecord, unit: &SystemdUnit) -> bool {
     let is_known = record.units.iter().any(|recorded| recorded.name == unit.name)
         || record.failing.contains(&unit.name)
         || record.jobs.contains(&unit.name);
@@ -70,64 +70,84 @@ mod tests {
 
     use super::*;
     use crate::workloads::{
-        boot::BootGraph,
+        boot::BootDependencyGraph,
         unit::testing::{running_service, to_strings},
         workload_state::ObservedWorkloads,
     };
 
-    fn by_name(units: &[SystemdUnit]) -> Units {
+    fn units_by_name(units: &[SystemdUnit]) -> Units {
         units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect()
     }
 
-    fn enabled(instance: &str) -> SystemdUnit {
+    fn sample_enabled_instance(instance: &str) -> SystemdUnit {
         let since = Timestamp::from_second(200).ok();
         SystemdUnit { since, ..running_service(&format!("{instance}.service")) }
     }
 
-    fn by_hand(instance: &str) -> SystemdUnit {
-        SystemdUnit { wanted_by: Vec::new(), ..enabled(instance) }
+    fn sample_hand_started_instance(instance: &str) -> SystemdUnit {
+        SystemdUnit { wanted_by: Vec::new(), ..sample_enabled_instance(instance) }
     }
 
     /// Returns the missing units, if `before` was recorded and only `running` runs now.
-    fn missing_units(before: &[SystemdUnit], running: &[SystemdUnit]) -> Vec<String> {
+    fn units_reported_missing(before: &[SystemdUnit], running: &[SystemdUnit]) -> Vec<String> {
         let default_target = "multi-user.target".to_owned();
-        let boot = BootGraph { units: by_name(before), default_target, ..BootGraph::default() };
+        let boot = BootDependencyGraph {
+            units: units_by_name(before),
+            default_target,
+            ..BootDependencyGraph::default()
+        };
         let taken = Timestamp::from_second(100).unwrap();
         let record =
             WorkloadRecord::new(String::new(), taken, &boot.units, &[]).with_starters(&boot);
-        let mut units = by_name(before);
+        let mut units = units_by_name(before);
         for unit in units.values_mut() {
             unit.active = "inactive".to_owned();
         }
-        units.extend(by_name(running));
+        units.extend(units_by_name(running));
         let replaceable = replaceable_instances(&record, &units);
-        let unit_replacements = find_instance_successors(&record, &replaceable, &by_name(running));
+        let unit_replacements =
+            find_instance_successors(&record, &replaceable, &units_by_name(running));
         ObservedWorkloads { units, unit_replacements, ..ObservedWorkloads::default() }
-            .missing_names(&record)
+            .missing_workload_names(&record)
     }
 
     #[test]
     fn instance_is_replaced_only_by_a_new_one_that_nothing_pulls_in() {
-        let new = by_hand("shop@v2");
+        let new = sample_hand_started_instance("shop@v2");
         for (running, is_replaced) in [
             (new.clone(), true),
             (SystemdUnit { active: "activating".to_owned(), ..new.clone() }, true),
             (SystemdUnit { active: "inactive".to_owned(), ..new.clone() }, false),
             (SystemdUnit { since: Timestamp::from_second(50).ok(), ..new.clone() }, false),
             (SystemdUnit { triggered_by: to_strings(&["shop.socket"]), ..new }, false),
-            (enabled("shop@v2"), false),
-            (by_hand("blog@v2"), false),
+            (sample_enabled_instance("shop@v2"), false),
+            (sample_hand_started_instance("blog@v2"), false),
         ] {
-            let missing = missing_units(&[by_hand("shop@v1")], std::slice::from_ref(&running));
+            let missing = units_reported_missing(
+                &[sample_hand_started_instance("shop@v1")],
+                std::slice::from_ref(&running),
+            );
             assert_eq!(missing.is_empty(), is_replaced, "{running:?}");
         }
     }
 
     #[test]
     fn enabled_instances_and_those_that_ran_side_by_side_are_restored() {
-        let both = [by_hand("wg@0"), by_hand("wg@1")];
-        assert_eq!(missing_units(&both, &[by_hand("wg@1")]), ["wg@0.service"]);
-        assert_eq!(missing_units(&both, &[by_hand("wg@2")]), ["wg@0.service", "wg@1.service"]);
-        assert_eq!(missing_units(&[enabled("wg@0")], &[by_hand("wg@1")]), ["wg@0.service"]);
+        let both = [sample_hand_started_instance("wg@0"), sample_hand_started_instance("wg@1")];
+        assert_eq!(
+            units_reported_missing(&both, &[sample_hand_started_instance("wg@1")]),
+            ["wg@0.service"]
+        );
+        assert_eq!(
+            units_reported_missing(&both, &[sample_hand_started_instance("wg@2")]),
+            ["wg@0.service", "wg@1.service"]
+        );
+        assert_eq!(
+            units_reported_missing(
+                &[sample_enabled_instance("wg@0")],
+                &[sample_hand_started_instance("wg@1")]
+            ),
+            ["wg@0.service"]
+        );
     }
 }

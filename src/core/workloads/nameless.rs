@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    engine_commands::{ContainerKey, is_generated_name},
+    engine_commands::{ContainerKey, is_generated_container_name},
     record::{Container, RecordedContainer, WorkloadRecord},
     workload_state::ContainerMap,
 };
@@ -14,7 +14,7 @@ use super::{
 /// is a running unnamed container with the same image and command that was created after the record
 /// was taken.
 #[must_use]
-pub fn find_unnamed_replacements(
+pub fn find_unnamed_container_replacements(
     record: &WorkloadRecord,
     observed: &ContainerMap,
     running: &[Container],
@@ -23,11 +23,14 @@ pub fn find_unnamed_replacements(
         record.containers.iter().map(|recorded| recorded.id.as_str()).collect();
     let mut others: Vec<&Container> = running
         .iter()
-        .filter(|other| !known.contains(other.id.as_str()) && is_generated_name(&other.name))
+        .filter(|other| {
+            !known.contains(other.id.as_str()) && is_generated_container_name(&other.name)
+        })
         .filter(|other| other.created.is_some_and(|created| created > record.taken))
         .collect();
     let mut found = BTreeMap::new();
-    for recorded in record.containers.iter().filter(|own| is_unnamed_and_down(own, observed)) {
+    for recorded in record.containers.iter().filter(|own| is_unnamed_container_down(own, observed))
+    {
         let same = |other: &&Container| {
             (other.engine, &other.image, &other.command)
                 == (recorded.engine, &recorded.image, &recorded.command)
@@ -44,9 +47,10 @@ pub fn find_unnamed_replacements(
 
 /// Returns whether the recorded container has an engine-generated name and is not running.
 #[must_use]
-pub fn is_unnamed_and_down(recorded: &RecordedContainer, observed: &ContainerMap) -> bool {
+pub fn is_unnamed_container_down(recorded: &RecordedContainer, observed: &ContainerMap) -> bool {
     let now = observed.get(&(recorded.engine, recorded.name.clone()));
-    is_generated_name(&recorded.name) && !now.is_some_and(|now| now.running || now.restarting)
+    is_generated_container_name(&recorded.name)
+        && !now.is_some_and(|now| now.running || now.restarting)
 }
 
 #[cfg(test)]
@@ -61,25 +65,25 @@ mod tests {
         workload_state::{ObservedWorkloads, WorkloadState},
     };
 
-    fn at(second: i64) -> Option<Timestamp> {
+    fn timestamp_at_second(second: i64) -> Option<Timestamp> {
         Timestamp::from_second(second).ok()
     }
 
     /// Returns a queue worker container that was created and started at `second`.
-    fn worker(name: &str, second: i64) -> Container {
+    fn sample_worker_container(name: &str, second: i64) -> Container {
         Container {
             id: format!("{name}-id"),
             image: "myqueue".to_owned(),
             command: to_strings(&["work"]),
-            created: at(second),
-            started: at(second),
+            created: timestamp_at_second(second),
+            started: timestamp_at_second(second),
             ..running_container(name)
         }
     }
 
-    fn record(units: &[SystemdUnit], containers: &[Container]) -> WorkloadRecord {
+    fn sample_workload_record(units: &[SystemdUnit], containers: &[Container]) -> WorkloadRecord {
         let units: Units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
-        WorkloadRecord::new(String::new(), at(100).unwrap(), &units, containers)
+        WorkloadRecord::new(String::new(), timestamp_at_second(100).unwrap(), &units, containers)
     }
 
     /// Returns the containers that lockkeeper would start after a boot that left `old` stopped and
@@ -95,7 +99,7 @@ mod tests {
             ((container.engine, container.name.clone()), stopped)
         });
         let containers: ContainerMap = old.collect();
-        let followed = find_unnamed_replacements(record, &containers, new);
+        let followed = find_unnamed_container_replacements(record, &containers, new);
         let now = ObservedWorkloads {
             containers,
             replacements: followed,
@@ -120,26 +124,33 @@ mod tests {
             ("shop_db_1", false),
             ("_x", false),
         ] {
-            assert_eq!(is_generated_name(name), expected, "{name}");
+            assert_eq!(is_generated_container_name(name), expected, "{name}");
         }
     }
 
     #[test]
     fn unnamed_container_is_not_started_if_it_was_replaced() {
-        let old = [worker("brave_bohr", 1), worker("calm_curie", 2)];
-        let record = record(&[], &old);
-        let other = Container { command: to_strings(&["serve"]), ..worker("deft_dirac", 200) };
-        let before = worker("eager_euler", 50);
-        let named = worker("worker", 200);
+        let old =
+            [sample_worker_container("brave_bohr", 1), sample_worker_container("calm_curie", 2)];
+        let record = sample_workload_record(&[], &old);
+        let other = Container {
+            command: to_strings(&["serve"]),
+            ..sample_worker_container("deft_dirac", 200)
+        };
+        let before = sample_worker_container("eager_euler", 50);
+        let named = sample_worker_container("worker", 200);
         assert_eq!(
             containers_to_start(&record, &old, &[other, before, named]),
             ["brave_bohr", "calm_curie"]
         );
         assert_eq!(
-            containers_to_start(&record, &old, &[worker("fond_fermi", 200)]),
+            containers_to_start(&record, &old, &[sample_worker_container("fond_fermi", 200)]),
             ["calm_curie"]
         );
-        let both = [worker("fond_fermi", 200), worker("glad_gauss", 201)];
+        let both = [
+            sample_worker_container("fond_fermi", 200),
+            sample_worker_container("glad_gauss", 201),
+        ];
         assert_eq!(containers_to_start(&record, &old, &both), [""; 0]);
     }
 
@@ -148,11 +159,12 @@ mod tests {
         let start = to_strings(&["/usr/bin/docker", "run", "myqueue"]);
         let unit = SystemdUnit {
             exec_start: vec![start],
-            since: at(30),
+            since: timestamp_at_second(30),
             ..running_service("queue.service")
         };
-        let old = [worker("brave_bohr", 1), worker("calm_curie", 31)];
-        let record = record(&[unit], &old);
+        let old =
+            [sample_worker_container("brave_bohr", 1), sample_worker_container("calm_curie", 31)];
+        let record = sample_workload_record(&[unit], &old);
         assert_eq!(record.containers[1].unit.as_deref(), Some("queue.service"));
         assert_eq!(containers_to_start(&record, &old, &[]), ["brave_bohr"]);
     }

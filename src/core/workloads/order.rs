@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    container::{ComposeDependency, DependencyCondition},
+    container::{ComposeDependency, ContainerStartCondition},
     record::RecordedContainer,
 };
 
@@ -14,7 +14,7 @@ pub struct ContainerDependency {
     /// The index of the required container in the workload record.
     pub index: usize,
     /// The state that the required container must reach first.
-    pub condition: DependencyCondition,
+    pub condition: ContainerStartCondition,
 }
 
 /// The dependency graph of the recorded containers, with warnings about dependencies that cannot be
@@ -33,12 +33,12 @@ impl ContainerStartOrder {
     pub fn from_containers(containers: &[RecordedContainer]) -> Self {
         let mut order = Self { dependencies: Vec::new(), warnings: Vec::new() };
         for (at, container) in containers.iter().enumerate() {
-            let mut needs = sharing_dependencies(containers, container);
+            let mut needs = namespace_and_volume_dependencies(containers, container);
             needs.extend(implicit_project_dependency(containers, at));
             for dependency in container.compose.iter().flat_map(|compose| &compose.depends_on) {
-                let found = service_dependencies(containers, container, dependency);
+                let found = compose_service_dependencies(containers, container, dependency);
                 // A dependency that ran to completion was not running, so it is not in the record.
-                if found.is_empty() && dependency.until != DependencyCondition::Completed {
+                if found.is_empty() && dependency.until != ContainerStartCondition::Completed {
                     order.warnings.push(format!(
                         "{container} depends on {}, which was not running before: ignoring this dependency",
                         dependency.service
@@ -48,7 +48,7 @@ impl ContainerStartOrder {
             }
             order.dependencies.push(needs);
         }
-        order.break_cycles(containers);
+        order.break_dependency_cycles(containers);
         order
     }
 
@@ -65,7 +65,7 @@ impl ContainerStartOrder {
         all.into_iter().collect()
     }
 
-    fn break_cycles(&mut self, containers: &[RecordedContainer]) {
+    fn break_dependency_cycles(&mut self, containers: &[RecordedContainer]) {
         let mut remaining: Vec<usize> = (0..containers.len()).collect();
         loop {
             let blocked = |index: &usize| {
@@ -92,7 +92,7 @@ impl ContainerStartOrder {
 }
 
 /// Returns dependencies on the containers whose namespaces or volumes `container` uses.
-fn sharing_dependencies(
+fn namespace_and_volume_dependencies(
     containers: &[RecordedContainer],
     container: &RecordedContainer,
 ) -> Vec<ContainerDependency> {
@@ -106,7 +106,7 @@ fn sharing_dependencies(
         .shares_with
         .iter()
         .filter_map(found)
-        .map(|on| ContainerDependency { index: on, condition: DependencyCondition::Started })
+        .map(|on| ContainerDependency { index: on, condition: ContainerStartCondition::Started })
         .collect()
 }
 
@@ -129,10 +129,10 @@ fn implicit_project_dependency(
         return None;
     }
     let on = containers[..at].iter().rposition(|other| is_in_project(&other))?;
-    Some(ContainerDependency { index: on, condition: DependencyCondition::Started })
+    Some(ContainerDependency { index: on, condition: ContainerStartCondition::Started })
 }
 
-fn service_dependencies(
+fn compose_service_dependencies(
     containers: &[RecordedContainer],
     container: &RecordedContainer,
     dependency: &ComposeDependency,
@@ -152,17 +152,17 @@ mod tests {
     use super::*;
     use crate::workloads::{
         container::ComposeLabels,
-        record::{Engine, RestartPolicy},
+        record::{ContainerEngine, RestartPolicy},
     };
 
-    fn container(service: &str, depends_on: &str) -> RecordedContainer {
+    fn sample_compose_container(service: &str, depends_on: &str) -> RecordedContainer {
         RecordedContainer {
             starter: None,
             skip_reason: None,
             missing_namespace_owner: None,
             unit_creates_new: false,
             command: Vec::new(),
-            engine: Engine::Docker,
+            engine: ContainerEngine::Docker,
             name: format!("shop-{service}-1"),
             id: format!("id-of-{service}"),
             image: "web".to_owned(),
@@ -191,10 +191,10 @@ mod tests {
         let read: Vec<_> =
             compose.depends_on.iter().map(|d| (d.service.as_str(), d.until)).collect();
         let expected = [
-            ("db", DependencyCondition::Healthy),
-            ("cache", DependencyCondition::Started),
-            ("migrate", DependencyCondition::Completed),
-            ("old", DependencyCondition::Started),
+            ("db", ContainerStartCondition::Healthy),
+            ("cache", ContainerStartCondition::Started),
+            ("migrate", ContainerStartCondition::Completed),
+            ("old", ContainerStartCondition::Started),
         ];
         assert_eq!(read, expected);
         assert!(ComposeLabels::new("shop", "web", Some("")).depends_on.is_empty());
@@ -202,24 +202,31 @@ mod tests {
 
     #[test]
     fn dependency_covers_all_containers_of_the_service_in_the_same_project() {
-        let web = container(
+        let web = sample_compose_container(
             "web",
             "db:service_healthy:false,migrate:service_completed_successfully:false",
         );
-        let second = RecordedContainer { name: "shop-db-2".to_owned(), ..container("db", "") };
+        let second = RecordedContainer {
+            name: "shop-db-2".to_owned(),
+            ..sample_compose_container("db", "")
+        };
         let other = RecordedContainer {
             compose: Some(ComposeLabels::new("blog", "db", Some(""))),
-            ..container("db", "")
+            ..sample_compose_container("db", "")
         };
-        let podman = RecordedContainer { engine: Engine::Podman, ..container("db", "") };
+        let podman = RecordedContainer {
+            engine: ContainerEngine::Podman,
+            ..sample_compose_container("db", "")
+        };
         let order = ContainerStartOrder::from_containers(&[
             web,
-            container("db", ""),
+            sample_compose_container("db", ""),
             second,
             other,
             podman,
         ]);
-        let need = |on| ContainerDependency { index: on, condition: DependencyCondition::Healthy };
+        let need =
+            |on| ContainerDependency { index: on, condition: ContainerStartCondition::Healthy };
         assert_eq!(order.dependencies[0], [need(1), need(2)]);
         assert!(order.dependencies[1..].iter().all(Vec::is_empty) && order.warnings.is_empty());
         assert_eq!(
@@ -232,9 +239,9 @@ mod tests {
     fn project_without_dependency_labels_starts_sequentially_in_previous_order() {
         let in_project = |project: &str, service: &str| RecordedContainer {
             compose: Some(ComposeLabels::new(project, service, None)),
-            ..container(service, "")
+            ..sample_compose_container(service, "")
         };
-        let alone = RecordedContainer { compose: None, ..container("alone", "") };
+        let alone = RecordedContainer { compose: None, ..sample_compose_container("alone", "") };
         let all = [
             in_project("shop", "db"),
             in_project("blog", "db"),
@@ -242,8 +249,9 @@ mod tests {
             in_project("shop", "web"),
             in_project("shop", "proxy"),
         ];
-        let need =
-            |on| vec![ContainerDependency { index: on, condition: DependencyCondition::Started }];
+        let need = |on| {
+            vec![ContainerDependency { index: on, condition: ContainerStartCondition::Started }]
+        };
         let order = ContainerStartOrder::from_containers(&all);
         assert_eq!(order.dependencies, [vec![], vec![], vec![], need(0), need(3)]);
         assert!(order.warnings.is_empty());
@@ -253,15 +261,19 @@ mod tests {
     fn unlabelled_container_has_no_dependencies_if_its_project_uses_labels() {
         let unlabelled = |service: &str| RecordedContainer {
             compose: Some(ComposeLabels::new("shop", service, None)),
-            ..container(service, "")
+            ..sample_compose_container(service, "")
         };
         // The previous start order contradicts the label, and the label must win.
-        let all = [container("web", "db:service_started:false"), unlabelled("db"), unlabelled("x")];
+        let all = [
+            sample_compose_container("web", "db:service_started:false"),
+            unlabelled("db"),
+            unlabelled("x"),
+        ];
         let order = ContainerStartOrder::from_containers(&all);
         assert_eq!(
             order.dependencies,
             [
-                vec![ContainerDependency { index: 1, condition: DependencyCondition::Started }],
+                vec![ContainerDependency { index: 1, condition: ContainerStartCondition::Started }],
                 vec![],
                 vec![]
             ]
@@ -274,23 +286,27 @@ mod tests {
         let joins = |name: &str| RecordedContainer {
             shares_with: vec![name.to_owned()],
             compose: None,
-            ..container("web", "")
+            ..sample_compose_container("web", "")
         };
-        let db = container("db", "");
+        let db = sample_compose_container("db", "");
         let order = ContainerStartOrder::from_containers(&[
             db,
             joins("shop-db-1"),
             joins("id-of-db"),
             joins("gone"),
         ]);
-        let need = ContainerDependency { index: 0, condition: DependencyCondition::Started };
+        let need = ContainerDependency { index: 0, condition: ContainerStartCondition::Started };
         assert_eq!(order.dependencies, [vec![], vec![need], vec![need], vec![]]);
     }
 
     #[test]
     fn circular_and_missing_dependencies_are_dropped_with_a_warning() {
-        let all =
-            [container("a", "b"), container("b", "a"), container("c", "a"), container("d", "x")];
+        let all = [
+            sample_compose_container("a", "b"),
+            sample_compose_container("b", "a"),
+            sample_compose_container("c", "a"),
+            sample_compose_container("d", "x"),
+        ];
         let order = ContainerStartOrder::from_containers(&all);
         assert!(order.dependencies.iter().take(2).all(Vec::is_empty));
         assert_eq!(

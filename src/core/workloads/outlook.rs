@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    boot::{AfterReboot, BootGraph, GuestMachine},
+    boot::{BootDependencyGraph, GuestMachine, WorkloadAfterReboot},
     owner::{WorkloadOwner, WorkloadStarter},
     record::WorkloadRecord,
     restore_policy::RestoreMode,
@@ -16,7 +16,7 @@ use crate::baseline::ListedFact;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebootOutlook {
     /// One row for each running workload.
-    pub workloads: Vec<OutlookRow>,
+    pub workloads: Vec<WorkloadRebootPrediction>,
     /// Units that are already failing, and therefore will not count against an update.
     pub failing: Vec<String>,
     /// Problems that prevent taking the workload record, and therefore block updates.
@@ -39,7 +39,7 @@ pub struct RebootOutlook {
 
 /// The reboot prediction for one workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutlookRow {
+pub struct WorkloadRebootPrediction {
     /// The user who runs the workload, or `None` for a system workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -50,7 +50,7 @@ pub struct OutlookRow {
     pub owner: Option<WorkloadOwner>,
     /// Whether and how the workload comes back after a reboot.
     #[serde(rename = "comes")]
-    pub after_reboot: AfterReboot,
+    pub after_reboot: WorkloadAfterReboot,
     /// The reason for the prediction, such as the unit that pulls the workload in. It also explains
     /// the owner.
     pub why: String,
@@ -65,20 +65,26 @@ impl RebootOutlook {
     /// Predicts the effect of a reboot on the workloads in `record`, and on transient units, guest
     /// machines and manual mounts.
     #[must_use]
-    pub fn predict(record: &WorkloadRecord, boot: &BootGraph) -> Self {
+    pub fn predict(record: &WorkloadRecord, boot: &BootDependencyGraph) -> Self {
         let units = record.units.iter().map(|unit| {
-            let ownership =
-                RowOwnership { starter: unit.starter, skipped: unit.skip_reason.is_some() };
-            ownership.build_row(unit.name.clone(), boot.predict_unit(unit), unit.restore)
+            let ownership = WorkloadOwnershipFacts {
+                starter: unit.starter,
+                skipped: unit.skip_reason.is_some(),
+            };
+            ownership.build_reboot_prediction(
+                unit.name.clone(),
+                boot.predict_unit_after_reboot(unit),
+                unit.restore,
+            )
         });
         let containers = record.containers.iter().map(|container| {
-            let ownership = RowOwnership {
+            let ownership = WorkloadOwnershipFacts {
                 starter: container.starter,
                 skipped: container.skip_reason.is_some(),
             };
-            let mut row = ownership.build_row(
+            let mut row = ownership.build_reboot_prediction(
                 container.to_string(),
-                boot.predict_container(record, container),
+                boot.predict_container_after_reboot(record, container),
                 container.restore,
             );
             if container.unhealthy {
@@ -87,8 +93,12 @@ impl RebootOutlook {
             row
         });
         let lost = |name: String, starter, why: String| {
-            let ownership = RowOwnership { starter: Some(starter), skipped: false };
-            ownership.build_row(name, (AfterReboot::Lost, why), RestoreMode::No)
+            let ownership = WorkloadOwnershipFacts { starter: Some(starter), skipped: false };
+            ownership.build_reboot_prediction(
+                name,
+                (WorkloadAfterReboot::Lost, why),
+                RestoreMode::No,
+            )
         };
         let transient = boot.transient_units(record).map(|unit| {
             let why = "transient unit created by systemd-run".to_owned();
@@ -120,10 +130,15 @@ impl RebootOutlook {
 
     /// Adds a program that runs under Supervisor with `autostart=false`.
     pub fn add_manual_supervisor_program(&mut self, program: &str) {
-        let ownership = RowOwnership { starter: Some(WorkloadStarter::Nobody), skipped: false };
+        let ownership =
+            WorkloadOwnershipFacts { starter: Some(WorkloadStarter::Nobody), skipped: false };
         let name = format!("program {program} (supervisor)");
         let why = "it has autostart=false in Supervisor's configuration".to_owned();
-        self.workloads.push(ownership.build_row(name, (AfterReboot::Lost, why), RestoreMode::No));
+        self.workloads.push(ownership.build_reboot_prediction(
+            name,
+            (WorkloadAfterReboot::Lost, why),
+            RestoreMode::No,
+        ));
     }
 
     /// Returns a message for each workload that any reboot would lose, and for each other risk.
@@ -136,28 +151,28 @@ impl RebootOutlook {
     }
 }
 
-/// The ownership facts about a workload that are needed to build its [`OutlookRow`].
-struct RowOwnership {
+/// The ownership facts about a workload that are needed to build its [`WorkloadRebootPrediction`].
+struct WorkloadOwnershipFacts {
     starter: Option<WorkloadStarter>,
     /// Whether lockkeeper must not start the workload.
     skipped: bool,
 }
 
-impl RowOwnership {
-    fn build_row(
+impl WorkloadOwnershipFacts {
+    fn build_reboot_prediction(
         &self,
         name: String,
-        (comes, why): (AfterReboot, String),
+        (comes, why): (WorkloadAfterReboot, String),
         restore: RestoreMode,
-    ) -> OutlookRow {
+    ) -> WorkloadRebootPrediction {
         let starter = self.starter.unwrap_or(WorkloadStarter::Nobody);
         let owner = starter.owner();
         // Workloads of orchestrators and job runners are not at risk: orchestrators restart theirs,
         // and a finished job need not come back.
         let unmanaged = self.skipped
             && (owner == WorkloadOwner::Person || starter == WorkloadStarter::FinishedJob);
-        let at_risk = comes == AfterReboot::Lost || unmanaged;
-        OutlookRow {
+        let at_risk = comes == WorkloadAfterReboot::Lost || unmanaged;
+        WorkloadRebootPrediction {
             user: None,
             name,
             owner: Some(owner),
@@ -175,15 +190,15 @@ mod tests {
 
     use super::*;
     use crate::workloads::{
-        boot::PODMAN_RESTART,
+        boot::PODMAN_RESTART_UNIT,
         cluster::ClusterManagers,
         container::{Container, testing::running_container},
-        record::{Engine, RestartPolicy, SystemdUnit},
+        record::{ContainerEngine, RestartPolicy, SystemdUnit},
         restore_policy::RestorePolicy,
         unit::testing::{running_service, to_strings},
     };
 
-    fn boot(units: &[SystemdUnit]) -> BootGraph {
+    fn sample_boot_graph(units: &[SystemdUnit]) -> BootDependencyGraph {
         let target = SystemdUnit {
             sub: "active".to_owned(),
             wanted_by: to_strings(&["graphical.target"]),
@@ -191,22 +206,29 @@ mod tests {
         };
         let all = units.iter().chain([&target]).map(|unit| (unit.name.clone(), unit.clone()));
         let default = "graphical.target".to_owned();
-        BootGraph { units: all.collect(), default_target: default, ..BootGraph::default() }
+        BootDependencyGraph {
+            units: all.collect(),
+            default_target: default,
+            ..BootDependencyGraph::default()
+        }
     }
 
-    fn container(engine: Engine, name: &str, policy: RestartPolicy) -> Container {
+    fn sample_container(engine: ContainerEngine, name: &str, policy: RestartPolicy) -> Container {
         let id = format!("{name}-0123456789ab");
         Container { engine, id, policy, ..running_container(name) }
     }
 
-    fn predictions(boot: &BootGraph, containers: &[Container]) -> Vec<(String, AfterReboot)> {
+    fn predict_workloads_after_reboot(
+        boot: &BootDependencyGraph,
+        containers: &[Container],
+    ) -> Vec<(String, WorkloadAfterReboot)> {
         let record =
             WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &boot.units, containers);
         let rows = RebootOutlook::predict(&record, boot).workloads;
         rows.into_iter().map(|row| (row.name, row.after_reboot)).collect()
     }
 
-    fn restore_disabled() -> RestorePolicy {
+    fn policy_with_restore_disabled() -> RestorePolicy {
         RestorePolicy { restore: Some(RestoreMode::No), ..RestorePolicy::default() }
     }
 
@@ -216,7 +238,7 @@ mod tests {
             wanted_by: to_strings(by),
             ..running_service(name)
         };
-        let boot = boot(&[
+        let boot = sample_boot_graph(&[
             running_service("web.service"),
             by("part.service", &["web.service"]),
             by("by-hand.service", &[]),
@@ -224,24 +246,27 @@ mod tests {
             by("ring-a.service", &["ring-b.service"]),
             by("ring-b.service", &["ring-a.service"]),
             by("unknown.service", &["rescue.target"]),
-            SystemdUnit { restore_policy: restore_disabled(), ..by("unwanted.service", &[]) },
             SystemdUnit {
-                restore_policy: restore_disabled(),
+                restore_policy: policy_with_restore_disabled(),
+                ..by("unwanted.service", &[])
+            },
+            SystemdUnit {
+                restore_policy: policy_with_restore_disabled(),
                 ..running_service("unwanted-and-enabled.service")
             },
         ]);
-        let found = predictions(&boot, &[]);
+        let found = predict_workloads_after_reboot(&boot, &[]);
         let prediction =
             |name: &str| found.iter().find(|(n, _)| n == name).map(|(_, comes)| *comes);
         for (name, comes) in [
-            ("web.service", AfterReboot::ByItself),
-            ("part.service", AfterReboot::ByItself),
-            ("by-hand.service", AfterReboot::StartedByLockkeeper),
-            ("with-it.service", AfterReboot::StartedByLockkeeper),
-            ("ring-a.service", AfterReboot::StartedByLockkeeper),
-            ("unknown.service", AfterReboot::StartedByLockkeeper),
-            ("unwanted.service", AfterReboot::LeftDown),
-            ("unwanted-and-enabled.service", AfterReboot::ByItself),
+            ("web.service", WorkloadAfterReboot::ByItself),
+            ("part.service", WorkloadAfterReboot::ByItself),
+            ("by-hand.service", WorkloadAfterReboot::StartedByLockkeeper),
+            ("with-it.service", WorkloadAfterReboot::StartedByLockkeeper),
+            ("ring-a.service", WorkloadAfterReboot::StartedByLockkeeper),
+            ("unknown.service", WorkloadAfterReboot::StartedByLockkeeper),
+            ("unwanted.service", WorkloadAfterReboot::LeftDown),
+            ("unwanted-and-enabled.service", WorkloadAfterReboot::ByItself),
         ] {
             assert_eq!(prediction(name), Some(comes), "{name}");
         }
@@ -253,54 +278,56 @@ mod tests {
         let with = |unit: &str, name| Container {
             unit: named(unit),
             removes_itself: true,
-            ..container(Engine::Podman, name, RestartPolicy::No)
+            ..sample_container(ContainerEngine::Podman, name, RestartPolicy::No)
         };
         let all = [
-            container(Engine::Docker, "always", RestartPolicy::Always),
-            container(Engine::Docker, "by-hand", RestartPolicy::No),
+            sample_container(ContainerEngine::Docker, "always", RestartPolicy::Always),
+            sample_container(ContainerEngine::Docker, "by-hand", RestartPolicy::No),
             Container {
-                restore_policy: restore_disabled(),
-                ..container(Engine::Docker, "unwanted", RestartPolicy::No)
+                restore_policy: policy_with_restore_disabled(),
+                ..sample_container(ContainerEngine::Docker, "unwanted", RestartPolicy::No)
             },
             Container {
                 removes_itself: true,
-                ..container(Engine::Docker, "thrown-away", RestartPolicy::No)
+                ..sample_container(ContainerEngine::Docker, "thrown-away", RestartPolicy::No)
             },
-            container(Engine::Podman, "podman-always", RestartPolicy::Always),
-            container(Engine::Podman, "podman-until", RestartPolicy::UnlessStopped),
+            sample_container(ContainerEngine::Podman, "podman-always", RestartPolicy::Always),
+            sample_container(ContainerEngine::Podman, "podman-until", RestartPolicy::UnlessStopped),
             with("db.service", "in-unit"),
             with("by-hand.service", "in-unit-by-hand"),
             with("gone.service", "in-no-unit"),
         ];
         let by_hand = SystemdUnit { wanted_by: vec![], ..running_service("by-hand.service") };
-        let predict = |boot: &BootGraph| {
-            let found = predictions(boot, &all);
+        let predict = |boot: &BootDependencyGraph| {
+            let found = predict_workloads_after_reboot(boot, &all);
             move |name: &str| {
                 found.iter().find(|(n, _)| n.contains(&format!(" {name} "))).unwrap().1
             }
         };
-        let without = predict(&boot(&[running_service("db.service"), by_hand.clone()]));
+        let without =
+            predict(&sample_boot_graph(&[running_service("db.service"), by_hand.clone()]));
         for (name, comes) in [
-            ("always", AfterReboot::ByItself),
-            ("by-hand", AfterReboot::StartedByLockkeeper),
-            ("unwanted", AfterReboot::LeftDown),
-            ("thrown-away", AfterReboot::Lost),
-            ("podman-always", AfterReboot::StartedByLockkeeper),
-            ("podman-until", AfterReboot::StartedByLockkeeper),
-            ("in-unit", AfterReboot::ByItself),
-            ("in-unit-by-hand", AfterReboot::StartedByLockkeeper),
-            ("in-no-unit", AfterReboot::Lost),
+            ("always", WorkloadAfterReboot::ByItself),
+            ("by-hand", WorkloadAfterReboot::StartedByLockkeeper),
+            ("unwanted", WorkloadAfterReboot::LeftDown),
+            ("thrown-away", WorkloadAfterReboot::Lost),
+            ("podman-always", WorkloadAfterReboot::StartedByLockkeeper),
+            ("podman-until", WorkloadAfterReboot::StartedByLockkeeper),
+            ("in-unit", WorkloadAfterReboot::ByItself),
+            ("in-unit-by-hand", WorkloadAfterReboot::StartedByLockkeeper),
+            ("in-no-unit", WorkloadAfterReboot::Lost),
         ] {
             assert_eq!(without(name), comes, "{name}");
         }
         let restart = SystemdUnit {
             sub: "exited".to_owned(),
             service_type: "oneshot".to_owned(),
-            ..running_service(PODMAN_RESTART)
+            ..running_service(PODMAN_RESTART_UNIT)
         };
-        let with_restart_unit = predict(&boot(&[running_service("db.service"), by_hand, restart]));
-        assert_eq!(with_restart_unit("podman-always"), AfterReboot::ByItself);
-        assert_eq!(with_restart_unit("podman-until"), AfterReboot::StartedByLockkeeper);
+        let with_restart_unit =
+            predict(&sample_boot_graph(&[running_service("db.service"), by_hand, restart]));
+        assert_eq!(with_restart_unit("podman-always"), WorkloadAfterReboot::ByItself);
+        assert_eq!(with_restart_unit("podman-until"), WorkloadAfterReboot::StartedByLockkeeper);
     }
 
     #[test]
@@ -312,7 +339,7 @@ mod tests {
             ..running_service(name)
         };
         let waiting = |sub: &str, name| SystemdUnit { sub: sub.to_owned(), ..transient(name) };
-        let mut boot = boot(&[
+        let mut boot = sample_boot_graph(&[
             transient("run-u7.service"),
             waiting("waiting", "run-u8.timer"),
             waiting("elapsed", "run-u9.timer"),
@@ -320,10 +347,13 @@ mod tests {
             transient("lockkeeper-user-1000-record.service"),
         ]);
         boot.machines.push(GuestMachine { name: "debian".to_owned(), why: "started by hand" });
-        let found = predictions(&boot, &[container(Engine::Podman, "db", RestartPolicy::No)]);
+        let found = predict_workloads_after_reboot(
+            &boot,
+            &[sample_container(ContainerEngine::Podman, "db", RestartPolicy::No)],
+        );
         let lost: Vec<&str> = found
             .iter()
-            .filter(|(_, comes)| *comes == AfterReboot::Lost)
+            .filter(|(_, comes)| *comes == WorkloadAfterReboot::Lost)
             .map(|(name, _)| name.as_str())
             .collect();
         assert_eq!(lost, ["run-u7.service", "run-u8.timer", "machine debian"]);
@@ -343,12 +373,15 @@ mod tests {
             file_state: "static".to_owned(),
             ..by_hand("import.service")
         };
-        let boot = boot(&[
+        let boot = sample_boot_graph(&[
             by_hand("report.service"),
             by_hand("vault.service"),
             mount,
             import,
-            SystemdUnit { restore_policy: restore_disabled(), ..by_hand("unwanted.service") },
+            SystemdUnit {
+                restore_policy: policy_with_restore_disabled(),
+                ..by_hand("unwanted.service")
+            },
             with_file("/run/systemd/system/made.service", "made.service"),
             with_file("/run/systemd/generator/sysv.service", "sysv.service"),
         ]);
@@ -364,15 +397,30 @@ mod tests {
             .with_foreign_workloads_skipped(&ClusterManagers::default(), &[]);
         let rows = RebootOutlook::predict(&record, &boot).workloads;
         for (name, owner, comes, at_risk) in [
-            ("report.service", WorkloadOwner::Person, AfterReboot::StartedByLockkeeper, false),
-            ("vault.service", WorkloadOwner::Person, AfterReboot::LeftDown, true),
-            ("srv-crypt.mount", WorkloadOwner::Person, AfterReboot::LeftDown, true),
-            ("import.service", WorkloadOwner::Job, AfterReboot::LeftDown, true),
-            ("unwanted.service", WorkloadOwner::Person, AfterReboot::LeftDown, false),
-            ("made.service", WorkloadOwner::Person, AfterReboot::Lost, true),
-            ("sysv.service", WorkloadOwner::Person, AfterReboot::StartedByLockkeeper, false),
-            ("container torrent (docker)", WorkloadOwner::Person, AfterReboot::Lost, true),
-            ("container task (docker)", WorkloadOwner::Orchestrator, AfterReboot::LeftDown, false),
+            (
+                "report.service",
+                WorkloadOwner::Person,
+                WorkloadAfterReboot::StartedByLockkeeper,
+                false,
+            ),
+            ("vault.service", WorkloadOwner::Person, WorkloadAfterReboot::LeftDown, true),
+            ("srv-crypt.mount", WorkloadOwner::Person, WorkloadAfterReboot::LeftDown, true),
+            ("import.service", WorkloadOwner::Job, WorkloadAfterReboot::LeftDown, true),
+            ("unwanted.service", WorkloadOwner::Person, WorkloadAfterReboot::LeftDown, false),
+            ("made.service", WorkloadOwner::Person, WorkloadAfterReboot::Lost, true),
+            (
+                "sysv.service",
+                WorkloadOwner::Person,
+                WorkloadAfterReboot::StartedByLockkeeper,
+                false,
+            ),
+            ("container torrent (docker)", WorkloadOwner::Person, WorkloadAfterReboot::Lost, true),
+            (
+                "container task (docker)",
+                WorkloadOwner::Orchestrator,
+                WorkloadAfterReboot::LeftDown,
+                false,
+            ),
         ] {
             let row = rows.iter().find(|row| row.name == name).unwrap();
             let found = (row.owner, row.after_reboot, row.at_risk);
@@ -388,16 +436,20 @@ mod tests {
         };
         let quadlet = Container {
             unit: Some("wiki.service".to_owned()),
-            ..container(Engine::Podman, "systemd-wiki", RestartPolicy::No)
+            ..sample_container(ContainerEngine::Podman, "systemd-wiki", RestartPolicy::No)
         };
         for (by, lingers, comes) in [
-            (&["multi-user.target"][..], true, AfterReboot::ByItself),
-            (&["multi-user.target"], false, AfterReboot::Lost),
-            (&[], true, AfterReboot::Lost),
+            (&["multi-user.target"][..], true, WorkloadAfterReboot::ByItself),
+            (&["multi-user.target"], false, WorkloadAfterReboot::Lost),
+            (&[], true, WorkloadAfterReboot::Lost),
         ] {
-            let root = Some(Box::new(boot(&[wiki(by)])));
-            let boot = BootGraph { root_user_manager: root, root_lingers: lingers, ..boot(&[]) };
-            let found = predictions(&boot, std::slice::from_ref(&quadlet));
+            let root = Some(Box::new(sample_boot_graph(&[wiki(by)])));
+            let boot = BootDependencyGraph {
+                root_user_manager: root,
+                root_lingers: lingers,
+                ..sample_boot_graph(&[])
+            };
+            let found = predict_workloads_after_reboot(&boot, std::slice::from_ref(&quadlet));
             let name = "container systemd-wiki (podman)";
             assert!(found.contains(&(name.to_owned(), comes)), "{by:?} {lingers}: {found:?}");
         }

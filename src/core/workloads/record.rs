@@ -15,18 +15,18 @@ use super::{
     restore_policy::RestoreMode,
 };
 pub use super::{
-    container::{Container, ContainerHealth, Engine, RestartPolicy},
+    container::{Container, ContainerEngine, ContainerHealth, RestartPolicy},
     unit::{SystemdUnit, Units},
 };
-use crate::{baseline::Fact, glob::any_matches};
+use crate::{baseline::BaselineFact, glob::matches_any_glob};
 
 /// The schema version of the stored workload record.
-pub const SCHEMA: u32 = 1;
+pub const WORKLOAD_RECORD_SCHEMA_VERSION: u32 = 1;
 
 /// The units and containers that were running before an update or reboot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadRecord {
-    /// The version of the stored format. See [`SCHEMA`].
+    /// The version of the stored format. See [`WORKLOAD_RECORD_SCHEMA_VERSION`].
     pub schema: u32,
     /// The id of the boot during which the record was taken.
     pub boot_id: String,
@@ -61,13 +61,13 @@ pub struct WorkloadRecord {
     pub users: BTreeMap<String, WorkloadRecord>,
     /// The ports, addresses and other facts that must hold again after the update.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub baseline: Vec<Fact>,
+    pub baseline: Vec<BaselineFact>,
 }
 
 /// A container that existed but was not running when the workload record was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedContainer {
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     pub name: String,
 }
 
@@ -105,7 +105,7 @@ pub struct RecordedUnit {
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedContainer {
-    pub engine: Engine,
+    pub engine: ContainerEngine,
     /// The name identifies the container across reboots, because its id changes when a unit
     /// recreates it.
     pub name: String,
@@ -182,7 +182,7 @@ impl WorkloadRecord {
             running.iter().map(|c| (owner(c), c.restore_policy.effective_mode())),
         );
         Self {
-            schema: SCHEMA,
+            schema: WORKLOAD_RECORD_SCHEMA_VERSION,
             boot_id,
             taken,
             units: kept
@@ -193,7 +193,11 @@ impl WorkloadRecord {
                 })
                 .collect(),
             failing: units.values().filter(|u| u.is_failing()).map(|u| u.name.clone()).collect(),
-            jobs: units.values().filter(|u| u.is_running_job()).map(|u| u.name.clone()).collect(),
+            jobs: units
+                .values()
+                .filter(|u| u.is_running_oneshot())
+                .map(|u| u.name.clone())
+                .collect(),
             checks: Vec::new(),
             containers: running
                 .into_iter()
@@ -214,7 +218,7 @@ impl WorkloadRecord {
     /// Sets the list of containers that were not running. Whether a container that belongs to a
     /// unit runs is up to that unit.
     #[must_use]
-    pub fn with_stopped(self, stopped: Vec<StoppedContainer>) -> Self {
+    pub fn with_stopped_containers(self, stopped: Vec<StoppedContainer>) -> Self {
         Self { stopped, ..self }
     }
 
@@ -261,14 +265,14 @@ impl WorkloadRecord {
 
     /// Removes the units and containers whose names match one of `globs`.
     #[must_use]
-    pub fn without_matching(mut self, globs: &[String]) -> Self {
-        self.units.retain(|u| !any_matches(globs, &u.name));
-        self.containers.retain(|c| !any_matches(globs, &c.name));
-        self.stopped.retain(|c| !any_matches(globs, &c.name));
+    pub fn without_workloads_matching(mut self, globs: &[String]) -> Self {
+        self.units.retain(|u| !matches_any_glob(globs, &u.name));
+        self.containers.retain(|c| !matches_any_glob(globs, &c.name));
+        self.stopped.retain(|c| !matches_any_glob(globs, &c.name));
         self.users = self
             .users
             .into_iter()
-            .map(|(n, user_record)| (n, user_record.without_matching(globs)))
+            .map(|(n, user_record)| (n, user_record.without_workloads_matching(globs)))
             .collect();
         self
     }
@@ -276,7 +280,7 @@ impl WorkloadRecord {
     /// Keeps only the records of users whose names match one of `globs`.
     #[must_use]
     pub fn with_only_users(mut self, globs: &[String]) -> Self {
-        self.users.retain(|name, _| any_matches(globs, name));
+        self.users.retain(|name, _| matches_any_glob(globs, name));
         self
     }
 
@@ -313,8 +317,8 @@ impl WorkloadRecord {
 
     /// Returns the engines that had running containers.
     #[must_use]
-    pub fn engines(&self) -> Vec<Engine> {
-        let mut engines: Vec<Engine> = self.containers.iter().map(|c| c.engine).collect();
+    pub fn engines(&self) -> Vec<ContainerEngine> {
+        let mut engines: Vec<ContainerEngine> = self.containers.iter().map(|c| c.engine).collect();
         engines.sort_unstable();
         engines.dedup();
         engines

@@ -22,7 +22,7 @@ pub type RestartCounts = BTreeMap<String, u32>;
 ///
 /// A workload that is absent from `before` counts from zero. Names in `ignored` are not reported.
 #[must_use]
-pub fn find_new_restarts(
+pub fn find_newly_restarted_workloads(
     before: &RestartCounts,
     now: &RestartCounts,
     ignored: &[String],
@@ -69,7 +69,7 @@ mod tests {
             ("new.service", 5),
             ("old.service", 1),
         ]);
-        let restarted = find_new_restarts(&before, &now, &["old.service".to_owned()]);
+        let restarted = find_newly_restarted_workloads(&before, &now, &["old.service".to_owned()]);
         assert_eq!(
             restarted.into_iter().map(|(_, sentence)| sentence).collect::<Vec<_>>(),
             [

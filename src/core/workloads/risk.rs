@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 
 use super::{
-    boot::BootGraph,
+    boot::BootDependencyGraph,
     record::{Container, SystemdUnit, Units},
 };
 
@@ -32,7 +32,9 @@ const MANAGED_MOUNT_DIRS: [&str; 17] = [
 
 /// Returns the mount point and file system type of each file system that was mounted by hand since
 /// the boot. These mounts have no unit file, so nothing mounts them again after a reboot.
-pub(crate) fn find_manual_mounts(boot: &BootGraph) -> impl Iterator<Item = (String, &str)> {
+pub(crate) fn find_manual_mounts(
+    boot: &BootDependencyGraph,
+) -> impl Iterator<Item = (String, &str)> {
     let automatic: Vec<String> =
         boot.units.values().filter(|unit| unit.service_type == "autofs").map(mount_point).collect();
     let by_hand = boot.units.values().filter(move |unit| {
@@ -43,7 +45,7 @@ pub(crate) fn find_manual_mounts(boot: &BootGraph) -> impl Iterator<Item = (Stri
             && unit.active == "active"
             && (unit.file.is_empty() || unit.transient)
             && path != "/"
-            && !managed_dirs.into_iter().any(|dir| is_below(&path, dir))
+            && !managed_dirs.into_iter().any(|dir| is_path_below_dir(&path, dir))
             && is_later(unit.since, boot.finished_at)
     });
     by_hand.map(|unit| (mount_point(unit), unit.service_type.as_str()))
@@ -73,7 +75,7 @@ fn mount_point(unit: &SystemdUnit) -> String {
     String::from_utf8_lossy(&path).into_owned()
 }
 
-fn is_below(path: &str, dir: &str) -> bool {
+fn is_path_below_dir(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -82,7 +84,7 @@ fn is_below(path: &str, dir: &str) -> bool {
 /// both, and one may not get its port.
 #[must_use]
 pub fn port_conflict_warnings(
-    boot: &BootGraph,
+    boot: &BootDependencyGraph,
     stopped: &Units,
     containers: &[Container],
 ) -> Vec<String> {
@@ -108,7 +110,7 @@ pub fn port_conflict_warnings(
 }
 
 /// Returns whether the service starts at boot but was stopped after the boot finished.
-fn was_stopped_since_boot(unit: &SystemdUnit, boot: &BootGraph) -> bool {
+fn was_stopped_since_boot(unit: &SystemdUnit, boot: &BootDependencyGraph) -> bool {
     unit.active == "inactive"
         && unit.load == "loaded"
         && unit.service_type != "oneshot"
@@ -128,14 +130,19 @@ mod tests {
     use super::*;
     use crate::workloads::{container::testing::running_container, unit::testing::running_service};
 
-    fn at(second: i64) -> Option<Timestamp> {
+    fn timestamp_at_second(second: i64) -> Option<Timestamp> {
         Timestamp::from_second(second).ok()
     }
 
-    fn boot(units: &[SystemdUnit]) -> BootGraph {
+    fn sample_boot_graph(units: &[SystemdUnit]) -> BootDependencyGraph {
         let units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
         let default = "multi-user.target".to_owned();
-        BootGraph { units, default_target: default, finished_at: at(100), ..BootGraph::default() }
+        BootDependencyGraph {
+            units,
+            default_target: default,
+            finished_at: timestamp_at_second(100),
+            ..BootDependencyGraph::default()
+        }
     }
 
     #[test]
@@ -143,13 +150,16 @@ mod tests {
         let mount = |name: &str, kind: &str| SystemdUnit {
             file: String::new(),
             service_type: kind.to_owned(),
-            since: at(200),
+            since: timestamp_at_second(200),
             wanted_by: Vec::new(),
             ..running_service(name)
         };
         let by_hand = mount("srv-shop\\x2ddata.mount", "nfs4");
-        let boot = boot(&[
-            SystemdUnit { since: at(50), ..mount("srv-of\\x2dthe\\x2dhost.mount", "ext4") },
+        let boot = sample_boot_graph(&[
+            SystemdUnit {
+                since: timestamp_at_second(50),
+                ..mount("srv-of\\x2dthe\\x2dhost.mount", "ext4")
+            },
             SystemdUnit {
                 file: "/run/systemd/generator/srv.mount".to_owned(),
                 ..mount("srv.mount", "xfs")
@@ -170,26 +180,26 @@ mod tests {
 
     #[test]
     fn stopped_but_enabled_service_is_reported_as_a_port_conflict() {
-        let boot = boot(&[]);
+        let boot = sample_boot_graph(&[]);
         let apache = SystemdUnit {
             active: "inactive".to_owned(),
             sub: "dead".to_owned(),
-            since: at(200),
-            stopped_at: at(200),
+            since: timestamp_at_second(200),
+            stopped_at: timestamp_at_second(200),
             ..running_service("apache2.service")
         };
         let nginx = Container {
             ports: vec!["80".to_owned()],
-            started: at(300),
+            started: timestamp_at_second(300),
             ..running_container("nginx")
         };
         let disabled = SystemdUnit { wanted_by: Vec::new(), ..apache.clone() };
-        let ended_at_boot = SystemdUnit { stopped_at: at(50), ..apache.clone() };
+        let ended_at_boot = SystemdUnit { stopped_at: timestamp_at_second(50), ..apache.clone() };
         let never_ran = SystemdUnit { stopped_at: None, ..apache.clone() };
         let masked = SystemdUnit { load: "masked".to_owned(), ..apache.clone() };
         let not_installed = SystemdUnit { load: "not-found".to_owned(), ..apache.clone() };
         let job = SystemdUnit { service_type: "oneshot".to_owned(), ..apache.clone() };
-        let before = Container { started: at(150), ..nginx.clone() };
+        let before = Container { started: timestamp_at_second(150), ..nginx.clone() };
         let without_ports = Container { ports: Vec::new(), ..nginx.clone() };
         for (unit, container, warns) in [
             (&apache, &nginx, true),

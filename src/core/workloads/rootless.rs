@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     health::StartingWorkload,
-    outlook::{OutlookRow, RebootOutlook},
+    outlook::{RebootOutlook, WorkloadRebootPrediction},
     workload_state::RestartCounts,
 };
-use crate::text::{Replacement, sanitized_prefix};
+use crate::text::{ControlCharReplacement, sanitized_prefix};
 
 /// The maximum number of messages that are kept from one user's list.
 const MAX_MESSAGES_PER_USER: usize = 20;
 /// The maximum length of a message from a user, in characters.
-const MAX_MESSAGE_CHARS: usize = 400;
+const MAX_USER_MESSAGE_CHARS: usize = 400;
 
 /// The result of one health poll of the system's workloads, or of one user's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ impl RebootOutlook {
     /// Merges in the reboot prediction for `user`'s workloads, and marks each entry with the user's
     /// name.
     pub fn merge_user(&mut self, user: &str, report: Self) {
-        self.workloads.extend(report.workloads.into_iter().map(|row| OutlookRow {
+        self.workloads.extend(report.workloads.into_iter().map(|row| WorkloadRebootPrediction {
             user: Some(user.to_owned()),
             name: sanitize_user_text(&row.name),
             why: sanitize_user_text(&row.why),
@@ -106,21 +106,21 @@ fn prefix_with_user(user: &str, text: &str) -> String {
 /// spaces.
 #[must_use]
 pub fn sanitize_user_text(text: &str) -> String {
-    sanitized_prefix(text, Replacement::Space, MAX_MESSAGE_CHARS)
+    sanitized_prefix(text, ControlCharReplacement::Space, MAX_USER_MESSAGE_CHARS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::workload_state::find_new_restarts;
+    use crate::workloads::workload_state::find_newly_restarted_workloads;
 
     #[test]
     fn user_messages_are_prefixed_sanitized_and_truncated() {
-        let endless = "x".repeat(MAX_MESSAGE_CHARS + 1);
+        let endless = "x".repeat(MAX_USER_MESSAGE_CHARS + 1);
         let messages = vec!["web is down\u{1b}[2J\nfine".to_owned(), endless];
         let kept = sanitize_user_messages("alice", messages);
         assert_eq!(kept[0], "alice: web is down [2J fine");
-        assert_eq!(kept[1].chars().count(), "alice: ".len() + MAX_MESSAGE_CHARS);
+        assert_eq!(kept[1].chars().count(), "alice: ".len() + MAX_USER_MESSAGE_CHARS);
         let flood =
             sanitize_user_messages("alice", vec!["no".to_owned(); MAX_MESSAGES_PER_USER + 3]);
         assert_eq!(flood.len(), MAX_MESSAGES_PER_USER + 1);
@@ -144,8 +144,11 @@ mod tests {
         };
         let before = poll(1, 1, &[]);
         let new_restarts = |now: &WorkloadHealth| -> Vec<String> {
-            let restarted =
-                find_new_restarts(&before.restarts, &now.restarts, &now.ignored_restarts);
+            let restarted = find_newly_restarted_workloads(
+                &before.restarts,
+                &now.restarts,
+                &now.ignored_restarts,
+            );
             restarted.into_iter().map(|(_, sentence)| sentence).collect()
         };
         let text = "web.service was restarted automatically (2 times so far)";

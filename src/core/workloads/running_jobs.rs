@@ -9,11 +9,11 @@ use crate::text;
 
 /// How long after its start a oneshot job or a Compose command is waited for. The limit exists
 /// because some never finish.
-const MAX_JOB_WAIT: SignedDuration = SignedDuration::from_hours(2);
+const MAX_WAIT_FOR_ONESHOT_OR_COMPOSE: SignedDuration = SignedDuration::from_hours(2);
 
 /// A running Compose command that is changing containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeploymentProcess {
+pub struct ComposeDeploymentProcess {
     /// The program and its arguments.
     pub command: Vec<String>,
     pub started: Timestamp,
@@ -22,28 +22,29 @@ pub struct DeploymentProcess {
 /// Returns a message for each activity that an update should wait for: services that are still
 /// starting and, for a limited time, `oneshot` jobs and Compose deployments.
 #[must_use]
-pub fn describe_running_jobs(
+pub fn describe_jobs_delaying_update(
     units: &Units,
-    deployments: &[DeploymentProcess],
+    deployments: &[ComposeDeploymentProcess],
     now: Timestamp,
 ) -> Vec<String> {
     let job = |name: &str, since: Timestamp| {
-        let until = since.saturating_add(MAX_JOB_WAIT).unwrap_or(since);
+        let until = since.saturating_add(MAX_WAIT_FOR_ONESHOT_OR_COMPOSE).unwrap_or(since);
         (now < until).then(|| {
-            let (since, until) = (text::utc(since), text::utc(until));
+            let (since, until) = (text::format_utc(since), text::format_utc(until));
             format!("{name} has been running since {since}; waiting for it until {until} at most")
         })
     };
     let unit = |unit: &SystemdUnit| match unit.since {
-        Some(since) if unit.is_running_job() => job(&unit.name, since),
+        Some(since) if unit.is_running_oneshot() => job(&unit.name, since),
         _ => Some(unit.describe_state()),
     };
     let units =
         units.values().filter(|unit| unit.is_workload() && unit.is_still_starting(Some(now)));
     // One deployment often has two processes: Compose itself and the Docker CLI that launched it.
     let first = deployments.iter().min_by_key(|process| process.started);
-    let compose = first
-        .and_then(|first| job(&text::truncated_line(&first.command.join(" "), 120), first.started));
+    let compose = first.and_then(|first| {
+        job(&text::sanitize_and_truncate_line(&first.command.join(" "), 120), first.started)
+    });
     units.filter_map(unit).chain(compose).collect()
 }
 
@@ -70,12 +71,12 @@ mod tests {
         ]
         .map(|unit| (unit.name.clone(), unit))
         .into();
-        let compose = |second| DeploymentProcess {
+        let compose = |second| ComposeDeploymentProcess {
             command: to_strings(&["docker", "compose", "up", "-d"]),
             started: at(second),
         };
         let messages_at =
-            |now| describe_running_jobs(&units, &[compose(3601), compose(3600)], at(now));
+            |now| describe_jobs_delaying_update(&units, &[compose(3601), compose(3600)], at(now));
         let db = "db.service is activating (start)";
         let until = |name: &str, since: &str, until: &str| {
             format!(
@@ -91,9 +92,9 @@ mod tests {
         assert_eq!(messages_at(3 * 3600), [db]);
 
         let command = to_strings(&["docker", "compose", "up", "a\n\u{1b}[2J", &"b".repeat(9000)]);
-        let text = describe_running_jobs(
+        let text = describe_jobs_delaying_update(
             &Units::new(),
-            &[DeploymentProcess { command, started: at(0) }],
+            &[ComposeDeploymentProcess { command, started: at(0) }],
             at(1),
         )
         .concat();

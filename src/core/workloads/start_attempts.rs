@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::time::MonotonicTime;
 
 /// The delay before the first retry. It doubles with each further attempt.
-const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-const MAX_ERROR_CHARS: usize = 300;
+const INITIAL_START_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_START_RETRY_DELAY: Duration = Duration::from_secs(60);
+const MAX_START_ERROR_CHARS: usize = 300;
 
 /// The attempts made so far to start each workload, by workload name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl StartAttempts {
     /// container engine if the attempt failed.
     pub fn record_attempt(&mut self, name: &str, error: Option<&str>, now: MonotonicTime) {
         let count = self.0.get(name).map_or(0, |before| before.count).saturating_add(1);
-        let error = error.map(|text| text.chars().take(MAX_ERROR_CHARS).collect());
+        let error = error.map(|text| text.chars().take(MAX_START_ERROR_CHARS).collect());
         self.0.insert(name.to_owned(), StartAttempt { count, last: now, error });
     }
 
@@ -34,9 +34,9 @@ impl StartAttempts {
     #[must_use]
     pub fn is_due(&self, name: &str, now: MonotonicTime) -> bool {
         let Some(StartAttempt { count, last, .. }) = self.0.get(name) else { return true };
-        let pause = INITIAL_RETRY_DELAY
+        let pause = INITIAL_START_RETRY_DELAY
             .saturating_mul(1 << count.saturating_sub(1).min(16))
-            .min(MAX_RETRY_DELAY);
+            .min(MAX_START_RETRY_DELAY);
         now.since(*last) >= pause
     }
 

@@ -85,7 +85,7 @@ pub fn stop_reasons(
 
 /// Returns the names of the workloads whose last event up to `until` was a failure.
 #[must_use]
-pub fn failed_before(events: &[WorkloadEvent], until: Timestamp) -> Vec<String> {
+pub fn workloads_failed_before(events: &[WorkloadEvent], until: Timestamp) -> Vec<String> {
     let last: BTreeMap<&str, WorkloadEventKind> = events
         .iter()
         .filter(|note| note.at <= until)
@@ -106,7 +106,7 @@ mod tests {
         workload_state::{ObservedWorkloads, WorkloadState},
     };
 
-    fn web_events(events: &[WorkloadEventKind]) -> Vec<WorkloadEvent> {
+    fn sample_web_workload_events(events: &[WorkloadEventKind]) -> Vec<WorkloadEvent> {
         let note = |(second, event): (i64, &WorkloadEventKind)| WorkloadEvent {
             name: "web.service".to_owned(),
             at: Timestamp::from_second(second).unwrap(),
@@ -130,7 +130,9 @@ mod tests {
         ] {
             let reason_since = |since| {
                 let since = Timestamp::from_second(since).unwrap();
-                stop_reasons(&web_events(&events), since).remove("web.service").map(|(end, _)| end)
+                stop_reasons(&sample_web_workload_events(&events), since)
+                    .remove("web.service")
+                    .map(|(end, _)| end)
             };
             assert_eq!(reason_since(0), expected, "{events:?}");
             assert_eq!(reason_since(10), None, "{events:?}: before the boot");
@@ -154,7 +156,10 @@ mod tests {
             (vec![Failed, Started], 9, false),
             (vec![], 9, false),
         ] {
-            let names = failed_before(&web_events(&events), Timestamp::from_second(until).unwrap());
+            let names = workloads_failed_before(
+                &sample_web_workload_events(&events),
+                Timestamp::from_second(until).unwrap(),
+            );
             assert_eq!(!names.is_empty(), failed, "{events:?}");
         }
     }

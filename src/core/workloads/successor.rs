@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    engine_commands::{ContainerKey, is_generated_name},
+    engine_commands::{ContainerKey, is_generated_container_name},
     record::{Container, RecordedContainer, WorkloadRecord},
     workload_state::ContainerMap,
 };
@@ -13,7 +13,7 @@ use super::{
 /// Maps each recorded container that is not running to the name of the running container that
 /// replaces it, if any.
 #[must_use]
-pub fn find_successors(
+pub fn find_container_successors(
     record: &WorkloadRecord,
     observed: &ContainerMap,
     running: &[Container],
@@ -25,8 +25,10 @@ pub fn find_successors(
     let mut new: Vec<&Container> =
         running.iter().filter(|other| !is_known(other) && made_since(other)).collect();
     let mut found = BTreeMap::new();
-    for recorded in
-        record.containers.iter().filter(|own| own.unit.is_none() && !is_generated_name(&own.name))
+    for recorded in record
+        .containers
+        .iter()
+        .filter(|own| own.unit.is_none() && !is_generated_container_name(&own.name))
     {
         let key = (recorded.engine, recorded.name.clone());
         let now = observed.get(&key);
@@ -36,7 +38,9 @@ pub fn find_successors(
         let remaining_sibling = || {
             running.iter().find(|other| now.is_none() && is_same_compose_service(recorded, other))
         };
-        if let Some(at) = new.iter().position(|other| is_other_version(recorded, other)) {
+        if let Some(at) =
+            new.iter().position(|other| is_other_version_of_container(recorded, other))
+        {
             found.insert(key, new.swap_remove(at).name.clone());
         } else if let Some(sibling) = remaining_sibling() {
             found.insert(key, sibling.name.clone());
@@ -56,7 +60,7 @@ fn is_same_compose_service(recorded: &RecordedContainer, other: &Container) -> b
 
 /// Returns whether `other` is another version of the recorded container: it has the same image
 /// repository, and its name differs only in a version suffix.
-fn is_other_version(recorded: &RecordedContainer, other: &Container) -> bool {
+fn is_other_version_of_container(recorded: &RecordedContainer, other: &Container) -> bool {
     recorded.engine == other.engine
         && image_repository(&recorded.image) == image_repository(&other.image)
         && differ_by_version(&recorded.name, &other.name)
@@ -139,7 +143,7 @@ mod tests {
         let record = WorkloadRecord::new(String::new(), at, &Units::new(), &before);
         let successors = |running: &[Container]| -> Vec<String> {
             let seen = running.iter().map(|now| ((now.engine, now.name.clone()), now.clone()));
-            let found = find_successors(&record, &seen.collect(), running);
+            let found = find_container_successors(&record, &seen.collect(), running);
             found.into_iter().map(|((_, old), new)| format!("{old} {new}")).collect()
         };
         let new = container_created_at("app-99aa01", "shop/app:99aa01", 200);

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use crate::glob;
 
 /// The unit that runs supervisord.
-pub const UNIT: &str = "supervisor.service";
+pub const SUPERVISOR_UNIT_NAME: &str = "supervisor.service";
 /// The directory of supervisord's main configuration file.
-pub const CONFIG_DIR: &str = "/etc/supervisor";
+pub const SUPERVISOR_CONFIG_DIR: &str = "/etc/supervisor";
 
 /// The names that supervisord puts into the environment of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SupervisedProcess {
+pub struct SupervisordProcessNames {
     group: String,
     name: String,
 }
 
-impl SupervisedProcess {
+impl SupervisordProcessNames {
     /// Parses the content of `/proc/PID/environ`. Returns `None` if the names are not in it.
     #[must_use]
     pub fn from_environment(environment: &str) -> Option<Self> {
@@ -61,23 +61,24 @@ impl SupervisorConfig {
         }
     }
 
-    /// Returns the globs of `[include]`. They may be relative to [`CONFIG_DIR`].
+    /// Returns the globs of `[include]`. They may be relative to [`SUPERVISOR_CONFIG_DIR`].
     #[must_use]
     pub fn include_globs(&self) -> Vec<String> {
-        let globs = self.get("include", "files").unwrap_or_default().split_whitespace();
-        globs.map(|pattern| pattern.replace("%(here)s", CONFIG_DIR)).collect()
+        let globs = self.setting_value("include", "files").unwrap_or_default().split_whitespace();
+        globs.map(|pattern| pattern.replace("%(here)s", SUPERVISOR_CONFIG_DIR)).collect()
     }
 
     /// Returns the programs with `autostart=false` that have a process in `running`.
     #[must_use]
-    pub fn manually_started_programs(&self, running: &[SupervisedProcess]) -> Vec<String> {
+    pub fn manually_started_programs(&self, running: &[SupervisordProcessNames]) -> Vec<String> {
         let mut found: Vec<&str> = Vec::new();
         for process in running {
             // In a group, the process name may fit several programs. If one of them starts by
             // itself, the process may be that program's.
-            let sections = self.0.keys().filter(|section| self.may_run(section, process));
-            if sections.clone().all(|section| self.is_manual(section)) {
-                found.extend(sections.filter_map(|section| program_name(section)));
+            let sections =
+                self.0.keys().filter(|section| self.section_may_own_process(section, process));
+            if sections.clone().all(|section| self.is_autostart_disabled(section)) {
+                found.extend(sections.filter_map(|section| program_name_from_section(section)));
             }
         }
         found.sort_unstable();
@@ -85,23 +86,24 @@ impl SupervisorConfig {
         found.into_iter().map(str::to_owned).collect()
     }
 
-    fn get(&self, section: &str, key: &str) -> Option<&str> {
+    fn setting_value(&self, section: &str, key: &str) -> Option<&str> {
         self.0.get(section)?.get(key).map(String::as_str)
     }
 
-    fn is_manual(&self, section: &str) -> bool {
-        let value = self.get(section, "autostart").unwrap_or_default().trim();
+    fn is_autostart_disabled(&self, section: &str) -> bool {
+        let value = self.setting_value(section, "autostart").unwrap_or_default().trim();
         ["false", "no", "off", "0"].iter().any(|word| value.eq_ignore_ascii_case(word))
     }
 
     /// Returns whether `process` may belong to the program that `section` defines. A program that
     /// is in no `[group:…]` forms a group of its own name.
-    fn may_run(&self, section: &str, process: &SupervisedProcess) -> bool {
-        let Some(program) = program_name(section) else { return false };
-        let Some(members) = self.get(&format!("group:{}", process.group), "programs") else {
+    fn section_may_own_process(&self, section: &str, process: &SupervisordProcessNames) -> bool {
+        let Some(program) = program_name_from_section(section) else { return false };
+        let Some(members) = self.setting_value(&format!("group:{}", process.group), "programs")
+        else {
             return process.group == program;
         };
-        let template = self.get(section, "process_name").unwrap_or("%(program_name)s");
+        let template = self.setting_value(section, "process_name").unwrap_or("%(program_name)s");
         let name = template.replace("%(program_name)s", program);
         // Other expansions, such as `%(process_num)02d`, may stand for any text.
         let pattern = match name.split_once("%(") {
@@ -109,11 +111,11 @@ impl SupervisorConfig {
             None => name.clone(),
         };
         members.split(',').any(|member| member.trim() == program)
-            && glob::matches(&pattern, &process.name)
+            && glob::matches_glob(&pattern, &process.name)
     }
 }
 
-fn program_name(section: &str) -> Option<&str> {
+fn program_name_from_section(section: &str) -> Option<&str> {
     let (kind, name) = section.split_once(':')?;
     matches!(kind, "program" | "fcgi-program" | "eventlistener").then_some(name)
 }
@@ -157,10 +159,10 @@ mod tests {
         ] {
             let environment =
                 format!("A=b\0SUPERVISOR_PROCESS_NAME={name}\0SUPERVISOR_GROUP_NAME={group}\0");
-            let process = SupervisedProcess::from_environment(&environment).unwrap();
+            let process = SupervisordProcessNames::from_environment(&environment).unwrap();
             let found = config.manually_started_programs(&[process.clone(), process]);
             assert_eq!(found.join(" "), expected, "{group}:{name}");
         }
-        assert_eq!(SupervisedProcess::from_environment("A=b\0"), None);
+        assert_eq!(SupervisordProcessNames::from_environment("A=b\0"), None);
     }
 }

@@ -8,14 +8,14 @@ use crate::packages::plan::Plan;
 
 /// The packages that all containers of an engine depend on, keyed by the engine's suffix in
 /// workload names.
-const ENGINE_PACKAGES: &[(&str, &[&str])] = &[
+const CONTAINER_ENGINE_PACKAGES: &[(&str, &[&str])] = &[
     ("(docker)", &["docker.io", "docker-ce", "containerd", "containerd.io", "runc"]),
     ("(podman)", &["podman", "conmon", "crun", "runc", "netavark", "aardvark-dns"]),
 ];
 
 /// A program or unit file that a unit uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UsedFile {
+pub struct FileUsedByUnit {
     pub unit: String,
     pub path: String,
     /// Whether this was the executable of the unit's main process before the update.
@@ -25,18 +25,18 @@ pub struct UsedFile {
 /// Returns the programs and unit files of `units`, so that the caller can look up which packages
 /// own them. The main programs, which only the record knows, come first.
 #[must_use]
-pub fn files_used_by_units(units: &Units, recorded: &[RecordedUnit]) -> Vec<UsedFile> {
+pub fn files_used_by_units(units: &Units, recorded: &[RecordedUnit]) -> Vec<FileUsedByUnit> {
     let mut files = Vec::new();
     for unit in recorded.iter().filter(|unit| units.contains_key(&unit.name)) {
         if let Some(path) = unit.program.clone() {
-            files.push(UsedFile { unit: unit.name.clone(), path, is_main_program: true });
+            files.push(FileUsedByUnit { unit: unit.name.clone(), path, is_main_program: true });
         }
     }
     for unit in units.values() {
         let commands = unit.exec_start_pre.iter().chain(&unit.exec_start);
         for path in commands.filter_map(|command| command.first()).chain([&unit.file]) {
             let (unit, path) = (unit.name.clone(), path.clone());
-            files.push(UsedFile { unit, path, is_main_program: false });
+            files.push(FileUsedByUnit { unit, path, is_main_program: false });
         }
     }
     files.retain(|file| file.path.starts_with('/'));
@@ -49,14 +49,15 @@ pub fn files_used_by_units(units: &Units, recorded: &[RecordedUnit]) -> Vec<Used
 #[must_use]
 pub fn describe_suspect_packages(
     missing: &[String],
-    files: &[UsedFile],
+    files: &[FileUsedByUnit],
     owners: &BTreeMap<String, Vec<String>>,
     plan: &Plan,
 ) -> Vec<String> {
     let (mut first, mut others) = (Vec::new(), Vec::new());
     for package in &plan.packages {
-        let by_file = files.iter().find(|file| is_owned_by(file, &package.name, owners));
-        let engine = ENGINE_PACKAGES.iter().find(|(engine, packages)| {
+        let by_file =
+            files.iter().find(|file| is_file_owned_by_package(file, &package.name, owners));
+        let engine = CONTAINER_ENGINE_PACKAGES.iter().find(|(engine, packages)| {
             packages.contains(&package.name.as_str())
                 && missing.iter().any(|name| name.ends_with(engine))
         });
@@ -81,14 +82,18 @@ pub fn describe_suspect_packages(
 
 /// Returns the sorted names of the units for which a package in `plan` provides one of `files`.
 #[must_use]
-pub fn find_changed_units(
-    files: &[UsedFile],
+pub fn find_units_changed_by_plan(
+    files: &[FileUsedByUnit],
     owners: &BTreeMap<String, Vec<String>>,
     plan: &Plan,
 ) -> Vec<String> {
     let mut units: Vec<String> = files
         .iter()
-        .filter(|file| plan.packages.iter().any(|package| is_owned_by(file, &package.name, owners)))
+        .filter(|file| {
+            plan.packages
+                .iter()
+                .any(|package| is_file_owned_by_package(file, &package.name, owners))
+        })
         .map(|file| file.unit.clone())
         .collect();
     units.sort_unstable();
@@ -96,7 +101,11 @@ pub fn find_changed_units(
     units
 }
 
-fn is_owned_by(file: &UsedFile, package: &str, owners: &BTreeMap<String, Vec<String>>) -> bool {
+fn is_file_owned_by_package(
+    file: &FileUsedByUnit,
+    package: &str,
+    owners: &BTreeMap<String, Vec<String>>,
+) -> bool {
     owners.get(&file.path).is_some_and(|names| names.iter().any(|name| name == package))
 }
 
@@ -106,14 +115,14 @@ mod tests {
 
     use super::*;
     use crate::{
-        packages::plan::testing::plan,
+        packages::plan::testing::sample_update_plan,
         workloads::{
             record::WorkloadRecord,
             unit::testing::{running_service, to_strings},
         },
     };
 
-    fn units_running(name: &str, program: &str) -> Units {
+    fn sample_units_running_program(name: &str, program: &str) -> Units {
         let mut unit = running_service(name);
         unit.exec_start = vec![to_strings(&[program, "-g"])];
         [(name.to_owned(), unit)].into()
@@ -121,10 +130,18 @@ mod tests {
 
     #[test]
     fn package_is_suspect_if_it_owns_a_used_file_or_is_part_of_the_engine() {
-        let files = files_used_by_units(&units_running("web.service", "/usr/sbin/nginx"), &[]);
+        let files = files_used_by_units(
+            &sample_units_running_program("web.service", "/usr/sbin/nginx"),
+            &[],
+        );
         let owners = BTreeMap::from([("/usr/sbin/nginx".to_owned(), to_strings(&["nginx-core"]))]);
-        let suspects = |missing: &[&str], files: &[UsedFile], names: &[&str]| {
-            describe_suspect_packages(&to_strings(missing), files, &owners, &plan(names))
+        let suspects = |missing: &[&str], files: &[FileUsedByUnit], names: &[&str]| {
+            describe_suspect_packages(
+                &to_strings(missing),
+                files,
+                &owners,
+                &sample_update_plan(names),
+            )
         };
         let nginx = "nginx-core 2, which this update has installed, provides /usr/sbin/nginx";
         assert_eq!(suspects(&["web.service"], &files, &["libc6", "nginx-core"]), [nginx]);
@@ -133,13 +150,19 @@ mod tests {
             "docker.io 2, which this update has installed, is used to run docker containers";
         assert_eq!(suspects(&["container db (docker)"], &[], &["docker.io", "podman"]), [docker]);
         assert_eq!(suspects(&[], &[], &["docker.io", "nginx-core"]), [""; 0]);
-        assert_eq!(find_changed_units(&files, &owners, &plan(&["nginx-core"])), ["web.service"]);
-        assert_eq!(find_changed_units(&files, &owners, &plan(&["libc6"])), [""; 0]);
+        assert_eq!(
+            find_units_changed_by_plan(&files, &owners, &sample_update_plan(&["nginx-core"])),
+            ["web.service"]
+        );
+        assert_eq!(
+            find_units_changed_by_plan(&files, &owners, &sample_update_plan(&["libc6"])),
+            [""; 0]
+        );
     }
 
     #[test]
     fn package_of_the_main_program_comes_before_that_of_the_wrapper() {
-        let units = units_running("db.service", "/usr/bin/db-ctl");
+        let units = sample_units_running_program("db.service", "/usr/bin/db-ctl");
         let mut record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &[]);
         record.units[0].program = Some("/usr/lib/db/server".to_owned());
         let files = files_used_by_units(&units, &record.units);
@@ -147,7 +170,7 @@ mod tests {
             ("/usr/bin/db-ctl".to_owned(), to_strings(&["db-common"])),
             ("/usr/lib/db/server".to_owned(), to_strings(&["db-server"])),
         ]);
-        let both = plan(&["db-common", "db-server"]);
+        let both = sample_update_plan(&["db-common", "db-server"]);
         assert_eq!(
             describe_suspect_packages(&to_strings(&["db.service"]), &files, &owners, &both),
             [
@@ -155,8 +178,11 @@ mod tests {
                 "db-common 2, which this update has installed, provides /usr/bin/db-ctl",
             ]
         );
-        assert_eq!(find_changed_units(&files, &owners, &both), ["db.service"]);
-        assert_eq!(find_changed_units(&files, &owners, &plan(&["db-server"])), ["db.service"]);
+        assert_eq!(find_units_changed_by_plan(&files, &owners, &both), ["db.service"]);
+        assert_eq!(
+            find_units_changed_by_plan(&files, &owners, &sample_update_plan(&["db-server"])),
+            ["db.service"]
+        );
         assert!(files_used_by_units(&Units::new(), &record.units).is_empty());
     }
 }

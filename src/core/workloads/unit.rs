@@ -140,7 +140,7 @@ impl SystemdUnit {
 
     /// Returns whether the unit is a `oneshot` service whose command is still running.
     #[must_use]
-    pub(crate) fn is_running_job(&self) -> bool {
+    pub(crate) fn is_running_oneshot(&self) -> bool {
         self.service_type == "oneshot" && self.active == "activating"
     }
 
@@ -194,10 +194,10 @@ impl SystemdUnit {
     /// as ordinary workloads.
     #[must_use]
     pub fn is_workload(&self) -> bool {
-        const EXCLUDED_PREFIXES: [&str; 3] = ["user@", "user-runtime-dir@", "lockkeeper"];
+        const NON_WORKLOAD_UNIT_PREFIXES: [&str; 3] = ["user@", "user-runtime-dir@", "lockkeeper"];
         const LOCKKEEPER_WORKLOADS: [&str; 2] =
             ["lockkeeper-hub.service", "lockkeeper-balancer.service"];
-        let excluded = EXCLUDED_PREFIXES.iter().any(|n| self.name.starts_with(n));
+        let excluded = NON_WORKLOAD_UNIT_PREFIXES.iter().any(|n| self.name.starts_with(n));
         let session = self.name.starts_with("session-") && self.kind() == "scope";
         !self.transient
             && !session

@@ -23,25 +23,30 @@ pub fn group_into_waves(
     units: &[String],
     containers: &[usize],
 ) -> Vec<StartWave> {
-    enum WaveMember<'a> {
+    enum StartWaveMember<'a> {
         Unit(&'a String),
         Container(usize),
     }
     let started = |name: &String| -> Option<Timestamp> {
         record.units.iter().find(|unit| unit.name == *name)?.started
     };
-    let units = units.iter().map(|name| (started(name), WaveMember::Unit(name)));
-    let containers =
-        containers.iter().map(|at| (record.containers[*at].started, WaveMember::Container(*at)));
-    let mut all: Vec<(Option<Timestamp>, WaveMember<'_>)> = units.chain(containers).collect();
+    let units = units.iter().map(|name| (started(name), StartWaveMember::Unit(name)));
+    let containers = containers
+        .iter()
+        .map(|at| (record.containers[*at].started, StartWaveMember::Container(*at)));
+    let mut all: Vec<(Option<Timestamp>, StartWaveMember<'_>)> = units.chain(containers).collect();
     all.sort_by_key(|(started, _)| *started);
     let mut waves = Vec::new();
     for (_, member) in all {
         match (member, waves.last_mut()) {
-            (WaveMember::Unit(name), Some(StartWave::Units(names))) => names.push(name.clone()),
-            (WaveMember::Unit(name), _) => waves.push(StartWave::Units(vec![name.clone()])),
-            (WaveMember::Container(at), Some(StartWave::Containers(indices))) => indices.push(at),
-            (WaveMember::Container(at), _) => waves.push(StartWave::Containers(vec![at])),
+            (StartWaveMember::Unit(name), Some(StartWave::Units(names))) => {
+                names.push(name.clone())
+            }
+            (StartWaveMember::Unit(name), _) => waves.push(StartWave::Units(vec![name.clone()])),
+            (StartWaveMember::Container(at), Some(StartWave::Containers(indices))) => {
+                indices.push(at)
+            }
+            (StartWaveMember::Container(at), _) => waves.push(StartWave::Containers(vec![at])),
         }
     }
     waves

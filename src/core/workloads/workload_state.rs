@@ -8,12 +8,12 @@ use std::{
 
 use jiff::Timestamp;
 
-pub use super::restart_loop::{RestartCounts, find_new_restarts};
+pub use super::restart_loop::{RestartCounts, find_newly_restarted_workloads};
 use super::{
     owner::WorkloadStarter,
     record::{
-        Container, ContainerHealth, Engine, RecordedContainer, RecordedUnit, RestartPolicy,
-        SystemdUnit, Units, WorkloadRecord,
+        Container, ContainerEngine, ContainerHealth, RecordedContainer, RecordedUnit,
+        RestartPolicy, SystemdUnit, Units, WorkloadRecord,
     },
     restore_policy::RestoreMode,
     stop_reason::StopReason,
@@ -37,7 +37,7 @@ pub enum WorkloadState {
 }
 
 /// Containers, keyed by engine and container name.
-pub type ContainerMap = BTreeMap<(Engine, String), Container>;
+pub type ContainerMap = BTreeMap<(ContainerEngine, String), Container>;
 
 /// A snapshot of the units and containers after an update, for comparison with the workload record.
 #[derive(Clone, Debug, Default)]
@@ -47,11 +47,11 @@ pub struct ObservedWorkloads {
     /// The containers of all reachable engines.
     pub containers: ContainerMap,
     /// Maps each recorded container that was replaced to the name of its replacement.
-    pub replacements: BTreeMap<(Engine, String), String>,
+    pub replacements: BTreeMap<(ContainerEngine, String), String>,
     /// Maps each recorded template instance that was replaced to the name of its replacement.
     pub unit_replacements: BTreeMap<String, String>,
     /// The container engines that do not respond, with the error message for each.
-    pub unreachable_engines: BTreeMap<Engine, String>,
+    pub unreachable_engines: BTreeMap<ContainerEngine, String>,
     /// The unit files of recorded units that still exist on disk.
     pub existing_unit_files: Vec<String>,
     /// The legitimate reasons why workloads are not running, by workload name.
@@ -63,7 +63,7 @@ pub struct ObservedWorkloads {
     /// the record was taken.
     pub failed_before: Vec<String>,
     /// For each engine, the time in this boot from which it knows why its containers stopped.
-    pub engine_history_start: BTreeMap<Engine, Timestamp>,
+    pub engine_history_start: BTreeMap<ContainerEngine, Timestamp>,
     /// When the snapshot was taken. Used to compute the uptime of containers.
     pub observed_at: Option<Timestamp>,
 }
@@ -253,7 +253,7 @@ impl ObservedWorkloads {
             (RestartPolicy::No | RestartPolicy::OnFailure, 0) => Some(StopReason::Completed),
             // The container was killed by a signal. Podman, unlike Docker, does not report manual
             // stops, so assume one.
-            (RestartPolicy::No, 137 | 143) if now.engine == Engine::Podman => {
+            (RestartPolicy::No, 137 | 143) if now.engine == ContainerEngine::Podman => {
                 Some(StopReason::Stopped)
             }
             (RestartPolicy::No | RestartPolicy::OnFailure, _) => None,
@@ -284,13 +284,13 @@ impl ObservedWorkloads {
     #[must_use]
     pub fn failure_messages(&self, record: &WorkloadRecord) -> Vec<String> {
         let mut failing = self.problems_for_mode(record, RestoreMode::Required);
-        failing.extend(self.new_failures(record).map(describe_unit_failure));
+        failing.extend(self.newly_failed_units(record).map(describe_unit_failure));
         failing
     }
 
     /// Returns the names of the required workloads that run now.
     #[must_use]
-    pub fn running_names(&self, record: &WorkloadRecord) -> BTreeSet<String> {
+    pub fn running_required_workloads(&self, record: &WorkloadRecord) -> BTreeSet<String> {
         let units = record.units.iter().filter(|unit| unit.restore == RestoreMode::Required);
         let units = units.filter_map(|unit| self.units.get(&unit.name));
         let units = units.filter(|unit| unit.active == "active").map(|unit| unit.name.clone());
@@ -303,14 +303,16 @@ impl ObservedWorkloads {
 
     /// Returns the names of the individual workloads that [`Self::failure_messages`] reports.
     #[must_use]
-    pub fn missing_names(&self, record: &WorkloadRecord) -> Vec<String> {
+    pub fn missing_workload_names(&self, record: &WorkloadRecord) -> Vec<String> {
         let required = |mode: RestoreMode| mode == RestoreMode::Required;
         let units = record.units.iter().filter(|u| required(u.restore));
-        let units =
-            units.filter(|u| failure_message(self.unit_state(u)).is_some()).map(|u| u.name.clone());
+        let units = units
+            .filter(|u| workload_failure_message(self.unit_state(u)).is_some())
+            .map(|u| u.name.clone());
         let containers = record.containers.iter().filter(|c| required(c.restore));
-        let containers = containers.filter(|c| failure_message(self.container_state(c)).is_some());
-        let new = self.new_failures(record).map(|u| u.name.clone());
+        let containers =
+            containers.filter(|c| workload_failure_message(self.container_state(c)).is_some());
+        let new = self.newly_failed_units(record).map(|u| u.name.clone());
         units.chain(containers.map(ToString::to_string)).chain(new).collect()
     }
 
@@ -324,7 +326,7 @@ impl ObservedWorkloads {
         let visible = wanted().filter(|c| !self.unreachable_engines.contains_key(&c.engine));
         let containers = visible.map(|c| self.container_state(c));
         let mut problems: Vec<String> =
-            units.chain(containers).filter_map(failure_message).collect();
+            units.chain(containers).filter_map(workload_failure_message).collect();
         for (engine, why) in &self.unreachable_engines {
             let lost = wanted().filter(|c| c.engine == *engine).count();
             if lost > 0 {
@@ -336,7 +338,7 @@ impl ObservedWorkloads {
 }
 
 /// Returns the message of a workload state that counts as a failure.
-fn failure_message(state: WorkloadState) -> Option<String> {
+fn workload_failure_message(state: WorkloadState) -> Option<String> {
     match state {
         WorkloadState::Healthy | WorkloadState::Gone(_) | WorkloadState::Starting(_) => None,
         WorkloadState::InTransition(text)

@@ -5,10 +5,10 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    baseline::{observed::TestContainer, select::changes_container_stack},
-    error::chain,
-    glob::any_matches,
-    workloads::record::Engine,
+    baseline::{observed::TestContainerOutcome, select::changes_container_stack},
+    error::format_error_chain,
+    glob::matches_any_glob,
+    workloads::record::ContainerEngine,
 };
 use lockkeeper_packages::plans;
 use lockkeeper_systemd::scripts::{self, ScriptSpec};
@@ -17,49 +17,59 @@ use tracing::warn;
 use super::helper;
 use crate::context::ExecutorContext;
 
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+const CONTAINER_NETWORK_REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns whether a staged plan updates a container engine, its runtime or the firewall.
-pub(super) fn is_stack_about_to_change(context: &ExecutorContext) -> bool {
+pub(super) fn plan_updates_engine_or_firewall(context: &ExecutorContext) -> bool {
     let layout = &context.layout;
     let ids = plans::list_package_plans(layout).unwrap_or_default();
     let staged = ids.iter().filter(|id| plans::is_staged(layout, id));
-    staged.filter_map(|id| plans::load(layout, id).ok()).any(|plan| changes_container_stack(&plan))
+    staged
+        .filter_map(|id| plans::load_stored_plan(layout, id).ok())
+        .any(|plan| changes_container_stack(&plan))
 }
 
 /// Runs the executor's own program in a new container, where it connects to `witness`.
-pub(super) async fn test(
+pub(super) async fn run_network_test_container(
     context: &ExecutorContext,
-    engine: Engine,
+    engine: ContainerEngine,
     witness: Option<SocketAddr>,
-) -> TestContainer {
+) -> TestContainerOutcome {
     let run = async {
-        let program = context.own_program().map_err(|error| chain(&error))?;
+        let program = context.executor_binary_path().map_err(|error| format_error_chain(&error))?;
         let program = program.to_string_lossy().into_owned();
-        let client = containers::connect(engine, &context.systemd).await;
-        let client = client.map_err(|error| chain(&error))?.ok_or("it is not running")?;
+        let client = containers::connect_engine(engine, &context.systemd).await;
+        let client =
+            client.map_err(|error| format_error_chain(&error))?.ok_or("it is not running")?;
         let libraries =
             ["/usr", "/lib", "/lib64"].into_iter().filter(|dir| Path::new(dir).exists());
         let mut paths: Vec<String> = libraries.map(str::to_owned).collect();
         paths.extend((!program.starts_with("/usr/")).then(|| program.clone()));
-        let mut command = vec![program, helper::CONNECT_SUBCOMMAND.to_owned()];
+        let mut command = vec![program, helper::CONTAINER_CONNECT_TEST_SUBCOMMAND.to_owned()];
         command.extend(witness.map(|witness| witness.to_string()));
         client.run_test_container(&paths, &command).await.map_err(|error| error.engine_message())
     };
     match run.await {
-        Ok(0) => TestContainer::Connected,
-        Ok(status) if status == i64::from(helper::EXIT_NO_ANSWER) => TestContainer::Isolated,
-        Ok(status) => TestContainer::NotStarted(format!("a test container exited with {status}")),
-        Err(why) => TestContainer::NotStarted(why),
+        Ok(0) => TestContainerOutcome::Connected,
+        Ok(status) if status == i64::from(helper::EXIT_ADDRESS_NOT_ANSWERING) => {
+            TestContainerOutcome::Isolated
+        }
+        Ok(status) => {
+            TestContainerOutcome::NotStarted(format!("a test container exited with {status}"))
+        }
+        Err(why) => TestContainerOutcome::NotStarted(why),
     }
 }
 
 /// Makes the engine set up its firewall rules again. The next poll shows whether that has helped,
 /// and restores the containers that a restart has stopped.
-pub(super) async fn repair(context: &ExecutorContext, engine: Engine) {
+pub(super) async fn repair_container_networking(
+    context: &ExecutorContext,
+    engine: ContainerEngine,
+) {
     let result = match engine {
-        Engine::Docker => restart_docker(context).await,
-        Engine::Podman => reload_podman_networks(context).await,
+        ContainerEngine::Docker => restart_docker(context).await,
+        ContainerEngine::Podman => reload_podman_networks(context).await,
     };
     if let Err(why) = result {
         warn!("cannot repair {engine}: {why}");
@@ -68,11 +78,19 @@ pub(super) async fn repair(context: &ExecutorContext, engine: Engine) {
 
 async fn restart_docker(context: &ExecutorContext) -> Result<(), String> {
     let systemd = &context.systemd;
-    let unit = containers::docker_service(systemd).await.map_err(|error| chain(&error))?.name;
-    if any_matches(&context.services.never, &unit) || any_matches(&context.ignore, &unit) {
+    let unit = containers::read_docker_service_unit(systemd)
+        .await
+        .map_err(|error| format_error_chain(&error))?
+        .name;
+    if matches_any_glob(&context.services.never, &unit) || matches_any_glob(&context.ignore, &unit)
+    {
         return Err(format!("the configuration forbids restarting {unit}"));
     }
-    systemd.restart(&[unit], REPAIR_TIMEOUT).await.map(drop).map_err(|error| chain(&error))
+    systemd
+        .restart_running_units(&[unit], CONTAINER_NETWORK_REPAIR_TIMEOUT)
+        .await
+        .map(drop)
+        .map_err(|error| format_error_chain(&error))
 }
 
 async fn reload_podman_networks(context: &ExecutorContext) -> Result<(), String> {
@@ -83,8 +101,10 @@ async fn reload_podman_networks(context: &ExecutorContext) -> Result<(), String>
         arguments: &["network", "reload", "--all"],
         environment: &[],
         input: &[],
-        limit: REPAIR_TIMEOUT,
+        limit: CONTAINER_NETWORK_REPAIR_TIMEOUT,
     };
-    let result = scripts::run(context.systemd.bus(), &spec).await.map_err(|error| chain(&error))?;
+    let result = scripts::run_script_in_unit(context.systemd.bus(), &spec)
+        .await
+        .map_err(|error| format_error_chain(&error))?;
     result.failure().map_or(Ok(()), |failure| Err(format!("podman {failure}")))
 }

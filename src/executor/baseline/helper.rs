@@ -1,5 +1,5 @@
 //! The unprivileged process that measures the network for the baseline. It reads
-//! [`NetworkProbes`] on standard input, and writes the [`NetworkState`] or an error as JSON.
+//! [`NetworkProbeTargets`] on standard input, and writes the [`NetworkState`] or an error as JSON.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,13 +11,13 @@ use std::{
 use futures_util::future::join_all;
 use lockkeeper_core::{
     baseline::{
-        Fact,
+        BaselineFact,
         observed::{
-            Listener, NameLookup, NetworkProbes, NetworkState, Port, Reachability, SSH_UNITS,
-            Transport, WITNESS_PORT,
+            HostLookupResult, ListeningSocket, NetworkProbeTargets, NetworkState, Port, SSH_UNITS,
+            TcpReachability, TransportProtocol, WITNESS_PORT,
         },
     },
-    glob::any_matches,
+    glob::matches_any_glob,
 };
 use tokio::{
     io::AsyncReadExt as _,
@@ -28,55 +28,58 @@ use tokio::{
 
 use super::iproute;
 
-pub const SUBCOMMAND: &str = "inspect-network";
+pub const INSPECT_NETWORK_SUBCOMMAND: &str = "inspect-network";
 /// The subcommand that runs in a test container.
-pub const CONNECT_SUBCOMMAND: &str = "connect";
-/// The exit status of [`CONNECT_SUBCOMMAND`] if the address does not answer.
-pub const EXIT_NO_ANSWER: u8 = 10;
-pub(super) const TIME_LIMIT: Duration = Duration::from_secs(60);
+pub const CONTAINER_CONNECT_TEST_SUBCOMMAND: &str = "connect";
+/// The exit status of [`CONTAINER_CONNECT_TEST_SUBCOMMAND`] if the address does not answer.
+pub const EXIT_ADDRESS_NOT_ANSWERING: u8 = 10;
+pub(super) const NETWORK_INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Many gateways never answer, and a slow one is simply not used as a witness.
-const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(300);
+const GATEWAY_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(300);
 /// Long enough for TCP to repeat a lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The time for a name lookup, and for sshd to start behind its socket.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const DNS_AND_SSH_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs [`SUBCOMMAND`].
+/// Runs [`INSPECT_NETWORK_SUBCOMMAND`].
 pub async fn main() -> io::Result<()> {
-    let probes: NetworkProbes = serde_json::from_reader(io::stdin().lock())?;
+    let probes: NetworkProbeTargets = serde_json::from_reader(io::stdin().lock())?;
     let state = match iproute::read_network().await {
-        Ok(state) => Ok(run_probes(state, &probes).await),
+        Ok(state) => Ok(run_network_probes(state, &probes).await),
         Err(why) => Err(why),
     };
     io::Write::write_all(&mut io::stdout(), &serde_json::to_vec(&state)?)
 }
 
 /// Returns whether `address` accepts or refuses a TCP connection.
-pub async fn is_answering(address: SocketAddr) -> bool {
-    connect(address, CONNECT_TIMEOUT).await == Reachability::Answered
+pub async fn is_address_answering_tcp(address: SocketAddr) -> bool {
+    probe_tcp_reachability(address, CONNECT_TIMEOUT).await == TcpReachability::Answered
 }
 
-async fn run_probes(state: NetworkState, probes: &NetworkProbes) -> NetworkState {
-    let limit = if probes.discover { DISCOVERY_TIMEOUT } else { CONNECT_TIMEOUT };
+async fn run_network_probes(state: NetworkState, probes: &NetworkProbeTargets) -> NetworkState {
+    let limit = if probes.discover { GATEWAY_DISCOVERY_TIMEOUT } else { CONNECT_TIMEOUT };
     let mut witnesses: BTreeSet<SocketAddr> = probes.witnesses.iter().copied().collect();
-    if probes.discover && !any_matches(&probes.ignore, Fact::CONNECTIVITY) {
+    if probes.discover && !matches_any_glob(&probes.ignore, BaselineFact::CONNECTIVITY_NAME) {
         let gateways = state.routes.iter().filter_map(|route| route.gateway);
         witnesses.extend(gateways.map(|gateway| SocketAddr::new(gateway, WITNESS_PORT)));
     }
     let probe_remote = async |addresses: BTreeSet<SocketAddr>| {
         let remote = addresses.into_iter().filter(|address| state.is_remote(address.ip()));
-        let results = remote.map(async |address| (address, connect(address, limit).await));
+        let results =
+            remote.map(async |address| (address, probe_tcp_reachability(address, limit).await));
         join_all(results).await.into_iter().collect::<BTreeMap<_, _>>()
     };
     let lock = async {
-        let resolved = join_all(probes.lock.iter().cloned().map(resolve)).await;
+        let resolved = join_all(probes.lock.iter().cloned().map(resolve_host_and_port)).await;
         probe_remote(resolved.into_iter().flatten().flatten().collect()).await
     };
     let mut servers = probes.name_servers.clone();
     servers.retain(|server| state.is_remote(*server));
-    let names =
-        probes.names.iter().map(async |name| (name.clone(), look_up_name(name, &servers).await));
+    let names = probes
+        .names
+        .iter()
+        .map(async |name| (name.clone(), probe_dns_lookup(name, &servers).await));
     let (ssh, names, lock, witnesses) = tokio::join!(
         probe_ssh_ports(&state.listeners, probes),
         join_all(names),
@@ -86,18 +89,18 @@ async fn run_probes(state: NetworkState, probes: &NetworkProbes) -> NetworkState
     NetworkState { ssh, names: names.into_iter().collect(), lock, witnesses, ..state }
 }
 
-async fn connect(address: SocketAddr, limit: Duration) -> Reachability {
+async fn probe_tcp_reachability(address: SocketAddr, limit: Duration) -> TcpReachability {
     match timeout(limit, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Reachability::Answered,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Reachability::Answered,
+        Ok(Ok(_)) => TcpReachability::Answered,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => TcpReachability::Answered,
         // A router's ICMP message causes the same error, so ask the local routing table.
-        _ if connect_udp(address).await.is_err() => Reachability::NoRoute,
-        _ => Reachability::Silent,
+        _ if look_up_route_with_udp_socket(address).await.is_err() => TcpReachability::NoRoute,
+        _ => TcpReachability::Silent,
     }
 }
 
 /// Looks up the route to `address`, without sending anything.
-async fn connect_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+async fn look_up_route_with_udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr =
         if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
@@ -106,18 +109,22 @@ async fn connect_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 async fn probe_ssh_ports(
-    listeners: &[Listener],
-    probes: &NetworkProbes,
+    listeners: &[ListeningSocket],
+    probes: &NetworkProbeTargets,
 ) -> BTreeMap<u16, Result<(), String>> {
     let mut results = BTreeMap::new();
     for listener in listeners {
         let Port { number, transport } = listener.port;
         let is_ssh = probes.ssh_ports.contains(&number)
             || (probes.discover && SSH_UNITS.contains(&listener.unit.as_str()));
-        let is_ssh = is_ssh && !any_matches(&probes.ignore, &format!("ssh {number}"));
+        let is_ssh = is_ssh && !matches_any_glob(&probes.ignore, &format!("ssh {number}"));
         // One address that answers is enough: IPv6 may be disabled on loopback.
-        if is_ssh && transport == Transport::Tcp && results.get(&number) != Some(&Ok(())) {
-            let banner = timeout(RESPONSE_TIMEOUT, read_ssh_banner(listener.local_target())).await;
+        if is_ssh && transport == TransportProtocol::Tcp && results.get(&number) != Some(&Ok(())) {
+            let banner = timeout(
+                DNS_AND_SSH_RESPONSE_TIMEOUT,
+                read_ssh_banner(listener.local_connect_address()),
+            )
+            .await;
             results.insert(number, banner.unwrap_or_else(|_| Err("timed out".to_owned())));
         }
     }
@@ -139,10 +146,10 @@ async fn read_ssh_banner(address: SocketAddr) -> Result<(), String> {
 
 /// Resolves `HOST:PORT` with the machine's resolver. A lookup cannot be cancelled, so it runs in a
 /// thread that does not delay the exit.
-async fn resolve(target: String) -> Result<Vec<SocketAddr>, String> {
+async fn resolve_host_and_port(target: String) -> Result<Vec<SocketAddr>, String> {
     let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || sender.send(target.to_socket_addrs()));
-    match timeout(RESPONSE_TIMEOUT, receiver).await {
+    match timeout(DNS_AND_SSH_RESPONSE_TIMEOUT, receiver).await {
         Ok(Ok(Ok(addresses))) => Ok(addresses.collect()),
         Ok(Ok(Err(error))) => {
             Err(error.to_string().replace("failed to lookup address information: ", ""))
@@ -153,7 +160,7 @@ async fn resolve(target: String) -> Result<Vec<SocketAddr>, String> {
 
 /// Resolves `name` with the machine's resolver, and with each of `servers` directly. The servers
 /// are queried before and after, so that one that is just failing or returning does not count.
-async fn look_up_name(name: &str, servers: &[IpAddr]) -> NameLookup {
+async fn probe_dns_lookup(name: &str, servers: &[IpAddr]) -> HostLookupResult {
     let knowing = async |servers: &[IpAddr]| {
         let queries = servers.iter().map(async |server| {
             let known = timeout(CONNECT_TIMEOUT, query_name_server(*server, name)).await;
@@ -162,9 +169,9 @@ async fn look_up_name(name: &str, servers: &[IpAddr]) -> NameLookup {
         join_all(queries).await.into_iter().flatten().collect::<Vec<_>>()
     };
     let before = knowing(servers).await;
-    let error = resolve(format!("{name}:0")).await.err();
+    let error = resolve_host_and_port(format!("{name}:0")).await.err();
     let servers = if error.is_some() { knowing(&before).await } else { before };
-    NameLookup { error, servers }
+    HostLookupResult { error, servers }
 }
 
 /// Returns whether `server` answers a query for the A record of `name` without an error (RFC 1035,
@@ -177,7 +184,7 @@ async fn query_name_server(server: IpAddr, name: &str) -> io::Result<bool> {
         query.extend(label.as_bytes());
     }
     query.extend([0, 0, 1, 0, 1]);
-    let socket = connect_udp(SocketAddr::new(server, WITNESS_PORT)).await?;
+    let socket = look_up_route_with_udp_socket(SocketAddr::new(server, WITNESS_PORT)).await?;
     socket.send(&query).await?;
     let mut response = [0; 512];
     socket.recv(&mut response).await?;

@@ -9,9 +9,10 @@ use std::{
 
 use lockkeeper_core::{
     baseline::observed::{
-        DefaultRoute, InterfaceAddress, IpFamily, Listener, NetworkState, Port, Transport,
+        DefaultRoute, InterfaceAddress, IpFamily, ListeningSocket, NetworkState, Port,
+        TransportProtocol,
     },
-    error::chain,
+    error::format_error_chain,
 };
 use lockkeeper_host::command::HostCommand;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -45,18 +46,20 @@ struct IpRoute {
 /// Returns the machine's listening sockets, global addresses and default routes.
 pub(super) async fn read_network() -> Result<NetworkState, String> {
     let (tcp, udp, links, ipv4, ipv6) = tokio::try_join!(
-        read_sockets(Transport::Tcp),
-        read_sockets(Transport::Udp),
-        run_ip(&["address", "show", "scope", "global"]),
-        run_ip(&["-4", "route", "show", "default"]),
+        read_listening_sockets(TransportProtocol::Tcp),
+        read_listening_sockets(TransportProtocol::Udp),
+        run_ip_command(&["address", "show", "scope", "global"]),
+        run_ip_command(&["-4", "route", "show", "default"]),
         // The kernel may have no IPv6.
-        async { Ok(run_ip(&["-6", "route", "show", "default"]).await.unwrap_or_default()) },
+        async { Ok(run_ip_command(&["-6", "route", "show", "default"]).await.unwrap_or_default()) },
     )?;
     Ok(NetworkState {
         listeners: [tcp, udp].concat(),
         ephemeral_ports: read_ephemeral_ports(),
-        addresses: addresses(links),
-        routes: routes(IpFamily::Ipv4, ipv4).chain(routes(IpFamily::Ipv6, ipv6)).collect(),
+        addresses: collect_interface_addresses(links),
+        routes: collect_default_routes(IpFamily::Ipv4, ipv4)
+            .chain(collect_default_routes(IpFamily::Ipv6, ipv6))
+            .collect(),
         ..NetworkState::default()
     })
 }
@@ -67,28 +70,34 @@ fn read_ephemeral_ports() -> Option<RangeInclusive<u16>> {
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
-async fn run_ip<T: DeserializeOwned>(arguments: &[&str]) -> Result<Vec<T>, String> {
+async fn run_ip_command<T: DeserializeOwned>(arguments: &[&str]) -> Result<Vec<T>, String> {
     let output = HostCommand::new("ip").arg("-json").args(arguments).output().await;
-    serde_json::from_str(&output.map_err(|error| chain(&error))?)
+    serde_json::from_str(&output.map_err(|error| format_error_chain(&error))?)
         .map_err(|error| format!("unexpected output of ip: {error}"))
 }
 
-async fn read_sockets(transport: Transport) -> Result<Vec<Listener>, String> {
+async fn read_listening_sockets(
+    transport: TransportProtocol,
+) -> Result<Vec<ListeningSocket>, String> {
     // With `--listening`, the kernel would go through all TCP connections to find closed ones.
     let filter = match transport {
-        Transport::Tcp => ["--tcp", "state", "listening"],
-        Transport::Udp => ["--udp", "state", "closed"],
+        TransportProtocol::Tcp => ["--tcp", "state", "listening"],
+        TransportProtocol::Udp => ["--udp", "state", "closed"],
     };
     let ss = HostCommand::new("ss").args(["--no-header", "--numeric", "--cgroup"]).args(filter);
-    let output = ss.output().await.map_err(|error| chain(&error))?;
+    let output = ss.output().await.map_err(|error| format_error_chain(&error))?;
     let parse = |line| {
-        parse_socket(transport, line).ok_or_else(|| format!("unexpected output of ss: {line}"))
+        parse_listening_socket_line(transport, line)
+            .ok_or_else(|| format!("unexpected output of ss: {line}"))
     };
     output.lines().map(parse).collect()
 }
 
 /// Parses a line such as `0 511 [::]:80 [::]:* cgroup:/system.slice/nginx.service`.
-fn parse_socket(transport: Transport, line: &str) -> Option<Listener> {
+fn parse_listening_socket_line(
+    transport: TransportProtocol,
+    line: &str,
+) -> Option<ListeningSocket> {
     let mut fields = line.split_whitespace().skip(1);
     let backlog = fields.next()?.parse().ok()?;
     let (host, number) = fields.next()?.rsplit_once(':')?;
@@ -100,7 +109,7 @@ fn parse_socket(transport: Transport, line: &str) -> Option<Listener> {
     let cgroup = fields.find_map(|field| field.strip_prefix("cgroup:")).unwrap_or_default();
     let is_unit = |part: &&str| matches!(part.rsplit_once('.'), Some((_, "service" | "scope")));
     let unit = cgroup.split('/').find(is_unit).unwrap_or_default().to_owned();
-    Some(Listener {
+    Some(ListeningSocket {
         port: Port { number: number.parse().ok()?, transport },
         address,
         backlog,
@@ -108,7 +117,7 @@ fn parse_socket(transport: Transport, line: &str) -> Option<Listener> {
     })
 }
 
-fn addresses(links: Vec<IpLink>) -> Vec<InterfaceAddress> {
+fn collect_interface_addresses(links: Vec<IpLink>) -> Vec<InterfaceAddress> {
     let of_link = |IpLink { ifname, addr_info }| {
         addr_info.into_iter().filter_map(move |info| {
             let (address, expires) = (info.local?, info.dynamic);
@@ -118,7 +127,10 @@ fn addresses(links: Vec<IpLink>) -> Vec<InterfaceAddress> {
     links.into_iter().flat_map(of_link).collect()
 }
 
-fn routes(family: IpFamily, routes: Vec<IpRoute>) -> impl Iterator<Item = DefaultRoute> {
+fn collect_default_routes(
+    family: IpFamily,
+    routes: Vec<IpRoute>,
+) -> impl Iterator<Item = DefaultRoute> {
     let usable = routes.into_iter().filter(|route| route.r#type.is_none());
     usable.map(move |route| DefaultRoute { family, interface: route.dev, gateway: route.gateway })
 }
@@ -142,19 +154,24 @@ mod tests {
             ("0 511 [fe80::1]%eth0:546 [::]:*", "fe80::1", 546, ""),
         ] {
             let (address, unit) = (address.parse().unwrap(), unit.to_owned());
-            let expected = Listener { port: Port::tcp(number), address, backlog: 511, unit };
-            assert_eq!(parse_socket(Transport::Tcp, line), Some(expected));
+            let expected = ListeningSocket { port: Port::tcp(number), address, backlog: 511, unit };
+            assert_eq!(parse_listening_socket_line(TransportProtocol::Tcp, line), Some(expected));
         }
-        assert_eq!(parse_socket(Transport::Tcp, "0 511 nonsense"), None);
+        assert_eq!(parse_listening_socket_line(TransportProtocol::Tcp, "0 511 nonsense"), None);
     }
 
     #[test]
     fn filtered_addresses_and_unusable_routes_are_skipped() {
         let links = r#"[{"addr_info":[{}]},
             {"ifname":"eth0","addr_info":[{"local":"192.0.2.1","dynamic":true},{}]}]"#;
-        let [own] = &addresses(serde_json::from_str(links).unwrap())[..] else { panic!() };
+        let [own] = &collect_interface_addresses(serde_json::from_str(links).unwrap())[..] else {
+            panic!()
+        };
         assert!(own.expires && own.interface == "eth0");
         let list = r#"[{"type":"unreachable","dst":"default"},{"dst":"default","nexthops":[]}]"#;
-        assert_eq!(routes(IpFamily::Ipv4, serde_json::from_str(list).unwrap()).count(), 1);
+        assert_eq!(
+            collect_default_routes(IpFamily::Ipv4, serde_json::from_str(list).unwrap()).count(),
+            1
+        );
     }
 }

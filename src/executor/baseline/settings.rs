@@ -11,11 +11,11 @@ use std::{
 use lockkeeper_config::settings::{Settings, Strategy};
 use lockkeeper_core::{
     baseline::{
-        Fact,
-        observed::{NetworkProbes, Port, SSH_UNITS, Transport, WITNESS_PORT},
-        select::NetworkSettings,
+        BaselineFact,
+        observed::{NetworkProbeTargets, Port, SSH_UNITS, TransportProtocol, WITNESS_PORT},
+        select::PortAndAddressSettings,
     },
-    glob::any_matches,
+    glob::matches_any_glob,
     workloads::{cluster::ClusterManagers, record::WorkloadRecord},
 };
 use url::{Host, Url};
@@ -35,34 +35,40 @@ const NETWORK_CONFIGURATION: [&str; 6] = [
 const RESOLVER_FILES: [&str; 2] = ["run/systemd/resolve/resolv.conf", "etc/resolv.conf"];
 const APT_SOURCES: [&str; 2] = ["etc/apt/sources.list", "etc/apt/sources.list.d"];
 /// One name that resolves is enough.
-const MAX_NAMES: usize = 3;
+const MAX_DNS_NAMES_TO_PROBE: usize = 3;
 
 pub(super) async fn read_network_settings(
     context: &ExecutorContext,
     record: &WorkloadRecord,
-) -> NetworkSettings {
+) -> PortAndAddressSettings {
     let root = &context.config_root;
     let mut socket_units = BTreeMap::new();
     for unit in record.units.iter().filter(|unit| unit.name.rsplit('.').next() == Some("socket")) {
         let ports = context.systemd.socket_ports(&unit.name).await.unwrap_or_default();
         socket_units.extend(ports.into_iter().map(|port| (port, unit.name.clone())));
     }
-    NetworkSettings {
-        well_known_ports: parse_services(&read_lines(root, &["etc/services"])),
+    PortAndAddressSettings {
+        well_known_ports: parse_etc_services_ports(&read_lines_without_comments(
+            root,
+            &["etc/services"],
+        )),
         socket_units,
-        configured_addresses: find_addresses(&read_lines(root, &NETWORK_CONFIGURATION)),
+        configured_addresses: find_ip_addresses_in_lines(&read_lines_without_comments(
+            root,
+            &NETWORK_CONFIGURATION,
+        )),
         has_cluster_manager: context.cluster_managers().await != ClusterManagers::default(),
     }
 }
 
 /// Returns the probes to make before an update. Those of ignored facts are left out, so that
 /// `verify.ignore` also stops their connections.
-pub(super) fn initial_probes(
+pub(super) fn pre_update_network_probes(
     root: &Path,
     config: &Settings,
-    settings: &NetworkSettings,
-) -> NetworkProbes {
-    let is_wanted = |name: &str| !any_matches(&config.verify.ignore, name);
+    settings: &PortAndAddressSettings,
+) -> NetworkProbeTargets {
+    let is_wanted = |name: &str| !matches_any_glob(&config.verify.ignore, name);
     let lock = match config.strategy {
         Strategy::EtcdLock => config.etcd.endpoints.clone(),
         Strategy::FleetLock => vec![config.fleet_lock.url.clone()],
@@ -70,7 +76,7 @@ pub(super) fn initial_probes(
     };
     let lock: Vec<Url> = lock.iter().filter_map(|url| url.parse().ok()).collect();
     let channel = config.channel.iter().flat_map(|channel| channel.urls.iter().cloned());
-    let sources = read_lines(root, &APT_SOURCES);
+    let sources = read_lines_without_comments(root, &APT_SOURCES);
     let archives = sources.iter().flat_map(|line| line.split_whitespace());
     let archives = archives.filter(|word| word.starts_with("http"));
     let mut names = Vec::new();
@@ -85,31 +91,31 @@ pub(super) fn initial_probes(
             names.push(name.to_owned());
         }
     }
-    names.truncate(MAX_NAMES);
-    let resolvers = read_lines(root, &RESOLVER_FILES);
+    names.truncate(MAX_DNS_NAMES_TO_PROBE);
+    let resolvers = read_lines_without_comments(root, &RESOLVER_FILES);
     let listed = resolvers.iter().filter_map(|line| line.strip_prefix("nameserver"));
     let name_servers: BTreeSet<IpAddr> = listed.filter_map(|ip| ip.trim().parse().ok()).collect();
     let ssh = settings.socket_units.iter().filter(|(_, unit)| SSH_UNITS.contains(&unit.as_str()));
     let endpoint =
         |url: &Url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?));
-    let mut probes = NetworkProbes {
+    let mut probes = NetworkProbeTargets {
         discover: true,
         ssh_ports: ssh.map(|(port, _)| port.number).collect(),
         names,
         ignore: config.verify.ignore.clone(),
-        ..NetworkProbes::default()
+        ..NetworkProbeTargets::default()
     };
-    if is_wanted(Fact::CONNECTIVITY) {
+    if is_wanted(BaselineFact::CONNECTIVITY_NAME) {
         probes.lock = lock.iter().filter_map(endpoint).collect();
         probes.witnesses =
             name_servers.iter().map(|server| SocketAddr::new(*server, WITNESS_PORT)).collect();
     }
-    NetworkProbes { name_servers: name_servers.into_iter().collect(), ..probes }
+    NetworkProbeTargets { name_servers: name_servers.into_iter().collect(), ..probes }
 }
 
 /// Returns the lines of the given files, and of the files in the given directories, without their
 /// comments. Unreadable files count as empty.
-fn read_lines(root: &Path, paths: &[&str]) -> Vec<String> {
+fn read_lines_without_comments(root: &Path, paths: &[&str]) -> Vec<String> {
     let files = paths.iter().map(|path| root.join(path)).flat_map(|path| -> Vec<PathBuf> {
         match fs::read_dir(&path) {
             Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
@@ -124,12 +130,12 @@ fn read_lines(root: &Path, paths: &[&str]) -> Vec<String> {
 }
 
 /// Parses lines of `/etc/services`, such as `http 80/tcp www`.
-fn parse_services(lines: &[String]) -> BTreeSet<Port> {
+fn parse_etc_services_ports(lines: &[String]) -> BTreeSet<Port> {
     let parse = |line: &String| {
         let (number, transport) = line.split_whitespace().nth(1)?.split_once('/')?;
         let transport = match transport {
-            "tcp" => Transport::Tcp,
-            "udp" => Transport::Udp,
+            "tcp" => TransportProtocol::Tcp,
+            "udp" => TransportProtocol::Udp,
             _ => return None,
         };
         Some(Port { number: number.parse().ok()?, transport })
@@ -138,7 +144,7 @@ fn parse_services(lines: &[String]) -> BTreeSet<Port> {
 }
 
 /// Returns every IP address in the lines, whatever the file's format is.
-fn find_addresses(lines: &[String]) -> BTreeSet<IpAddr> {
+fn find_ip_addresses_in_lines(lines: &[String]) -> BTreeSet<IpAddr> {
     let is_separator =
         |character: char| !character.is_ascii_hexdigit() && !".:".contains(character);
     lines
@@ -160,7 +166,7 @@ mod tests {
             "addresses: [192.0.2.3/24, \"2001:db8::4/64\"]",
             "address1=192.0.2.5/24,192.0.2.6",
         ];
-        assert_eq!(find_addresses(&lines.map(str::to_owned)).len(), 6);
+        assert_eq!(find_ip_addresses_in_lines(&lines.map(str::to_owned)).len(), 6);
     }
 
     #[test]
@@ -168,6 +174,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("services"), "http 80/tcp www\n# old 81/tcp\nzip 6/ddp\n")
             .unwrap();
-        assert_eq!(parse_services(&read_lines(root.path(), &["services"])), [Port::tcp(80)].into());
+        assert_eq!(
+            parse_etc_services_ports(&read_lines_without_comments(root.path(), &["services"])),
+            [Port::tcp(80)].into()
+        );
     }
 }

@@ -7,51 +7,52 @@ use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{
     channel::pins::ImagePinPolicy,
     container_images::{
-        name::ImageTag,
+        name::TaggedImageReference,
         pull::{
-            ContainerOwner, ImagePull, ImageUsage, OutdatedContainer, PullOutcome, PullReport,
-            RecreateDecision,
+            ContainerImageUsage, ContainerOwner, ImagePullOutcome, ImagePullReport,
+            ImagePullResult, OutdatedContainer, RecreateDecision,
         },
         recreate::PulledImage,
     },
-    error::chain,
-    glob::any_matches,
+    error::format_error_chain,
+    glob::matches_any_glob,
     workloads::record::WorkloadRecord,
 };
 use lockkeeper_host::state_file;
 use tracing::info;
 
 use super::{
-    recreate::{self, EngineScope},
+    recreate::{self, EngineRecreateContext},
     retag::{
-        PULLED_REPOSITORY, PendingRetag, SCHEMA, allowed_images, restore_pending_tag, restore_tag,
+        PENDING_RETAG_SCHEMA_VERSION, PULLED_IMAGES_REPOSITORY, PendingRetag,
+        allowed_container_images, restore_image_tag, restore_tag_of_interrupted_pull,
     },
 };
 use crate::{
     context::ExecutorContext, error::WorkloadError, rules::UpdateSettings,
-    workloads::record::current_record,
+    workloads::record::build_current_workload_record,
 };
 
 /// Pulls each image tag that a running container uses and that matches a configured pattern. Failed
 /// pulls are listed in the report instead of returned as errors.
-pub async fn pull_images(
+pub async fn pull_container_images(
     context: &ExecutorContext,
     rules: &UpdateSettings,
-) -> Result<PullReport, WorkloadError> {
-    let (settings, allowed) = (&rules.containers, allowed_images(context, rules)?);
-    let mut report = PullReport::default();
+) -> Result<ImagePullReport, WorkloadError> {
+    let (settings, allowed) = (&rules.containers, allowed_container_images(context, rules)?);
+    let mut report = ImagePullReport::default();
     let clients = containers::connect_active_engines(&context.systemd).await?;
-    restore_pending_tag(context, &clients).await?;
-    let record = current_record(context).await?;
-    let watched = record.clone().without_matching(&context.ignore);
-    let patterns = settings.pull_patterns();
+    restore_tag_of_interrupted_pull(context, &clients).await?;
+    let record = build_current_workload_record(context).await?;
+    let watched = record.clone().without_workloads_matching(&context.ignore);
+    let patterns = settings.image_globs_to_pull();
     for client in &clients {
         let all = client.list_image_usage().await?;
-        let scope = EngineScope::new(context, client, &watched, &all);
+        let scope = EngineRecreateContext::new(context, client, &watched, &all);
         for named in &all {
             let reference = named.reference.clone();
-            let Some(tag) =
-                ImageTag::parse(&reference).filter(|_| any_matches(&patterns, &reference))
+            let Some(tag) = TaggedImageReference::parse(&reference)
+                .filter(|_| matches_any_glob(&patterns, &reference))
             else {
                 continue;
             };
@@ -62,41 +63,41 @@ pub async fn pull_images(
                     None => continue,
                 },
             };
-            let update = any_matches(&settings.update, &reference);
-            let target = PullTarget { named, tag: &tag, digest };
+            let update = matches_any_glob(&settings.update, &reference);
+            let target = ContainerImageToPull { named, tag: &tag, digest };
             let scope = Some(&scope).filter(|_| update);
-            let pull = match pull_image(context, client, &record, &target, scope).await {
+            let pull = match pull_container_image(context, client, &record, &target, scope).await {
                 Ok(pull) => pull,
-                Err(error) => PullOutcome::NotPulled { why: chain(&error) },
+                Err(error) => ImagePullOutcome::NotPulled { why: format_error_chain(&error) },
             };
-            report.images.push(ImagePull { engine: client.engine(), reference, pull });
+            report.images.push(ImagePullResult { engine: client.engine(), reference, pull });
         }
     }
     Ok(report)
 }
 
 /// An image tag to pull, with the digest that the channel's release pins it to, if any.
-struct PullTarget<'a> {
-    named: &'a ImageUsage,
-    tag: &'a ImageTag<'a>,
+struct ContainerImageToPull<'a> {
+    named: &'a ContainerImageUsage,
+    tag: &'a TaggedImageReference<'a>,
     digest: Option<&'a str>,
 }
 
 /// Pulls one image tag and reports which containers are outdated. `scope` is `None` unless the
 /// tag's containers are configured to be recreated.
-async fn pull_image(
+async fn pull_container_image(
     context: &ExecutorContext,
     client: &EngineClient,
     record: &WorkloadRecord,
-    target: &PullTarget<'_>,
-    scope: Option<&EngineScope<'_>>,
-) -> Result<PullOutcome, WorkloadError> {
-    let PullTarget { named, tag, digest } = target;
-    let skipped = |why: &str| Ok(PullOutcome::NotPulled { why: why.to_owned() });
+    target: &ContainerImageToPull<'_>,
+    scope: Option<&EngineRecreateContext<'_>>,
+) -> Result<ImagePullOutcome, WorkloadError> {
+    let ContainerImageToPull { named, tag, digest } = target;
+    let skipped = |why: &str| Ok(ImagePullOutcome::NotPulled { why: why.to_owned() });
     let Some(local) = client.inspect_image(&named.reference).await? else {
         return skipped("no local image has this name any more");
     };
-    if !tag.is_origin_of(&local.digests) {
+    if !tag.is_origin_of_digests(&local.digests) {
         return skipped("the local image did not come from a registry");
     }
     let (engine, stood_for) = (client.engine(), local.id);
@@ -113,7 +114,7 @@ async fn pull_image(
     )?;
     let mut containers = Vec::new();
     let fates = match scope {
-        Some(scope) => recreate::predict_recreation(scope, named, &newest).await?,
+        Some(scope) => recreate::predict_container_recreation(scope, named, &newest).await?,
         None => named
             .outdated_containers(&newest)
             .into_iter()
@@ -130,12 +131,12 @@ async fn pull_image(
         });
     }
     if containers.is_empty() {
-        return Ok(PullOutcome::Same);
+        return Ok(ImagePullOutcome::Same);
     }
     if is_new {
         info!("{} ({engine}): pulled newer image {newest}", named.reference);
     }
-    Ok(PullOutcome::Newer { id: newest, containers })
+    Ok(ImagePullOutcome::Newer { id: newest, containers })
 }
 
 /// Pulls the registry's current image for a tag and returns its id. The local tag is pointed back
@@ -143,16 +144,21 @@ async fn pull_image(
 async fn pull_by_tag(
     context: &ExecutorContext,
     client: &EngineClient,
-    target: &PullTarget<'_>,
+    target: &ContainerImageToPull<'_>,
     id: &str,
 ) -> Result<String, WorkloadError> {
     let (reference, id) = (target.named.reference.clone(), id.to_owned());
-    let moving = PendingRetag { schema: SCHEMA, engine: client.engine(), reference, id };
-    state_file::write(&context.retag_file, &moving)?;
+    let moving = PendingRetag {
+        schema: PENDING_RETAG_SCHEMA_VERSION,
+        engine: client.engine(),
+        reference,
+        id,
+    };
+    state_file::write_state_file(&context.retag_file, &moving)?;
     let pulled = client.pull_image(target.tag).await;
     // Restore the tag even if the pull failed, because it may already have been repointed.
-    let newest = restore_tag(client, target.tag, &moving.id).await?;
-    state_file::remove(&context.retag_file)?;
+    let newest = restore_image_tag(client, target.tag, &moving.id).await?;
+    state_file::remove_state_file(&context.retag_file)?;
     pulled?;
     Ok(newest)
 }
@@ -161,17 +167,21 @@ async fn pull_by_tag(
 /// does not change.
 async fn pull_by_digest(
     client: &EngineClient,
-    tag: &ImageTag<'_>,
+    tag: &TaggedImageReference<'_>,
     digest: &str,
 ) -> Result<String, WorkloadError> {
     let exact = format!("{}@{digest}", tag.repository);
     let mut found = client.inspect_image(&exact).await?;
     if found.is_none() {
-        client.pull_image(&ImageTag { repository: tag.repository, tag: digest }).await?;
+        client
+            .pull_image(&TaggedImageReference { repository: tag.repository, tag: digest })
+            .await?;
         found = client.inspect_image(&exact).await?;
     }
     let id = found.ok_or_else(|| WorkloadError::NoImage { name: exact })?.id;
-    let kept = tag.holding_tag();
-    client.tag_image(&id, &ImageTag { repository: PULLED_REPOSITORY, tag: &kept }).await?;
+    let kept = tag.holding_tag_for_pulled_image();
+    client
+        .tag_image(&id, &TaggedImageReference { repository: PULLED_IMAGES_REPOSITORY, tag: &kept })
+        .await?;
     Ok(id)
 }

@@ -3,7 +3,8 @@
 
 use lockkeeper_containers::{self as containers, ContainerError, EngineClient};
 use lockkeeper_core::{
-    channel::pins::ImagePinPolicy, container_images::name::ImageTag, workloads::container::Engine,
+    channel::pins::ImagePinPolicy, container_images::name::TaggedImageReference,
+    workloads::container::ContainerEngine,
 };
 use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
@@ -12,17 +13,17 @@ use tracing::warn;
 use crate::{context::ExecutorContext, error::WorkloadError, rules::UpdateSettings};
 
 /// The schema version of the [`PendingRetag`] file.
-pub(super) const SCHEMA: u32 = 1;
+pub(super) const PENDING_RETAG_SCHEMA_VERSION: u32 = 1;
 
 /// The local repository in which pulled images are tagged, so that a prune does not delete them.
-pub(super) const PULLED_REPOSITORY: &str = "localhost/lockkeeper/pulled";
+pub(super) const PULLED_IMAGES_REPOSITORY: &str = "localhost/lockkeeper/pulled";
 
 /// An image tag that a pull is about to repoint. Stored before the pull, so that the tag can be
 /// restored after a crash.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PendingRetag {
     pub(super) schema: u32,
-    pub(super) engine: Engine,
+    pub(super) engine: ContainerEngine,
     /// The image reference being pulled, as `repository:tag`.
     pub(super) reference: String,
     /// The id of the image that the tag pointed to before the pull.
@@ -31,26 +32,35 @@ pub(super) struct PendingRetag {
 
 /// Returns which container images may be used: the digests pinned by the channel's release, or any
 /// image if no channel is configured.
-pub(crate) fn allowed_images(
+pub(crate) fn allowed_container_images(
     context: &ExecutorContext,
     rules: &UpdateSettings,
 ) -> Result<ImagePinPolicy, WorkloadError> {
     let follows = rules.channel.is_some();
-    Ok(if follows { context.channel.load_history()?.image_policy() } else { ImagePinPolicy::ByTag })
+    Ok(if follows {
+        context.channel.load_release_history()?.container_image_policy()
+    } else {
+        ImagePinPolicy::ByTag
+    })
 }
 
 /// Points `tag` back at the image `id`. Keeps the image that the tag pointed to meanwhile under
 /// another tag, and returns that image's id.
-pub(super) async fn restore_tag(
+pub(super) async fn restore_image_tag(
     client: &EngineClient,
-    tag: &ImageTag<'_>,
+    tag: &TaggedImageReference<'_>,
     id: &str,
 ) -> Result<String, ContainerError> {
     let name = format!("{}:{}", tag.repository, tag.tag);
     let newest = client.inspect_image(&name).await?.map_or_else(|| id.to_owned(), |image| image.id);
     if newest != id {
-        let kept = tag.holding_tag();
-        client.tag_image(&newest, &ImageTag { repository: PULLED_REPOSITORY, tag: &kept }).await?;
+        let kept = tag.holding_tag_for_pulled_image();
+        client
+            .tag_image(
+                &newest,
+                &TaggedImageReference { repository: PULLED_IMAGES_REPOSITORY, tag: &kept },
+            )
+            .await?;
         client.tag_image(id, tag).await?;
     }
     Ok(newest)
@@ -63,31 +73,44 @@ pub(super) async fn restore_tag(
 pub(crate) async fn recover_interrupted_pull(
     context: &ExecutorContext,
 ) -> Result<(), WorkloadError> {
-    if state_file::read::<PendingRetag>(&context.retag_file, SCHEMA)?.is_none() {
+    if state_file::read_state_file::<PendingRetag>(
+        &context.retag_file,
+        PENDING_RETAG_SCHEMA_VERSION,
+    )?
+    .is_none()
+    {
         return Ok(());
     }
-    restore_pending_tag(context, &containers::connect_active_engines(&context.systemd).await?).await
+    restore_tag_of_interrupted_pull(
+        context,
+        &containers::connect_active_engines(&context.systemd).await?,
+    )
+    .await
 }
 
 /// Restores the tag that an interrupted pull repointed, using the given engine clients.
-pub(super) async fn restore_pending_tag(
+pub(super) async fn restore_tag_of_interrupted_pull(
     context: &ExecutorContext,
     clients: &[EngineClient],
 ) -> Result<(), WorkloadError> {
-    let Some(moving) = state_file::read::<PendingRetag>(&context.retag_file, SCHEMA)? else {
+    let Some(moving) = state_file::read_state_file::<PendingRetag>(
+        &context.retag_file,
+        PENDING_RETAG_SCHEMA_VERSION,
+    )?
+    else {
         return Ok(());
     };
     let client = clients.iter().find(|client| client.engine() == moving.engine);
-    let (Some(client), Some(tag)) = (client, ImageTag::parse(&moving.reference)) else {
+    let (Some(client), Some(tag)) = (client, TaggedImageReference::parse(&moving.reference)) else {
         return Ok(());
     };
     if client.inspect_image(&moving.id).await?.is_some() {
-        restore_tag(client, &tag, &moving.id).await?;
+        restore_image_tag(client, &tag, &moving.id).await?;
     } else {
         warn!(
             "cannot point {} back at image {}: the image no longer exists",
             moving.reference, moving.id
         );
     }
-    Ok(state_file::remove(&context.retag_file)?)
+    Ok(state_file::remove_state_file(&context.retag_file)?)
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::node;
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
 use tracing::{info, warn};
@@ -15,10 +15,10 @@ use zbus::Connection;
 use crate::context::ExecutorContext;
 
 /// How long each `gone.d` program may run.
-const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
+const MACHINE_GONE_PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
 /// The prefix of the last output line with which a `gone.d` program confirms that a machine is
 /// gone.
-const GONE_PREFIX: &str = "gone: ";
+const MACHINE_GONE_OUTPUT_PREFIX: &str = "gone: ";
 
 /// Identifies a machine that has stopped reporting.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub struct MissingMachine<'a> {
 
 /// Returns the explanation of the first `gone.d` program that confirms that the machine is
 /// permanently gone, or `None` if no program does.
-pub async fn query_gone_programs(
+pub async fn ask_programs_if_machine_is_gone(
     context: &ExecutorContext,
     bus: &Connection,
     missing: MissingMachine<'_>,
@@ -50,8 +50,9 @@ pub async fn query_gone_programs(
         format!("LOCKKEEPER_NAME={name}"),
         format!("LOCKKEEPER_INSTANCE={instance}"),
     ];
-    for found in scripts::find_scripts(&context.config_root, &scripts::search_dirs("gone.d")) {
-        match run_gone_program(bus, &found, &environment).await {
+    for found in scripts::find_scripts(&context.config_root, &scripts::script_search_dirs("gone.d"))
+    {
+        match run_machine_gone_program(bus, &found, &environment).await {
             Ok(Some(why)) => return Some(format!("{why} (gone.d/{})", found.name)),
             Ok(None) => info!("gone.d/{} did not confirm that {name} is gone", found.name),
             Err(why) => warn!("gone.d/{} {why}", found.name),
@@ -60,7 +61,7 @@ pub async fn query_gone_programs(
     None
 }
 
-async fn run_gone_program(
+async fn run_machine_gone_program(
     bus: &Connection,
     found: &ScriptEntry,
     environment: &[String],
@@ -73,21 +74,24 @@ async fn run_gone_program(
         arguments: &[],
         environment: &environment.iter().map(String::as_str).collect::<Vec<_>>(),
         input: &[],
-        limit: PROGRAM_TIMEOUT,
+        limit: MACHINE_GONE_PROGRAM_TIMEOUT,
     };
-    let ended = scripts::run(bus, &order).await;
-    let ended = ended.map_err(|error| format!("cannot be run: {}", chain(&error)))?;
+    let ended = scripts::run_script_in_unit(bus, &order).await;
+    let ended = ended.map_err(|error| format!("cannot be run: {}", format_error_chain(&error)))?;
     match ended.failure() {
         Some(complaint) => Err(complaint.to_string()),
-        None => Ok(parse_confirmation(ended.exit, &ended.output)),
+        None => Ok(parse_machine_gone_confirmation(ended.exit, &ended.output)),
     }
 }
 
 /// Returns the explanation from a `gone.d` program's output, if the program succeeded and confirmed
 /// that the machine is gone.
-fn parse_confirmation(end: ScriptExit, output: &str) -> Option<String> {
+fn parse_machine_gone_confirmation(end: ScriptExit, output: &str) -> Option<String> {
     let last = output.lines().rfind(|line| !line.trim().is_empty())?;
-    let why = last.strip_prefix(GONE_PREFIX).filter(|_| end == ScriptExit::Success)?.trim();
+    let why = last
+        .strip_prefix(MACHINE_GONE_OUTPUT_PREFIX)
+        .filter(|_| end == ScriptExit::Success)?
+        .trim();
     (!why.is_empty()).then(|| why.to_owned())
 }
 
@@ -99,12 +103,22 @@ mod tests {
     fn confirmation_needs_success_and_a_final_gone_line() {
         let why = Some("i-1 was terminated".to_owned());
         assert_eq!(
-            parse_confirmation(ScriptExit::Success, "looking\ngone: i-1 was terminated\n\n"),
+            parse_machine_gone_confirmation(
+                ScriptExit::Success,
+                "looking\ngone: i-1 was terminated\n\n"
+            ),
             why
         );
         for output in ["", "gone", "gone: ", "i-1 is running", "gone: i-1\ni-1 is running"] {
-            assert_eq!(parse_confirmation(ScriptExit::Success, output), None, "{output:?}");
+            assert_eq!(
+                parse_machine_gone_confirmation(ScriptExit::Success, output),
+                None,
+                "{output:?}"
+            );
         }
-        assert_eq!(parse_confirmation(ScriptExit::Status(1), "gone: i-1 was terminated"), None);
+        assert_eq!(
+            parse_machine_gone_confirmation(ScriptExit::Status(1), "gone: i-1 was terminated"),
+            None
+        );
     }
 }

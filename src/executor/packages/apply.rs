@@ -2,35 +2,35 @@
 //! transaction.
 
 use jiff::Timestamp;
-use lockkeeper_api::{error::Error, executor::ApplyReport};
-use lockkeeper_core::{error::chain, packages::plan::PlanId};
-use lockkeeper_host::{clock, layout::Layout, volatile_root};
+use lockkeeper_api::{error::Error, executor::InstallReport};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
+use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan::{self, ImagePlan};
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError, faulty, package_manager,
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
     snapshot,
 };
 
 use super::{
     blocker::PlanBlocker,
-    transaction::{TransactionRunError, TransactionUnit},
+    transaction::{PackageTransactionUnit, TransactionRunError},
 };
 use crate::{
     channel,
     context::ExecutorContext,
-    conversions::{or_failed, or_package_error},
+    conversions::{or_dbus_failed_error, or_dbus_package_error},
     rules::UpdateSettings,
 };
 
 /// Converts the outcome of an installation into the report for the agent.
 #[must_use]
-pub fn apply_report(outcome: TransactionOutcome) -> ApplyReport {
+pub fn install_outcome_to_report(outcome: TransactionOutcome) -> InstallReport {
     match outcome {
-        TransactionOutcome::Complete => ApplyReport::Applied,
-        TransactionOutcome::Refused { reason } => ApplyReport::Refused { reason },
+        TransactionOutcome::Complete => InstallReport::Applied,
+        TransactionOutcome::Refused { reason } => InstallReport::Refused { reason },
         TransactionOutcome::Failed { reason } => {
-            ApplyReport::Failed { reason, confined_to_packages: false }
+            InstallReport::Failed { reason, confined_to_packages: false }
         }
     }
 }
@@ -41,27 +41,28 @@ pub fn apply_report(outcome: TransactionOutcome) -> ApplyReport {
 ///
 /// `choice` is the fingerprint of the current selection settings, or `None` if they are unreadable.
 /// `channel_dirs` is set if a channel is configured.
-pub fn policy_blocker(
-    layout: &Layout,
+pub fn find_plan_blocker_in_settings(
+    layout: &SystemPathLayout,
     id: &PlanId,
     choice: Option<&str>,
     channel_dirs: Option<&channel::ChannelDirs>,
     now: Timestamp,
 ) -> Result<Option<PlanBlocker>, PackageError> {
-    let result = plans::result(layout, id, Direction::Apply)?;
+    let result = plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)?;
     let ended =
         matches!(result, Some(TransactionOutcome::Complete | TransactionOutcome::Failed { .. }));
-    if ended || plans::is_under_way(layout, id)? {
+    if ended || plans::is_transaction_under_way(layout, id)? {
         return Ok(None);
     }
     let Some(choice) = choice else {
         return Ok(Some(PlanBlocker::UnreadableConfig));
     };
     if plans::selection_rules_id(layout, id)?.as_deref() == Some(choice) {
-        return channel_dirs
-            .map_or(Ok(None), |places| channel::release_blocker(places, layout, id, now));
+        return channel_dirs.map_or(Ok(None), |places| {
+            channel::find_channel_release_blocker(places, layout, id, now)
+        });
     }
-    if !plans::exists(layout, id) {
+    if !plans::is_plan_stored(layout, id) {
         return Ok(Some(PlanBlocker::NotStaged(id.clone())));
     }
     Ok(Some(PlanBlocker::SettingsChanged(id.clone())))
@@ -78,22 +79,38 @@ pub(crate) async fn find_plan_blocker(
     let follows = rules.as_ref().is_some_and(|rules| rules.channel.is_some());
     let channel_dirs = follows.then_some(&context.channel);
     let layout = &context.layout;
-    let refused =
-        or_package_error(policy_blocker(layout, id, choice, channel_dirs, clock::wall()))?;
-    match or_package_error(ImagePlan::load(layout, id))? {
+    let refused = or_dbus_package_error(find_plan_blocker_in_settings(
+        layout,
+        id,
+        choice,
+        channel_dirs,
+        clock::wall_clock_now(),
+    ))?;
+    match or_dbus_package_error(ImagePlan::load(layout, id))? {
         _ if refused.is_some() => Ok(refused),
-        Some(image) => Ok(or_failed(image.trial_blocker())?.map(PlanBlocker::Slots)),
-        None if or_package_error(plans::attempts(layout, id, Direction::Apply))? > 0 => Ok(None),
+        Some(image) => {
+            Ok(or_dbus_failed_error(image.find_trial_boot_refusal())?.map(PlanBlocker::Slots))
+        }
+        None if or_dbus_package_error(plans::load_transaction_attempts(
+            layout,
+            id,
+            TransactionDirection::Apply,
+        ))? > 0 =>
+        {
+            Ok(None)
+        }
         None => {
-            let volatile = volatile_root::find_volatile_dir(layout).map(PlanBlocker::Volatile);
+            let volatile =
+                volatile_root::find_in_memory_package_dir(layout).map(PlanBlocker::Volatile);
             // Check now, because the package manager would otherwise refuse only after the node has
             // been drained.
-            let refusal =
-                or_package_error(package_manager::detect(layout))?.foreseeable_refusal().await;
+            let refusal = or_dbus_package_error(package_manager::detect_package_manager(layout))?
+                .foreseeable_install_refusal()
+                .await;
             match volatile.or(refusal.map(PlanBlocker::Packages)) {
                 Some(why) => Ok(Some(why)),
                 None => {
-                    Ok(or_failed(image_plan::package_update_blocker(layout))?
+                    Ok(or_dbus_failed_error(image_plan::trial_blocking_package_update(layout))?
                         .map(PlanBlocker::Slots))
                 }
             }
@@ -103,54 +120,56 @@ pub(crate) async fn find_plan_blocker(
 
 /// Installs a staged plan and waits for the transaction to finish. A plan that was rolled back must
 /// be staged again first.
-pub async fn apply(run: &TransactionUnit<'_>) -> Result<ApplyReport, TransactionRunError> {
-    let plan = match plans::load(run.layout, run.id) {
+pub async fn install_staged_plan(
+    run: &PackageTransactionUnit<'_>,
+) -> Result<InstallReport, TransactionRunError> {
+    let plan = match plans::load_stored_plan(run.layout, run.id) {
         Ok(plan) => plan,
         Err(error) => return Ok(unreadable_plan_report(run.layout, run.id, &error)),
     };
     if plans::has_rollback_started(run.layout, run.id)? {
         let id = run.id.short();
         let reason = format!("plan {id} was rolled back; to try it again, stage it again");
-        return Ok(ApplyReport::Refused { reason });
+        return Ok(InstallReport::Refused { reason });
     }
-    let report = apply_report(run.run_to_completion().await?);
-    let ApplyReport::Failed { reason, .. } = report else { return Ok(report) };
+    let report = install_outcome_to_report(run.run_to_completion().await?);
+    let InstallReport::Failed { reason, .. } = report else { return Ok(report) };
     // An unreadable list of faulty packages must not hide why the transaction failed. The failure
     // then halts the group.
-    let alone = or_package_error(faulty::load_faulty_versions(run.layout))
+    let alone = or_dbus_package_error(faulty::load_faulty_versions(run.layout))
         .is_ok_and(|faulty| faulty.any_in_plan(&plan));
-    Ok(ApplyReport::Failed { reason, confined_to_packages: alone })
+    Ok(InstallReport::Failed { reason, confined_to_packages: alone })
 }
 
 /// Returns the report for a plan whose document is unreadable: failed if its transaction may have
 /// started, otherwise refused.
 pub(crate) fn unreadable_plan_report(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     error: &PackageError,
-) -> ApplyReport {
-    let reason = chain(error);
-    if plans::is_under_way(layout, id).unwrap_or(true) {
-        ApplyReport::Failed { reason, confined_to_packages: false }
+) -> InstallReport {
+    let reason = format_error_chain(error);
+    if plans::is_transaction_under_way(layout, id).unwrap_or(true) {
+        InstallReport::Failed { reason, confined_to_packages: false }
     } else {
-        ApplyReport::Refused { reason }
+        InstallReport::Refused { reason }
     }
 }
 
 /// Returns one message for each problem with a plan's packages, for the `Verify` method. The
 /// transaction itself has already checked that exactly the plan was installed.
-pub async fn verify_installed(
-    layout: &Layout,
+pub async fn verify_plan_packages(
+    layout: &SystemPathLayout,
     id: &PlanId,
     expected: ExpectedPlanState,
 ) -> Result<Vec<String>, PackageError> {
-    let plan = plans::load(layout, id)?;
-    if let Some(left) = snapshot::rollback_awaiting_reboot(layout).await? {
+    let plan = plans::load_stored_plan(layout, id)?;
+    if let Some(left) = snapshot::snapshot_rollback_awaiting_reboot(layout).await? {
         let why =
             "the node still runs on the root file system that was rolled back, and must reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
-    package_manager::detect(layout)?.plan_problems(&plan, expected).await
+    package_manager::detect_package_manager(layout)?.plan_package_problems(&plan, expected).await
 }
 
 #[cfg(test)]
@@ -161,13 +180,13 @@ mod tests {
     #[test]
     fn unreadable_plan_is_refused_only_if_it_never_started() {
         let (_dir, layout, id) = layout_with_plan_dir();
-        let error = plans::load(&layout, &id).unwrap_err();
+        let error = plans::load_stored_plan(&layout, &id).unwrap_err();
         let refused = unreadable_plan_report(&layout, &id, &error);
-        assert!(matches!(refused, ApplyReport::Refused { .. }), "{refused:?}");
-        assert!(!plans::any_under_way(&layout).unwrap());
-        plans::set_attempts(&layout, &id, Direction::Apply, 1).unwrap();
-        assert!(plans::any_under_way(&layout).unwrap());
+        assert!(matches!(refused, InstallReport::Refused { .. }), "{refused:?}");
+        assert!(!plans::any_transaction_under_way(&layout).unwrap());
+        plans::store_transaction_attempts(&layout, &id, TransactionDirection::Apply, 1).unwrap();
+        assert!(plans::any_transaction_under_way(&layout).unwrap());
         let failed = unreadable_plan_report(&layout, &id, &error);
-        assert!(matches!(failed, ApplyReport::Failed { .. }), "{failed:?}");
+        assert!(matches!(failed, InstallReport::Failed { .. }), "{failed:?}");
     }
 }

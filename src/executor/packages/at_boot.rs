@@ -8,40 +8,40 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use lockkeeper_api::executor::{ApplyReport, RebootReport};
-use lockkeeper_core::{error::chain, packages::plan::PlanId};
+use lockkeeper_api::executor::{InstallReport, RebootReport};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::{
     command::{CommandError, HostCommand},
-    layout::Layout,
+    layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
 use lockkeeper_packages::{
     PackageError, package_manager,
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_systemd::{
     login::LogindRebootResponse,
-    transient::{self, TransientError, UnitState},
-    update_link::{self, UpdateLinkOwner},
+    transient::{self, TransientUnitError, TransientUnitState},
+    update_link::{self, SystemUpdateLinkOwner},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
     apply,
-    transaction::{self, TransactionRunError, TransactionUnit},
+    transaction::{self, PackageTransactionUnit, TransactionRunError},
 };
 use crate::{context::ExecutorContext, error::WorkloadError, reboot::request};
 
-const SCHEMA: u32 = 1;
+const SCHEDULED_UPDATE_SCHEMA_VERSION: u32 = 1;
 /// The unit that creates or removes `/system-update`. Its fixed name prevents concurrent runs.
-const LINK_UNIT: &str = "lockkeeper-update-link.service";
+const SYSTEM_UPDATE_LINK_UNIT: &str = "lockkeeper-update-link.service";
 /// How often to poll for the change to `/system-update` before giving up (30 seconds in total).
 const MAX_LINK_POLLS: u32 = 300;
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SYSTEM_UPDATE_LINK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A failure to schedule or run an offline update.
 #[derive(Debug, thiserror::Error)]
-pub enum AtBootError {
+pub enum OfflineUpdateError {
     #[error(transparent)]
     Packages(#[from] PackageError),
     /// The file that names the scheduled plan could not be read or written.
@@ -52,7 +52,7 @@ pub enum AtBootError {
     Workload(#[from] WorkloadError),
     /// The unit that changes `/system-update` could not be started or queried.
     #[error(transparent)]
-    Unit(#[from] TransientError),
+    Unit(#[from] TransientUnitError),
     #[error("cannot {action} the link /system-update")]
     Link {
         /// The operation that failed: `read`, `create` or `remove`.
@@ -60,7 +60,7 @@ pub enum AtBootError {
         source: std::io::Error,
     },
     /// The transient unit did not create or remove `/system-update` in time.
-    #[error("{LINK_UNIT} did not {action} the link /system-update: see its journal")]
+    #[error("{SYSTEM_UPDATE_LINK_UNIT} did not {action} the link /system-update: see its journal")]
     LinkUnit {
         /// The operation that failed: `create` or `remove`.
         action: &'static str,
@@ -77,26 +77,34 @@ pub enum AtBootError {
 
 /// The state file that names the plan for the next offline update to install.
 #[derive(Serialize, Deserialize)]
-struct ScheduledUpdate {
+struct ScheduledOfflineUpdate {
     schema: u32,
     plan: PlanId,
 }
 
-fn schedule_file(layout: &Layout) -> PathBuf {
+fn offline_update_schedule_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("at-boot.json")
 }
 
-fn load_scheduled_plan(layout: &Layout) -> Result<Option<PlanId>, StateFileError> {
-    let order: Option<ScheduledUpdate> = state_file::read(&schedule_file(layout), SCHEMA)?;
+fn load_scheduled_plan(layout: &SystemPathLayout) -> Result<Option<PlanId>, StateFileError> {
+    let order: Option<ScheduledOfflineUpdate> = state_file::read_state_file(
+        &offline_update_schedule_path(layout),
+        SCHEDULED_UPDATE_SCHEMA_VERSION,
+    )?;
     Ok(order.map(|order| order.plan))
 }
 
-fn link_error(action: &'static str) -> impl FnOnce(std::io::Error) -> AtBootError {
-    move |source| AtBootError::Link { action, source }
+fn system_update_link_error(
+    action: &'static str,
+) -> impl FnOnce(std::io::Error) -> OfflineUpdateError {
+    move |source| OfflineUpdateError::Link { action, source }
 }
 
-fn update_link_owner(layout: &Layout) -> Result<UpdateLinkOwner, AtBootError> {
-    update_link::find_owner(layout.root(), layout.state_dir()).map_err(link_error("read"))
+fn update_link_owner(
+    layout: &SystemPathLayout,
+) -> Result<SystemUpdateLinkOwner, OfflineUpdateError> {
+    update_link::find_system_update_link_owner(layout.root(), layout.state_dir())
+        .map_err(system_update_link_error("read"))
 }
 
 /// Schedules an offline update of the plan and requests a reboot from logind, if `boot_id` is still
@@ -104,18 +112,18 @@ fn update_link_owner(layout: &Layout) -> Result<UpdateLinkOwner, AtBootError> {
 ///
 /// # Errors
 /// After an error, the reboot may nevertheless be in progress.
-pub async fn reboot_into_update(
+pub async fn reboot_into_offline_update(
     context: &ExecutorContext,
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
     boot_id: &str,
-) -> Result<RebootReport, AtBootError> {
+) -> Result<RebootReport, OfflineUpdateError> {
     if context.systemd.current_boot_id().await.map_err(WorkloadError::from)?.0 != boot_id {
         return Ok(RebootReport::AlreadyHappened);
     }
-    if let Some(reason) = not_ready_reason(transaction.layout, transaction.id).await {
+    if let Some(reason) = why_plan_is_not_installable(transaction.layout, transaction.id).await {
         return Ok(RebootReport::NotReady { reason });
     }
-    if let UpdateLinkOwner::OtherProgram { target } = update_link_owner(transaction.layout)? {
+    if let SystemUpdateLinkOwner::OtherProgram { target } = update_link_owner(transaction.layout)? {
         let reason =
             format!("another program has scheduled an offline update for the next boot ({target})");
         return Ok(RebootReport::Refused { reason });
@@ -123,8 +131,11 @@ pub async fn reboot_into_update(
     if let Some(refused) = request::refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
     }
-    let order = ScheduledUpdate { schema: SCHEMA, plan: transaction.id.clone() };
-    state_file::write(&schedule_file(transaction.layout), &order)?;
+    let order = ScheduledOfflineUpdate {
+        schema: SCHEDULED_UPDATE_SCHEMA_VERSION,
+        plan: transaction.id.clone(),
+    };
+    state_file::write_state_file(&offline_update_schedule_path(transaction.layout), &order)?;
     set_update_link(transaction, true).await?;
     match context.systemd.reboot().await.map_err(WorkloadError::from)? {
         LogindRebootResponse::Accepted => {
@@ -137,23 +148,27 @@ pub async fn reboot_into_update(
         LogindRebootResponse::Refused(reason) => {
             tracing::warn!("the reboot for the offline update was refused: {reason}");
             set_update_link(transaction, false).await?;
-            state_file::remove(&schedule_file(transaction.layout))?;
+            state_file::remove_state_file(&offline_update_schedule_path(transaction.layout))?;
             Ok(RebootReport::Refused { reason })
         }
     }
 }
 
-/// Returns why the plan cannot be installed from its current stage, if there is a reason.
-async fn not_ready_reason(layout: &Layout, id: &PlanId) -> Option<String> {
-    match check_readiness(layout, id).await {
+/// Returns why the plan cannot be installed now: it was already installed, or its downloaded
+/// packages are missing or damaged.
+async fn why_plan_is_not_installable(layout: &SystemPathLayout, id: &PlanId) -> Option<String> {
+    match check_plan_is_installable(layout, id).await {
         Ok(Ok(())) => None,
         Ok(Err(why)) => Some(why),
-        Err(error) => Some(chain(&error)),
+        Err(error) => Some(format_error_chain(&error)),
     }
 }
 
-async fn check_readiness(layout: &Layout, id: &PlanId) -> Result<Result<(), String>, PackageError> {
-    let plan = plans::load(layout, id)?;
+async fn check_plan_is_installable(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Result<(), String>, PackageError> {
+    let plan = plans::load_stored_plan(layout, id)?;
     let short = id.short();
     if has_transaction_ended(layout, id)? {
         return Ok(Err(format!(
@@ -163,29 +178,29 @@ async fn check_readiness(layout: &Layout, id: &PlanId) -> Result<Result<(), Stri
     if !plans::is_staged(layout, id) {
         return Ok(Err(format!("plan {short} is not staged")));
     }
-    if !package_manager::detect(layout)?.is_stage_intact(&plan).await {
+    if !package_manager::detect_package_manager(layout)?.is_stage_intact(&plan).await {
         return Ok(Err(format!("the staged files of plan {short} are damaged or have changed")));
     }
     Ok(Ok(()))
 }
 
 /// Returns whether the plan's transaction has finished with any outcome, or has been rolled back.
-fn has_transaction_ended(layout: &Layout, id: &PlanId) -> Result<bool, PackageError> {
-    Ok(plans::result(layout, id, Direction::Apply)?.is_some()
+fn has_transaction_ended(layout: &SystemPathLayout, id: &PlanId) -> Result<bool, PackageError> {
+    Ok(plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)?.is_some()
         || plans::has_rollback_started(layout, id)?)
 }
 
 /// Creates or removes `/system-update` through a transient unit, and waits until the change is
 /// visible.
 async fn set_update_link(
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
     wanted: bool,
-) -> Result<(), AtBootError> {
+) -> Result<(), OfflineUpdateError> {
     let (action, verb) =
         if wanted { ("create", "link-update") } else { ("remove", "unlink-update") };
     let is_done = || {
-        Ok::<_, AtBootError>(
-            (update_link_owner(transaction.layout)? == UpdateLinkOwner::Lockkeeper) == wanted,
+        Ok::<_, OfflineUpdateError>(
+            (update_link_owner(transaction.layout)? == SystemUpdateLinkOwner::Lockkeeper) == wanted,
         )
     };
     let description = format!("{action} the link of lockkeeper's offline update");
@@ -193,30 +208,33 @@ async fn set_update_link(
         if is_done()? {
             return Ok(());
         }
-        let state = transient::state(transaction.bus, LINK_UNIT).await?;
-        if poll == 0 && state != UnitState::Running {
-            transient::start(
+        let state =
+            transient::query_transient_unit_state(transaction.bus, SYSTEM_UPDATE_LINK_UNIT).await?;
+        if poll == 0 && state != TransientUnitState::Running {
+            transient::start_transient_service(
                 transaction.bus,
-                LINK_UNIT,
+                SYSTEM_UPDATE_LINK_UNIT,
                 &description,
                 transaction.program,
                 &[verb],
             )
             .await?;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(SYSTEM_UPDATE_LINK_POLL_INTERVAL).await;
     }
-    Err(AtBootError::LinkUnit { action })
+    Err(OfflineUpdateError::LinkUnit { action })
 }
 
 /// Creates `/system-update`. Runs as the main process of the transient link unit.
-pub fn create_update_link(layout: &Layout) -> Result<(), AtBootError> {
-    update_link::create(layout.root(), layout.state_dir()).map_err(link_error("create"))
+pub fn create_update_link(layout: &SystemPathLayout) -> Result<(), OfflineUpdateError> {
+    update_link::create_system_update_link(layout.root(), layout.state_dir())
+        .map_err(system_update_link_error("create"))
 }
 
 /// Removes `/system-update`. Runs as the main process of the transient link unit.
-pub fn remove_update_link(layout: &Layout) -> Result<(), AtBootError> {
-    update_link::remove(layout.root(), layout.state_dir()).map_err(link_error("remove"))
+pub fn remove_update_link(layout: &SystemPathLayout) -> Result<(), OfflineUpdateError> {
+    update_link::remove_system_update_link(layout.root(), layout.state_dir())
+        .map_err(system_update_link_error("remove"))
 }
 
 /// The entry point of the offline update boot: installs the scheduled plan and reboots. Does
@@ -224,8 +242,11 @@ pub fn remove_update_link(layout: &Layout) -> Result<(), AtBootError> {
 ///
 /// # Errors
 /// Fails if the plan's files cannot be read or written. systemd then reboots the machine.
-pub async fn main(layout: &Layout, lock_timeout: Duration) -> Result<(), AtBootError> {
-    if update_link_owner(layout)? != UpdateLinkOwner::Lockkeeper {
+pub async fn main(
+    layout: &SystemPathLayout,
+    lock_timeout: Duration,
+) -> Result<(), OfflineUpdateError> {
+    if update_link_owner(layout)? != SystemUpdateLinkOwner::Lockkeeper {
         tracing::info!("this offline update was not scheduled by lockkeeper");
         return Ok(());
     }
@@ -237,100 +258,112 @@ pub async fn main(layout: &Layout, lock_timeout: Duration) -> Result<(), AtBootE
 /// Installs the scheduled plan. The attempt is counted before `/system-update` is removed, so that
 /// a boot interrupted between the two steps counts too.
 async fn install_scheduled_plan(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     lock_timeout: Duration,
-) -> Result<(), AtBootError> {
-    let begun = begin_scheduled_attempt(layout);
+) -> Result<(), OfflineUpdateError> {
+    let begun = begin_offline_update_attempt(layout);
     remove_update_link(layout)?;
     let Some(id) = begun? else { return Ok(()) };
-    transaction::run_transaction(layout, &id, Direction::Apply, lock_timeout).await?;
+    transaction::run_and_record_package_transaction(
+        layout,
+        &id,
+        TransactionDirection::Apply,
+        lock_timeout,
+    )
+    .await?;
     Ok(())
 }
 
 /// Counts an attempt and returns the scheduled plan, or `None` if its transaction has already
 /// ended.
-fn begin_scheduled_attempt(layout: &Layout) -> Result<Option<PlanId>, AtBootError> {
-    let id = load_scheduled_plan(layout)?.ok_or(AtBootError::NoScheduledPlan)?;
+fn begin_offline_update_attempt(
+    layout: &SystemPathLayout,
+) -> Result<Option<PlanId>, OfflineUpdateError> {
+    let id = load_scheduled_plan(layout)?.ok_or(OfflineUpdateError::NoScheduledPlan)?;
     if has_transaction_ended(layout, &id)? {
         return Ok(None);
     }
-    let failed = transaction::begin_attempt(layout, &id, Direction::Apply)?;
+    let failed = transaction::begin_transaction_attempt(layout, &id, TransactionDirection::Apply)?;
     Ok(failed.is_none().then_some(id))
 }
 
 /// Returns the result of an offline update. An interrupted transaction is finished now. One that
 /// never started is not started now, because the plan was meant to be installed offline.
 pub async fn finish_offline_update(
-    transaction: &TransactionUnit<'_>,
-) -> Result<ApplyReport, AtBootError> {
+    transaction: &PackageTransactionUnit<'_>,
+) -> Result<InstallReport, OfflineUpdateError> {
     let (layout, id) = (transaction.layout, transaction.id);
-    if let Err(error) = plans::load(layout, id) {
+    if let Err(error) = plans::load_stored_plan(layout, id) {
         return Ok(apply::unreadable_plan_report(layout, id, &error));
     }
     // A failure to read the schedule matters only if the transaction has no result of its own.
     let scheduled = load_scheduled_plan(layout);
-    if update_link_owner(layout)? == UpdateLinkOwner::Lockkeeper {
+    if update_link_owner(layout)? == SystemUpdateLinkOwner::Lockkeeper {
         set_update_link(transaction, false).await?;
     }
-    let result = plans::result(layout, id, Direction::Apply)?;
-    let begun = plans::attempts(layout, id, Direction::Apply)? > 0;
+    let result = plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)?;
+    let begun = plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)? > 0;
     Ok(match result {
         None if begun => report_refusal_as_failure(transaction.run_to_completion().await?),
-        None => never_started_report(scheduled?.as_ref() == Some(id)),
+        None => update_never_started_report(scheduled?.as_ref() == Some(id)),
         Some(outcome) => report_refusal_as_failure(outcome),
     })
 }
 
 /// Reports a refused offline update as failed, because each retry would cost another reboot.
-fn report_refusal_as_failure(outcome: TransactionOutcome) -> ApplyReport {
-    match super::apply::apply_report(outcome) {
-        ApplyReport::Refused { reason } => {
-            ApplyReport::Failed { reason, confined_to_packages: false }
+fn report_refusal_as_failure(outcome: TransactionOutcome) -> InstallReport {
+    match super::apply::install_outcome_to_report(outcome) {
+        InstallReport::Refused { reason } => {
+            InstallReport::Failed { reason, confined_to_packages: false }
         }
         other => other,
     }
 }
 
-fn never_started_report(was_scheduled: bool) -> ApplyReport {
+fn update_never_started_report(was_scheduled: bool) -> InstallReport {
     if was_scheduled {
         let reason = "the machine was rebooted to install the update, and did not: is \
                       lockkeeper-system-update.service or system-update.target masked?";
-        return ApplyReport::Failed { reason: reason.to_owned(), confined_to_packages: false };
+        return InstallReport::Failed { reason: reason.to_owned(), confined_to_packages: false };
     }
     // The cycle was interrupted before the offline update was scheduled, so a retry is safe.
     let reason = "the machine was rebooted before the offline update was scheduled";
-    ApplyReport::Refused { reason: reason.to_owned() }
+    InstallReport::Refused { reason: reason.to_owned() }
 }
 
 #[cfg(test)]
 mod tests {
     use std::{fs, path::Path};
 
-    use lockkeeper_core::packages::plan::testing::plan;
+    use lockkeeper_core::packages::plan::testing::sample_update_plan;
 
     use super::*;
 
     /// Creates a system in a temporary directory, with a plan that is stored but not staged.
-    fn system_with_unstaged_plan() -> (tempfile::TempDir, Layout, PlanId) {
+    fn system_with_unstaged_plan() -> (tempfile::TempDir, SystemPathLayout, PlanId) {
         let dir = tempfile::tempdir().unwrap();
-        let layout =
-            Layout::rooted(&dir.path().join("state"), dir.path(), Path::new("/nowhere/apt.conf"));
-        let plan = plan(&["web"]);
-        fs::create_dir_all(layout.plans_dir()).unwrap();
-        fs::create_dir_all(layout.system_path("var/lib/dpkg")).unwrap();
-        fs::write(layout.system_path("var/lib/dpkg/status"), "").unwrap();
+        let layout = SystemPathLayout::for_root_dir(
+            &dir.path().join("state"),
+            dir.path(),
+            Path::new("/nowhere/apt.conf"),
+        );
+        let plan = sample_update_plan(&["web"]);
+        fs::create_dir_all(layout.package_plans_dir()).unwrap();
+        fs::create_dir_all(layout.path_under_root("var/lib/dpkg")).unwrap();
+        fs::write(layout.path_under_root("var/lib/dpkg/status"), "").unwrap();
         plans::store_plan(&layout, &plan, "", None).unwrap();
         (dir, layout, plan.id)
     }
 
-    fn schedule_update(layout: &Layout, plan: &PlanId) {
-        let order = ScheduledUpdate { schema: SCHEMA, plan: plan.clone() };
-        state_file::write(&schedule_file(layout), &order).unwrap();
+    fn schedule_update(layout: &SystemPathLayout, plan: &PlanId) {
+        let order =
+            ScheduledOfflineUpdate { schema: SCHEDULED_UPDATE_SCHEMA_VERSION, plan: plan.clone() };
+        state_file::write_state_file(&offline_update_schedule_path(layout), &order).unwrap();
         create_update_link(layout).unwrap();
     }
 
-    fn attempts(layout: &Layout, id: &PlanId) -> u32 {
-        plans::attempts(layout, id, Direction::Apply).unwrap()
+    fn install_attempt_count(layout: &SystemPathLayout, id: &PlanId) -> u32 {
+        plans::load_transaction_attempts(layout, id, TransactionDirection::Apply).unwrap()
     }
 
     #[tokio::test]
@@ -338,10 +371,12 @@ mod tests {
         let (_dir, layout, id) = system_with_unstaged_plan();
         schedule_update(&layout, &id);
         install_scheduled_plan(&layout, Duration::ZERO).await.unwrap();
-        assert_eq!(update_link_owner(&layout).unwrap(), UpdateLinkOwner::Absent);
-        assert_eq!(attempts(&layout, &id), 1);
+        assert_eq!(update_link_owner(&layout).unwrap(), SystemUpdateLinkOwner::Absent);
+        assert_eq!(install_attempt_count(&layout, &id), 1);
         // The transaction is refused because the plan was never staged.
-        let result = plans::result(&layout, &id, Direction::Apply).unwrap().unwrap();
+        let result = plans::load_transaction_outcome(&layout, &id, TransactionDirection::Apply)
+            .unwrap()
+            .unwrap();
         assert!(
             matches!(&result, TransactionOutcome::Refused { reason } if reason.contains("not staged"))
         );
@@ -349,8 +384,8 @@ mod tests {
         schedule_update(&layout, &id);
         install_scheduled_plan(&layout, Duration::ZERO).await.unwrap();
         assert_eq!(
-            (update_link_owner(&layout).unwrap(), attempts(&layout, &id)),
-            (UpdateLinkOwner::Absent, 1)
+            (update_link_owner(&layout).unwrap(), install_attempt_count(&layout, &id)),
+            (SystemUpdateLinkOwner::Absent, 1)
         );
     }
 
@@ -359,18 +394,19 @@ mod tests {
         let (_dir, layout, id) = system_with_unstaged_plan();
         create_update_link(&layout).unwrap();
         let error = install_scheduled_plan(&layout, Duration::ZERO).await.unwrap_err();
-        assert!(matches!(error, AtBootError::NoScheduledPlan), "{error}");
-        assert_eq!(update_link_owner(&layout).unwrap(), UpdateLinkOwner::Absent);
+        assert!(matches!(error, OfflineUpdateError::NoScheduledPlan), "{error}");
+        assert_eq!(update_link_owner(&layout).unwrap(), SystemUpdateLinkOwner::Absent);
         schedule_update(&layout, &id);
-        fs::write(schedule_file(&layout), "{").unwrap();
+        fs::write(offline_update_schedule_path(&layout), "{").unwrap();
         install_scheduled_plan(&layout, Duration::ZERO).await.unwrap_err();
-        assert_eq!(update_link_owner(&layout).unwrap(), UpdateLinkOwner::Absent);
+        assert_eq!(update_link_owner(&layout).unwrap(), SystemUpdateLinkOwner::Absent);
         // Simulate two earlier attempts that were interrupted.
         schedule_update(&layout, &id);
-        plans::set_attempts(&layout, &id, Direction::Apply, 2).unwrap();
+        plans::store_transaction_attempts(&layout, &id, TransactionDirection::Apply, 2).unwrap();
         install_scheduled_plan(&layout, Duration::ZERO).await.unwrap();
-        assert_eq!(update_link_owner(&layout).unwrap(), UpdateLinkOwner::Absent);
-        let result = plans::result(&layout, &id, Direction::Apply).unwrap();
+        assert_eq!(update_link_owner(&layout).unwrap(), SystemUpdateLinkOwner::Absent);
+        let result =
+            plans::load_transaction_outcome(&layout, &id, TransactionDirection::Apply).unwrap();
         assert!(matches!(result, Some(TransactionOutcome::Failed { .. })), "{result:?}");
     }
 
@@ -386,23 +422,26 @@ mod tests {
     #[tokio::test]
     async fn unstaged_finished_and_unknown_plans_are_not_ready() {
         let (_dir, layout, id) = system_with_unstaged_plan();
-        assert!(not_ready_reason(&layout, &id).await.unwrap().contains("not staged"));
+        assert!(why_plan_is_not_installable(&layout, &id).await.unwrap().contains("not staged"));
         let failed = TransactionOutcome::Failed { reason: "x".to_owned() };
-        plans::set_result(&layout, &id, Direction::Apply, &failed).unwrap();
-        assert!(not_ready_reason(&layout, &id).await.unwrap().contains("installed already"));
+        plans::store_transaction_outcome(&layout, &id, TransactionDirection::Apply, &failed)
+            .unwrap();
+        assert!(
+            why_plan_is_not_installable(&layout, &id).await.unwrap().contains("installed already")
+        );
         let unknown = PlanId::parse(&"ab".repeat(32)).unwrap();
-        assert!(not_ready_reason(&layout, &unknown).await.is_some());
+        assert!(why_plan_is_not_installable(&layout, &unknown).await.is_some());
     }
 
     #[test]
     fn refused_or_skipped_offline_update_is_reported_as_failed() {
         let refused = TransactionOutcome::Refused { reason: "x".to_owned() };
-        assert!(matches!(report_refusal_as_failure(refused), ApplyReport::Failed { .. }));
+        assert!(matches!(report_refusal_as_failure(refused), InstallReport::Failed { .. }));
         assert!(matches!(
             report_refusal_as_failure(TransactionOutcome::Complete),
-            ApplyReport::Applied
+            InstallReport::Applied
         ));
-        assert!(matches!(never_started_report(true), ApplyReport::Failed { .. }));
-        assert!(matches!(never_started_report(false), ApplyReport::Refused { .. }));
+        assert!(matches!(update_never_started_report(true), InstallReport::Failed { .. }));
+        assert!(matches!(update_never_started_report(false), InstallReport::Refused { .. }));
     }
 }

@@ -1,7 +1,7 @@
 //! The reasons for which the executor refuses to start installing a plan.
 
-use lockkeeper_core::{channel::release_state::ReleaseObstacle, packages::plan::PlanId};
-use lockkeeper_host::volatile_root::VolatileRoot;
+use lockkeeper_core::{channel::release_state::ChannelPlanObstacle, packages::plan::PlanId};
+use lockkeeper_host::volatile_root::VolatileRootError;
 use lockkeeper_images::slots;
 
 /// A reason why the installation of a plan must not start.
@@ -23,13 +23,13 @@ pub enum PlanBlocker {
     NoRelease,
     /// The plan's release may not be installed any more.
     #[error(transparent)]
-    Release(ReleaseObstacle),
+    Release(ChannelPlanObstacle),
     /// The state of the image slots forbids the installation.
     #[error(transparent)]
     Slots(slots::ImageSlotRefusal),
     /// The file system is volatile, so a reboot would lose the installed packages.
     #[error(transparent)]
-    Volatile(VolatileRoot),
+    Volatile(VolatileRootError),
     /// The package manager would refuse the transaction.
     #[error(transparent)]
     Packages(lockkeeper_packages::TransactionRefusal),

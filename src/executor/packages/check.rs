@@ -2,13 +2,13 @@
 
 use std::ops::ControlFlow;
 
-use lockkeeper_api::executor::CheckReport;
+use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_core::{
     channel::allowed::AllowedPackages,
-    error::chain,
+    error::format_error_chain,
     packages::{canary::SoakedVersions, plan::Plan},
 };
-use lockkeeper_host::{clock, layout::Layout, volatile_root};
+use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{
     PackageError, ResolvedUpdates, SelectionCriteria, package_manager, plans,
@@ -17,7 +17,7 @@ use lockkeeper_packages::{
 use super::{follower, rollback};
 use crate::{
     channel::ChannelOffer,
-    image_arrival::{self as arrival, ImageDecision},
+    image_arrival::{self as arrival, SystemImageDecision},
     reboot::evidence,
     rules::UpdateSettings,
 };
@@ -25,75 +25,77 @@ use crate::{
 /// Refreshes lockkeeper's private package lists, resolves an update plan, and stores the plan for
 /// staging. Running processes are not examined. `verified` holds the versions that the followed
 /// canary group allows, and `offer` those that the followed channel allows.
-pub async fn check(
-    layout: &Layout,
+pub async fn check_for_package_updates(
+    layout: &SystemPathLayout,
     settings: &UpdateSettings,
     verified: Option<SoakedVersions>,
     mut offer: Option<&mut ChannelOffer>,
-) -> Result<CheckReport, PackageError> {
-    if let Some(why) = volatile_root::find_volatile_dir(layout) {
+) -> Result<UpdateCheckReport, PackageError> {
+    if let Some(why) = volatile_root::find_in_memory_package_dir(layout) {
         return Err(PackageError::VolatileRoot(why));
     }
-    if let Err(error) =
-        rollback::delete_expired_rollback(layout, settings.packages.keep_rollback, clock::wall())
-    {
-        tracing::warn!("an expired rollback cannot be deleted: {}", chain(&error));
+    if let Err(error) = rollback::delete_expired_rollback(
+        layout,
+        settings.packages.keep_rollback,
+        clock::wall_clock_now(),
+    ) {
+        tracing::warn!("an expired rollback cannot be deleted: {}", format_error_chain(&error));
     }
     let by_image = match &mut offer {
-        Some(offer) => plan_release_image(layout, offer),
+        Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
     let ResolvedUpdates { plan, kept_back } = match by_image {
         ControlFlow::Break(plan) => ResolvedUpdates { plan, kept_back: Vec::new() },
         ControlFlow::Continue(()) => {
-            resolve_plan(layout, settings, verified, offer.as_deref_mut()).await?
+            resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
         }
     };
     if let Some(plan) = &plan {
-        let release = offer.and_then(|offer| offer.source().cloned());
+        let release = offer.and_then(|offer| offer.allowed_release().cloned());
         plans::store_plan(layout, plan, &settings.selection_fingerprint, release.as_ref())?;
     }
     let reboot = evidence::reboot_evidence(layout).await;
-    Ok(CheckReport {
+    Ok(UpdateCheckReport {
         plan,
         kept_back,
         reboot,
         choice: settings.selection_fingerprint.clone(),
         stale: None,
         release: None,
-        notes: package_manager::detect(layout)?.check_warnings(),
+        notes: package_manager::detect_package_manager(layout)?.update_check_warnings(),
     })
 }
 
 /// Resolves the packages to install. A system image offered with `rebootctl slots offer` takes
 /// their place.
-async fn resolve_plan(
-    layout: &Layout,
+async fn resolve_update_plan(
+    layout: &SystemPathLayout,
     settings: &UpdateSettings,
     verified: Option<SoakedVersions>,
     mut offer: Option<&mut ChannelOffer>,
 ) -> Result<ResolvedUpdates, PackageError> {
-    let criteria = selection_criteria(
+    let criteria = package_selection_criteria(
         settings,
         verified,
         offer.as_ref().map(|offer| offer.allowed.clone()),
     )
     .map_err(|said| PackageError::Failed { operation: "choosing packages", message: said })?;
-    let manager = package_manager::detect(layout)?;
+    let manager = package_manager::detect_package_manager(layout)?;
     let release_allows_nothing =
         criteria.release.as_ref().is_some_and(|allowed| allowed.blocked_reason().is_some());
-    let mut found = match manager.check(&criteria).await {
+    let mut found = match manager.resolve_available_updates(&criteria).await {
         Err(error) if release_allows_nothing => {
             // The channel allows nothing, so the staged plan must be dropped even if the
             // repositories are unreachable.
-            tracing::warn!("cannot check the package repositories: {}", chain(&error));
+            tracing::warn!("cannot check the package repositories: {}", format_error_chain(&error));
             ResolvedUpdates { plan: None, kept_back: Vec::new() }
         }
         found => found?,
     };
     // With a channel, the release alone decides which versions are on offer.
     if let (Some(canary), None) = (&criteria.canary, &criteria.release) {
-        let kept = follower::plan_to_keep(
+        let kept = follower::staged_plan_to_keep(
             manager.as_ref(),
             layout,
             &settings.selection_fingerprint,
@@ -107,17 +109,18 @@ async fn resolve_plan(
         && let Err(error) =
             offer.record_missing_packages(manager.as_ref(), plan.as_ref(), &kept_back).await
     {
-        let why = chain(&error);
+        let why = format_error_chain(&error);
         tracing::warn!("cannot determine whether the release is completely installed: {why}");
         offer.report.problem = Some(why);
     }
     // A manually offered image applies only without a channel, because a channel decides what its
     // nodes run.
-    let offered = if offer.is_none() { image_plan::offered_plan(layout) } else { Ok(None) };
+    let offered =
+        if offer.is_none() { image_plan::plan_for_offered_image(layout) } else { Ok(None) };
     let offered = offered.unwrap_or_else(|error| {
         tracing::warn!(
             "cannot determine whether an image is offered for the next cycle: {}",
-            chain(&error)
+            format_error_chain(&error)
         );
         None
     });
@@ -126,22 +129,25 @@ async fn resolve_plan(
 
 /// Decides on the release's system image. Returns `Break` with the image plan, if any, or
 /// `Continue` if packages should be resolved instead.
-fn plan_release_image(layout: &Layout, offer: &mut ChannelOffer) -> ControlFlow<Option<Plan>> {
+fn plan_system_image_of_release(
+    layout: &SystemPathLayout,
+    offer: &mut ChannelOffer,
+) -> ControlFlow<Option<Plan>> {
     let Some((image, has_packages)) = offer.image.clone() else {
         return ControlFlow::Continue(());
     };
-    let why = match arrival::evaluate_image(layout, &image) {
-        ImageDecision::SlotsNotSetUp if has_packages => return ControlFlow::Continue(()),
-        ImageDecision::SlotsNotSetUp => format!(
+    let why = match arrival::decide_on_system_image(layout, &image) {
+        SystemImageDecision::SlotsNotSetUp if has_packages => return ControlFlow::Continue(()),
+        SystemImageDecision::SlotsNotSetUp => format!(
             "image {} needs image slots, which this machine does not have yet: run rebootctl slots adopt",
             image.version
         ),
-        ImageDecision::Held(why) => why,
-        ImageDecision::AlreadyRunning => {
+        SystemImageDecision::Held(why) => why,
+        SystemImageDecision::AlreadyRunning => {
             offer.mark_complete_by_image();
             return ControlFlow::Break(None);
         }
-        ImageDecision::Plan(plan) => {
+        SystemImageDecision::Plan(plan) => {
             offer.mark_complete_by_image();
             return ControlFlow::Break(Some(plan));
         }
@@ -152,7 +158,7 @@ fn plan_release_image(layout: &Layout, offer: &mut ChannelOffer) -> ControlFlow<
 
 /// Combines the configuration, the canary's verified versions and the release into the criteria for
 /// selecting packages.
-fn selection_criteria(
+fn package_selection_criteria(
     settings: &UpdateSettings,
     verified: Option<SoakedVersions>,
     release: Option<AllowedPackages>,

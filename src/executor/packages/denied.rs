@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::packages::denied::{Denials, DenialsToLift};
+use lockkeeper_core::packages::denied::{DenialsToLift, DeniedUpdates};
 use lockkeeper_host::{clock, os_release};
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::{apt::release_upgrade, faulty};
@@ -14,19 +14,24 @@ use zbus::Connection;
 use crate::{container_images::recreate, context::ExecutorContext, error::WorkloadError};
 
 /// How long the `Allow` method waits for a running container image pull.
-const PULL_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const IMAGE_PULL_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the releases, container images, distribution upgrades and packages that are denied on
 /// this node.
-pub fn list_denials(context: &ExecutorContext) -> Result<Denials, WorkloadError> {
-    let releases = context.channel.load_history()?.denials();
-    let memory = release_upgrade::load_state(&context.layout)?.unwrap_or_default();
-    let upgrades = memory.upgrade().map(|upgrade| upgrade.to.clone()).unwrap_or_default();
-    let (images, own) =
-        (recreate::journal::read_journal(context)?.denied, memory.releases().clone());
+pub fn list_denials(context: &ExecutorContext) -> Result<DeniedUpdates, WorkloadError> {
+    let releases = context.channel.load_release_history()?.denied_releases_with_plans();
+    let memory =
+        release_upgrade::load_distribution_upgrade_state(&context.layout)?.unwrap_or_default();
+    let upgrades =
+        memory.upgrade_in_progress().map(|upgrade| upgrade.to.clone()).unwrap_or_default();
+    let (images, own) = (
+        recreate::journal::read_recreate_journal(context)?.denied,
+        memory.codenames_in_use().clone(),
+    );
     let faulty = faulty::load_faulty_versions(&context.layout)?;
-    let (packages, rollbacks) = (faulty.names().cloned().collect(), faulty.rollbacks());
-    Ok(Denials { releases, images, upgrades, packages, rollbacks, current_releases: own })
+    let (packages, rollbacks) =
+        (faulty.names().cloned().collect(), faulty.rolled_back_packages_by_plan());
+    Ok(DeniedUpdates { releases, images, upgrades, packages, rollbacks, current_releases: own })
 }
 
 /// Clears the denials in `lift`: failed packages, releases, system images and container images, and
@@ -59,11 +64,11 @@ pub async fn clear_denials(
     if lift.images.is_empty() {
         return Ok(());
     }
-    let guard = timeout(PULL_WAIT_TIMEOUT, context.retag_lock.lock()).await;
+    let guard = timeout(IMAGE_PULL_WAIT_TIMEOUT, context.retag_lock.lock()).await;
     let _guard = guard.map_err(|_| WorkloadError::Pulling)?;
-    let mut journal = recreate::journal::read_journal(context)?;
-    if lift.lift_images(&mut journal) {
-        recreate::journal::write_journal(context, &journal)?;
+    let mut journal = recreate::journal::read_recreate_journal(context)?;
+    if lift.lift_container_image_denials(&mut journal) {
+        recreate::journal::write_recreate_journal(context, &journal)?;
     }
     Ok(())
 }
@@ -75,10 +80,15 @@ fn confirm_distribution_upgrade(
     by: &str,
 ) -> Result<(), WorkloadError> {
     let layout = &context.layout;
-    let mut memory = release_upgrade::load_state(layout)?.unwrap_or_default();
-    let done = memory.confirm(release, by, clock::wall(), &os_release::read_distribution(layout));
+    let mut memory = release_upgrade::load_distribution_upgrade_state(layout)?.unwrap_or_default();
+    let done = memory.confirm_distribution_upgrade(
+        release,
+        by,
+        clock::wall_clock_now(),
+        &os_release::read_distribution(layout),
+    );
     if done.map_err(WorkloadError::Upgrade)? {
-        release_upgrade::store_state(layout, &memory)?;
+        release_upgrade::store_distribution_upgrade_state(layout, &memory)?;
         info!("{by} confirmed the upgrade to {release}: it is now this machine's release");
     }
     Ok(())

@@ -1,9 +1,11 @@
 //! The `Describe` and `Changelogs` methods: details of a staged plan for display to administrators.
 //! No decision depends on them.
 
-use lockkeeper_api::executor::{Changelog, PackageDetails, PackageRollback, PlanDetails};
+use lockkeeper_api::executor::{
+    Changelog, PackageDetails, PackageRollbackMethod, StagedPlanDetails,
+};
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, package_manager, plans,
     rollback_plan::{RestoreMethod, RollbackEntry},
@@ -11,16 +13,19 @@ use lockkeeper_packages::{
 
 /// Returns the details of a staged plan: why each package is included and how it would be rolled
 /// back.
-pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, PackageError> {
-    let plan = plans::load(layout, id)?;
-    let manager = package_manager::detect(layout)?;
+pub async fn describe_staged_plan(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<StagedPlanDetails, PackageError> {
+    let plan = plans::load_stored_plan(layout, id)?;
+    let manager = package_manager::detect_package_manager(layout)?;
     let rollback = plans::load_rollback_plan(layout, id)?.filter(|back| back.matches_plan(&plan));
     // The rollback plan has one entry per package, in the same order as the update plan.
     let earlier = |index: usize| rollback.as_ref().and_then(|back| back.packages.get(index));
     let mut packages = Vec::new();
     for (index, package) in plan.packages.iter().enumerate() {
         let needed_by = match package.from {
-            None => manager.needed_by(id, &package.name).await?,
+            None => manager.staged_packages_depending_on(id, &package.name).await?,
             Some(_) => Vec::new(),
         };
         packages.push(PackageDetails {
@@ -33,9 +38,9 @@ pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, Packa
         });
     }
     let without_way_back = rollback.map(|back| back.unsaved_packages()).unwrap_or_default();
-    let release = plans::release_source(layout, id)?.map(|source| source.version);
+    let release = plans::load_plan_channel_release(layout, id)?.map(|source| source.version);
     let old_kernels = Vec::new();
-    Ok(PlanDetails {
+    Ok(StagedPlanDetails {
         id: id.clone(),
         release,
         slot: None,
@@ -45,24 +50,24 @@ pub async fn describe(layout: &Layout, id: &PlanId) -> Result<PlanDetails, Packa
     })
 }
 
-fn rollback_method(earlier: &RollbackEntry) -> PackageRollback {
+fn rollback_method(earlier: &RollbackEntry) -> PackageRollbackMethod {
     match &earlier.method {
-        RestoreMethod::Remove { .. } => PackageRollback::Remove,
-        RestoreMethod::Archive { .. } => PackageRollback::Archive,
-        RestoreMethod::Repacked { .. } => PackageRollback::Repacked,
-        RestoreMethod::Missing { why, .. } => PackageRollback::Missing { why: why.clone() },
+        RestoreMethod::Remove { .. } => PackageRollbackMethod::Remove,
+        RestoreMethod::Archive { .. } => PackageRollbackMethod::Archive,
+        RestoreMethod::Repacked { .. } => PackageRollbackMethod::Repacked,
+        RestoreMethod::Missing { why, .. } => PackageRollbackMethod::Missing { why: why.clone() },
     }
 }
 
 /// Returns the new changelog entries of the plan's packages named `name`, or of all its packages if
 /// `name` is empty.
-pub async fn changelogs(
-    layout: &Layout,
+pub async fn read_plan_changelogs(
+    layout: &SystemPathLayout,
     id: &PlanId,
     name: &str,
 ) -> Result<Vec<Changelog>, PackageError> {
-    let plan = plans::load(layout, id)?;
-    let manager = package_manager::detect(layout)?;
+    let plan = plans::load_stored_plan(layout, id)?;
+    let manager = package_manager::detect_package_manager(layout)?;
     let mut found = Vec::new();
     for package in plan.packages.iter().filter(|p| name.is_empty() || p.name == name) {
         let news = manager.changelog(id, package).await?;

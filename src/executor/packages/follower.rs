@@ -5,22 +5,22 @@
 //! soak time, the staged files are the only source of the version that the node may install.
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::{
         canary::SoakedVersions,
-        choice::{KeepBackCode, KeptBack},
+        choice::{KeepBackCode, KeptBackPackage},
         plan::{PackageChange, Plan},
     },
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
 use tracing::warn;
 
 /// Returns the staged plan if it has a version that `found` lacks and may still be installed.
 /// `choice` is the fingerprint of the current selection settings.
-pub(super) async fn plan_to_keep(
+pub(super) async fn staged_plan_to_keep(
     manager: &dyn PackageManager,
-    layout: &Layout,
+    layout: &SystemPathLayout,
     choice: &str,
     (group, ripe): &(String, SoakedVersions),
     found: &ResolvedUpdates,
@@ -33,37 +33,42 @@ pub(super) async fn plan_to_keep(
     };
     let is_allowed = |staged: &PackageChange| {
         ripe.keep_back_reason(group, &package_key(staged), &staged.to).is_none()
-            && !found.kept_back.iter().any(|kept| forbids_staged_version(kept, staged))
+            && !found.kept_back.iter().any(|kept| keep_back_applies_to_staged_version(kept, staged))
     };
     for id in plans::list_package_plans(layout)? {
-        if !plans::is_staged(layout, &id) || plans::is_in_use(layout, &id) {
+        if !plans::is_staged(layout, &id) || plans::is_plan_in_use(layout, &id) {
             continue;
         }
-        let Ok(plan) = plans::load(layout, &id) else { continue };
+        let Ok(plan) = plans::load_stored_plan(layout, &id) else { continue };
         if plans::selection_rules_id(layout, &id)?.as_deref() != Some(choice)
             || plan.packages.iter().all(is_offered)
             || !plan.packages.iter().all(is_allowed)
         {
             continue;
         }
-        match is_installable(manager, &plan).await {
+        match is_staged_plan_installable(manager, &plan).await {
             Ok(true) => return Ok(Some(plan)),
             Ok(false) => {}
-            Err(error) => warn!("discarding staged plan {}: {}", id.short(), chain(&error)),
+            Err(error) => {
+                warn!("discarding staged plan {}: {}", id.short(), format_error_chain(&error))
+            }
         }
     }
     Ok(None)
 }
 
 /// Returns whether the reason for keeping a package back also applies to its staged version.
-fn forbids_staged_version(kept: &KeptBack, staged: &PackageChange) -> bool {
+fn keep_back_applies_to_staged_version(kept: &KeptBackPackage, staged: &PackageChange) -> bool {
     (&kept.name, &kept.arch) == (&staged.name, &staged.arch)
         && (kept.why.code.is_by_admin() || kept.why.code == KeepBackCode::NewRelease)
 }
 
 /// Returns whether a staged plan is intact and still fits the installed packages. Its rollback
 /// restores the versions installed at staging time, so those must not have changed.
-async fn is_installable(manager: &dyn PackageManager, plan: &Plan) -> Result<bool, PackageError> {
+async fn is_staged_plan_installable(
+    manager: &dyn PackageManager,
+    plan: &Plan,
+) -> Result<bool, PackageError> {
     let installed = manager.installed_versions().await?;
     let unchanged = |staged: &PackageChange| {
         staged.from.is_none() || installed.get(&package_key(staged)) == staged.from.as_ref()
@@ -71,7 +76,7 @@ async fn is_installable(manager: &dyn PackageManager, plan: &Plan) -> Result<boo
     if !plan.packages.iter().all(unchanged) || !manager.is_stage_intact(plan).await {
         return Ok(false);
     }
-    manager.test_stage(plan).await.map(|()| true)
+    manager.simulate_staged_install(plan).await.map(|()| true)
 }
 
 fn package_key(package: &PackageChange) -> String {

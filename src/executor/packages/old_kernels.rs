@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use lockkeeper_config::settings::OldKernelPolicy;
-use lockkeeper_core::{error::chain, packages::plan::PlanId};
-use lockkeeper_host::{command::own_executable, layout::Layout};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
+use lockkeeper_host::{command::own_executable, layout::SystemPathLayout};
 use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_packages::{
-    PackageError, kernel::running_release, kernel_history::KernelHistory, package_manager, plans,
+    PackageError, kernel::running_kernel_release, kernel_history::KernelHistory, package_manager,
+    plans,
 };
 use lockkeeper_systemd::transient;
 use zbus::Connection;
@@ -20,33 +21,38 @@ use super::{
 use crate::{context::ExecutorContext, rules::UpdateSettings};
 
 /// The `lockkeeper-executor` subcommand that removes old kernels.
-pub const SUBCOMMAND: &str = "run-old-kernels";
+pub const REMOVE_OLD_KERNELS_SUBCOMMAND: &str = "run-old-kernels";
 /// The unit that removes old kernels. Its fixed name prevents concurrent runs.
-const REMOVAL_UNIT: &str = "lockkeeper-old-kernels.service";
+const KERNEL_REMOVAL_UNIT: &str = "lockkeeper-old-kernels.service";
 
 /// Records the running kernel if none is recorded yet, so that it is known as the previous kernel
 /// after the next update. Also resumes an interrupted kernel removal.
-pub(crate) async fn initialize_or_resume(layout: &Layout, bus: &Connection) {
+pub(crate) async fn record_kernel_and_resume_removal(layout: &SystemPathLayout, bus: &Connection) {
     let result = match KernelHistory::load(layout) {
-        Ok(None) => KernelHistory::new(&running_release()).store(layout),
-        Ok(Some(known)) if known.should_resume_removal() => return start_removal_unit(bus).await,
+        Ok(None) => KernelHistory::new(&running_kernel_release()).store(layout),
+        Ok(Some(known)) if known.should_resume_removal() => {
+            return start_kernel_removal_unit(bus).await;
+        }
         Ok(Some(_)) => Ok(()),
         Err(error) => Err(error),
     };
     if let Err(error) = result {
-        tracing::warn!("cannot record the running kernel: {}", chain(&error));
+        tracing::warn!("cannot record the running kernel: {}", format_error_chain(&error));
     }
 }
 
 /// Returns the kernel packages that will be removed once a staged plan is confirmed. Returns none
 /// if removal is disabled or the list cannot be determined.
-pub async fn removals_after_plan(context: &ExecutorContext, id: &PlanId) -> Vec<String> {
+pub async fn kernels_removed_after_plan(context: &ExecutorContext, id: &PlanId) -> Vec<String> {
     let layout = &context.layout;
-    if !is_removal_enabled(context) {
+    if !is_kernel_removal_enabled(context) {
         return Vec::new();
     }
     list_obsolete_kernels(layout, id).await.unwrap_or_else(|error| {
-        tracing::warn!("cannot determine which kernels will be removed: {}", chain(&error));
+        tracing::warn!(
+            "cannot determine which kernels will be removed: {}",
+            format_error_chain(&error)
+        );
         Vec::new()
     })
 }
@@ -54,37 +60,39 @@ pub async fn removals_after_plan(context: &ExecutorContext, id: &PlanId) -> Vec<
 /// Returns the kernel packages that a staged plan makes obsolete, even if their removal is
 /// disabled.
 pub async fn list_obsolete_kernels(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<Vec<String>, PackageError> {
-    package_manager::detect(layout)?.old_kernels(&plans::load(layout, id)?).await
+    package_manager::detect_package_manager(layout)?
+        .kernels_to_remove_after_plan(&plans::load_stored_plan(layout, id)?)
+        .await
 }
 
 /// Starts removing old kernels in the background after a successful cycle. Failures are only
 /// logged, because the node is healthy either way.
 pub async fn clean_up_kernels(context: &ExecutorContext, bus: &Connection) {
     match confirm_running_kernel(&context.layout) {
-        Ok(true) if is_removal_enabled(context) => start_removal_unit(bus).await,
+        Ok(true) if is_kernel_removal_enabled(context) => start_kernel_removal_unit(bus).await,
         Ok(_) => {}
-        Err(error) => tracing::warn!("cannot remove old kernels: {}", chain(&error)),
+        Err(error) => tracing::warn!("cannot remove old kernels: {}", format_error_chain(&error)),
     }
 }
 
 /// Returns whether old kernels should be removed. Never true on a machine with image slots, where
 /// dpkg does not know every bootable system.
-fn is_removal_enabled(context: &ExecutorContext) -> bool {
+fn is_kernel_removal_enabled(context: &ExecutorContext) -> bool {
     let rules = UpdateSettings::read(&context.config_root);
     let wanted = rules.is_some_and(|rules| rules.packages.old_kernels == OldKernelPolicy::Remove);
     wanted
         && SlotStorage::at_root(context.layout.root())
-            .read_adoption()
+            .read_adoption_record()
             .is_ok_and(|adopted| adopted.is_none())
 }
 
 /// Records that the node is healthy on the running kernel. Returns whether the previous kernel is
 /// known.
-pub fn confirm_running_kernel(layout: &Layout) -> Result<bool, PackageError> {
-    let running = running_release();
+pub fn confirm_running_kernel(layout: &SystemPathLayout) -> Result<bool, PackageError> {
+    let running = running_kernel_release();
     let Some(known) = KernelHistory::load(layout)? else {
         KernelHistory::new(&running).store(layout)?;
         return Ok(false);
@@ -96,35 +104,46 @@ pub fn confirm_running_kernel(layout: &Layout) -> Result<bool, PackageError> {
     Ok(true)
 }
 
-async fn start_removal_unit(bus: &Connection) {
+async fn start_kernel_removal_unit(bus: &Connection) {
     let begun = match own_executable() {
-        Ok(program) => {
-            transient::start(bus, REMOVAL_UNIT, "Remove old kernels", &program, &[SUBCOMMAND])
-                .await
-                .map(|_| ())
-        }
+        Ok(program) => transient::start_transient_service(
+            bus,
+            KERNEL_REMOVAL_UNIT,
+            "Remove old kernels",
+            &program,
+            &[REMOVE_OLD_KERNELS_SUBCOMMAND],
+        )
+        .await
+        .map(|_| ()),
         Err(error) => return tracing::warn!("cannot find the executor's own binary: {error}"),
     };
     if let Err(error) = begun {
-        tracing::warn!("cannot remove old kernels: {}", chain(&error));
+        tracing::warn!("cannot remove old kernels: {}", format_error_chain(&error));
     }
 }
 
 /// The entry point of the unit that removes old kernels. Waits up to `lock_timeout` for other
 /// package managers. After a failure, the next confirmed update tries again.
-pub async fn main(layout: &Layout, lock_timeout: Duration) -> Result<(), TransactionRunError> {
+pub async fn main(
+    layout: &SystemPathLayout,
+    lock_timeout: Duration,
+) -> Result<(), TransactionRunError> {
     let signal_guard = transaction::ignore_termination_signals()?;
-    let removed = package_manager::detect(layout)?.remove_old_kernels(lock_timeout).await;
-    unfinished::record_own_change(layout).await;
+    let removed =
+        package_manager::detect_package_manager(layout)?.remove_old_kernels(lock_timeout).await;
+    unfinished::record_own_package_change(layout).await;
     drop(signal_guard);
     Ok(removed?)
 }
 
 /// Finishes an interrupted kernel removal, if there is one.
-pub async fn resume_removal(layout: &Layout, lock_timeout: Duration) -> Result<(), PackageError> {
+pub async fn resume_kernel_removal(
+    layout: &SystemPathLayout,
+    lock_timeout: Duration,
+) -> Result<(), PackageError> {
     match KernelHistory::load(layout)? {
         Some(known) if known.should_resume_removal() => {
-            package_manager::detect(layout)?.remove_old_kernels(lock_timeout).await
+            package_manager::detect_package_manager(layout)?.remove_old_kernels(lock_timeout).await
         }
         _ => Ok(()),
     }

@@ -3,9 +3,9 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::package_manager;
-use lockkeeper_systemd::transient::{self, TransientError, UnitState};
+use lockkeeper_systemd::transient::{self, TransientUnitError, TransientUnitState};
 use zbus::Connection;
 
 use super::{
@@ -15,38 +15,48 @@ use super::{
 };
 
 /// The `lockkeeper-executor` subcommand that finishes an interrupted dpkg run.
-pub const SUBCOMMAND: &str = "run-repair";
+pub const DPKG_REPAIR_SUBCOMMAND: &str = "run-repair";
 /// The unit that runs the repair. Its fixed name prevents concurrent runs.
-const REPAIR_UNIT: &str = "lockkeeper-repair.service";
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const DPKG_REPAIR_UNIT: &str = "lockkeeper-repair.service";
+const DPKG_REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the repair unit and waits for it without a timeout. The caller must inspect the packages
 /// to learn whether the repair worked.
-pub async fn repair(bus: &Connection, program: &Path) -> Result<(), TransientError> {
-    if transient::state(bus, REPAIR_UNIT).await? != UnitState::Running {
-        transient::start(
+pub async fn repair_interrupted_dpkg_run(
+    bus: &Connection,
+    program: &Path,
+) -> Result<(), TransientUnitError> {
+    if transient::query_transient_unit_state(bus, DPKG_REPAIR_UNIT).await?
+        != TransientUnitState::Running
+    {
+        transient::start_transient_service(
             bus,
-            REPAIR_UNIT,
+            DPKG_REPAIR_UNIT,
             "Finish an interrupted dpkg run",
             program,
-            &[SUBCOMMAND],
+            &[DPKG_REPAIR_SUBCOMMAND],
         )
         .await?;
     }
-    while transient::state(bus, REPAIR_UNIT).await? == UnitState::Running {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    while transient::query_transient_unit_state(bus, DPKG_REPAIR_UNIT).await?
+        == TransientUnitState::Running
+    {
+        tokio::time::sleep(DPKG_REPAIR_POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// The entry point of the repair unit. Waits up to `lock_timeout` for other package managers.
-pub async fn main(layout: &Layout, lock_timeout: Duration) -> Result<(), TransactionRunError> {
+pub async fn main(
+    layout: &SystemPathLayout,
+    lock_timeout: Duration,
+) -> Result<(), TransactionRunError> {
     let signal_guard = transaction::ignore_termination_signals()?;
     // dpkg does not finish half-removed packages by itself, so resume an interrupted kernel removal
     // first.
-    old_kernels::resume_removal(layout, lock_timeout).await?;
-    package_manager::detect(layout)?.finish_interrupted(lock_timeout).await?;
-    unfinished::record_own_change(layout).await;
+    old_kernels::resume_kernel_removal(layout, lock_timeout).await?;
+    package_manager::detect_package_manager(layout)?.finish_interrupted(lock_timeout).await?;
+    unfinished::record_own_package_change(layout).await;
     drop(signal_guard);
     Ok(())
 }

@@ -7,19 +7,19 @@ use jiff::Timestamp;
 use lockkeeper_api::{
     error::Error,
     executor::{RollbackReply, RollbackReport},
-    rollback::{RollbackChange, RollbackPreview},
+    rollback::{RollbackPackageChange, RollbackPreview},
 };
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::plan::{PackageChange, Plan},
 };
-use lockkeeper_host::{clock, layout::Layout};
+use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
     PackageError, PackageManager, RollbackLeftovers, faulty, package_manager, plans,
 };
 
-use super::{transaction::TransactionUnit, undo};
-use crate::{context::ExecutorContext, conversions::or_package_error};
+use super::{transaction::PackageTransactionUnit, undo};
+use crate::{context::ExecutorContext, conversions::or_dbus_package_error};
 
 /// The first lockkeeper version whose agent can resume a requested rollback. An older agent would
 /// install the plan again.
@@ -27,37 +27,38 @@ const MIN_VERSION_FOR_ROLLBACK: &str = "0.2.0";
 
 /// Deletes the kept rollback if it is older than `keep`, which is `packages.keep_rollback`.
 pub fn delete_expired_rollback(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     keep: Duration,
     now: Timestamp,
 ) -> Result<(), PackageError> {
     let Some(id) = plans::plan_with_kept_rollback(layout)? else { return Ok(()) };
-    let confirmed = plans::confirmed_at(layout, &id).ok().flatten();
-    if keep.is_zero() || confirmed.is_none_or(|at| expiry_time(at, keep) <= now) {
+    let confirmed = plans::plan_confirmed_at(layout, &id).ok().flatten();
+    if keep.is_zero() || confirmed.is_none_or(|at| rollback_expiry_time(at, keep) <= now) {
         plans::discard_kept_rollback(layout, "packages.keep_rollback has passed")?;
     }
     Ok(())
 }
 
-fn expiry_time(confirmed: Timestamp, keep: Duration) -> Timestamp {
+fn rollback_expiry_time(confirmed: Timestamp, keep: Duration) -> Timestamp {
     confirmed.checked_add(keep).unwrap_or(Timestamp::MAX)
 }
 
 /// Lists the package changes that a rollback would make, or reports why it is impossible. Changes
 /// nothing on the system.
-pub async fn preview(
-    layout: &Layout,
+pub async fn preview_kept_rollback(
+    layout: &SystemPathLayout,
     keep: Duration,
     now: Timestamp,
 ) -> Result<RollbackPreview, PackageError> {
     let id = plans::plan_with_kept_rollback(layout)?.filter(|_| !keep.is_zero());
     let Some(id) = id else {
-        let refused = Some(why_nothing_is_kept(layout, keep)?);
+        let refused = Some(why_no_rollback_is_kept(layout, keep)?);
         return Ok(RollbackPreview { refused, ..RollbackPreview::default() });
     };
-    let (plan, manager) = (plans::load(layout, &id)?, package_manager::detect(layout)?);
-    let confirmed = plans::confirmed_at(layout, &id)?;
-    let until = confirmed.map(|at| expiry_time(at, keep));
+    let (plan, manager) =
+        (plans::load_stored_plan(layout, &id)?, package_manager::detect_package_manager(layout)?);
+    let confirmed = plans::plan_confirmed_at(layout, &id)?;
+    let until = confirmed.map(|at| rollback_expiry_time(at, keep));
     let simulated = if until.is_none_or(|until| until <= now) {
         Err("the update is older than packages.keep_rollback".to_owned())
     } else if let Some(why) = agent_downgrade_blocker(manager.as_ref(), &plan) {
@@ -67,7 +68,7 @@ pub async fn preview(
     };
     let refused = simulated.as_ref().err().cloned();
     let RollbackLeftovers { packages: staying, changed_since } = simulated.unwrap_or_default();
-    let mut changes = RollbackChange::for_plan(&plan);
+    let mut changes = RollbackPackageChange::for_plan(&plan);
     changes.retain(|change| !staying.contains(&change.name));
     let changes_package = |name: &&str| changes.iter().any(|change| change.name == *name);
     let reboot_expected = plan.packages_needing_reboot().into_iter().filter(changes_package);
@@ -83,7 +84,10 @@ pub async fn preview(
     })
 }
 
-fn why_nothing_is_kept(layout: &Layout, keep: Duration) -> Result<String, PackageError> {
+fn why_no_rollback_is_kept(
+    layout: &SystemPathLayout,
+    keep: Duration,
+) -> Result<String, PackageError> {
     let why = if !plans::list_image_plans(layout)?.is_empty() {
         "no package update is kept for a rollback, and this command does not roll back images: `rebootctl \
             slots` lists the systems, and `rebootctl slots leave` returns to the machine's own"
@@ -111,37 +115,39 @@ fn agent_downgrade_blocker(manager: &dyn PackageManager, plan: &Plan) -> Option<
 
 /// Denies the plan's package versions, rolls the plan back, and waits for the transaction to
 /// finish. Idempotent.
-pub(crate) async fn roll_back(
+pub(crate) async fn deny_and_roll_back_plan(
     context: &ExecutorContext,
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
 ) -> Result<RollbackReply, Error> {
-    let TransactionUnit { layout, id, .. } = *transaction;
-    let denied_before = or_package_error(faulty::load_faulty_versions(layout))?;
-    let begun = or_package_error(plans::has_rollback_started(layout, id))?;
+    let PackageTransactionUnit { layout, id, .. } = *transaction;
+    let denied_before = or_dbus_package_error(faulty::load_faulty_versions(layout))?;
+    let begun = or_dbus_package_error(plans::has_rollback_started(layout, id))?;
     if !begun
-        && let Err(reason) =
-            check_and_deny_versions(transaction).await.unwrap_or_else(|error| Err(chain(&error)))
+        && let Err(reason) = check_rollback_and_deny_versions(transaction)
+            .await
+            .unwrap_or_else(|error| Err(format_error_chain(&error)))
     {
         return Ok(RollbackReport::Impossible { reason }.into());
     }
     let report = undo::roll_back_and_reset_units(context, transaction).await?;
     if matches!(report, RollbackReport::Impossible { .. }) {
-        or_package_error(faulty::store_faulty_versions(layout, &denied_before))?;
+        or_dbus_package_error(faulty::store_faulty_versions(layout, &denied_before))?;
         return Ok(report.into());
     }
-    Ok(undo::finish_rollback(context, transaction, report))
+    Ok(undo::do_post_rollback_bookkeeping(context, transaction, report))
 }
 
 /// Denies the plan's package versions before the rollback starts. Returns a reason instead if the
 /// rollback has become impossible, for example because packages changed during the drain.
-async fn check_and_deny_versions(
-    transaction: &TransactionUnit<'_>,
+async fn check_rollback_and_deny_versions(
+    transaction: &PackageTransactionUnit<'_>,
 ) -> Result<Result<(), String>, PackageError> {
-    let TransactionUnit { layout, id, .. } = *transaction;
+    let PackageTransactionUnit { layout, id, .. } = *transaction;
     if plans::plan_with_kept_rollback(layout)?.as_ref() != Some(id) {
         return Ok(Err(format!("update {} is no longer kept for a rollback", id.short())));
     }
-    let (plan, manager) = (plans::load(layout, id)?, package_manager::detect(layout)?);
+    let (plan, manager) =
+        (plans::load_stored_plan(layout, id)?, package_manager::detect_package_manager(layout)?);
     if let Some(why) = agent_downgrade_blocker(manager.as_ref(), &plan) {
         return Ok(Err(why));
     }
@@ -150,7 +156,7 @@ async fn check_and_deny_versions(
     }
     faulty::store_faulty_versions(
         layout,
-        &faulty::load_faulty_versions(layout)?.with_rollback(&plan, clock::wall()),
+        &faulty::load_faulty_versions(layout)?.with_rollback(&plan, clock::wall_clock_now()),
     )
     .map(Ok)
 }

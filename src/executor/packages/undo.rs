@@ -4,23 +4,23 @@ use lockkeeper_api::{
     error::Error,
     executor::{RollbackReply, RollbackReport},
 };
-use lockkeeper_core::{container_images::recreate::CycleState, error::chain};
+use lockkeeper_core::{container_images::recreate::RecreateCycleStatus, error::format_error_chain};
 use lockkeeper_images::image_plan::ImagePlan;
-use lockkeeper_packages::plans::{self, Direction, TransactionOutcome};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 
-use super::transaction::{TransactionRunError, TransactionUnit};
+use super::transaction::{PackageTransactionUnit, TransactionRunError};
 use crate::{
     channel,
     container_images::recreate,
     context::ExecutorContext,
-    conversions::{or_failed, or_package_error},
+    conversions::{or_dbus_failed_error, or_dbus_package_error},
     reboot::stale,
     workloads::failed_units,
 };
 
 /// Converts the outcome of a rollback into the report for the agent.
 #[must_use]
-pub fn rollback_report(outcome: TransactionOutcome) -> RollbackReport {
+pub fn rollback_outcome_to_report(outcome: TransactionOutcome) -> RollbackReport {
     match outcome {
         TransactionOutcome::Complete => RollbackReport::Undone,
         TransactionOutcome::Refused { reason } => RollbackReport::Impossible { reason },
@@ -29,52 +29,62 @@ pub fn rollback_report(outcome: TransactionOutcome) -> RollbackReport {
 }
 
 /// Rolls back a failed plan. Errors in the related bookkeeping do not prevent the rollback.
-pub(crate) async fn roll_back_failed(
+pub(crate) async fn roll_back_failed_plan(
     context: &ExecutorContext,
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
 ) -> Result<RollbackReply, Error> {
     // If denying the release fails, `finish_rollback` retries after the rollback, which may free
     // disk space.
-    let _ = or_failed(channel::deny_release(&context.channel, transaction.layout, transaction.id));
+    let _ = or_dbus_failed_error(channel::deny_rolled_back_release(
+        &context.channel,
+        transaction.layout,
+        transaction.id,
+    ));
     // Ignore errors: containers that cannot be rolled back now will fail the node's health check.
-    let _ = or_failed(recreate::verify_recreated(context, CycleState::Failed).await);
-    let report = match or_package_error(ImagePlan::load(transaction.layout, transaction.id))? {
-        Some(image) => {
-            or_failed(image.roll_back(transaction.bus).await).map(|()| RollbackReport::Undone)?
-        }
+    let _ = or_dbus_failed_error(
+        recreate::verify_or_roll_back_containers(context, RecreateCycleStatus::Failed).await,
+    );
+    let report = match or_dbus_package_error(ImagePlan::load(transaction.layout, transaction.id))? {
+        Some(image) => or_dbus_failed_error(image.roll_back(transaction.bus).await)
+            .map(|()| RollbackReport::Undone)?,
         None => roll_back_and_reset_units(context, transaction).await?,
     };
-    Ok(finish_rollback(context, transaction, report))
+    Ok(do_post_rollback_bookkeeping(context, transaction, report))
 }
 
 /// Rolls back packages and resets the units that the update left failed. If the reset fails, the
 /// health check reports those units.
 pub(super) async fn roll_back_and_reset_units(
     context: &ExecutorContext,
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
 ) -> Result<RollbackReport, Error> {
-    let _ = or_failed(failed_units::reset_start_limits(context).await);
-    let report = or_failed(roll_back_packages(transaction).await)?;
+    let _ = or_dbus_failed_error(failed_units::reset_start_limits(context).await);
+    let report = or_dbus_failed_error(roll_back_packages(transaction).await)?;
     if report == RollbackReport::Undone {
-        let _ = or_failed(failed_units::reset_after_rollback(context).await);
+        let _ =
+            or_dbus_failed_error(failed_units::reset_failed_units_after_rollback(context).await);
     }
     Ok(report)
 }
 
 /// Does the bookkeeping after a rollback. Errors become notes in the response and never change the
 /// outcome.
-pub(super) fn finish_rollback(
+pub(super) fn do_post_rollback_bookkeeping(
     context: &ExecutorContext,
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
     report: RollbackReport,
 ) -> RollbackReply {
     let mut notes = Vec::new();
-    if let Err(error) = channel::deny_release(&context.channel, transaction.layout, transaction.id)
+    if let Err(error) =
+        channel::deny_rolled_back_release(&context.channel, transaction.layout, transaction.id)
     {
-        notes.push(format!("the release could not be denied: {}", chain(&error)));
+        notes.push(format!("the release could not be denied: {}", format_error_chain(&error)));
     }
-    if let Err(error) = stale::clear_restarted_list(context) {
-        notes.push(format!("services may still run on the update's files: {}", chain(&error)));
+    if let Err(error) = stale::clear_restarted_services_list(context) {
+        notes.push(format!(
+            "services may still run on the update's files: {}",
+            format_error_chain(&error)
+        ));
     }
     notes.extend(plans::rollback_notes(transaction.layout, transaction.id));
     // Log the notes too, because the systemd journal outlives the plan's directory.
@@ -84,18 +94,24 @@ pub(super) fn finish_rollback(
     RollbackReply {
         report,
         notes,
-        log: plans::log_pattern(transaction.layout, transaction.id, Direction::Rollback),
+        log: plans::transaction_log_glob(
+            transaction.layout,
+            transaction.id,
+            TransactionDirection::Rollback,
+        ),
     }
 }
 
 /// Rolls back a plan's packages and waits for the transaction to finish. First waits for the plan's
 /// installation, if that is still running.
 pub async fn roll_back_packages(
-    transaction: &TransactionUnit<'_>,
+    transaction: &PackageTransactionUnit<'_>,
 ) -> Result<RollbackReport, TransactionRunError> {
-    if let Err(error) = plans::load(transaction.layout, transaction.id) {
-        return Ok(RollbackReport::Impossible { reason: chain(&error) });
+    if let Err(error) = plans::load_stored_plan(transaction.layout, transaction.id) {
+        return Ok(RollbackReport::Impossible { reason: format_error_chain(&error) });
     }
-    TransactionUnit { direction: Direction::Apply, ..*transaction }.wait_until_stopped().await?;
-    Ok(rollback_report(transaction.run_to_completion().await?))
+    PackageTransactionUnit { direction: TransactionDirection::Apply, ..*transaction }
+        .wait_until_stopped()
+        .await?;
+    Ok(rollback_outcome_to_report(transaction.run_to_completion().await?))
 }

@@ -4,15 +4,15 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use lockkeeper_core::{
-    digest::hex,
-    error::chain,
-    packages::unfinished::{RebootObstacle, UnfinishedPackages},
+    digest::encode_hex,
+    error::format_error_chain,
+    packages::unfinished::{PackageRebootObstacle, UnfinishedPackages},
     time::BootId,
 };
-use lockkeeper_host::{clock, layout::Layout, state_file};
+use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 use lockkeeper_packages::{
     PackageDbStatus,
-    db_status::{HalfInstalledPackage, PackageDbChange},
+    db_status::{HalfInstalledPackage, PackageDbLastWrite},
     package_manager,
 };
 use serde::{Deserialize, Serialize};
@@ -20,10 +20,10 @@ use sha2::{Digest, Sha256};
 
 use crate::{context::ExecutorContext, error::WorkloadError, reboot::evidence};
 
-const SCHEMA: u32 = 1;
+const PACKAGE_HISTORY_SCHEMA_VERSION: u32 = 1;
 /// For this many seconds after another program has changed packages, more changes may follow, so a
 /// reboot that only a package requests is postponed.
-const QUIET_PERIOD_SECS: u64 = 300;
+const PACKAGE_CHANGE_QUIET_PERIOD_SECS: u64 = 300;
 
 /// The stored list of broken packages, used to tell which were already broken in an earlier boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,11 +44,11 @@ struct OwnPackageChange {
     mark: String,
 }
 
-fn history_file(layout: &Layout) -> PathBuf {
+fn broken_package_history_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("broken.json")
 }
 
-fn own_change_file(layout: &Layout) -> PathBuf {
+fn own_package_change_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("own-change.json")
 }
 
@@ -60,24 +60,28 @@ pub async fn inspect_package_state(
     let layout = &context.layout;
     let condition = package_manager::package_db_status(layout).await?;
     if condition.lock_holder.is_some() {
-        return find_unfinished_work(context, condition).await;
+        return find_unfinished_package_work(context, condition).await;
     }
     let changed =
         condition.changed.as_ref().and_then(|changed| secs_since_external_change(layout, changed));
     let installed = installed_packages_hash(layout).await;
-    Ok(UnfinishedPackages { changed, installed, ..find_unfinished_work(context, condition).await? })
+    Ok(UnfinishedPackages {
+        changed,
+        installed,
+        ..find_unfinished_package_work(context, condition).await?
+    })
 }
 
 /// Returns why the state of the packages forbids any reboot now, including a manual one.
-pub(crate) async fn reboot_blocker(
+pub(crate) async fn find_package_reboot_blocker(
     context: &ExecutorContext,
-) -> Result<Option<RebootObstacle>, WorkloadError> {
+) -> Result<Option<PackageRebootObstacle>, WorkloadError> {
     let condition = package_manager::package_db_status(&context.layout).await?;
-    Ok(find_unfinished_work(context, condition).await?.reboot_obstacle())
+    Ok(find_unfinished_package_work(context, condition).await?.reboot_obstacle())
 }
 
 /// Reports a running package manager, or else the packages whose installation is incomplete.
-async fn find_unfinished_work(
+async fn find_unfinished_package_work(
     context: &ExecutorContext,
     condition: PackageDbStatus,
 ) -> Result<UnfinishedPackages, WorkloadError> {
@@ -102,18 +106,19 @@ async fn classify_broken_packages(
     context: &ExecutorContext,
     condition: PackageDbStatus,
 ) -> Result<(Vec<String>, Vec<String>), WorkloadError> {
-    let file = history_file(&context.layout);
-    let before: Option<BrokenPackageHistory> = state_file::read(&file, SCHEMA)?;
+    let file = broken_package_history_path(&context.layout);
+    let before: Option<BrokenPackageHistory> =
+        state_file::read_state_file(&file, PACKAGE_HISTORY_SCHEMA_VERSION)?;
     if condition.broken.is_empty() && !condition.interrupted && before.is_none() {
         return Ok((Vec::new(), Vec::new()));
     }
-    let now = updated_history(
+    let now = updated_broken_package_history(
         before.as_ref(),
         context.systemd.current_boot_id().await?,
         &condition.broken,
     );
     if before.as_ref() != Some(&now) {
-        state_file::write(&file, &now)?;
+        state_file::write_state_file(&file, &now)?;
     }
     let outlived =
         |broken: &HalfInstalledPackage| !broken.affects_boot && now.outlived.contains(&broken.text);
@@ -123,7 +128,7 @@ async fn classify_broken_packages(
     Ok((interrupted.into_iter().chain(texts(broken)).collect(), texts(outlived).collect()))
 }
 
-fn updated_history(
+fn updated_broken_package_history(
     before: Option<&BrokenPackageHistory>,
     boot: BootId,
     broken: &[HalfInstalledPackage],
@@ -133,52 +138,64 @@ fn updated_history(
         if before.boot.is_same_kernel_boot(&boot) { &before.outlived } else { &before.broken }
     });
     let outlived = known.map_or_else(BTreeSet::new, |known| known & &broken);
-    BrokenPackageHistory { schema: SCHEMA, boot, broken, outlived }
+    BrokenPackageHistory { schema: PACKAGE_HISTORY_SCHEMA_VERSION, boot, broken, outlived }
 }
 
 /// Returns the seconds since another program changed packages, if that was within the quiet period.
 /// If the clock has been changed since, the change counts as old.
-fn secs_since_external_change(layout: &Layout, changed: &PackageDbChange) -> Option<u64> {
-    let ours: Option<OwnPackageChange> =
-        state_file::read(&own_change_file(layout), SCHEMA).unwrap_or_default();
-    let since = clock::wall().as_second().abs_diff(changed.at);
-    (since < QUIET_PERIOD_SECS && ours.is_none_or(|ours| ours.mark != changed.fingerprint))
-        .then_some(since)
+fn secs_since_external_change(
+    layout: &SystemPathLayout,
+    changed: &PackageDbLastWrite,
+) -> Option<u64> {
+    let ours: Option<OwnPackageChange> = state_file::read_state_file(
+        &own_package_change_path(layout),
+        PACKAGE_HISTORY_SCHEMA_VERSION,
+    )
+    .unwrap_or_default();
+    let since = clock::wall_clock_now().as_second().abs_diff(changed.at);
+    (since < PACKAGE_CHANGE_QUIET_PERIOD_SECS
+        && ours.is_none_or(|ours| ours.mark != changed.fingerprint))
+    .then_some(since)
 }
 
 /// Records the latest package change as lockkeeper's own, so that it does not start a quiet period.
-pub(crate) async fn record_own_change(layout: &Layout) {
+pub(crate) async fn record_own_package_change(layout: &SystemPathLayout) {
     let noted = match package_manager::package_db_status(layout).await {
         Ok(PackageDbStatus {
-            changed: Some(PackageDbChange { fingerprint: mark, .. }), ..
-        }) => {
-            state_file::write(&own_change_file(layout), &OwnPackageChange { schema: SCHEMA, mark })
-        }
+            changed: Some(PackageDbLastWrite { fingerprint: mark, .. }), ..
+        }) => state_file::write_state_file(
+            &own_package_change_path(layout),
+            &OwnPackageChange { schema: PACKAGE_HISTORY_SCHEMA_VERSION, mark },
+        ),
         Ok(_) => Ok(()),
         Err(error) => {
-            return tracing::warn!("cannot inspect the state of the packages: {}", chain(&error));
+            return tracing::warn!(
+                "cannot inspect the state of the packages: {}",
+                format_error_chain(&error)
+            );
         }
     };
     if let Err(error) = noted {
-        tracing::warn!("cannot record the end of the transaction: {}", chain(&error));
+        tracing::warn!("cannot record the end of the transaction: {}", format_error_chain(&error));
     }
 }
 
 /// Returns a hash of all installed package versions, or `None` while a package is broken.
-async fn installed_packages_hash(layout: &Layout) -> Option<String> {
-    let versions = package_manager::detect(layout).ok()?.installed_versions().await.ok()?;
+async fn installed_packages_hash(layout: &SystemPathLayout) -> Option<String> {
+    let versions =
+        package_manager::detect_package_manager(layout).ok()?.installed_versions().await.ok()?;
     let mut hash = Sha256::new();
     for (name, version) in versions {
         hash.update(format!("{name}={version}\n"));
     }
-    Some(hex(&hash.finalize()))
+    Some(encode_hex(&hash.finalize()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn broken(texts: &[&str]) -> Vec<HalfInstalledPackage> {
+    fn sample_half_installed_packages(texts: &[&str]) -> Vec<HalfInstalledPackage> {
         texts
             .iter()
             .map(|text| HalfInstalledPackage { text: (*text).to_owned(), affects_boot: false })
@@ -190,19 +207,42 @@ mod tests {
         let boot = |id: &str| BootId(id.to_owned());
         let outlived =
             |memory: &BrokenPackageHistory| memory.outlived.iter().cloned().collect::<Vec<_>>();
-        let first = updated_history(None, boot("a"), &broken(&["old", "kernel"]));
+        let first = updated_broken_package_history(
+            None,
+            boot("a"),
+            &sample_half_installed_packages(&["old", "kernel"]),
+        );
         assert!(first.outlived.is_empty());
-        let again = updated_history(Some(&first), boot("a"), &broken(&["old", "kernel"]));
+        let again = updated_broken_package_history(
+            Some(&first),
+            boot("a"),
+            &sample_half_installed_packages(&["old", "kernel"]),
+        );
         assert!(again.outlived.is_empty());
         // A soft-reboot keeps the kernel, so it does not prove that the machine can boot.
-        let after_soft_reboot =
-            updated_history(Some(&again), boot("a+1"), &broken(&["old", "kernel"]));
+        let after_soft_reboot = updated_broken_package_history(
+            Some(&again),
+            boot("a+1"),
+            &sample_half_installed_packages(&["old", "kernel"]),
+        );
         assert!(after_soft_reboot.outlived.is_empty());
-        let next = updated_history(Some(&after_soft_reboot), boot("b"), &broken(&["old", "new"]));
+        let next = updated_broken_package_history(
+            Some(&after_soft_reboot),
+            boot("b"),
+            &sample_half_installed_packages(&["old", "new"]),
+        );
         assert_eq!(outlived(&next), ["old"]);
-        let later = updated_history(Some(&next), boot("b"), &broken(&["old", "new"]));
+        let later = updated_broken_package_history(
+            Some(&next),
+            boot("b"),
+            &sample_half_installed_packages(&["old", "new"]),
+        );
         assert_eq!(outlived(&later), ["old"]);
-        let fixed = updated_history(Some(&later), boot("b"), &broken(&["new"]));
+        let fixed = updated_broken_package_history(
+            Some(&later),
+            boot("b"),
+            &sample_half_installed_packages(&["new"]),
+        );
         assert!(fixed.outlived.is_empty());
     }
 }

@@ -2,46 +2,46 @@
 //! system image need a reboot to take effect.
 
 pub use lockkeeper_core::workloads::health::combine_evidence;
-use lockkeeper_core::{error::chain, workloads::health::Evidence};
-use lockkeeper_host::{layout::Layout, volatile_root};
+use lockkeeper_core::{error::format_error_chain, workloads::health::Evidence};
+use lockkeeper_host::{layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{package_manager, snapshot};
 
 /// Determines whether a reboot is needed. Queries the package manager, and compares the running
 /// root file system and system image with those of the next boot.
-pub async fn reboot_evidence(layout: &Layout) -> Evidence {
-    if let Some(why) = volatile_root::find_volatile_dir(layout) {
+pub async fn reboot_evidence(layout: &SystemPathLayout) -> Evidence {
+    if let Some(why) = volatile_root::find_in_memory_package_dir(layout) {
         // A volatile system would request the same reboot after every boot, with no record of the
         // previous one.
         return Evidence::Unknown { why: why.to_string() };
     }
-    let packages = match package_manager::detect(layout) {
+    let packages = match package_manager::detect_package_manager(layout) {
         Ok(manager) => manager.reboot_evidence().await,
-        Err(error) => Evidence::Unknown { why: chain(&error) },
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     };
     combine_evidence([
         packages,
         snapshot_rollback_evidence(layout).await,
-        image_plan::reboot_evidence(layout),
+        image_plan::pending_rollback_reboot_evidence(layout),
     ])
 }
 
 /// Returns whether the next boot starts another root snapshot or system image. The state of the
 /// current packages is then irrelevant to that boot.
-pub(crate) async fn next_boot_switches_root(layout: &Layout) -> bool {
+pub(crate) async fn next_boot_switches_root(layout: &SystemPathLayout) -> bool {
     let switches = |evidence| matches!(evidence, Evidence::Yes { .. });
-    switches(image_plan::reboot_evidence(layout))
+    switches(image_plan::pending_rollback_reboot_evidence(layout))
         || switches(snapshot_rollback_evidence(layout).await)
 }
 
 /// Reports a needed reboot if a snapshot rollback is pending, because it takes effect only at the
 /// next boot.
-async fn snapshot_rollback_evidence(layout: &Layout) -> Evidence {
-    match snapshot::rollback_awaiting_reboot(layout).await {
+async fn snapshot_rollback_evidence(layout: &SystemPathLayout) -> Evidence {
+    match snapshot::snapshot_rollback_awaiting_reboot(layout).await {
         Ok(None) => Evidence::No,
         Ok(Some(plan)) => Evidence::Yes {
             reasons: vec![format!("the root from before plan {plan} waits for the next boot")],
         },
-        Err(error) => Evidence::Unknown { why: chain(&error) },
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     }
 }

@@ -2,9 +2,10 @@
 //! blocks it.
 
 use lockkeeper_api::executor::RebootReport;
-use lockkeeper_boot::kexec::replaces_all_reboots;
+use lockkeeper_boot::kexec::kexec_replaces_all_reboots;
 use lockkeeper_core::{
-    cycle::config_test::describe_refusal, error::chain, reboot::reboot_kind::RebootKind,
+    cycle::config_test::describe_config_test_refusal, error::format_error_chain,
+    reboot::reboot_kind::RebootKind,
 };
 use lockkeeper_images::image_plan;
 use lockkeeper_systemd::login::LogindRebootResponse;
@@ -24,7 +25,7 @@ use crate::{
 /// Requests a reboot from logind if `boot_id` is still the current boot, so that a delayed or
 /// repeated request never reboots the machine twice. Uses a soft-reboot or kexec if that is allowed
 /// and sufficient, unless an admin requested the reboot.
-pub async fn reboot(
+pub async fn reboot_if_boot_id_is_current(
     context: &ExecutorContext,
     boot_id: &str,
     requester: RebootRequester,
@@ -32,7 +33,7 @@ pub async fn reboot(
     if context.systemd.current_boot_id().await?.0 != boot_id {
         return Ok(RebootReport::AlreadyHappened);
     }
-    let blocker = image_plan::reboot_blocker(&context.layout);
+    let blocker = image_plan::trial_blocking_reboot(&context.layout);
     if let Some(reason) = blocker.map_err(WorkloadError::Slots)? {
         warn!("refusing to reboot: {reason}");
         return Ok(RebootReport::Refused { reason: reason.to_string() });
@@ -40,7 +41,7 @@ pub async fn reboot(
     if let Some(refused) = refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
     }
-    record::refresh_record(context, record::RefreshBefore::Reboot).await;
+    record::refresh_workload_record(context, record::StepAfterRecordRefresh::Reboot).await;
     Ok(match request_reboot(context, requester).await? {
         LogindRebootResponse::Accepted => {
             info!("logind accepted the reboot");
@@ -58,15 +59,17 @@ pub async fn reboot(
 pub(crate) async fn find_reboot_refusal(
     context: &ExecutorContext,
 ) -> Result<Option<String>, WorkloadError> {
-    if let Some(why) = image_plan::reboot_blocker(&context.layout).map_err(WorkloadError::Slots)? {
+    if let Some(why) =
+        image_plan::trial_blocking_reboot(&context.layout).map_err(WorkloadError::Slots)?
+    {
         return Ok(Some(why.to_string()));
     }
-    let failures = config_test::failing_tests(context).await;
+    let failures = config_test::failing_config_tests(context).await;
     // The tests say nothing about the system that a rollback returns to.
     if failures.is_empty() || evidence::next_boot_switches_root(&context.layout).await {
         return Ok(None);
     }
-    Ok(describe_refusal(&failures))
+    Ok(describe_config_test_refusal(&failures))
 }
 
 /// Returns a refusal if a package installation is running or incomplete. This was checked before
@@ -74,7 +77,7 @@ pub(crate) async fn find_reboot_refusal(
 pub(crate) async fn refuse_if_packages_unfinished(
     context: &ExecutorContext,
 ) -> Result<Option<RebootReport>, WorkloadError> {
-    let reason = unfinished::reboot_blocker(context).await?;
+    let reason = unfinished::find_package_reboot_blocker(context).await?;
     Ok(reason.map(|reason| {
         warn!("refusing to reboot: {reason}");
         RebootReport::Refused { reason: reason.to_string() }
@@ -101,11 +104,14 @@ async fn request_reboot(
         // If the fast reboot is in progress despite the error, logind reports that for the next
         // request.
         Some(Err(error)) => {
-            warn!("fast reboot failed, falling back to a full reboot: {}", chain(&error));
+            warn!(
+                "fast reboot failed, falling back to a full reboot: {}",
+                format_error_chain(&error)
+            );
         }
         None => {}
     }
-    if replaces_all_reboots(&context.layout) {
+    if kexec_replaces_all_reboots(&context.layout) {
         warn!(
             "kexec-tools may turn this reboot into a kexec: see LOAD_KEXEC in /etc/default/kexec"
         );
@@ -116,13 +122,13 @@ async fn request_reboot(
 /// Stores the soft-reboot attempt durably, then requests it from logind.
 async fn request_soft_reboot(
     context: &ExecutorContext,
-    inputs: soft::RebootInputs,
+    inputs: soft::RebootMethodFacts,
 ) -> Result<LogindRebootResponse, WorkloadError> {
-    let before = soft::save_attempt(context, inputs).await?;
+    let before = soft::save_soft_reboot_attempt(context, inputs).await?;
     info!("requesting a soft-reboot");
     let answer = context.systemd.soft_reboot().await?;
     if matches!(answer, LogindRebootResponse::Refused(_)) {
-        soft::revert_attempt(context, before.as_ref())?;
+        soft::revert_soft_reboot_attempt(context, before.as_ref())?;
     }
     Ok(answer)
 }

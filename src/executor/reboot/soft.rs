@@ -6,11 +6,11 @@ use lockkeeper_boot::{boot_files, boot_loader::KernelBootSpec};
 use lockkeeper_config as config;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
-    error::chain,
+    error::format_error_chain,
     reboot::{
         reason::RebootReason,
-        reboot_kind::{self, FastRebootMode, RebootFacts, RebootKind},
-        stale::StaleReport,
+        reboot_kind::{self, FastRebootMode, RebootKind, RebootKindInputs},
+        stale::StaleUnitsReport,
     },
     time::BootId,
     workloads::health::Evidence,
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::{evidence, kexec, stale};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
-const SCHEMA: u32 = 1;
+const SOFT_REBOOT_ATTEMPT_SCHEMA_VERSION: u32 = 1;
 
 /// The stored description of the last requested soft-reboot.
 #[derive(Serialize, Deserialize)]
@@ -46,30 +46,31 @@ impl SoftRebootAttempt {
 
 /// Loads the last soft-reboot attempt, with the current boot id. Ignores an attempt from before the
 /// last full reboot, which resolves all reboot reasons.
-async fn load_attempt(
+async fn load_soft_reboot_attempt(
     context: &ExecutorContext,
 ) -> Result<Option<(SoftRebootAttempt, BootId)>, WorkloadError> {
     let now = context.systemd.current_boot_id().await?;
-    let note: Option<SoftRebootAttempt> = state_file::read(&context.soft_reboot_file, SCHEMA)?;
+    let note: Option<SoftRebootAttempt> =
+        state_file::read_state_file(&context.soft_reboot_file, SOFT_REBOOT_ATTEMPT_SCHEMA_VERSION)?;
     Ok(note.filter(|note| note.boot.is_same_kernel_boot(&now)).map(|note| (note, now)))
 }
 
 /// Determines whether a reboot is needed, from the evidence of `packages` and of stale services. A
 /// `reboot-required` flag that is unchanged since a soft-reboot handled it is ignored.
-pub async fn combined_evidence(
+pub async fn combined_reboot_needed_evidence(
     context: &ExecutorContext,
     packages: Evidence,
-    stale: &Result<StaleReport, WorkloadError>,
+    stale: &Result<StaleUnitsReport, WorkloadError>,
 ) -> Result<Evidence, WorkloadError> {
-    kexec::record_last_outcome(context);
-    let packages = without_resolved_reasons(context, packages).await?;
-    let all = evidence::combine_evidence([packages, stale::stale_evidence(stale)]);
+    kexec::record_last_kexec_outcome(context);
+    let packages = without_resolved_reboot_reasons(context, packages).await?;
+    let all = evidence::combine_evidence([packages, stale::stale_services_reboot_evidence(stale)]);
     if all == Evidence::No
-        && let Some((note, now)) = load_attempt(context).await?
+        && let Some((note, now)) = load_soft_reboot_attempt(context).await?
         && note.has_happened(&now)
         && !note.reasons.is_empty()
     {
-        state_file::write(
+        state_file::write_state_file(
             &context.soft_reboot_file,
             &SoftRebootAttempt { reasons: Vec::new(), ..note },
         )?;
@@ -77,15 +78,15 @@ pub async fn combined_evidence(
     Ok(all)
 }
 
-async fn without_resolved_reasons(
+async fn without_resolved_reboot_reasons(
     context: &ExecutorContext,
     packages: Evidence,
 ) -> Result<Evidence, WorkloadError> {
     let Evidence::Yes { reasons } = packages else { return Ok(packages) };
-    let flag_resolved = load_attempt(context).await?.is_some_and(|(note, now)| {
+    let flag_resolved = load_soft_reboot_attempt(context).await?.is_some_and(|(note, now)| {
         note.has_happened(&now)
             && note.flag.is_some()
-            && note.flag == reboot_flag::fingerprint(&context.layout)
+            && note.flag == reboot_flag::reboot_flag_fingerprint(&context.layout)
     });
     let is_unresolved = |reason: &String| {
         !(flag_resolved && matches!(RebootReason::parse(reason), RebootReason::Package(_)))
@@ -95,7 +96,7 @@ async fn without_resolved_reasons(
 }
 
 /// The facts collected while choosing the reboot method, which are needed to perform the reboot.
-pub struct RebootInputs {
+pub struct RebootMethodFacts {
     /// All reasons for the reboot.
     reasons: Vec<String>,
     flag: Option<String>,
@@ -117,17 +118,17 @@ pub(crate) enum RebootRequester {
 pub async fn choose_reboot_method(
     context: &ExecutorContext,
     requester: RebootRequester,
-) -> Option<(RebootKind, RebootInputs)> {
+) -> Option<(RebootKind, RebootMethodFacts)> {
     if fast_reboot_setting(context) == FastRebootMode::Never {
         return None;
     }
     // Read the flag first, so that a reason added during the scan is not later treated as resolved.
-    let flag = reboot_flag::fingerprint(&context.layout);
-    let stale = stale::stale_report(context).await;
+    let flag = reboot_flag::reboot_flag_fingerprint(&context.layout);
+    let stale = stale::report_stale_services(context).await;
     let packages = evidence::reboot_evidence(&context.layout).await;
     let RebootChoice { method: way, reasons, kexec_target: next } =
         decide_reboot_method(context, &packages, &stale, requester).await;
-    Some((way, RebootInputs { reasons, flag, kexec_target: next }))
+    Some((way, RebootMethodFacts { reasons, flag, kexec_target: next }))
 }
 
 /// Returns a verdict that tells administrators which method the pending reboot would use. Returns
@@ -135,13 +136,16 @@ pub async fn choose_reboot_method(
 pub(crate) async fn predict_reboot_method(
     context: &ExecutorContext,
     packages: &Evidence,
-    stale: &Result<StaleReport, WorkloadError>,
+    stale: &Result<StaleUnitsReport, WorkloadError>,
 ) -> Option<Verdict> {
     if fast_reboot_setting(context) == FastRebootMode::Never {
         return None;
     }
-    let packages = without_resolved_reasons(context, packages.clone()).await.ok()?;
-    let needed = evidence::combine_evidence([packages.clone(), stale::stale_evidence(stale)]);
+    let packages = without_resolved_reboot_reasons(context, packages.clone()).await.ok()?;
+    let needed = evidence::combine_evidence([
+        packages.clone(),
+        stale::stale_services_reboot_evidence(stale),
+    ]);
     if !matches!(needed, Evidence::Yes { .. }) {
         return None;
     }
@@ -155,7 +159,7 @@ pub(crate) async fn predict_reboot_method(
 
 /// Returns the `reboot.fast` setting. An unreadable configuration allows only full reboots.
 fn fast_reboot_setting(context: &ExecutorContext) -> FastRebootMode {
-    config::load(&context.config_root)
+    config::load_config(&context.config_root)
         .map_or(FastRebootMode::Never, |loaded| loaded.settings.reboot.fast)
 }
 
@@ -170,26 +174,34 @@ struct RebootChoice {
 async fn decide_reboot_method(
     context: &ExecutorContext,
     packages: &Evidence,
-    stale: &Result<StaleReport, WorkloadError>,
+    stale: &Result<StaleUnitsReport, WorkloadError>,
     requester: RebootRequester,
 ) -> RebootChoice {
     let decided = async {
-        let packages = without_resolved_reasons(context, packages.clone()).await?;
-        let tried = load_attempt(context).await?.map_or_else(Vec::new, |(note, _)| note.reasons);
-        let services = stale::stale_evidence(stale);
+        let packages = without_resolved_reboot_reasons(context, packages.clone()).await?;
+        let tried = load_soft_reboot_attempt(context)
+            .await?
+            .map_or_else(Vec::new, |(note, _)| note.reasons);
+        let services = stale::stale_services_reboot_evidence(stale);
         let by_hand = requester == RebootRequester::Admin;
-        let known = RebootFacts {
+        let known = RebootKindInputs {
             packages: &packages,
             services: &services,
             failed_soft_reboot_reasons: &tried,
             requested_by_admin: by_hand,
         };
-        let (mut way, mut next) =
-            (reboot_kind::choose_soft_or_full(&known, soft_reboot_blocker(context).await), None);
+        let (mut way, mut next) = (
+            reboot_kind::choose_soft_or_full_reboot(&known, soft_reboot_blocker(context).await),
+            None,
+        );
         if fast_reboot_setting(context) == FastRebootMode::Kexec && way != RebootKind::Soft {
-            let found = kexec::next_kernel(context);
+            let found = kexec::next_kexec_kernel(context);
             let kernel = found.as_ref().map(|next| next.kernel.display().to_string());
-            way = reboot_kind::prefer_kexec(way, &known, kernel.map_err(ToString::to_string));
+            way = reboot_kind::prefer_kexec_over_full_reboot(
+                way,
+                &known,
+                kernel.map_err(ToString::to_string),
+            );
             next = found.ok().filter(|_| matches!(way, RebootKind::Kexec { .. }));
         }
         Ok::<_, WorkloadError>(RebootChoice {
@@ -199,7 +211,7 @@ async fn decide_reboot_method(
         })
     };
     decided.await.unwrap_or_else(|error: WorkloadError| RebootChoice {
-        method: RebootKind::Full { why: chain(&error) },
+        method: RebootKind::Full { why: format_error_chain(&error) },
         reasons: Vec::new(),
         kexec_target: None,
     })
@@ -207,20 +219,20 @@ async fn decide_reboot_method(
 
 /// Returns why the state of this machine rules out a soft-reboot, if it does.
 async fn soft_reboot_blocker(context: &ExecutorContext) -> Option<String> {
-    match image_slots::is_on_trial(context.layout.root()) {
+    match image_slots::is_booted_from_unconfirmed_slot(context.layout.root()) {
         Ok(false) => {}
         Ok(true) => return Some("an image slot is on trial".to_owned()),
         Err(error) => return Some(format!("cannot inspect /run/lockkeeper-slots: {error}")),
     }
-    if image_plan::reboot_evidence(&context.layout) != Evidence::No {
+    if image_plan::pending_rollback_reboot_evidence(&context.layout) != Evidence::No {
         return Some("the next boot starts another system image".to_owned());
     }
     match context.systemd.soft_reboot_count().await {
         Ok(Some(_)) => {}
         Ok(None) => return Some("the running systemd does not count soft-reboots".to_owned()),
-        Err(error) => return Some(chain(&error)),
+        Err(error) => return Some(format_error_chain(&error)),
     }
-    match context.layout.system_path("run/nextroot").try_exists() {
+    match context.layout.path_under_root("run/nextroot").try_exists() {
         Ok(false) => {}
         Ok(true) => {
             return Some("/run/nextroot exists and would become the root file system".to_owned());
@@ -228,9 +240,9 @@ async fn soft_reboot_blocker(context: &ExecutorContext) -> Option<String> {
         Err(error) => return Some(format!("cannot inspect /run/nextroot: {error}")),
     }
     let since = boot::kernel_boot_time();
-    match since
-        .and_then(|since| boot_files::changed_since(&context.layout.system_path("boot"), since))
-    {
+    match since.and_then(|since| {
+        boot_files::find_boot_file_changed_since(&context.layout.path_under_root("boot"), since)
+    }) {
         Ok(None) => None,
         Ok(Some(file)) => Some(format!("{file} was changed since the kernel was started")),
         Err(error) => Some(format!("cannot inspect /boot: {error}")),
@@ -239,27 +251,32 @@ async fn soft_reboot_blocker(context: &ExecutorContext) -> Option<String> {
 
 /// Durably stores a soft-reboot attempt with its reasons, and returns the previously stored
 /// attempt.
-pub async fn save_attempt(
+pub async fn save_soft_reboot_attempt(
     context: &ExecutorContext,
-    inputs: RebootInputs,
+    inputs: RebootMethodFacts,
 ) -> Result<Option<SoftRebootAttempt>, WorkloadError> {
-    let before = state_file::read(&context.soft_reboot_file, SCHEMA)?;
+    let before =
+        state_file::read_state_file(&context.soft_reboot_file, SOFT_REBOOT_ATTEMPT_SCHEMA_VERSION)?;
     let boot = context.systemd.current_boot_id().await?;
-    let note =
-        SoftRebootAttempt { schema: SCHEMA, boot, reasons: inputs.reasons, flag: inputs.flag };
-    state_file::write(&context.soft_reboot_file, &note)?;
+    let note = SoftRebootAttempt {
+        schema: SOFT_REBOOT_ATTEMPT_SCHEMA_VERSION,
+        boot,
+        reasons: inputs.reasons,
+        flag: inputs.flag,
+    };
+    state_file::write_state_file(&context.soft_reboot_file, &note)?;
     Ok(before)
 }
 
 /// Restores the previous soft-reboot state after logind refused a request, so that reasons resolved
 /// earlier stay resolved.
-pub(crate) fn revert_attempt(
+pub(crate) fn revert_soft_reboot_attempt(
     context: &ExecutorContext,
     before: Option<&SoftRebootAttempt>,
 ) -> Result<(), WorkloadError> {
     match before {
-        Some(note) => state_file::write(&context.soft_reboot_file, note)?,
-        None => state_file::remove(&context.soft_reboot_file)?,
+        Some(note) => state_file::write_state_file(&context.soft_reboot_file, note)?,
+        None => state_file::remove_state_file(&context.soft_reboot_file)?,
     }
     Ok(())
 }

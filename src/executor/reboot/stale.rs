@@ -4,16 +4,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::plan::PlanId,
     reboot::stale::{
-        AGENT_UNIT, RestartFacts, SYSTEMD_MANAGER_UNIT, StaleAction, StaleReport, StaleRestartRules,
+        AGENT_SYSTEMD_UNIT, SYSTEMD_MANAGER_UNIT, ServiceRestartFacts, StaleRestartRules,
+        StaleUnitAction, StaleUnitsReport,
     },
     workloads::health::Evidence,
 };
-use lockkeeper_packages::plans::{self, Direction};
+use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_stale::{self as stale, restarted};
-use lockkeeper_systemd::jobs::JobOutcome;
+use lockkeeper_systemd::jobs::UnitJobOutcome;
 use tracing::{info, warn};
 
 use crate::{
@@ -23,18 +24,20 @@ use crate::{
 };
 
 /// The total time allowed for restarting all stale services.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
+const STALE_SERVICES_RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long systemd may take to re-execute itself.
 const REEXEC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lists the services that use replaced files, with the action planned for each.
-pub async fn stale_report(context: &ExecutorContext) -> Result<StaleReport, WorkloadError> {
+pub async fn report_stale_services(
+    context: &ExecutorContext,
+) -> Result<StaleUnitsReport, WorkloadError> {
     Ok(scan_stale_services(context).await?.0)
 }
 
 async fn scan_stale_services(
     context: &ExecutorContext,
-) -> Result<(StaleReport, BTreeMap<String, RestartFacts>), WorkloadError> {
+) -> Result<(StaleUnitsReport, BTreeMap<String, ServiceRestartFacts>), WorkloadError> {
     let services = &context.services;
     let rules = StaleRestartRules {
         mode: services.restart,
@@ -42,25 +45,27 @@ async fn scan_stale_services(
         by_reboot: services.by_reboot.clone(),
         ignore: context.ignore.clone(),
     };
-    let already_restarted = restarted::read(&context.restarted_file)?;
+    let already_restarted = restarted::read_restarted_units(&context.restarted_file)?;
     let (mut report, facts) =
         stale::check_stale_processes(&context.systemd, &rules, &already_restarted).await?;
     let to_stop: Vec<String> = report
-        .units_with_action(StaleAction::Restart)
-        .chain(report.units_with_action(StaleAction::Reboot))
+        .units_with_action(StaleUnitAction::Restart)
+        .chain(report.units_with_action(StaleUnitAction::Reboot))
         .map(str::to_owned)
         .collect();
-    let failures = config_test::failing_tests_among(context, &to_stop).await;
-    report.leave_misconfigured(&failures);
+    let failures = config_test::failing_config_tests_of_units(context, &to_stop).await;
+    report.skip_restart_of_misconfigured(&failures);
     Ok((report, facts))
 }
 
 /// Determines whether a reboot is needed because a stale service cannot be restarted. A failed or
 /// incomplete scan yields `Unknown`, never `No`.
 #[must_use]
-pub fn stale_evidence(report: &Result<StaleReport, WorkloadError>) -> Evidence {
+pub fn stale_services_reboot_evidence(
+    report: &Result<StaleUnitsReport, WorkloadError>,
+) -> Evidence {
     match report {
-        Err(error) => Evidence::Unknown { why: format!("services: {}", chain(error)) },
+        Err(error) => Evidence::Unknown { why: format!("services: {}", format_error_chain(error)) },
         Ok(report) => match (report.reboot_reasons(), report.hidden) {
             (reasons, _) if !reasons.is_empty() => Evidence::Yes { reasons },
             (_, 0) => Evidence::No,
@@ -78,32 +83,38 @@ pub fn stale_evidence(report: &Result<StaleReport, WorkloadError>) -> Evidence {
 pub async fn restart_stale_services(
     context: &ExecutorContext,
     plan: &PlanId,
-) -> Result<StaleReport, WorkloadError> {
-    let record = record_file::load(context)?;
+) -> Result<StaleUnitsReport, WorkloadError> {
+    let record = record_file::load_workload_record(context)?;
     let boot = context.systemd.current_boot_id().await?;
     let same_boot = record.is_some_and(|record| record.boot_id == boot.0);
-    let begun = plans::attempts(&context.layout, plan, Direction::Apply)? > 0;
+    let begun =
+        plans::load_transaction_attempts(&context.layout, plan, TransactionDirection::Apply)? > 0;
     let (report, facts) = scan_stale_services(context).await?;
     if !(same_boot && begun) {
         return Ok(report);
     }
-    if report.units_with_action(StaleAction::Reexecute).next().is_some() {
-        restarted::append(&context.restarted_file, &[SYSTEMD_MANAGER_UNIT.to_owned()])?;
+    if report.units_with_action(StaleUnitAction::Reexecute).next().is_some() {
+        restarted::record_restarted_units(
+            &context.restarted_file,
+            &[SYSTEMD_MANAGER_UNIT.to_owned()],
+        )?;
         info!("systemd uses files that were replaced: re-executing it");
         if let Err(error) = context.systemd.reexecute(REEXEC_TIMEOUT).await {
-            warn!("systemd did not re-execute itself: {}", chain(&error));
+            warn!("systemd did not re-execute itself: {}", format_error_chain(&error));
         }
     }
     if facts.values().any(|facts| facts.outdated) {
-        context.systemd.reload().await?;
+        context.systemd.daemon_reload().await?;
     }
-    let due = |agent| move |name: &&str| (*name == AGENT_UNIT) == agent;
+    let due = |agent| move |name: &&str| (*name == AGENT_SYSTEMD_UNIT) == agent;
     for agent in [false, true] {
-        let names =
-            report.units_with_action(StaleAction::Restart).filter(due(agent)).map(str::to_owned);
+        let names = report
+            .units_with_action(StaleUnitAction::Restart)
+            .filter(due(agent))
+            .map(str::to_owned);
         restart_units(context, &names.collect::<Vec<_>>()).await?;
     }
-    self::stale_report(context).await
+    self::report_stale_services(context).await
 }
 
 /// Restarts units and waits for all of them. systemd determines the order.
@@ -111,10 +122,12 @@ async fn restart_units(context: &ExecutorContext, names: &[String]) -> Result<()
     if names.is_empty() {
         return Ok(());
     }
-    restarted::append(&context.restarted_file, names)?;
+    restarted::record_restarted_units(&context.restarted_file, names)?;
     info!("restarting services that use replaced files: {}", names.join(", "));
-    for (name, end) in context.systemd.restart(names, RESTART_TIMEOUT).await? {
-        if end != JobOutcome::Done {
+    for (name, end) in
+        context.systemd.restart_running_units(names, STALE_SERVICES_RESTART_TIMEOUT).await?
+    {
+        if end != UnitJobOutcome::Done {
             warn!("{name} could not be restarted: {end}");
         }
     }
@@ -123,8 +136,8 @@ async fn restart_units(context: &ExecutorContext, names: &[String]) -> Result<()
 
 /// Clears the list of restarted services, so that they can be restarted again for the next update
 /// or rollback.
-pub fn clear_restarted_list(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    Ok(restarted::clear(&context.restarted_file)?)
+pub fn clear_restarted_services_list(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    Ok(restarted::clear_restarted_units(&context.restarted_file)?)
 }
 
 #[cfg(test)]
@@ -133,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    fn report_with_one_unit(fate: StaleAction, hidden: usize) -> StaleReport {
+    fn stale_report_with_one_unit(fate: StaleUnitAction, hidden: usize) -> StaleUnitsReport {
         let unit = StaleUnit {
             name: "dbus.service".to_owned(),
             processes: vec![7],
@@ -141,24 +154,31 @@ mod tests {
             action: fate,
             why: String::new(),
         };
-        StaleReport { units: vec![unit], hidden, ..StaleReport::default() }
+        StaleUnitsReport { units: vec![unit], hidden, ..StaleUnitsReport::default() }
     }
 
     #[test]
     fn unrestartable_service_needs_a_reboot_and_incomplete_scan_is_unknown() {
         let reasons = vec!["dbus.service still uses files that were replaced".to_owned()];
         assert_eq!(
-            stale_evidence(&Ok(report_with_one_unit(StaleAction::Reboot, 2))),
+            stale_services_reboot_evidence(&Ok(stale_report_with_one_unit(
+                StaleUnitAction::Reboot,
+                2
+            ))),
             Evidence::Yes { reasons }
         );
-        for fate in [StaleAction::Restart, StaleAction::Reexecute, StaleAction::Leave] {
-            assert_eq!(stale_evidence(&Ok(report_with_one_unit(fate, 0))), Evidence::No);
-            let unknown = stale_evidence(&Ok(report_with_one_unit(fate, 2)));
+        for fate in [StaleUnitAction::Restart, StaleUnitAction::Reexecute, StaleUnitAction::Leave] {
+            assert_eq!(
+                stale_services_reboot_evidence(&Ok(stale_report_with_one_unit(fate, 0))),
+                Evidence::No
+            );
+            let unknown = stale_services_reboot_evidence(&Ok(stale_report_with_one_unit(fate, 2)));
             assert!(matches!(&unknown, Evidence::Unknown { why } if why.starts_with("2 ")));
         }
         let nowhere = tempfile::tempdir().unwrap();
-        let failed = stale::scan_processes(nowhere.path()).map(|_| StaleReport::default());
+        let failed =
+            stale::scan_for_stale_processes(nowhere.path()).map(|_| StaleUnitsReport::default());
         let failed = failed.map_err(|error| WorkloadError::Stale(error.into()));
-        assert!(matches!(stale_evidence(&failed), Evidence::Unknown { .. }));
+        assert!(matches!(stale_services_reboot_evidence(&failed), Evidence::Unknown { .. }));
     }
 }

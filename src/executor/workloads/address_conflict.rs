@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use lockkeeper_containers::{ContainerError, EngineClient};
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
         record::{RecordedContainer, WorkloadRecord},
         restore_policy::RestoreMode,
@@ -14,20 +14,20 @@ use lockkeeper_core::{
 use tracing::{info, warn};
 
 /// How long the container that holds the address may take to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const IP_HOLDER_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Retries starting `container` after stopping the container that holds its IP address. Returns
 /// `start_error` if no such container can be stopped.
-pub(crate) async fn reclaim_address_and_start(
+pub(crate) async fn reclaim_ip_and_start_container(
     client: &EngineClient,
     record: &WorkloadRecord,
     container: &RecordedContainer,
     start_error: ContainerError,
 ) -> Result<(), ContainerError> {
-    let other = match client.find_address_holder(&container.name).await {
+    let other = match client.find_static_ip_occupant(&container.name).await {
         Ok(other) => other.filter(|other| is_safe_to_restart(record, container, other)),
         Err(error) => {
-            warn!("{}", chain(&error));
+            warn!("{}", format_error_chain(&error));
             None
         }
     };
@@ -36,15 +36,15 @@ pub(crate) async fn reclaim_address_and_start(
         "container {other} ({}) has the address of {container}: restarting it to free the address",
         container.engine
     );
-    let ended = client.terminate(&other, STOP_TIMEOUT).await;
+    let ended = client.terminate_container(&other, IP_HOLDER_STOP_TIMEOUT).await;
     let started = match &ended {
-        Ok(true) => client.start(&container.name).await,
+        Ok(true) => client.start_container(&container.name).await,
         Ok(false) | Err(_) => Err(start_error),
     };
     // Always start the other container again. If the executor dies before this point, a later
     // restore finds the container down and starts it.
-    if let Err(error) = client.start(&other).await {
-        warn!("{}", chain(&error));
+    if let Err(error) = client.start_container(&other).await {
+        warn!("{}", format_error_chain(&error));
     }
     started
 }

@@ -11,11 +11,11 @@ use std::{
 };
 
 use lockkeeper_config::settings::{ResurrectedPolicy, WorkloadSettings};
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::Systemd;
 use rustix::process::geteuid;
 
-pub use super::user_protocol::SUBCOMMAND;
+pub use super::user_protocol::USER_HELPER_SUBCOMMAND;
 use super::{
     outlook, record, restore,
     user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask},
@@ -24,13 +24,13 @@ use super::{
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The maximum size of a request to the per-user helper.
-const MAX_REQUEST_BYTES: u64 = 8 << 20;
+const MAX_USER_HELPER_REQUEST_BYTES: u64 = 8 << 20;
 /// The timeout for a call to the user's service manager or bus.
-const DBUS_TIMEOUT: Duration = Duration::from_secs(30);
+const USER_DBUS_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A failure of the per-user helper process.
 #[derive(Debug, thiserror::Error)]
-pub enum AsUserError {
+pub enum UserHelperProcessError {
     /// The helper was started as root. It is not meant to be run manually.
     #[error("this internal subcommand handles a user's workloads and must not run as root")]
     Root,
@@ -48,30 +48,31 @@ pub enum AsUserError {
 
 /// The entry point of the per-user helper: handles the request on standard input as the current
 /// user.
-pub async fn main() -> Result<(), AsUserError> {
+pub async fn main() -> Result<(), UserHelperProcessError> {
     let uid = geteuid();
     if uid.is_root() {
-        return Err(AsUserError::Root);
+        return Err(UserHelperProcessError::Root);
     }
     let mut text = Vec::new();
-    io::stdin().take(MAX_REQUEST_BYTES).read_to_end(&mut text)?;
+    io::stdin().take(MAX_USER_HELPER_REQUEST_BYTES).read_to_end(&mut text)?;
     let request: UserHelperRequest = serde_json::from_slice(&text)?;
     // logind creates the runtime directory, and only the user can access it.
     let runtime = PathBuf::from(format!("/run/user/{}", uid.as_raw()));
-    let response = handle_request(&runtime, request).await;
-    let response = response.unwrap_or_else(|error| UserHelperResponse::Unable(chain(&error)));
+    let response = handle_user_helper_request(&runtime, request).await;
+    let response =
+        response.unwrap_or_else(|error| UserHelperResponse::Unable(format_error_chain(&error)));
     io::stdout().write_all(&serde_json::to_vec(&response)?)?;
     Ok(())
 }
 
-async fn handle_request(
+async fn handle_user_helper_request(
     runtime: &Path,
     request: UserHelperRequest,
-) -> Result<UserHelperResponse, AsUserError> {
+) -> Result<UserHelperResponse, UserHelperProcessError> {
     let address = format!("unix:path={}/bus", runtime.display());
     let bus = zbus::connection::Builder::address(address.as_str());
-    let bus = bus.method_timeout(DBUS_TIMEOUT).build().await;
-    let bus = bus.map_err(|source| AsUserError::Bus { address, source })?;
+    let bus = bus.method_timeout(USER_DBUS_CALL_TIMEOUT).build().await;
+    let bus = bus.map_err(|source| UserHelperProcessError::Bus { address, source })?;
     let UserHelperRequest { task, ignore, stop_resurrected, start_anyway, managers } = request;
     let resurrected =
         if stop_resurrected { ResurrectedPolicy::Stop } else { ResurrectedPolicy::Report };
@@ -79,32 +80,36 @@ async fn handle_request(
     // The helper keeps no state files and manages no other users.
     let context = ExecutorContext::new(runtime, systemd, Vec::new(), Path::new("/"));
     let users = Vec::new();
-    let context =
-        context.with_workloads(WorkloadSettings { ignore, resurrected, users, start_anyway });
+    let context = context.with_workload_settings(WorkloadSettings {
+        ignore,
+        resurrected,
+        users,
+        start_anyway,
+    });
     let context = ExecutorContext { managers: Some(managers), ..context };
     Ok(match task {
-        UserHelperTask::Record => {
-            UserHelperResponse::Recorded(Box::new(record::current_record(&context).await?))
-        }
+        UserHelperTask::Record => UserHelperResponse::Recorded(Box::new(
+            record::build_current_workload_record(&context).await?,
+        )),
         UserHelperTask::Renew { record, leaving } => {
             let before = if leaving {
-                record::RefreshBefore::Reboot
+                record::StepAfterRecordRefresh::Reboot
             } else {
-                record::RefreshBefore::Restore
+                record::StepAfterRecordRefresh::Restore
             };
             UserHelperResponse::Recorded(Box::new(
-                record::refreshed_record(&context, *record, before).await?,
+                record::build_refreshed_workload_record(&context, *record, before).await?,
             ))
         }
         UserHelperTask::Restore { record, grace_secs } => {
             let grace = Duration::from_secs(grace_secs);
             UserHelperResponse::Restored(
-                restore::restore_from_record(&context, &record, grace).await?,
+                restore::restore_recorded_workloads(&context, &record, grace).await?,
             )
         }
-        UserHelperTask::Foresee => {
-            UserHelperResponse::Foreseen(Box::new(outlook::predict_own_workloads(&context).await?))
-        }
+        UserHelperTask::Foresee => UserHelperResponse::Foreseen(Box::new(
+            outlook::predict_own_workloads_after_reboot(&context).await?,
+        )),
         UserHelperTask::Verify { record } => {
             UserHelperResponse::Judged(verify::verify_recorded_workloads(&context, &record).await?)
         }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::{error::chain, packages::plan::PlanId, workloads::suspect_packages};
+use lockkeeper_core::{
+    error::format_error_chain, packages::plan::PlanId, workloads::suspect_packages,
+};
 use lockkeeper_packages::{PackageError, package_manager, plans};
 use tracing::debug;
 
@@ -13,17 +15,17 @@ use crate::context::ExecutorContext;
 /// Caches which updated packages the failed workloads use, so that the package manager is not
 /// queried at every health check.
 #[derive(Debug, Default)]
-pub(crate) struct AttributionCache {
+pub(crate) struct SuspectPackageCache {
     plan: Option<PlanId>,
     missing: Vec<String>,
     messages: Vec<String>,
     changed_units: Vec<String>,
 }
 
-impl AttributionCache {
+impl SuspectPackageCache {
     /// Returns a message for each package of `plan` that a workload in `missing` uses. Returns none
     /// if that cannot be determined.
-    pub(crate) async fn related_packages(
+    pub(crate) async fn describe_related_packages(
         &mut self,
         context: &ExecutorContext,
         plan: &PlanId,
@@ -35,7 +37,7 @@ impl AttributionCache {
 
     /// Returns the units in `missing`, recorded or not, whose program or unit file belongs to a
     /// package of `plan`. Returns none if that cannot be determined.
-    pub(crate) async fn changed_units(
+    pub(crate) async fn missing_units_changed_by_plan(
         &mut self,
         context: &ExecutorContext,
         plan: &PlanId,
@@ -48,41 +50,45 @@ impl AttributionCache {
     /// After an error, the cache is empty, so that the next call tries again.
     async fn refresh(&mut self, context: &ExecutorContext, plan: &PlanId, missing: &[String]) {
         if self.plan.as_ref() != Some(plan) || self.missing != missing {
-            *self = attribute_failures(context, plan, missing).await.unwrap_or_else(|why| {
-                debug!("cannot determine which updated packages relate to the failure: {why}");
-                Self::default()
-            });
+            *self = attribute_failures_to_packages(context, plan, missing).await.unwrap_or_else(
+                |why| {
+                    debug!("cannot determine which updated packages relate to the failure: {why}");
+                    Self::default()
+                },
+            );
         }
     }
 }
 
-async fn attribute_failures(
+async fn attribute_failures_to_packages(
     context: &ExecutorContext,
     id: &PlanId,
     missing: &[String],
-) -> Result<AttributionCache, String> {
-    let describe = |error: PackageError| chain(&error);
-    let plan = plans::load(&context.layout, id).map_err(describe)?;
+) -> Result<SuspectPackageCache, String> {
+    let describe = |error: PackageError| format_error_chain(&error);
+    let plan = plans::load_stored_plan(&context.layout, id).map_err(describe)?;
     // Keep only system units. The names of containers, checks and users' workloads contain a space.
     let names: Vec<String> = missing.iter().filter(|name| !name.contains(' ')).cloned().collect();
-    let units = context.systemd.read_units(&names).await.map_err(|error| chain(&error))?;
-    let record = record_file::load(context).map_err(|error| chain(&error))?;
+    let units =
+        context.systemd.read_units(&names).await.map_err(|error| format_error_chain(&error))?;
+    let record =
+        record_file::load_workload_record(context).map_err(|error| format_error_chain(&error))?;
     let recorded = record.map(|record| record.units).unwrap_or_default();
     let files = suspect_packages::files_used_by_units(&units, &recorded);
     let paths: Vec<String> = files.iter().map(|file| file.path.clone()).collect();
     let owners = if paths.is_empty() {
         BTreeMap::new()
     } else {
-        package_manager::detect(&context.layout)
+        package_manager::detect_package_manager(&context.layout)
             .map_err(describe)?
             .file_owners(&paths)
             .await
             .map_err(describe)?
     };
-    Ok(AttributionCache {
+    Ok(SuspectPackageCache {
         plan: Some(id.clone()),
         missing: missing.to_vec(),
         messages: suspect_packages::describe_suspect_packages(missing, &files, &owners, &plan),
-        changed_units: suspect_packages::find_changed_units(&files, &owners, &plan),
+        changed_units: suspect_packages::find_units_changed_by_plan(&files, &owners, &plan),
     })
 }

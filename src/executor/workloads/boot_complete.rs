@@ -8,41 +8,44 @@
 use std::time::Duration;
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
         check::{HealthCheckOutcome, HealthCheckResult},
         record::SystemdUnit,
     },
 };
-use lockkeeper_systemd::{SystemdError, jobs::JobOutcome};
+use lockkeeper_systemd::{SystemdError, jobs::UnitJobOutcome};
 
 use crate::context::ExecutorContext;
 
-const TARGET: &str = "boot-complete.target";
+const BOOT_COMPLETE_TARGET: &str = "boot-complete.target";
 /// lockkeeper's own unit, which makes `boot-complete.target` wait for lockkeeper's health check.
-const LOCKKEEPER_UNIT: &str = "lockkeeper-boot-complete.service";
+const LOCKKEEPER_BOOT_COMPLETE_UNIT: &str = "lockkeeper-boot-complete.service";
 /// How long to wait for the units that the target requires. A later check picks up slower results.
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+const BOOT_COMPLETE_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Checks whether `boot-complete.target` is reached, and returns the result as a required health
 /// check.
 pub(crate) async fn check_boot_complete(context: &ExecutorContext) -> HealthCheckResult {
-    let answer = match evaluate_target(context).await {
+    let answer = match evaluate_boot_complete_target(context).await {
         Ok(answer) => answer,
-        Err(error) => {
-            HealthCheckOutcome::CannotRun(format!("cannot query {TARGET}: {}", chain(&error)))
-        }
+        Err(error) => HealthCheckOutcome::CannotRun(format!(
+            "cannot query {BOOT_COMPLETE_TARGET}: {}",
+            format_error_chain(&error)
+        )),
     };
-    HealthCheckResult { name: TARGET.to_owned(), required: true, outcome: answer }
+    HealthCheckResult { name: BOOT_COMPLETE_TARGET.to_owned(), required: true, outcome: answer }
 }
 
-async fn evaluate_target(context: &ExecutorContext) -> Result<HealthCheckOutcome, SystemdError> {
+async fn evaluate_boot_complete_target(
+    context: &ExecutorContext,
+) -> Result<HealthCheckOutcome, SystemdError> {
     let systemd = &context.systemd;
-    let target = systemd.read_unit(TARGET).await?;
-    let required = systemd.required_units(TARGET).await?;
-    if required.iter().any(|name| name == LOCKKEEPER_UNIT) {
+    let target = systemd.read_unit(BOOT_COMPLETE_TARGET).await?;
+    let required = systemd.required_units(BOOT_COMPLETE_TARGET).await?;
+    if required.iter().any(|name| name == LOCKKEEPER_BOOT_COMPLETE_UNIT) {
         return Ok(HealthCheckOutcome::CannotRun(format!(
-            "{TARGET} waits for lockkeeper ({LOCKKEEPER_UNIT} is enabled), and lockkeeper waits for the target \
+            "{BOOT_COMPLETE_TARGET} waits for lockkeeper ({LOCKKEEPER_BOOT_COMPLETE_UNIT} is enabled), and lockkeeper waits for the target \
                 (verify.boot_complete): disable one of the two"
         )));
     }
@@ -51,43 +54,56 @@ async fn evaluate_target(context: &ExecutorContext) -> Result<HealthCheckOutcome
     let failed: Vec<String> = failed
         .map(|SystemdUnit { name, result, .. }| format!("{name} is failed ({result})"))
         .collect();
-    Ok(match target_status(&target, &failed) {
-        TargetStatus::Reached => HealthCheckOutcome::Passed,
-        TargetStatus::NotReached(why) => not_reached(&why),
-        TargetStatus::NotStarted => start_target(context).await?,
+    Ok(match boot_complete_target_status(&target, &failed) {
+        BootCompleteTargetStatus::Reached => HealthCheckOutcome::Passed,
+        BootCompleteTargetStatus::NotReached(why) => boot_complete_not_reached_outcome(&why),
+        BootCompleteTargetStatus::NotStarted => start_boot_complete_target(context).await?,
     })
 }
 
-fn not_reached(why: &str) -> HealthCheckOutcome {
-    HealthCheckOutcome::Failed(format!("{TARGET} is not reached: {why}"))
+fn boot_complete_not_reached_outcome(why: &str) -> HealthCheckOutcome {
+    HealthCheckOutcome::Failed(format!("{BOOT_COMPLETE_TARGET} is not reached: {why}"))
 }
 
 /// Whether `boot-complete.target` is reached, not reached, or has not been started yet.
 #[derive(Debug, PartialEq, Eq)]
-enum TargetStatus {
+enum BootCompleteTargetStatus {
     Reached,
     NotReached(String),
     /// The target has not been started, and none of the units that it requires has failed.
     NotStarted,
 }
 
-fn target_status(target: &SystemdUnit, failed: &[String]) -> TargetStatus {
+fn boot_complete_target_status(
+    target: &SystemdUnit,
+    failed: &[String],
+) -> BootCompleteTargetStatus {
     match target.active.as_str() {
-        "active" => TargetStatus::Reached,
-        _ if target.load != "loaded" => TargetStatus::NotReached(format!("it is {}", target.load)),
-        _ if !failed.is_empty() => TargetStatus::NotReached(failed.join(", ")),
-        "inactive" if !target.has_job => TargetStatus::NotStarted,
-        _ => TargetStatus::NotReached("the units it requires are still starting".to_owned()),
+        "active" => BootCompleteTargetStatus::Reached,
+        _ if target.load != "loaded" => {
+            BootCompleteTargetStatus::NotReached(format!("it is {}", target.load))
+        }
+        _ if !failed.is_empty() => BootCompleteTargetStatus::NotReached(failed.join(", ")),
+        "inactive" if !target.has_job => BootCompleteTargetStatus::NotStarted,
+        _ => BootCompleteTargetStatus::NotReached(
+            "the units it requires are still starting".to_owned(),
+        ),
     }
 }
 
-async fn start_target(context: &ExecutorContext) -> Result<HealthCheckOutcome, SystemdError> {
-    let names = [TARGET.to_owned()];
-    let end = context.systemd.start(&names, START_TIMEOUT).await?.remove(TARGET);
+async fn start_boot_complete_target(
+    context: &ExecutorContext,
+) -> Result<HealthCheckOutcome, SystemdError> {
+    let names = [BOOT_COMPLETE_TARGET.to_owned()];
+    let end = context
+        .systemd
+        .start_units(&names, BOOT_COMPLETE_START_TIMEOUT)
+        .await?
+        .remove(BOOT_COMPLETE_TARGET);
     Ok(match end {
-        Some(JobOutcome::Done) => HealthCheckOutcome::Passed,
-        Some(end) => not_reached(&end.to_string()),
-        None => not_reached(&JobOutcome::TimedOut.to_string()),
+        Some(UnitJobOutcome::Done) => HealthCheckOutcome::Passed,
+        Some(end) => boot_complete_not_reached_outcome(&end.to_string()),
+        None => boot_complete_not_reached_outcome(&UnitJobOutcome::TimedOut.to_string()),
     })
 }
 
@@ -98,25 +114,33 @@ mod tests {
     #[test]
     fn target_is_started_only_if_idle_and_no_requirement_has_failed() {
         let target = |active: &str, busy| SystemdUnit {
-            name: TARGET.to_owned(),
+            name: BOOT_COMPLETE_TARGET.to_owned(),
             load: "loaded".to_owned(),
             active: active.to_owned(),
             has_job: busy,
             ..SystemdUnit::default()
         };
         let failed = ["a.service is failed (exit-code)".to_owned()];
-        assert_eq!(target_status(&target("active", false), &failed), TargetStatus::Reached);
-        assert_eq!(target_status(&target("inactive", false), &[]), TargetStatus::NotStarted);
         assert_eq!(
-            target_status(&target("inactive", false), &failed),
-            TargetStatus::NotReached("a.service is failed (exit-code)".to_owned())
+            boot_complete_target_status(&target("active", false), &failed),
+            BootCompleteTargetStatus::Reached
         );
-        let still = TargetStatus::NotReached("the units it requires are still starting".to_owned());
-        assert_eq!(target_status(&target("inactive", true), &[]), still);
+        assert_eq!(
+            boot_complete_target_status(&target("inactive", false), &[]),
+            BootCompleteTargetStatus::NotStarted
+        );
+        assert_eq!(
+            boot_complete_target_status(&target("inactive", false), &failed),
+            BootCompleteTargetStatus::NotReached("a.service is failed (exit-code)".to_owned())
+        );
+        let still = BootCompleteTargetStatus::NotReached(
+            "the units it requires are still starting".to_owned(),
+        );
+        assert_eq!(boot_complete_target_status(&target("inactive", true), &[]), still);
         let masked = SystemdUnit { load: "masked".to_owned(), ..target("inactive", false) };
         assert_eq!(
-            target_status(&masked, &[]),
-            TargetStatus::NotReached("it is masked".to_owned())
+            boot_complete_target_status(&masked, &[]),
+            BootCompleteTargetStatus::NotReached("it is masked".to_owned())
         );
     }
 }

@@ -3,13 +3,13 @@
 
 use std::{fmt::Display, time::Duration};
 
-use lockkeeper_config::probes::Probe;
+use lockkeeper_config::probes::HealthProbe;
 use lockkeeper_core::workloads::check::{HealthCheckOutcome, HealthCheckResult};
-use lockkeeper_systemd::scripts::UnrunnableScript;
+use lockkeeper_systemd::scripts::UnrunnableScriptReason;
 
 /// Whether a failing health check makes the node unhealthy.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CheckImportance {
+pub(crate) enum HealthCheckImportance {
     /// A failure of the check makes the node unhealthy.
     Required,
     /// A failure of the check is only logged.
@@ -18,9 +18,9 @@ pub(crate) enum CheckImportance {
 
 /// A configured health check, ready to run.
 pub(crate) enum HealthCheck {
-    Program(CheckProgram),
+    Program(HealthCheckProgram),
     /// An HTTP, TCP or command probe from the configuration.
-    Probe(Probe),
+    Probe(HealthProbe),
     /// Checks whether `boot-complete.target` is reached.
     BootComplete,
     /// A check that cannot be run, with the reason.
@@ -28,7 +28,7 @@ pub(crate) enum HealthCheck {
 }
 
 /// A health check program, which reports the node's health through its exit status.
-pub(crate) struct CheckProgram {
+pub(crate) struct HealthCheckProgram {
     /// The check's name in reports, such as `check 10-disk.sh`.
     pub name: String,
     /// Whether a failure of this check makes the node unhealthy.
@@ -42,40 +42,40 @@ pub(crate) struct CheckProgram {
 
 /// Creates a health check that runs `argv`, or an unrunnable check if the program may not be
 /// executed.
-pub(crate) fn program_check(
+pub(crate) fn health_check_from_program(
     name: String,
-    importance: CheckImportance,
+    importance: HealthCheckImportance,
     unit: String,
-    argv: Result<Vec<String>, UnrunnableScript>,
+    argv: Result<Vec<String>, UnrunnableScriptReason>,
     limit: Duration,
 ) -> HealthCheck {
-    let required = importance == CheckImportance::Required;
+    let required = importance == HealthCheckImportance::Required;
     match argv {
         Ok(argv) => {
-            HealthCheck::Program(CheckProgram { name, required, unit, argv, timeout: limit })
+            HealthCheck::Program(HealthCheckProgram { name, required, unit, argv, timeout: limit })
         }
-        Err(why) => cannot_run(name, importance, &why),
+        Err(why) => health_check_for_refused_program(name, importance, &why),
     }
 }
 
 /// Creates the health check for a program that may not be executed, which reports the reason.
-pub(crate) fn cannot_run(
+pub(crate) fn health_check_for_refused_program(
     name: String,
-    importance: CheckImportance,
+    importance: HealthCheckImportance,
     why: &dyn Display,
 ) -> HealthCheck {
     let text = format!("{name} cannot be run: {why}");
-    unrunnable_check(name, importance, text)
+    unrunnable_health_check(name, importance, text)
 }
 
-pub(super) fn unrunnable_check(
+pub(super) fn unrunnable_health_check(
     name: String,
-    importance: CheckImportance,
+    importance: HealthCheckImportance,
     text: String,
 ) -> HealthCheck {
     HealthCheck::Unrunnable(HealthCheckResult {
         name,
-        required: importance == CheckImportance::Required,
+        required: importance == HealthCheckImportance::Required,
         outcome: HealthCheckOutcome::CannotRun(text),
     })
 }

@@ -7,11 +7,11 @@ use std::{path::Path, time::Duration};
 use futures_util::future::join_all;
 use lockkeeper_config::{
     self as config,
-    probes::{Probe, ProbeTarget},
+    probes::{HealthProbe, ProbeTarget},
     settings::{BootCompletePolicy, Settings},
 };
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::check::{self, HealthCheckOutcome, HealthCheckResult},
 };
 use lockkeeper_host::trust;
@@ -21,33 +21,36 @@ use tracing::{debug, warn};
 
 use super::{
     boot_complete,
-    check::{CheckImportance, CheckProgram, HealthCheck, program_check, unrunnable_check},
+    check::{
+        HealthCheck, HealthCheckImportance, HealthCheckProgram, health_check_from_program,
+        unrunnable_health_check,
+    },
     foreign_checks, network_probe,
 };
 use crate::context::ExecutorContext;
 
-const MAX_CONCURRENT_CHECKS: usize = 4;
+const MAX_CONCURRENT_HEALTH_CHECKS: usize = 4;
 /// The total time allowed for all health checks, because the agent is waiting for the report.
-const TOTAL_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
+const TOTAL_HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The time allowed for health checks when an admin is waiting for a preview of the workloads.
-const PREVIEW_TIMEOUT: Duration = Duration::from_secs(15);
+const PREVIEW_HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs all health checks and returns their results. Calls are serialised, because each check
 /// program has a fixed unit name.
 pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCheckResult> {
     let mut logged = context.health_check_lock.lock().await;
-    let checks = collect_checks(&context.config_root);
+    let checks = collect_health_checks(&context.config_root);
     let (deadline, semaphore) =
-        (Instant::now() + TOTAL_CHECK_TIMEOUT, Semaphore::new(MAX_CONCURRENT_CHECKS));
+        (Instant::now() + TOTAL_HEALTH_CHECK_TIMEOUT, Semaphore::new(MAX_CONCURRENT_HEALTH_CHECKS));
     let findings = join_all(checks.into_iter().map(|check| async {
         // Acquiring cannot fail, because the semaphore is never closed.
         let _permit = semaphore.acquire().await;
-        run_check(context, check, deadline).await
+        run_one_health_check(context, check, deadline).await
     }));
     let findings = findings.await;
     let remarks: Vec<String> =
-        check::optional_failure_messages(&findings).into_iter().map(str::to_owned).collect();
+        check::optional_health_check_failures(&findings).into_iter().map(str::to_owned).collect();
     for remark in remarks.iter().filter(|remark| !logged.contains(remark)) {
         warn!("{remark}; the check is optional, so this is only logged");
     }
@@ -56,10 +59,11 @@ pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCh
 }
 
 /// Returns the messages of required checks that already fail, and so would not be blamed on an
-/// update. Returns none if the checks exceed `PREVIEW_TIMEOUT`.
-pub(crate) async fn currently_failing_checks(context: &ExecutorContext) -> Vec<String> {
-    let findings =
-        tokio::time::timeout(PREVIEW_TIMEOUT, run_health_checks(context)).await.unwrap_or_default();
+/// update. Returns none if the checks exceed `PREVIEW_HEALTH_CHECK_TIMEOUT`.
+pub(crate) async fn currently_failing_health_checks(context: &ExecutorContext) -> Vec<String> {
+    let findings = tokio::time::timeout(PREVIEW_HEALTH_CHECK_TIMEOUT, run_health_checks(context))
+        .await
+        .unwrap_or_default();
     let bad = findings.into_iter().filter(|finding| finding.required);
     let text = bad.filter_map(|finding| match finding.outcome {
         HealthCheckOutcome::Failed(text) => Some(text),
@@ -69,17 +73,17 @@ pub(crate) async fn currently_failing_checks(context: &ExecutorContext) -> Vec<S
 }
 
 /// Collects all health checks that are configured under `root`.
-fn collect_checks(root: &Path) -> Vec<HealthCheck> {
+fn collect_health_checks(root: &Path) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
-    let settings = match config::load(root) {
+    let settings = match config::load_config(root) {
         Ok(loaded) => loaded.settings,
         Err(errors) => {
             debug!("{errors}");
             let text = "the probes are not known: the configuration cannot be read (rebootctl \
                         config check says why)";
-            checks.push(unrunnable_check(
+            checks.push(unrunnable_health_check(
                 "the probes".to_owned(),
-                CheckImportance::Required,
+                HealthCheckImportance::Required,
                 text.to_owned(),
             ));
             Settings::default()
@@ -87,15 +91,21 @@ fn collect_checks(root: &Path) -> Vec<HealthCheck> {
     };
     let limit = settings.verify.check_timeout;
     for ScriptEntry { name, program, .. } in
-        scripts::find_scripts(root, &scripts::search_dirs("health.d"))
+        scripts::find_scripts(root, &scripts::script_search_dirs("health.d"))
     {
         let unit = format!("lockkeeper-check-{name}.service");
         let name = format!("check {name}");
         let argv = program.map(|path| vec![path.to_string_lossy().into_owned()]);
-        checks.push(program_check(name, CheckImportance::Required, unit, argv, limit));
+        checks.push(health_check_from_program(
+            name,
+            HealthCheckImportance::Required,
+            unit,
+            argv,
+            limit,
+        ));
     }
     if settings.verify.foreign_checks {
-        checks.extend(foreign_checks::find_foreign_checks(root, limit));
+        checks.extend(foreign_checks::find_third_party_health_checks(root, limit));
     }
     checks.extend(settings.probes.into_iter().map(HealthCheck::Probe));
     if settings.verify.boot_complete == BootCompletePolicy::Require {
@@ -104,7 +114,7 @@ fn collect_checks(root: &Path) -> Vec<HealthCheck> {
     checks
 }
 
-async fn run_check(
+async fn run_one_health_check(
     context: &ExecutorContext,
     check: HealthCheck,
     deadline: Instant,
@@ -114,25 +124,25 @@ async fn run_check(
         HealthCheck::Unrunnable(finding) => finding,
         HealthCheck::BootComplete => boot_complete::check_boot_complete(context).await,
         HealthCheck::Program(program) => {
-            let answer = run_check_program(context, &program, left).await;
+            let answer = run_health_check_program(context, &program, left).await;
             HealthCheckResult { name: program.name, required: program.required, outcome: answer }
         }
         HealthCheck::Probe(probe) => {
             let name = format!("probe {}", probe.name);
-            let answer = run_probe(context, &name, &probe, left).await;
+            let answer = run_health_probe(context, &name, &probe, left).await;
             HealthCheckResult { name, required: true, outcome: answer }
         }
     }
 }
 
-async fn run_check_program(
+async fn run_health_check_program(
     context: &ExecutorContext,
-    program: &CheckProgram,
+    program: &HealthCheckProgram,
     left: Duration,
 ) -> HealthCheckOutcome {
-    let CheckProgram { name, unit, argv, timeout: limit, .. } = program;
+    let HealthCheckProgram { name, unit, argv, timeout: limit, .. } = program;
     if left.is_zero() {
-        let all = TOTAL_CHECK_TIMEOUT.as_secs();
+        let all = TOTAL_HEALTH_CHECK_TIMEOUT.as_secs();
         return HealthCheckOutcome::Failed(format!(
             "{name} was not started: the other checks took {all} s"
         ));
@@ -147,10 +157,11 @@ async fn run_check_program(
         input: &[],
         limit: left.min(*limit),
     };
-    match scripts::run(context.systemd.bus(), &order).await {
-        Err(error) => {
-            HealthCheckOutcome::CannotRun(format!("{name} cannot be run: {}", chain(&error)))
-        }
+    match scripts::run_script_in_unit(context.systemd.bus(), &order).await {
+        Err(error) => HealthCheckOutcome::CannotRun(format!(
+            "{name} cannot be run: {}",
+            format_error_chain(&error)
+        )),
         Ok(ended) if ended.exit == ScriptExit::ExecFailed => {
             HealthCheckOutcome::CannotRun(format!("{name} {}", ended.exit))
         }
@@ -160,10 +171,10 @@ async fn run_check_program(
     }
 }
 
-async fn run_probe(
+async fn run_health_probe(
     context: &ExecutorContext,
     name: &str,
-    probe: &Probe,
+    probe: &HealthProbe,
     left: Duration,
 ) -> HealthCheckOutcome {
     let limit = left.min(probe.timeout);
@@ -178,18 +189,18 @@ async fn run_probe(
 async fn run_command_probe(
     context: &ExecutorContext,
     name: &str,
-    probe: &Probe,
+    probe: &HealthProbe,
     argv: &[String],
     limit: Duration,
 ) -> HealthCheckOutcome {
     let program = argv.first().map_or("", String::as_str);
-    let path = match trust::trusted_program(&context.config_root, Path::new(program)) {
+    let path = match trust::resolve_trusted_program(&context.config_root, Path::new(program)) {
         Ok(path) => path.to_string_lossy().into_owned(),
         Err(why) => return HealthCheckOutcome::CannotRun(format!("{name} cannot be run: {why}")),
     };
     let argv = std::iter::once(path).chain(argv.iter().skip(1).cloned()).collect();
     let unit = format!("lockkeeper-probe-{}.service", probe.name);
     let program =
-        CheckProgram { name: name.to_owned(), required: true, unit, argv, timeout: limit };
-    run_check_program(context, &program, limit).await
+        HealthCheckProgram { name: name.to_owned(), required: true, unit, argv, timeout: limit };
+    run_health_check_program(context, &program, limit).await
 }

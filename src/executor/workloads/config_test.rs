@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use lockkeeper_core::{
     cycle::config_test::{self, ConfigTestFailures},
-    error::chain,
+    error::format_error_chain,
     packages::plan::PlanId,
     workloads::suspect_packages,
 };
@@ -18,7 +18,7 @@ use tracing::warn;
 use crate::context::ExecutorContext;
 
 /// Well below the two minutes that the agent waits for `Against`.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+const CONFIG_TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Held while tests run, because each test has a fixed unit name.
 static TEST_LOCK: Mutex<()> = Mutex::const_new(());
@@ -28,28 +28,31 @@ static TEST_LOCK: Mutex<()> = Mutex::const_new(());
 pub(crate) async fn run_config_tests(
     context: &ExecutorContext,
 ) -> BTreeMap<String, Result<(), String>> {
-    run_tests(context, find_tests(context)).await
+    run_given_config_tests(context, find_config_tests(context)).await
 }
 
 /// Runs all tests that are due, and returns those that fail.
-pub(crate) async fn failing_tests(context: &ExecutorContext) -> ConfigTestFailures {
-    keep_failures(run_config_tests(context).await)
+pub(crate) async fn failing_config_tests(context: &ExecutorContext) -> ConfigTestFailures {
+    keep_failed_config_tests(run_config_tests(context).await)
 }
 
-/// Like [`failing_tests`], but runs only the tests of `units`.
-pub(crate) async fn failing_tests_among(
+/// Like [`failing_config_tests`], but runs only the tests of `units`.
+pub(crate) async fn failing_config_tests_of_units(
     context: &ExecutorContext,
     units: &[String],
 ) -> ConfigTestFailures {
-    let mut tests = find_tests(context);
+    let mut tests = find_config_tests(context);
     tests.retain(|test| units.contains(&test.name));
-    keep_failures(run_tests(context, tests).await)
+    keep_failed_config_tests(run_given_config_tests(context, tests).await)
 }
 
 /// Returns a refusal if the plan would restart a service whose test fails.
-pub(crate) async fn find_plan_refusal(context: &ExecutorContext, id: &PlanId) -> Option<String> {
+pub(crate) async fn find_config_test_plan_refusal(
+    context: &ExecutorContext,
+    id: &PlanId,
+) -> Option<String> {
     let mut affected = ConfigTestFailures::new();
-    for (unit, output) in failing_tests(context).await {
+    for (unit, output) in failing_config_tests(context).await {
         let changes = plan_changes_unit(context, id, &unit).await.unwrap_or_else(|why| {
             warn!("cannot determine whether the update restarts {unit}, assuming so: {why}");
             true
@@ -58,7 +61,7 @@ pub(crate) async fn find_plan_refusal(context: &ExecutorContext, id: &PlanId) ->
             affected.insert(unit, output);
         }
     }
-    config_test::describe_refusal(&affected)
+    config_test::describe_config_test_refusal(&affected)
 }
 
 /// Returns whether the plan has a package that owns the unit's file or one of its programs.
@@ -67,28 +70,31 @@ async fn plan_changes_unit(
     id: &PlanId,
     unit: &str,
 ) -> Result<bool, String> {
-    let plan = plans::load(&context.layout, id).map_err(|error| chain(&error))?;
+    let plan =
+        plans::load_stored_plan(&context.layout, id).map_err(|error| format_error_chain(&error))?;
     let names = [unit.to_owned()];
-    let units = context.systemd.read_units(&names).await.map_err(|error| chain(&error))?;
+    let units =
+        context.systemd.read_units(&names).await.map_err(|error| format_error_chain(&error))?;
     let files = suspect_packages::files_used_by_units(&units, &[]);
     let files: Vec<String> = files.into_iter().map(|file| file.path).collect();
     if files.is_empty() {
         return Ok(false);
     }
-    let manager = package_manager::detect(&context.layout).map_err(|error| chain(&error))?;
-    let owners = manager.file_owners(&files).await.map_err(|error| chain(&error))?;
+    let manager = package_manager::detect_package_manager(&context.layout)
+        .map_err(|error| format_error_chain(&error))?;
+    let owners = manager.file_owners(&files).await.map_err(|error| format_error_chain(&error))?;
     Ok(owners.values().any(|packages| config_test::plan_changes_any(&plan, packages)))
 }
 
-fn find_tests(context: &ExecutorContext) -> Vec<ScriptEntry> {
-    scripts::find_scripts(&context.config_root, &scripts::search_dirs("config-tests.d"))
+fn find_config_tests(context: &ExecutorContext) -> Vec<ScriptEntry> {
+    scripts::find_scripts(&context.config_root, &scripts::script_search_dirs("config-tests.d"))
 }
 
-fn keep_failures(results: BTreeMap<String, Result<(), String>>) -> ConfigTestFailures {
+fn keep_failed_config_tests(results: BTreeMap<String, Result<(), String>>) -> ConfigTestFailures {
     results.into_iter().filter_map(|(unit, result)| Some((unit, result.err()?))).collect()
 }
 
-async fn run_tests(
+async fn run_given_config_tests(
     context: &ExecutorContext,
     mut tests: Vec<ScriptEntry>,
 ) -> BTreeMap<String, Result<(), String>> {
@@ -102,20 +108,22 @@ async fn run_tests(
     let active = match context.systemd.list_unit_names(&["active", "reloading"], &patterns).await {
         Ok(active) => active,
         Err(error) => {
-            warn!("cannot run the configuration tests: {}", chain(&error));
+            warn!("cannot run the configuration tests: {}", format_error_chain(&error));
             return BTreeMap::new();
         }
     };
-    let exempt = context.verify_settings().ignore;
-    tests.retain(|test| config_test::is_test_due(&test.name, &active, &context.ignore, &exempt));
+    let exempt = context.current_verify_settings().ignore;
+    tests.retain(|test| {
+        config_test::is_config_test_due(&test.name, &active, &context.ignore, &exempt)
+    });
     let mut runs = Vec::new();
     for test in tests {
-        runs.push(run_test(context, test));
+        runs.push(run_one_config_test(context, test));
     }
     join_all(runs).await.into_iter().flatten().collect()
 }
 
-async fn run_test(
+async fn run_one_config_test(
     context: &ExecutorContext,
     test: ScriptEntry,
 ) -> Option<(String, Result<(), String>)> {
@@ -133,16 +141,16 @@ async fn run_test(
         arguments: &[],
         environment: &[],
         input: &[],
-        limit: TEST_TIMEOUT,
+        limit: CONFIG_TEST_TIMEOUT,
     };
-    let why = match scripts::run(context.systemd.bus(), &spec).await {
+    let why = match scripts::run_script_in_unit(context.systemd.bus(), &spec).await {
         Ok(ended) if matches!(ended.exit, ScriptExit::TimedOut(_) | ScriptExit::Stopped) => {
             ended.exit.to_string()
         }
         Ok(ended) => {
             return Some((name, ended.failure().map_or(Ok(()), |why| Err(why.into_message()))));
         }
-        Err(error) => format!("cannot be run: {}", chain(&error)),
+        Err(error) => format!("cannot be run: {}", format_error_chain(&error)),
     };
     warn!("the configuration test of {name} {why}; continuing without its result");
     None

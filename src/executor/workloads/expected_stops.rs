@@ -4,11 +4,11 @@
 use jiff::Timestamp;
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
-        record::{Engine, SCHEMA, WorkloadRecord},
+        record::{ContainerEngine, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
         restore_policy::RestoreMode,
-        stop_reason::{self, StopReason, failed_before},
+        stop_reason::{self, StopReason, workloads_failed_before},
     },
 };
 use lockkeeper_host::{clock, state_file};
@@ -25,9 +25,9 @@ pub(crate) async fn explain_stopped_workloads(
     snapshot: &mut WorkloadSnapshot,
 ) -> Result<(), WorkloadError> {
     let new: Vec<String> =
-        snapshot.observed.new_failures(record).map(|unit| unit.name.clone()).collect();
-    let notes = context.systemd.unit_events(Some(&record.boot_id), &new).await;
-    snapshot.observed.failed_before = failed_before(&notes, record.taken);
+        snapshot.observed.newly_failed_units(record).map(|unit| unit.name.clone()).collect();
+    let notes = context.systemd.unit_journal_events(Some(&record.boot_id), &new).await;
+    snapshot.observed.failed_before = workloads_failed_before(&notes, record.taken);
     let Some(since) = manual_stop_cutoff(context, record).await? else { return Ok(()) };
     explain_stopped_units(context, snapshot, since).await?;
     for (engine, client) in &snapshot.clients {
@@ -38,7 +38,7 @@ pub(crate) async fn explain_stopped_workloads(
             !now.is_some_and(|now| now.running || now.restarting)
         };
         if record.containers.iter().any(|own| own.engine == *engine && is_down(&own.name)) {
-            let notes = client.container_events(since, clock::wall()).await;
+            let notes = client.container_events(since, clock::wall_clock_now()).await;
             let ends = stop_reason::stop_reasons(&notes, since).into_iter();
             snapshot.observed.stop_reasons.extend(ends.map(|(name, (end, _))| (name, end)));
         }
@@ -56,7 +56,7 @@ async fn explain_stopped_units(
         matches!(unit.active.as_str(), "inactive" | "failed") && unit.load == "loaded"
     });
     let down: Vec<String> = down.map(|unit| unit.name.clone()).collect();
-    let notes = context.systemd.unit_events(None, &down).await;
+    let notes = context.systemd.unit_journal_events(None, &down).await;
     for (name, (end, at)) in stop_reason::stop_reasons(&notes, since) {
         // A unit that was stopped only because it is bound to another unit should run again with
         // that unit.
@@ -77,7 +77,7 @@ async fn manual_stop_cutoff(
     record: &WorkloadRecord,
 ) -> Result<Option<Timestamp>, WorkloadError> {
     let restored = if context.systemd.current_boot_id().await?.0 == record.boot_id {
-        context.restored_at()
+        context.workloads_restored_at()
     } else {
         context.systemd.read_unit("basic.target").await?.since
     };
@@ -88,11 +88,13 @@ async fn manual_stop_cutoff(
 /// engine, not by a user's decision.
 async fn engine_start_time(
     context: &ExecutorContext,
-    engine: Engine,
+    engine: ContainerEngine,
 ) -> Result<Option<Timestamp>, WorkloadError> {
     Ok(match engine {
-        Engine::Docker => containers::docker_service(&context.systemd).await?.since,
-        Engine::Podman => None,
+        ContainerEngine::Docker => {
+            containers::read_docker_service_unit(&context.systemd).await?.since
+        }
+        ContainerEngine::Podman => None,
     })
 }
 
@@ -111,26 +113,28 @@ fn persist_manual_stops(
     if !units && !record.containers.iter().any(|own| was_stopped_manually(&own.to_string())) {
         return;
     }
-    let written =
-        state_file::read::<WorkloadRecord>(&context.record_file, SCHEMA).and_then(|stored| {
-            let mut changed = Vec::new();
-            let Some(mut stored) = stored else { return Ok(changed) };
-            let units = stored.units.iter_mut().map(|unit| (unit.name.clone(), &mut unit.restore));
-            let containers = stored.containers.iter_mut();
-            let containers = containers.map(|own| (own.to_string(), &mut own.restore));
-            for (name, policy) in
-                units.chain(containers).filter(|(name, _)| was_stopped_manually(name))
-            {
-                if *policy != RestoreMode::No {
-                    *policy = RestoreMode::No;
-                    changed.push(name);
-                }
+    let written = state_file::read_state_file::<WorkloadRecord>(
+        &context.record_file,
+        WORKLOAD_RECORD_SCHEMA_VERSION,
+    )
+    .and_then(|stored| {
+        let mut changed = Vec::new();
+        let Some(mut stored) = stored else { return Ok(changed) };
+        let units = stored.units.iter_mut().map(|unit| (unit.name.clone(), &mut unit.restore));
+        let containers = stored.containers.iter_mut();
+        let containers = containers.map(|own| (own.to_string(), &mut own.restore));
+        for (name, policy) in units.chain(containers).filter(|(name, _)| was_stopped_manually(name))
+        {
+            if *policy != RestoreMode::No {
+                *policy = RestoreMode::No;
+                changed.push(name);
             }
-            if !changed.is_empty() {
-                state_file::write(&context.record_file, &stored)?;
-            }
-            Ok(changed)
-        });
+        }
+        if !changed.is_empty() {
+            state_file::write_state_file(&context.record_file, &stored)?;
+        }
+        Ok(changed)
+    });
     match written {
         Ok(changed) if changed.is_empty() => {}
         Ok(changed) => {
@@ -139,6 +143,6 @@ fn persist_manual_stops(
                 changed.join(", ")
             );
         }
-        Err(error) => warn!("{}", chain(&error)),
+        Err(error) => warn!("{}", format_error_chain(&error)),
     }
 }

@@ -11,19 +11,28 @@ use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// How long to wait for on-demand services that are started after a rollback. `Verify` waits for
 /// slower ones.
-const START_TIMEOUT: Duration = Duration::from_secs(20);
+const ON_DEMAND_SERVICE_START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Resets the start limits of failed units before a rollback, because they would make the previous
 /// version's `postinst` fail.
 pub(crate) async fn reset_start_limits(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    let Some((record, observed)) = load_record_and_states(context).await? else { return Ok(()) };
-    Ok(context.systemd.reset_failed(&observed.units_to_reset_before_rollback(&record)).await?)
+    let Some((record, observed)) = load_workload_record_and_states(context).await? else {
+        return Ok(());
+    };
+    Ok(context
+        .systemd
+        .reset_failed_units(&observed.units_to_reset_before_rollback(&record))
+        .await?)
 }
 
 /// Resets the units that failed during the update, after its rollback. On-demand services are also
 /// started, so that a broken one fails again.
-pub(crate) async fn reset_after_rollback(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    let Some((record, observed)) = load_record_and_states(context).await? else { return Ok(()) };
+pub(crate) async fn reset_failed_units_after_rollback(
+    context: &ExecutorContext,
+) -> Result<(), WorkloadError> {
+    let Some((record, observed)) = load_workload_record_and_states(context).await? else {
+        return Ok(());
+    };
     let (on_demand, others) = observed.units_to_reset_after_rollback(&record);
     let all = [on_demand.as_slice(), &others].concat();
     if all.is_empty() {
@@ -32,17 +41,17 @@ pub(crate) async fn reset_after_rollback(context: &ExecutorContext) -> Result<()
     info!("resetting units that failed after the update: {}", all.join(", "));
     // Reset all units before starting any: resetting a service that has hit its start limit makes
     // its socket fail.
-    context.systemd.reset_failed(&all).await?;
-    context.systemd.start(&on_demand, START_TIMEOUT).await?;
+    context.systemd.reset_failed_units(&all).await?;
+    context.systemd.start_units(&on_demand, ON_DEMAND_SERVICE_START_TIMEOUT).await?;
     Ok(())
 }
 
 /// Returns the workload record and the current workload states. Returns `None` without a record,
 /// because new failures then cannot be told from old ones.
-async fn load_record_and_states(
+async fn load_workload_record_and_states(
     context: &ExecutorContext,
 ) -> Result<Option<(WorkloadRecord, ObservedWorkloads)>, WorkloadError> {
-    let Some(record) = record_file::load(context)? else { return Ok(None) };
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(None) };
     let record = context.apply_restore_exemptions(record).await;
     let observed = observe_with_stop_reasons(context, &record).await?.observed;
     Ok(Some((record, observed)))

@@ -12,53 +12,56 @@ use std::{
 };
 
 use lockkeeper_host::trust;
-use lockkeeper_systemd::scripts::{self, UnrunnableScript};
+use lockkeeper_systemd::scripts::{self, UnrunnableScriptReason};
 
-use super::check::{CheckImportance, HealthCheck, cannot_run, program_check};
+use super::check::{
+    HealthCheck, HealthCheckImportance, health_check_for_refused_program, health_check_from_program,
+};
 
-const GREENBOOT_DIRS: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
-const HEALTH_CHECKER_DIRS: [&str; 3] =
+const GREENBOOT_CHECK_DIRS: [&str; 2] = ["usr/lib/greenboot/check", "etc/greenboot/check"];
+const HEALTH_CHECKER_PLUGIN_DIRS: [&str; 3] =
     ["usr/lib/health-checker", "usr/libexec/health-checker", "usr/local/libexec/health-checker"];
 /// greenboot's configuration file, which lists the disabled scripts.
-const GREENBOOT_CONFIG: &str = "etc/greenboot/greenboot.conf";
+const GREENBOOT_CONFIG_PATH: &str = "etc/greenboot/greenboot.conf";
 
 /// Returns all greenboot and health-checker checks under `root`.
-pub(crate) fn find_foreign_checks(root: &Path, limit: Duration) -> Vec<HealthCheck> {
+pub(crate) fn find_third_party_health_checks(root: &Path, limit: Duration) -> Vec<HealthCheck> {
     let mut checks = Vec::new();
     // Ignore a configuration file that other users can write, so that they cannot disable checks.
-    let config = trust::trusted_file(root, Path::new(GREENBOOT_CONFIG));
+    let config = trust::resolve_trusted_file(root, Path::new(GREENBOOT_CONFIG_PATH));
     let config = config.ok().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
-    let disabled = parse_disabled_checks(&config);
-    for dir in GREENBOOT_DIRS {
-        for (set, importance) in
-            [("required.d", CheckImportance::Required), ("wanted.d", CheckImportance::Wanted)]
-        {
+    let disabled = parse_disabled_greenboot_checks(&config);
+    for dir in GREENBOOT_CHECK_DIRS {
+        for (set, importance) in [
+            ("required.d", HealthCheckImportance::Required),
+            ("wanted.d", HealthCheckImportance::Wanted),
+        ] {
             let dir = Path::new(dir).join(set);
             match list_shell_scripts(&root.join(&dir)) {
                 Err(error) => {
                     let name = format!("check {}", Path::new("/").join(&dir).display());
-                    checks.push(cannot_run(name, importance, &error));
+                    checks.push(health_check_for_refused_program(name, importance, &error));
                 }
                 Ok(names) => {
                     let names = names.into_iter().filter(|name| !disabled.contains(&name.as_str()));
                     checks.extend(names.map(|name| {
                         let path = dir.join(name);
-                        let program =
-                            trust::trusted_file(root, &path).map_err(UnrunnableScript::from);
+                        let program = trust::resolve_trusted_file(root, &path)
+                            .map_err(UnrunnableScriptReason::from);
                         let argv = program
                             .map(|program| vec!["/bin/bash".to_owned(), path_to_string(&program)]);
-                        script_check(&path, importance, argv, limit)
+                        health_check_from_script(&path, importance, argv, limit)
                     }));
                 }
             }
         }
     }
-    for dir in HEALTH_CHECKER_DIRS {
+    for dir in HEALTH_CHECKER_PLUGIN_DIRS {
         checks.extend(scripts::find_scripts(root, &[PathBuf::from(dir)]).into_iter().map(
             |found| {
                 let argv =
                     found.program.map(|program| vec![path_to_string(&program), "check".to_owned()]);
-                script_check(&found.path, CheckImportance::Required, argv, limit)
+                health_check_from_script(&found.path, HealthCheckImportance::Required, argv, limit)
             },
         ));
     }
@@ -69,17 +72,17 @@ fn path_to_string(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn script_check(
+fn health_check_from_script(
     path: &Path,
-    importance: CheckImportance,
-    argv: Result<Vec<String>, UnrunnableScript>,
+    importance: HealthCheckImportance,
+    argv: Result<Vec<String>, UnrunnableScriptReason>,
     limit: Duration,
 ) -> HealthCheck {
     let path = path.to_string_lossy();
     let is_unit_name_char = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
     let name_of_unit = path.replace(|letter: char| !is_unit_name_char(letter), "-");
     let unit = format!("lockkeeper-check-{name_of_unit}.service");
-    program_check(format!("check /{path}"), importance, unit, argv, limit)
+    health_check_from_program(format!("check /{path}"), importance, unit, argv, limit)
 }
 
 /// Returns the sorted names of the `*.sh` files in `dir`.
@@ -97,7 +100,7 @@ fn list_shell_scripts(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Parses the script names from greenboot's setting `DISABLED_HEALTHCHECKS=("a.sh" "b.sh")`.
-fn parse_disabled_checks(text: &str) -> Vec<&str> {
+fn parse_disabled_greenboot_checks(text: &str) -> Vec<&str> {
     let uncommented = |line: &&str| !line.trim_start().starts_with('#');
     let start = text.lines().filter(uncommented).find_map(|line| {
         let at = line.find("DISABLED_HEALTHCHECKS=(")?;
@@ -121,10 +124,11 @@ mod tests {
         let at = |path: &str| dir.path().join(path);
         fs::create_dir_all(at("etc/greenboot/check/required.d")).unwrap();
         fs::write(at("etc/greenboot/check/required.d/10-shop.sh"), "exit 1\n").unwrap();
-        fs::write(at(GREENBOOT_CONFIG), "DISABLED_HEALTHCHECKS=(\"10-shop.sh\")\n").unwrap();
+        fs::write(at(GREENBOOT_CONFIG_PATH), "DISABLED_HEALTHCHECKS=(\"10-shop.sh\")\n").unwrap();
         let found = |mode| {
-            fs::set_permissions(at(GREENBOOT_CONFIG), fs::Permissions::from_mode(mode)).unwrap();
-            find_foreign_checks(dir.path(), Duration::from_secs(1)).len()
+            fs::set_permissions(at(GREENBOOT_CONFIG_PATH), fs::Permissions::from_mode(mode))
+                .unwrap();
+            find_third_party_health_checks(dir.path(), Duration::from_secs(1)).len()
         };
         assert_eq!((found(0o644), found(0o666)), (0, 1));
     }

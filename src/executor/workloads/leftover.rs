@@ -3,7 +3,7 @@
 
 use lockkeeper_containers::{self as containers, ContainerError};
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
         engine_commands::{self, ContainerKey},
         record::{SystemdUnit, WorkloadRecord},
@@ -26,13 +26,13 @@ pub(crate) async fn remove_leftover_containers(
         .iter()
         .filter_map(|command| engine_commands::container_named_by_command(command))
     {
-        match remove_if_safe(context, record, unit, &named).await {
+        match remove_leftover_container_if_safe(context, record, unit, &named).await {
             Ok(done) => removed |= done,
             Err(error) => {
                 warn!(
                     "{}: cannot remove the leftover container that has its name: {}",
                     unit.name,
-                    chain(&error)
+                    format_error_chain(&error)
                 );
             }
         }
@@ -42,7 +42,7 @@ pub(crate) async fn remove_leftover_containers(
 
 /// Removes a leftover container only if it is the recorded one, is not running, and a normal stop
 /// of the unit would have removed it. Volumes are always kept.
-async fn remove_if_safe(
+async fn remove_leftover_container_if_safe(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     unit: &SystemdUnit,
@@ -51,10 +51,10 @@ async fn remove_if_safe(
     let (engine, name) = named;
     let before = record.containers.iter().find(|c| c.engine == *engine && c.name == *name);
     let Some(before) = before else { return Ok(false) };
-    let Some(client) = containers::connect(*engine, &context.systemd).await? else {
+    let Some(client) = containers::connect_engine(*engine, &context.systemd).await? else {
         return Ok(false);
     };
-    let Some(now) = client.inspect(name).await? else { return Ok(false) };
+    let Some(now) = client.inspect_container(name).await? else { return Ok(false) };
     let is_stopped = matches!(now.status.as_str(), "created" | "exited" | "stopped" | "dead");
     if before.id.is_empty() || now.id != before.id || now.running || !is_stopped {
         return Ok(false);
@@ -70,6 +70,6 @@ async fn remove_if_safe(
         return Ok(false);
     }
     info!("the leftover {before} keeps {} from starting: removing it", unit.name);
-    client.remove(name).await?;
+    client.remove_container(name).await?;
     Ok(true)
 }

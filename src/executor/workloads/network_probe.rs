@@ -6,17 +6,17 @@
 
 use std::{io, os::unix::process::CommandExt as _, path::Path, process::Command, time::Duration};
 
-use lockkeeper_api::{PROBE_FAILED, PROBE_NOT_RUN};
-use lockkeeper_core::{error::chain, workloads::check::HealthCheckOutcome};
+use lockkeeper_api::{PROBE_FAILED_EXIT_CODE, PROBE_NOT_RUN_EXIT_CODE};
+use lockkeeper_core::{error::format_error_chain, workloads::check::HealthCheckOutcome};
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::scripts::{self, ScriptExit, ScriptResult, ScriptSpec};
 
 use crate::context::ExecutorContext;
 
 /// The `lockkeeper-executor` subcommand that runs one network probe.
-pub const SUBCOMMAND: &str = "ask";
+pub const NETWORK_PROBE_SUBCOMMAND: &str = "ask";
 /// Extra time for the probe process to start and exit, on top of the probe's own timeout.
-const STARTUP_MARGIN: Duration = Duration::from_secs(5);
+const PROBE_PROCESS_STARTUP_MARGIN: Duration = Duration::from_secs(5);
 
 /// Runs the configured network probe named `probe`. Messages in the result refer to it as `label`.
 pub(super) async fn run_network_probe(
@@ -25,13 +25,16 @@ pub(super) async fn run_network_probe(
     probe: &str,
     limit: Duration,
 ) -> HealthCheckOutcome {
-    let program = match context.own_program() {
+    let program = match context.executor_binary_path() {
         Ok(program) => program,
-        Err(error) => return unrunnable_result(label, &chain(&error)),
+        Err(error) => return unrunnable_probe_outcome(label, &format_error_chain(&error)),
     };
     let root = context.config_root.to_string_lossy();
-    let arguments: &[&str] =
-        if root == "/" { &[SUBCOMMAND, probe] } else { &[SUBCOMMAND, probe, &root] };
+    let arguments: &[&str] = if root == "/" {
+        &[NETWORK_PROBE_SUBCOMMAND, probe]
+    } else {
+        &[NETWORK_PROBE_SUBCOMMAND, probe, &root]
+    };
     let order = ScriptSpec {
         unit: &format!("lockkeeper-ask-{probe}.service"),
         description: "lockkeeper: network probe",
@@ -39,27 +42,27 @@ pub(super) async fn run_network_probe(
         arguments,
         environment: &[],
         input: &[],
-        limit: limit + STARTUP_MARGIN,
+        limit: limit + PROBE_PROCESS_STARTUP_MARGIN,
     };
-    match scripts::run(context.systemd.bus(), &order).await {
-        Ok(ended) => interpret_exit(label, &ended),
-        Err(error) => unrunnable_result(label, &chain(&error)),
+    match scripts::run_script_in_unit(context.systemd.bus(), &order).await {
+        Ok(ended) => interpret_probe_exit(label, &ended),
+        Err(error) => unrunnable_probe_outcome(label, &format_error_chain(&error)),
     }
 }
 
-fn interpret_exit(label: &str, ended: &ScriptResult) -> HealthCheckOutcome {
+fn interpret_probe_exit(label: &str, ended: &ScriptResult) -> HealthCheckOutcome {
     let output = ended.output.trim();
     match ended.exit {
         ScriptExit::Success => HealthCheckOutcome::Passed,
-        ScriptExit::Status(status) if status == i32::from(PROBE_FAILED) => {
+        ScriptExit::Status(status) if status == i32::from(PROBE_FAILED_EXIT_CODE) => {
             HealthCheckOutcome::Failed(format!("{label}: {output}"))
         }
-        ScriptExit::Status(status) if status == i32::from(PROBE_NOT_RUN) => {
-            unrunnable_result(label, output)
+        ScriptExit::Status(status) if status == i32::from(PROBE_NOT_RUN_EXIT_CODE) => {
+            unrunnable_probe_outcome(label, output)
         }
         // The deadline shared by all checks can expire before the probe's own timeout.
         ScriptExit::TimedOut(_) => HealthCheckOutcome::Failed(format!("{label}: timed out")),
-        _ => unrunnable_result(
+        _ => unrunnable_probe_outcome(
             label,
             &ended.failure().map(|why| why.to_string()).unwrap_or_default(),
         ),
@@ -68,7 +71,7 @@ fn interpret_exit(label: &str, ended: &ScriptResult) -> HealthCheckOutcome {
 
 /// Returns the result for a probe that could not be run. It must not be `Bad`: a probe that fails
 /// before the update is excused afterwards, and would then protect nothing.
-fn unrunnable_result(label: &str, reason: &str) -> HealthCheckOutcome {
+fn unrunnable_probe_outcome(label: &str, reason: &str) -> HealthCheckOutcome {
     HealthCheckOutcome::CannotRun(format!("{label} cannot be run: {reason}"))
 }
 
@@ -95,7 +98,7 @@ mod tests {
     #[test]
     fn timed_out_probe_fails_and_unstarted_probe_has_no_result() {
         let result = |end, output: &str| {
-            interpret_exit("probe", &ScriptResult { exit: end, output: output.to_owned() })
+            interpret_probe_exit("probe", &ScriptResult { exit: end, output: output.to_owned() })
         };
         let failed = |why: &str| HealthCheckOutcome::Failed(format!("probe: {why}"));
         assert_eq!(result(ScriptExit::Success, ""), HealthCheckOutcome::Passed);
@@ -104,7 +107,7 @@ mod tests {
         for end in [
             ScriptExit::ExecFailed,
             ScriptExit::Status(203),
-            ScriptExit::Status(PROBE_NOT_RUN.into()),
+            ScriptExit::Status(PROBE_NOT_RUN_EXIT_CODE.into()),
         ] {
             assert!(matches!(result(end, ""), HealthCheckOutcome::CannotRun(_)));
         }

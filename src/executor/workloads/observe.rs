@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, path::Path};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    error::chain,
-    glob::any_matches,
+    error::format_error_chain,
+    glob::matches_any_glob,
     workloads::{
         instances, nameless,
         record::{RecordedContainer, Units, WorkloadRecord},
-        successor::find_successors,
+        successor::find_container_successors,
         workload_state::ObservedWorkloads,
     },
 };
@@ -26,15 +26,18 @@ pub(crate) async fn observe_workloads(
     record: &WorkloadRecord,
 ) -> Result<WorkloadSnapshot, WorkloadError> {
     let mut observed = ObservedWorkloads {
-        units: query_units(context, record).await?,
+        units: query_relevant_systemd_units(context, record).await?,
         existing_unit_files: existing_unit_files(record),
-        observed_at: Some(clock::wall()),
+        observed_at: Some(clock::wall_clock_now()),
         start_errors: context.start_errors(),
         ..ObservedWorkloads::default()
     };
-    observed.unit_replacements = find_unit_replacements(context, record, &observed.units).await?;
+    observed.unit_replacements =
+        find_replaced_template_instances(context, record, &observed.units).await?;
     let mut clients = BTreeMap::new();
-    for (engine, client) in containers::connect_all(&record.engines(), &context.systemd).await {
+    for (engine, client) in
+        containers::connect_each_engine(&record.engines(), &context.systemd).await
+    {
         match client {
             Ok(client) => drop(clients.insert(engine, client)),
             Err(why) => drop(observed.unreachable_engines.insert(engine, why)),
@@ -44,7 +47,7 @@ pub(crate) async fn observe_workloads(
     for (engine, client) in &clients {
         let recorded = record.containers.iter().filter(|c| c.engine == *engine);
         let names: Vec<&str> = recorded.map(|c| c.name.as_str()).collect();
-        match client.inspect_all(&names).await {
+        match client.inspect_named_containers(&names).await {
             Ok(found) => {
                 let seen = found.into_iter().map(|now| ((*engine, now.name.clone()), now));
                 observed.containers.extend(seen);
@@ -53,20 +56,26 @@ pub(crate) async fn observe_workloads(
                     own.unit.is_none() && !now.is_some_and(|now| now.running || now.restarting)
                 };
                 if record.containers.iter().any(|own| own.engine == *engine && down(own)) {
-                    match client.list_running().await {
+                    match client.list_running_containers().await {
                         Ok(all) => running.extend(all),
                         Err(error) => {
-                            drop(observed.unreachable_engines.insert(*engine, chain(&error)));
+                            drop(
+                                observed
+                                    .unreachable_engines
+                                    .insert(*engine, format_error_chain(&error)),
+                            );
                         }
                     }
                 }
             }
-            Err(error) => drop(observed.unreachable_engines.insert(*engine, chain(&error))),
+            Err(error) => {
+                drop(observed.unreachable_engines.insert(*engine, format_error_chain(&error)))
+            }
         }
     }
     observed.replacements =
-        nameless::find_unnamed_replacements(record, &observed.containers, &running);
-    observed.replacements.extend(find_successors(record, &observed.containers, &running));
+        nameless::find_unnamed_container_replacements(record, &observed.containers, &running);
+    observed.replacements.extend(find_container_successors(record, &observed.containers, &running));
     Ok(WorkloadSnapshot { observed, clients })
 }
 
@@ -81,7 +90,7 @@ pub(crate) async fn observe_with_stop_reasons(
 }
 
 /// Queries the recorded units, the units that trigger them, and all starting or failing units.
-async fn query_units(
+async fn query_relevant_systemd_units(
     context: &ExecutorContext,
     record: &WorkloadRecord,
 ) -> Result<Units, WorkloadError> {
@@ -94,14 +103,14 @@ async fn query_units(
     for mut others in
         [context.systemd.transitioning_units().await?, context.systemd.failing_units().await?]
     {
-        others.retain(|name, _| !any_matches(&context.ignore, name));
+        others.retain(|name, _| !matches_any_glob(&context.ignore, name));
         units.extend(others);
     }
     Ok(units)
 }
 
 /// Maps each recorded template instance that a new instance has replaced to that instance.
-async fn find_unit_replacements(
+async fn find_replaced_template_instances(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     units: &Units,
@@ -114,7 +123,7 @@ async fn find_unit_replacements(
     let states = ["active", "activating", "reloading"];
     let mut names = context.systemd.list_unit_names(&states, &patterns).await?;
     // Ignored units were removed from the record, so they would look new.
-    names.retain(|name| !any_matches(&context.ignore, name));
+    names.retain(|name| !matches_any_glob(&context.ignore, name));
     let running = context.systemd.read_units(&names).await?;
     Ok(instances::find_instance_successors(record, &replaceable, &running))
 }

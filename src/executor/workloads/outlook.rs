@@ -6,14 +6,14 @@ use std::{path::Path, time::Duration};
 use lockkeeper_containers::{self as containers, ContainerInventory};
 use lockkeeper_core::{
     baseline::ListedFact,
-    error::chain,
-    glob::any_matches,
+    error::format_error_chain,
+    glob::matches_any_glob,
     workloads::{
-        boot::BootGraph,
+        boot::BootDependencyGraph,
         outlook::RebootOutlook,
         record::{Container, WorkloadRecord},
         risk,
-        supervisor::UNIT as SUPERVISOR_UNIT,
+        supervisor::SUPERVISOR_UNIT_NAME as SUPERVISOR_UNIT,
     },
 };
 use lockkeeper_host::{boot, clock};
@@ -21,55 +21,59 @@ use lockkeeper_systemd::Systemd;
 
 use super::{checks, supervisor, users};
 use crate::{
-    baseline::{self, BaselinePurpose},
+    baseline::{self, NetworkBaselinePurpose},
     context::ExecutorContext,
     error::WorkloadError,
 };
 
 /// The timeout for a call to root's user service manager.
-const DBUS_TIMEOUT: Duration = Duration::from_secs(10);
+const ROOT_USER_MANAGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Predicts the effect of a reboot on all system and user workloads, without writing a record.
 /// Problems that would prevent recording are included in the result.
-pub(crate) async fn predict_all_workloads(
+pub(crate) async fn predict_all_workloads_after_reboot(
     context: &ExecutorContext,
 ) -> Result<RebootOutlook, WorkloadError> {
-    let mut outlook = predict_own_workloads(context).await?;
+    let mut outlook = predict_own_workloads_after_reboot(context).await?;
     if outlook.workloads.iter().any(|row| row.name == SUPERVISOR_UNIT) {
-        for program in supervisor::manually_started_programs() {
-            if !any_matches(&context.ignore, &program) {
+        for program in supervisor::manually_started_supervisor_programs() {
+            if !matches_any_glob(&context.ignore, &program) {
                 outlook.add_manual_supervisor_program(&program);
             }
         }
     }
-    users::predict_users(context, &mut outlook).await?;
-    outlook.checks = checks::currently_failing_checks(context).await;
+    users::predict_all_users_reboot_outlook(context, &mut outlook).await?;
+    outlook.checks = checks::currently_failing_health_checks(context).await;
     Ok(outlook)
 }
 
 /// Predicts the effect of a reboot on the system's workloads, or on one user's in a per-user
 /// helper.
-pub(crate) async fn predict_own_workloads(
+pub(crate) async fn predict_own_workloads_after_reboot(
     context: &ExecutorContext,
 ) -> Result<RebootOutlook, WorkloadError> {
     let mut boot = context.systemd.read_boot_graph().await?;
     let (found, engine_error) = match containers::list_all_containers(&context.systemd).await {
         Ok(found) => (found, None),
-        Err(error) => (ContainerInventory::default(), Some(chain(&error))),
+        Err(error) => (ContainerInventory::default(), Some(format_error_chain(&error))),
     };
     let unknown = |container: &Container| {
         container.unit.as_ref().is_some_and(|unit| !boot.units.contains_key(unit))
     };
     if context.systemd.runtime_dir().is_none() && found.running.iter().any(unknown) {
-        (boot.root_user_manager, boot.root_lingers) = query_root_user_manager().await;
+        (boot.root_user_manager, boot.root_lingers) = query_root_user_boot_graph().await;
     }
-    let record = WorkloadRecord::new(boot::boot_id()?, clock::wall(), &boot.units, &found.running);
+    let record =
+        WorkloadRecord::new(boot::boot_id()?, clock::wall_clock_now(), &boot.units, &found.running);
     let record = context
-        .apply_restore_exemptions(record.without_matching(&context.ignore).with_starters(&boot))
+        .apply_restore_exemptions(
+            record.without_workloads_matching(&context.ignore).with_starters(&boot),
+        )
         .await;
     // The per-user helper shares the machine's network, and has no baseline of its own.
     let record = if context.systemd.runtime_dir().is_none() {
-        baseline::with_baseline(context, record, BaselinePurpose::Preview).await
+        baseline::add_network_baseline_to_record(context, record, NetworkBaselinePurpose::Preview)
+            .await
     } else {
         record
     };
@@ -78,18 +82,19 @@ pub(crate) async fn predict_own_workloads(
     outlook.blocking.extend(engine_error);
     outlook.risks.extend(found.engine_warnings);
     let mut stopped = context.systemd.stopped_services().await?;
-    stopped.retain(|name, _| !any_matches(&context.ignore, name));
+    stopped.retain(|name, _| !matches_any_glob(&context.ignore, name));
     outlook.risks.extend(risk::port_conflict_warnings(&boot, &stopped, &found.running));
     Ok(outlook)
 }
 
 /// Returns the units that root's user service manager would start, and whether root has lingering
 /// enabled. Returns `(None, false)` if that manager is not running.
-async fn query_root_user_manager() -> (Option<Box<BootGraph>>, bool) {
+async fn query_root_user_boot_graph() -> (Option<Box<BootDependencyGraph>>, bool) {
     let runtime = Path::new("/run/user/0");
     let address = format!("unix:path={}", runtime.join("bus").display());
     let bus = async {
-        let bus = zbus::connection::Builder::address(address.as_str()).method_timeout(DBUS_TIMEOUT);
+        let bus = zbus::connection::Builder::address(address.as_str())
+            .method_timeout(ROOT_USER_MANAGER_TIMEOUT);
         bus.build().await.ok()
     };
     let Some(bus) = bus.await else { return (None, false) };

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
-        boot::BootGraph,
+        boot::BootDependencyGraph,
         check,
-        record::{SCHEMA, WorkloadRecord},
+        record::{WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
         rootless::sanitize_user_messages,
     },
 };
@@ -17,30 +17,34 @@ use lockkeeper_host::{clock, processes, state_file};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-pub(crate) use super::users::RefreshBefore;
+pub(crate) use super::users::StepAfterRecordRefresh;
 use super::{checks, stopped_since_record, users};
 use crate::{
-    baseline::{self, BaselinePurpose},
+    baseline::{self, NetworkBaselinePurpose},
     context::ExecutorContext,
     error::WorkloadError,
     reboot::stale,
 };
 
 /// How long updating the workload record may take, directly before a reboot or restore.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
+const RECORD_REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Durably replaces the workload record with the current state. Writes nothing if the system's
 /// workloads cannot all be inspected.
 pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadError> {
-    let record = users::record_users(context, current_record(context).await?).await?;
-    for machine in context.systemd.manually_started_machines().await? {
+    let record =
+        users::record_all_users_workloads(context, build_current_workload_record(context).await?)
+            .await?;
+    for machine in context.systemd.manually_started_guests().await? {
         warn!("machine {} will not come back after a reboot: {}", machine.name, machine.why);
     }
-    let record = WorkloadRecord { checks: failing_checks(context).await?, ..record };
-    let record = baseline::with_baseline(context, record, BaselinePurpose::Update).await;
+    let record = WorkloadRecord { checks: already_failing_health_checks(context).await?, ..record };
+    let record =
+        baseline::add_network_baseline_to_record(context, record, NetworkBaselinePurpose::Update)
+            .await;
     // A new cycle begins, so services that an earlier cycle restarted may be restarted again.
-    stale::clear_restarted_list(context)?;
-    state_file::write(&context.record_file, &record)?;
+    stale::clear_restarted_services_list(context)?;
+    state_file::write_state_file(&context.record_file, &record)?;
     let user_warnings = |(user, own): (&String, &WorkloadRecord)| {
         sanitize_user_messages(user, own.warnings.clone())
     };
@@ -69,30 +73,37 @@ pub async fn record_workloads(context: &ExecutorContext) -> Result<(), WorkloadE
 /// Updates a workload record that was taken in this boot, because users may start and stop
 /// workloads while packages are installed. On failure or timeout, the old record stays and the
 /// cycle continues.
-pub(crate) async fn refresh_record(context: &ExecutorContext, next_step: RefreshBefore) {
+pub(crate) async fn refresh_workload_record(
+    context: &ExecutorContext,
+    next_step: StepAfterRecordRefresh,
+) {
     let renewed = async {
-        let Some(record) = state_file::read::<WorkloadRecord>(&context.record_file, SCHEMA)? else {
+        let Some(record) = state_file::read_state_file::<WorkloadRecord>(
+            &context.record_file,
+            WORKLOAD_RECORD_SCHEMA_VERSION,
+        )?
+        else {
             return Ok(());
         };
         // After the first refresh, keep stopped workloads in the record: those that `pre-reboot`
         // hooks stop must be restored.
-        let due = next_step == RefreshBefore::Reboot || !record.refreshed;
+        let due = next_step == StepAfterRecordRefresh::Reboot || !record.refreshed;
         if !due || record.boot_id != context.systemd.current_boot_id().await?.0 {
             return Ok(());
         }
-        let record = users::refresh_users(context, record, next_step).await?;
-        state_file::write(
+        let record = users::refresh_all_user_workload_records(context, record, next_step).await?;
+        state_file::write_state_file(
             &context.record_file,
-            &refreshed_record(context, record, next_step).await?,
+            &build_refreshed_workload_record(context, record, next_step).await?,
         )?;
         Ok::<(), WorkloadError>(())
     };
-    match timeout(REFRESH_TIMEOUT, renewed).await {
+    match timeout(RECORD_REFRESH_TIMEOUT, renewed).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
             warn!(
                 "cannot determine which workloads were started or stopped during the update: {}",
-                chain(&error)
+                format_error_chain(&error)
             );
         }
         Err(_) => {
@@ -105,10 +116,10 @@ pub(crate) async fn refresh_record(context: &ExecutorContext, next_step: Refresh
 
 /// Returns `record` updated to the current state of the system's workloads, or of one user's in a
 /// per-user helper.
-pub(crate) async fn refreshed_record(
+pub(crate) async fn build_refreshed_workload_record(
     context: &ExecutorContext,
     record: WorkloadRecord,
-    next_step: RefreshBefore,
+    next_step: StepAfterRecordRefresh,
 ) -> Result<WorkloadRecord, WorkloadError> {
     let (now, boot) = scan_running_workloads(context).await?;
     let stopped = stopped_since_record::inspect_stopped_workloads(context, &record, &now).await?;
@@ -118,7 +129,7 @@ pub(crate) async fn refreshed_record(
     } else {
         record.without_manually_stopped(&now, &stopped, &boot)
     };
-    Ok(if next_step == RefreshBefore::Reboot {
+    Ok(if next_step == StepAfterRecordRefresh::Reboot {
         record.with_newly_started(now)
     } else {
         record.with_running_unmarked_as_stopped(&now)
@@ -126,7 +137,7 @@ pub(crate) async fn refreshed_record(
 }
 
 /// Returns a record of the running workloads of the system, or of one user in a per-user helper.
-pub(crate) async fn current_record(
+pub(crate) async fn build_current_workload_record(
     context: &ExecutorContext,
 ) -> Result<WorkloadRecord, WorkloadError> {
     Ok(scan_running_workloads(context).await?.0)
@@ -134,7 +145,7 @@ pub(crate) async fn current_record(
 
 async fn scan_running_workloads(
     context: &ExecutorContext,
-) -> Result<(WorkloadRecord, BootGraph), WorkloadError> {
+) -> Result<(WorkloadRecord, BootDependencyGraph), WorkloadError> {
     // List units first, because querying Podman's containers activates its socket.
     let boot = context.systemd.read_boot_graph().await?;
     let found = containers::list_all_containers(&context.systemd).await?;
@@ -142,18 +153,21 @@ async fn scan_running_workloads(
         warn!("{sentence}");
     }
     let boot_id = context.systemd.current_boot_id().await?.0;
-    let mut record = WorkloadRecord::new(boot_id, clock::wall(), &boot.units, &found.running);
+    let mut record =
+        WorkloadRecord::new(boot_id, clock::wall_clock_now(), &boot.units, &found.running);
     for unit in &mut record.units {
         let pid = boot.units.get(&unit.name).map(|now| now.main_pid).filter(|pid| *pid != 0);
         unit.program = pid.and_then(processes::executable_path);
     }
-    Ok((record.with_starters(&boot).with_stopped(found.stopped), boot))
+    Ok((record.with_starters(&boot).with_stopped_containers(found.stopped), boot))
 }
 
 /// Returns the names of the health checks that already fail before the update.
-async fn failing_checks(context: &ExecutorContext) -> Result<Vec<String>, WorkloadError> {
+async fn already_failing_health_checks(
+    context: &ExecutorContext,
+) -> Result<Vec<String>, WorkloadError> {
     let findings = checks::run_health_checks(context).await;
-    let failing = check::failures_before_update(&findings)
+    let failing = check::health_failures_before_update(&findings)
         .map_err(|unable| WorkloadError::Checks(unable.into_iter().map(str::to_owned).collect()))?;
     for (_, sentence) in &failing {
         warn!(

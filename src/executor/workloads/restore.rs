@@ -8,14 +8,14 @@ use std::{
 
 use futures_util::future::join;
 use lockkeeper_core::workloads::{
-    engine_commands::is_generated_name,
+    engine_commands::is_generated_container_name,
     record::{RecordedContainer, RecordedUnit, SystemdUnit, WorkloadRecord},
     restore_policy::{MAX_HEALTH_TIMEOUT, RestoreMode},
     waves::{StartWave, group_into_waves},
     workload_state::{ObservedWorkloads, WorkloadState},
 };
 use lockkeeper_host::clock;
-use lockkeeper_systemd::jobs::JobOutcome;
+use lockkeeper_systemd::jobs::UnitJobOutcome;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
@@ -28,99 +28,109 @@ use super::{
     users,
 };
 use crate::{
-    context::{BaselineState, ExecutorContext},
+    context::{BaselinePollMemory, ExecutorContext},
     error::WorkloadError,
 };
 
 /// How often workloads are polled while waiting for them to come up.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const WORKLOAD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often systemd is polled for the end of the boot.
-const BOOT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BOOT_FINISHED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before reading the state of a started unit. A `Type=simple` service counts as started
 /// before its program runs.
 const UNIT_SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// How long after the boot to wait for containers that scripts create (`rc.local`, cron's
 /// `@reboot`).
-const BOOT_SCRIPT_DELAY: Duration = Duration::from_secs(10);
+const BOOT_SCRIPT_CONTAINER_WAIT: Duration = Duration::from_secs(10);
 /// The total time allowed for starting all units.
-const START_TIMEOUT: Duration = Duration::from_secs(180);
+const TOTAL_UNIT_START_TIMEOUT: Duration = Duration::from_secs(180);
 /// The total time allowed for starting units on a retry. Short, because the agent is waiting to
 /// check the node's health.
-const RETRY_START_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_UNIT_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of back-to-back start passes. Another pass follows while workloads keep
 /// coming up, because the remaining ones may depend on them.
-const MAX_PASSES: usize = 4;
+const MAX_WORKLOAD_START_PASSES: usize = 4;
 /// How often a per-user helper tries to start a workload. The helper retries by itself, because
 /// `RestoreAgain` does not call it.
-const MAX_USER_ATTEMPTS: usize = 6;
+const MAX_USER_WORKLOAD_START_ATTEMPTS: usize = 6;
 /// The pseudo workload name under which `daemon-reload` attempts are tracked.
-const RELOAD_KEY: &str = "daemon-reload";
+const DAEMON_RELOAD_ATTEMPT_KEY: &str = "daemon-reload";
 
 /// Restores the recorded workloads and returns those that it started. Waits up to `grace` for
 /// systemd and the container engines, then starts the remaining workloads in their original order,
 /// and waits for containers that have their own health timeout. Workloads that stay down are left
-/// to [`retry_restore`] and `Verify`.
+/// to [`retry_workload_restore`] and `Verify`.
 pub async fn restore_workloads(
     context: &ExecutorContext,
     grace: Duration,
 ) -> Result<Vec<String>, WorkloadError> {
-    *context.baseline_state.lock().await = BaselineState::default();
-    record::refresh_record(context, record::RefreshBefore::Restore).await;
-    let Some(record) = record_file::load(context)? else {
+    *context.baseline_state.lock().await = BaselinePollMemory::default();
+    record::refresh_workload_record(context, record::StepAfterRecordRefresh::Restore).await;
+    let Some(record) = record_file::load_workload_record(context)? else {
         info!("there is no record: nothing to restore");
         return Ok(Vec::new());
     };
-    restore_from_record(context, &context.apply_restore_exemptions(record).await, grace).await
+    restore_recorded_workloads(context, &context.apply_restore_exemptions(record).await, grace)
+        .await
 }
 
 /// Starts the workloads that were down at the last health check and still are, each with increasing
 /// back-off. Returns the started workloads.
-pub async fn retry_restore(context: &ExecutorContext) -> Result<Vec<String>, WorkloadError> {
+pub async fn retry_workload_restore(
+    context: &ExecutorContext,
+) -> Result<Vec<String>, WorkloadError> {
     let down = context.lock_restore_progress().down.clone();
     if down.is_empty() {
         return Ok(Vec::new());
     }
-    let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(Vec::new()) };
     let record = context.apply_restore_exemptions(record).await;
     let snapshot = observe_with_stop_reasons(context, &record).await?;
-    let snapshot = reload_if_units_appeared(context, &record, snapshot).await?;
-    let due = |name: &str| down.contains(name) && is_retry_due(context, name);
-    run_start_pass(context, &record, &snapshot, &due, RETRY_START_TIMEOUT).await
+    let snapshot = reload_systemd_if_units_appeared(context, &record, snapshot).await?;
+    let due = |name: &str| down.contains(name) && is_workload_start_retry_due(context, name);
+    run_workload_start_pass(context, &record, &snapshot, &due, RETRY_UNIT_START_TIMEOUT).await
 }
 
-fn is_retry_due(context: &ExecutorContext, name: &str) -> bool {
-    context.lock_restore_progress().tries.is_due(name, clock::mono())
+fn is_workload_start_retry_due(context: &ExecutorContext, name: &str) -> bool {
+    context.lock_restore_progress().tries.is_due(name, clock::monotonic_now())
 }
 
 /// Restores the workloads in `record`, which is the system's record, or one user's in a per-user
 /// helper.
-pub(crate) async fn restore_from_record(
+pub(crate) async fn restore_recorded_workloads(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     grace: Duration,
 ) -> Result<Vec<String>, WorkloadError> {
-    let mut snapshot = await_automatic_starts(context, record, Instant::now() + grace).await?;
+    let mut snapshot =
+        await_automatic_workload_starts(context, record, Instant::now() + grace).await?;
     expected_stops::explain_stopped_workloads(context, record, &mut snapshot).await?;
     let mut started = Vec::new();
     let booted = context.systemd.current_boot_id().await?.0 != record.boot_id;
-    if booted && record.containers.iter().any(|own| is_unnamed_and_down(own, &snapshot.observed)) {
+    if booted
+        && record.containers.iter().any(|own| is_unnamed_container_down(own, &snapshot.observed))
+    {
         // Start units now: only containers need to wait for the boot scripts.
         let units = |name: &str| record.units.iter().any(|unit| unit.name == name);
-        started.extend(run_start_pass(context, record, &snapshot, &units, START_TIMEOUT).await?);
-        sleep(BOOT_SCRIPT_DELAY).await;
+        started.extend(
+            run_workload_start_pass(context, record, &snapshot, &units, TOTAL_UNIT_START_TIMEOUT)
+                .await?,
+        );
+        sleep(BOOT_SCRIPT_CONTAINER_WAIT).await;
         snapshot = observe_with_stop_reasons(context, record).await?;
     }
     log_removed_workloads(record, &snapshot.observed);
-    resurrected::handle_resurrected(context, record).await;
+    resurrected::handle_resurrected_containers(context, record).await;
     // Restore users' workloads concurrently with the system's, whose units they may need.
     let own = async {
-        let started = start_with_retries(context, record, snapshot).await?;
-        await_health(context, record).await.map(|snapshot| (started, snapshot))
+        let started = start_workloads_with_retries(context, record, snapshot).await?;
+        await_required_containers_healthy(context, record).await.map(|snapshot| (started, snapshot))
     };
-    let (own, of_users) = join(own, users::restore_users(context, record, grace)).await;
+    let (own, of_users) =
+        join(own, users::restore_all_users_workloads(context, record, grace)).await;
     let (own, snapshot) = own?;
     started.extend(own.into_iter().chain(of_users));
-    context.lock_restore_progress().restored_at = Some(clock::wall());
+    context.lock_restore_progress().restored_at = Some(clock::wall_clock_now());
     for text in snapshot.observed.problems_for_mode(record, RestoreMode::BestEffort) {
         warn!("{text}: it need not be back, so the node does not fail for it");
     }
@@ -129,22 +139,24 @@ pub(crate) async fn restore_from_record(
 
 /// Starts the workloads that are down, in several passes, so that those that failed for lack of a
 /// dependency get another try.
-async fn start_with_retries(
+async fn start_workloads_with_retries(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     mut snapshot: WorkloadSnapshot,
 ) -> Result<Vec<String>, WorkloadError> {
     let (mut started, mut tries) = (Vec::new(), 1);
-    snapshot = reload_if_units_appeared(context, record, snapshot).await?;
-    for _ in 0..MAX_PASSES {
+    snapshot = reload_systemd_if_units_appeared(context, record, snapshot).await?;
+    for _ in 0..MAX_WORKLOAD_START_PASSES {
         if workloads_to_start(record, &snapshot.observed).is_empty() {
             return Ok(started);
         }
         // Leave units that failed during the boot for a later retry, because they may be slow to
         // fail again.
-        let late: Vec<String> = snapshot.observed.failed_at_boot(record).collect();
+        let late: Vec<String> = snapshot.observed.newly_failed_boot_units(record).collect();
         let due = |name: &str| !late.iter().any(|late| late == name);
-        let up = run_start_pass(context, record, &snapshot, &due, START_TIMEOUT).await?;
+        let up =
+            run_workload_start_pass(context, record, &snapshot, &due, TOTAL_UNIT_START_TIMEOUT)
+                .await?;
         let stuck = up.is_empty();
         started.extend(up);
         if stuck {
@@ -152,41 +164,50 @@ async fn start_with_retries(
         }
         snapshot = observe_with_stop_reasons(context, record).await?;
     }
-    while context.systemd.runtime_dir().is_some() && tries < MAX_USER_ATTEMPTS {
+    while context.systemd.runtime_dir().is_some() && tries < MAX_USER_WORKLOAD_START_ATTEMPTS {
         snapshot = observe_with_stop_reasons(context, record).await?;
         let down = workloads_to_start(record, &snapshot.observed);
         if down.is_empty() {
             break;
         }
-        if down.iter().any(|name| is_retry_due(context, name)) {
+        if down.iter().any(|name| is_workload_start_retry_due(context, name)) {
             tries += 1;
-            let due = |name: &str| is_retry_due(context, name);
-            started.extend(run_start_pass(context, record, &snapshot, &due, START_TIMEOUT).await?);
+            let due = |name: &str| is_workload_start_retry_due(context, name);
+            started.extend(
+                run_workload_start_pass(context, record, &snapshot, &due, TOTAL_UNIT_START_TIMEOUT)
+                    .await?,
+            );
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(WORKLOAD_POLL_INTERVAL).await;
     }
     Ok(started)
 }
 
 /// Reloads systemd if unit files have appeared since it last read them, for example on an
 /// application's own disk. Returns an up-to-date snapshot.
-async fn reload_if_units_appeared(
+async fn reload_systemd_if_units_appeared(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     snapshot: WorkloadSnapshot,
 ) -> Result<WorkloadSnapshot, WorkloadError> {
-    if !snapshot.observed.needs_daemon_reload(record) || !is_retry_due(context, RELOAD_KEY) {
+    if !snapshot.observed.needs_daemon_reload(record)
+        || !is_workload_start_retry_due(context, DAEMON_RELOAD_ATTEMPT_KEY)
+    {
         return Ok(snapshot);
     }
     info!("unit files have appeared since systemd last read them: reloading systemd");
-    context.lock_restore_progress().tries.record_attempt(RELOAD_KEY, None, clock::mono());
-    context.systemd.reload().await?;
+    context.lock_restore_progress().tries.record_attempt(
+        DAEMON_RELOAD_ATTEMPT_KEY,
+        None,
+        clock::monotonic_now(),
+    );
+    context.systemd.daemon_reload().await?;
     observe_with_stop_reasons(context, record).await
 }
 
 /// Starts the workloads that are down and match `due`, in their original order. Returns those that
 /// came up.
-async fn run_start_pass(
+async fn run_workload_start_pass(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     snapshot: &WorkloadSnapshot,
@@ -195,7 +216,7 @@ async fn run_start_pass(
 ) -> Result<Vec<String>, WorkloadError> {
     let now = &snapshot.observed;
     let deadline = Instant::now() + limit;
-    let units = units_down(record, now).filter(|name| due(name)).collect::<Vec<_>>();
+    let units = units_needing_start(record, now).filter(|name| due(name)).collect::<Vec<_>>();
     let indices = 0..record.containers.len();
     let indices = indices.filter(|at| container_needs_start(&record.containers[*at], now));
     let indices = indices.filter(|at| due(&record.containers[*at].to_string())).collect::<Vec<_>>();
@@ -204,22 +225,22 @@ async fn run_start_pass(
         match wave {
             StartWave::Units(names) => {
                 let left = deadline.saturating_duration_since(Instant::now());
-                ends.extend(context.systemd.start(&names, left).await?);
+                ends.extend(context.systemd.start_units(&names, left).await?);
             }
             StartWave::Containers(indices) => {
                 started.extend(start_containers(context, snapshot, record, &indices).await);
             }
         }
     }
-    started.extend(collect_started_units(context, ends).await?);
+    started.extend(confirm_started_units_are_up(context, ends).await?);
     // Look for leftover containers of all failing units, including those that had failed earlier
     // and that systemd keeps restarting.
     let failing = context.systemd.failing_units().await?;
     let failing = failing.into_values().filter(|unit| due(&unit.name)).collect::<Vec<_>>();
-    let cleared = clear_leftovers(context, record, &failing).await;
+    let cleared = remove_failing_units_containers(context, record, &failing).await;
     if !cleared.is_empty() {
-        let ends = context.systemd.start(&cleared, START_TIMEOUT).await?;
-        started.extend(collect_started_units(context, ends).await?);
+        let ends = context.systemd.start_units(&cleared, TOTAL_UNIT_START_TIMEOUT).await?;
+        started.extend(confirm_started_units_are_up(context, ends).await?);
     }
     Ok(started)
 }
@@ -230,9 +251,9 @@ pub(crate) fn workloads_to_start(
     now: &ObservedWorkloads,
 ) -> BTreeSet<String> {
     let containers = record.containers.iter().filter(|own| container_needs_start(own, now));
-    let mut down: BTreeSet<String> = units_down(record, now).collect();
+    let mut down: BTreeSet<String> = units_needing_start(record, now).collect();
     down.extend(containers.map(ToString::to_string));
-    down.extend(now.needs_daemon_reload(record).then(|| RELOAD_KEY.to_owned()));
+    down.extend(now.needs_daemon_reload(record).then(|| DAEMON_RELOAD_ATTEMPT_KEY.to_owned()));
     down
 }
 
@@ -242,13 +263,13 @@ fn container_needs_start(container: &RecordedContainer, now: &ObservedWorkloads)
 }
 
 /// Returns whether a container is down and has an auto-generated name.
-fn is_unnamed_and_down(container: &RecordedContainer, now: &ObservedWorkloads) -> bool {
-    is_generated_name(&container.name)
+fn is_unnamed_container_down(container: &RecordedContainer, now: &ObservedWorkloads) -> bool {
+    is_generated_container_name(&container.name)
         && matches!(now.container_state(container), WorkloadState::Down(_))
 }
 
 /// Polls until every required container with its own health timeout is healthy or has timed out.
-async fn await_health(
+async fn await_required_containers_healthy(
     context: &ExecutorContext,
     record: &WorkloadRecord,
 ) -> Result<WorkloadSnapshot, WorkloadError> {
@@ -261,13 +282,13 @@ async fn await_health(
         if record.containers.iter().find(is_pending).is_none() || Instant::now() >= deadline {
             return Ok(snapshot);
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(WORKLOAD_POLL_INTERVAL).await;
     }
 }
 
 /// Polls until systemd and the container engines have finished starting workloads, or until
 /// `deadline`.
-async fn await_automatic_starts(
+async fn await_automatic_workload_starts(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     deadline: Instant,
@@ -279,11 +300,11 @@ async fn await_automatic_starts(
         // Skip the workload scan during the boot, to avoid slowing the boot down.
         if !booting || late {
             let snapshot = observe_workloads(context, record).await?;
-            if late || !is_start_pending(record, &snapshot.observed) {
+            if late || !is_automatic_start_pending(record, &snapshot.observed) {
                 return Ok(snapshot);
             }
         }
-        let pause = if booting { BOOT_POLL_INTERVAL } else { POLL_INTERVAL };
+        let pause = if booting { BOOT_FINISHED_POLL_INTERVAL } else { WORKLOAD_POLL_INTERVAL };
         sleep(pause.min(deadline.saturating_duration_since(Instant::now()))).await;
     }
 }
@@ -291,7 +312,7 @@ async fn await_automatic_starts(
 /// Returns whether systemd or a container engine is still going to start a recorded workload. An
 /// engine responds only after it has started its boot-time containers, so a container that is down
 /// by then, such as one that a hook stopped, is not waited for.
-fn is_start_pending(record: &WorkloadRecord, now: &ObservedWorkloads) -> bool {
+fn is_automatic_start_pending(record: &WorkloadRecord, now: &ObservedWorkloads) -> bool {
     let mut units = record.units.iter().filter(|u| u.restore != RestoreMode::No);
     let mut containers = record.containers.iter().filter(|c| c.restore != RestoreMode::No);
     units.any(|unit| {
@@ -301,7 +322,7 @@ fn is_start_pending(record: &WorkloadRecord, now: &ObservedWorkloads) -> bool {
 
 /// Returns the units that nothing else will start: recorded units that are down, and units that
 /// failed during the boot.
-fn units_down<'a>(
+fn units_needing_start<'a>(
     record: &'a WorkloadRecord,
     now: &'a ObservedWorkloads,
 ) -> impl Iterator<Item = String> + 'a {
@@ -309,7 +330,7 @@ fn units_down<'a>(
     restorable_units(record)
         .filter(is_down)
         .map(|unit| unit.name.clone())
-        .chain(now.failed_at_boot(record))
+        .chain(now.newly_failed_boot_units(record))
 }
 
 /// Returns the recorded units that lockkeeper may start. Units that need a manually mounted file
@@ -319,7 +340,7 @@ fn restorable_units(record: &WorkloadRecord) -> impl Iterator<Item = &RecordedUn
 }
 
 /// Removes the leftover containers of failing units, and returns the units that can now start.
-async fn clear_leftovers(
+async fn remove_failing_units_containers(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     failing: &[SystemdUnit],
@@ -337,9 +358,9 @@ async fn clear_leftovers(
 
 /// Waits briefly, then returns the started units that are up. Stores the start errors of the
 /// others.
-async fn collect_started_units(
+async fn confirm_started_units_are_up(
     context: &ExecutorContext,
-    ends: BTreeMap<String, JobOutcome>,
+    ends: BTreeMap<String, UnitJobOutcome>,
 ) -> Result<Vec<String>, WorkloadError> {
     if ends.is_empty() {
         return Ok(Vec::new());
@@ -354,12 +375,12 @@ async fn collect_started_units(
         // Do not store a plain `done` or `failed` job result: the unit's own state already shows
         // the failure.
         let is_uninformative =
-            end == JobOutcome::Done || end == JobOutcome::Failed("failed".to_owned());
+            end == UnitJobOutcome::Done || end == UnitJobOutcome::Failed("failed".to_owned());
         let message = (!up && !is_uninformative).then(|| end.to_string());
         context.lock_restore_progress().tries.record_attempt(
             &name,
             message.as_deref(),
-            clock::mono(),
+            clock::monotonic_now(),
         );
         if up {
             started.push(name);
@@ -367,7 +388,7 @@ async fn collect_started_units(
             warn!("{name} could not be started: {end}, and it is {active}");
             // If a false condition prevents the next start too, the failure reason can name it.
             if active == "inactive"
-                && let Err(error) = context.systemd.keep_loaded(&name).await
+                && let Err(error) = context.systemd.keep_unit_loaded(&name).await
             {
                 debug!("{error}");
             }

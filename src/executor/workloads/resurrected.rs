@@ -4,8 +4,8 @@
 use lockkeeper_config::settings::ResurrectedPolicy;
 use lockkeeper_containers::{self as containers, ContainerError, EngineClient};
 use lockkeeper_core::{
-    error::chain,
-    workloads::record::{Engine, WorkloadRecord},
+    error::format_error_chain,
+    workloads::record::{ContainerEngine, WorkloadRecord},
 };
 use tracing::{info, warn};
 
@@ -13,18 +13,22 @@ use crate::context::ExecutorContext;
 
 /// Logs each resurrected container, and stops it if `workloads.resurrected` says so. Errors are
 /// only logged, because they leave the node no worse off.
-pub(crate) async fn handle_resurrected(context: &ExecutorContext, record: &WorkloadRecord) {
-    let mut engines: Vec<Engine> = record.stopped.iter().map(|stopped| stopped.engine).collect();
+pub(crate) async fn handle_resurrected_containers(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+) {
+    let mut engines: Vec<ContainerEngine> =
+        record.stopped.iter().map(|stopped| stopped.engine).collect();
     engines.sort_unstable();
     engines.dedup();
     for engine in engines {
-        let client = match containers::connect(engine, &context.systemd).await {
+        let client = match containers::connect_engine(engine, &context.systemd).await {
             Ok(Some(client)) => client,
             Ok(None) => continue,
             Err(error) => {
                 warn!(
                     "cannot determine which stopped containers {engine} has started again: {}",
-                    chain(&error)
+                    format_error_chain(&error)
                 );
                 continue;
             }
@@ -33,7 +37,7 @@ pub(crate) async fn handle_resurrected(context: &ExecutorContext, record: &Workl
         // have started it on purpose.
         let mode = if record.refreshed { context.resurrected } else { ResurrectedPolicy::Report };
         if let Err(error) = handle_resurrected_on_engine(&client, record, mode).await {
-            warn!("{}", chain(&error));
+            warn!("{}", format_error_chain(&error));
         }
     }
 }
@@ -43,7 +47,7 @@ async fn handle_resurrected_on_engine(
     record: &WorkloadRecord,
     mode: ResurrectedPolicy,
 ) -> Result<(), ContainerError> {
-    for container in record.resurrected_containers(&client.list_running().await?) {
+    for container in record.resurrected_containers(&client.list_running_containers().await?) {
         let text = format!(
             "container {} ({}) had been stopped, and its restart policy has started it",
             container.name, container.engine
@@ -53,8 +57,8 @@ async fn handle_resurrected_on_engine(
             ResurrectedPolicy::Stop => {
                 info!("{text}: stopping it");
                 // A container that cannot be stopped must not prevent stopping the others.
-                if let Err(error) = client.stop(&container.name).await {
-                    warn!("{}", chain(&error));
+                if let Err(error) = client.stop_container(&container.name).await {
+                    warn!("{}", format_error_chain(&error));
                 }
             }
         }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_containers::EngineClient;
-use lockkeeper_core::workloads::{record::Engine, workload_state::ObservedWorkloads};
+use lockkeeper_core::workloads::{record::ContainerEngine, workload_state::ObservedWorkloads};
 
 /// The current state of the node's workloads, with a client for each container engine that
 /// responded.
 pub(crate) struct WorkloadSnapshot {
     pub observed: ObservedWorkloads,
-    pub clients: BTreeMap<Engine, EngineClient>,
+    pub clients: BTreeMap<ContainerEngine, EngineClient>,
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use lockkeeper_containers::ContainerError;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     workloads::{
-        container::DependencyCondition,
+        container::ContainerStartCondition,
         order::ContainerStartOrder,
         record::{ContainerHealth, RecordedContainer, WorkloadRecord},
         restore_policy::RestoreMode,
@@ -19,21 +19,21 @@ use lockkeeper_host::clock;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
-use super::{address_conflict::reclaim_address_and_start, snapshot::WorkloadSnapshot};
+use super::{address_conflict::reclaim_ip_and_start_container, snapshot::WorkloadSnapshot};
 use crate::context::ExecutorContext;
 
 /// How many containers are started at once. An engine that starts containers by itself starts all
 /// of them at once.
-const MAX_CONCURRENT_STARTS: usize = 12;
+const MAX_CONCURRENT_CONTAINER_STARTS: usize = 12;
 /// The total time allowed for starting all containers.
-const TOTAL_START_TIMEOUT: Duration = Duration::from_secs(600);
+const TOTAL_CONTAINER_START_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long dependents wait for a container without its own health timeout to become healthy.
-const DEFAULT_HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
-const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DEFAULT_CONTAINER_HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+const CONTAINER_HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One step in starting a container, which is identified by its index in the workload record.
 #[derive(Clone, Copy)]
-enum StartupStep {
+enum ContainerStartupStep {
     Start(usize),
     AwaitHealth(usize),
 }
@@ -47,7 +47,7 @@ pub(crate) async fn start_containers(
     record: &WorkloadRecord,
     indices: &[usize],
 ) -> Vec<String> {
-    let deadline = Instant::now() + TOTAL_START_TIMEOUT;
+    let deadline = Instant::now() + TOTAL_CONTAINER_START_TIMEOUT;
     let all = &record.containers;
     let order = ContainerStartOrder::from_containers(all);
     for doubt in &order.warnings {
@@ -55,49 +55,49 @@ pub(crate) async fn start_containers(
     }
     let is_health_awaited = |at: usize| {
         let mut needs = order.dependencies.iter().flatten();
-        needs.any(|need| need.index == at && need.condition == DependencyCondition::Healthy)
+        needs.any(|need| need.index == at && need.condition == ContainerStartCondition::Healthy)
     };
     let mut waiting = order.with_dependencies(indices);
-    let mut reached: Vec<Option<DependencyCondition>> = vec![None; all.len()];
+    let mut reached: Vec<Option<ContainerStartCondition>> = vec![None; all.len()];
     let (mut in_flight, mut starting, mut started) = (FuturesUnordered::new(), 0, Vec::new());
     loop {
         let ready = |at: &usize| {
             order.dependencies[*at].iter().all(|need| reached[need.index] >= Some(need.condition))
         };
-        while starting < MAX_CONCURRENT_STARTS
+        while starting < MAX_CONCURRENT_CONTAINER_STARTS
             && let Some(position) = waiting.iter().position(ready)
         {
             starting += 1;
-            in_flight.push(run_step(
+            in_flight.push(run_container_startup_step(
                 context,
                 snapshot,
                 record,
-                StartupStep::Start(waiting.remove(position)),
+                ContainerStartupStep::Start(waiting.remove(position)),
             ));
         }
         match timeout_at(deadline, in_flight.next()).await {
-            Ok(Some((StartupStep::Start(at), up))) => {
+            Ok(Some((ContainerStartupStep::Start(at), up))) => {
                 starting -= 1;
-                reached[at] = Some(DependencyCondition::Started);
+                reached[at] = Some(ContainerStartCondition::Started);
                 started.extend(up.then(|| all[at].to_string()));
                 if is_health_awaited(at) {
-                    in_flight.push(run_step(
+                    in_flight.push(run_container_startup_step(
                         context,
                         snapshot,
                         record,
-                        StartupStep::AwaitHealth(at),
+                        ContainerStartupStep::AwaitHealth(at),
                     ));
                 }
             }
-            Ok(Some((StartupStep::AwaitHealth(at), _))) => {
-                reached[at] = Some(DependencyCondition::Healthy);
+            Ok(Some((ContainerStartupStep::AwaitHealth(at), _))) => {
+                reached[at] = Some(ContainerStartCondition::Healthy);
             }
             Ok(None) => return started,
             Err(_) => {
                 let late = starting + waiting.len();
                 warn!(
                     "{late} container(s) were not started within {} s",
-                    TOTAL_START_TIMEOUT.as_secs()
+                    TOTAL_CONTAINER_START_TIMEOUT.as_secs()
                 );
                 return started;
             }
@@ -106,17 +106,19 @@ pub(crate) async fn start_containers(
 }
 
 /// Runs one startup step. For a start, the flag tells whether this step started the container.
-async fn run_step(
+async fn run_container_startup_step(
     context: &ExecutorContext,
     snapshot: &WorkloadSnapshot,
     record: &WorkloadRecord,
-    task: StartupStep,
-) -> (StartupStep, bool) {
+    task: ContainerStartupStep,
+) -> (ContainerStartupStep, bool) {
     let done = match task {
-        StartupStep::Start(at) => {
+        ContainerStartupStep::Start(at) => {
             start_container(context, snapshot, record, &record.containers[at]).await
         }
-        StartupStep::AwaitHealth(at) => await_health(snapshot, &record.containers[at]).await,
+        ContainerStartupStep::AwaitHealth(at) => {
+            await_dependency_container_health(snapshot, &record.containers[at]).await
+        }
     };
     (task, done)
 }
@@ -135,41 +137,45 @@ async fn start_container(
     };
     let Some(client) = snapshot.clients.get(&recorded.engine) else { return false };
     // A unit or another container may have started this container in the meantime.
-    if matches!(client.inspect(&recorded.name).await, Ok(Some(now)) if now.running) {
+    if matches!(client.inspect_container(&recorded.name).await, Ok(Some(now)) if now.running) {
         return false;
     }
     info!("{why}: starting it");
-    let result = match client.start(&recorded.name).await {
-        Err(error) => reclaim_address_and_start(client, record, recorded, error).await,
+    let result = match client.start_container(&recorded.name).await {
+        Err(error) => reclaim_ip_and_start_container(client, record, recorded, error).await,
         Ok(()) => Ok(()),
     };
     let message = result.as_ref().err().map(ContainerError::engine_message);
     context.lock_restore_progress().tries.record_attempt(
         &recorded.to_string(),
         message.as_deref(),
-        clock::mono(),
+        clock::monotonic_now(),
     );
     if let Err(error) = result {
-        warn!("{recorded} could not be started: {}", chain(&error));
+        warn!("{recorded} could not be started: {}", format_error_chain(&error));
         return false;
     }
-    let now = match client.inspect(&recorded.name).await {
+    let now = match client.inspect_container(&recorded.name).await {
         Ok(Some(now)) if now.running => return true,
         Ok(Some(now)) => format!("{} (exit status {})", now.status, now.exit_code),
         Ok(None) => "gone".to_owned(),
-        Err(error) => format!("in an unknown state: {}", chain(&error)),
+        Err(error) => format!("in an unknown state: {}", format_error_chain(&error)),
     };
     warn!("{recorded} was started and is {now}");
     false
 }
 
 /// Waits until a container that others depend on is healthy, has stopped, or has timed out.
-async fn await_health(snapshot: &WorkloadSnapshot, recorded: &RecordedContainer) -> bool {
-    let limit = recorded.health_timeout_secs.map_or(DEFAULT_HEALTH_TIMEOUT, Duration::from_secs);
+async fn await_dependency_container_health(
+    snapshot: &WorkloadSnapshot,
+    recorded: &RecordedContainer,
+) -> bool {
+    let limit =
+        recorded.health_timeout_secs.map_or(DEFAULT_CONTAINER_HEALTH_TIMEOUT, Duration::from_secs);
     let deadline = Instant::now() + limit;
     let Some(client) = snapshot.clients.get(&recorded.engine) else { return false };
     loop {
-        match client.inspect(&recorded.name).await {
+        match client.inspect_container(&recorded.name).await {
             Ok(Some(now)) if now.running => {
                 if matches!(now.health, ContainerHealth::Healthy | ContainerHealth::Unchecked) {
                     return true;
@@ -179,13 +185,13 @@ async fn await_health(snapshot: &WorkloadSnapshot, recorded: &RecordedContainer)
                 warn!("{recorded} is not running: starting its dependents anyway");
                 return false;
             }
-            Err(error) => warn!("{}", chain(&error)),
+            Err(error) => warn!("{}", format_error_chain(&error)),
         }
         if Instant::now() >= deadline {
             let secs = limit.as_secs();
             warn!("{recorded} is not healthy after {secs} s: starting its dependents anyway");
             return false;
         }
-        sleep(HEALTH_POLL_INTERVAL).await;
+        sleep(CONTAINER_HEALTH_POLL_INTERVAL).await;
     }
 }

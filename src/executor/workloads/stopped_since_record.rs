@@ -7,9 +7,9 @@ use jiff::Timestamp;
 use lockkeeper_containers as containers;
 use lockkeeper_core::workloads::{
     during_install::PostInstallSnapshot,
-    record::{Engine, WorkloadRecord},
+    record::{ContainerEngine, WorkloadRecord},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use crate::{context::ExecutorContext, error::WorkloadError};
 
@@ -39,9 +39,9 @@ pub(crate) async fn inspect_stopped_workloads(
         seen.units.extend(units);
         pending.retain(|name| !seen.units.contains_key(name));
     }
-    let docker = containers::docker_service(&context.systemd).await?;
+    let docker = containers::read_docker_service_unit(&context.systemd).await?;
     seen.engine_start_times =
-        BTreeMap::from_iter(docker.since.map(|since| (Engine::Docker, since)));
+        BTreeMap::from_iter(docker.since.map(|since| (ContainerEngine::Docker, since)));
     for engine in record.engines() {
         let runs = |name: &str| now.containers.iter().any(|c| c.engine == engine && c.name == name);
         let own = record.containers.iter().filter(|c| c.engine == engine && !runs(&c.name));
@@ -49,8 +49,10 @@ pub(crate) async fn inspect_stopped_workloads(
         if names.is_empty() {
             continue;
         }
-        let Some(client) = containers::connect(engine, &context.systemd).await? else { continue };
-        let found = client.inspect_all(&names).await?;
+        let Some(client) = containers::connect_engine(engine, &context.systemd).await? else {
+            continue;
+        };
+        let found = client.inspect_named_containers(&names).await?;
         seen.queried_engines.insert(engine);
         seen.containers.extend(found.into_iter().map(|c| ((engine, c.name.clone()), c)));
     }
@@ -58,9 +60,9 @@ pub(crate) async fn inspect_stopped_workloads(
 }
 
 /// Returns the time of the last package change.
-fn last_package_change(layout: &Layout) -> Option<Timestamp> {
+fn last_package_change(layout: &SystemPathLayout) -> Option<Timestamp> {
     let changed =
-        PACKAGE_DATABASES.iter().filter_map(|path| fs::metadata(layout.system_path(path)).ok());
+        PACKAGE_DATABASES.iter().filter_map(|path| fs::metadata(layout.path_under_root(path)).ok());
     let last = changed.map(|meta| meta.mtime()).max()?;
     // Round up to the next second, so that a stop within the same second counts as before the
     // change.

@@ -8,29 +8,31 @@ use std::{
 
 use lockkeeper_core::{
     glob,
-    workloads::supervisor::{CONFIG_DIR, SupervisedProcess, SupervisorConfig, UNIT},
+    workloads::supervisor::{
+        SUPERVISOR_CONFIG_DIR, SUPERVISOR_UNIT_NAME, SupervisorConfig, SupervisordProcessNames,
+    },
 };
 use lockkeeper_host::{cgroup, trust};
 
 /// At most this many bytes of a configuration file or of a process's environment are read.
-const MAX_FILE_BYTES: u64 = 256 << 10;
+const MAX_SUPERVISOR_FILE_BYTES: u64 = 256 << 10;
 /// At most this many entries of a directory are examined, and this many included files are read.
-const MAX_FILES: usize = 1000;
+const MAX_SUPERVISOR_CONFIG_FILES: usize = 1000;
 
 /// Returns the running programs that have `autostart=false`. Files that another user than root can
 /// change are skipped.
-pub(super) fn manually_started_programs() -> Vec<String> {
-    read_config(Path::new("/")).manually_started_programs(&supervised_processes())
+pub(super) fn manually_started_supervisor_programs() -> Vec<String> {
+    read_supervisor_config(Path::new("/")).manually_started_programs(&list_supervisor_processes())
 }
 
-fn read_config(root: &Path) -> SupervisorConfig {
-    let read = |path: &Path| read_bounded(&trust::trusted_file(root, path).ok()?);
-    let dir = Path::new(CONFIG_DIR);
+fn read_supervisor_config(root: &Path) -> SupervisorConfig {
+    let read = |path: &Path| read_size_limited_file(&trust::resolve_trusted_file(root, path).ok()?);
+    let dir = Path::new(SUPERVISOR_CONFIG_DIR);
     let mut config = SupervisorConfig::default();
     config.add_file(&read(&dir.join("supervisord.conf")).unwrap_or_default());
     let globs = config.include_globs();
     let included = globs.iter().flat_map(|pattern| expand_glob(root, &dir.join(pattern)));
-    for path in included.take(MAX_FILES) {
+    for path in included.take(MAX_SUPERVISOR_CONFIG_FILES) {
         config.add_file(&read(&path).unwrap_or_default());
     }
     config
@@ -48,31 +50,37 @@ fn expand_glob(root: &Path, pattern: &Path) -> Vec<PathBuf> {
                 continue;
             }
             let entries = fs::read_dir(root.join(dir)).into_iter().flatten().flatten();
+            let names = entries
+                .take(MAX_SUPERVISOR_CONFIG_FILES)
+                .filter_map(|entry| entry.file_name().into_string().ok());
             let names =
-                entries.take(MAX_FILES).filter_map(|entry| entry.file_name().into_string().ok());
-            let names = names.filter(|name| !name.starts_with('.') && glob::matches(part, name));
+                names.filter(|name| !name.starts_with('.') && glob::matches_glob(part, name));
             next.extend(names.map(|name| dir.join(name)));
         }
         next.sort();
-        next.truncate(MAX_FILES);
+        next.truncate(MAX_SUPERVISOR_CONFIG_FILES);
         paths = next;
     }
     paths
 }
 
-fn supervised_processes() -> Vec<SupervisedProcess> {
+fn list_supervisor_processes() -> Vec<SupervisordProcessNames> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path());
     processes
-        .filter(|process| cgroup::process_unit(process).as_deref() == Some(UNIT))
+        .filter(|process| {
+            cgroup::systemd_unit_of_process(process).as_deref() == Some(SUPERVISOR_UNIT_NAME)
+        })
         .filter_map(|process| {
-            SupervisedProcess::from_environment(&read_bounded(&process.join("environ"))?)
+            SupervisordProcessNames::from_environment(&read_size_limited_file(
+                &process.join("environ"),
+            )?)
         })
         .collect()
 }
 
-fn read_bounded(path: &Path) -> Option<String> {
+fn read_size_limited_file(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
-    File::open(path).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
+    File::open(path).ok()?.take(MAX_SUPERVISOR_FILE_BYTES).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -101,8 +109,8 @@ mod tests {
         }
         let running = ["a", "b", "c"].map(|name| {
             let names = format!("SUPERVISOR_PROCESS_NAME={name}\0SUPERVISOR_GROUP_NAME={name}");
-            SupervisedProcess::from_environment(&names).unwrap()
+            SupervisordProcessNames::from_environment(&names).unwrap()
         });
-        assert_eq!(read_config(root.path()).manually_started_programs(&running), ["a"]);
+        assert_eq!(read_supervisor_config(root.path()).manually_started_programs(&running), ["a"]);
     }
 }

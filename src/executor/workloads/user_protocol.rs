@@ -8,7 +8,7 @@ use lockkeeper_core::workloads::{
 use serde::{Deserialize, Serialize};
 
 /// The subcommand that starts the executable as a user helper.
-pub const SUBCOMMAND: &str = "as-user";
+pub const USER_HELPER_SUBCOMMAND: &str = "as-user";
 
 /// A request from the executor to a per-user helper process.
 #[derive(Debug, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use lockkeeper_config::settings::ResurrectedPolicy;
 use lockkeeper_core::{
-    error::chain,
-    glob::any_matches,
+    error::format_error_chain,
+    glob::matches_any_glob,
     workloads::{
         outlook::RebootOutlook,
         record::WorkloadRecord,
@@ -16,8 +16,8 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::{
-    helper::{self, HelperUnit},
-    jobs::JobOutcome,
+    helper::{self, UserHelperSpec},
+    jobs::UnitJobOutcome,
     lingering::LingeringUser,
 };
 use tokio::{
@@ -29,24 +29,24 @@ use tracing::{error, info, warn};
 use super::user_protocol::{UserHelperRequest, UserHelperResponse, UserHelperTask};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
-const MAX_CONCURRENT_USERS: usize = 4;
+const MAX_CONCURRENT_USER_HELPERS: usize = 4;
 /// How long a per-user helper may take to inspect the user's workloads.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
+const USER_WORKLOAD_INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to keep retrying when a user's workloads cannot be recorded.
-const RECORD_RETRY_BUDGET: Duration = Duration::from_secs(20);
+const USER_RECORDING_RETRY_BUDGET: Duration = Duration::from_secs(20);
 /// The delay between attempts to record a user's workloads.
-const RECORD_RETRY_DELAY: Duration = Duration::from_secs(5);
+const USER_RECORDING_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long a per-user helper may take to update the user's record directly before a reboot.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
+const USER_RECORD_REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long restoring a user's workloads may take, in addition to the grace period.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(900);
+const USER_WORKLOAD_RESTORE_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a user's service manager may take to start.
-const MANAGER_START_TIMEOUT: Duration = Duration::from_secs(90);
-const MANAGER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const USER_MANAGER_START_TIMEOUT: Duration = Duration::from_secs(90);
+const USER_MANAGER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Adds the workloads of the configured users to `record`. A user whose helper keeps failing is
 /// left out, so that one user's mistake cannot block updates of the machine.
-pub(crate) async fn record_users(
+pub(crate) async fn record_all_users_workloads(
     context: &ExecutorContext,
     record: WorkloadRecord,
 ) -> Result<WorkloadRecord, WorkloadError> {
@@ -54,9 +54,11 @@ pub(crate) async fn record_users(
         return Ok(record);
     }
     let _guard = context.user_helper_lock.lock().await;
-    let (users, semaphore) = (managed_users(context).await?, Semaphore::new(MAX_CONCURRENT_USERS));
-    let queries =
-        users.iter().map(|user| with_permit(&semaphore, record_user_with_retries(context, user)));
+    let (users, semaphore) =
+        (users_with_managed_workloads(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
+    let queries = users
+        .iter()
+        .map(|user| with_permit(&semaphore, record_user_workloads_with_retries(context, user)));
     let mut record = record;
     for (LingeringUser { name, .. }, own) in users.iter().zip(join_all(queries).await) {
         match own {
@@ -77,16 +79,16 @@ fn skipped_user_warning(name: &str, why: &str) -> String {
 }
 
 /// Records a user's workloads, with retries, because the user's service manager may just be busy.
-async fn record_user_with_retries(
+async fn record_user_workloads_with_retries(
     context: &ExecutorContext,
     user: &LingeringUser,
 ) -> Result<Option<WorkloadRecord>, String> {
-    let deadline = Instant::now() + RECORD_RETRY_BUDGET;
+    let deadline = Instant::now() + USER_RECORDING_RETRY_BUDGET;
     loop {
-        match record_user(context, user).await {
-            Err(why) if Instant::now() + RECORD_RETRY_DELAY < deadline => {
+        match record_user_workloads(context, user).await {
+            Err(why) if Instant::now() + USER_RECORDING_RETRY_DELAY < deadline => {
                 warn!("cannot inspect the workloads of {} yet: {why}", user.name);
-                sleep(RECORD_RETRY_DELAY).await;
+                sleep(USER_RECORDING_RETRY_DELAY).await;
             }
             answer => return answer,
         }
@@ -95,7 +97,7 @@ async fn record_user_with_retries(
 
 /// The step of the cycle that follows a refresh of the workload record.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RefreshBefore {
+pub(crate) enum StepAfterRecordRefresh {
     /// The record is refreshed directly before a reboot.
     Reboot,
     /// The record is refreshed directly before workloads are restored.
@@ -104,23 +106,27 @@ pub(crate) enum RefreshBefore {
 
 /// Updates the users' workloads in `record`. A user whose workloads cannot be inspected keeps the
 /// old entry.
-pub(crate) async fn refresh_users(
+pub(crate) async fn refresh_all_user_workload_records(
     context: &ExecutorContext,
     mut record: WorkloadRecord,
-    next: RefreshBefore,
+    next: StepAfterRecordRefresh,
 ) -> Result<WorkloadRecord, WorkloadError> {
-    let leaving = next == RefreshBefore::Reboot;
+    let leaving = next == StepAfterRecordRefresh::Reboot;
     if context.users.is_empty() {
         return Ok(record);
     }
     let _guard = context.user_helper_lock.lock().await;
-    let (users, semaphore) = (managed_users(context).await?, Semaphore::new(MAX_CONCURRENT_USERS));
+    let (users, semaphore) =
+        (users_with_managed_workloads(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
     let queries = users.iter().map(|user| async {
         let before = record.users.get(&user.name);
-        let renewed = with_permit(&semaphore, refresh_user(context, user, before, leaving));
+        let renewed =
+            with_permit(&semaphore, refresh_user_workload_record(context, user, before, leaving));
         // Time out each user separately, so that one hanging helper does not lose the other users'
         // results.
-        timeout(REFRESH_TIMEOUT, renewed).await.unwrap_or_else(|_| Err("timed out".to_owned()))
+        timeout(USER_RECORD_REFRESH_TIMEOUT, renewed)
+            .await
+            .unwrap_or_else(|_| Err("timed out".to_owned()))
     });
     let queries = join_all(queries).await;
     for (LingeringUser { name, .. }, own) in users.iter().zip(queries) {
@@ -135,13 +141,13 @@ pub(crate) async fn refresh_users(
     Ok(record)
 }
 
-async fn refresh_user(
+async fn refresh_user_workload_record(
     context: &ExecutorContext,
     user: &LingeringUser,
     before: Option<&WorkloadRecord>,
     leaving: bool,
 ) -> Result<Option<WorkloadRecord>, String> {
-    if !is_manager_running(context, user).await? {
+    if !is_user_manager_running(context, user).await? {
         return Ok(None);
     }
     let task = match before {
@@ -149,9 +155,9 @@ async fn refresh_user(
         None if leaving => UserHelperTask::Record,
         None => return Ok(None),
     };
-    match run_user_helper(context, user, "record", task, INSPECT_TIMEOUT).await? {
+    match run_user_helper(context, user, "record", task, USER_WORKLOAD_INSPECT_TIMEOUT).await? {
         UserHelperResponse::Recorded(own) => Ok(Some(*own)),
-        other => Err(unexpected_response(&other)),
+        other => Err(describe_unexpected_helper_response(&other)),
     }
 }
 
@@ -164,13 +170,15 @@ async fn with_permit<T>(semaphore: &Semaphore, work: impl Future<Output = T>) ->
 
 /// Returns the users that match `workloads.users` and have lingering enabled. Without lingering, a
 /// user's workloads do not outlast the login session.
-async fn managed_users(context: &ExecutorContext) -> Result<Vec<LingeringUser>, WorkloadError> {
+async fn users_with_managed_workloads(
+    context: &ExecutorContext,
+) -> Result<Vec<LingeringUser>, WorkloadError> {
     let (managed, others): (Vec<_>, Vec<_>) = context
         .systemd
         .lingering_users()
         .await?
         .into_iter()
-        .partition(|user| any_matches(&context.users, &user.name));
+        .partition(|user| matches_any_glob(&context.users, &user.name));
     for user in others {
         info!(
             "{} has lingering enabled, but is not in workloads.users: skipping this user",
@@ -188,32 +196,43 @@ async fn managed_users(context: &ExecutorContext) -> Result<Vec<LingeringUser>, 
 }
 
 /// Records one user's workloads. Returns `None` if the user's service manager is not running.
-async fn record_user(
+async fn record_user_workloads(
     context: &ExecutorContext,
     user: &LingeringUser,
 ) -> Result<Option<WorkloadRecord>, String> {
-    if !is_manager_running(context, user).await? {
+    if !is_user_manager_running(context, user).await? {
         return Ok(None);
     }
-    match run_user_helper(context, user, "record", UserHelperTask::Record, INSPECT_TIMEOUT).await? {
+    match run_user_helper(
+        context,
+        user,
+        "record",
+        UserHelperTask::Record,
+        USER_WORKLOAD_INSPECT_TIMEOUT,
+    )
+    .await?
+    {
         UserHelperResponse::Recorded(own) => Ok(Some(*own)),
-        other => Err(unexpected_response(&other)),
+        other => Err(describe_unexpected_helper_response(&other)),
     }
 }
 
 /// Returns whether the user's service manager is running. Without it, the user has no workloads.
-async fn is_manager_running(
+async fn is_user_manager_running(
     context: &ExecutorContext,
     user: &LingeringUser,
 ) -> Result<bool, String> {
-    let manager =
-        context.systemd.read_unit(&user.manager_unit()).await.map_err(|error| chain(&error))?;
+    let manager = context
+        .systemd
+        .read_unit(&user.service_manager_unit_name())
+        .await
+        .map_err(|error| format_error_chain(&error))?;
     Ok(!matches!(manager.active.as_str(), "inactive" | "failed"))
 }
 
 /// Starts the recorded users' workloads that are down, and returns those that it started. Failures
 /// are logged and left for `Verify` to detect.
-pub(crate) async fn restore_users(
+pub(crate) async fn restore_all_users_workloads(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     grace: Duration,
@@ -225,25 +244,25 @@ pub(crate) async fn restore_users(
     let users = match lingering_users_by_name(context).await {
         Ok(users) => users,
         Err(error) => {
-            warn!("cannot restore the users' workloads: {}", chain(&error));
+            warn!("cannot restore the users' workloads: {}", format_error_chain(&error));
             return Vec::new();
         }
     };
-    let semaphore = Semaphore::new(MAX_CONCURRENT_USERS);
+    let semaphore = Semaphore::new(MAX_CONCURRENT_USER_HELPERS);
     let known = record.users.iter().filter_map(|(name, own)| Some((users.get(name)?, own)));
     let queries = known.map(|(user, own)| {
-        with_permit(&semaphore, restore_user_or_warn(context, user, own, grace))
+        with_permit(&semaphore, restore_user_workloads_or_warn(context, user, own, grace))
     });
     join_all(queries).await.concat()
 }
 
-async fn restore_user_or_warn(
+async fn restore_user_workloads_or_warn(
     context: &ExecutorContext,
     user: &LingeringUser,
     user_record: &WorkloadRecord,
     grace: Duration,
 ) -> Vec<String> {
-    match restore_user(context, user, user_record, grace).await {
+    match restore_user_workloads(context, user, user_record, grace).await {
         Ok(started) => sanitize_user_messages(&user.name, started),
         Err(why) => {
             warn!("cannot restore the workloads of {}: {why}", user.name);
@@ -252,51 +271,57 @@ async fn restore_user_or_warn(
     }
 }
 
-async fn restore_user(
+async fn restore_user_workloads(
     context: &ExecutorContext,
     user: &LingeringUser,
     user_record: &WorkloadRecord,
     grace: Duration,
 ) -> Result<Vec<String>, String> {
-    await_manager(context, user, grace).await?;
+    await_or_start_user_manager(context, user, grace).await?;
     let record = Box::new(user_record.clone());
     let task = UserHelperTask::Restore { record, grace_secs: grace.as_secs() };
-    match run_user_helper(context, user, "restore", task, grace + RESTORE_TIMEOUT).await? {
+    match run_user_helper(context, user, "restore", task, grace + USER_WORKLOAD_RESTORE_TIMEOUT)
+        .await?
+    {
         UserHelperResponse::Restored(started) => Ok(started),
-        other => Err(unexpected_response(&other)),
+        other => Err(describe_unexpected_helper_response(&other)),
     }
 }
 
 /// Waits for logind to start the user's service manager, and starts the manager if logind does not.
-async fn await_manager(
+async fn await_or_start_user_manager(
     context: &ExecutorContext,
     user: &LingeringUser,
     grace: Duration,
 ) -> Result<(), String> {
-    let (name, deadline) = (user.manager_unit(), Instant::now() + grace + MANAGER_START_TIMEOUT);
+    let (name, deadline) =
+        (user.service_manager_unit_name(), Instant::now() + grace + USER_MANAGER_START_TIMEOUT);
     let mut started = false;
     loop {
-        let unit = context.systemd.read_unit(&name).await.map_err(|error| chain(&error))?;
+        let unit =
+            context.systemd.read_unit(&name).await.map_err(|error| format_error_chain(&error))?;
         match unit.active.as_str() {
             "active" => return Ok(()),
             "inactive" | "failed" if !unit.has_job && !started => {
                 info!("{name} is {}: starting it", unit.active);
                 started = true;
-                let ends =
-                    context.systemd.start(std::slice::from_ref(&name), MANAGER_START_TIMEOUT).await;
-                let ends = ends.map_err(|error| chain(&error))?;
-                if let Some(end) = ends.get(&name).filter(|end| **end != JobOutcome::Done) {
+                let ends = context
+                    .systemd
+                    .start_units(std::slice::from_ref(&name), USER_MANAGER_START_TIMEOUT)
+                    .await;
+                let ends = ends.map_err(|error| format_error_chain(&error))?;
+                if let Some(end) = ends.get(&name).filter(|end| **end != UnitJobOutcome::Done) {
                     return Err(format!("{name} could not be started: {end}"));
                 }
             }
             active if Instant::now() >= deadline => return Err(format!("{name} is {active}")),
-            _ => sleep(MANAGER_POLL_INTERVAL).await,
+            _ => sleep(USER_MANAGER_POLL_INTERVAL).await,
         }
     }
 }
 
 /// Verifies the recorded users' workloads and adds the results to `all`.
-pub(crate) async fn verify_users(
+pub(crate) async fn verify_all_users_workloads(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     all: &mut WorkloadHealth,
@@ -306,10 +331,11 @@ pub(crate) async fn verify_users(
     }
     let _guard = context.user_helper_lock.lock().await;
     let (users, semaphore) =
-        (lingering_users_by_name(context).await?, Semaphore::new(MAX_CONCURRENT_USERS));
+        (lingering_users_by_name(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
     let queries = record.users.iter();
-    let queries = queries
-        .map(|(name, own)| with_permit(&semaphore, verify_user(context, users.get(name), own)));
+    let queries = queries.map(|(name, own)| {
+        with_permit(&semaphore, verify_user_workloads(context, users.get(name), own))
+    });
     for (name, result) in record.users.keys().zip(join_all(queries).await) {
         match result {
             Ok(result) => all.merge_user(name, result),
@@ -319,7 +345,7 @@ pub(crate) async fn verify_users(
     Ok(())
 }
 
-async fn verify_user(
+async fn verify_user_workloads(
     context: &ExecutorContext,
     user: Option<&LingeringUser>,
     user_record: &WorkloadRecord,
@@ -330,21 +356,22 @@ async fn verify_user(
                 .to_owned(),
         );
     };
-    let manager = user.manager_unit();
-    let unit = context.systemd.read_unit(&manager).await.map_err(|error| chain(&error))?;
+    let manager = user.service_manager_unit_name();
+    let unit =
+        context.systemd.read_unit(&manager).await.map_err(|error| format_error_chain(&error))?;
     if unit.active != "active" {
         return Err(format!("{manager} is {} ({})", unit.active, unit.result));
     }
     let task = UserHelperTask::Verify { record: Box::new(user_record.clone()) };
-    match run_user_helper(context, user, "verify", task, INSPECT_TIMEOUT).await? {
+    match run_user_helper(context, user, "verify", task, USER_WORKLOAD_INSPECT_TIMEOUT).await? {
         UserHelperResponse::Judged(result) => Ok(result),
-        other => Err(unexpected_response(&other)),
+        other => Err(describe_unexpected_helper_response(&other)),
     }
 }
 
 /// Adds the predicted effect of a reboot on the configured users' workloads to `all`, with a
 /// warning for each user whose helper fails.
-pub(crate) async fn predict_users(
+pub(crate) async fn predict_all_users_reboot_outlook(
     context: &ExecutorContext,
     all: &mut RebootOutlook,
 ) -> Result<(), WorkloadError> {
@@ -352,8 +379,11 @@ pub(crate) async fn predict_users(
         return Ok(());
     }
     let _guard = context.user_helper_lock.lock().await;
-    let (users, semaphore) = (managed_users(context).await?, Semaphore::new(MAX_CONCURRENT_USERS));
-    let queries = users.iter().map(|user| with_permit(&semaphore, predict_user(context, user)));
+    let (users, semaphore) =
+        (users_with_managed_workloads(context).await?, Semaphore::new(MAX_CONCURRENT_USER_HELPERS));
+    let queries = users
+        .iter()
+        .map(|user| with_permit(&semaphore, predict_user_workloads_after_reboot(context, user)));
     for (LingeringUser { name, .. }, result) in users.iter().zip(join_all(queries).await) {
         match result {
             Ok(result) => all.merge_user(name, result),
@@ -365,18 +395,24 @@ pub(crate) async fn predict_users(
     Ok(())
 }
 
-async fn predict_user(
+async fn predict_user_workloads_after_reboot(
     context: &ExecutorContext,
     user: &LingeringUser,
 ) -> Result<RebootOutlook, String> {
-    if !is_manager_running(context, user).await? {
+    if !is_user_manager_running(context, user).await? {
         return Ok(RebootOutlook::default());
     }
-    match run_user_helper(context, user, "outlook", UserHelperTask::Foresee, INSPECT_TIMEOUT)
-        .await?
+    match run_user_helper(
+        context,
+        user,
+        "outlook",
+        UserHelperTask::Foresee,
+        USER_WORKLOAD_INSPECT_TIMEOUT,
+    )
+    .await?
     {
         UserHelperResponse::Foreseen(outlook) => Ok(*outlook),
-        other => Err(unexpected_response(&other)),
+        other => Err(describe_unexpected_helper_response(&other)),
     }
 }
 
@@ -402,18 +438,18 @@ async fn run_user_helper(
         start_anyway: context.start_anyway.clone(),
         managers: context.cluster_managers().await,
     };
-    let order = serde_json::to_vec(&order).map_err(|error| chain(&error))?;
-    let program = own_executable().map_err(|error| chain(&error))?;
+    let order = serde_json::to_vec(&order).map_err(|error| format_error_chain(&error))?;
+    let program = own_executable().map_err(|error| format_error_chain(&error))?;
     let unit = format!("lockkeeper-user-{}-{operation}.service", user.uid);
-    let asked = HelperUnit {
+    let asked = UserHelperSpec {
         unit: &unit,
         description: "lockkeeper: helper for a user's rootless workloads",
-        argv: &[&program.to_string_lossy(), super::user_protocol::SUBCOMMAND],
+        argv: &[&program.to_string_lossy(), super::user_protocol::USER_HELPER_SUBCOMMAND],
         uid: Some(user.uid),
         limit,
     };
-    let answer = helper::run_helper(context.systemd.bus(), &asked, &order).await;
-    let answer = answer.map_err(|error| chain(&error))?;
+    let answer = helper::run_helper_as_user(context.systemd.bus(), &asked, &order).await;
+    let answer = answer.map_err(|error| format_error_chain(&error))?;
     let answer = serde_json::from_str(&answer);
     match answer.map_err(|_| format!("{unit} returned an invalid response"))? {
         // Sanitize the error text: the user controls it, and it is shown to administrators.
@@ -422,7 +458,7 @@ async fn run_user_helper(
     }
 }
 
-fn unexpected_response(answer: &UserHelperResponse) -> String {
+fn describe_unexpected_helper_response(answer: &UserHelperResponse) -> String {
     let kind = match answer {
         UserHelperResponse::Recorded(_) => "a record",
         UserHelperResponse::Restored(_) => "a list of started workloads",

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     cycle::failure_reason,
-    glob::any_matches,
+    glob::matches_any_glob,
     packages::plan::PlanId,
     workloads::{
         check,
@@ -15,35 +15,40 @@ use lockkeeper_core::{
         restore_policy::RestoreMode,
         rootless::WorkloadHealth,
         running_jobs,
-        workload_state::{ContainerMap, ObservedWorkloads, RestartCounts, find_new_restarts},
+        workload_state::{
+            ContainerMap, ObservedWorkloads, RestartCounts, find_newly_restarted_workloads,
+        },
     },
 };
 use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
 use tracing::warn;
 
 use super::{
-    attribution::AttributionCache, checks, observe::observe_with_stop_reasons, record_file,
+    attribution::SuspectPackageCache, checks, observe::observe_with_stop_reasons, record_file,
     restore::workloads_to_start, users,
 };
 use crate::{
-    baseline::{self, BaselineReport, Violation},
+    baseline::{self, BaselineReport, BaselineViolation},
     context::ExecutorContext,
     error::WorkloadError,
 };
 
 /// The maximum number of failed units whose journal output is quoted in a health report.
-const MAX_QUOTED_UNITS: usize = 5;
+const MAX_UNITS_WITH_JOURNAL_QUOTE: usize = 5;
 
 /// Returns the workloads that are still starting, including users' workloads. Uses the workload
 /// record if there is one.
-pub async fn starting_workloads(
+pub async fn list_still_starting_workloads(
     context: &ExecutorContext,
 ) -> Result<Vec<StartingWorkload>, WorkloadError> {
-    Ok(match record_file::load(context)? {
+    Ok(match record_file::load_workload_record(context)? {
         Some(record) => {
-            verify_system_and_users(context, &context.apply_restore_exemptions(record).await)
-                .await?
-                .awaited
+            verify_system_and_user_workloads(
+                context,
+                &context.apply_restore_exemptions(record).await,
+            )
+            .await?
+            .awaited
         }
         None => starting_units_without_record(context).await?,
     })
@@ -52,7 +57,7 @@ pub async fn starting_workloads(
 /// Describes the running jobs and deployments that a drain would interrupt.
 pub async fn busy_workloads(context: &ExecutorContext) -> Result<Vec<String>, WorkloadError> {
     let mut units = context.systemd.transitioning_units().await?;
-    units.retain(|name, _| !any_matches(&context.ignore, name));
+    units.retain(|name, _| !matches_any_glob(&context.ignore, name));
     // A user from a directory service is not in `/etc/passwd`, but logind knows the names of users
     // with lingering enabled.
     let lingering = if context.users.is_empty() {
@@ -62,20 +67,21 @@ pub async fn busy_workloads(context: &ExecutorContext) -> Result<Vec<String>, Wo
     };
     let may_delay = |user: &UnixCredentials| {
         let name = lingering.iter().find(|one| one.uid == user.uid).map(|one| one.name.clone());
-        let name = name.or_else(|| node::user_name(user.uid));
+        let name = name.or_else(|| node::user_name_of_uid(user.uid));
         containers::has_engine_access(user)
-            || name.is_some_and(|name| any_matches(&context.users, &name))
+            || name.is_some_and(|name| matches_any_glob(&context.users, &name))
     };
-    let deployments = processes::find_deployments(may_delay).map_err(WorkloadError::Processes)?;
-    Ok(running_jobs::describe_running_jobs(&units, &deployments, clock::wall()))
+    let deployments =
+        processes::find_running_compose_deployments(may_delay).map_err(WorkloadError::Processes)?;
+    Ok(running_jobs::describe_jobs_delaying_update(&units, &deployments, clock::wall_clock_now()))
 }
 
-async fn verify_system_and_users(
+async fn verify_system_and_user_workloads(
     context: &ExecutorContext,
     record: &WorkloadRecord,
 ) -> Result<WorkloadHealth, WorkloadError> {
     let mut all = verify_recorded_workloads(context, record).await?;
-    users::verify_users(context, record, &mut all).await?;
+    users::verify_all_users_workloads(context, record, &mut all).await?;
     Ok(all)
 }
 
@@ -85,11 +91,11 @@ async fn starting_units_without_record(
     context: &ExecutorContext,
 ) -> Result<Vec<StartingWorkload>, WorkloadError> {
     let mut units = context.systemd.transitioning_units().await?;
-    units.retain(|name, _| !any_matches(&context.ignore, name));
-    let record = WorkloadRecord::new(String::new(), clock::wall(), &Units::new(), &[]);
+    units.retain(|name, _| !matches_any_glob(&context.ignore, name));
+    let record = WorkloadRecord::new(String::new(), clock::wall_clock_now(), &Units::new(), &[]);
     Ok(ObservedWorkloads {
         units,
-        observed_at: Some(clock::wall()),
+        observed_at: Some(clock::wall_clock_now()),
         ..ObservedWorkloads::default()
     }
     .starting_workloads(&record))
@@ -99,26 +105,28 @@ async fn starting_units_without_record(
 /// failures cannot be told from old ones, so only restart loops between two calls and failing
 /// health checks are reported.
 /// Also returns the facts of the baseline that do not hold.
-pub(crate) async fn verify_health(
+pub(crate) async fn verify_workloads_and_health_checks(
     context: &ExecutorContext,
-) -> Result<(HealthReport, Vec<Violation>), WorkloadError> {
-    let record = record_file::load(context)?;
+) -> Result<(HealthReport, Vec<BaselineViolation>), WorkloadError> {
+    let record = record_file::load_workload_record(context)?;
     let (mut all, baseline, known) = if let Some(record) = record {
         let record = context.apply_restore_exemptions(record).await;
-        let all = verify_system_and_users(context, &record).await?;
-        let baseline = baseline::check_baseline(context, &record, &all.running).await;
+        let all = verify_system_and_user_workloads(context, &record).await?;
+        let baseline = baseline::check_network_baseline(context, &record, &all.running).await;
         (all, baseline, record.checks)
     } else {
         warn!(
             "there is no workload record: checking only for restart loops and running the health checks"
         );
-        let restarts = restart_counts(context, ContainerMap::new()).await?;
+        let restarts = workload_restart_counts(context, ContainerMap::new()).await?;
         let awaited = starting_units_without_record(context).await?;
         let all = WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() };
         (all, BaselineReport::default(), Vec::new())
     };
     for (owner, clause) in &baseline.port_holders {
-        if let Some(text) = all.failing.iter_mut().find(|text| is_about(text, owner)) {
+        if let Some(text) =
+            all.failing.iter_mut().find(|text| is_message_about_workload(text, owner))
+        {
             *text = format!("{text}; {clause}");
         }
     }
@@ -126,11 +134,12 @@ pub(crate) async fn verify_health(
     all.failing.extend(baseline.violations.iter().map(|violation| violation.text.clone()));
     all.failing.extend(baseline.problems);
     let found = checks::run_health_checks(context).await;
-    all.missing.extend(check::failed_check_names(&found, &known));
-    let checks = check::failure_messages(&found, &known);
+    all.missing.extend(check::failed_health_check_names(&found, &known));
+    let checks = check::health_check_failure_messages(&found, &known);
     let before = context.replace_restart_counts(all.restarts.clone());
     if let Some(before) = before {
-        let restarted = find_new_restarts(&before, &all.restarts, &all.ignored_restarts);
+        let restarted =
+            find_newly_restarted_workloads(&before, &all.restarts, &all.ignored_restarts);
         all.missing.extend(restarted.iter().map(|(name, _)| name.clone()));
         all.failing.extend(restarted.into_iter().map(|(_, sentence)| sentence));
     }
@@ -141,62 +150,72 @@ pub(crate) async fn verify_health(
         awaited: all.awaited,
         ..HealthReport::default()
     };
-    quote_errors(context, &mut report).await;
+    append_journal_errors_to_failures(context, &mut report).await;
     Ok((report, baseline.violations))
 }
 
-fn is_about(message: &str, workload: &str) -> bool {
+fn is_message_about_workload(message: &str, workload: &str) -> bool {
     message.strip_prefix(workload).is_some_and(|rest| rest.starts_with(' '))
 }
 
 /// Adds to `report` which packages of `plan` may have caused its failures, and whether one of them
 /// keeps failing in the same way.
-pub(crate) async fn attribute_failures(
+pub(crate) async fn attribute_failures_to_packages(
     context: &ExecutorContext,
-    cache: &mut AttributionCache,
+    cache: &mut SuspectPackageCache,
     plan: &PlanId,
     report: &mut HealthReport,
-    violations: &[Violation],
+    violations: &[BaselineViolation],
 ) {
     let mut affected = report.missing.clone();
-    affected
-        .extend(violations.iter().filter_map(|violation| violation.fact.owner().map(Into::into)));
-    report.suspect_packages = cache.related_packages(context, plan, &affected).await;
-    let changed = cache.changed_units(context, plan, &affected).await;
+    affected.extend(
+        violations.iter().filter_map(|violation| violation.fact.owning_workload().map(Into::into)),
+    );
+    report.suspect_packages = cache.describe_related_packages(context, plan, &affected).await;
+    let changed = cache.missing_units_changed_by_plan(context, plan, &affected).await;
     let mut errors = Vec::new();
     for unit in report.missing_units().filter(|unit| changed.contains(unit)) {
-        errors.push((unit.clone(), last_error(context, unit).await));
+        errors.push((unit.clone(), last_journal_error_of_unit(context, unit).await));
     }
-    for Violation { fact, text } in violations {
+    for BaselineViolation { fact, text } in violations {
         // A slow service opens its port late, without any error.
-        let is_changed = fact.is_probed() && changed.iter().any(|unit| fact.owner() == Some(unit));
+        let is_changed =
+            fact.is_probed() && changed.iter().any(|unit| fact.owning_workload() == Some(unit));
         if is_changed || fact.engine().is_some() {
             errors.push((fact.name(), text.clone()));
         }
     }
-    let limit = context.verify_settings().fail_fast;
+    let limit = context.current_verify_settings().fail_fast;
     let streaks = &mut context.baseline_state.lock().await.streaks;
-    let lengths = errors.iter().map(|(name, error)| streaks.record(name, error, clock::mono()));
+    let lengths = errors
+        .iter()
+        .map(|(name, error)| streaks.record_failure(name, error, clock::monotonic_now()));
     report.conclusive = !limit.is_zero() && lengths.max().is_some_and(|longest| longest >= limit);
 }
 
 /// Returns the error that a unit has printed since its last start, or an empty string.
-async fn last_error(context: &ExecutorContext, unit: &str) -> String {
-    let output = context.systemd.output_since_start(unit, failure_reason::SEARCHED_LINES).await;
-    failure_reason::quote_error(&output.unwrap_or_default().lines().collect::<Vec<_>>())
+async fn last_journal_error_of_unit(context: &ExecutorContext, unit: &str) -> String {
+    let output = context
+        .systemd
+        .unit_log_tail_since_start(unit, failure_reason::ERROR_SEARCH_TAIL_LINES)
+        .await;
+    failure_reason::extract_error_from_output(
+        &output.unwrap_or_default().lines().collect::<Vec<_>>(),
+    )
 }
 
 /// Appends an error from the journal to the messages of the first failed units. Those messages move
 /// to the front, because the failure reason has room for only a few.
-async fn quote_errors(context: &ExecutorContext, report: &mut HealthReport) {
-    let units: Vec<String> = report.missing_units().take(MAX_QUOTED_UNITS).cloned().collect();
+async fn append_journal_errors_to_failures(context: &ExecutorContext, report: &mut HealthReport) {
+    let units: Vec<String> =
+        report.missing_units().take(MAX_UNITS_WITH_JOURNAL_QUOTE).cloned().collect();
     for unit in units.iter().rev() {
         // Quote only failed units: the last log lines of a unit that was merely stopped are not an
         // error.
         let starts = [format!("{unit} is failed"), format!("{unit} waits to be restarted")];
         let is_failure = |sentence: &String| starts.iter().any(|start| sentence.starts_with(start));
         let Some(index) = report.failing.iter().position(is_failure) else { continue };
-        let error = last_error(context, unit).await;
+        let error = last_journal_error_of_unit(context, unit).await;
         if !error.is_empty() {
             let sentence = report.failing.remove(index);
             report.failing.insert(0, format!("{sentence}: {error}"));
@@ -211,9 +230,11 @@ pub(crate) async fn verify_recorded_workloads(
 ) -> Result<WorkloadHealth, WorkloadError> {
     let snapshot = observe_with_stop_reasons(context, record).await?;
     let failing = snapshot.observed.failure_messages(record);
-    let (awaited, missing) =
-        (snapshot.observed.starting_workloads(record), snapshot.observed.missing_names(record));
-    let running = snapshot.observed.running_names(record);
+    let (awaited, missing) = (
+        snapshot.observed.starting_workloads(record),
+        snapshot.observed.missing_workload_names(record),
+    );
+    let running = snapshot.observed.running_required_workloads(record);
     // Optional workloads are retried only while a required one is failing and the node has to wait
     // anyway.
     let due = if failing.is_empty() {
@@ -241,7 +262,7 @@ pub(crate) async fn verify_recorded_workloads(
     );
     Ok(WorkloadHealth {
         failing,
-        restarts: restart_counts(context, containers).await?,
+        restarts: workload_restart_counts(context, containers).await?,
         ignored_restarts: known,
         awaited,
         missing,
@@ -250,12 +271,12 @@ pub(crate) async fn verify_recorded_workloads(
 }
 
 /// Returns how often each running unit and container has been restarted automatically.
-async fn restart_counts(
+async fn workload_restart_counts(
     context: &ExecutorContext,
     containers: ContainerMap,
 ) -> Result<RestartCounts, WorkloadError> {
-    let mut now: RestartCounts = context.systemd.restart_counts().await?;
-    now.retain(|name, _| !any_matches(&context.ignore, name));
+    let mut now: RestartCounts = context.systemd.auto_restart_counts().await?;
+    now.retain(|name, _| !matches_any_glob(&context.ignore, name));
     for ((engine, name), container) in containers {
         now.insert(format!("container {name} ({engine})"), container.restarts);
     }

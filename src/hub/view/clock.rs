@@ -16,16 +16,16 @@ impl PageClock {
     }
 
     pub(super) fn format_full(&self, at: &Timestamp) -> String {
-        text::time(*at, &self.zone, TimeStyle::Full)
+        text::format_local_time(*at, &self.zone, TimeStyle::Full)
     }
 
     /// Formats a time with its weekday, such as `Fri 02:10`.
     pub(super) fn format_short(&self, at: &Timestamp) -> String {
-        text::time(*at, &self.zone, TimeStyle::Weekday)
+        text::format_local_time(*at, &self.zone, TimeStyle::Weekday)
     }
 
     /// Formats the time that has passed since `at`, such as `7 min`.
     pub(super) fn format_age(&self, at: &Timestamp) -> String {
-        text::elapsed(*at, self.now)
+        text::format_elapsed(*at, self.now)
     }
 }

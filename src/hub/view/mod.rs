@@ -6,5 +6,5 @@ mod query;
 mod routes;
 mod viewer;
 
-pub(super) use routes::serve;
-pub use viewer::FleetViewer;
+pub(super) use routes::serve_page_or_metrics;
+pub use viewer::CachedFleetReader;

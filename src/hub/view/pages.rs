@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 use askama::Template;
 use lockkeeper_core::{
     fleet::{
-        attention::{DAY, FleetTrouble, TroubleKind, find_troubles},
-        forecast::{Forecast, forecast},
+        attention::{DAY, FleetTrouble, TroubleKind, find_fleet_troubles},
+        forecast::{OutageForecast, forecast_fleet_outages},
         overview::{Fleet, FleetMachine},
     },
-    lock::history::HistoryEntry,
-    text::{Precision, duration, machine_count},
+    lock::history::LockHistoryEntry,
+    text::{DurationPrecision, format_duration, machine_count},
 };
 
 use super::{
@@ -21,7 +21,7 @@ use super::{
 
 /// Limits for the rows on one page of the machine table, and for the entries of the other lists.
 const ROWS_PER_PAGE: usize = 200;
-const MAX_LIST_ENTRIES: usize = 20;
+const MAX_PAGE_LIST_ENTRIES: usize = 20;
 
 /// The first entries of a list, and the number of entries that were left out.
 struct TruncatedList<T> {
@@ -32,8 +32,8 @@ struct TruncatedList<T> {
 impl<T: Clone> TruncatedList<T> {
     fn new(all: &[T]) -> Self {
         Self {
-            first: all.iter().take(MAX_LIST_ENTRIES).cloned().collect(),
-            more: all.len().saturating_sub(MAX_LIST_ENTRIES),
+            first: all.iter().take(MAX_PAGE_LIST_ENTRIES).cloned().collect(),
+            more: all.len().saturating_sub(MAX_PAGE_LIST_ENTRIES),
         }
     }
 }
@@ -53,7 +53,7 @@ pub(super) struct FleetPage<'a> {
     selected: usize,
     page: usize,
     pages: usize,
-    forecast: Forecast,
+    forecast: OutageForecast,
     doubts: TruncatedList<String>,
 }
 
@@ -64,13 +64,17 @@ impl<'a> FleetPage<'a> {
         clock: &'a PageClock,
     ) -> Self {
         let FleetSnapshot { fleet, problems } = snapshot;
-        let troubles = find_troubles(fleet, clock.now, Some(DAY));
+        let troubles = find_fleet_troubles(fleet, clock.now, Some(DAY));
         let selected = address.selection.select_machines(fleet);
         let pages = selected.len().div_ceil(ROWS_PER_PAGE).max(1);
         let page = address.page.min(pages);
         let group = Some(address.get("group")).filter(|group| !group.is_empty());
-        let forecast =
-            forecast(fleet, group, clock.now, clock.now.checked_add(DAY).unwrap_or(clock.now));
+        let forecast = forecast_fleet_outages(
+            fleet,
+            group,
+            clock.now,
+            clock.now.checked_add(DAY).unwrap_or(clock.now),
+        );
         Self {
             clock,
             address,
@@ -113,8 +117,8 @@ pub(super) struct MachinePage<'a> {
     name: &'a str,
     machine: Option<&'a FleetMachine>,
     troubles: Vec<FleetTrouble<'a>>,
-    forecast: Forecast,
-    history: &'a [(String, HistoryEntry)],
+    forecast: OutageForecast,
+    history: &'a [(String, LockHistoryEntry)],
 }
 
 impl<'a> MachinePage<'a> {
@@ -122,7 +126,7 @@ impl<'a> MachinePage<'a> {
     pub(super) fn new(
         fleet: &'a Fleet,
         id: &'a str,
-        history: &'a [(String, HistoryEntry)],
+        history: &'a [(String, LockHistoryEntry)],
         clock: &'a PageClock,
     ) -> Option<Self> {
         let machine = fleet.machines.get(id);
@@ -135,13 +139,13 @@ impl<'a> MachinePage<'a> {
             history.first().map(|(_, entry)| &entry.name),
         ];
         let name = names.into_iter().flatten().next().filter(|_| !id.is_empty())?;
-        let mut troubles = find_troubles(fleet, clock.now, Some(DAY));
+        let mut troubles = find_fleet_troubles(fleet, clock.now, Some(DAY));
         troubles.retain(|trouble| match trouble.kind {
             TroubleKind::Halted => machine
                 .is_some_and(|machine| machine.groups().iter().any(|group| group == trouble.id)),
             _ => trouble.id == id,
         });
-        let mut forecast = forecast(fleet, None, clock.now, jiff::Timestamp::MAX);
+        let mut forecast = forecast_fleet_outages(fleet, None, clock.now, jiff::Timestamp::MAX);
         forecast.outages.retain(|outage| outage.node == id);
         forecast.unknown.retain(|unknown| unknown.node == id);
         Some(Self { clock, id, name, machine, troubles, forecast, history })
@@ -149,7 +153,7 @@ impl<'a> MachinePage<'a> {
 
     fn typical_duration(&self) -> Option<String> {
         let secs = self.machine?.report()?.timings.median_cycle_secs?;
-        Some(duration(Duration::from_secs(secs.into()), Precision::OneUnit))
+        Some(format_duration(Duration::from_secs(secs.into()), DurationPrecision::OneUnit))
     }
 }
 

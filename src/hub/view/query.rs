@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::fleet::select::{MachineSelection, SortOrder, UnknownSortOrder};
+use lockkeeper_core::fleet::select::{MachineSelection, MachineSortOrder, UnknownSortOrder};
 use url::form_urlencoded::{Serializer, parse};
 
-const QUERY_KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
+const PAGE_URL_QUERY_KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
 
 /// An invalid value in the web page's URL query.
 #[derive(Debug, thiserror::Error)]
@@ -30,11 +30,11 @@ impl PageQuery {
     pub(super) fn parse(query: &str) -> Result<Self, PageQueryError> {
         let pairs = parse(query.as_bytes()).into_owned();
         let pairs: BTreeMap<_, _> = pairs
-            .filter(|(key, value)| QUERY_KEYS.contains(&key.as_str()) && !value.is_empty())
+            .filter(|(key, value)| PAGE_URL_QUERY_KEYS.contains(&key.as_str()) && !value.is_empty())
             .collect();
         let [name, verdict, group] =
             ["q", "verdict", "group"].map(|key| pairs.get(key).cloned().unwrap_or_default());
-        let sort = pairs.get("sort").map_or(Ok(SortOrder::Name), |word| word.parse())?;
+        let sort = pairs.get("sort").map_or(Ok(MachineSortOrder::Name), |word| word.parse())?;
         let page = pairs
             .get("page")
             .map_or(Some(1), |number| number.parse().ok())

@@ -18,7 +18,7 @@ use super::{
     clock::PageClock,
     pages::{ErrorPage, FleetPage, MachinePage},
     query::PageQuery,
-    viewer::FleetViewer,
+    viewer::CachedFleetReader,
 };
 use crate::secrets::ListenerSecrets;
 
@@ -37,14 +37,14 @@ type PageResponse = Response<Full<Bytes>>;
 type PageError = (StatusCode, &'static str, String);
 
 /// Handles one HTTP request for the web page or the metrics.
-pub(crate) async fn serve(
-    viewer: &FleetViewer,
+pub(crate) async fn serve_page_or_metrics(
+    viewer: &CachedFleetReader,
     secrets: &ListenerSecrets,
     request: Parts,
 ) -> PageResponse {
     if !secrets.is_browser_authorized(request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes))
     {
-        let mut response = build_response(
+        let mut response = build_page_response(
             StatusCode::UNAUTHORIZED,
             TEXT_CONTENT_TYPE,
             "Log in with any name, and a viewer's token as the password.\n",
@@ -55,7 +55,7 @@ pub(crate) async fn serve(
         return response;
     }
     if ![Method::GET, Method::HEAD].contains(&request.method) {
-        let mut response = build_response(
+        let mut response = build_page_response(
             StatusCode::METHOD_NOT_ALLOWED,
             TEXT_CONTENT_TYPE,
             "This page is read-only.\n",
@@ -67,16 +67,23 @@ pub(crate) async fn serve(
     if let Some((_, content_type, content)) =
         STATIC_FILES.into_iter().find(|(known, ..)| *known == path)
     {
-        return build_response(StatusCode::OK, content_type, content);
+        return build_page_response(StatusCode::OK, content_type, content);
     }
     if path == "/metrics" {
         let snapshot = viewer.snapshot().await.ok();
         let problems = snapshot.as_ref().map(|seen| seen.problems.as_slice()).unwrap_or_default();
         let text =
             metrics::render_fleet_metrics(snapshot.as_ref().map(|seen| &seen.fleet), problems);
-        return build_response(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text);
+        return build_page_response(
+            StatusCode::OK,
+            "text/plain; version=0.0.4; charset=utf-8",
+            text,
+        );
     }
-    let clock = PageClock { now: clock::wall(), zone: config::system_zone(Path::new("/")).zone };
+    let clock = PageClock {
+        now: clock::wall_clock_now(),
+        zone: config::system_time_zone(Path::new("/")).zone,
+    };
     let page = render_page(viewer, path, request.uri.query().unwrap_or_default(), &clock).await;
     page.unwrap_or_else(|(status, title, text)| {
         html_response(status, &ErrorPage { clock: &clock, title, text: &text })
@@ -84,7 +91,7 @@ pub(crate) async fn serve(
 }
 
 async fn render_page(
-    viewer: &FleetViewer,
+    viewer: &CachedFleetReader,
     path: &str,
     query: &str,
     clock: &PageClock,
@@ -103,7 +110,7 @@ async fn render_page(
     }
     let id = address.get("id");
     let history = viewer
-        .history(&snapshot.fleet, id)
+        .lock_history_of_node(&snapshot.fleet, id)
         .await
         .map_err(|error| unavailable(error.to_string()))?;
     let page = MachinePage::new(&snapshot.fleet, id, &history, clock);
@@ -115,14 +122,16 @@ async fn render_page(
 
 fn html_response(status: StatusCode, page: &impl Template) -> PageResponse {
     match page.render() {
-        Ok(text) => build_response(status, "text/html; charset=utf-8", text),
-        Err(error) => {
-            build_response(StatusCode::INTERNAL_SERVER_ERROR, TEXT_CONTENT_TYPE, error.to_string())
-        }
+        Ok(text) => build_page_response(status, "text/html; charset=utf-8", text),
+        Err(error) => build_page_response(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            TEXT_CONTENT_TYPE,
+            error.to_string(),
+        ),
     }
 }
 
-fn build_response(
+fn build_page_response(
     status: StatusCode,
     content_type: &'static str,
     body: impl Into<Bytes>,

@@ -5,10 +5,10 @@ use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::D
 
 use lockkeeper_core::{
     fleet::overview::Fleet,
-    lock::history::HistoryEntry,
-    text::{Precision, duration},
+    lock::history::LockHistoryEntry,
+    text::{DurationPrecision, format_duration},
 };
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_notify as notify;
 use tokio::{
     sync::Mutex,
@@ -16,10 +16,10 @@ use tokio::{
 };
 
 /// How long a fleet snapshot is reused before the lock store is read again.
-const SNAPSHOT_TTL: Duration = Duration::from_secs(2);
+const FLEET_SNAPSHOT_TTL: Duration = Duration::from_secs(2);
 /// The timeout for reading the fleet. It is shorter than Prometheus's default scrape timeout, so
 /// that a scrape can report that the store is down.
-const READ_TIMEOUT: Duration = Duration::from_secs(8);
+const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The fleet and its notification problems, as read from the lock store at one time.
 #[derive(Debug)]
@@ -33,8 +33,8 @@ pub(super) struct FleetSnapshot {
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum FleetReadError {
     #[error(transparent)]
-    Store(Arc<StoreError>),
-    #[error("no response within {}", duration(READ_TIMEOUT, Precision::Exact))]
+    Store(Arc<LockStoreError>),
+    #[error("no response within {}", format_duration(FLEET_READ_TIMEOUT, DurationPrecision::Exact))]
     Timeout,
 }
 
@@ -42,13 +42,13 @@ type SnapshotResult = Result<Arc<FleetSnapshot>, FleetReadError>;
 
 /// Read-only, cached access to the lock store for the web page and the metrics.
 #[derive(Debug)]
-pub struct FleetViewer {
+pub struct CachedFleetReader {
     store: SlotStore,
     outbox: Option<PathBuf>,
     last: Mutex<Option<(Instant, SnapshotResult)>>,
 }
 
-impl FleetViewer {
+impl CachedFleetReader {
     /// Creates a viewer. `outbox` is the path of the hub's outbox file, if the hub sends
     /// notifications.
     #[must_use]
@@ -58,29 +58,30 @@ impl FleetViewer {
 
     pub(super) async fn snapshot(&self) -> SnapshotResult {
         let mut last = self.last.lock().await;
-        if let Some((_, result)) = last.as_ref().filter(|(at, _)| at.elapsed() < SNAPSHOT_TTL) {
+        if let Some((_, result)) = last.as_ref().filter(|(at, _)| at.elapsed() < FLEET_SNAPSHOT_TTL)
+        {
             return result.clone();
         }
         // Drop the old snapshot first, so that two fleets are never in memory at once.
         *last = None;
-        let result = match timeout(READ_TIMEOUT, Box::pin(self.read_snapshot())).await {
+        let result = match timeout(FLEET_READ_TIMEOUT, Box::pin(self.read_snapshot())).await {
             Ok(read) => read.map(Arc::new).map_err(|error| FleetReadError::Store(Arc::new(error))),
             Err(_) => Err(FleetReadError::Timeout),
         };
         last.insert((Instant::now(), result)).1.clone()
     }
 
-    async fn read_snapshot(&self) -> Result<FleetSnapshot, StoreError> {
+    async fn read_snapshot(&self) -> Result<FleetSnapshot, LockStoreError> {
         let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await?;
-        Ok(FleetSnapshot { fleet: self.store.fleet().await?, problems })
+        Ok(FleetSnapshot { fleet: self.store.read_fleet().await?, problems })
     }
 
     /// Returns the lock history entries of one machine with their group names, newest first.
-    pub(super) async fn history(
+    pub(super) async fn lock_history_of_node(
         &self,
         fleet: &Fleet,
         node: &str,
-    ) -> Result<Vec<(String, HistoryEntry)>, StoreError> {
+    ) -> Result<Vec<(String, LockHistoryEntry)>, LockStoreError> {
         let mut groups: BTreeSet<_> = fleet
             .machines
             .get(node)

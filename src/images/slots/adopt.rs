@@ -4,20 +4,23 @@
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
 use lockkeeper_boot::boot_loader::boot_variables::{BootVariable, BootVariableStore};
-use lockkeeper_core::images::{self, SlotName, SlotState, TrialBootMethod};
+use lockkeeper_core::images::{self, ImageSlotName, ImageSlotState, TrialBootMethod};
 use lockkeeper_host::command::HostCommand;
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
-    files::{GRUB_MENU, INITRD_SUPPORT_FILES, SAVED_ENTRY, SUPPORT_FILES, grub_default_entry},
+    files::{
+        GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, INITRD_SUPPORT_FILES, SLOT_BOOT_SUPPORT_FILES,
+        grub_default_entry,
+    },
     kernel::running_kernel_release,
     obstacles,
-    write::install_file,
+    write::write_file_creating_parents,
 };
-use crate::storage::AdoptionRecord;
+use crate::storage::SlotAdoptionRecord;
 
 /// The directory in which the package ships the files that `adopt` installs.
-const PACKAGED_FILES_DIR: &str = "/usr/share/lockkeeper/slots";
+const PACKAGED_SUPPORT_FILES_DIR: &str = "/usr/share/lockkeeper/slots";
 const GRUB_DROP_IN_PATH: &str = "/etc/default/grub.d/zz-lockkeeper-slots.cfg";
 const GRUB_DROP_IN_TEXT: &str = "# Written by `rebootctl slots adopt`: a confirmed slot is kept in grubenv.\nGRUB_DEFAULT=saved\n";
 
@@ -25,9 +28,9 @@ impl ImageSlots {
     /// Checks that the machine supports image slots, and lists the changes that
     /// [`adopt`](Self::adopt) would make, one per line.
     pub async fn describe_adoption(&self) -> Result<String, ImageSlotError> {
-        let boot_method = self.check_suitability().await?;
+        let boot_method = self.ensure_machine_supports_slots().await?;
         let mut lines = vec!["Only these changes would be made:".to_owned()];
-        for (_, path, purpose) in self.support_files() {
+        for (_, path, purpose) in self.boot_support_files() {
             lines.push(format!("  {path} is written: {purpose}"));
         }
         lines.push(
@@ -58,46 +61,52 @@ impl ImageSlots {
         matches!(self.storage.boot_variables(), BootVariableStore::Grub(_))
     }
 
-    fn support_files(&self) -> &'static [(&'static str, &'static str, &'static str)] {
-        if self.has_grub() { &SUPPORT_FILES } else { &SUPPORT_FILES[..INITRD_SUPPORT_FILES.len()] }
+    fn boot_support_files(&self) -> &'static [(&'static str, &'static str, &'static str)] {
+        if self.has_grub() {
+            &SLOT_BOOT_SUPPORT_FILES
+        } else {
+            &SLOT_BOOT_SUPPORT_FILES[..INITRD_SUPPORT_FILES.len()]
+        }
     }
 
     /// Checks that the machine supports image slots, and returns how trial boots can be started.
-    async fn check_suitability(&self) -> Result<TrialBootMethod, ImageSlotError> {
-        Ok(obstacles::detect_boot_method(&self.layout)
+    async fn ensure_machine_supports_slots(&self) -> Result<TrialBootMethod, ImageSlotError> {
+        Ok(obstacles::detect_trial_boot_method(&self.layout)
             .await
             .map_err(ImageSlotRefusal::Unsuitable)?)
     }
 
     /// Sets the machine up for image slots. May be repeated after an interruption, or after a
     /// package upgrade has changed the support files.
-    pub async fn adopt(&self) -> Result<String, ImageSlotError> {
-        let before = self.storage.read_adoption()?;
+    pub async fn adopt_machine_for_slots(&self) -> Result<String, ImageSlotError> {
+        let before = self.storage.read_adoption_record()?;
         if let Some(name) = self.read_boot_state()?.running {
             return Err(ImageSlotRefusal::AdoptInSlot(name).into());
         }
         let is_complete = before.as_ref().is_some_and(|adopted| adopted.complete);
-        if is_complete && self.find_moved_slot()?.is_none() && self.find_outdated_file()?.is_none()
+        if is_complete
+            && self.find_slot_on_changed_file_system()?.is_none()
+            && self.find_outdated_support_file()?.is_none()
         {
             return Ok("this machine is already ready for slots".to_owned());
         }
-        let boot_method = self.check_suitability().await?;
-        self.ensure_no_cycle_trial()?;
+        let boot_method = self.ensure_machine_supports_slots().await?;
+        self.ensure_no_trial_by_update_cycle()?;
         let slots_dir = self.storage.slots_dir();
         fs::create_dir_all(slots_dir).map_err(ImageSlotError::io("create /.slots"))?;
         fs::set_permissions(slots_dir, fs::Permissions::from_mode(0o700))
             .map_err(ImageSlotError::io("restrict the permissions of /.slots"))?;
         let saved = match before {
             Some(adopted) => adopted.saved_entry,
-            None => self.base_default_entry()?,
+            None => self.base_system_boot_entry()?,
         };
-        let _lock = self.try_lock()?;
+        let _lock = self.try_lock_for_changes()?;
         let file_system_ids = self
             .storage
             .create_slot_dirs()
             .map_err(ImageSlotError::io("create the slot directories"))?;
-        let adoption = AdoptionRecord::incomplete(saved, boot_method, file_system_ids);
-        self.storage.write_adoption(&adoption)?;
+        let adoption = SlotAdoptionRecord::incomplete(saved, boot_method, file_system_ids);
+        self.storage.write_adoption_record(&adoption)?;
         // When adopting again, a confirmed slot stays the default.
         let keep_default = match self.read_boot_state()?.default {
             Some(name) => self.storage.read_slot(name)?.confirmed,
@@ -106,35 +115,39 @@ impl ImageSlots {
         if !keep_default {
             self.set_boot_variables(&[(BootVariable::Default, &adoption.saved_entry)])?;
         }
-        for (packaged_name, path, _) in self.support_files() {
-            let text = fs::read(Path::new(PACKAGED_FILES_DIR).join(packaged_name))
+        for (packaged_name, path, _) in self.boot_support_files() {
+            let text = fs::read(Path::new(PACKAGED_SUPPORT_FILES_DIR).join(packaged_name))
                 .map_err(ImageSlotError::io(format!("read {packaged_name}")))?;
-            install_file(Path::new(path), &text, 0o755)?;
+            write_file_creating_parents(Path::new(path), &text, 0o755)?;
         }
         if self.has_grub() {
-            install_file(Path::new(GRUB_DROP_IN_PATH), GRUB_DROP_IN_TEXT.as_bytes(), 0o644)?;
+            write_file_creating_parents(
+                Path::new(GRUB_DROP_IN_PATH),
+                GRUB_DROP_IN_TEXT.as_bytes(),
+                0o644,
+            )?;
         }
-        self.rebuild_boot_files(&running_kernel_release()).await?;
+        self.rebuild_initrd_and_grub_menu(&running_kernel_release()).await?;
         if self.has_grub() {
             let menu = read_grub_menu()?;
-            if SlotName::ALL.iter().any(|name| !menu.contains(&name.boot_entry_id()))
-                || grub_default_entry(&menu) != Some(SAVED_ENTRY)
+            if ImageSlotName::ALL.iter().any(|name| !menu.contains(&name.boot_entry_id()))
+                || grub_default_entry(&menu) != Some(GRUB_DEFAULT_SAVED_VALUE)
             {
                 return Err(ImageSlotRefusal::MenuIncomplete.into());
             }
         }
         self.write_checksums_of_good_slots()?;
-        self.storage.write_adoption(&AdoptionRecord { complete: true, ..adoption })?;
+        self.storage.write_adoption_record(&SlotAdoptionRecord { complete: true, ..adoption })?;
         Ok("this machine is ready for slots".to_owned())
     }
 
     /// Writes checksums for confirmed slots, so that GRUB can still start a slot that was confirmed
     /// before its menu entry required them.
     fn write_checksums_of_good_slots(&self) -> Result<(), ImageSlotError> {
-        let (_, states, records) = self.read_states()?;
+        let (_, states, records) = self.read_boot_and_slot_states()?;
         for ((name, state), record) in states.into_iter().zip(records) {
-            if let (SlotState::Good, Some(record)) = (state, record) {
-                let sums = self.storage.write_checksums(name, &record);
+            if let (ImageSlotState::Good, Some(record)) = (state, record) {
+                let sums = self.storage.write_grub_checksums(name, &record);
                 sums.map_err(ImageSlotError::io("write the checksums for GRUB"))?;
             }
         }
@@ -143,14 +156,16 @@ impl ImageSlots {
 
     /// Reverts a complete or interrupted [`adopt`](Self::adopt), and deletes the slots with their
     /// contents.
-    pub async fn abandon(&self) -> Result<String, ImageSlotError> {
-        let Some(adopted) = self.storage.read_adoption()? else {
+    pub async fn undo_adoption_and_delete_slots(&self) -> Result<String, ImageSlotError> {
+        let Some(adopted) = self.storage.read_adoption_record()? else {
             return Err(ImageSlotRefusal::NothingToAbandon.into());
         };
-        let _lock = self.try_lock()?;
-        self.ensure_no_cycle_trial()?;
-        images::check_can_abandon(&self.read_boot_state()?).map_err(ImageSlotRefusal::State)?;
-        self.storage.write_adoption(&AdoptionRecord { complete: false, ..adopted.clone() })?;
+        let _lock = self.try_lock_for_changes()?;
+        self.ensure_no_trial_by_update_cycle()?;
+        images::check_image_slots_removable(&self.read_boot_state()?)
+            .map_err(ImageSlotRefusal::State)?;
+        self.storage
+            .write_adoption_record(&SlotAdoptionRecord { complete: false, ..adopted.clone() })?;
         let base_default = (BootVariable::Default, &*adopted.saved_entry);
         self.set_boot_variables(&[
             (BootVariable::OneShot, ""),
@@ -158,7 +173,8 @@ impl ImageSlots {
             base_default,
         ])?;
         self.remove_systemd_boot_entries()?;
-        let paths = SUPPORT_FILES.iter().map(|(_, path, _)| *path).chain([GRUB_DROP_IN_PATH]);
+        let paths =
+            SLOT_BOOT_SUPPORT_FILES.iter().map(|(_, path, _)| *path).chain([GRUB_DROP_IN_PATH]);
         for path in paths {
             match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -168,20 +184,24 @@ impl ImageSlots {
             }
         }
         // Rebuild all initrds: those of kernels installed since `adopt` contain our scripts too.
-        self.rebuild_boot_files("all").await?;
-        self.storage.remove_all().map_err(ImageSlotError::io("remove /.slots"))?;
+        self.rebuild_initrd_and_grub_menu("all").await?;
+        self.storage
+            .remove_slots_and_state_files()
+            .map_err(ImageSlotError::io("remove /.slots"))?;
         Ok("the slots are removed; the initrd and the boot menu were rebuilt without them"
             .to_owned())
     }
 
     /// Returns the boot loader's current default entry, which `adopt` must preserve.
-    fn base_default_entry(&self) -> Result<String, ImageSlotError> {
+    fn base_system_boot_entry(&self) -> Result<String, ImageSlotError> {
         let variables = self.storage.boot_variables();
         let saved = variables.get(BootVariable::Default);
         let saved = saved.map_err(ImageSlotError::io(format!("read {variables}")))?;
         match variables {
-            BootVariableStore::Grub(_) => Ok(effective_saved_entry(&read_grub_menu()?, saved)),
-            BootVariableStore::SystemdBoot(_) if SlotName::from_boot_entry_id(&saved).is_some() => {
+            BootVariableStore::Grub(_) => Ok(effective_grub_saved_entry(&read_grub_menu()?, saved)),
+            BootVariableStore::SystemdBoot(_)
+                if ImageSlotName::from_boot_entry_id(&saved).is_some() =>
+            {
                 Ok(String::new())
             }
             BootVariableStore::SystemdBoot(_) => Ok(saved),
@@ -190,11 +210,11 @@ impl ImageSlots {
 
     /// Returns a slot whose directory is on a different file system than when the machine was
     /// adopted.
-    fn find_moved_slot(&self) -> Result<Option<SlotName>, ImageSlotError> {
-        let Some(AdoptionRecord { places, .. }) = self.storage.read_adoption()? else {
+    fn find_slot_on_changed_file_system(&self) -> Result<Option<ImageSlotName>, ImageSlotError> {
+        let Some(SlotAdoptionRecord { places, .. }) = self.storage.read_adoption_record()? else {
             return Ok(None);
         };
-        for (name, known) in SlotName::ALL.into_iter().zip(places) {
+        for (name, known) in ImageSlotName::ALL.into_iter().zip(places) {
             let found = self.storage.file_system_id(name);
             if found.map_err(ImageSlotError::io(format!("inspect the directory of slot {name}")))?
                 != known
@@ -208,18 +228,18 @@ impl ImageSlots {
     /// Checks that the installed support files match the base system's package, and that the slots
     /// are still where the boot loader expects them.
     pub(super) fn ensure_setup_is_current(&self) -> Result<(), ImageSlotError> {
-        if let Some(name) = self.find_moved_slot()? {
+        if let Some(name) = self.find_slot_on_changed_file_system()? {
             let dir = self.storage.slot_dir(name);
             return Err(ImageSlotRefusal::Moved(dir).into());
         }
-        match self.find_outdated_file()? {
+        match self.find_outdated_support_file()? {
             None => Ok(()),
             Some(path) => Err(ImageSlotRefusal::Outdated(path).into()),
         }
     }
 
     /// Returns the first installed support file that differs from the packaged version.
-    fn find_outdated_file(&self) -> Result<Option<&'static str>, ImageSlotError> {
+    fn find_outdated_support_file(&self) -> Result<Option<&'static str>, ImageSlotError> {
         let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             read => read.map(Some),
@@ -228,8 +248,10 @@ impl ImageSlots {
             read(&self.storage.base_system_path(path))
                 .map_err(ImageSlotError::io(format!("read {path}")))
         };
-        for (packaged_name, path, _) in self.support_files() {
-            if installed(path)? != installed(&format!("{PACKAGED_FILES_DIR}/{packaged_name}"))? {
+        for (packaged_name, path, _) in self.boot_support_files() {
+            if installed(path)?
+                != installed(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"))?
+            {
                 return Ok(Some(path));
             }
         }
@@ -242,7 +264,7 @@ impl ImageSlots {
 
     /// Rebuilds the initrd and the GRUB menu with the distribution's tools. `kernel` is a kernel
     /// release or `all`.
-    async fn rebuild_boot_files(&self, kernel: &str) -> Result<(), ImageSlotError> {
+    async fn rebuild_initrd_and_grub_menu(&self, kernel: &str) -> Result<(), ImageSlotError> {
         HostCommand::new("update-initramfs").args(["-u", "-k", kernel]).output().await?;
         if self.has_grub() {
             HostCommand::new("update-grub").output().await?;
@@ -255,15 +277,17 @@ impl ImageSlots {
 
 /// Returns GRUB's `saved_entry` if it is the effective default. Returns an empty string if the menu
 /// has a fixed default, or if `saved_entry` names a slot from an earlier adoption.
-fn effective_saved_entry(menu: &str, saved: String) -> String {
+fn effective_grub_saved_entry(menu: &str, saved: String) -> String {
     match grub_default_entry(menu) {
-        Some(SAVED_ENTRY) if SlotName::from_boot_entry_id(&saved).is_none() => saved,
+        Some(GRUB_DEFAULT_SAVED_VALUE) if ImageSlotName::from_boot_entry_id(&saved).is_none() => {
+            saved
+        }
         _ => String::new(),
     }
 }
 
 fn read_grub_menu() -> Result<String, ImageSlotError> {
-    fs::read_to_string(GRUB_MENU).map_err(ImageSlotError::io(format!("read {GRUB_MENU}")))
+    fs::read_to_string(GRUB_MENU_PATH).map_err(ImageSlotError::io(format!("read {GRUB_MENU_PATH}")))
 }
 
 /// Installs the GRUB drop-in file that an adopted machine has.
@@ -275,7 +299,7 @@ pub(super) fn install_grub_drop_in(storage: &crate::storage::SlotStorage) {
 #[cfg(test)]
 mod tests {
     use lockkeeper_config::settings::Settings;
-    use lockkeeper_host::layout::Layout;
+    use lockkeeper_host::layout::SystemPathLayout;
 
     use super::*;
     use crate::storage::SlotStorage;
@@ -294,41 +318,44 @@ mod tests {
     fn outdated_support_files_and_moved_slots_are_detected() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path.trim_start_matches('/'));
-        let put = |path: &str, text: &str| install_file(&at(path), text.as_bytes(), 0o644).unwrap();
-        for (packaged_name, path, _) in SUPPORT_FILES {
-            put(&format!("{PACKAGED_FILES_DIR}/{packaged_name}"), packaged_name);
+        let put = |path: &str, text: &str| {
+            write_file_creating_parents(&at(path), text.as_bytes(), 0o644).unwrap()
+        };
+        for (packaged_name, path, _) in SLOT_BOOT_SUPPORT_FILES {
+            put(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"), packaged_name);
             put(path, packaged_name);
         }
         put(GRUB_DROP_IN_PATH, GRUB_DROP_IN_TEXT);
         let slots = ImageSlots {
             storage: SlotStorage::at_root(dir.path()),
-            layout: Layout::system(dir.path()),
+            layout: SystemPathLayout::for_running_system(dir.path()),
             settings: Settings::default().slots,
         };
         slots.ensure_setup_is_current().unwrap();
         fs::create_dir(slots.storage.slots_dir()).unwrap();
         let [a, b] = slots.storage.create_slot_dirs().unwrap();
-        let adopted =
-            |places| AdoptionRecord::incomplete(String::new(), TrialBootMethod::default(), places);
-        slots.storage.write_adoption(&adopted([a, b + 1])).unwrap();
+        let adopted = |places| {
+            SlotAdoptionRecord::incomplete(String::new(), TrialBootMethod::default(), places)
+        };
+        slots.storage.write_adoption_record(&adopted([a, b + 1])).unwrap();
         let why = slots.ensure_setup_is_current().unwrap_err().to_string();
         assert!(why.contains(".slots/b is on a different file system"), "{why}");
-        slots.storage.write_adoption(&adopted([a, b])).unwrap();
+        slots.storage.write_adoption_record(&adopted([a, b])).unwrap();
         slots.ensure_setup_is_current().unwrap();
-        put(&format!("{PACKAGED_FILES_DIR}/initramfs-script"), "newer");
+        put(&format!("{PACKAGED_SUPPORT_FILES_DIR}/initramfs-script"), "newer");
         let why = slots.ensure_setup_is_current().unwrap_err().to_string();
         assert!(why.contains("local-bottom") && why.contains("adopt --yes"), "{why}");
-        put(SUPPORT_FILES[1].1, "newer");
+        put(SLOT_BOOT_SUPPORT_FILES[1].1, "newer");
         fs::remove_file(at(GRUB_DROP_IN_PATH)).unwrap();
-        assert_eq!(slots.find_outdated_file().unwrap(), Some(GRUB_DROP_IN_PATH));
+        assert_eq!(slots.find_outdated_support_file().unwrap(), Some(GRUB_DROP_IN_PATH));
     }
 
     #[test]
     fn saved_entry_is_preserved_unless_it_names_a_slot() {
         let fixed = include_str!("../../../tests/fixtures/kernel/debian-12/grub.cfg");
         let menu = fixed.replace("set default=\"0\"", "set default=\"${saved_entry}\"");
-        assert_eq!(effective_saved_entry(&menu, "1>2".to_owned()), "1>2");
-        assert_eq!(effective_saved_entry(&menu, SlotName::A.boot_entry_id()), "");
-        assert_eq!(effective_saved_entry(fixed, "1>2".to_owned()), "");
+        assert_eq!(effective_grub_saved_entry(&menu, "1>2".to_owned()), "1>2");
+        assert_eq!(effective_grub_saved_entry(&menu, ImageSlotName::A.boot_entry_id()), "");
+        assert_eq!(effective_grub_saved_entry(fixed, "1>2".to_owned()), "");
     }
 }

@@ -5,15 +5,15 @@
 use std::fs;
 
 use lockkeeper_boot::{boot_loader::KernelBootSpec, kexec};
-use lockkeeper_core::images::{SlotName, TrialBootMethod};
+use lockkeeper_core::images::{ImageSlotName, TrialBootMethod};
 use lockkeeper_host::{boot, command::HostCommand};
 
-use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, files::GRUB_MENU};
+use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, files::GRUB_MENU_PATH};
 
 impl ImageSlots {
     /// Loads the kernel of the slot that is armed for kexec; returns `None` if no slot is. If
     /// loading fails, the trial is cancelled.
-    pub async fn load_for_kexec(&self) -> Result<Option<String>, ImageSlotError> {
+    pub async fn load_armed_kernel_for_kexec(&self) -> Result<Option<String>, ImageSlotError> {
         let Some(name) = self.storage.slot_armed_for_kexec(&boot::boot_id()?)? else {
             return Ok(None);
         };
@@ -27,19 +27,22 @@ impl ImageSlots {
         )))
     }
 
-    async fn load_slot_kernel(&self, name: SlotName) -> Result<(), ImageSlotError> {
-        let menu = self.storage.base_system_path(GRUB_MENU);
+    async fn load_slot_kernel(&self, name: ImageSlotName) -> Result<(), ImageSlotError> {
+        let menu = self.storage.base_system_path(GRUB_MENU_PATH);
         let text = fs::read_to_string(&menu);
         let text = text.map_err(ImageSlotError::io(format!("read {}", menu.display())))?;
-        let dir = self.storage.current_dir(name);
+        let dir = self.storage.published_contents_dir(name);
         let target = KernelBootSpec {
             kernel: dir.join("vmlinuz"),
             initrd: dir.join("initrd.img"),
-            command_line: slot_command_line(&text, name)
+            command_line: slot_kernel_command_line(&text, name)
                 .ok_or(ImageSlotRefusal::NoMenuEntry(name))?,
         };
-        HostCommand::new(kexec::KEXEC_PROGRAM).args(kexec::load_args(&target)).output().await?;
-        if self.storage.is_kernel_loaded() {
+        HostCommand::new(kexec::KEXEC_PROGRAM)
+            .args(kexec::kexec_load_args(&target))
+            .output()
+            .await?;
+        if self.storage.is_kexec_kernel_loaded() {
             return Ok(());
         }
         Err(ImageSlotRefusal::NothingLoaded.into())
@@ -47,7 +50,10 @@ impl ImageSlots {
 
     /// Unloads the armed slot's kernel and cancels its trial. If `image` is given, does so only if
     /// the slot holds that image.
-    pub async fn unload_kexec(&self, image: Option<&str>) -> Result<(), ImageSlotError> {
+    pub async fn unload_kexec_and_cancel_trial(
+        &self,
+        image: Option<&str>,
+    ) -> Result<(), ImageSlotError> {
         if self.trial_boot_method()? != TrialBootMethod::Kexec {
             return Ok(());
         }
@@ -56,14 +62,14 @@ impl ImageSlots {
         if image.is_some_and(|image| record.is_some_and(|record| record.image != image)) {
             return Ok(());
         }
-        HostCommand::new(kexec::KEXEC_PROGRAM).args(kexec::UNLOAD_ARGS).output().await?;
+        HostCommand::new(kexec::KEXEC_PROGRAM).args(kexec::KEXEC_UNLOAD_ARGS).output().await?;
         self.clear_unstarted_trial(name)
     }
 }
 
 /// Returns the kernel command line from the slot's GRUB entry, so that the trial uses the same one
 /// as later boots.
-fn slot_command_line(menu: &str, name: SlotName) -> Option<String> {
+fn slot_kernel_command_line(menu: &str, name: ImageSlotName) -> Option<String> {
     let slot_option = format!("lockkeeper.slot={name}");
     let mut lines = menu.lines().filter_map(|line| line.trim().strip_prefix("linux "));
     let line = lines.find(|line| line.split_whitespace().any(|word| word == slot_option))?;
@@ -82,10 +88,14 @@ mod tests {
                     \tlinux /.slots/a/current/vmlinuz root=x ro  quiet lockkeeper.slot=a\n}\n\
                     linux /.slots/b/current/vmlinuz root=\"x\" lockkeeper.slot=b\n";
         assert_eq!(
-            slot_command_line(menu, SlotName::A).as_deref(),
+            slot_kernel_command_line(menu, ImageSlotName::A).as_deref(),
             Some("root=x ro  quiet lockkeeper.slot=a")
         );
-        assert_eq!(slot_command_line(menu, SlotName::B), None, "quoted arguments are rejected");
-        assert_eq!(slot_command_line("", SlotName::A), None);
+        assert_eq!(
+            slot_kernel_command_line(menu, ImageSlotName::B),
+            None,
+            "quoted arguments are rejected"
+        );
+        assert_eq!(slot_kernel_command_line("", ImageSlotName::A), None);
     }
 }

@@ -5,7 +5,7 @@
 use std::{fs, io, path::Path};
 
 use lockkeeper_core::{
-    glob::matches,
+    glob::matches_glob,
     images::{
         accounts::{self, AccountFileKind},
         fstab,
@@ -16,15 +16,15 @@ use lockkeeper_host::command::HostCommand;
 use super::{ImageSlotError, ImageSlotRefusal};
 use crate::storage::{BASE_SYSTEM_MOUNT, mounted_image::MountedImage};
 
-const FSTAB: &str = "/etc/fstab";
+const FSTAB_PATH: &str = "/etc/fstab";
 
 /// Copies the files that match `patterns` into `upper`, the image's writable overlay layer.
-pub async fn copy_into_slot(
+pub async fn carry_over_files_into_slot(
     patterns: &[String],
     upper: &Path,
     image: &MountedImage,
 ) -> Result<(), ImageSlotError> {
-    let paths = expand_patterns(patterns)
+    let paths = expand_path_patterns(patterns)
         .map_err(ImageSlotError::io("find the files listed in slots.carry"))?;
     if paths.is_empty() {
         return Ok(());
@@ -33,13 +33,13 @@ pub async fn copy_into_slot(
     let relative = paths.iter().map(|path| path.trim_start_matches('/'));
     copy.arg(upper).arg("--").args(relative).current_dir(Path::new("/")).output().await?;
     for path in &paths {
-        adapt_copy(path, upper, image)?;
+        adapt_carried_over_file(path, upper, image)?;
     }
     Ok(())
 }
 
 /// Expands `patterns` to the paths that exist. Only the last component may contain `*`.
-fn expand_patterns(patterns: &[String]) -> io::Result<Vec<String>> {
+fn expand_path_patterns(patterns: &[String]) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     for pattern in patterns {
         let Some((dir, last)) = pattern.rsplit_once('/').filter(|(_, last)| last.contains('*'))
@@ -52,7 +52,7 @@ fn expand_patterns(patterns: &[String]) -> io::Result<Vec<String>> {
         let Ok(entries) = fs::read_dir(dir) else { continue };
         for entry in entries {
             let name = entry?.file_name();
-            if let Some(name) = name.to_str().filter(|name| matches(last, name)) {
+            if let Some(name) = name.to_str().filter(|name| matches_glob(last, name)) {
                 found.push(format!("{dir}/{name}"));
             }
         }
@@ -61,19 +61,23 @@ fn expand_patterns(patterns: &[String]) -> io::Result<Vec<String>> {
 }
 
 /// Adapts the copy of an account file or of `fstab` to the slot, keeping its mode and owner.
-fn adapt_copy(path: &str, upper: &Path, image: &MountedImage) -> Result<(), ImageSlotError> {
+fn adapt_carried_over_file(
+    path: &str,
+    upper: &Path,
+    image: &MountedImage,
+) -> Result<(), ImageSlotError> {
     let kind = AccountFileKind::from_path(path);
-    if kind.is_none() && path != FSTAB {
+    if kind.is_none() && path != FSTAB_PATH {
         return Ok(());
     }
     let copy = upper.join(path.trim_start_matches('/'));
     let failed = || ImageSlotError::io(format!("copy {path} into the slot"));
     let machine_text = read_regular_file(&copy).map_err(failed())?;
     let text = match kind {
-        None => fstab::rewrite_for_slot(&machine_text, BASE_SYSTEM_MOUNT),
+        None => fstab::rewrite_fstab_for_image_slot(&machine_text, BASE_SYSTEM_MOUNT),
         Some(kind) => {
-            let image_text = image.read(path).map_err(failed())?.unwrap_or_default();
-            accounts::merge(kind, &image_text, &machine_text).map_err(|conflict| {
+            let image_text = image.read_text_file(path).map_err(failed())?.unwrap_or_default();
+            accounts::merge_account_files(kind, &image_text, &machine_text).map_err(|conflict| {
                 ImageSlotRefusal::AccountMerge { path: path.to_owned(), conflict }
             })?
         }

@@ -5,16 +5,16 @@ use std::{fs, path::Path};
 
 use lockkeeper_boot::boot_loader::boot_variables::BootVariable;
 use lockkeeper_config::settings::Settings;
-use lockkeeper_core::images::{SlotName, SlotRecord, TrialBootMethod};
-use lockkeeper_host::{layout::Layout, state_file};
+use lockkeeper_core::images::{ImageSlotName, StagedImageRecord, TrialBootMethod};
+use lockkeeper_host::{layout::SystemPathLayout, state_file};
 
 use super::ImageSlots;
-use crate::storage::{AdoptionRecord, SlotStorage, verified_copy};
+use crate::storage::{SlotAdoptionRecord, SlotStorage, verified_copy};
 
 /// A simulated machine with image slots.
 pub struct SlotTestMachine {
     dir: tempfile::TempDir,
-    layout: Layout,
+    layout: SystemPathLayout,
 }
 
 impl SlotTestMachine {
@@ -26,21 +26,22 @@ impl SlotTestMachine {
             fs::create_dir_all(dir.path().join(subdir)).unwrap();
         }
         fs::create_dir_all(&state).unwrap();
-        let layout = Layout::rooted(&state, dir.path(), Path::new("/nowhere/apt.conf"));
+        let layout =
+            SystemPathLayout::for_root_dir(&state, dir.path(), Path::new("/nowhere/apt.conf"));
         let lab = Self { dir, layout };
         let storage = lab.storage();
         let file_system_ids = storage.create_slot_dirs().unwrap();
-        let adoption = AdoptionRecord::incomplete(
+        let adoption = SlotAdoptionRecord::incomplete(
             "0".to_owned(),
             TrialBootMethod::BootLoader,
             file_system_ids,
         );
-        storage.write_adoption(&AdoptionRecord { complete: true, ..adoption }).unwrap();
+        storage.write_adoption_record(&SlotAdoptionRecord { complete: true, ..adoption }).unwrap();
         super::adopt::install_grub_drop_in(&storage);
         lab
     }
 
-    pub fn layout(&self) -> &Layout {
+    pub fn layout(&self) -> &SystemPathLayout {
         &self.layout
     }
 
@@ -52,12 +53,12 @@ impl SlotTestMachine {
         SlotStorage::at_root(self.dir.path())
     }
 
-    fn entered_marker_path(&self) -> std::path::PathBuf {
+    fn slot_entered_marker_path(&self) -> std::path::PathBuf {
         self.dir.path().join("run/lockkeeper-slots/entered")
     }
 
     /// Stages an image whose content is the text `image`, and returns its digest.
-    pub fn stage(&self, name: SlotName, image: &str) -> String {
+    pub fn stage_fake_image(&self, name: ImageSlotName, image: &str) -> String {
         let storage = self.storage();
         let partial = storage.begin_staging(name).unwrap();
         let file = |file: &str, text: &str| {
@@ -66,7 +67,7 @@ impl SlotTestMachine {
         };
         let (kernel, initrd) = (file("vmlinuz", "k"), file("initrd.img", "i"));
         let digest = file("image.erofs", image);
-        let record = SlotRecord {
+        let record = StagedImageRecord {
             schema: 1,
             version: "7".to_owned(),
             image: digest.clone(),
@@ -75,20 +76,20 @@ impl SlotTestMachine {
             kernel,
             initrd,
         };
-        state_file::write(&partial.join("slot.json"), &record).unwrap();
-        storage.publish(name).unwrap();
+        state_file::write_state_file(&partial.join("slot.json"), &record).unwrap();
+        storage.publish_staging_dir(name).unwrap();
         digest
     }
 
     /// Simulates a boot into `slot`, or into the base system for `None`. The boot loader's one-shot
     /// entry is cleared.
-    pub fn boot_into(&self, slot: Option<SlotName>) {
-        let _ = fs::remove_file(self.entered_marker_path());
+    pub fn boot_into(&self, slot: Option<ImageSlotName>) {
+        let _ = fs::remove_file(self.slot_entered_marker_path());
         self.storage().boot_variables().set(&[(BootVariable::OneShot, "")]).unwrap();
         if let Some(name) = slot {
-            let trail = self.storage().current_dir(name).join("trail");
+            let trail = self.storage().published_contents_dir(name).join("trail");
             fs::write(trail, "begun\nentered\n").unwrap();
-            fs::write(self.entered_marker_path(), format!("{name}\n")).unwrap();
+            fs::write(self.slot_entered_marker_path(), format!("{name}\n")).unwrap();
             // Inside a slot, the base system is reached through `/run/lockkeeper-slots/base`.
             let base = self.dir.path().join("run/lockkeeper-slots/base");
             if !base.exists() {

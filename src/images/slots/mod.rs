@@ -18,26 +18,29 @@ mod systemd_boot;
 mod trial;
 mod write;
 
-pub use self::{obstacles::AdoptionObstacle, refusal::ImageSlotRefusal, trial::ImageLocation};
+pub use self::{
+    obstacles::SlotAdoptionObstacle, refusal::ImageSlotRefusal, trial::SlotHoldingImage,
+};
 
 use std::{io, path::Path, time::Duration};
 
 use lockkeeper_boot::boot_loader::boot_variables::{BootVariable, BootVariableStore};
 use lockkeeper_config::settings;
 use lockkeeper_core::images::{
-    self, FailedImagePolicy, ImageSlotStatus, ImageSlotsReport, SlotBootState, SlotName,
-    SlotRecord, SlotState, SlotStateError, TrialBootMethod, derive_slot_state,
+    self, FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState,
+    ImageSlotStateError, ImageSlotStatus, ImageSlotsReport, StagedImageRecord, TrialBootMethod,
+    derive_image_slot_state,
 };
 use lockkeeper_host::{
     boot::{self, BootIdError},
     command::CommandError,
-    layout::{EXECUTOR_STATE_DIR, Layout},
+    layout::{EXECUTOR_STATE_DIR, SystemPathLayout},
     state_file::StateFileError,
 };
 use lockkeeper_packages::{PackageError, plans};
-use lockkeeper_systemd::update_link::{self, UpdateLinkOwner};
+use lockkeeper_systemd::update_link::{self, SystemUpdateLinkOwner};
 
-use crate::storage::{AdoptionRecord, SlotStorage, verified_copy};
+use crate::storage::{SlotAdoptionRecord, SlotStorage, verified_copy};
 
 /// An operation on the image slots failed or was refused.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +79,7 @@ impl ImageSlotError {
 #[derive(Debug)]
 pub struct ImageSlots {
     storage: SlotStorage,
-    layout: Layout,
+    layout: SystemPathLayout,
     settings: settings::ImageSlotSettings,
 }
 
@@ -84,26 +87,29 @@ impl ImageSlots {
     /// Opens the image slots of the running system.
     #[must_use]
     pub fn new(settings: settings::ImageSlotSettings) -> Self {
-        Self::with_layout(Layout::system(Path::new(EXECUTOR_STATE_DIR)), settings)
+        Self::with_layout(
+            SystemPathLayout::for_running_system(Path::new(EXECUTOR_STATE_DIR)),
+            settings,
+        )
     }
 
     /// Opens the image slots for inspection only. Uses the default settings, which matter only for
     /// changes.
     #[must_use]
-    pub fn for_inspection(layout: &Layout) -> Self {
+    pub fn for_inspection(layout: &SystemPathLayout) -> Self {
         Self::with_layout(layout.clone(), settings::Settings::default().slots)
     }
 
     /// Opens the image slots of the system that `layout` describes.
     #[must_use]
-    pub fn with_layout(layout: Layout, settings: settings::ImageSlotSettings) -> Self {
+    pub fn with_layout(layout: SystemPathLayout, settings: settings::ImageSlotSettings) -> Self {
         Self { storage: SlotStorage::at_root(layout.root()), layout, settings }
     }
 
     /// Returns the status of both slots. A machine that is not set up for slots reports two empty
     /// ones.
-    pub fn report(&self) -> Result<ImageSlotsReport, ImageSlotError> {
-        let (boot_state, states, records) = self.read_states()?;
+    pub fn status_report(&self) -> Result<ImageSlotsReport, ImageSlotError> {
+        let (boot_state, states, records) = self.read_boot_and_slot_states()?;
         let statuses = states.into_iter().zip(records).map(|((name, state), record)| {
             ImageSlotStatus { name, tries_left: state.tries_left(), state, record }
         });
@@ -118,28 +124,29 @@ impl ImageSlots {
     }
 
     /// Arms a slot: makes the boot loader start it on the next boot only, or records it for
-    /// [`load_for_kexec`](Self::load_for_kexec) if trials use kexec. Without a name, arms the only
+    /// [`load_armed_kernel_for_kexec`](Self::load_armed_kernel_for_kexec) if trials use kexec. Without a name, arms the only
     /// staged, untried slot.
-    pub fn arm(
+    pub fn arm_for_trial_boot(
         &self,
-        name: Option<SlotName>,
+        name: Option<ImageSlotName>,
         retry: FailedImagePolicy,
     ) -> Result<String, ImageSlotError> {
-        let _lock = self.lock_if_ready()?;
-        let (boot_state, states, records) = self.read_states()?;
+        let _lock = self.lock_for_changes_if_set_up()?;
+        let (boot_state, states, records) = self.read_boot_and_slot_states()?;
         let staged = || {
-            let mut all = states.iter().filter(|(_, state)| *state == SlotState::Staged);
+            let mut all = states.iter().filter(|(_, state)| *state == ImageSlotState::Staged);
             all.next().filter(|_| all.next().is_none()).map(|(name, _)| *name)
         };
         let name = name.or_else(staged).ok_or(ImageSlotRefusal::AmbiguousSlot)?;
         let selected = states.iter().zip(&records).find(|((known, _), _)| *known == name);
         let Some(((_, state), Some(record))) = selected else {
-            return Err(ImageSlotRefusal::State(SlotStateError::Empty(name)).into());
+            return Err(ImageSlotRefusal::State(ImageSlotStateError::Empty(name)).into());
         };
-        images::check_can_try(name, state, &boot_state, retry).map_err(ImageSlotRefusal::State)?;
-        self.ensure_no_cycle_trial()?;
-        self.clear_plan_results(&record.image)?;
-        self.arm_slot(name, record, &boot_state, self.settings.deadline)?;
+        images::check_trial_boot_allowed(name, state, &boot_state, retry)
+            .map_err(ImageSlotRefusal::State)?;
+        self.ensure_no_trial_by_update_cycle()?;
+        self.clear_image_plan_results(&record.image)?;
+        self.verify_and_arm_slot(name, record, &boot_state, self.settings.deadline)?;
         Ok(format!(
             "the next boot tries slot {name}; unless it is confirmed there, the machine returns to the previous system"
         ))
@@ -147,26 +154,26 @@ impl ImageSlots {
 
     /// Verifies a slot's files and arms it. The machine is reset if the slot is not confirmed
     /// within `deadline` after it boots.
-    fn arm_slot(
+    fn verify_and_arm_slot(
         &self,
-        name: SlotName,
-        record: &SlotRecord,
-        boot_state: &SlotBootState,
+        name: ImageSlotName,
+        record: &StagedImageRecord,
+        boot_state: &ImageSlotBootState,
         deadline: Duration,
     ) -> Result<(), ImageSlotError> {
-        self.ensure_no_update_pending()?;
+        self.ensure_no_package_update_pending()?;
         self.ensure_setup_is_current()?;
         self.verify_digests(name, record)?;
-        let written = self.storage.set_deadline(name, deadline.as_secs());
+        let written = self.storage.set_confirmation_deadline(name, deadline.as_secs());
         written.map_err(ImageSlotError::io("write the slot's confirmation deadline"))?;
-        let sums = self.storage.write_checksums(name, record);
+        let sums = self.storage.write_grub_checksums(name, record);
         sums.map_err(ImageSlotError::io("write the checksums for GRUB"))?;
         self.install_systemd_boot_entry(name, record)?;
         // A previously confirmed slot loses its mark, so that the deadline timer applies to it too.
         let boot_method = self.trial_boot_method()?;
         self.storage.record_trial(name, &boot_state.boot_id, boot_method)?;
         self.unmark_confirmed(name)?;
-        self.clear_damage_report(name, boot_state)?;
+        self.clear_damaged_boot_files_flag(name, boot_state)?;
         if boot_method == TrialBootMethod::BootLoader {
             self.set_boot_variables(&[(BootVariable::OneShot, &self.loader_entry_id(name))])?;
         }
@@ -174,24 +181,24 @@ impl ImageSlots {
             // The other slot was armed but will not boot now, so do not count that as a trial.
             self.clear_unstarted_trial(other)?;
         }
-        self.flush()
+        self.sync_to_disk()
     }
 
     /// Makes the running slot the default and stops its deadline timer.
-    pub fn confirm(&self) -> Result<String, ImageSlotError> {
-        let _lock = self.lock_if_ready()?;
-        self.ensure_no_cycle_trial()?;
+    pub fn confirm_running_slot(&self) -> Result<String, ImageSlotError> {
+        let _lock = self.lock_for_changes_if_set_up()?;
+        self.ensure_no_trial_by_update_cycle()?;
         let boot_state = self.read_boot_state()?;
-        let name = images::confirmable_slot(&boot_state).map_err(ImageSlotRefusal::State)?;
+        let name = images::confirmable_image_slot(&boot_state).map_err(ImageSlotRefusal::State)?;
         self.confirm_slot(name)?;
-        self.flush()?;
+        self.sync_to_disk()?;
         Ok(format!("slot {name} is confirmed and is now the default"))
     }
 
-    fn confirm_slot(&self, name: SlotName) -> Result<(), ImageSlotError> {
+    fn confirm_slot(&self, name: ImageSlotName) -> Result<(), ImageSlotError> {
         let default = self.read_boot_state()?.default;
         if default != Some(name) {
-            self.storage.set_previous_default(default)?;
+            self.storage.set_previous_default_slot(default)?;
         }
         // The mark stays even if a later step fails, because the new default may have been written
         // although reading it back failed.
@@ -203,28 +210,29 @@ impl ImageSlots {
             (BootVariable::OneShot, ""),
         ])?;
         self.storage
-            .stop_deadline_timer()
+            .stop_confirmation_deadline_timer()
             .map_err(ImageSlotError::io("stop the slot's deadline timer"))?;
         match self.storage.read_slot(name)?.record {
-            Some(record) => self.clear_offer(&record.image),
+            Some(record) => self.clear_offer_of_image(&record.image),
             None => Ok(()),
         }
     }
 
     /// Makes the base system the default again. Also works after an interrupted `adopt` that was
     /// updating the files of an older package version.
-    pub fn leave(&self) -> Result<String, ImageSlotError> {
-        let Some(AdoptionRecord { saved_entry: base_entry, .. }) = self.storage.read_adoption()?
+    pub fn make_base_system_default(&self) -> Result<String, ImageSlotError> {
+        let Some(SlotAdoptionRecord { saved_entry: base_entry, .. }) =
+            self.storage.read_adoption_record()?
         else {
             return Err(ImageSlotRefusal::NotReady.into());
         };
-        let _lock = self.try_lock()?;
+        let _lock = self.try_lock_for_changes()?;
         let one_shot = self.read_boot_state()?.one_shot;
         self.set_boot_variables(&[
             (BootVariable::Default, &base_entry),
             (BootVariable::OneShot, ""),
         ])?;
-        self.flush()?;
+        self.sync_to_disk()?;
         if let Some(name) = one_shot {
             self.clear_unstarted_trial(name)?;
         }
@@ -233,79 +241,82 @@ impl ImageSlots {
 
     /// Returns how slots are booted on trial, as determined when the machine was adopted.
     pub(crate) fn trial_boot_method(&self) -> Result<TrialBootMethod, ImageSlotError> {
-        Ok(self.storage.read_adoption()?.map(|adopted| adopted.starter).unwrap_or_default())
+        Ok(self.storage.read_adoption_record()?.map(|adopted| adopted.starter).unwrap_or_default())
     }
 
     /// Returns whether `adopt` has finished setting the machine up for image slots.
-    pub fn is_ready(&self) -> Result<bool, ImageSlotError> {
-        Ok(self.storage.read_adoption()?.is_some_and(|adopted| adopted.complete))
+    pub fn is_set_up(&self) -> Result<bool, ImageSlotError> {
+        Ok(self.storage.read_adoption_record()?.is_some_and(|adopted| adopted.complete))
     }
 
-    fn read_boot_state(&self) -> Result<SlotBootState, ImageSlotError> {
+    fn read_boot_state(&self) -> Result<ImageSlotBootState, ImageSlotError> {
         let boot_state = self.storage.read_boot_state(&boot::boot_id()?);
         boot_state.map_err(ImageSlotError::io(format!("read {}", self.storage.boot_variables())))
     }
 
     /// Reads the boot state, and the state and record of both slots.
     #[allow(clippy::type_complexity, reason = "callers destructure the tuple immediately")]
-    fn read_states(
+    fn read_boot_and_slot_states(
         &self,
-    ) -> Result<(SlotBootState, [(SlotName, SlotState); 2], [Option<SlotRecord>; 2]), ImageSlotError>
-    {
+    ) -> Result<
+        (ImageSlotBootState, [(ImageSlotName, ImageSlotState); 2], [Option<StagedImageRecord>; 2]),
+        ImageSlotError,
+    > {
         let boot_state = self.read_boot_state()?;
-        let [a, b] = SlotName::ALL;
+        let [a, b] = ImageSlotName::ALL;
         let (in_a, in_b) = (self.storage.read_slot(a)?, self.storage.read_slot(b)?);
         let states = [
-            (a, derive_slot_state(a, &in_a, &boot_state)),
-            (b, derive_slot_state(b, &in_b, &boot_state)),
+            (a, derive_image_slot_state(a, &in_a, &boot_state)),
+            (b, derive_image_slot_state(b, &in_b, &boot_state)),
         ];
         Ok((boot_state, states, [in_a.record, in_b.record]))
     }
 
     /// Takes the exclusive lock for modifying slots. Fails if the machine is not set up for slots.
-    fn lock_if_ready(&self) -> Result<std::fs::File, ImageSlotError> {
-        if !self.is_ready()? {
+    fn lock_for_changes_if_set_up(&self) -> Result<std::fs::File, ImageSlotError> {
+        if !self.is_set_up()? {
             return Err(ImageSlotRefusal::NotReady.into());
         }
-        self.try_lock()
+        self.try_lock_for_changes()
     }
 
     /// Selects the slot for the next image. Images in bad slots are added to the deny list first,
     /// so that their failure is remembered when the slot is overwritten.
-    fn select_target_slot(
+    fn select_slot_for_next_image(
         &self,
-        boot_state: &SlotBootState,
-        states: &[(SlotName, SlotState); 2],
-        records: &[Option<SlotRecord>; 2],
-    ) -> Result<SlotName, ImageSlotError> {
-        let name =
-            images::select_writable_slot(states, boot_state).map_err(ImageSlotRefusal::State)?;
+        boot_state: &ImageSlotBootState,
+        states: &[(ImageSlotName, ImageSlotState); 2],
+        records: &[Option<StagedImageRecord>; 2],
+    ) -> Result<ImageSlotName, ImageSlotError> {
+        let name = images::select_writable_image_slot(states, boot_state)
+            .map_err(ImageSlotRefusal::State)?;
         for ((_, state), record) in states.iter().zip(records) {
-            if let (SlotState::Bad(_), Some(record)) = (state, record) {
-                self.storage.deny(&record.image)?;
+            if let (ImageSlotState::Bad(_), Some(record)) = (state, record) {
+                self.storage.add_to_deny_list(&record.image)?;
             }
         }
         Ok(name)
     }
 
-    fn try_lock(&self) -> Result<std::fs::File, ImageSlotError> {
-        self.storage.try_lock().map_err(ImageSlotError::io("lock the image slots"))
+    fn try_lock_for_changes(&self) -> Result<std::fs::File, ImageSlotError> {
+        self.storage.try_lock_for_changes().map_err(ImageSlotError::io("lock the image slots"))
     }
 
-    fn unmark_confirmed(&self, name: SlotName) -> Result<(), ImageSlotError> {
+    fn unmark_confirmed(&self, name: ImageSlotName) -> Result<(), ImageSlotError> {
         let marked = self.storage.unmark_confirmed(name);
         marked.map_err(ImageSlotError::io(format!("mark slot {name} as unconfirmed")))
     }
 
     /// Fails if the next boot is reserved for an offline update or a package update is unfinished,
     /// because a system booted from a slot would know about neither.
-    fn ensure_no_update_pending(&self) -> Result<(), ImageSlotError> {
-        let owner = update_link::find_owner(self.layout.root(), self.layout.state_dir());
+    fn ensure_no_package_update_pending(&self) -> Result<(), ImageSlotError> {
+        let owner =
+            update_link::find_system_update_link_owner(self.layout.root(), self.layout.state_dir());
         let owner = owner.map_err(ImageSlotError::io("check for a pending offline update"))?;
-        if owner != UpdateLinkOwner::Absent {
+        if owner != SystemUpdateLinkOwner::Absent {
             return Err(ImageSlotRefusal::OfflineUpdatePending.into());
         }
-        if plans::any_under_way(&self.layout)? {
+        if plans::any_transaction_under_way(&self.layout)? {
             return Err(ImageSlotRefusal::UpdateUnderWay.into());
         }
         Ok(())
@@ -313,15 +324,15 @@ impl ImageSlots {
 
     /// Fails while the update cycle is trying an image: only the cycle may arm or confirm a slot
     /// then.
-    fn ensure_no_cycle_trial(&self) -> Result<(), ImageSlotError> {
+    fn ensure_no_trial_by_update_cycle(&self) -> Result<(), ImageSlotError> {
         match plans::image_plan_under_way(&self.layout)? {
             None => Ok(()),
             Some(id) => Err(ImageSlotRefusal::TrialUnderWay(id).into()),
         }
     }
 
-    fn flush(&self) -> Result<(), ImageSlotError> {
-        self.storage.flush().map_err(ImageSlotError::io("flush the image slots to disk"))
+    fn sync_to_disk(&self) -> Result<(), ImageSlotError> {
+        self.storage.sync_to_disk().map_err(ImageSlotError::io("flush the image slots to disk"))
     }
 
     fn set_boot_variables(&self, values: &[(BootVariable, &str)]) -> Result<(), ImageSlotError> {
@@ -331,7 +342,7 @@ impl ImageSlots {
 
     /// Returns the id of a slot's entry in the boot loader's menu; for systemd-boot, this is a file
     /// name.
-    fn loader_entry_id(&self, name: SlotName) -> String {
+    fn loader_entry_id(&self, name: ImageSlotName) -> String {
         match self.storage.boot_variables() {
             BootVariableStore::Grub(_) => name.boot_entry_id(),
             BootVariableStore::SystemdBoot(_) => name.boot_entry_id() + ".conf",
@@ -339,10 +350,10 @@ impl ImageSlots {
     }
 
     /// Clears the boot loader's report that this slot's kernel or initrd is damaged.
-    fn clear_damage_report(
+    fn clear_damaged_boot_files_flag(
         &self,
-        name: SlotName,
-        boot_state: &SlotBootState,
+        name: ImageSlotName,
+        boot_state: &ImageSlotBootState,
     ) -> Result<(), ImageSlotError> {
         if boot_state.damaged == Some(name) {
             self.set_boot_variables(&[(BootVariable::Damaged, "")])?;
@@ -352,14 +363,18 @@ impl ImageSlots {
 
     /// Verifies that the slot's image, kernel and initrd still have the digests recorded at
     /// staging.
-    fn verify_digests(&self, name: SlotName, record: &SlotRecord) -> Result<(), ImageSlotError> {
+    fn verify_digests(
+        &self,
+        name: ImageSlotName,
+        record: &StagedImageRecord,
+    ) -> Result<(), ImageSlotError> {
         let files = [
             ("image.erofs", &record.image),
             ("vmlinuz", &record.kernel),
             ("initrd.img", &record.initrd),
         ];
         for (file, expected) in files {
-            let path = self.storage.current_dir(name).join(file);
+            let path = self.storage.published_contents_dir(name).join(file);
             let digest = verified_copy::sha256_from_disk(&path);
             let digest = digest.map_err(ImageSlotError::io(format!("read {}", path.display())))?;
             if digest != *expected {

@@ -3,46 +3,48 @@
 use std::{fs, io, path::Path};
 
 use lockkeeper_boot::{
-    boot_loader::{self, LoaderError, boot_variables::BootVariableStore},
+    boot_loader::{self, BootDetectionError, boot_variables::BootVariableStore},
     kexec,
 };
 use lockkeeper_core::images::{
     TrialBootMethod,
-    fstab::{self, SLOT_MOUNT_POINTS},
+    fstab::{self, IMAGE_SLOT_MOUNT_POINTS},
 };
 use lockkeeper_host::{
     boot,
     command::{CommandError, HostCommand},
-    layout::Layout,
+    layout::SystemPathLayout,
     mounts,
 };
 
-use super::files::{GRUB_MENU, SAVED_ENTRY, SUPPORT_FILES, grub_default_entry};
+use super::files::{
+    GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, SLOT_BOOT_SUPPORT_FILES, grub_default_entry,
+};
 use crate::storage::SlotStorage;
 
 /// Directories that must currently be on the root file system.
-const REQUIRED_ON_ROOT: [&str; 3] = ["/usr", "/var", "/etc"];
+const DIRS_REQUIRED_ON_ROOT_FS: [&str; 3] = ["/usr", "/var", "/etc"];
 /// Supported `grub-probe` results for the directories that GRUB must read (`ext2` includes ext4).
-const SUPPORTED_FILE_SYSTEMS: [&str; 2] = ["ext2", "btrfs"];
-const SUPPORTED_ABSTRACTIONS: [&str; 2] = ["", "lvm"];
+const GRUB_READABLE_FILE_SYSTEMS: [&str; 2] = ["ext2", "btrfs"];
+const SUPPORTED_GRUB_ABSTRACTIONS: [&str; 2] = ["", "lvm"];
 /// The directory of GRUB's environment block.
 const GRUB_ENV_DIR: &str = "/boot/grub";
 /// The only `grub-probe` result (file system, abstraction) with which GRUB can write its
 /// environment block at boot.
-const WRITABLE_BY_GRUB: (&str, &str) = ("ext2", "");
-const REQUIRED_PROGRAMS: [&str; 3] =
+const GRUB_WRITABLE_FS_AND_ABSTRACTION: (&str, &str) = ("ext2", "");
+const PROGRAMS_REQUIRED_FOR_SLOTS: [&str; 3] =
     ["/usr/sbin/update-initramfs", "/usr/bin/lsinitramfs", "/usr/bin/cp"];
 const REQUIRED_GRUB_PROGRAMS: [&str; 2] = ["/usr/sbin/update-grub", "/usr/sbin/grub-probe"];
 
 /// A reason why a machine cannot be set up for image slots. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
-pub enum AdoptionObstacle {
+pub enum SlotAdoptionObstacle {
     #[error("it is a container ({0})")]
     Container(String),
     #[error("Secure Boot is enabled, which slots do not support yet")]
     SecureBoot,
     #[error("{0}")]
-    Firmware(LoaderError),
+    Firmware(BootDetectionError),
     #[error("{0} is not installed")]
     NoProgram(&'static str),
     #[error("{0} is on a separate file system")]
@@ -57,7 +59,7 @@ pub enum AdoptionObstacle {
     OtherLoader(String),
     #[error("the GRUB module {0} is missing: run grub-install")]
     NoModule(String),
-    #[error("{GRUB_MENU} cannot be read: {0}")]
+    #[error("{GRUB_MENU_PATH} cannot be read: {0}")]
     MenuUnreadable(io::Error),
     #[error("GRUB's default entry is neither the first one nor the saved one")]
     OtherDefault,
@@ -79,19 +81,19 @@ pub enum AdoptionObstacle {
 ///
 /// # Errors
 /// Returns all obstacles if the machine does not support image slots.
-pub(super) async fn detect_boot_method(
-    layout: &Layout,
-) -> Result<TrialBootMethod, Vec<AdoptionObstacle>> {
+pub(super) async fn detect_trial_boot_method(
+    layout: &SystemPathLayout,
+) -> Result<TrialBootMethod, Vec<SlotAdoptionObstacle>> {
     let mut obstacles = Vec::new();
-    if let Some(kind) = boot::container_type() {
-        obstacles.push(AdoptionObstacle::Container(kind));
+    if let Some(kind) = boot::enclosing_container_type() {
+        obstacles.push(SlotAdoptionObstacle::Container(kind));
     }
     obstacles.extend(firmware_obstacle(layout));
-    check_programs(layout, &REQUIRED_PROGRAMS, &mut obstacles);
+    add_missing_program_obstacles(layout, &PROGRAMS_REQUIRED_FOR_SLOTS, &mut obstacles);
     let root = mounts::mount_containing(layout, Path::new("/")).ok();
-    for dir in REQUIRED_ON_ROOT {
+    for dir in DIRS_REQUIRED_ON_ROOT_FS {
         if mounts::mount_containing(layout, Path::new(dir)).ok() != root {
-            obstacles.push(AdoptionObstacle::SeparateFileSystem(dir));
+            obstacles.push(SlotAdoptionObstacle::SeparateFileSystem(dir));
         }
     }
     obstacles.extend(fstab_obstacles(layout));
@@ -100,36 +102,40 @@ pub(super) async fn detect_boot_method(
         // systemd-boot reads only its own partition, so the root's file system and device do not
         // matter.
         if boot_loader::systemd_boot_partition(layout).is_none() {
-            obstacles.push(AdoptionObstacle::NoPartition);
+            obstacles.push(SlotAdoptionObstacle::NoPartition);
         }
         return if obstacles.is_empty() { Ok(TrialBootMethod::BootLoader) } else { Err(obstacles) };
     }
-    check_programs(layout, &REQUIRED_GRUB_PROGRAMS, &mut obstacles);
+    add_missing_program_obstacles(layout, &REQUIRED_GRUB_PROGRAMS, &mut obstacles);
     obstacles.extend(grub_obstacles(layout));
-    for path in
-        ["/"].into_iter().chain(SLOT_MOUNT_POINTS).filter(|path| layout.system_path(path).exists())
+    for path in ["/"]
+        .into_iter()
+        .chain(IMAGE_SLOT_MOUNT_POINTS)
+        .filter(|path| layout.path_under_root(path).exists())
     {
         match grub_probe(path).await {
-            Ok((kind, _)) if !SUPPORTED_FILE_SYSTEMS.contains(&&*kind) => {
-                obstacles.push(AdoptionObstacle::UnsupportedFileSystem { path, kind });
+            Ok((kind, _)) if !GRUB_READABLE_FILE_SYSTEMS.contains(&&*kind) => {
+                obstacles.push(SlotAdoptionObstacle::UnsupportedFileSystem { path, kind });
             }
-            Ok((_, abstraction)) if !SUPPORTED_ABSTRACTIONS.contains(&&*abstraction) => {
-                obstacles.push(AdoptionObstacle::UnsupportedDevice { path, kind: abstraction });
+            Ok((_, abstraction)) if !SUPPORTED_GRUB_ABSTRACTIONS.contains(&&*abstraction) => {
+                obstacles.push(SlotAdoptionObstacle::UnsupportedDevice { path, kind: abstraction });
             }
             Ok(_) => {}
-            Err(error) => obstacles.push(AdoptionObstacle::Probe(error)),
+            Err(error) => obstacles.push(SlotAdoptionObstacle::Probe(error)),
         }
     }
     let boot_method = match grub_probe(GRUB_ENV_DIR).await {
-        Ok((kind, abstraction)) if (&*kind, &*abstraction) == WRITABLE_BY_GRUB => {
+        Ok((kind, abstraction)) if (&*kind, &*abstraction) == GRUB_WRITABLE_FS_AND_ABSTRACTION => {
             TrialBootMethod::BootLoader
         }
         Ok(_) => {
-            obstacles.extend(kexec::missing_prerequisite(layout).map(AdoptionObstacle::NoKexec));
+            obstacles.extend(
+                kexec::missing_kexec_prerequisite(layout).map(SlotAdoptionObstacle::NoKexec),
+            );
             TrialBootMethod::Kexec
         }
         Err(error) => {
-            obstacles.push(AdoptionObstacle::Probe(error));
+            obstacles.push(SlotAdoptionObstacle::Probe(error));
             TrialBootMethod::default()
         }
     };
@@ -147,61 +153,61 @@ async fn grub_probe(path: &str) -> Result<(String, String), CommandError> {
     Ok((query("fs").await?, query("abstraction").await?))
 }
 
-fn check_programs(
-    layout: &Layout,
+fn add_missing_program_obstacles(
+    layout: &SystemPathLayout,
     programs: &[&'static str],
-    obstacles: &mut Vec<AdoptionObstacle>,
+    obstacles: &mut Vec<SlotAdoptionObstacle>,
 ) {
-    let missing = programs.iter().filter(|program| !layout.system_path(program).exists());
-    obstacles.extend(missing.map(|program| AdoptionObstacle::NoProgram(program)));
+    let missing = programs.iter().filter(|program| !layout.path_under_root(program).exists());
+    obstacles.extend(missing.map(|program| SlotAdoptionObstacle::NoProgram(program)));
 }
 
-fn firmware_obstacle(layout: &Layout) -> Option<AdoptionObstacle> {
-    match boot_loader::is_secure_boot(layout) {
+fn firmware_obstacle(layout: &SystemPathLayout) -> Option<SlotAdoptionObstacle> {
+    match boot_loader::is_secure_boot_enabled(layout) {
         Ok(false) => None,
-        Ok(true) => Some(AdoptionObstacle::SecureBoot),
-        Err(why) => Some(AdoptionObstacle::Firmware(why)),
+        Ok(true) => Some(SlotAdoptionObstacle::SecureBoot),
+        Err(why) => Some(SlotAdoptionObstacle::Firmware(why)),
     }
 }
 
 /// Checks that `/etc/fstab` lists exactly the slot file systems that are mounted, because the
 /// initrd finds them through it.
-fn fstab_obstacles(layout: &Layout) -> Vec<AdoptionObstacle> {
-    let table = fs::read_to_string(layout.system_path("etc/fstab")).unwrap_or_default();
+fn fstab_obstacles(layout: &SystemPathLayout) -> Vec<SlotAdoptionObstacle> {
+    let table = fs::read_to_string(layout.path_under_root("etc/fstab")).unwrap_or_default();
     let check = |mount_point: &'static str| {
         let dir = Path::new(mount_point);
         let is_mounted =
             mounts::mount_containing(layout, dir).is_ok_and(|mount| mount.mount_point == dir);
-        match (is_mounted, fstab::has_mount_point(&table, mount_point)) {
-            (true, false) => Some(AdoptionObstacle::NotInFstab(mount_point)),
-            (false, true) => Some(AdoptionObstacle::NotMounted(mount_point)),
+        match (is_mounted, fstab::fstab_has_mount_point(&table, mount_point)) {
+            (true, false) => Some(SlotAdoptionObstacle::NotInFstab(mount_point)),
+            (false, true) => Some(SlotAdoptionObstacle::NotMounted(mount_point)),
             _ => None,
         }
     };
-    SLOT_MOUNT_POINTS.into_iter().filter_map(check).collect()
+    IMAGE_SLOT_MOUNT_POINTS.into_iter().filter_map(check).collect()
 }
 
 /// Checks GRUB's installation and menu.
-fn grub_obstacles(layout: &Layout) -> Vec<AdoptionObstacle> {
+fn grub_obstacles(layout: &SystemPathLayout) -> Vec<SlotAdoptionObstacle> {
     let mut obstacles = Vec::new();
-    if let Some(loader) = boot_loader::non_grub_loader(layout) {
-        obstacles.push(AdoptionObstacle::OtherLoader(loader));
+    if let Some(loader) = boot_loader::non_grub_loader_name(layout) {
+        obstacles.push(SlotAdoptionObstacle::OtherLoader(loader));
     }
     // GRUB needs `hashsum.mod` to detect a damaged kernel or initrd; `grub-install` puts it here.
-    let platform = if boot_loader::is_uefi(layout) { "x86_64-efi" } else { "i386-pc" };
+    let platform = if boot_loader::was_booted_by_uefi(layout) { "x86_64-efi" } else { "i386-pc" };
     let module = format!("/boot/grub/{platform}/hashsum.mod");
-    if !layout.system_path(&module).exists() {
-        obstacles.push(AdoptionObstacle::NoModule(module));
+    if !layout.path_under_root(&module).exists() {
+        obstacles.push(SlotAdoptionObstacle::NoModule(module));
     }
-    match fs::read_to_string(layout.system_path(GRUB_MENU)) {
-        Err(error) => obstacles.push(AdoptionObstacle::MenuUnreadable(error)),
-        Ok(menu) if matches!(grub_default_entry(&menu), Some("0" | SAVED_ENTRY)) => {}
-        Ok(_) => obstacles.push(AdoptionObstacle::OtherDefault),
+    match fs::read_to_string(layout.path_under_root(GRUB_MENU_PATH)) {
+        Err(error) => obstacles.push(SlotAdoptionObstacle::MenuUnreadable(error)),
+        Ok(menu) if matches!(grub_default_entry(&menu), Some("0" | GRUB_DEFAULT_SAVED_VALUE)) => {}
+        Ok(_) => obstacles.push(SlotAdoptionObstacle::OtherDefault),
     }
-    for (_, path, _) in SUPPORT_FILES {
-        let text = fs::read_to_string(layout.system_path(path));
+    for (_, path, _) in SLOT_BOOT_SUPPORT_FILES {
+        let text = fs::read_to_string(layout.path_under_root(path));
         if text.is_ok_and(|text| !text.contains("lockkeeper")) {
-            obstacles.push(AdoptionObstacle::ForeignFile(path));
+            obstacles.push(SlotAdoptionObstacle::ForeignFile(path));
         }
     }
     obstacles
@@ -211,29 +217,30 @@ fn grub_obstacles(layout: &Layout) -> Vec<AdoptionObstacle> {
 mod tests {
     use super::*;
 
-    fn texts(obstacles: impl IntoIterator<Item = AdoptionObstacle>) -> Vec<String> {
+    fn obstacle_messages(obstacles: impl IntoIterator<Item = SlotAdoptionObstacle>) -> Vec<String> {
         obstacles.into_iter().map(|obstacle| obstacle.to_string()).collect()
     }
 
     #[test]
     fn slot_file_systems_must_be_mounted_and_in_fstab() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::rooted(dir.path(), dir.path(), Path::new("/nowhere/apt.conf"));
-        fs::create_dir_all(layout.system_path("proc/self")).unwrap();
-        fs::create_dir(layout.system_path("etc")).unwrap();
+        let layout =
+            SystemPathLayout::for_root_dir(dir.path(), dir.path(), Path::new("/nowhere/apt.conf"));
+        fs::create_dir_all(layout.path_under_root("proc/self")).unwrap();
+        fs::create_dir(layout.path_under_root("etc")).unwrap();
         let mounts =
             "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:2 / /.slots/a rw - ext4 /dev/sda2 rw\n";
-        fs::write(layout.system_path("proc/self/mountinfo"), mounts).unwrap();
+        fs::write(layout.path_under_root("proc/self/mountinfo"), mounts).unwrap();
         assert_eq!(
-            texts(fstab_obstacles(&layout)),
+            obstacle_messages(fstab_obstacles(&layout)),
             ["/.slots/a is a separate file system, but is not in /etc/fstab"]
         );
-        fs::write(layout.system_path("etc/fstab"), "/dev/sda2 /.slots/a ext4 defaults 0 2\n")
+        fs::write(layout.path_under_root("etc/fstab"), "/dev/sda2 /.slots/a ext4 defaults 0 2\n")
             .unwrap();
-        assert_eq!(texts(fstab_obstacles(&layout)), [""; 0]);
-        fs::write(layout.system_path("proc/self/mountinfo"), "").unwrap();
+        assert_eq!(obstacle_messages(fstab_obstacles(&layout)), [""; 0]);
+        fs::write(layout.path_under_root("proc/self/mountinfo"), "").unwrap();
         assert_eq!(
-            texts(fstab_obstacles(&layout)),
+            obstacle_messages(fstab_obstacles(&layout)),
             ["/.slots/a is in /etc/fstab, but is not mounted"]
         );
     }
@@ -241,15 +248,18 @@ mod tests {
     #[test]
     fn secure_boot_missing_grub_module_and_foreign_files_are_obstacles() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::rooted(dir.path(), dir.path(), Path::new("/nowhere/apt.conf"));
+        let layout =
+            SystemPathLayout::for_root_dir(dir.path(), dir.path(), Path::new("/nowhere/apt.conf"));
         let write = |path: &str, content: &[u8]| {
-            let path = layout.system_path(path);
+            let path = layout.path_under_root(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, content).unwrap();
         };
-        write(GRUB_MENU, include_bytes!("../../../tests/fixtures/kernel/debian-12/grub.cfg"));
+        write(GRUB_MENU_PATH, include_bytes!("../../../tests/fixtures/kernel/debian-12/grub.cfg"));
         write("boot/grub/i386-pc/hashsum.mod", b"");
-        let all = || texts(firmware_obstacle(&layout).into_iter().chain(grub_obstacles(&layout)));
+        let all = || {
+            obstacle_messages(firmware_obstacle(&layout).into_iter().chain(grub_obstacles(&layout)))
+        };
         assert_eq!(all(), [""; 0]);
         let variable = "sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
         write(variable, &[6, 0, 0, 0, 0]);
@@ -258,8 +268,8 @@ mod tests {
         write("boot/grub/x86_64-efi/hashsum.mod", b"");
         assert_eq!(all(), [""; 0]);
         write(variable, &[6, 0, 0, 0, 1]);
-        assert_eq!(all(), [AdoptionObstacle::SecureBoot.to_string()]);
-        write(SUPPORT_FILES[2].1, b"exec tail -n +3 $0\n");
+        assert_eq!(all(), [SlotAdoptionObstacle::SecureBoot.to_string()]);
+        write(SLOT_BOOT_SUPPORT_FILES[2].1, b"exec tail -n +3 $0\n");
         assert!(all()[1].ends_with("was not written by lockkeeper"));
     }
 }

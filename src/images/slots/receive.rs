@@ -8,18 +8,18 @@ use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::executor::MissingImageData;
 use lockkeeper_core::{
     channel::index::ChunkIndex,
-    images::{SlotName, SlotState},
+    images::{ImageSlotName, ImageSlotState},
     packages::plan::{PlanId, SystemImage},
 };
-use lockkeeper_host::{clock, layout::Layout, state_file};
+use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 use lockkeeper_packages::plans;
 use serde::{Deserialize, Serialize};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, incoming::IncomingImage};
-use crate::storage::UNUSABLE_IMAGE_FILE;
+use crate::storage::UNUSABLE_IMAGE_RECORD_FILE_NAME;
 
 /// Format version of [`MissingChunksFile`].
-pub const SCHEMA: u32 = 1;
+pub const IMAGE_DOWNLOAD_SCHEMA_VERSION: u32 = 1;
 
 /// How long an unusable image is not downloaded again. The pause ends because the cause may be on
 /// the machine and may get fixed.
@@ -27,7 +27,7 @@ const UNUSABLE_IMAGE_BACKOFF: SignedDuration = SignedDuration::from_hours(24);
 
 /// Records the last image that was downloaded completely but cannot be used on this machine.
 #[derive(Serialize, Deserialize)]
-struct UnusableImageFile {
+struct UnusableImageRecord {
     schema: u32,
     image: SystemImage,
     why: String,
@@ -47,13 +47,13 @@ pub struct MissingChunksFile {
 /// Returns the path at which the executor stores the verified chunk index of the image being
 /// downloaded.
 #[must_use]
-pub fn chunk_index_path(layout: &Layout) -> PathBuf {
+pub fn chunk_index_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("image.index")
 }
 
 /// Returns the path of the [`MissingChunksFile`].
 #[must_use]
-pub fn missing_chunks_path(layout: &Layout) -> PathBuf {
+pub fn missing_chunks_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("image-lacks.json")
 }
 
@@ -62,11 +62,11 @@ impl ImageSlots {
     /// Chunks that the slots' images already contain are copied from there.
     pub fn write_missing_chunks(&self, id: &PlanId) -> Result<String, ImageSlotError> {
         let missing = MissingChunksFile {
-            schema: SCHEMA,
+            schema: IMAGE_DOWNLOAD_SCHEMA_VERSION,
             plan: id.clone(),
             lacks: self.find_missing_chunks(id)?,
         };
-        state_file::write(&missing_chunks_path(&self.layout), &missing)?;
+        state_file::write_state_file(&missing_chunks_path(&self.layout), &missing)?;
         Ok("the missing chunks are listed".to_owned())
     }
 
@@ -74,15 +74,15 @@ impl ImageSlots {
         let image = self.load_plan_image(id)?;
         let index = self.load_chunk_index()?;
         let (incoming, file) = {
-            let _lock = self.lock_if_ready()?;
+            let _lock = self.lock_for_changes_if_set_up()?;
             self.ensure_setup_is_current()?;
             if self.has_usable_image(&image)? {
                 return Ok(MissingImageData::Nothing);
             }
-            self.ensure_not_recently_unusable(&image, clock::wall())?;
+            self.ensure_not_recently_unusable(&image, clock::wall_clock_now())?;
             let name = self.slot_for_download(&image)?;
             let incoming = IncomingImage::new(&self.storage, name, &image, &index)?;
-            (incoming, incoming.begin()?)
+            (incoming, incoming.begin_or_resume_download()?)
         };
         // Scan without the lock, so that confirming a slot does not have to wait. This is safe
         // because only the open file is written, even if another process takes over the slot and
@@ -99,46 +99,46 @@ impl ImageSlots {
         let image = self.load_plan_image(id)?;
         let index = self.load_chunk_index()?;
         let (name, incoming, file) = {
-            let _lock = self.lock_if_ready()?;
+            let _lock = self.lock_for_changes_if_set_up()?;
             let name = self.slot_for_download(&image)?;
             let incoming = IncomingImage::new(&self.storage, name, &image, &index)?;
-            (name, incoming, incoming.open()?)
+            (name, incoming, incoming.open_started_download()?)
         };
-        let _lock = incoming.receive(&file, source)?;
+        let _lock = incoming.receive_and_verify_chunks(&file, source)?;
         self.ensure_setup_is_current()?;
         if self.slot_for_download(&image)? != name {
             return Err(ImageSlotRefusal::FreeSlotChanged.into());
         }
-        let (boot_state, ..) = self.read_states()?;
+        let (boot_state, ..) = self.read_boot_and_slot_states()?;
         let staged = self.finish_staging(name, image.sha256.clone(), &boot_state).await;
         if let Err(ImageSlotError::Refused(why)) = &staged {
             // Record the refusal so that the image is not downloaded over and over; its data is no
             // longer needed.
-            self.record_unusable(&image, &why.to_string(), clock::wall())?;
-            incoming.discard();
+            self.record_unusable_image(&image, &why.to_string(), clock::wall_clock_now())?;
+            incoming.discard_partial_download();
         }
         let message = staged?;
-        incoming.finish()?;
+        incoming.remove_download_marker()?;
         Ok(message)
     }
 
     /// Returns whether the image is in a slot that is running or may be booted on trial.
     pub fn has_usable_image(&self, image: &SystemImage) -> Result<bool, ImageSlotError> {
-        let (_, states, records) = self.read_states()?;
+        let (_, states, records) = self.read_boot_and_slot_states()?;
         Ok(states.iter().zip(&records).any(|((_, state), record)| {
-            let usable = !matches!(state, SlotState::Bad(_) | SlotState::Empty);
+            let usable = !matches!(state, ImageSlotState::Bad(_) | ImageSlotState::Empty);
             usable && record.as_ref().is_some_and(|record| record.image == image.sha256)
         }))
     }
 
     /// Returns whether the image has failed a trial boot on this machine.
     pub fn has_failed_trial(&self, image: &SystemImage) -> Result<bool, ImageSlotError> {
-        let (_, states, records) = self.read_states()?;
+        let (_, states, records) = self.read_boot_and_slot_states()?;
         let bad = states.iter().zip(&records).any(|((_, state), record)| {
             let holds_image = record.as_ref().is_some_and(|record| record.image == image.sha256);
-            holds_image && matches!(state, SlotState::Bad(_))
+            holds_image && matches!(state, ImageSlotState::Bad(_))
         });
-        Ok(bad || self.storage.is_denied(&image.sha256)?)
+        Ok(bad || self.storage.is_image_denied(&image.sha256)?)
     }
 
     /// Returns the percentage of a partially downloaded image that is on disk.
@@ -147,19 +147,19 @@ impl ImageSlots {
         IncomingImage::download_percent(&self.storage, image)
     }
 
-    fn slot_for_download(&self, image: &SystemImage) -> Result<SlotName, ImageSlotError> {
-        let (boot_state, states, records) = self.read_states()?;
-        if states.iter().any(|(_, state)| *state == SlotState::Trying) {
+    fn slot_for_download(&self, image: &SystemImage) -> Result<ImageSlotName, ImageSlotError> {
+        let (boot_state, states, records) = self.read_boot_and_slot_states()?;
+        if states.iter().any(|(_, state)| *state == ImageSlotState::Trying) {
             return Err(ImageSlotRefusal::Unconfirmed.into());
         }
         if self.has_failed_trial(image)? {
             return Err(ImageSlotRefusal::FailedHere.into());
         }
-        self.select_target_slot(&boot_state, &states, &records)
+        self.select_slot_for_next_image(&boot_state, &states, &records)
     }
 
     fn load_plan_image(&self, id: &PlanId) -> Result<SystemImage, ImageSlotError> {
-        let plan = plans::load(&self.layout, id)?;
+        let plan = plans::load_stored_plan(&self.layout, id)?;
         let image = plan.image.map(|image| *image);
         image.ok_or(ImageSlotError::Refused(ImageSlotRefusal::NotAnImagePlan))
     }
@@ -173,15 +173,20 @@ impl ImageSlots {
     }
 
     /// Records that an image cannot be used on this machine.
-    fn record_unusable(
+    fn record_unusable_image(
         &self,
         image: &SystemImage,
         why: &str,
         now: Timestamp,
     ) -> Result<(), ImageSlotError> {
         let why = why.to_owned();
-        let note = UnusableImageFile { schema: SCHEMA, image: image.clone(), why, seen: now };
-        Ok(state_file::write(&self.unusable_image_path(), &note)?)
+        let note = UnusableImageRecord {
+            schema: IMAGE_DOWNLOAD_SCHEMA_VERSION,
+            image: image.clone(),
+            why,
+            seen: now,
+        };
+        Ok(state_file::write_state_file(&self.unusable_image_record_path(), &note)?)
     }
 
     /// Refuses an image that was found unusable less than a day ago. An unreadable record is
@@ -191,9 +196,12 @@ impl ImageSlots {
         image: &SystemImage,
         now: Timestamp,
     ) -> Result<(), ImageSlotError> {
-        let note: Option<UnusableImageFile> =
-            state_file::read(&self.unusable_image_path(), SCHEMA).unwrap_or_default();
-        let Some(UnusableImageFile { why, seen, .. }) = note.filter(|note| note.image == *image)
+        let note: Option<UnusableImageRecord> = state_file::read_state_file(
+            &self.unusable_image_record_path(),
+            IMAGE_DOWNLOAD_SCHEMA_VERSION,
+        )
+        .unwrap_or_default();
+        let Some(UnusableImageRecord { why, seen, .. }) = note.filter(|note| note.image == *image)
         else {
             return Ok(());
         };
@@ -205,8 +213,8 @@ impl ImageSlots {
         Err(ImageSlotRefusal::RecentlyUnusable { reason: why, until: retry_at }.into())
     }
 
-    fn unusable_image_path(&self) -> PathBuf {
-        self.storage.slots_dir().join(UNUSABLE_IMAGE_FILE)
+    fn unusable_image_record_path(&self) -> PathBuf {
+        self.storage.slots_dir().join(UNUSABLE_IMAGE_RECORD_FILE_NAME)
     }
 }
 
@@ -222,7 +230,7 @@ mod tests {
         let other = SystemImage { sha256: "cd".repeat(32), ..image.clone() };
         let now = Timestamp::UNIX_EPOCH;
         slots.ensure_not_recently_unusable(&image, now).unwrap();
-        slots.record_unusable(&image, "the image has no /sbin/init", now).unwrap();
+        slots.record_unusable_image(&image, "the image has no /sbin/init", now).unwrap();
         let message = slots.ensure_not_recently_unusable(&image, now).unwrap_err().to_string();
         let expected = "the image has no /sbin/init; it will not be downloaded again before 1970-01-02T00:00:00Z";
         assert_eq!(message, expected);
@@ -230,7 +238,7 @@ mod tests {
         slots.ensure_not_recently_unusable(&image, now + UNUSABLE_IMAGE_BACKOFF).unwrap();
         // A record dated in the future, written while the clock was wrong, blocks nothing.
         slots.ensure_not_recently_unusable(&image, now - UNUSABLE_IMAGE_BACKOFF).unwrap();
-        slots.record_unusable(&other, "x", now).unwrap();
+        slots.record_unusable_image(&other, "x", now).unwrap();
         slots.ensure_not_recently_unusable(&image, now).unwrap();
     }
 }

@@ -4,13 +4,13 @@ use std::{io, path::PathBuf};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    channel::DocumentError,
-    images::{SlotName, SlotStateError, accounts::AccountConflict},
+    channel::ChannelDocumentError,
+    images::{ImageSlotName, ImageSlotStateError, accounts::AccountConflict},
     packages::plan::PlanId,
     text,
 };
 
-use super::{files::GRUB_MENU, obstacles::AdoptionObstacle};
+use super::{files::GRUB_MENU_PATH, obstacles::SlotAdoptionObstacle};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -22,11 +22,11 @@ pub enum ImageSlotRefusal {
     #[error("this machine is not ready for slots, so there is nothing to undo")]
     NothingToAbandon,
     #[error("this machine cannot have slots: {}", join_obstacles(.0))]
-    Unsuitable(Vec<AdoptionObstacle>),
+    Unsuitable(Vec<SlotAdoptionObstacle>),
     #[error(
         "the machine is running slot {0}: run `rebootctl slots adopt` in the machine's own system"
     )]
-    AdoptInSlot(SlotName),
+    AdoptInSlot(ImageSlotName),
     #[error(
         "the regenerated GRUB menu lacks the slot entries or the saved default; `rebootctl slots abandon` reverts the changes"
     )]
@@ -39,7 +39,7 @@ pub enum ImageSlotRefusal {
     )]
     Outdated(&'static str),
     #[error(transparent)]
-    State(SlotStateError),
+    State(ImageSlotStateError),
     #[error("specify a slot: either none or both are staged and untried")]
     AmbiguousSlot,
     #[error("cannot offer a slot: exactly one matching slot must be staged and untried")]
@@ -55,17 +55,17 @@ pub enum ImageSlotRefusal {
     #[error("{} has changed since it was staged", .0.display())]
     FileChanged(PathBuf),
     #[error("{file} of slot {slot} has changed since it was staged")]
-    CopyChanged { file: &'static str, slot: SlotName },
+    CopyChanged { file: &'static str, slot: ImageSlotName },
     #[error("this image failed an earlier trial boot; pass --again to stage it anyway")]
     Denied,
     #[error("this image failed an earlier trial boot on this machine")]
     FailedHere,
-    #[error("{reason}; it will not be downloaded again before {}", text::utc(*until))]
+    #[error("{reason}; it will not be downloaded again before {}", text::format_utc(*until))]
     RecentlyUnusable { reason: String, until: Timestamp },
     #[error("the plan does not contain an image")]
     NotAnImagePlan,
     #[error("{0}")]
-    BadIndex(DocumentError),
+    BadIndex(ChannelDocumentError),
     #[error("the chunk index describes {index} bytes, but the image has {image}")]
     IndexSizeMismatch { index: u64, image: u64 },
     #[error("no download of this image is in progress: stage it again")]
@@ -108,21 +108,21 @@ pub enum ImageSlotRefusal {
     #[error("systemd-boot did not report which partition it was loaded from")]
     NoPartition,
     #[error("systemd-boot's partition has {} MiB free, but slot {slot} needs {} MiB", free / MIB, need / MIB)]
-    PartitionFull { slot: SlotName, need: u64, free: u64 },
+    PartitionFull { slot: ImageSlotName, need: u64, free: u64 },
     #[error(
         "the machine's own system would not be first in systemd-boot's menu, because its entries have no sort-key"
     )]
     NotFirstInMenu,
-    #[error("{GRUB_MENU} has no entry for slot {0}, or the entry uses quotes or variables")]
-    NoMenuEntry(SlotName),
+    #[error("{GRUB_MENU_PATH} has no entry for slot {0}, or the entry uses quotes or variables")]
+    NoMenuEntry(ImageSlotName),
     #[error("kexec reported success, but no kernel is loaded")]
     NothingLoaded,
     #[error("the plan's image is not in any slot")]
     NotInSlot,
     #[error("the image cannot be tried: the state of its slot {slot} is {state}")]
-    NotTriable { slot: SlotName, state: &'static str },
+    NotTriable { slot: ImageSlotName, state: &'static str },
     #[error("slot {0} is already armed for the next boot; `rebootctl slots leave` cancels that")]
-    OtherSlotArmed(SlotName),
+    OtherSlotArmed(ImageSlotName),
     #[error(
         "the running slot was staged by an earlier version of lockkeeper: first run `rebootctl slots leave`, \
             reboot, and stage it again"
@@ -142,11 +142,11 @@ pub enum ImageSlotRefusal {
     #[error(
         "slot {slot} is {state}, so no packages are changed during its trial (see `rebootctl slots`)"
     )]
-    PackagesDuringTrial { slot: SlotName, state: &'static str },
+    PackagesDuringTrial { slot: ImageSlotName, state: &'static str },
     #[error("slot {slot} is {state}: an image trial is in progress (see `rebootctl slots`)")]
-    RebootDuringTrial { slot: SlotName, state: &'static str },
+    RebootDuringTrial { slot: ImageSlotName, state: &'static str },
 }
 
-fn join_obstacles(obstacles: &[AdoptionObstacle]) -> String {
+fn join_obstacles(obstacles: &[SlotAdoptionObstacle]) -> String {
     obstacles.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

@@ -3,7 +3,9 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::images::{FailedImagePolicy, SlotBootState, SlotName, SlotRecord};
+use lockkeeper_core::images::{
+    FailedImagePolicy, ImageSlotBootState, ImageSlotName, StagedImageRecord,
+};
 use lockkeeper_host::state_file;
 
 use super::{
@@ -14,24 +16,24 @@ use super::{
 use crate::storage::{mounted_image::MountedImage, verified_copy};
 
 /// Files that an image must contain to be bootable from a slot.
-const REQUIRED_IMAGE_FILES: [&str; 3] =
+const FILES_REQUIRED_IN_IMAGE: [&str; 3] =
     ["/sbin/init", "/var/lib/dpkg/status", "/usr/lib/os-release"];
 
 impl ImageSlots {
     /// Stages the EROFS image `file`, which must have the digest `sha256` (hex).
-    pub async fn stage(
+    pub async fn stage_image_file(
         &self,
         file: &Path,
         sha256: &str,
         retry: FailedImagePolicy,
     ) -> Result<String, ImageSlotError> {
-        let _lock = self.lock_if_ready()?;
-        self.ensure_no_cycle_trial()?;
+        let _lock = self.lock_for_changes_if_set_up()?;
+        self.ensure_no_trial_by_update_cycle()?;
         self.ensure_setup_is_current()?;
-        let (boot_state, states, records) = self.read_states()?;
-        let name = self.select_target_slot(&boot_state, &states, &records)?;
+        let (boot_state, states, records) = self.read_boot_and_slot_states()?;
+        let name = self.select_slot_for_next_image(&boot_state, &states, &records)?;
         let sha256 = sha256.to_ascii_lowercase();
-        if retry == FailedImagePolicy::Refuse && self.storage.is_denied(&sha256)? {
+        if retry == FailedImagePolicy::Refuse && self.storage.is_image_denied(&sha256)? {
             return Err(ImageSlotRefusal::Denied.into());
         }
         ensure_free_space(&self.storage.slot_dir(name), file_size(file)?)?;
@@ -57,14 +59,15 @@ impl ImageSlots {
     /// verified.
     pub(super) async fn finish_staging(
         &self,
-        name: SlotName,
+        name: ImageSlotName,
         digest: String,
-        boot_state: &SlotBootState,
+        boot_state: &ImageSlotBootState,
     ) -> Result<String, ImageSlotError> {
         let partial = self.storage.staging_dir(name);
         let failed = |action: &str| ImageSlotError::io(format!("{action} {}", partial.display()));
-        let (version, slot_kernel) = self.mount_and_populate(&partial, boot_state).await?;
-        let record = SlotRecord {
+        let (version, slot_kernel) =
+            self.mount_image_and_populate_slot(&partial, boot_state).await?;
+        let record = StagedImageRecord {
             schema: 1,
             version,
             size: file_size(&partial.join("image.erofs"))?,
@@ -78,21 +81,21 @@ impl ImageSlots {
         fs::write(partial.join("share"), share.collect::<String>())
             .map_err(failed("write into"))?;
         fs::write(partial.join("deadline"), deadline).map_err(failed("write into"))?;
-        state_file::write(&partial.join("slot.json"), &record)?;
-        self.clear_damage_report(name, boot_state)?;
-        self.storage.publish(name).map_err(failed("publish"))?;
+        state_file::write_state_file(&partial.join("slot.json"), &record)?;
+        self.clear_damaged_boot_files_flag(name, boot_state)?;
+        self.storage.publish_staging_dir(name).map_err(failed("publish"))?;
         let origin =
             if slot_kernel.from_image { "its own kernel" } else { "this machine's kernel" };
-        let SlotRecord { version, kernel_release, .. } = record;
+        let StagedImageRecord { version, kernel_release, .. } = record;
         Ok(format!("version {version} is staged in slot {name}, with {origin} {kernel_release}"))
     }
 
     /// Mounts the image, validates it, and adds the carried-over files and a kernel to the staging
     /// directory. Returns the image's version and the kernel.
-    async fn mount_and_populate(
+    async fn mount_image_and_populate_slot(
         &self,
         partial: &Path,
-        boot_state: &SlotBootState,
+        boot_state: &ImageSlotBootState,
     ) -> Result<(String, SlotKernel), ImageSlotError> {
         let mount_point = partial.join("look");
         fs::create_dir(&mount_point)
@@ -109,23 +112,27 @@ impl ImageSlots {
         &self,
         mounted: &MountedImage,
         partial: &Path,
-        boot_state: &SlotBootState,
+        boot_state: &ImageSlotBootState,
     ) -> Result<(String, SlotKernel), ImageSlotError> {
-        let version = validate_image(mounted)?;
-        carry_over::copy_into_slot(&self.settings.carry, &partial.join("rw/upper"), mounted)
-            .await?;
-        Ok((version, self.install_kernel(mounted, partial, boot_state).await?))
+        let version = validate_image_and_read_version(mounted)?;
+        carry_over::carry_over_files_into_slot(
+            &self.settings.carry,
+            &partial.join("rw/upper"),
+            mounted,
+        )
+        .await?;
+        Ok((version, self.install_kernel_and_initrd(mounted, partial, boot_state).await?))
     }
 }
 
 /// Checks that the image contains the required files, and returns its version.
-fn validate_image(mounted: &MountedImage) -> Result<String, ImageSlotError> {
-    let missing = REQUIRED_IMAGE_FILES.into_iter().find(|path| !mounted.contains(path));
+fn validate_image_and_read_version(mounted: &MountedImage) -> Result<String, ImageSlotError> {
+    let missing = FILES_REQUIRED_IN_IMAGE.into_iter().find(|path| !mounted.contains_path(path));
     if let Some(path) = missing {
         return Err(ImageSlotRefusal::MissingFromImage(path).into());
     }
     let text = mounted
-        .read("/usr/lib/os-release")
+        .read_text_file("/usr/lib/os-release")
         .map_err(ImageSlotError::io("read the image's os-release"))?;
     let text = text.unwrap_or_default();
     let value = |key: &str| {

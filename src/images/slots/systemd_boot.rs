@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_boot::boot_loader::{self, boot_variables::BootVariableStore};
-use lockkeeper_core::images::{SlotName, SlotRecord};
+use lockkeeper_core::images::{ImageSlotName, StagedImageRecord};
 use lockkeeper_host::state_file;
 use rustix::{
     fs::{statvfs, syncfs},
@@ -19,12 +19,12 @@ use super::{ImageSlotError, ImageSlotRefusal, ImageSlots};
 use crate::storage::verified_copy;
 
 /// lockkeeper's directory on systemd-boot's partition.
-const LOCKKEEPER_DIR: &str = "lockkeeper";
-const ENTRIES_DIR: &str = "loader/entries";
+const BOOT_PARTITION_LOCKKEEPER_DIR: &str = "lockkeeper";
+const SYSTEMD_BOOT_ENTRIES_DIR: &str = "loader/entries";
 /// Sorts after the keys that distributions use, so that a slot's entry is never first in the menu.
-const SORT_KEY: &str = "zz-lockkeeper";
+const SLOT_BOOT_ENTRY_SORT_KEY: &str = "zz-lockkeeper";
 /// Space on the boot partition that is left free for the distribution's own updates, in bytes.
-const RESERVED_PARTITION_SPACE: u64 = 8 * 1024 * 1024;
+const RESERVED_BOOT_PARTITION_BYTES: u64 = 8 * 1024 * 1024;
 
 /// A temporary mount of systemd-boot's partition, unmounted on drop.
 struct MountedBootPartition(PathBuf);
@@ -60,20 +60,22 @@ impl ImageSlots {
     /// nothing with GRUB, which reads the slot directly.
     pub(super) fn install_systemd_boot_entry(
         &self,
-        name: SlotName,
-        record: &SlotRecord,
+        name: ImageSlotName,
+        record: &StagedImageRecord,
     ) -> Result<(), ImageSlotError> {
         let BootVariableStore::SystemdBoot(_) = self.storage.boot_variables() else {
             return Ok(());
         };
         let partition = self.mount_boot_partition()?;
-        let (target_dir, slot_dir) =
-            (partition.0.join(LOCKKEEPER_DIR).join(name.as_str()), self.storage.current_dir(name));
+        let (target_dir, slot_dir) = (
+            partition.0.join(BOOT_PARTITION_LOCKKEEPER_DIR).join(name.as_str()),
+            self.storage.published_contents_dir(name),
+        );
         let failed =
             |action: &str| ImageSlotError::io(format!("{action} systemd-boot's partition"));
         remove_if_exists(&target_dir).map_err(failed("write to"))?;
         let files = [("vmlinuz", &record.kernel), ("initrd.img", &record.initrd)];
-        let mut needed = RESERVED_PARTITION_SPACE;
+        let mut needed = RESERVED_BOOT_PARTITION_BYTES;
         for (file, _) in files {
             needed += super::kernel::file_size(&slot_dir.join(file))?;
         }
@@ -91,19 +93,20 @@ impl ImageSlots {
                 return Err(ImageSlotRefusal::CopyChanged { file, slot: name }.into());
             }
         }
-        let cmdline = fs::read_to_string(self.layout.system_path("proc/cmdline"));
-        let options = inherited_options(
+        let cmdline = fs::read_to_string(self.layout.path_under_root("proc/cmdline"));
+        let options = inheritable_kernel_options(
             &cmdline.map_err(ImageSlotError::io("read the kernel's command line"))?,
         );
         let text = format!(
-            "title Slot {name} of lockkeeper\nsort-key {SORT_KEY}-{name}\nlinux /{LOCKKEEPER_DIR}/{name}/vmlinuz\n\
-             initrd /{LOCKKEEPER_DIR}/{name}/initrd.img\noptions {options} panic=10 lockkeeper.slot={name}\n"
+            "title Slot {name} of lockkeeper\nsort-key {SLOT_BOOT_ENTRY_SORT_KEY}-{name}\nlinux /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/vmlinuz\n\
+             initrd /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/initrd.img\noptions {options} panic=10 lockkeeper.slot={name}\n"
         );
-        let (entries, entry) = (partition.0.join(ENTRIES_DIR), self.loader_entry_id(name));
-        state_file::replace(&entries.join(&entry), text.as_bytes(), 0o600)
+        let (entries, entry) =
+            (partition.0.join(SYSTEMD_BOOT_ENTRIES_DIR), self.loader_entry_id(name));
+        state_file::replace_file_atomically(&entries.join(&entry), text.as_bytes(), 0o600)
             .map_err(failed("write to"))?;
         if boot_loader::first_systemd_boot_entry(&entries)
-            .is_none_or(|first| SlotName::from_boot_entry_id(&first).is_some())
+            .is_none_or(|first| ImageSlotName::from_boot_entry_id(&first).is_some())
         {
             remove_if_exists(&entries.join(&entry)).map_err(failed("write to"))?;
             return Err(ImageSlotRefusal::NotFirstInMenu.into());
@@ -118,10 +121,12 @@ impl ImageSlots {
         };
         let partition = self.mount_boot_partition()?;
         let remove_all = || -> io::Result<()> {
-            for name in SlotName::ALL {
-                remove_if_exists(&partition.0.join(ENTRIES_DIR).join(self.loader_entry_id(name)))?;
+            for name in ImageSlotName::ALL {
+                remove_if_exists(
+                    &partition.0.join(SYSTEMD_BOOT_ENTRIES_DIR).join(self.loader_entry_id(name)),
+                )?;
             }
-            remove_if_exists(&partition.0.join(LOCKKEEPER_DIR))?;
+            remove_if_exists(&partition.0.join(BOOT_PARTITION_LOCKKEEPER_DIR))?;
             partition.flush()
         };
         remove_all().map_err(ImageSlotError::io("write to systemd-boot's partition"))
@@ -139,7 +144,7 @@ fn remove_if_exists(path: &std::path::Path) -> io::Result<()> {
 
 /// Returns the running kernel's command line without the options that are specific to its boot
 /// entry.
-fn inherited_options(cmdline: &str) -> String {
+fn inheritable_kernel_options(cmdline: &str) -> String {
     let dropped_prefixes = ["initrd=", "BOOT_IMAGE=", "panic=", "lockkeeper."];
     let is_kept = |word: &&str| !dropped_prefixes.iter().any(|other| word.starts_with(other));
     cmdline.split_whitespace().filter(is_kept).collect::<Vec<_>>().join(" ")
@@ -153,9 +158,9 @@ mod tests {
     fn slot_inherits_the_running_kernel_command_line() {
         let in_base_system = "initrd=\\token\\6.1\\initrd.img root=UUID=x ro quiet\n";
         let expected = "root=UUID=x ro quiet";
-        assert_eq!(inherited_options(in_base_system), expected);
+        assert_eq!(inheritable_kernel_options(in_base_system), expected);
         let in_a_slot =
             format!("initrd=\\lockkeeper\\a\\initrd.img {expected} panic=10 lockkeeper.slot=a\n");
-        assert_eq!(inherited_options(&in_a_slot), expected);
+        assert_eq!(inheritable_kernel_options(&in_a_slot), expected);
     }
 }

@@ -4,44 +4,47 @@
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use lockkeeper_boot::boot_loader::boot_variables::BootVariable;
-use lockkeeper_core::images::{SlotName, SlotRecord, SlotState};
+use lockkeeper_core::images::{ImageSlotName, ImageSlotState, StagedImageRecord};
 use lockkeeper_host::layout::EXECUTOR_STATE_DIR;
-use lockkeeper_packages::plans::{self, Direction};
+use lockkeeper_packages::plans::{self, TransactionDirection};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots};
 
 /// The slot that holds a given image, and that slot's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ImageLocation {
-    pub name: SlotName,
-    pub state: SlotState,
+pub struct SlotHoldingImage {
+    pub name: ImageSlotName,
+    pub state: ImageSlotState,
     /// Whether the machine is running from this slot.
     pub is_running: bool,
     /// Whether the initrd started to boot this slot in its last trial.
     pub trial_started: bool,
 }
 
-impl ImageLocation {
+impl SlotHoldingImage {
     /// Returns whether the update cycle may boot this slot on trial. Only an administrator may
     /// retry a bad slot.
     fn may_be_tried(&self) -> bool {
         !self.is_running
-            && matches!(self.state, SlotState::Staged | SlotState::Armed | SlotState::Good)
+            && matches!(
+                self.state,
+                ImageSlotState::Staged | ImageSlotState::Armed | ImageSlotState::Good
+            )
     }
 }
 
 impl ImageSlots {
     /// Finds the slot that holds `image`. If both do, prefers the running one, then an armed one,
     /// then a staged one.
-    pub fn locate_image(&self, image: &str) -> Result<Option<ImageLocation>, ImageSlotError> {
+    pub fn locate_image(&self, image: &str) -> Result<Option<SlotHoldingImage>, ImageSlotError> {
         Ok(self.locate_image_with_record(image)?.map(|(location, _)| location))
     }
 
     fn locate_image_with_record(
         &self,
         image: &str,
-    ) -> Result<Option<(ImageLocation, SlotRecord)>, ImageSlotError> {
-        let (boot_state, states, records) = self.read_states()?;
+    ) -> Result<Option<(SlotHoldingImage, StagedImageRecord)>, ImageSlotError> {
+        let (boot_state, states, records) = self.read_boot_and_slot_states()?;
         let mut found = Vec::new();
         for ((name, state), record) in states.into_iter().zip(records) {
             let Some(record) = record.filter(|record| record.image == image) else { continue };
@@ -49,12 +52,12 @@ impl ImageSlots {
             // The initrd log of a confirmed slot dates from before the confirmation, so ignore it.
             let trial_started = !slot.confirmed && !slot.initrd_log.is_empty();
             let is_running = boot_state.running == Some(name);
-            found.push((ImageLocation { name, state, is_running, trial_started }, record));
+            found.push((SlotHoldingImage { name, state, is_running, trial_started }, record));
         }
         found.sort_by_key(|(location, _)| match (location.is_running, &location.state) {
             (true, _) => 0,
-            (_, SlotState::Armed) => 1,
-            (_, SlotState::Staged) => 2,
+            (_, ImageSlotState::Armed) => 1,
+            (_, ImageSlotState::Staged) => 2,
             _ => 3,
         });
         Ok(found.into_iter().next())
@@ -62,8 +65,11 @@ impl ImageSlots {
 
     /// Returns the reason why the update cycle cannot boot `image` on trial, if any. Changes
     /// nothing.
-    pub fn trial_blocker(&self, image: &str) -> Result<Option<ImageSlotRefusal>, ImageSlotError> {
-        if !self.is_ready()? {
+    pub fn find_trial_boot_refusal(
+        &self,
+        image: &str,
+    ) -> Result<Option<ImageSlotRefusal>, ImageSlotError> {
+        if !self.is_set_up()? {
             return Ok(Some(ImageSlotRefusal::NotReady));
         }
         let Some(location) = self.locate_image(image)? else {
@@ -82,7 +88,8 @@ impl ImageSlots {
         if !self.is_state_dir_shared()? {
             return Ok(Some(ImageSlotRefusal::StagedByOlderVersion));
         }
-        match self.ensure_no_update_pending().and_then(|()| self.ensure_setup_is_current()) {
+        match self.ensure_no_package_update_pending().and_then(|()| self.ensure_setup_is_current())
+        {
             Err(ImageSlotError::Refused(why)) => Ok(Some(why)),
             Err(error) => Err(error),
             Ok(()) => Ok(None),
@@ -90,8 +97,8 @@ impl ImageSlots {
     }
 
     /// Takes the slots' lock, waiting for a manual `rebootctl slots` command to finish.
-    fn wait_for_lock(&self) -> Result<std::fs::File, ImageSlotError> {
-        self.storage.wait_for_lock().map_err(ImageSlotError::io("lock the image slots"))
+    fn wait_for_exclusive_lock(&self) -> Result<std::fs::File, ImageSlotError> {
+        self.storage.wait_for_exclusive_lock().map_err(ImageSlotError::io("lock the image slots"))
     }
 
     /// Returns whether the executor's state directory is the base system's, so that a system booted
@@ -106,13 +113,15 @@ impl ImageSlots {
     }
 
     /// Returns the slot that is armed or running unconfirmed, with the name of its state.
-    pub(crate) fn slot_on_trial(&self) -> Result<Option<(SlotName, &'static str)>, ImageSlotError> {
-        if self.storage.read_adoption()?.is_none() {
+    pub(crate) fn slot_on_trial(
+        &self,
+    ) -> Result<Option<(ImageSlotName, &'static str)>, ImageSlotError> {
+        if self.storage.read_adoption_record()?.is_none() {
             return Ok(None);
         }
-        let (_, states, _) = self.read_states()?;
-        let busy = |(_, state): &&(SlotName, SlotState)| {
-            matches!(state, SlotState::Armed | SlotState::Trying)
+        let (_, states, _) = self.read_boot_and_slot_states()?;
+        let busy = |(_, state): &&(ImageSlotName, ImageSlotState)| {
+            matches!(state, ImageSlotState::Armed | ImageSlotState::Trying)
         };
         let found = states.iter().find(busy);
         Ok(found.map(|(name, state)| (*name, state.name())))
@@ -120,21 +129,24 @@ impl ImageSlots {
 
     /// Offers a slot to the update cycle, which then tries it like any other update. Without a
     /// name, offers the only staged, untried slot.
-    pub fn offer(&self, name: Option<SlotName>) -> Result<String, ImageSlotError> {
-        let _lock = self.lock_if_ready()?;
-        self.ensure_no_cycle_trial()?;
-        let (_, states, records) = self.read_states()?;
+    pub fn offer_to_update_cycle(
+        &self,
+        name: Option<ImageSlotName>,
+    ) -> Result<String, ImageSlotError> {
+        let _lock = self.lock_for_changes_if_set_up()?;
+        self.ensure_no_trial_by_update_cycle()?;
+        let (_, states, records) = self.read_boot_and_slot_states()?;
         let staged: Vec<_> = states
             .iter()
             .zip(records)
-            .filter(|((_, state), _)| *state == SlotState::Staged)
+            .filter(|((_, state), _)| *state == ImageSlotState::Staged)
             .filter(|((known, _), _)| name.is_none_or(|name| name == *known))
             .collect();
         let [((name, _), Some(record))] = &staged[..] else {
             return Err(ImageSlotRefusal::NothingToOffer.into());
         };
         self.storage.set_offered_image(Some(&record.image))?;
-        self.flush()?;
+        self.sync_to_disk()?;
         Ok(format!(
             "version {} in slot {name} is offered to the update cycle and will be picked up by the next check (rebootctl check)",
             record.version
@@ -143,40 +155,43 @@ impl ImageSlots {
 
     /// Withdraws the image that was offered to the update cycle.
     pub fn withdraw_offer(&self) -> Result<String, ImageSlotError> {
-        let _lock = self.lock_if_ready()?;
-        self.ensure_no_cycle_trial()?;
+        let _lock = self.lock_for_changes_if_set_up()?;
+        self.ensure_no_trial_by_update_cycle()?;
         self.storage.set_offered_image(None)?;
         Ok("no image is offered to the update cycle now".to_owned())
     }
 
     /// Returns the slot that is offered to the update cycle and has not been tried yet.
-    pub fn offered_slot(&self) -> Result<Option<(SlotName, SlotRecord)>, ImageSlotError> {
+    pub fn offered_slot(
+        &self,
+    ) -> Result<Option<(ImageSlotName, StagedImageRecord)>, ImageSlotError> {
         let Some(image) = self.storage.offered_image()? else { return Ok(None) };
         let found = self.locate_image_with_record(&image)?.filter(|(location, _)| {
-            !location.is_running && matches!(location.state, SlotState::Staged | SlotState::Armed)
+            !location.is_running
+                && matches!(location.state, ImageSlotState::Staged | ImageSlotState::Armed)
         });
         Ok(found.map(|(location, record)| (location.name, record)))
     }
 
     /// Returns whether an administrator has offered `image` to the update cycle.
-    pub fn is_offered(&self, image: &str) -> Result<bool, ImageSlotError> {
+    pub fn is_offered_to_update_cycle(&self, image: &str) -> Result<bool, ImageSlotError> {
         Ok(self.storage.offered_image()?.as_deref() == Some(image))
     }
 
     /// Arms the slot that holds `image`. `verify_time` is added to the slot's deadline to allow for
     /// the health checks after the boot.
-    pub(crate) fn arm_image(
+    pub(crate) fn arm_image_for_trial_boot(
         &self,
         image: &str,
         verify_time: Duration,
     ) -> Result<String, ImageSlotError> {
-        let _lock = self.wait_for_lock()?;
-        if let Some(why) = self.trial_blocker(image)? {
+        let _lock = self.wait_for_exclusive_lock()?;
+        if let Some(why) = self.find_trial_boot_refusal(image)? {
             return Err(ImageSlotError::Refused(why));
         }
         let (location, record) =
             self.locate_image_with_record(image)?.ok_or(ImageSlotRefusal::NotInSlot)?;
-        self.arm_slot(
+        self.verify_and_arm_slot(
             location.name,
             &record,
             &self.read_boot_state()?,
@@ -188,12 +203,12 @@ impl ImageSlots {
     /// Disarms the slot that holds `image`. A trial that the initrd never started does not count as
     /// an attempt.
     pub fn cancel_trial(&self, image: &str) -> Result<String, ImageSlotError> {
-        if self.storage.read_adoption()?.is_none() {
+        if self.storage.read_adoption_record()?.is_none() {
             return Ok("there are no slots".to_owned());
         }
-        let _lock = self.wait_for_lock()?;
-        self.disarm(image)?;
-        self.flush()?;
+        let _lock = self.wait_for_exclusive_lock()?;
+        self.disarm_slot_holding_image(image)?;
+        self.sync_to_disk()?;
         if let Some(location) = self.locate_image(image)?
             && !location.is_running
         {
@@ -204,14 +219,14 @@ impl ImageSlots {
 
     /// Clears the trial record of a slot that was armed but never booted. The caller must have
     /// disarmed the boot loader first.
-    pub(super) fn clear_unstarted_trial(&self, name: SlotName) -> Result<(), ImageSlotError> {
+    pub(super) fn clear_unstarted_trial(&self, name: ImageSlotName) -> Result<(), ImageSlotError> {
         if self.storage.read_slot(name)?.initrd_log.is_empty() {
             self.storage.clear_trial(name)?;
         }
         Ok(())
     }
 
-    fn disarm(&self, image: &str) -> Result<(), ImageSlotError> {
+    fn disarm_slot_holding_image(&self, image: &str) -> Result<(), ImageSlotError> {
         let Some(armed) = self.read_boot_state()?.one_shot else { return Ok(()) };
         let record = self.storage.read_slot(armed)?.record;
         if record.is_none_or(|record| record.image == image) {
@@ -222,22 +237,22 @@ impl ImageSlots {
 
     /// Confirms the running image and makes its slot the boot loader's default.
     pub(crate) fn confirm_image(&self, image: &str) -> Result<String, ImageSlotError> {
-        let _lock = self.wait_for_lock()?;
+        let _lock = self.wait_for_exclusive_lock()?;
         let location = self.locate_image(image)?.filter(|location| location.is_running);
         let location = location.ok_or(ImageSlotRefusal::NotRunning)?;
         self.confirm_slot(location.name)?;
-        self.flush()?;
+        self.sync_to_disk()?;
         Ok(format!("slot {} is confirmed and is now the default", location.name))
     }
 
     /// Makes the next boot return to the previous system. The image's slot counts as bad from then
     /// on.
     pub fn roll_back_image(&self, image: &str) -> Result<String, ImageSlotError> {
-        let Some(adopted) = self.storage.read_adoption()? else {
+        let Some(adopted) = self.storage.read_adoption_record()? else {
             return Ok("there are no slots".to_owned());
         };
-        let _lock = self.wait_for_lock()?;
-        self.disarm(image)?;
+        let _lock = self.wait_for_exclusive_lock()?;
+        self.disarm_slot_holding_image(image)?;
         if let Some(location) = self.locate_image(image)? {
             // The slot is already the default if its confirmation was interrupted or failed late.
             if self.read_boot_state()?.default == Some(location.name) {
@@ -249,52 +264,63 @@ impl ImageSlots {
             }
             self.unmark_confirmed(location.name)?;
         }
-        self.clear_offer(image)?;
-        self.flush()?;
+        self.clear_offer_of_image(image)?;
+        self.sync_to_disk()?;
         Ok("the next boot starts the previous system".to_owned())
     }
 
     /// Returns the slot that was the default before `name`, if it is still good.
-    fn previous_good_slot(&self, name: SlotName) -> Result<Option<SlotName>, ImageSlotError> {
-        let Some(before) = self.storage.previous_default()?.filter(|before| *before != name) else {
+    fn previous_good_slot(
+        &self,
+        name: ImageSlotName,
+    ) -> Result<Option<ImageSlotName>, ImageSlotError> {
+        let Some(before) = self.storage.previous_default_slot()?.filter(|before| *before != name)
+        else {
             return Ok(None);
         };
-        let (_, states, _) = self.read_states()?;
-        Ok(states.contains(&(before, SlotState::Good)).then_some(before))
+        let (_, states, _) = self.read_boot_and_slot_states()?;
+        Ok(states.contains(&(before, ImageSlotState::Good)).then_some(before))
     }
 
     /// Allows an image that failed its trial to be tried again.
-    pub fn allow_image(&self, image: &str) -> Result<String, ImageSlotError> {
-        if self.storage.read_adoption()?.is_none() {
-            self.clear_plan_results(image)?;
+    pub fn allow_retry_of_failed_image(&self, image: &str) -> Result<String, ImageSlotError> {
+        if self.storage.read_adoption_record()?.is_none() {
+            self.clear_image_plan_results(image)?;
             return Ok("there are no slots".to_owned());
         }
-        let _lock = self.wait_for_lock()?;
-        self.storage.allow(image)?;
-        for name in SlotName::ALL {
+        let _lock = self.wait_for_exclusive_lock()?;
+        self.storage.remove_from_deny_list(image)?;
+        for name in ImageSlotName::ALL {
             let holds_image =
                 self.storage.read_slot(name)?.record.is_some_and(|record| record.image == image);
             if holds_image && self.read_boot_state()?.running != Some(name) {
                 self.storage.clear_trial(name)?;
             }
         }
-        self.clear_plan_results(image)?;
+        self.clear_image_plan_results(image)?;
         Ok("the image may be tried again".to_owned())
     }
 
     /// Clears the update cycle's recorded results for `image`, because an administrator has
     /// explicitly requested another trial.
-    pub(super) fn clear_plan_results(&self, image: &str) -> Result<(), ImageSlotError> {
+    pub(super) fn clear_image_plan_results(&self, image: &str) -> Result<(), ImageSlotError> {
         for id in plans::list_image_plans(&self.layout)? {
-            if plans::load(&self.layout, &id)?.image.is_some_and(|known| known.sha256 == image) {
-                plans::clear_result(&self.layout, &id, Direction::Apply)?;
-                plans::clear_result(&self.layout, &id, Direction::Rollback)?;
+            if plans::load_stored_plan(&self.layout, &id)?
+                .image
+                .is_some_and(|known| known.sha256 == image)
+            {
+                plans::clear_transaction_outcome(&self.layout, &id, TransactionDirection::Apply)?;
+                plans::clear_transaction_outcome(
+                    &self.layout,
+                    &id,
+                    TransactionDirection::Rollback,
+                )?;
             }
         }
         Ok(())
     }
 
-    pub(super) fn clear_offer(&self, image: &str) -> Result<(), ImageSlotError> {
+    pub(super) fn clear_offer_of_image(&self, image: &str) -> Result<(), ImageSlotError> {
         if self.storage.offered_image()?.as_deref() == Some(image) {
             self.storage.set_offered_image(None)?;
         }
@@ -309,177 +335,181 @@ mod tests {
 
     use super::{super::fixture::SlotTestMachine, *};
 
-    const VERIFY_TIME: Duration = Duration::from_secs(100);
+    const TEST_HEALTH_CHECK_TIME: Duration = Duration::from_secs(100);
 
-    fn machine_with_image() -> (SlotTestMachine, String) {
+    fn sample_machine_with_image() -> (SlotTestMachine, String) {
         let lab = SlotTestMachine::new();
-        let image = lab.stage(SlotName::A, "a");
+        let image = lab.stage_fake_image(ImageSlotName::A, "a");
         (lab, image)
     }
 
-    fn slot_state(lab: &SlotTestMachine, image: &str) -> SlotState {
+    fn state_of_slot_holding_image(lab: &SlotTestMachine, image: &str) -> ImageSlotState {
         lab.slots().locate_image(image).unwrap().unwrap().state
     }
 
     #[test]
     fn offered_image_is_tried_and_confirmed() {
-        let (lab, image_a) = machine_with_image();
+        let (lab, image_a) = sample_machine_with_image();
         assert_eq!(lab.slots().offered_slot().unwrap(), None);
-        lab.slots().offer(None).unwrap();
+        lab.slots().offer_to_update_cycle(None).unwrap();
         assert_eq!(lab.slots().offered_slot().unwrap().unwrap().1.image, image_a);
-        assert_eq!(lab.slots().report().unwrap().offered, Some(SlotName::A));
+        assert_eq!(lab.slots().status_report().unwrap().offered, Some(ImageSlotName::A));
         for _ in 0..2 {
-            lab.slots().arm_image(&image_a, VERIFY_TIME).unwrap();
-            assert_eq!(slot_state(&lab, &image_a), SlotState::Armed);
+            lab.slots().arm_image_for_trial_boot(&image_a, TEST_HEALTH_CHECK_TIME).unwrap();
+            assert_eq!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Armed);
         }
-        let deadline =
-            std::fs::read_to_string(lab.storage().current_dir(SlotName::A).join("deadline"));
+        let deadline = std::fs::read_to_string(
+            lab.storage().published_contents_dir(ImageSlotName::A).join("deadline"),
+        );
         assert_eq!(deadline.unwrap(), "700\n");
-        lab.boot_into(Some(SlotName::A));
+        lab.boot_into(Some(ImageSlotName::A));
         assert_eq!(
-            (slot_state(&lab, &image_a), lab.slots().offered_slot().unwrap()),
-            (SlotState::Trying, None)
+            (state_of_slot_holding_image(&lab, &image_a), lab.slots().offered_slot().unwrap()),
+            (ImageSlotState::Trying, None)
         );
         for _ in 0..2 {
             lab.slots().confirm_image(&image_a).unwrap();
-            assert_eq!(slot_state(&lab, &image_a), SlotState::Good);
+            assert_eq!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Good);
         }
-        assert_eq!(lab.slots().report().unwrap().default, Some(SlotName::A));
+        assert_eq!(lab.slots().status_report().unwrap().default, Some(ImageSlotName::A));
         assert_eq!(lab.storage().offered_image().unwrap(), None);
     }
 
     #[test]
     fn rolled_back_image_is_bad_until_it_is_allowed_again() {
-        let (lab, image_a) = machine_with_image();
-        lab.slots().offer(Some(SlotName::A)).unwrap();
-        lab.slots().arm_image(&image_a, VERIFY_TIME).unwrap();
-        lab.boot_into(Some(SlotName::A));
+        let (lab, image_a) = sample_machine_with_image();
+        lab.slots().offer_to_update_cycle(Some(ImageSlotName::A)).unwrap();
+        lab.slots().arm_image_for_trial_boot(&image_a, TEST_HEALTH_CHECK_TIME).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
         // Simulate an interrupted confirmation.
-        lab.storage().mark_confirmed(SlotName::A).unwrap();
+        lab.storage().mark_confirmed(ImageSlotName::A).unwrap();
         lab.slots().confirm_image(&image_a).unwrap();
         lab.slots().roll_back_image(&image_a).unwrap();
-        assert_eq!(lab.slots().report().unwrap().default, None);
+        assert_eq!(lab.slots().status_report().unwrap().default, None);
         lab.boot_into(None);
-        assert!(matches!(slot_state(&lab, &image_a), SlotState::Bad(_)));
+        assert!(matches!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Bad(_)));
         assert!(
-            lab.slots().offer(None).is_err()
-                && lab.slots().arm_image(&image_a, VERIFY_TIME).is_err()
+            lab.slots().offer_to_update_cycle(None).is_err()
+                && lab.slots().arm_image_for_trial_boot(&image_a, TEST_HEALTH_CHECK_TIME).is_err()
         );
-        lab.storage().deny(&image_a).unwrap();
-        lab.slots().allow_image(&image_a).unwrap();
-        assert_eq!(slot_state(&lab, &image_a), SlotState::Staged);
-        assert!(!lab.storage().is_denied(&image_a).unwrap());
+        lab.storage().add_to_deny_list(&image_a).unwrap();
+        lab.slots().allow_retry_of_failed_image(&image_a).unwrap();
+        assert_eq!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Staged);
+        assert!(!lab.storage().is_image_denied(&image_a).unwrap());
     }
 
     #[test]
     fn cancelled_trial_does_not_count_as_an_attempt() {
-        let (lab, image_a) = machine_with_image();
+        let (lab, image_a) = sample_machine_with_image();
         for cancel in [
             (|slots: &ImageSlots, image: &str| slots.cancel_trial(image))
                 as fn(&ImageSlots, &str) -> _,
-            |slots, _| slots.leave(),
+            |slots, _| slots.make_base_system_default(),
         ] {
-            lab.slots().arm_image(&image_a, VERIFY_TIME).unwrap();
+            lab.slots().arm_image_for_trial_boot(&image_a, TEST_HEALTH_CHECK_TIME).unwrap();
             cancel(&lab.slots(), &image_a).unwrap();
             assert!(
-                lab.storage().read_slot(SlotName::A).unwrap().armed_in_boot.is_none(),
+                lab.storage().read_slot(ImageSlotName::A).unwrap().armed_in_boot.is_none(),
                 "the trial record is removed"
             );
-            assert_eq!(slot_state(&lab, &image_a), SlotState::Staged);
+            assert_eq!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Staged);
         }
-        lab.slots().arm_image(&image_a, VERIFY_TIME).unwrap();
-        lab.boot_into(Some(SlotName::A));
+        lab.slots().arm_image_for_trial_boot(&image_a, TEST_HEALTH_CHECK_TIME).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
         lab.boot_into(None);
         lab.slots().cancel_trial(&image_a).unwrap();
         assert!(
-            matches!(slot_state(&lab, &image_a), SlotState::Bad(_)),
+            matches!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Bad(_)),
             "a trial that has started cannot be cancelled"
         );
     }
 
     #[test]
     fn old_initrd_log_of_a_confirmed_slot_is_not_a_started_trial() {
-        let (lab, image_a) = machine_with_image();
-        lab.slots().arm_image(&image_a, VERIFY_TIME).unwrap();
-        lab.boot_into(Some(SlotName::A));
+        let (lab, image_a) = sample_machine_with_image();
+        lab.slots().arm_image_for_trial_boot(&image_a, TEST_HEALTH_CHECK_TIME).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
         lab.slots().confirm_image(&image_a).unwrap();
-        lab.slots().leave().unwrap();
+        lab.slots().make_base_system_default().unwrap();
         lab.boot_into(None);
         assert!(!lab.slots().locate_image(&image_a).unwrap().unwrap().trial_started);
     }
 
     #[test]
     fn rollback_returns_to_the_previous_default_slot() {
-        let (lab, image_a) = machine_with_image();
-        let image_b = lab.stage(SlotName::B, "b");
-        for (name, image) in [(SlotName::A, &image_a), (SlotName::B, &image_b)] {
-            lab.slots().arm_image(image, VERIFY_TIME).unwrap();
+        let (lab, image_a) = sample_machine_with_image();
+        let image_b = lab.stage_fake_image(ImageSlotName::B, "b");
+        for (name, image) in [(ImageSlotName::A, &image_a), (ImageSlotName::B, &image_b)] {
+            lab.slots().arm_image_for_trial_boot(image, TEST_HEALTH_CHECK_TIME).unwrap();
             lab.boot_into(Some(name));
             for _ in 0..2 {
                 lab.slots().confirm_image(image).unwrap();
             }
         }
         lab.slots().roll_back_image(&image_b).unwrap();
-        assert_eq!(lab.slots().report().unwrap().default, Some(SlotName::A));
-        lab.boot_into(Some(SlotName::A));
+        assert_eq!(lab.slots().status_report().unwrap().default, Some(ImageSlotName::A));
+        lab.boot_into(Some(ImageSlotName::A));
         lab.slots().roll_back_image(&image_a).unwrap();
-        assert_eq!(lab.slots().report().unwrap().default, None);
+        assert_eq!(lab.slots().status_report().unwrap().default, None);
     }
 
     #[test]
     fn manual_confirmation_clears_the_offer() {
-        let (lab, image_a) = machine_with_image();
-        lab.slots().offer(None).unwrap();
-        assert!(lab.slots().is_offered(&image_a).unwrap());
-        lab.slots().arm(None, FailedImagePolicy::Refuse).unwrap();
-        lab.boot_into(Some(SlotName::A));
-        lab.slots().confirm().unwrap();
-        assert!(!lab.slots().is_offered(&image_a).unwrap(), "confirming manually ends the offer");
-        lab.slots().leave().unwrap();
+        let (lab, image_a) = sample_machine_with_image();
+        lab.slots().offer_to_update_cycle(None).unwrap();
+        assert!(lab.slots().is_offered_to_update_cycle(&image_a).unwrap());
+        lab.slots().arm_for_trial_boot(None, FailedImagePolicy::Refuse).unwrap();
+        lab.boot_into(Some(ImageSlotName::A));
+        lab.slots().confirm_running_slot().unwrap();
+        assert!(
+            !lab.slots().is_offered_to_update_cycle(&image_a).unwrap(),
+            "confirming manually ends the offer"
+        );
+        lab.slots().make_base_system_default().unwrap();
         lab.boot_into(None);
         assert_eq!(lab.slots().offered_slot().unwrap(), None);
     }
 
     #[test]
     fn arming_another_slot_cancels_the_first_trial() {
-        let (lab, image_a) = machine_with_image();
-        lab.stage(SlotName::B, "b");
-        lab.slots().arm(Some(SlotName::A), FailedImagePolicy::Refuse).unwrap();
-        lab.slots().arm(Some(SlotName::B), FailedImagePolicy::Refuse).unwrap();
-        assert_eq!(slot_state(&lab, &image_a), SlotState::Staged);
-        lab.boot_into(Some(SlotName::B));
+        let (lab, image_a) = sample_machine_with_image();
+        lab.stage_fake_image(ImageSlotName::B, "b");
+        lab.slots().arm_for_trial_boot(Some(ImageSlotName::A), FailedImagePolicy::Refuse).unwrap();
+        lab.slots().arm_for_trial_boot(Some(ImageSlotName::B), FailedImagePolicy::Refuse).unwrap();
+        assert_eq!(state_of_slot_holding_image(&lab, &image_a), ImageSlotState::Staged);
+        lab.boot_into(Some(ImageSlotName::B));
         assert!(
-            lab.storage().read_slot(SlotName::A).unwrap().armed_in_boot.is_none(),
+            lab.storage().read_slot(ImageSlotName::A).unwrap().armed_in_boot.is_none(),
             "the trial record is removed"
         );
     }
 
     #[test]
     fn update_cycle_does_not_disarm_a_manually_armed_slot() {
-        let (lab, image_a) = machine_with_image();
-        let image_b = lab.stage(SlotName::B, "b");
+        let (lab, image_a) = sample_machine_with_image();
+        let image_b = lab.stage_fake_image(ImageSlotName::B, "b");
         let boot = lab.slots().read_boot_state().unwrap().boot_id;
-        lab.storage().record_trial(SlotName::B, &boot, TrialBootMethod::BootLoader).unwrap();
+        lab.storage().record_trial(ImageSlotName::B, &boot, TrialBootMethod::BootLoader).unwrap();
         lab.storage()
             .boot_variables()
-            .set(&[(BootVariable::OneShot, &SlotName::B.boot_entry_id())])
+            .set(&[(BootVariable::OneShot, &ImageSlotName::B.boot_entry_id())])
             .unwrap();
         assert!(
             lab.slots()
-                .trial_blocker(&image_a)
+                .find_trial_boot_refusal(&image_a)
                 .unwrap()
                 .unwrap()
                 .to_string()
                 .contains("slot b is already armed")
         );
         lab.slots().cancel_trial(&image_a).unwrap();
-        assert_eq!(lab.slots().read_boot_state().unwrap().one_shot, Some(SlotName::B));
+        assert_eq!(lab.slots().read_boot_state().unwrap().one_shot, Some(ImageSlotName::B));
         lab.slots().cancel_trial(&image_b).unwrap();
         assert_eq!(lab.slots().read_boot_state().unwrap().one_shot, None);
-        assert!(lab.slots().trial_blocker(&image_a).unwrap().is_none());
+        assert!(lab.slots().find_trial_boot_refusal(&image_a).unwrap().is_none());
         assert!(
             lab.slots()
-                .trial_blocker("cc")
+                .find_trial_boot_refusal("cc")
                 .unwrap()
                 .unwrap()
                 .to_string()

@@ -47,13 +47,13 @@ impl MountedImage {
 
     /// Returns whether `path` exists in the image, resolving symlinks inside the image.
     #[must_use]
-    pub fn contains(&self, path: &str) -> bool {
-        self.open(path, OFlags::PATH).is_ok()
+    pub fn contains_path(&self, path: &str) -> bool {
+        self.open_path_inside(path, OFlags::PATH).is_ok()
     }
 
     /// Reads a text file from the image; `None` if it does not exist.
-    pub fn read(&self, path: &str) -> io::Result<Option<String>> {
-        let file = match self.open(path, OFlags::RDONLY) {
+    pub fn read_text_file(&self, path: &str) -> io::Result<Option<String>> {
+        let file = match self.open_path_inside(path, OFlags::RDONLY) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
@@ -64,14 +64,14 @@ impl MountedImage {
     }
 
     /// Resolves a path inside the image to a host path, which is valid while the image is mounted.
-    pub fn resolve(&self, path: &str) -> io::Result<PathBuf> {
-        let opened = self.open(path, OFlags::PATH)?;
+    pub fn resolve_to_host_path(&self, path: &str) -> io::Result<PathBuf> {
+        let opened = self.open_path_inside(path, OFlags::PATH)?;
         fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
     }
 
     /// Lists the names in a directory of the image; empty if the directory does not exist.
     pub fn list_dir(&self, path: &str) -> io::Result<Vec<String>> {
-        let dir = match self.resolve(path) {
+        let dir = match self.resolve_to_host_path(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             resolved => resolved?,
         };
@@ -81,7 +81,7 @@ impl MountedImage {
     }
 
     /// Opens `path` with the image as the root directory, so that symlinks cannot escape it.
-    fn open(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
+    fn open_path_inside(&self, path: &str, flags: OFlags) -> io::Result<OwnedFd> {
         let flags = flags | OFlags::CLOEXEC;
         Ok(openat2(&self.root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT)?)
     }

@@ -1,16 +1,19 @@
 //! The state files in `/.slots` that belong to no single slot: adoption, denied images, the offered
 //! image, and the previous default.
 
-use lockkeeper_core::images::{SlotName, TrialBootMethod};
+use lockkeeper_core::images::{ImageSlotName, TrialBootMethod};
 use lockkeeper_host::state_file::{self, StateFileError};
 use serde::{Deserialize, Serialize};
 
-use super::{ADOPTED_FILE, DENIED_FILE, OFFERED_FILE, PREVIOUS_DEFAULT_FILE, SCHEMA, SlotStorage};
+use super::{
+    ADOPTION_RECORD_FILE_NAME, DENIED_IMAGES_FILE_NAME, OFFERED_IMAGE_RECORD_FILE_NAME,
+    PREVIOUS_DEFAULT_SLOT_FILE_NAME, SLOT_FILES_SCHEMA_VERSION, SlotStorage,
+};
 
 /// The contents of `adopted.json`: the machine's boot setup at the time when it was set up for
 /// image slots.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AdoptionRecord {
+pub struct SlotAdoptionRecord {
     /// Format version, currently 1.
     pub schema: u32,
     /// Whether `adopt` ran to completion.
@@ -24,7 +27,7 @@ pub struct AdoptionRecord {
     pub places: [u64; 2],
 }
 
-impl AdoptionRecord {
+impl SlotAdoptionRecord {
     /// Creates the record for an adoption that has started but is not complete.
     #[must_use]
     pub const fn incomplete(
@@ -32,7 +35,7 @@ impl AdoptionRecord {
         starter: TrialBootMethod,
         places: [u64; 2],
     ) -> Self {
-        Self { schema: SCHEMA, complete: false, saved_entry, starter, places }
+        Self { schema: SLOT_FILES_SCHEMA_VERSION, complete: false, saved_entry, starter, places }
     }
 }
 
@@ -43,91 +46,106 @@ struct DeniedImagesFile {
 }
 
 #[derive(Serialize, Deserialize)]
-struct PreviousDefaultFile {
+struct PreviousDefaultSlotRecord {
     schema: u32,
-    slot: Option<SlotName>,
+    slot: Option<ImageSlotName>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct OfferedImageFile {
+struct OfferedImageRecord {
     schema: u32,
     image: String,
 }
 
 impl SlotStorage {
     /// Reads the adoption record; `None` if the machine was never set up for image slots.
-    pub fn read_adoption(&self) -> Result<Option<AdoptionRecord>, StateFileError> {
-        state_file::read(&self.slots_dir.join(ADOPTED_FILE), SCHEMA)
+    pub fn read_adoption_record(&self) -> Result<Option<SlotAdoptionRecord>, StateFileError> {
+        state_file::read_state_file(
+            &self.slots_dir.join(ADOPTION_RECORD_FILE_NAME),
+            SLOT_FILES_SCHEMA_VERSION,
+        )
     }
 
-    pub fn write_adoption(&self, adoption: &AdoptionRecord) -> Result<(), StateFileError> {
-        state_file::write(&self.slots_dir.join(ADOPTED_FILE), adoption)
+    pub fn write_adoption_record(
+        &self,
+        adoption: &SlotAdoptionRecord,
+    ) -> Result<(), StateFileError> {
+        state_file::write_state_file(&self.slots_dir.join(ADOPTION_RECORD_FILE_NAME), adoption)
     }
 
     /// Returns whether an image is on the deny list because it failed a trial boot.
-    pub fn is_denied(&self, image: &str) -> Result<bool, StateFileError> {
-        let denied: Option<DeniedImagesFile> =
-            state_file::read(&self.slots_dir.join(DENIED_FILE), SCHEMA)?;
+    pub fn is_image_denied(&self, image: &str) -> Result<bool, StateFileError> {
+        let denied: Option<DeniedImagesFile> = state_file::read_state_file(
+            &self.slots_dir.join(DENIED_IMAGES_FILE_NAME),
+            SLOT_FILES_SCHEMA_VERSION,
+        )?;
         Ok(denied.is_some_and(|denied| denied.images.iter().any(|known| known == image)))
     }
 
     /// Adds an image that failed its trial boot to the deny list.
-    pub fn deny(&self, image: &str) -> Result<(), StateFileError> {
-        let path = self.slots_dir.join(DENIED_FILE);
-        let mut denied: DeniedImagesFile = state_file::read(&path, SCHEMA)?.unwrap_or_default();
-        denied.schema = SCHEMA;
+    pub fn add_to_deny_list(&self, image: &str) -> Result<(), StateFileError> {
+        let path = self.slots_dir.join(DENIED_IMAGES_FILE_NAME);
+        let mut denied: DeniedImagesFile =
+            state_file::read_state_file(&path, SLOT_FILES_SCHEMA_VERSION)?.unwrap_or_default();
+        denied.schema = SLOT_FILES_SCHEMA_VERSION;
         if denied.images.iter().any(|known| known == image) {
             return Ok(());
         }
         denied.images.push(image.to_owned());
-        state_file::write(&path, &denied)
+        state_file::write_state_file(&path, &denied)
     }
 
     /// Removes an image from the deny list.
-    pub fn allow(&self, image: &str) -> Result<(), StateFileError> {
-        let path = self.slots_dir.join(DENIED_FILE);
-        let Some(mut denied) = state_file::read::<DeniedImagesFile>(&path, SCHEMA)? else {
+    pub fn remove_from_deny_list(&self, image: &str) -> Result<(), StateFileError> {
+        let path = self.slots_dir.join(DENIED_IMAGES_FILE_NAME);
+        let Some(mut denied) =
+            state_file::read_state_file::<DeniedImagesFile>(&path, SLOT_FILES_SCHEMA_VERSION)?
+        else {
             return Ok(());
         };
         denied.images.retain(|known| known != image);
-        state_file::write(&path, &denied)
+        state_file::write_state_file(&path, &denied)
     }
 
     /// Returns the digest of the image offered to the update cycle, even if no slot holds it any
     /// more.
     pub fn offered_image(&self) -> Result<Option<String>, StateFileError> {
-        let offered: Option<OfferedImageFile> =
-            state_file::read(&self.slots_dir.join(OFFERED_FILE), SCHEMA)?;
+        let offered: Option<OfferedImageRecord> = state_file::read_state_file(
+            &self.slots_dir.join(OFFERED_IMAGE_RECORD_FILE_NAME),
+            SLOT_FILES_SCHEMA_VERSION,
+        )?;
         Ok(offered.map(|offered| offered.image))
     }
 
     /// Offers an image to the update cycle; `None` withdraws the offer.
     pub fn set_offered_image(&self, image: Option<&str>) -> Result<(), StateFileError> {
-        let path = self.slots_dir.join(OFFERED_FILE);
+        let path = self.slots_dir.join(OFFERED_IMAGE_RECORD_FILE_NAME);
         match image {
-            Some(image) => state_file::write(
+            Some(image) => state_file::write_state_file(
                 &path,
-                &OfferedImageFile { schema: SCHEMA, image: image.to_owned() },
+                &OfferedImageRecord { schema: SLOT_FILES_SCHEMA_VERSION, image: image.to_owned() },
             ),
-            None => state_file::remove(&path),
+            None => state_file::remove_state_file(&path),
         }
     }
 
     /// Returns the slot that was the default before the current one; `None` for the base system.
-    pub fn previous_default(&self) -> Result<Option<SlotName>, StateFileError> {
-        let before: Option<PreviousDefaultFile> =
-            state_file::read(&self.slots_dir.join(PREVIOUS_DEFAULT_FILE), SCHEMA)?;
+    pub fn previous_default_slot(&self) -> Result<Option<ImageSlotName>, StateFileError> {
+        let before: Option<PreviousDefaultSlotRecord> = state_file::read_state_file(
+            &self.slots_dir.join(PREVIOUS_DEFAULT_SLOT_FILE_NAME),
+            SLOT_FILES_SCHEMA_VERSION,
+        )?;
         Ok(before.and_then(|before| before.slot))
     }
 
     /// Records the outgoing default slot before another slot is made the default.
-    pub(crate) fn set_previous_default(
+    pub(crate) fn set_previous_default_slot(
         &self,
-        slot: Option<SlotName>,
+        slot: Option<ImageSlotName>,
     ) -> Result<(), StateFileError> {
-        state_file::write(
-            &self.slots_dir.join(PREVIOUS_DEFAULT_FILE),
-            &PreviousDefaultFile { schema: SCHEMA, slot },
+        state_file::write_state_file(
+            &self.slots_dir.join(PREVIOUS_DEFAULT_SLOT_FILE_NAME),
+            &PreviousDefaultSlotRecord { schema: SLOT_FILES_SCHEMA_VERSION, slot },
         )
     }
 }
@@ -141,10 +159,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join(".slots")).unwrap();
         let storage = SlotStorage::at_root(dir.path());
-        assert!(!storage.is_denied("x").unwrap());
-        storage.deny("x").unwrap();
-        storage.deny("x").unwrap();
-        assert!(storage.is_denied("x").unwrap());
-        assert!(!storage.is_denied("y").unwrap());
+        assert!(!storage.is_image_denied("x").unwrap());
+        storage.add_to_deny_list("x").unwrap();
+        storage.add_to_deny_list("x").unwrap();
+        assert!(storage.is_image_denied("x").unwrap());
+        assert!(!storage.is_image_denied("y").unwrap());
     }
 }

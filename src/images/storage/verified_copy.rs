@@ -24,7 +24,7 @@ pub fn copy_and_verify(from: &Path, to: &Path) -> io::Result<String> {
     let mut source_digest = String::new();
     let disk_digest = write_and_read_back(&target, |progress| {
         let mut end = 0;
-        source_digest = digest::sha256(&mut source, |block| {
+        source_digest = digest::sha256_hex_of_reader(&mut source, |block| {
             (&target).write_all(block)?;
             end += block.len() as u64;
             progress(end);
@@ -58,7 +58,8 @@ pub fn write_and_read_back(
             })
         });
         let synced_part = SyncedFileReader { file, synced_ends, position: 0, end: 0 };
-        let reader = scope.spawn(move || digest::sha256(&mut { synced_part }, |_| Ok(())));
+        let reader =
+            scope.spawn(move || digest::sha256_hex_of_reader(&mut { synced_part }, |_| Ok(())));
         let mut last = 0;
         write(&mut |end| {
             if end >= last + READ_BACK_INTERVAL {
@@ -71,12 +72,12 @@ pub fn write_and_read_back(
         })?;
         let _ = progress_tx.send(file.metadata()?.len());
         drop(progress_tx);
-        join(flusher)?;
-        join(reader)
+        join_io_thread(flusher)?;
+        join_io_thread(reader)
     })
 }
 
-fn join<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
+fn join_io_thread<T>(thread: ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
     thread.join().unwrap_or_else(|_| {
         Err(io::Error::other("a thread that verifies the written data panicked"))
     })
@@ -116,7 +117,7 @@ pub fn sha256_from_disk(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
     // Drop cached pages, to verify the data on disk, which the next boot will read.
     fadvise(&file, 0, None, Advice::DontNeed)?;
-    digest::sha256(&mut file, |_| Ok(()))
+    digest::sha256_hex_of_reader(&mut file, |_| Ok(()))
 }
 
 #[cfg(test)]

@@ -12,28 +12,29 @@ use etcd_client::ConnectOptions;
 use lockkeeper_config::settings::EtcdSettings;
 
 use super::{
-    access_error::{AccessError, CredentialFileProblem},
-    certificates::{Certificates, file_error, read_credential_file},
+    access_error::{CredentialFileProblem, EtcdConnectionSetupError},
+    certificates::{EtcdTlsCertificates, credential_file_error, read_credential_file},
     failure::{EtcdFailure, EtcdFailureKind},
     tls::{self, TlsProblem},
 };
 
 /// Keep-alive interval and timeout for connections with calls in flight; a dead peer is detected
 /// within 13 s. etcd closes connections that ping more often than every 5 s.
-const KEEP_ALIVE_TIMING: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3));
+const KEEP_ALIVE_INTERVAL_AND_TIMEOUT: (Duration, Duration) =
+    (Duration::from_secs(10), Duration::from_secs(3));
 /// An etcd member that does not accept the connection within this time is skipped.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether an etcd member that has no leader should refuse our requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NeedsLeader {
+pub(super) enum EtcdLeaderRequirement {
     Yes,
     No,
 }
 
 /// The endpoints of etcd and the credentials for connecting to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EtcdAccess {
+pub struct EtcdConnectionSettings {
     /// URLs such as `http://192.0.2.10:2379`. All must use the same scheme, `http` or `https`.
     pub endpoints: Vec<String>,
     /// The timeout for each attempt at one endpoint.
@@ -51,7 +52,7 @@ pub struct EtcdAccess {
     pub password_file: Option<PathBuf>,
 }
 
-impl From<&EtcdSettings> for EtcdAccess {
+impl From<&EtcdSettings> for EtcdConnectionSettings {
     fn from(etcd: &EtcdSettings) -> Self {
         Self {
             endpoints: etcd.endpoints.clone(),
@@ -65,7 +66,7 @@ impl From<&EtcdSettings> for EtcdAccess {
     }
 }
 
-impl EtcdAccess {
+impl EtcdConnectionSettings {
     /// Returns connection settings without TLS and without authentication.
     #[must_use]
     pub fn insecure(endpoints: &[String], timeout: Duration) -> Self {
@@ -81,21 +82,21 @@ impl EtcdAccess {
     pub(super) fn connect_options(
         &self,
         url: &str,
-        leader: NeedsLeader,
+        leader: EtcdLeaderRequirement,
     ) -> Result<ConnectOptions, EtcdFailure> {
         self.validate()?;
-        let connect_timeout = CONNECT_TIMEOUT.min(self.timeout / 2);
+        let connect_timeout = ETCD_CONNECT_TIMEOUT.min(self.timeout / 2);
         let options = ConnectOptions::new()
             // A partitioned member must return an error instead of serving a stale watch.
-            .with_require_leader(leader == NeedsLeader::Yes)
+            .with_require_leader(leader == EtcdLeaderRequirement::Yes)
             // Time out before the call's deadline, so that a request that was never sent is not
             // mistaken for one with an unknown outcome.
             .with_connect_timeout(connect_timeout)
-            .with_keep_alive(KEEP_ALIVE_TIMING.0, KEEP_ALIVE_TIMING.1)
+            .with_keep_alive(KEEP_ALIVE_INTERVAL_AND_TIMEOUT.0, KEEP_ALIVE_INTERVAL_AND_TIMEOUT.1)
             .with_keep_alive_while_idle(false);
-        let options = match scheme(url) {
-            Some(Scheme::Http) => options,
-            Some(Scheme::Https) => options
+        let options = match endpoint_url_scheme(url) {
+            Some(EndpointUrlScheme::Http) => options,
+            Some(EndpointUrlScheme::Https) => options
                 .with_tls(self.load_certificates(url)?.tls_options().timeout(connect_timeout)),
             None => {
                 let form = "an endpoint looks like http://192.0.2.10:2379 or https://…";
@@ -104,10 +105,11 @@ impl EtcdAccess {
         };
         // Never send the password in plain text to a member that advertises an http URL although
         // our endpoints use https.
-        let in_clear = self.ca_file.is_some() && scheme(url) == Some(Scheme::Http);
+        let in_clear =
+            self.ca_file.is_some() && endpoint_url_scheme(url) == Some(EndpointUrlScheme::Http);
         match (&self.user, &self.password_file) {
             (Some(user), Some(file)) if !in_clear => {
-                Ok(options.with_user(user, read_password(file)?))
+                Ok(options.with_user(user, read_etcd_password_file(file)?))
             }
             _ => Ok(options),
         }
@@ -115,54 +117,62 @@ impl EtcdAccess {
 
     /// Checks that the settings are consistent and, if `url` uses `https`, that the certificate
     /// files are usable. Does not connect.
-    pub fn validate_for_url(&self, url: &str) -> Result<(), AccessError> {
+    pub fn validate_for_url(&self, url: &str) -> Result<(), EtcdConnectionSetupError> {
         self.validate()?;
-        if scheme(url) == Some(Scheme::Https) {
+        if endpoint_url_scheme(url) == Some(EndpointUrlScheme::Https) {
             self.load_certificates(url)?;
         }
         Ok(())
     }
 
     /// Returns the user name and the password from the password file, if a user is configured.
-    pub fn credentials(&self) -> Result<Option<(String, String)>, AccessError> {
+    pub fn credentials(&self) -> Result<Option<(String, String)>, EtcdConnectionSetupError> {
         let both = self.user.as_ref().zip(self.password_file.as_ref());
-        both.map(|(user, file)| Ok((user.clone(), read_password(file)?))).transpose()
+        both.map(|(user, file)| Ok((user.clone(), read_etcd_password_file(file)?))).transpose()
     }
 
     /// Rejects settings that contradict each other, such as a certificate without a key.
-    fn validate(&self) -> Result<(), AccessError> {
-        let schemes: Vec<_> = self.endpoints.iter().filter_map(|url| scheme(url)).collect();
+    fn validate(&self) -> Result<(), EtcdConnectionSetupError> {
+        let schemes: Vec<_> =
+            self.endpoints.iter().filter_map(|url| endpoint_url_scheme(url)).collect();
         if schemes.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Err(AccessError::MixedSchemes);
+            return Err(EtcdConnectionSetupError::MixedSchemes);
         }
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err(AccessError::IncompleteClientCertificate);
+            return Err(EtcdConnectionSetupError::IncompleteClientCertificate);
         }
         if self.user.is_some() != self.password_file.is_some() {
-            return Err(AccessError::IncompleteCredentials);
+            return Err(EtcdConnectionSetupError::IncompleteCredentials);
         }
         let files = self.ca_file.is_some() || self.cert_file.is_some();
-        if files && schemes.first() == Some(&Scheme::Http) {
-            return Err(AccessError::CertificatesWithHttp);
+        if files && schemes.first() == Some(&EndpointUrlScheme::Http) {
+            return Err(EtcdConnectionSetupError::CertificatesWithHttp);
         }
         Ok(())
     }
 
     /// Reads the CA and client certificate files for a TLS connection to `url`.
-    fn load_certificates(&self, url: &str) -> Result<Certificates, AccessError> {
+    fn load_certificates(
+        &self,
+        url: &str,
+    ) -> Result<EtcdTlsCertificates, EtcdConnectionSetupError> {
         let Some(ca) = &self.ca_file else {
-            return Err(AccessError::NoCa { url: url.to_owned() });
+            return Err(EtcdConnectionSetupError::NoCa { url: url.to_owned() });
         };
-        Certificates::read(ca, self.cert_file.as_deref().zip(self.key_file.as_deref()))
+        EtcdTlsCertificates::read(ca, self.cert_file.as_deref().zip(self.key_file.as_deref()))
     }
 
     /// Checks whether a TLS problem explains why `url` accepted a connection and then closed it.
     pub(super) async fn diagnose_tls(&self, url: &str) -> Option<TlsProblem> {
-        match scheme(url)? {
-            Scheme::Https => {
-                tls::diagnose(url, self.load_certificates(url).ok()?.rustls_config().ok()?).await
+        match endpoint_url_scheme(url)? {
+            EndpointUrlScheme::Https => {
+                tls::diagnose_tls_problem(
+                    url,
+                    self.load_certificates(url).ok()?.rustls_config().ok()?,
+                )
+                .await
             }
-            Scheme::Http => {
+            EndpointUrlScheme::Http => {
                 tls::server_uses_tls(url).await.then_some(TlsProblem::ServerRequiresTls)
             }
         }
@@ -170,26 +180,26 @@ impl EtcdAccess {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scheme {
+enum EndpointUrlScheme {
     Http,
     Https,
 }
 
-fn scheme(url: &str) -> Option<Scheme> {
+fn endpoint_url_scheme(url: &str) -> Option<EndpointUrlScheme> {
     if url.starts_with("http://") {
-        return Some(Scheme::Http);
+        return Some(EndpointUrlScheme::Http);
     }
-    url.starts_with("https://").then_some(Scheme::Https)
+    url.starts_with("https://").then_some(EndpointUrlScheme::Https)
 }
 
-fn read_password(path: &Path) -> Result<String, AccessError> {
+fn read_etcd_password_file(path: &Path) -> Result<String, EtcdConnectionSetupError> {
     let role = "password file";
     let text = String::from_utf8(read_credential_file(role, path)?)
-        .map_err(|_| file_error(role, path, CredentialFileProblem::NotUtf8))?;
+        .map_err(|_| credential_file_error(role, path, CredentialFileProblem::NotUtf8))?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     let line = line.strip_suffix('\r').unwrap_or(line);
     if line.is_empty() || line.contains('\n') {
-        return Err(file_error(role, path, CredentialFileProblem::NotOneLine));
+        return Err(credential_file_error(role, path, CredentialFileProblem::NotOneLine));
     }
     Ok(line.to_owned())
 }

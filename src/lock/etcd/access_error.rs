@@ -6,7 +6,7 @@ use tokio_rustls::rustls::{self, pki_types::pem};
 
 /// Why no connection to etcd can be set up. `Display` includes the cause.
 #[derive(Debug, thiserror::Error)]
-pub enum AccessError {
+pub enum EtcdConnectionSetupError {
     #[error("the etcd endpoints mix http and https: use the same scheme for all of them")]
     MixedSchemes,
     #[error("a client certificate and its key go together: give both or none")]

@@ -9,14 +9,14 @@ use std::{
 use etcd_client::{Compare, CompareOp};
 use lockkeeper_core::lock::semaphore::GroupSemaphore;
 
-use super::{halt_leases::HaltLeases, keys::KeyLayout, value::SemaphoreSnapshot};
+use super::{halt_leases::TimedHaltLeaseIds, keys::KeyLayout, value::SemaphoreSnapshot};
 
 /// The semaphores that this process wrote when it last acquired slots, by group, with their
 /// revisions. Entries may be stale; a write based on a stale entry fails its revision check.
 #[derive(Debug, Default)]
-pub(super) struct AdmissionCache(Mutex<BTreeMap<String, (GroupSemaphore, i64)>>);
+pub(super) struct AcquiredSemaphoreCache(Mutex<BTreeMap<String, (GroupSemaphore, i64)>>);
 
-impl AdmissionCache {
+impl AcquiredSemaphoreCache {
     /// Caches the semaphores that an admission wrote at `revision`.
     pub(super) fn insert(&self, groups: BTreeMap<String, GroupSemaphore>, revision: i64) {
         let groups = groups.into_iter().map(|(name, slots)| (name, (slots, revision)));
@@ -25,7 +25,7 @@ impl AdmissionCache {
 
     /// Removes and returns the cached semaphores of `groups`, if all of them show `node` as a
     /// holder.
-    pub(super) fn take(
+    pub(super) fn take_if_held_by_node(
         &self,
         keys: &KeyLayout,
         groups: &[String],
@@ -39,12 +39,13 @@ impl AdmissionCache {
         };
         let groups: BTreeMap<_, _> = groups.iter().map(take).collect::<Option<_>>()?;
         // In an etcd that was restored from a backup, another value may have this revision.
-        let held =
-            |group: &String| Compare::value(keys.holder(group, node), CompareOp::Equal, nonce);
+        let held = |group: &String| {
+            Compare::value(keys.slot_holder_key(group, node), CompareOp::Equal, nonce)
+        };
         Some(SemaphoreSnapshot {
             revision: groups.values().map(|(_, revision)| *revision).max()?,
             extra_guards: groups.keys().map(held).collect(),
-            halt_leases: HaltLeases::default(),
+            halt_leases: TimedHaltLeaseIds::default(),
             groups,
         })
     }

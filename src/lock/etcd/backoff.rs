@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// The initial and maximum delay while etcd is unreachable.
-const RETRY_DELAY_RANGE: (Duration, Duration) =
+const OUTAGE_RETRY_DELAY_RANGE: (Duration, Duration) =
     (Duration::from_millis(200), Duration::from_secs(5));
 
 /// The initial and maximum delay after a write conflict. The head of the queue conflicts only with
 /// releases and administrative changes.
-const CONFLICT_DELAY_RANGE: (Duration, Duration) =
+const WRITE_CONFLICT_DELAY_RANGE: (Duration, Duration) =
     (Duration::from_millis(2), Duration::from_millis(100));
 
 /// A retry delay that doubles after each use, up to a maximum.
@@ -21,14 +21,14 @@ pub(super) struct Backoff {
 
 impl Backoff {
     pub(super) fn for_conflicts() -> Self {
-        Self { next: CONFLICT_DELAY_RANGE.0, range: CONFLICT_DELAY_RANGE }
+        Self { next: WRITE_CONFLICT_DELAY_RANGE.0, range: WRITE_CONFLICT_DELAY_RANGE }
     }
 
     pub(super) fn for_outages() -> Self {
-        Self { next: RETRY_DELAY_RANGE.0, range: RETRY_DELAY_RANGE }
+        Self { next: OUTAGE_RETRY_DELAY_RANGE.0, range: OUTAGE_RETRY_DELAY_RANGE }
     }
 
-    pub(super) async fn pause(&mut self) {
+    pub(super) async fn sleep_and_double(&mut self) {
         sleep(self.next).await;
         self.next = (self.next * 2).min(self.range.1);
     }

@@ -11,11 +11,11 @@ use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore, WantsVerifier};
 
-use super::access_error::{AccessError, CredentialFileProblem};
+use super::access_error::{CredentialFileProblem, EtcdConnectionSetupError};
 
 /// The trusted CAs and the client certificate for a TLS connection. The PEM text is kept because
 /// `etcd_client` accepts no other form.
-pub(super) struct Certificates {
+pub(super) struct EtcdTlsCertificates {
     ca: Vec<u8>,
     roots: RootCertStore,
     identity: Option<ClientCertificate>,
@@ -29,15 +29,20 @@ struct ClientCertificate {
     private_key: PrivateKeyDer<'static>,
 }
 
-impl Certificates {
+impl EtcdTlsCertificates {
     /// Reads the CA file and, if given, the client certificate and its key. Errors name the faulty
     /// file.
-    pub(super) fn read(ca: &Path, identity: Option<(&Path, &Path)>) -> Result<Self, AccessError> {
+    pub(super) fn read(
+        ca: &Path,
+        identity: Option<(&Path, &Path)>,
+    ) -> Result<Self, EtcdConnectionSetupError> {
         let role = "CA file";
         let text = read_credential_file(role, ca)?;
         let mut roots = RootCertStore::empty();
         for authority in parse_certificates(role, ca, &text)? {
-            let bad = |cause| file_error(role, ca, CredentialFileProblem::BadCertificate(cause));
+            let bad = |cause| {
+                credential_file_error(role, ca, CredentialFileProblem::BadCertificate(cause))
+            };
             roots.add(authority).map_err(bad)?;
         }
         let certificates = Self { ca: text, roots, identity: None };
@@ -45,7 +50,11 @@ impl Certificates {
         let certificates =
             Self { identity: Some(ClientCertificate::read(cert, key)?), ..certificates };
         certificates.rustls_config().map(|_| certificates).map_err(|cause| {
-            AccessError::KeyMismatch { cert: cert.into(), key: key.into(), cause: Box::new(cause) }
+            EtcdConnectionSetupError::KeyMismatch {
+                cert: cert.into(),
+                key: key.into(),
+                cause: Box::new(cause),
+            }
         })
     }
 
@@ -71,14 +80,14 @@ impl Certificates {
 }
 
 impl ClientCertificate {
-    fn read(cert: &Path, key: &Path) -> Result<Self, AccessError> {
+    fn read(cert: &Path, key: &Path) -> Result<Self, EtcdConnectionSetupError> {
         let (text, secret_text) = (
             read_credential_file("client certificate", cert)?,
             read_credential_file("key file", key)?,
         );
         let chain = parse_certificates("client certificate", cert, &text)?;
         let secret = PrivateKeyDer::from_pem_slice(&secret_text)
-            .map_err(|_| file_error("key file", key, CredentialFileProblem::NoKey))?;
+            .map_err(|_| credential_file_error("key file", key, CredentialFileProblem::NoKey))?;
         Ok(Self { cert: text, key: secret_text, chain, private_key: secret })
     }
 }
@@ -94,12 +103,12 @@ fn parse_certificates(
     role: &'static str,
     path: &Path,
     pem: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, AccessError> {
+) -> Result<Vec<CertificateDer<'static>>, EtcdConnectionSetupError> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let found =
-        found.map_err(|cause| file_error(role, path, CredentialFileProblem::NotPem(cause)))?;
+    let found = found
+        .map_err(|cause| credential_file_error(role, path, CredentialFileProblem::NotPem(cause)))?;
     if found.is_empty() {
-        return Err(file_error(role, path, CredentialFileProblem::NoCertificate));
+        return Err(credential_file_error(role, path, CredentialFileProblem::NoCertificate));
     }
     Ok(found)
 }
@@ -108,18 +117,20 @@ fn parse_certificates(
 pub(super) fn read_credential_file(
     role: &'static str,
     path: &Path,
-) -> Result<Vec<u8>, AccessError> {
+) -> Result<Vec<u8>, EtcdConnectionSetupError> {
     fs::read(path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => file_error(role, path, CredentialFileProblem::Missing),
-        ErrorKind::PermissionDenied => file_error(role, path, CredentialFileProblem::Denied),
-        _ => file_error(role, path, CredentialFileProblem::Unreadable(error)),
+        ErrorKind::NotFound => credential_file_error(role, path, CredentialFileProblem::Missing),
+        ErrorKind::PermissionDenied => {
+            credential_file_error(role, path, CredentialFileProblem::Denied)
+        }
+        _ => credential_file_error(role, path, CredentialFileProblem::Unreadable(error)),
     })
 }
 
-pub(super) fn file_error(
+pub(super) fn credential_file_error(
     role: &'static str,
     path: &Path,
     problem: CredentialFileProblem,
-) -> AccessError {
-    AccessError::File { role, path: path.into(), problem }
+) -> EtcdConnectionSetupError {
+    EtcdConnectionSetupError::File { role, path: path.into(), problem }
 }

@@ -14,19 +14,19 @@ use etcd_client::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::access::{EtcdAccess, NeedsLeader};
+use super::access::{EtcdConnectionSettings, EtcdLeaderRequirement};
 use super::failure::{EtcdFailure, EtcdFailureKind, is_auth_disabled, is_connection_broken};
 
 /// Whether an etcd call may be repeated at another endpoint when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CallKind {
+pub(super) enum EtcdCallRetrySafety {
     /// The call is safe to repeat at the next endpoint.
     Read,
     /// The call may have taken effect, so the caller must read the state before retrying.
     Write,
 }
 
-impl CallKind {
+impl EtcdCallRetrySafety {
     fn may_fail_over(self, failure: EtcdFailureKind) -> bool {
         match failure {
             EtcdFailureKind::NotSent | EtcdFailureKind::NotEtcd | EtcdFailureKind::TlsRejected => {
@@ -43,8 +43,8 @@ impl CallKind {
 
 /// One etcd client per configured endpoint. Clones share the clients.
 #[derive(Clone)]
-pub(super) struct EndpointPool {
-    access: Arc<EtcdAccess>,
+pub(super) struct EtcdEndpointPool {
+    access: Arc<EtcdConnectionSettings>,
     members: Arc<[EndpointClient]>,
     /// The index of the endpoint to try first, normally the last one that responded.
     preferred: Arc<AtomicUsize>,
@@ -52,44 +52,48 @@ pub(super) struct EndpointPool {
 
 struct EndpointClient {
     url: String,
-    needs_leader: NeedsLeader,
+    needs_leader: EtcdLeaderRequirement,
     client: Mutex<Option<Client>>,
 }
 
-impl std::fmt::Debug for EndpointPool {
+impl std::fmt::Debug for EtcdEndpointPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let urls: Vec<_> = self.members.iter().map(|m| &m.url).collect();
         f.debug_struct("EndpointPool").field("urls", &urls).finish_non_exhaustive()
     }
 }
 
-impl EndpointPool {
-    pub(super) fn new(access: &EtcdAccess) -> Self {
+impl EtcdEndpointPool {
+    pub(super) fn new(access: &EtcdConnectionSettings) -> Self {
         Self {
             access: Arc::new(access.clone()),
             members: access
                 .endpoints
                 .iter()
-                .map(|url| EndpointClient::new(url, NeedsLeader::Yes))
+                .map(|url| EndpointClient::new(url, EtcdLeaderRequirement::Yes))
                 .collect(),
             preferred: Arc::default(),
         }
     }
 
-    pub(super) async fn txn(&self, call: CallKind, txn: Txn) -> Result<TxnResponse, EtcdFailure> {
-        self.call(call, |mut client| {
+    pub(super) async fn txn(
+        &self,
+        call: EtcdCallRetrySafety,
+        txn: Txn,
+    ) -> Result<TxnResponse, EtcdFailure> {
+        self.call_with_failover(call, |mut client| {
             let txn = txn.clone();
             async move { client.txn(txn).await }
         })
         .await
     }
 
-    pub(super) async fn get(
+    pub(super) async fn get_key_range(
         &self,
         key: &str,
         options: GetOptions,
     ) -> Result<GetResponse, EtcdFailure> {
-        self.call(CallKind::Read, |mut client| {
+        self.call_with_failover(EtcdCallRetrySafety::Read, |mut client| {
             let options = options.clone();
             async move { client.get(key, Some(options)).await }
         })
@@ -126,7 +130,7 @@ impl EndpointPool {
                 .with_limit(page_size)
                 .with_revision(revision);
             let mut response = self
-                .call(CallKind::Read, |mut client| {
+                .call_with_failover(EtcdCallRetrySafety::Read, |mut client| {
                     let (from, options) = (from.clone(), options.clone());
                     async move { client.get(from, Some(options)).await }
                 })
@@ -147,15 +151,16 @@ impl EndpointPool {
     /// lost simply expires.
     pub(super) async fn grant_lease(&self, ttl: Duration) -> Result<i64, EtcdFailure> {
         let secs = i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX).max(1);
-        let granted = self
-            .call(CallKind::Read, |mut client| async move { client.lease_grant(secs, None).await });
+        let granted = self.call_with_failover(EtcdCallRetrySafety::Read, |mut client| async move {
+            client.lease_grant(secs, None).await
+        });
         Ok(granted.await?.id())
     }
 
     /// Revokes a lease, which deletes its keys and makes later writes under it fail. Idempotent, so
     /// it is safe to repeat at another endpoint.
     pub(super) async fn revoke_lease(&self, lease: i64) -> Result<(), EtcdFailure> {
-        let revoked = self.call(CallKind::Read, |mut client| async move {
+        let revoked = self.call_with_failover(EtcdCallRetrySafety::Read, |mut client| async move {
             client.lease_revoke(lease).await.map(|_| ())
         });
         match revoked.await {
@@ -167,18 +172,21 @@ impl EndpointPool {
     /// Renews a lease once. Opening a stream per renewal is cheap at this rate, and avoids having
     /// to supervise a long-lived stream.
     pub(super) async fn renew_lease(&self, lease: i64) -> Result<(), EtcdFailure> {
-        self.call(CallKind::Read, |mut client| async move {
+        self.call_with_failover(EtcdCallRetrySafety::Read, |mut client| async move {
             client.lease_keep_alive(lease).await.map(|_| ())
         })
         .await
     }
 
     pub(super) async fn member_list(&self) -> Result<MemberListResponse, EtcdFailure> {
-        self.call(CallKind::Read, |mut client| async move { client.member_list().await }).await
+        self.call_with_failover(EtcdCallRetrySafety::Read, |mut client| async move {
+            client.member_list().await
+        })
+        .await
     }
 
     /// Returns the timeout for each attempt at one endpoint.
-    pub(super) fn timeout(&self) -> Duration {
+    pub(super) fn timeout_per_attempt(&self) -> Duration {
         self.access.timeout
     }
 
@@ -200,7 +208,7 @@ impl EndpointPool {
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
     {
-        match self.call_member_anonymously(url, deadline, NeedsLeader::No, &op).await {
+        match self.call_member_anonymously(url, deadline, EtcdLeaderRequirement::No, &op).await {
             Err(failure)
                 if self.has_user()
                     && matches!(
@@ -219,15 +227,20 @@ impl EndpointPool {
         &self,
         url: &str,
         deadline: Duration,
-        leader: NeedsLeader,
+        leader: EtcdLeaderRequirement,
         op: F,
     ) -> Result<T, EtcdFailure>
     where
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
     {
-        let access = EtcdAccess { timeout: deadline, ..self.access.anonymous() };
-        Box::pin(EndpointClient::new(url, leader).attempt(&access, CallKind::Read, &op)).await
+        let access = EtcdConnectionSettings { timeout: deadline, ..self.access.anonymous() };
+        Box::pin(EndpointClient::new(url, leader).attempt_call(
+            &access,
+            EtcdCallRetrySafety::Read,
+            &op,
+        ))
+        .await
     }
 
     /// Calls `op` on the etcd member at `url`, logged in as the configured user if there is one.
@@ -241,9 +254,13 @@ impl EndpointPool {
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
     {
-        let access = EtcdAccess { timeout: deadline, ..(*self.access).clone() };
-        Box::pin(EndpointClient::new(url, NeedsLeader::No).attempt(&access, CallKind::Read, &op))
-            .await
+        let access = EtcdConnectionSettings { timeout: deadline, ..(*self.access).clone() };
+        Box::pin(EndpointClient::new(url, EtcdLeaderRequirement::No).attempt_call(
+            &access,
+            EtcdCallRetrySafety::Read,
+            &op,
+        ))
+        .await
     }
 
     /// Returns whether an etcd user is configured explicitly, rather than through a certificate.
@@ -253,7 +270,11 @@ impl EndpointPool {
 
     /// Calls `op` at the preferred endpoint, and fails over to the others if that is safe for this
     /// kind of call.
-    pub(super) async fn call<T, F, Fut>(&self, call: CallKind, op: F) -> Result<T, EtcdFailure>
+    pub(super) async fn call_with_failover<T, F, Fut>(
+        &self,
+        call: EtcdCallRetrySafety,
+        op: F,
+    ) -> Result<T, EtcdFailure>
     where
         F: Fn(Client) -> Fut,
         Fut: Future<Output = Result<T, Error>>,
@@ -269,7 +290,7 @@ impl EndpointPool {
         let mut failures = Vec::new();
         for step in 0..self.members.len() {
             let index = (first + step) % self.members.len();
-            match Box::pin(self.members[index].attempt(&self.access, call, &op)).await {
+            match Box::pin(self.members[index].attempt_call(&self.access, call, &op)).await {
                 Ok(response) => {
                     self.preferred.store(index, Ordering::Relaxed);
                     return Ok(response);
@@ -278,7 +299,7 @@ impl EndpointPool {
                     let kind = failure.kind;
                     failures.push(failure);
                     if !call.may_fail_over(kind) {
-                        return Err(self.fail_without_failover(index, kind, &failures));
+                        return Err(self.error_without_failover(index, kind, &failures));
                     }
                 }
             }
@@ -294,7 +315,7 @@ impl EndpointPool {
 
     /// Builds the error for a call that cannot fail over from endpoint `index`. After an unknown
     /// outcome, the next call starts at the following endpoint.
-    fn fail_without_failover(
+    fn error_without_failover(
         &self,
         index: usize,
         kind: EtcdFailureKind,
@@ -307,16 +328,16 @@ impl EndpointPool {
 }
 
 impl EndpointClient {
-    fn new(url: &str, needs_leader: NeedsLeader) -> Self {
+    fn new(url: &str, needs_leader: EtcdLeaderRequirement) -> Self {
         Self { url: url.to_owned(), needs_leader, client: Mutex::new(None) }
     }
 
     /// Makes one call to this endpoint, reusing the cached connection if there is one. Retries on a
     /// new connection if the cached one is at fault (an expired auth token, a renewed certificate).
-    async fn attempt<T, F, Fut>(
+    async fn attempt_call<T, F, Fut>(
         &self,
-        access: &EtcdAccess,
-        call: CallKind,
+        access: &EtcdConnectionSettings,
+        call: EtcdCallRetrySafety,
         op: &F,
     ) -> Result<T, EtcdFailure>
     where
@@ -351,7 +372,7 @@ impl EndpointClient {
 
     async fn await_response<T>(
         &self,
-        access: &EtcdAccess,
+        access: &EtcdConnectionSettings,
         deadline: Instant,
         response: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, EtcdFailure> {
@@ -374,8 +395,16 @@ impl EndpointClient {
 
     /// Creates and caches a client for this endpoint, and logs in if a user is configured. Any
     /// failure here means that the actual request was not sent.
-    async fn connect(&self, access: &EtcdAccess, deadline: Instant) -> Result<Client, EtcdFailure> {
-        let client = match timeout_at(deadline, connect(&self.url, self.needs_leader, access)).await
+    async fn connect(
+        &self,
+        access: &EtcdConnectionSettings,
+        deadline: Instant,
+    ) -> Result<Client, EtcdFailure> {
+        let client = match timeout_at(
+            deadline,
+            connect_to_etcd_endpoint(&self.url, self.needs_leader, access),
+        )
+        .await
         {
             Ok(client) => client?,
             Err(_elapsed) => {
@@ -407,10 +436,10 @@ fn prefix_range_end(prefix: &str) -> Vec<u8> {
 }
 
 /// Creates a client for one endpoint. The client connects lazily unless it has to log in.
-async fn connect(
+async fn connect_to_etcd_endpoint(
     url: &str,
-    leader: NeedsLeader,
-    access: &EtcdAccess,
+    leader: EtcdLeaderRequirement,
+    access: &EtcdConnectionSettings,
 ) -> Result<Client, EtcdFailure> {
     let refused = match Client::connect([url], Some(access.connect_options(url, leader)?)).await {
         Ok(client) => return Ok(client),
@@ -420,7 +449,7 @@ async fn connect(
         // Users are often created before authentication is enabled. Once it is, etcd rejects the
         // anonymous connection and we reconnect with credentials.
         tracing::debug!(url, "etcd has authentication disabled: continuing without logging in");
-        return Box::pin(connect(url, leader, &access.anonymous())).await;
+        return Box::pin(connect_to_etcd_endpoint(url, leader, &access.anonymous())).await;
     }
     let failure = EtcdFailure::from_client_error(url, &refused);
     let kind = if failure.kind == EtcdFailureKind::OutcomeUnknown {

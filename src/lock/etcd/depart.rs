@@ -5,21 +5,22 @@ use std::{sync::PoisonError, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, ResponseHeader, Txn, TxnOp};
 use lockkeeper_core::lock::{
-    history::{HistoryAction, HistoryEntry},
+    history::{LockHistoryAction, LockHistoryEntry},
     semaphore::GroupSemaphore,
 };
 use lockkeeper_host::clock;
 
 use super::{
-    EditOutcome, EtcdStore, LeaseTimer, MAX_CONFLICT_ROUNDS, MAX_UNKNOWN_OUTCOME_RETRIES,
+    EtcdStore, MAX_CONFLICT_ROUNDS, MAX_UNKNOWN_OUTCOME_RETRIES, SemaphoreEditOutcome,
+    SettleOrHaltTimer,
     backoff::Backoff,
-    client::CallKind,
-    halt_leases::HaltLeases,
+    client::EtcdCallRetrySafety,
+    halt_leases::TimedHaltLeaseIds,
     predecessor,
-    snapshot::{self, as_get, parse_semaphore},
-    value::{SemaphoreSnapshot, encode},
+    snapshot::{self, as_get_response, parse_semaphore},
+    value::{SemaphoreSnapshot, encode_json_value},
 };
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
 impl EtcdStore {
     /// Removes a polling claim's ticket and then releases its slot. In this order, a concurrent
@@ -30,11 +31,16 @@ impl EtcdStore {
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         self.invalidate_unconfirmed_admission(group, node).await?;
         let release = |slots: &GroupSemaphore| {
-            let entry =
-                |holder| HistoryEntry::from_holder(HistoryAction::Unlocked, holder, clock::wall());
+            let entry = |holder| {
+                LockHistoryEntry::from_holder(
+                    LockHistoryAction::Unlocked,
+                    holder,
+                    clock::wall_clock_now(),
+                )
+            };
             Ok(slots.holder(node).map(|holder| (slots.without_holder(node), entry(holder))))
         };
         let (mut backoff, mut retries, mut held) = (Backoff::for_conflicts(), 0, false);
@@ -44,18 +50,22 @@ impl EtcdStore {
             };
             held = true;
             match self
-                .try_edit_semaphores(&snapshot, release, Some(LeaseTimer::Settle(settle)))
+                .try_edit_semaphores(&snapshot, release, Some(SettleOrHaltTimer::Settle(settle)))
                 .await
             {
-                Ok(EditOutcome::Written) => return Ok(true),
-                Ok(EditOutcome::Unchanged | EditOutcome::Conflict) => backoff.pause().await,
-                Err(StoreError::Unreachable { .. }) if retries < MAX_UNKNOWN_OUTCOME_RETRIES => {
+                Ok(SemaphoreEditOutcome::Written) => return Ok(true),
+                Ok(SemaphoreEditOutcome::Unchanged | SemaphoreEditOutcome::Conflict) => {
+                    backoff.sleep_and_double().await
+                }
+                Err(LockStoreError::Unreachable { .. })
+                    if retries < MAX_UNKNOWN_OUTCOME_RETRIES =>
+                {
                     retries += 1;
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Unreachable {
+        Err(LockStoreError::Unreachable {
             message: format!("cannot update the lock of {group}: too many conflicting writes"),
         })
     }
@@ -67,15 +77,16 @@ impl EtcdStore {
         group: &str,
         node: &str,
         nonce: &str,
-    ) -> Result<Option<SemaphoreSnapshot>, StoreError> {
-        let keys = [self.keys.slots(group), self.keys.ticket(group, node)];
+    ) -> Result<Option<SemaphoreSnapshot>, LockStoreError> {
+        let keys = [self.keys.semaphore_key(group), self.keys.queue_ticket_key(group, node)];
         for _ in 0..=MAX_UNKNOWN_OUTCOME_RETRIES {
             let reads = keys.each_ref().map(|key| TxnOp::get(key.as_str(), None));
-            let response = self.pool.txn(CallKind::Read, Txn::new().and_then(reads)).await?;
+            let response =
+                self.pool.txn(EtcdCallRetrySafety::Read, Txn::new().and_then(reads)).await?;
             let responses = response.op_responses();
-            let gets: Vec<_> = responses.iter().filter_map(as_get).collect();
+            let gets: Vec<_> = responses.iter().filter_map(as_get_response).collect();
             let [slots, ticket] = gets.as_slice() else {
-                return Err(snapshot::incomplete_response(group));
+                return Err(snapshot::incomplete_response_error(group));
             };
             let ticket =
                 ticket.kvs().first().map(|kv| predecessor::parse_ticket(&self.keys, group, kv));
@@ -83,18 +94,18 @@ impl EtcdStore {
                 self.leave_queues(&[group.to_owned()], node, nonce).await?;
                 continue;
             }
-            let read = parse_semaphore(&self.keys.slots(group), slots)?;
+            let read = parse_semaphore(&self.keys.semaphore_key(group), slots)?;
             let held = read.0.is_held_by(node, nonce);
             let revision = response.header().map_or(0, ResponseHeader::revision);
             let groups = [(group.to_owned(), read)].into();
             return Ok(held.then_some(SemaphoreSnapshot {
                 revision,
                 groups,
-                halt_leases: HaltLeases::default(),
+                halt_leases: TimedHaltLeaseIds::default(),
                 extra_guards: Vec::new(),
             }));
         }
-        Err(StoreError::Unreachable {
+        Err(LockStoreError::Unreachable {
             message: format!(
                 "cannot remove the queue ticket of {node}: too many conflicting writes"
             ),
@@ -123,7 +134,7 @@ impl EtcdStore {
         &self,
         group: &str,
         node: &str,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let poller = (group.to_owned(), node.to_owned());
         if !self
             .unconfirmed_admissions
@@ -133,13 +144,15 @@ impl EtcdStore {
         {
             return Ok(());
         }
-        let key = self.keys.slots(group);
+        let key = self.keys.semaphore_key(group);
         let (slots, revision) =
-            parse_semaphore(&key, &self.pool.get(&key, GetOptions::new()).await?)?;
+            parse_semaphore(&key, &self.pool.get_key_range(&key, GetOptions::new()).await?)?;
         let unchanged = Compare::mod_revision(key.as_str(), CompareOp::Equal, revision);
-        let put = TxnOp::put(key, encode(&slots)?, None);
+        let put = TxnOp::put(key, encode_json_value(&slots)?, None);
         // A conflict is fine too: it means that the revision has already changed.
-        self.pool.txn(CallKind::Write, Txn::new().when([unchanged]).and_then([put])).await?;
+        self.pool
+            .txn(EtcdCallRetrySafety::Write, Txn::new().when([unchanged]).and_then([put]))
+            .await?;
         self.clear_unconfirmed_admission(group, node);
         Ok(())
     }

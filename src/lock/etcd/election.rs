@@ -4,85 +4,115 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
-use lockkeeper_core::fleet::messages::outbox::Outbox;
+use lockkeeper_core::fleet::messages::outbox::NotificationOutbox;
 use tokio::time::timeout;
 
 use super::{
     EtcdStore,
-    client::CallKind,
+    client::EtcdCallRetrySafety,
     failure::EtcdFailureKind,
     keys::KeyRange,
-    value::encode,
+    value::encode_json_value,
     watch::{KeyWatch, WatchEvent},
 };
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
 /// A notification sender that does not renew its lease for this long is replaced.
 const SENDER_LEASE_TTL: Duration = Duration::from_secs(25);
 /// Candidates check the election again after this long, in case their watch has died unnoticed.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const ELECTION_RECHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 /// The lease of the elected notification sender, which proves that it won the election.
 #[derive(Clone, Copy, Debug)]
-pub struct SenderTerm(i64);
+pub struct NotificationSenderTerm(i64);
 
 impl EtcdStore {
     /// Waits until the caller, identified by `name`, is elected as the notification sender.
     /// Cancel-safe.
-    pub async fn campaign_for_sender(&self, name: &str) -> Result<SenderTerm, StoreError> {
-        let key = self.keys.sender();
+    pub async fn campaign_for_notification_sender(
+        &self,
+        name: &str,
+    ) -> Result<NotificationSenderTerm, LockStoreError> {
+        let key = self.keys.notification_sender_key();
         let ranges = BTreeSet::from([KeyRange { from: key.clone(), last: key.clone() }]);
         loop {
             let mut watch = KeyWatch::open(&self.pool, &ranges, None).await?;
-            if !self.has_sender().await? {
+            if !self.has_notification_sender().await? {
                 let lease = self.pool.grant_lease(SENDER_LEASE_TTL).await?;
                 let vacant = Compare::create_revision(key.as_str(), CompareOp::Equal, 0);
                 let put = TxnOp::put(key.as_str(), name, Some(PutOptions::new().with_lease(lease)));
                 if self
                     .pool
-                    .txn(CallKind::Write, Txn::new().when([vacant]).and_then([put]))
+                    .txn(EtcdCallRetrySafety::Write, Txn::new().when([vacant]).and_then([put]))
                     .await?
                     .succeeded()
                 {
-                    return Ok(SenderTerm(lease));
+                    return Ok(NotificationSenderTerm(lease));
                 }
             }
-            if let Ok(WatchEvent::Lost(message)) = timeout(RECHECK_INTERVAL, watch.next()).await {
-                return Err(StoreError::Unreachable { message });
+            if let Ok(WatchEvent::Lost(message)) =
+                timeout(ELECTION_RECHECK_INTERVAL, watch.next()).await
+            {
+                return Err(LockStoreError::Unreachable { message });
             }
         }
     }
 
     /// Returns whether any agent or hub is currently the notification sender.
-    pub async fn has_sender(&self) -> Result<bool, StoreError> {
-        Ok(self.pool.get(&self.keys.sender(), GetOptions::new().with_count_only()).await?.count()
+    pub async fn has_notification_sender(&self) -> Result<bool, LockStoreError> {
+        Ok(self
+            .pool
+            .get_key_range(
+                &self.keys.notification_sender_key(),
+                GetOptions::new().with_count_only(),
+            )
+            .await?
+            .count()
             > 0)
     }
 
     /// Renews the sender's lease. Returns false if its term has ended.
-    pub async fn renew_term(&self, term: SenderTerm) -> Result<bool, StoreError> {
+    pub async fn renew_sender_term(
+        &self,
+        term: NotificationSenderTerm,
+    ) -> Result<bool, LockStoreError> {
         match self.pool.renew_lease(term.0).await {
-            Ok(()) => {
-                Ok(self.pool.txn(CallKind::Read, self.txn_guarded_by_term(term)).await?.succeeded())
-            }
+            Ok(()) => Ok(self
+                .pool
+                .txn(EtcdCallRetrySafety::Read, self.new_txn_guarded_by_sender_lease(term))
+                .await?
+                .succeeded()),
             Err(failure) if failure.kind == EtcdFailureKind::LeaseGone => Ok(false),
             Err(failure) => Err(failure.into()),
         }
     }
 
     /// Reads the fleet's outbox of notifications.
-    pub async fn outbox(&self) -> Result<Outbox, StoreError> {
-        Ok(self.get_json_lenient(&self.keys.outbox()).await?.unwrap_or_default())
+    pub async fn read_notification_outbox(&self) -> Result<NotificationOutbox, LockStoreError> {
+        Ok(self.get_json_lenient(&self.keys.notification_outbox_key()).await?.unwrap_or_default())
     }
 
     /// Replaces the notification outbox, unless the sender's term has ended.
-    pub async fn save_outbox(&self, term: SenderTerm, outbox: &Outbox) -> Result<(), StoreError> {
-        let put = TxnOp::put(self.keys.outbox(), encode(outbox)?, None);
-        self.pool.txn(CallKind::Write, self.txn_guarded_by_term(term).and_then([put])).await?;
+    pub async fn save_notification_outbox(
+        &self,
+        term: NotificationSenderTerm,
+        outbox: &NotificationOutbox,
+    ) -> Result<(), LockStoreError> {
+        let put = TxnOp::put(self.keys.notification_outbox_key(), encode_json_value(outbox)?, None);
+        self.pool
+            .txn(
+                EtcdCallRetrySafety::Write,
+                self.new_txn_guarded_by_sender_lease(term).and_then([put]),
+            )
+            .await?;
         Ok(())
     }
 
-    fn txn_guarded_by_term(&self, term: SenderTerm) -> Txn {
-        Txn::new().when([Compare::lease(self.keys.sender(), CompareOp::Equal, term.0)])
+    fn new_txn_guarded_by_sender_lease(&self, term: NotificationSenderTerm) -> Txn {
+        Txn::new().when([Compare::lease(
+            self.keys.notification_sender_key(),
+            CompareOp::Equal,
+            term.0,
+        )])
     }
 }

@@ -9,11 +9,11 @@ use std::{
 };
 
 use etcd_client::Error;
-use lockkeeper_core::text::{self, Precision};
+use lockkeeper_core::text::{self, DurationPrecision};
 use tonic::{Code, Status};
 
-use super::{access_error::AccessError, tls};
-use crate::error::StoreError;
+use super::{access_error::EtcdConnectionSetupError, tls};
+use crate::error::LockStoreError;
 
 /// A failed etcd call, to one endpoint or to all of them.
 #[derive(Debug)]
@@ -76,14 +76,14 @@ impl EtcdFailure {
 
     /// Creates the failure for a call that got no response before its deadline.
     pub(super) fn timed_out(url: &str, deadline: Duration) -> Self {
-        let deadline = text::duration(deadline, Precision::Exact);
+        let deadline = text::format_duration(deadline, DurationPrecision::Exact);
         Self::new(EtcdFailureKind::OutcomeUnknown, url, &format!("no answer within {deadline}"))
     }
 
     /// Classifies an error from `etcd_client`.
     pub(super) fn from_client_error(url: &str, error: &Error) -> Self {
         let (kind, cause) = match error {
-            Error::GRpcStatus(status) => classify_status(status),
+            Error::GRpcStatus(status) => classify_grpc_status(status),
             Error::InvalidArgs(message) => (EtcdFailureKind::NotEtcd, message.clone()),
             Error::InvalidUri(message) => {
                 (EtcdFailureKind::NotEtcd, format!("not a URL ({message})"))
@@ -126,8 +126,8 @@ impl EtcdFailure {
     }
 }
 
-impl From<AccessError> for EtcdFailure {
-    fn from(error: AccessError) -> Self {
+impl From<EtcdConnectionSetupError> for EtcdFailure {
+    fn from(error: EtcdConnectionSetupError) -> Self {
         Self {
             kind: EtcdFailureKind::Misconfigured,
             message: error.to_string(),
@@ -137,7 +137,7 @@ impl From<AccessError> for EtcdFailure {
     }
 }
 
-impl From<EtcdFailure> for StoreError {
+impl From<EtcdFailure> for LockStoreError {
     fn from(failure: EtcdFailure) -> Self {
         let message = failure.message;
         match failure.kind {
@@ -153,7 +153,7 @@ impl From<EtcdFailure> for StoreError {
     }
 }
 
-fn classify_status(status: &Status) -> (EtcdFailureKind, String) {
+fn classify_grpc_status(status: &Status) -> (EtcdFailureKind, String) {
     if let Some(error) = status.source() {
         return classify_transport_error(status, error);
     }
@@ -170,29 +170,36 @@ fn classify_status(status: &Status) -> (EtcdFailureKind, String) {
         | Code::OutOfRange
         | Code::AlreadyExists
         | Code::NotFound => EtcdFailureKind::Denied,
-        Code::Unimplemented => return (EtcdFailureKind::NotEtcd, not_etcd_message(message)),
+        Code::Unimplemented => {
+            return (EtcdFailureKind::NotEtcd, server_is_not_etcd_message(message));
+        }
         _ if message.contains("grpc-status") => {
-            return (EtcdFailureKind::NotEtcd, not_etcd_message(message));
+            return (EtcdFailureKind::NotEtcd, server_is_not_etcd_message(message));
         }
         _ => EtcdFailureKind::OutcomeUnknown,
     };
-    (kind, with_advice(message))
+    (kind, append_hint_to_etcd_error(message))
 }
 
 /// etcd's error text for an authenticated user who lacks a permission.
-pub(super) const PERMISSION_DENIED: &str = "permission denied";
+pub(super) const PERMISSION_DENIED_ERROR_TEXT: &str = "permission denied";
 /// etcd's error text when a partitioned member gets a request that requires a leader. This check
 /// comes before authentication.
-pub(super) const NO_LEADER: &str = "no leader";
+pub(super) const NO_LEADER_ERROR_TEXT: &str = "no leader";
 /// etcd's error text for most requests to a learner (a non-voting member).
-pub(super) const UNSUPPORTED_ON_LEARNER: &str = "not supported for learner";
+pub(super) const LEARNER_UNSUPPORTED_ERROR_TEXT: &str = "not supported for learner";
 
 /// Returns whether etcd's error means an invalid, outdated or missing auth token, or a user without
 /// the required role.
 fn is_auth_error(message: &str) -> bool {
-    ["invalid auth token", "revision of auth store is old", "user name is empty", PERMISSION_DENIED]
-        .iter()
-        .any(|text| message.contains(text))
+    [
+        "invalid auth token",
+        "revision of auth store is old",
+        "user name is empty",
+        PERMISSION_DENIED_ERROR_TEXT,
+    ]
+    .iter()
+    .any(|text| message.contains(text))
 }
 
 /// Returns whether etcd refused a login because authentication is not enabled.
@@ -228,9 +235,9 @@ pub(super) fn is_connection_broken(error: &Error) -> bool {
 }
 
 /// Appends a hint to those etcd error messages that are unclear by themselves.
-fn with_advice(message: &str) -> String {
+fn append_hint_to_etcd_error(message: &str) -> String {
     let advice = match message {
-        PERMISSION_DENIED => "this user lacks a role for lockkeeper's keys",
+        PERMISSION_DENIED_ERROR_TEXT => "this user lacks a role for lockkeeper's keys",
         "user name is empty" => {
             "etcd wants a user: give user and password, or a certificate with its name"
         }
@@ -245,9 +252,9 @@ fn with_advice(message: &str) -> String {
 /// Returns whether etcd rejected the request before proposing it to Raft (see etcd's
 /// `rpctypes/error.go`, 3.3 to 3.5).
 fn is_rejected_before_proposal(message: &str) -> bool {
-    [NO_LEADER, "not capable", "too many requests", "mvcc: database space exceeded"]
+    [NO_LEADER_ERROR_TEXT, "not capable", "too many requests", "mvcc: database space exceeded"]
         .contains(&message)
-        || message.contains(UNSUPPORTED_ON_LEARNER)
+        || message.contains(LEARNER_UNSUPPORTED_ERROR_TEXT)
 }
 
 fn classify_transport_error(
@@ -259,7 +266,7 @@ fn classify_transport_error(
     }
     let mut cause = root_cause(error);
     if cause.contains("HTTP/2 was not negotiated") {
-        return (EtcdFailureKind::NotEtcd, not_etcd_message(&cause));
+        return (EtcdFailureKind::NotEtcd, server_is_not_etcd_message(&cause));
     }
     if error_chain(error).any(<dyn StdError>::is::<tonic::ConnectError>) {
         if error_chain(error).any(is_handshake_aborted) {
@@ -270,7 +277,7 @@ fn classify_transport_error(
     // Our HTTP/2 layer found that the peer does not speak HTTP/2. A peer that just disconnects, or
     // closes the HTTP/2 session cleanly, produces a different message.
     if status.code() == Code::Internal && cause.contains("connection error detected") {
-        return (EtcdFailureKind::NotEtcd, not_etcd_message(&cause));
+        return (EtcdFailureKind::NotEtcd, server_is_not_etcd_message(&cause));
     }
     (EtcdFailureKind::OutcomeUnknown, cause)
 }
@@ -282,7 +289,7 @@ fn is_handshake_aborted(error: &(dyn StdError + 'static)) -> bool {
     matches!(kind, Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset))
 }
 
-fn not_etcd_message(cause: &str) -> String {
+fn server_is_not_etcd_message(cause: &str) -> String {
     format!("the server is not etcd ({cause})")
 }
 
@@ -314,7 +321,7 @@ fn error_chain<'a>(
 mod tests {
     use super::*;
 
-    fn kind_of(code: Code, message: &str) -> EtcdFailureKind {
+    fn failure_kind_of_status(code: Code, message: &str) -> EtcdFailureKind {
         EtcdFailure::from_client_error("u", &Error::GRpcStatus(Status::new(code, message))).kind
     }
 
@@ -365,7 +372,7 @@ mod tests {
             ),
         ];
         for (code, message, kind) in table {
-            assert_eq!(kind_of(code, message), kind, "{message}");
+            assert_eq!(failure_kind_of_status(code, message), kind, "{message}");
         }
     }
 

@@ -7,45 +7,48 @@ use std::{
 };
 
 use etcd_client::{GetOptions, GetResponse, KeyValue, Txn, TxnOp};
-use lockkeeper_core::fleet::balancer_list::StoreVersion;
+use lockkeeper_core::fleet::balancer_list::EtcdStoreVersion;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    access::EtcdAccess,
-    client::{CallKind, EndpointPool},
+    access::EtcdConnectionSettings,
+    client::{EtcdCallRetrySafety, EtcdEndpointPool},
     keys::KeyRange,
-    snapshot::as_get,
+    snapshot::as_get_response,
     watch::{KeyWatch, WatchEvent},
 };
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
 /// The keys are read again after this long, even if the watch reports no change.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+const KEY_REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A consistent snapshot of etcd keys and their values.
 #[derive(Debug, Default)]
 pub struct KeySnapshot {
     /// The id and revision of the etcd cluster from which the keys were read.
-    pub store: StoreVersion,
+    pub store: EtcdStoreVersion,
     pub keys: BTreeMap<String, String>,
 }
 
 /// Reads a set of etcd keys and watches them for changes.
 pub struct KeyFeed {
-    pool: EndpointPool,
+    pool: EtcdEndpointPool,
     watch: Option<KeyWatch>,
 }
 
 impl KeyFeed {
     /// Creates a feed of etcd keys. Does not connect yet.
     #[must_use]
-    pub fn new(access: &EtcdAccess) -> Self {
-        Self { pool: EndpointPool::new(access), watch: None }
+    pub fn new(access: &EtcdConnectionSettings) -> Self {
+        Self { pool: EtcdEndpointPool::new(access), watch: None }
     }
 
     /// Returns a consistent snapshot of the keys in `roots` and all keys below them. Any later
     /// change wakes [`KeyFeed::changed`].
-    pub async fn read(&mut self, roots: &BTreeSet<String>) -> Result<KeySnapshot, StoreError> {
+    pub async fn read_subtrees(
+        &mut self,
+        roots: &BTreeSet<String>,
+    ) -> Result<KeySnapshot, LockStoreError> {
         let ranges = roots.iter().map(|root| subtree_range(root)).collect();
         if !self.watch.as_ref().is_some_and(|watch| watch.covers(&ranges)) {
             self.watch = Some(KeyWatch::open(&self.pool, &ranges, self.watch.take()).await?);
@@ -56,27 +59,26 @@ impl KeyFeed {
         });
         let reads: Vec<_> = reads.collect();
         let expected = reads.len();
-        let response = self.pool.txn(CallKind::Read, Txn::new().and_then(reads)).await?;
+        let response = self.pool.txn(EtcdCallRetrySafety::Read, Txn::new().and_then(reads)).await?;
         let responses = response.op_responses();
         if responses.len() != expected {
             let message = "etcd sent an incomplete response".to_owned();
-            return Err(StoreError::Unreachable { message });
+            return Err(LockStoreError::Unreachable { message });
         }
-        let found = responses.iter().filter_map(as_get).flat_map(GetResponse::kvs);
+        let found = responses.iter().filter_map(as_get_response).flat_map(GetResponse::kvs);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ok(KeySnapshot {
-            store: response.header().map_or_else(StoreVersion::default, |header| StoreVersion {
-                cluster: header.cluster_id(),
-                revision: header.revision(),
+            store: response.header().map_or_else(EtcdStoreVersion::default, |header| {
+                EtcdStoreVersion { cluster: header.cluster_id(), revision: header.revision() }
             }),
             keys: found.map(|kv: &KeyValue| (text(kv.key()), text(kv.value()))).collect(),
         })
     }
 
     /// Waits until the keys may have changed since the last read. Cancel-safe.
-    pub async fn changed(&mut self) {
-        let Some(watch) = &mut self.watch else { return sleep(REFRESH_INTERVAL).await };
-        match timeout(REFRESH_INTERVAL, watch.next()).await {
+    pub async fn wait_for_change(&mut self) {
+        let Some(watch) = &mut self.watch else { return sleep(KEY_REREAD_INTERVAL).await };
+        match timeout(KEY_REREAD_INTERVAL, watch.next()).await {
             Ok(WatchEvent::Changes(_)) | Err(_) => {}
             Ok(WatchEvent::Lost(why)) => {
                 tracing::debug!(why, "the etcd watch was lost: reopening it");

@@ -8,56 +8,57 @@ use std::{
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
 use lockkeeper_core::{
-    cycle::state::IN_SERVICE,
+    cycle::state::SERVICE_STATUS_IN_SERVICE,
     fleet::{duplicates, record::NodeRecord},
-    packages::canary::CanaryRecord,
+    packages::canary::CanaryVerifiedVersions,
 };
 
 use super::{
-    EtcdStore, MAX_CONFLICT_ROUNDS, PAGE_SIZE, RECORD_PAGE_SIZE, client::CallKind,
-    heartbeat::HeartbeatTask, keys, route, value::encode,
+    EtcdStore, KEYS_PER_RANGE_REQUEST, MAX_CONFLICT_ROUNDS, NODE_RECORD_PAGE_SIZE,
+    client::EtcdCallRetrySafety, heartbeat::HeartbeatTask, keys, route, value::encode_json_value,
 };
-use crate::{error::StoreError, stored::parse_versioned};
+use crate::{error::LockStoreError, stored::parse_versioned};
 
 /// Canary entries per range request. Each entry lists all installed packages, so the page is small.
-const VERIFIED_PAGE_SIZE: i64 = 16;
+const CANARY_RECORD_PAGE_SIZE: i64 = 16;
 
 impl EtcdStore {
-    pub(crate) async fn publish_record(
+    pub(crate) async fn publish_node_record(
         &self,
         node: &str,
         record: &NodeRecord,
-    ) -> Result<Vec<String>, StoreError> {
-        let key = self.keys.node(node);
+    ) -> Result<Vec<String>, LockStoreError> {
+        let key = self.keys.node_record_key(node);
         let mut puts = vec![
-            TxnOp::put(self.keys.service(node), record.service.as_str(), None),
-            TxnOp::put(self.keys.name(node), record.name.as_str(), None),
+            TxnOp::put(self.keys.in_service_key(node), record.service.as_str(), None),
+            TxnOp::put(self.keys.host_name_key(node), record.name.as_str(), None),
         ];
         let own = match &record.address {
             Some(address) => Some(address.clone()),
-            None => route::own_address(self.pool.endpoints()).await,
+            None => route::own_address_towards_etcd(self.pool.endpoints()).await,
         };
         let address = own.as_deref().map(route::bracket_ipv6);
-        let put_address = address.clone().map(|at| TxnOp::put(self.keys.address(node), at, None));
+        let put_address =
+            address.clone().map(|at| TxnOp::put(self.keys.node_address_key(node), at, None));
         puts.extend(put_address);
         let mut names = Vec::new();
         let all_puts = |previous: &[u8]| {
             let previous = serde_json::from_slice(previous).ok();
-            let stored = duplicates::with_earlier_writers(record, previous.as_ref());
-            names = duplicates::duplicate_names(&stored);
-            let put = TxnOp::put(key.as_str(), encode(&stored)?, None);
+            let stored = duplicates::with_earlier_record_writers(record, previous.as_ref());
+            names = duplicates::hosts_sharing_machine_id(&stored);
+            let put = TxnOp::put(key.as_str(), encode_json_value(&stored)?, None);
             Ok([put].into_iter().chain(puts.iter().cloned()).collect())
         };
-        self.put_guarded(&key, GetOptions::new(), all_puts).await?;
+        self.put_guarded_by_revision(&key, GetOptions::new(), all_puts).await?;
         *self.heartbeat.address.lock().unwrap_or_else(PoisonError::into_inner) =
             own.filter(|_| record.address.is_none()).and_then(|own| own.parse().ok());
-        if let Some(address) = address.filter(|_| record.service != IN_SERVICE) {
+        if let Some(address) = address.filter(|_| record.service != SERVICE_STATUS_IN_SERVICE) {
             self.mark_former_ids_down(node, &record.name, &address).await?;
         }
         self.heartbeat.start(node, || {
             let task = HeartbeatTask {
                 pool: self.pool.clone(),
-                alive_key: self.keys.alive(node),
+                alive_key: self.keys.heartbeat_key(node),
                 record_key: key,
                 ttl: self.timing.heartbeat_ttl,
                 record_stale: Arc::clone(&self.heartbeat.record_stale),
@@ -68,75 +69,86 @@ impl EtcdStore {
         Ok(names)
     }
 
-    pub(crate) async fn wait_until_record_stale(&self) {
+    pub(crate) async fn wait_until_node_record_stale(&self) {
         self.heartbeat.record_stale.notified().await;
     }
 
-    pub(crate) async fn publish_verified(
+    pub(crate) async fn publish_canary_record(
         &self,
         group: &str,
         node: &str,
-        verified: &CanaryRecord,
-    ) -> Result<(), StoreError> {
-        let key = self.keys.verified(group, node);
-        let put = TxnOp::put(key.as_str(), encode(verified)?, None);
-        self.put_guarded(&key, GetOptions::new().with_keys_only(), |_| Ok(vec![put.clone()])).await
+        verified: &CanaryVerifiedVersions,
+    ) -> Result<(), LockStoreError> {
+        let key = self.keys.canary_record_key(group, node);
+        let put = TxnOp::put(key.as_str(), encode_json_value(verified)?, None);
+        self.put_guarded_by_revision(&key, GetOptions::new().with_keys_only(), |_| {
+            Ok(vec![put.clone()])
+        })
+        .await
     }
 
     /// Commits the writes that `puts` builds, which include one to `key`. The transaction is
     /// guarded by the revision of `key`, so that a delayed earlier write cannot overwrite it.
     /// `puts` receives the previous value of `key`, as read with `options`.
-    async fn put_guarded(
+    async fn put_guarded_by_revision(
         &self,
         key: &str,
         options: GetOptions,
-        mut puts: impl FnMut(&[u8]) -> Result<Vec<TxnOp>, StoreError>,
-    ) -> Result<(), StoreError> {
+        mut puts: impl FnMut(&[u8]) -> Result<Vec<TxnOp>, LockStoreError>,
+    ) -> Result<(), LockStoreError> {
         for _ in 0..MAX_CONFLICT_ROUNDS {
-            let found = self.pool.get(key, options.clone()).await?;
+            let found = self.pool.get_key_range(key, options.clone()).await?;
             let newest = found.kvs().first().map_or(0, KeyValue::mod_revision);
             let unchanged = Compare::mod_revision(key, CompareOp::Equal, newest);
             let previous = found.kvs().first().map(KeyValue::value).unwrap_or_default();
             let txn = Txn::new().when([unchanged]).and_then(puts(previous)?);
-            if self.pool.txn(CallKind::Write, txn).await?.succeeded() {
+            if self.pool.txn(EtcdCallRetrySafety::Write, txn).await?.succeeded() {
                 return Ok(());
             }
         }
-        Err(StoreError::Unreachable {
+        Err(LockStoreError::Unreachable {
             message: format!("cannot write {key}: too many conflicting writes"),
         })
     }
 
-    pub(crate) async fn verified_packages(
+    pub(crate) async fn canary_records(
         &self,
         group: &str,
-    ) -> Result<Vec<CanaryRecord>, StoreError> {
-        let prefix = self.keys.verified_prefix(group);
-        let found = self.pool.get_prefix(&prefix, VERIFIED_PAGE_SIZE, GetOptions::new()).await?;
+    ) -> Result<Vec<CanaryVerifiedVersions>, LockStoreError> {
+        let prefix = self.keys.canary_records_prefix(group);
+        let found =
+            self.pool.get_prefix(&prefix, CANARY_RECORD_PAGE_SIZE, GetOptions::new()).await?;
         found
             .iter()
             .map(|kv| parse_versioned(kv.value(), &String::from_utf8_lossy(kv.key())))
             .collect()
     }
 
-    pub(crate) async fn has_live_canary(&self, group: &str) -> Result<bool, StoreError> {
-        let prefix = self.keys.verified_prefix(group);
-        for canary in
-            self.pool.get_prefix(&prefix, PAGE_SIZE, GetOptions::new().with_keys_only()).await?
+    pub(crate) async fn has_live_canary(&self, group: &str) -> Result<bool, LockStoreError> {
+        let prefix = self.keys.canary_records_prefix(group);
+        for canary in self
+            .pool
+            .get_prefix(&prefix, KEYS_PER_RANGE_REQUEST, GetOptions::new().with_keys_only())
+            .await?
         {
             let key = String::from_utf8_lossy(canary.key());
-            let alive =
-                self.keys.alive(&keys::decode_node_id(key.strip_prefix(&prefix).unwrap_or(&key)));
-            if self.pool.get(&alive, GetOptions::new().with_count_only()).await?.count() > 0 {
+            let alive = self
+                .keys
+                .heartbeat_key(&keys::decode_node_id(key.strip_prefix(&prefix).unwrap_or(&key)));
+            if self.pool.get_key_range(&alive, GetOptions::new().with_count_only()).await?.count()
+                > 0
+            {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    pub(crate) async fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
+    pub(crate) async fn node_records(
+        &self,
+    ) -> Result<BTreeMap<String, NodeRecord>, LockStoreError> {
         let prefix = self.keys.nodes_prefix();
-        let found = self.pool.get_prefix(&prefix, RECORD_PAGE_SIZE, GetOptions::new()).await?;
+        let found = self.pool.get_prefix(&prefix, NODE_RECORD_PAGE_SIZE, GetOptions::new()).await?;
         let record = |kv: &etcd_client::KeyValue| {
             let key = String::from_utf8_lossy(kv.key());
             let node = key.strip_prefix(&prefix)?.to_owned();
@@ -151,10 +163,12 @@ impl EtcdStore {
         Ok(found.iter().filter_map(record).collect())
     }
 
-    pub(crate) async fn alive_nodes(&self) -> Result<BTreeSet<String>, StoreError> {
-        let prefix = self.keys.alive_prefix();
-        let found =
-            self.pool.get_prefix(&prefix, PAGE_SIZE, GetOptions::new().with_keys_only()).await?;
+    pub(crate) async fn alive_nodes(&self) -> Result<BTreeSet<String>, LockStoreError> {
+        let prefix = self.keys.heartbeats_prefix();
+        let found = self
+            .pool
+            .get_prefix(&prefix, KEYS_PER_RANGE_REQUEST, GetOptions::new().with_keys_only())
+            .await?;
         let node = |kv: &etcd_client::KeyValue| {
             let key = String::from_utf8_lossy(kv.key());
             key.strip_prefix(&prefix).map(str::to_owned)

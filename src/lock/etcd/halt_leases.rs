@@ -7,21 +7,21 @@
 use std::collections::BTreeMap;
 
 use etcd_client::{GetOptions, GetResponse, PutOptions, TxnOp};
-use lockkeeper_core::lock::semaphore::{GroupSemaphore, Halt};
+use lockkeeper_core::lock::semaphore::{GroupHalt, GroupSemaphore};
 
 use super::keys::KeyLayout;
 
 /// The lease ids of timed halts, by etcd key.
 #[derive(Debug, Default)]
-pub(super) struct HaltLeases(BTreeMap<String, i64>);
+pub(super) struct TimedHaltLeaseIds(BTreeMap<String, i64>);
 
-impl HaltLeases {
+impl TimedHaltLeaseIds {
     /// Returns the etcd operation that reads the halt keys of `group`.
-    pub(super) fn read_op(keys: &KeyLayout, group: &str, options: GetOptions) -> TxnOp {
-        TxnOp::get(keys.halt(group), Some(options.with_prefix()))
+    pub(super) fn read_halt_keys_op(keys: &KeyLayout, group: &str, options: GetOptions) -> TxnOp {
+        TxnOp::get(keys.timed_halt_key(group), Some(options.with_prefix()))
     }
 
-    /// Records the halt leases in the response to [`Self::read_op`].
+    /// Records the halt leases in the response to [`Self::read_halt_keys_op`].
     pub(super) fn add_from_response(&mut self, response: &GetResponse) {
         let found = response.kvs().iter();
         self.0.extend(found.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.lease())));
@@ -34,7 +34,7 @@ impl HaltLeases {
         group: &str,
         slots: &GroupSemaphore,
     ) -> GroupSemaphore {
-        let slots = slots.without_expired_halts(self.0.contains_key(&keys.halt(group)));
+        let slots = slots.without_expired_halts(self.0.contains_key(&keys.timed_halt_key(group)));
         let timed = timed_halts(keys, group, &slots);
         slots.retain_halts(|halt| {
             timed.iter().all(|(key, other)| *other != halt || self.0.contains_key(key))
@@ -43,7 +43,7 @@ impl HaltLeases {
 
     /// Returns the writes that put each timed halt in `after` under its proper key. A halt that is
     /// not in `before` gets `new_lease`.
-    pub(super) fn write_ops(
+    pub(super) fn write_halt_keys_ops(
         &self,
         keys: &KeyLayout,
         group: &str,
@@ -51,7 +51,7 @@ impl HaltLeases {
         new_lease: Option<i64>,
     ) -> Vec<TxnOp> {
         let before = timed_halts(keys, group, before);
-        let write = |(key, halt): (String, &Halt)| {
+        let write = |(key, halt): (String, &GroupHalt)| {
             let lease = match before.iter().find(|(_, old)| *old == halt) {
                 Some((old_key, _)) if *old_key == key => None,
                 Some((old_key, _)) => self.0.get(old_key).copied(),
@@ -68,8 +68,8 @@ fn timed_halts<'a>(
     keys: &KeyLayout,
     group: &str,
     slots: &'a GroupSemaphore,
-) -> Vec<(String, &'a Halt)> {
-    let longest = keys.halt(group);
+) -> Vec<(String, &'a GroupHalt)> {
+    let longest = keys.timed_halt_key(group);
     let timed = slots.halts().filter_map(|halt| Some((halt.expires?, halt))).enumerate();
     timed
         .map(|(index, (end, halt))| {

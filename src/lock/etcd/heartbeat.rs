@@ -11,13 +11,13 @@ use lockkeeper_host::node;
 use tokio::{sync::Notify, task::JoinHandle, time::sleep};
 
 use super::{
-    client::{CallKind, EndpointPool},
+    client::{EtcdCallRetrySafety, EtcdEndpointPool},
     failure::{EtcdFailure, EtcdFailureKind},
-    snapshot::as_get,
+    snapshot::as_get_response,
 };
 
 /// The delay before retrying a failed heartbeat.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Owns the heartbeat task, and aborts it when the last clone of the store is dropped.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl Drop for HeartbeatHandle {
 
 /// The state of the task that sends a node's heartbeats.
 pub(super) struct HeartbeatTask {
-    pub(super) pool: EndpointPool,
+    pub(super) pool: EtcdEndpointPool,
     /// The leased etcd key whose presence shows that the node is alive.
     pub(super) alive_key: String,
     /// The etcd key of the node's status record.
@@ -74,7 +74,7 @@ impl HeartbeatTask {
             if let Err(failure) = self.hold_lease().await {
                 tracing::debug!(why = failure.message, "cannot send this node's heartbeat to etcd");
                 if failure.kind != EtcdFailureKind::LeaseGone {
-                    sleep(RETRY_DELAY).await;
+                    sleep(HEARTBEAT_RETRY_DELAY).await;
                 }
             }
         }
@@ -89,9 +89,16 @@ impl HeartbeatTask {
             TxnOp::put(self.alive_key.as_str(), "", Some(PutOptions::new().with_lease(lease)));
         let count_record =
             TxnOp::get(self.record_key.as_str(), Some(GetOptions::new().with_count_only()));
-        let response =
-            self.pool.txn(CallKind::Write, Txn::new().and_then([put, count_record])).await?;
-        if response.op_responses().iter().filter_map(as_get).any(|record| record.count() == 0) {
+        let response = self
+            .pool
+            .txn(EtcdCallRetrySafety::Write, Txn::new().and_then([put, count_record]))
+            .await?;
+        if response
+            .op_responses()
+            .iter()
+            .filter_map(as_get_response)
+            .any(|record| record.count() == 0)
+        {
             self.record_stale.notify_one();
         }
         loop {
@@ -99,7 +106,7 @@ impl HeartbeatTask {
             self.pool.renew_lease(lease).await?;
             let published = *self.address.lock().unwrap_or_else(PoisonError::into_inner);
             if published.is_some_and(|published| {
-                has_lost_address(published, &node::addresses().unwrap_or_default())
+                has_lost_address(published, &node::node_ip_addresses().unwrap_or_default())
             }) {
                 self.record_stale.notify_one();
             }

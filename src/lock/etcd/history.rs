@@ -6,10 +6,10 @@ use std::{
 };
 
 use etcd_client::{KeyValue, PutOptions, TxnOp};
-use lockkeeper_core::lock::history::HistoryEntry;
+use lockkeeper_core::lock::history::LockHistoryEntry;
 use tokio::time::Instant;
 
-use super::{client::EndpointPool, failure::EtcdFailure, value::encode};
+use super::{client::EtcdEndpointPool, failure::EtcdFailure, value::encode_json_value};
 
 /// How long entries of the lock history are kept.
 const HISTORY_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -23,7 +23,7 @@ pub(super) struct HistoryLease(Mutex<Option<(i64, Instant)>>);
 
 impl HistoryLease {
     /// Returns the lease for new history entries, granting a new one if necessary.
-    pub(super) async fn get_or_grant(&self, pool: &EndpointPool) -> Result<i64, EtcdFailure> {
+    pub(super) async fn get_or_grant(&self, pool: &EtcdEndpointPool) -> Result<i64, EtcdFailure> {
         let cached = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((lease, _)) = cached.filter(|(_, since)| since.elapsed() < LEASE_REUSE_PERIOD) {
             return Ok(lease);
@@ -40,16 +40,16 @@ impl HistoryLease {
 }
 
 /// Returns the etcd operation that writes a history entry under `lease`.
-pub(super) fn put_entry_op(
+pub(super) fn put_history_entry_op(
     key: String,
-    entry: &HistoryEntry,
+    entry: &LockHistoryEntry,
     lease: i64,
 ) -> Result<TxnOp, EtcdFailure> {
-    Ok(TxnOp::put(key, encode(entry)?, Some(PutOptions::new().with_lease(lease))))
+    Ok(TxnOp::put(key, encode_json_value(entry)?, Some(PutOptions::new().with_lease(lease))))
 }
 
 /// Parses a stored history entry. Logs a warning and returns `None` if the format is unknown.
-pub(super) fn parse_entry(kv: &KeyValue) -> Option<HistoryEntry> {
+pub(super) fn parse_history_entry(kv: &KeyValue) -> Option<LockHistoryEntry> {
     let read = serde_json::from_slice(kv.value());
     if let Err(error) = &read {
         let key = String::from_utf8_lossy(kv.key());
@@ -60,7 +60,7 @@ pub(super) fn parse_entry(kv: &KeyValue) -> Option<HistoryEntry> {
 
 /// Returns whether a history entry is recent enough to be shown. The lease is only for cleanup,
 /// because etcd restarts its TTL at every leader change.
-pub(super) fn is_within_retention(entry: &HistoryEntry, now: jiff::Timestamp) -> bool {
+pub(super) fn is_within_history_retention(entry: &LockHistoryEntry, now: jiff::Timestamp) -> bool {
     now.duration_since(entry.at)
         <= jiff::SignedDuration::try_from(HISTORY_RETENTION).unwrap_or_default()
 }

@@ -1,6 +1,6 @@
 //! The layout of lockkeeper's keys in etcd.
 
-use lockkeeper_core::lock::turn::WatchTarget;
+use lockkeeper_core::lock::turn::LockWatchTarget;
 
 /// Builds the etcd key names for one fleet.
 #[derive(Clone, Debug)]
@@ -38,63 +38,63 @@ impl KeyLayout {
 
     /// Returns the key of a group's semaphore. It has no lease, so that it survives the holder's
     /// reboot.
-    pub(super) fn slots(&self, group: &str) -> String {
-        self.in_group(group, "slots")
+    pub(super) fn semaphore_key(&self, group: &str) -> String {
+        self.key_in_group(group, "slots")
     }
 
     /// Returns the key that exists during a group's settle time after a slot is released. The key's
     /// lease measures that time.
-    pub(super) fn settle(&self, group: &str) -> String {
-        self.in_group(group, "settle")
+    pub(super) fn settle_time_key(&self, group: &str) -> String {
+        self.key_in_group(group, "settle")
     }
 
     /// Returns the key that exists during a group's longest timed halt; the key's lease measures
     /// that time. It is also the prefix of the keys of shorter halts.
-    pub(super) fn halt(&self, group: &str) -> String {
-        self.in_group(group, "halt")
+    pub(super) fn timed_halt_key(&self, group: &str) -> String {
+        self.key_in_group(group, "halt")
     }
 
     /// Returns the key prefix of all tickets in a group's queue.
     pub(super) fn queue_prefix(&self, group: &str) -> String {
-        self.in_group(group, "queue/")
+        self.key_in_group(group, "queue/")
     }
 
     /// Returns the key of a node's queue ticket. The waiter keeps the key's lease alive.
-    pub(super) fn ticket(&self, group: &str, node: &str) -> String {
-        self.in_group(group, &format!("queue/{}", encode_node_id(node)))
+    pub(super) fn queue_ticket_key(&self, group: &str, node: &str) -> String {
+        self.key_in_group(group, &format!("queue/{}", encode_node_id(node)))
     }
 
     /// Returns the key that stores the create revision of the most recently admitted ticket.
-    pub(super) fn last_admitted(&self, group: &str) -> String {
-        self.in_group(group, "served")
+    pub(super) fn last_admitted_ticket_key(&self, group: &str) -> String {
+        self.key_in_group(group, "served")
     }
 
     /// Returns the key that exists while `node` holds a slot. Its modification revision is the
     /// fencing token; the semaphore's own revision is unsuitable, because it changes when other
     /// holders come and go.
-    pub(super) fn holder(&self, group: &str, node: &str) -> String {
-        self.in_group(group, &format!("holder/{}", encode_node_id(node)))
+    pub(super) fn slot_holder_key(&self, group: &str, node: &str) -> String {
+        self.key_in_group(group, &format!("holder/{}", encode_node_id(node)))
     }
 
     /// Returns the key prefix of a group's history entries.
     pub(super) fn history_prefix(&self, group: &str) -> String {
-        self.in_group(group, "history/")
+        self.key_in_group(group, "history/")
     }
 
     /// Returns the key of the history entry for a change that is based on a read at `revision`.
-    pub(super) fn history_entry(&self, group: &str, revision: i64) -> String {
-        self.in_group(group, &format!("history/{revision:020}"))
+    pub(super) fn history_entry_key(&self, group: &str, revision: i64) -> String {
+        self.key_in_group(group, &format!("history/{revision:020}"))
     }
 
     /// Returns the key prefix of the package lists that a group's canaries have verified.
-    pub(super) fn verified_prefix(&self, group: &str) -> String {
-        self.in_group(group, "verified/")
+    pub(super) fn canary_records_prefix(&self, group: &str) -> String {
+        self.key_in_group(group, "verified/")
     }
 
     /// Returns the key of the package list that `node` has verified. It has no lease, so it stays
     /// valid while the node is down.
-    pub(super) fn verified(&self, group: &str, node: &str) -> String {
-        self.in_group(group, &format!("verified/{}", encode_node_id(node)))
+    pub(super) fn canary_record_key(&self, group: &str, node: &str) -> String {
+        self.key_in_group(group, &format!("verified/{}", encode_node_id(node)))
     }
 
     /// Returns the key prefix of all node status records.
@@ -103,12 +103,12 @@ impl KeyLayout {
     }
 
     /// Returns the key of a node's status record.
-    pub(super) fn node(&self, node: &str) -> String {
+    pub(super) fn node_record_key(&self, node: &str) -> String {
         format!("{}/nodes/{node}", self.prefix)
     }
 
     /// Returns the key that tells load balancers whether `node` is in service.
-    pub(super) fn service(&self, node: &str) -> String {
+    pub(super) fn in_service_key(&self, node: &str) -> String {
         format!("{}/service/{node}", self.prefix)
     }
 
@@ -119,73 +119,75 @@ impl KeyLayout {
 
     /// Returns the key of the address, without a port, at which load balancers reach `node`. It has
     /// no lease, so it stays while the node is down.
-    pub(super) fn address(&self, node: &str) -> String {
+    pub(super) fn node_address_key(&self, node: &str) -> String {
         format!("{}/address/{node}", self.prefix)
     }
 
     /// Returns the key that gives load balancers the host name of `node`.
-    pub(super) fn name(&self, node: &str) -> String {
+    pub(super) fn host_name_key(&self, node: &str) -> String {
         format!("{}/name/{node}", self.prefix)
     }
 
     /// Returns the key prefix of all heartbeat keys.
-    pub(super) fn alive_prefix(&self) -> String {
+    pub(super) fn heartbeats_prefix(&self) -> String {
         format!("{}/alive/", self.prefix)
     }
 
     /// Returns the heartbeat key, which exists while the agent on `node` is running.
-    pub(super) fn alive(&self, node: &str) -> String {
+    pub(super) fn heartbeat_key(&self, node: &str) -> String {
         format!("{}/alive/{node}", self.prefix)
     }
 
     /// Returns the key that lists the nodes without a heartbeat, and how long each has been
     /// missing.
-    pub(super) fn missing_nodes(&self) -> String {
+    pub(super) fn missing_nodes_key(&self) -> String {
         format!("{}/missed", self.prefix)
     }
 
     /// Returns the key that exists until the next scan for missing nodes is due. The key's lease
     /// measures the interval.
-    pub(super) fn recent_scan_marker(&self) -> String {
+    pub(super) fn recent_missing_node_scan_key(&self) -> String {
         format!("{}/missed-lately", self.prefix)
     }
 
     /// Returns the key prefix of the status records that hubs store for their clients.
-    pub(super) fn clients_prefix(&self) -> String {
+    pub(super) fn hub_client_records_prefix(&self) -> String {
         format!("{}/clients/", self.prefix)
     }
 
     /// Returns the key of the status record that a hub stores for its client `node`.
-    pub(super) fn client(&self, node: &str) -> String {
-        self.clients_prefix() + &encode_node_id(node)
+    pub(super) fn hub_client_record_key(&self, node: &str) -> String {
+        self.hub_client_records_prefix() + &encode_node_id(node)
     }
 
     /// Returns the key that names the elected notification sender. It is attached to the sender's
     /// lease.
-    pub(super) fn sender(&self) -> String {
+    pub(super) fn notification_sender_key(&self) -> String {
         format!("{}/sender", self.prefix)
     }
 
     /// Returns the key that records which notifications have been reported and which are still
     /// undelivered.
-    pub(super) fn outbox(&self) -> String {
+    pub(super) fn notification_outbox_key(&self) -> String {
         format!("{}/outbox", self.prefix)
     }
 
     /// Returns the key range that a waiter must watch to notice a change of `awaited`.
-    pub(super) fn watch_range(&self, awaited: &WatchTarget) -> KeyRange {
+    pub(super) fn watch_range(&self, awaited: &LockWatchTarget) -> KeyRange {
         match awaited {
             // The settle and slots keys are adjacent and always awaited together, so one watch
             // covers both.
-            WatchTarget::Slots(group) | WatchTarget::Settle(group) => {
-                KeyRange { from: self.settle(group), last: self.slots(group) }
+            LockWatchTarget::Slots(group) | LockWatchTarget::Settle(group) => {
+                KeyRange { from: self.settle_time_key(group), last: self.semaphore_key(group) }
             }
-            WatchTarget::Halt(group) => KeyRange::single(self.halt(group)),
-            WatchTarget::Ticket(group, node) => KeyRange::single(self.ticket(group, node)),
+            LockWatchTarget::Halt(group) => KeyRange::single(self.timed_halt_key(group)),
+            LockWatchTarget::Ticket(group, node) => {
+                KeyRange::single(self.queue_ticket_key(group, node))
+            }
         }
     }
 
-    fn in_group(&self, group: &str, suffix: &str) -> String {
+    fn key_in_group(&self, group: &str, suffix: &str) -> String {
         format!("{}/groups/{group}/{suffix}", self.prefix)
     }
 }
@@ -226,27 +228,27 @@ mod tests {
     #[test]
     fn keys_match_the_documented_layout() {
         let keys = KeyLayout::new("/lockkeeper/v1/");
-        assert_eq!(keys.slots("default"), "/lockkeeper/v1/groups/default/slots");
-        assert_eq!(keys.ticket("db", "ab"), "/lockkeeper/v1/groups/db/queue/ab");
-        assert_eq!(keys.node("ab"), "/lockkeeper/v1/nodes/ab");
-        assert!(keys.ticket("db", "ab").starts_with(&keys.queue_prefix("db")));
-        assert_eq!(keys.group_from_key(&keys.ticket("db", "ab")), Some("db"));
-        assert_eq!(keys.group_from_key(&keys.node("ab")), None);
+        assert_eq!(keys.semaphore_key("default"), "/lockkeeper/v1/groups/default/slots");
+        assert_eq!(keys.queue_ticket_key("db", "ab"), "/lockkeeper/v1/groups/db/queue/ab");
+        assert_eq!(keys.node_record_key("ab"), "/lockkeeper/v1/nodes/ab");
+        assert!(keys.queue_ticket_key("db", "ab").starts_with(&keys.queue_prefix("db")));
+        assert_eq!(keys.group_from_key(&keys.queue_ticket_key("db", "ab")), Some("db"));
+        assert_eq!(keys.group_from_key(&keys.node_record_key("ab")), None);
     }
 
     #[test]
     fn no_other_key_sorts_between_settle_and_slots() {
         let keys = KeyLayout::new("/p");
-        let KeyRange { from, last } = keys.watch_range(&WatchTarget::Slots("g".into()));
+        let KeyRange { from, last } = keys.watch_range(&LockWatchTarget::Slots("g".into()));
         assert_eq!((from.as_str(), last.as_str()), ("/p/groups/g/settle", "/p/groups/g/slots"));
         let others = [
-            keys.last_admitted("g"),
-            keys.halt("g"),
-            keys.ticket("g", "n"),
-            keys.holder("g", "n"),
-            keys.history_entry("g", 1),
-            keys.verified("g", "n"),
-            keys.slots("h"),
+            keys.last_admitted_ticket_key("g"),
+            keys.timed_halt_key("g"),
+            keys.queue_ticket_key("g", "n"),
+            keys.slot_holder_key("g", "n"),
+            keys.history_entry_key("g", 1),
+            keys.canary_record_key("g", "n"),
+            keys.semaphore_key("h"),
         ];
         assert!(others.iter().all(|key| *key < from || *key > last));
     }
@@ -254,11 +256,11 @@ mod tests {
     #[test]
     fn any_node_id_round_trips_as_one_key_segment() {
         let keys = KeyLayout::new("/p");
-        assert_eq!(keys.ticket("g", "a/b %ü"), "/p/groups/g/queue/a%2Fb%20%25%C3%BC");
+        assert_eq!(keys.queue_ticket_key("g", "a/b %ü"), "/p/groups/g/queue/a%2Fb%20%25%C3%BC");
         for id in
             ["69d27b356a94476da859461d3a3bc6fd", "a/b", "../x", "%", "%2F", "ü\n", "a b", "%%zz"]
         {
-            let key = keys.holder("g", id);
+            let key = keys.slot_holder_key("g", id);
             let part = key.strip_prefix("/p/groups/g/holder/").unwrap();
             assert!(!part.contains('/') && decode_node_id(part) == id, "{id:?} {part}");
         }
@@ -272,6 +274,6 @@ mod tests {
     #[test]
     fn history_keys_sort_by_revision() {
         let keys = KeyLayout::new("/p");
-        assert!(keys.history_entry("g", 9) < keys.history_entry("g", 10));
+        assert!(keys.history_entry_key("g", 9) < keys.history_entry_key("g", 10));
     }
 }

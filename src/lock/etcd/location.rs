@@ -8,12 +8,12 @@ use std::{
 
 use etcd_client::Member;
 use futures_util::future::join_all;
-use lockkeeper_core::lock::quorum::MemberLocation;
+use lockkeeper_core::lock::quorum::EtcdMemberLocation;
 use tokio::time::timeout;
 
 /// The machine that a URL points to, as seen from this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum UrlTarget {
+pub(super) enum UrlHostLocation {
     ThisMachine,
     /// A loopback address. It reveals where an etcd member runs only if that member responds there.
     Loopback,
@@ -23,9 +23,9 @@ pub(super) enum UrlTarget {
 }
 
 /// The resolved target of every URL of the etcd cluster.
-pub(super) struct UrlTargets<'a>(BTreeMap<&'a str, UrlTarget>);
+pub(super) struct UrlHostLocations<'a>(BTreeMap<&'a str, UrlHostLocation>);
 
-impl<'a> UrlTargets<'a> {
+impl<'a> UrlHostLocations<'a> {
     /// Resolves the URLs of `members` and the configured `endpoints`.
     pub(super) async fn resolve(
         own: &[IpAddr],
@@ -33,20 +33,21 @@ impl<'a> UrlTargets<'a> {
         endpoints: impl Iterator<Item = &'a str>,
     ) -> Self {
         let urls = members.iter().flat_map(advertised_urls).chain(endpoints);
-        let lookups = urls.map(|url| async move { (url, resolve_url_target(url, own).await) });
+        let lookups = urls.map(|url| async move { (url, locate_url_host(url, own).await) });
         Self(join_all(lookups).await.into_iter().collect())
     }
 
     /// Determines where an etcd member runs, given the URLs at which it has responded.
-    pub(super) fn locate_member(&self, member: &Member, responding: &[&str]) -> MemberLocation {
-        let advertised: Vec<(&str, &UrlTarget)> =
-            advertised_urls(member).map(|url| (url, self.target(url))).collect();
-        let responding: Vec<&UrlTarget> = responding.iter().map(|url| self.target(url)).collect();
-        infer_location(&advertised, &responding)
+    pub(super) fn locate_member(&self, member: &Member, responding: &[&str]) -> EtcdMemberLocation {
+        let advertised: Vec<(&str, &UrlHostLocation)> =
+            advertised_urls(member).map(|url| (url, self.location_of(url))).collect();
+        let responding: Vec<&UrlHostLocation> =
+            responding.iter().map(|url| self.location_of(url)).collect();
+        infer_member_location(&advertised, &responding)
     }
 
-    fn target(&self, url: &str) -> &UrlTarget {
-        self.0.get(url).unwrap_or(&UrlTarget::Unresolved)
+    fn location_of(&self, url: &str) -> &UrlHostLocation {
+        self.0.get(url).unwrap_or(&UrlHostLocation::Unresolved)
     }
 }
 
@@ -54,54 +55,61 @@ fn advertised_urls(member: &Member) -> impl Iterator<Item = &str> {
     member.peer_urls().iter().chain(member.client_urls()).map(String::as_str)
 }
 
-fn infer_location(advertised: &[(&str, &UrlTarget)], responding: &[&UrlTarget]) -> MemberLocation {
-    let leads_to = |target: UrlTarget| advertised.iter().any(|(_, found)| **found == target);
-    if leads_to(UrlTarget::ThisMachine)
-        || responding.iter().any(|s| matches!(s, UrlTarget::ThisMachine | UrlTarget::Loopback))
+fn infer_member_location(
+    advertised: &[(&str, &UrlHostLocation)],
+    responding: &[&UrlHostLocation],
+) -> EtcdMemberLocation {
+    let leads_to = |target: UrlHostLocation| advertised.iter().any(|(_, found)| **found == target);
+    if leads_to(UrlHostLocation::ThisMachine)
+        || responding
+            .iter()
+            .any(|s| matches!(s, UrlHostLocation::ThisMachine | UrlHostLocation::Loopback))
     {
-        return MemberLocation::Local;
+        return EtcdMemberLocation::Local;
     }
     if !responding.is_empty() {
-        return MemberLocation::Remote;
+        return EtcdMemberLocation::Remote;
     }
-    if let Some((url, _)) = advertised.iter().find(|(_, spot)| **spot == UrlTarget::Unresolved) {
-        return MemberLocation::Unknown(format!("cannot resolve the host name in {url}"));
+    if let Some((url, _)) =
+        advertised.iter().find(|(_, spot)| **spot == UrlHostLocation::Unresolved)
+    {
+        return EtcdMemberLocation::Unknown(format!("cannot resolve the host name in {url}"));
     }
-    if leads_to(UrlTarget::OtherMachine) {
-        return MemberLocation::Remote;
+    if leads_to(UrlHostLocation::OtherMachine) {
+        return EtcdMemberLocation::Remote;
     }
-    MemberLocation::Unknown(
+    EtcdMemberLocation::Unknown(
         "it advertises only loopback addresses and does not answer there".to_owned(),
     )
 }
 
 /// Determines which machine `url` points to, given this machine's `own` addresses.
-pub(super) async fn resolve_url_target(url: &str, own: &[IpAddr]) -> UrlTarget {
+pub(super) async fn locate_url_host(url: &str, own: &[IpAddr]) -> UrlHostLocation {
     let host = url_host(url);
     if let Ok(address) = host.parse::<IpAddr>() {
         return match address {
-            address if own.contains(&address) => UrlTarget::ThisMachine,
-            address if is_generic_loopback(address) => UrlTarget::Loopback,
-            _ => UrlTarget::OtherMachine,
+            address if own.contains(&address) => UrlHostLocation::ThisMachine,
+            address if is_loopback_on_every_machine(address) => UrlHostLocation::Loopback,
+            _ => UrlHostLocation::OtherMachine,
         };
     }
     if host.starts_with("localhost") || host.starts_with("ip6-") {
-        return UrlTarget::Loopback;
+        return UrlHostLocation::Loopback;
     }
     let found = timeout(MEMBER_QUERY_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
-    let Ok(Ok(found)) = found else { return UrlTarget::Unresolved };
+    let Ok(Ok(found)) = found else { return UrlHostLocation::Unresolved };
     // A machine's own name often resolves to loopback (Debian writes 127.0.1.1 into `/etc/hosts`).
     let ours = |address: IpAddr| own.contains(&address) || address.is_loopback();
     if found.map(|socket| socket.ip()).any(ours) {
-        UrlTarget::ThisMachine
+        UrlHostLocation::ThisMachine
     } else {
-        UrlTarget::OtherMachine
+        UrlHostLocation::OtherMachine
     }
 }
 
 /// Returns whether `address` refers to the local host on every machine. Other addresses in
 /// 127.0.0.0/8 do not count: they are assigned on purpose, to simulate several machines on one.
-fn is_generic_loopback(address: IpAddr) -> bool {
+fn is_loopback_on_every_machine(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => {
             [Ipv4Addr::LOCALHOST, Ipv4Addr::new(127, 0, 1, 1), Ipv4Addr::UNSPECIFIED].contains(&v4)
@@ -144,46 +152,46 @@ mod tests {
     async fn urls_resolve_to_this_machine_another_machine_or_loopback() {
         let own = ["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()];
         for (url, expected) in [
-            ("http://192.0.2.1:2379", UrlTarget::ThisMachine),
-            ("http://[2001:db8::1]:2379", UrlTarget::ThisMachine),
-            ("http://192.0.2.2:2379", UrlTarget::OtherMachine),
-            ("http://127.9.0.1:2379", UrlTarget::OtherMachine),
-            ("http://127.0.0.1:2379", UrlTarget::Loopback),
-            ("http://127.0.1.1:2379", UrlTarget::Loopback),
-            ("http://[::1]:2379", UrlTarget::Loopback),
-            ("http://0.0.0.0:2379", UrlTarget::Loopback),
-            ("http://localhost:2379", UrlTarget::Loopback),
-            ("http://nowhere.invalid:2379", UrlTarget::Unresolved),
+            ("http://192.0.2.1:2379", UrlHostLocation::ThisMachine),
+            ("http://[2001:db8::1]:2379", UrlHostLocation::ThisMachine),
+            ("http://192.0.2.2:2379", UrlHostLocation::OtherMachine),
+            ("http://127.9.0.1:2379", UrlHostLocation::OtherMachine),
+            ("http://127.0.0.1:2379", UrlHostLocation::Loopback),
+            ("http://127.0.1.1:2379", UrlHostLocation::Loopback),
+            ("http://[::1]:2379", UrlHostLocation::Loopback),
+            ("http://0.0.0.0:2379", UrlHostLocation::Loopback),
+            ("http://localhost:2379", UrlHostLocation::Loopback),
+            ("http://nowhere.invalid:2379", UrlHostLocation::Unresolved),
         ] {
-            assert_eq!(resolve_url_target(url, &own).await, expected, "{url}");
+            assert_eq!(locate_url_host(url, &own).await, expected, "{url}");
         }
     }
 
     #[test]
     fn member_is_local_if_it_has_a_local_address_or_responds_on_loopback() {
-        use UrlTarget::{Loopback, OtherMachine, ThisMachine, Unresolved};
-        let unknown = |why: &str| MemberLocation::Unknown(why.to_owned());
+        use UrlHostLocation::{Loopback, OtherMachine, ThisMachine, Unresolved};
+        let unknown = |why: &str| EtcdMemberLocation::Unknown(why.to_owned());
         let no_host = unknown("cannot resolve the host name in u");
         let only_loopback =
             unknown("it advertises only loopback addresses and does not answer there");
-        let table: [(&[UrlTarget], &[UrlTarget], MemberLocation); 10] = [
-            (&[ThisMachine, OtherMachine], &[], MemberLocation::Local),
-            (&[Unresolved, ThisMachine], &[], MemberLocation::Local),
-            (&[Loopback], &[Loopback], MemberLocation::Local),
+        let table: [(&[UrlHostLocation], &[UrlHostLocation], EtcdMemberLocation); 10] = [
+            (&[ThisMachine, OtherMachine], &[], EtcdMemberLocation::Local),
+            (&[Unresolved, ThisMachine], &[], EtcdMemberLocation::Local),
+            (&[Loopback], &[Loopback], EtcdMemberLocation::Local),
             // A container with its own address, whose port is published on this machine.
-            (&[OtherMachine], &[Loopback], MemberLocation::Local),
-            (&[OtherMachine, OtherMachine], &[OtherMachine], MemberLocation::Remote),
-            (&[OtherMachine, Loopback], &[], MemberLocation::Remote),
+            (&[OtherMachine], &[Loopback], EtcdMemberLocation::Local),
+            (&[OtherMachine, OtherMachine], &[OtherMachine], EtcdMemberLocation::Remote),
+            (&[OtherMachine, Loopback], &[], EtcdMemberLocation::Remote),
             // A response from another machine outweighs the advertised URLs.
-            (&[Loopback, Unresolved], &[OtherMachine], MemberLocation::Remote),
+            (&[Loopback, Unresolved], &[OtherMachine], EtcdMemberLocation::Remote),
             (&[OtherMachine, Unresolved], &[], no_host),
             (&[Loopback, Loopback], &[], only_loopback.clone()),
             (&[], &[], only_loopback),
         ];
         for (advertised, responding, expected) in table {
-            let pairs: Vec<(&str, &UrlTarget)> =
+            let pairs: Vec<(&str, &UrlHostLocation)> =
                 advertised.iter().map(|spot| ("u", spot)).collect();
-            let found = infer_location(&pairs, &responding.iter().collect::<Vec<_>>());
+            let found = infer_member_location(&pairs, &responding.iter().collect::<Vec<_>>());
             assert_eq!(found, expected, "{advertised:?}, answered at {responding:?}");
         }
     }

@@ -7,24 +7,27 @@ use std::collections::BTreeMap;
 
 use etcd_client::{Client, GetOptions, ResponseHeader, StatusResponse};
 use futures_util::future::join_all;
-use lockkeeper_core::lock::quorum::{EtcdAlarm, MemberStatus, RaftLeader};
+use lockkeeper_core::lock::quorum::{EtcdAlarm, EtcdMemberStatus, RaftLeader};
 
 use super::{
-    access::NeedsLeader,
-    client::EndpointPool,
-    failure::{EtcdFailure, NO_LEADER, PERMISSION_DENIED, UNSUPPORTED_ON_LEARNER},
+    access::EtcdLeaderRequirement,
+    client::EtcdEndpointPool,
+    failure::{
+        EtcdFailure, LEARNER_UNSUPPORTED_ERROR_TEXT, NO_LEADER_ERROR_TEXT,
+        PERMISSION_DENIED_ERROR_TEXT,
+    },
     location::MEMBER_QUERY_TIMEOUT,
 };
 
 /// The result of the status query for each member URL.
-pub(super) type StatusByUrl = BTreeMap<String, Result<MemberReport, EtcdFailure>>;
+pub(super) type StatusByUrl = BTreeMap<String, Result<MemberStatusReport, EtcdFailure>>;
 
 /// The status that one etcd member reports about itself.
 #[derive(Debug)]
-pub(super) struct MemberReport {
+pub(super) struct MemberStatusReport {
     /// The cluster id and member id, or `None` if the member does not reveal them.
     pub(super) ids: Option<(u64, u64)>,
-    pub(super) status: MemberStatus,
+    pub(super) status: EtcdMemberStatus,
     pub(super) alarms: Vec<EtcdAlarm>,
     /// The member served a linearizable read, which proves that the cluster has a quorum.
     pub(super) quorum_confirmed: bool,
@@ -32,8 +35,8 @@ pub(super) struct MemberReport {
 
 /// Queries the etcd members at all `urls` concurrently, once per URL. `key` is any key that we are
 /// allowed to read.
-pub(super) async fn query_members<'a>(
-    pool: &EndpointPool,
+pub(super) async fn query_member_statuses<'a>(
+    pool: &EtcdEndpointPool,
     urls: impl Iterator<Item = &'a str>,
     key: &str,
 ) -> StatusByUrl {
@@ -42,77 +45,89 @@ pub(super) async fn query_members<'a>(
     urls.dedup();
     let queries = urls
         .into_iter()
-        .map(|url| async move { (url.to_owned(), query_member(pool, url, key).await) });
+        .map(|url| async move { (url.to_owned(), query_member_status(pool, url, key).await) });
     join_all(queries).await.into_iter().collect()
 }
 
 /// Queries the status of the etcd member at `url`. Fails if there is no response, or if the server
 /// is not etcd.
-async fn query_member(
-    pool: &EndpointPool,
+async fn query_member_status(
+    pool: &EtcdEndpointPool,
     url: &str,
     key: &str,
-) -> Result<MemberReport, EtcdFailure> {
+) -> Result<MemberStatusReport, EtcdFailure> {
     match pool
-        .call_member_anonymously(url, MEMBER_QUERY_TIMEOUT, NeedsLeader::No, request_status)
+        .call_member_anonymously(
+            url,
+            MEMBER_QUERY_TIMEOUT,
+            EtcdLeaderRequirement::No,
+            send_member_status_request,
+        )
         .await
     {
-        Ok(response) => return Ok(MemberReport::from_status(&response)),
+        Ok(response) => return Ok(MemberStatusReport::from_status(&response)),
         Err(failure) if !failure.from_etcd => return Err(failure),
         Err(_) => {}
     }
     // Logging in needs a quorum, so first try a request that does not.
     if let Err(cut_off) = pool
-        .call_member_anonymously(url, MEMBER_QUERY_TIMEOUT, NeedsLeader::Yes, request_status)
+        .call_member_anonymously(
+            url,
+            MEMBER_QUERY_TIMEOUT,
+            EtcdLeaderRequirement::Yes,
+            send_member_status_request,
+        )
         .await
-        && cut_off.is_etcd_error(NO_LEADER)
+        && cut_off.is_etcd_error(NO_LEADER_ERROR_TEXT)
     {
-        return Ok(MemberReport::without_details(RaftLeader::None, None));
+        return Ok(MemberStatusReport::without_details(RaftLeader::None, None));
     }
     if pool.has_user()
         && let Ok(response) =
-            pool.call_member_as_user(url, MEMBER_QUERY_TIMEOUT, request_status).await
+            pool.call_member_as_user(url, MEMBER_QUERY_TIMEOUT, send_member_status_request).await
     {
-        return Ok(MemberReport::from_status(&response));
+        return Ok(MemberStatusReport::from_status(&response));
     }
     Ok(
         match pool
             .call_member_as_user(url, MEMBER_QUERY_TIMEOUT, |client| linearizable_read(client, key))
             .await
         {
-            Ok(header) => MemberReport::from_linearizable_read(header.as_ref()),
+            Ok(header) => MemberStatusReport::from_linearizable_read(header.as_ref()),
             // etcd denies access to a key only after a quorum has confirmed the permissions.
-            Err(denied) if denied.is_etcd_error(PERMISSION_DENIED) => {
-                MemberReport::from_linearizable_read(None)
+            Err(denied) if denied.is_etcd_error(PERMISSION_DENIED_ERROR_TEXT) => {
+                MemberStatusReport::from_linearizable_read(None)
             }
-            Err(learner) if learner.is_etcd_error(UNSUPPORTED_ON_LEARNER) => {
-                MemberReport::without_details(RaftLeader::Hidden, None)
+            Err(learner) if learner.is_etcd_error(LEARNER_UNSUPPORTED_ERROR_TEXT) => {
+                MemberStatusReport::without_details(RaftLeader::Hidden, None)
             }
             Err(failure) => {
-                MemberReport::without_details(RaftLeader::Hidden, Some(failure.message))
+                MemberStatusReport::without_details(RaftLeader::Hidden, Some(failure.message))
             }
         },
     )
 }
 
 /// Returns whether the etcd member at `url` can serve a linearizable read, which needs a quorum.
-pub(super) async fn confirms_quorum(pool: &EndpointPool, url: &str, key: &str) -> bool {
+pub(super) async fn confirms_quorum(pool: &EtcdEndpointPool, url: &str, key: &str) -> bool {
     match pool.call_member(url, MEMBER_QUERY_TIMEOUT, |client| linearizable_read(client, key)).await
     {
         Ok(_) => true,
-        Err(failure) => failure.is_etcd_error(PERMISSION_DENIED),
+        Err(failure) => failure.is_etcd_error(PERMISSION_DENIED_ERROR_TEXT),
     }
 }
 
 /// Returns the raw status response of the etcd member at `url`.
-pub(super) async fn fetch_status(
-    pool: &EndpointPool,
+pub(super) async fn fetch_raw_member_status(
+    pool: &EtcdEndpointPool,
     url: &str,
 ) -> Result<StatusResponse, EtcdFailure> {
-    pool.call_member(url, MEMBER_QUERY_TIMEOUT, request_status).await
+    pool.call_member(url, MEMBER_QUERY_TIMEOUT, send_member_status_request).await
 }
 
-async fn request_status(mut client: Client) -> Result<StatusResponse, etcd_client::Error> {
+async fn send_member_status_request(
+    mut client: Client,
+) -> Result<StatusResponse, etcd_client::Error> {
     client.status().await
 }
 
@@ -125,7 +140,7 @@ async fn linearizable_read(
     Ok(response.take_header())
 }
 
-impl MemberReport {
+impl MemberStatusReport {
     fn from_status(response: &StatusResponse) -> Self {
         let bytes = |count: i64| u64::try_from(count).unwrap_or(0);
         let leader = match response.leader() {
@@ -133,7 +148,7 @@ impl MemberReport {
             id => RaftLeader::Member(id),
         };
         let other = |error: &&String| parse_alarm(error).is_none() && leader != RaftLeader::None;
-        let status = MemberStatus {
+        let status = EtcdMemberStatus {
             version: response.version().to_owned(),
             leader,
             raft_index: Some(response.raft_index()),
@@ -163,7 +178,7 @@ impl MemberReport {
 
     /// Builds the report of a member that is running but reveals no status details.
     fn without_details(leader: RaftLeader, error: Option<String>) -> Self {
-        let status = MemberStatus {
+        let status = EtcdMemberStatus {
             version: String::new(),
             leader,
             raft_index: None,

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use etcd_client::{AlarmAction, AlarmType, MemberListResponse, ResponseHeader};
 use futures_util::future::join_all;
 use lockkeeper_core::lock::quorum::{
-    EtcdAlarm, EtcdCluster, EtcdMember, MemberStatusError, QueriedEndpoint, RaftLeader,
+    EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
 };
 
 use super::{
     EtcdStore,
     failure::EtcdFailure,
-    location::{MEMBER_QUERY_TIMEOUT, UrlTargets},
-    member_status::{MemberReport, StatusByUrl, confirms_quorum, query_members},
+    location::{MEMBER_QUERY_TIMEOUT, UrlHostLocations},
+    member_status::{MemberStatusReport, StatusByUrl, confirms_quorum, query_member_statuses},
 };
 
 impl EtcdStore {
@@ -46,11 +46,11 @@ impl EtcdStore {
         let cluster_id = list.header().map_or(0, ResponseHeader::cluster_id);
         let advertised = list.members().iter().flat_map(etcd_client::Member::client_urls);
         let urls = self.pool.endpoints().chain(advertised.map(String::as_str));
-        let mut reports = query_members(&self.pool, urls, &self.keys.groups_prefix()).await;
+        let mut reports = query_member_statuses(&self.pool, urls, &self.keys.groups_prefix()).await;
         identify_members_by_url(&mut reports, cluster_id, list.members());
-        let targets = UrlTargets::resolve(own, list.members(), self.pool.endpoints()).await;
-        let member = |member| describe_member(member, cluster_id, &reports, &targets);
-        let endpoint = |url: &str| QueriedEndpoint {
+        let targets = UrlHostLocations::resolve(own, list.members(), self.pool.endpoints()).await;
+        let member = |member| build_etcd_member(member, cluster_id, &reports, &targets);
+        let endpoint = |url: &str| QueriedEtcdEndpoint {
             url: url.to_owned(),
             member_id: member_id_at(url, cluster_id, &reports),
         };
@@ -91,9 +91,11 @@ impl EtcdStore {
 
     /// Returns etcd's active alarms, or an empty list if they cannot be queried.
     async fn fetch_alarms(&self) -> Vec<EtcdAlarm> {
-        let request = self.pool.call(super::CallKind::Read, |mut client| async move {
-            client.alarm(AlarmAction::Get, AlarmType::None, None).await
-        });
+        let request = self
+            .pool
+            .call_with_failover(super::EtcdCallRetrySafety::Read, |mut client| async move {
+                client.alarm(AlarmAction::Get, AlarmType::None, None).await
+            });
         let Ok(response) = request.await else { return Vec::new() };
         let alarm = |raised: &etcd_client::AlarmMember| EtcdAlarm {
             member: raised.member_id(),
@@ -111,7 +113,7 @@ fn identify_members_by_url(
     members: &[etcd_client::Member],
 ) {
     for (url, answer) in reports {
-        let Ok(heard @ MemberReport { ids: None, .. }) = answer else { continue };
+        let Ok(heard @ MemberStatusReport { ids: None, .. }) = answer else { continue };
         let mut advertisers = members.iter().filter(|member| member.client_urls().contains(url));
         if let (Some(member), None) = (advertisers.next(), advertisers.next()) {
             heard.ids = Some((cluster, member.id()));
@@ -125,21 +127,23 @@ fn member_id_at(url: &str, cluster_id: u64, reports: &StatusByUrl) -> Result<u64
     match reports.get(url) {
         None => Err(format!("{url}: not queried")),
         Some(Err(failure)) => Err(failure.message.clone()),
-        Some(Ok(MemberReport { ids: None, .. })) => {
+        Some(Ok(MemberStatusReport { ids: None, .. })) => {
             Err(format!("{url}: the member does not reveal its id"))
         }
-        Some(Ok(MemberReport { ids: Some((cluster, member)), .. })) if *cluster == cluster_id => {
+        Some(Ok(MemberStatusReport { ids: Some((cluster, member)), .. }))
+            if *cluster == cluster_id =>
+        {
             Ok(*member)
         }
         Some(Ok(_)) => Err(format!("{url}: a member of another cluster answers")),
     }
 }
 
-fn describe_member(
+fn build_etcd_member(
     member: &etcd_client::Member,
     cluster_id: u64,
     reports: &StatusByUrl,
-    targets: &UrlTargets<'_>,
+    targets: &UrlHostLocations<'_>,
 ) -> EtcdMember {
     let is_served_by_member =
         |url: &&String| member_id_at(url, cluster_id, reports) == Ok(member.id());
@@ -154,33 +158,35 @@ fn describe_member(
         peer_urls: member.peer_urls().to_vec(),
         learner: member.is_learner(),
         location: targets.locate_member(member, &responding_urls),
-        status: status.cloned().ok_or_else(|| explain_missing_status(member, cluster_id, reports)),
+        status: status
+            .cloned()
+            .ok_or_else(|| explain_missing_member_status(member, cluster_id, reports)),
     }
 }
 
 /// Explains why no status is available for an etcd member.
-fn explain_missing_status(
+fn explain_missing_member_status(
     member: &etcd_client::Member,
     cluster_id: u64,
     reports: &StatusByUrl,
-) -> MemberStatusError {
+) -> EtcdMemberStatusError {
     let why = |url: &String| match member_id_at(url, cluster_id, reports) {
         Ok(_) => format!("{url}: another member answers"),
         Err(why) => why,
     };
     let urls = member.client_urls();
     if urls.is_empty() {
-        return MemberStatusError::inconclusive("it advertises no client URL");
+        return EtcdMemberStatusError::inconclusive("it advertises no client URL");
     }
     let is_down =
         |url| matches!(reports.get(url), Some(Err(failure)) if failure.is_endpoint_down());
     let why = urls.iter().map(why).collect::<Vec<_>>().join("; ");
-    MemberStatusError { unresponsive: urls.iter().all(is_down), message: why }
+    EtcdMemberStatusError { unresponsive: urls.iter().all(is_down), message: why }
 }
 
 /// Returns the alarms in all member reports, without duplicates.
 pub(super) fn collect_alarms<'a>(
-    reports: impl Iterator<Item = &'a MemberReport>,
+    reports: impl Iterator<Item = &'a MemberStatusReport>,
 ) -> Vec<EtcdAlarm> {
     let mut alarms: Vec<EtcdAlarm> = reports.flat_map(|heard| heard.alarms.clone()).collect();
     alarms.sort();

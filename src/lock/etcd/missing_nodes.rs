@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::{
-    cycle::state::{DOWN, IN_SERVICE},
-    fleet::missing::{MissingMachines, Silence},
+    cycle::state::{SERVICE_STATUS_DOWN, SERVICE_STATUS_IN_SERVICE},
+    fleet::missing::{MachineSilence, MissingMachines},
     lock::{
-        history::{HistoryAction, HistoryEntry},
+        history::{LockHistoryAction, LockHistoryEntry},
         semaphore::GroupSemaphore,
     },
 };
@@ -16,9 +16,10 @@ use lockkeeper_host::clock;
 use tokio::time::sleep;
 
 use super::{
-    EditOutcome, EtcdStore, MAX_GROUPS_PER_TXN, PAGE_SIZE, client::CallKind, value::encode,
+    EtcdStore, KEYS_PER_RANGE_REQUEST, MAX_GROUPS_PER_TXN, SemaphoreEditOutcome,
+    client::EtcdCallRetrySafety, value::encode_json_value,
 };
-use crate::{error::StoreError, stored::parse_versioned};
+use crate::{error::LockStoreError, stored::parse_versioned};
 
 /// The time that load balancers get to notice that a node is down, before its keys are deleted.
 const BALANCER_NOTICE_DELAY: Duration = Duration::from_secs(1);
@@ -27,23 +28,23 @@ impl EtcdStore {
     pub(crate) async fn scan_missing_nodes(
         &self,
         interval: Duration,
-    ) -> Result<Option<MissingMachines>, StoreError> {
-        let marker = self.keys.recent_scan_marker();
+    ) -> Result<Option<MissingMachines>, LockStoreError> {
+        let marker = self.keys.recent_missing_node_scan_key();
         let count = GetOptions::new().with_count_only();
-        if self.pool.get(&marker, count).await?.count() > 0 {
+        if self.pool.get_key_range(&marker, count).await?.count() > 0 {
             return Ok(None);
         }
         let lease = PutOptions::new().with_lease(self.pool.grant_lease(interval).await?);
         let no_recent_scan = Compare::create_revision(marker.as_str(), CompareOp::Equal, 0);
         let claim_scan =
             Txn::new().when([no_recent_scan]).and_then([TxnOp::put(marker, "", Some(lease))]);
-        if !self.pool.txn(CallKind::Write, claim_scan).await?.succeeded() {
+        if !self.pool.txn(EtcdCallRetrySafety::Write, claim_scan).await?.succeeded() {
             return Ok(None);
         }
         // Read the records before the heartbeats: a node that reports in between gets a new
         // revision, which distinguishes it from a missing node.
         let (prefix, keys) = (self.keys.nodes_prefix(), GetOptions::new().with_keys_only());
-        let records = self.pool.get_prefix(&prefix, PAGE_SIZE, keys).await?;
+        let records = self.pool.get_prefix(&prefix, KEYS_PER_RANGE_REQUEST, keys).await?;
         let alive = self.alive_nodes().await?;
         let missing_node = |kv: &KeyValue| {
             let key = String::from_utf8_lossy(kv.key()).into_owned();
@@ -52,17 +53,19 @@ impl EtcdStore {
         };
         let missing: BTreeMap<String, i64> = records.iter().filter_map(missing_node).collect();
 
-        let key = self.keys.missing_nodes();
-        let found = self.pool.get(&key, GetOptions::new()).await?;
+        let key = self.keys.missing_nodes_key();
+        let found = self.pool.get_key_range(&key, GetOptions::new()).await?;
         let (before, revision) = match found.kvs().first() {
             Some(kv) => (parse_versioned::<MissingMachines>(kv.value(), &key)?, kv.mod_revision()),
             None => (MissingMachines::default(), 0),
         };
         let missed = before.after_scan(missing, interval);
         let unchanged = Compare::mod_revision(key.as_str(), CompareOp::Equal, revision);
-        let put = TxnOp::put(key, encode(&missed)?, None);
-        let written =
-            self.pool.txn(CallKind::Write, Txn::new().when([unchanged]).and_then([put])).await?;
+        let put = TxnOp::put(key, encode_json_value(&missed)?, None);
+        let written = self
+            .pool
+            .txn(EtcdCallRetrySafety::Write, Txn::new().when([unchanged]).and_then([put]))
+            .await?;
         Ok(written.succeeded().then_some(missed))
     }
 
@@ -70,13 +73,13 @@ impl EtcdStore {
         &self,
         groups: &[String],
         node: &str,
-        silence: &Silence,
+        silence: &MachineSilence,
         (by, reason): (&str, &str),
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         let free = |slots: &GroupSemaphore| {
-            let entry = |name: &str| HistoryEntry {
-                at: clock::wall(),
-                action: HistoryAction::UnlockedByForce,
+            let entry = |name: &str| LockHistoryEntry {
+                at: clock::wall_clock_now(),
+                action: LockHistoryAction::UnlockedByForce,
                 node: node.to_owned(),
                 name: name.to_owned(),
                 by: by.to_owned(),
@@ -86,34 +89,44 @@ impl EtcdStore {
             Ok(slots.holder(node).map(|holder| (slots.without_holder(node), entry(&holder.name))))
         };
         let mut snapshot = self.read_semaphores(groups).await?;
-        snapshot.extra_guards = self.still_missing_guards(node, silence.revision).into();
-        Ok(matches!(self.try_edit_semaphores(&snapshot, free, None).await?, EditOutcome::Written))
+        snapshot.extra_guards = self.node_still_missing_guards(node, silence.revision).into();
+        Ok(matches!(
+            self.try_edit_semaphores(&snapshot, free, None).await?,
+            SemaphoreEditOutcome::Written
+        ))
     }
 
     pub(crate) async fn forget_missing_node(
         &self,
         node: &str,
-        silence: &Silence,
-    ) -> Result<bool, StoreError> {
-        let service = self.keys.service(node);
-        let still_missing = self.still_missing_guards(node, silence.revision);
-        let is_down = Compare::value(service.as_str(), CompareOp::Equal, DOWN);
-        let node_keys =
-            [self.keys.node(node), service.clone(), self.keys.address(node), self.keys.name(node)];
-        let mark_down =
-            Txn::new().when(still_missing.clone()).and_then([TxnOp::put(service, DOWN, None)]);
+        silence: &MachineSilence,
+    ) -> Result<bool, LockStoreError> {
+        let service = self.keys.in_service_key(node);
+        let still_missing = self.node_still_missing_guards(node, silence.revision);
+        let is_down = Compare::value(service.as_str(), CompareOp::Equal, SERVICE_STATUS_DOWN);
+        let node_keys = [
+            self.keys.node_record_key(node),
+            service.clone(),
+            self.keys.node_address_key(node),
+            self.keys.host_name_key(node),
+        ];
+        let mark_down = Txn::new().when(still_missing.clone()).and_then([TxnOp::put(
+            service,
+            SERVICE_STATUS_DOWN,
+            None,
+        )]);
         let forget = Txn::new()
             .when(still_missing.into_iter().chain([is_down]).collect::<Vec<_>>())
             .and_then(node_keys.map(|key| TxnOp::delete(key, None)))
             .or_else([TxnOp::txn(mark_down)]);
-        if !self.pool.txn(CallKind::Write, forget).await?.succeeded() {
+        if !self.pool.txn(EtcdCallRetrySafety::Write, forget).await?.succeeded() {
             return Ok(false);
         }
         // Also delete the package lists that the node published as a canary.
-        for groups in self.groups().await?.chunks(MAX_GROUPS_PER_TXN) {
-            let verified = groups.iter().map(|group| self.keys.verified(group, node));
+        for groups in self.group_names().await?.chunks(MAX_GROUPS_PER_TXN) {
+            let verified = groups.iter().map(|group| self.keys.canary_record_key(group, node));
             let deletes: Vec<_> = verified.map(|key| TxnOp::delete(key, None)).collect();
-            self.pool.txn(CallKind::Write, Txn::new().and_then(deletes)).await?;
+            self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().and_then(deletes)).await?;
         }
         Ok(true)
     }
@@ -121,8 +134,8 @@ impl EtcdStore {
     pub(crate) async fn forget_missing_node_now(
         &self,
         node: &str,
-        silence: &Silence,
-    ) -> Result<bool, StoreError> {
+        silence: &MachineSilence,
+    ) -> Result<bool, LockStoreError> {
         if self.forget_missing_node(node, silence).await? {
             return Ok(true);
         }
@@ -130,16 +143,16 @@ impl EtcdStore {
         self.forget_missing_node(node, silence).await
     }
 
-    pub(crate) async fn deregister_node(&self, node: &str) -> Result<(), StoreError> {
-        let alive = TxnOp::delete(self.keys.alive(node), None);
-        self.pool.txn(CallKind::Write, Txn::new().and_then([alive])).await?;
+    pub(crate) async fn deregister_node(&self, node: &str) -> Result<(), LockStoreError> {
+        let alive = TxnOp::delete(self.keys.heartbeat_key(node), None);
+        self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().and_then([alive])).await?;
         loop {
-            let key = self.keys.node(node);
-            let found = self.pool.get(&key, GetOptions::new().with_keys_only()).await?;
+            let key = self.keys.node_record_key(node);
+            let found = self.pool.get_key_range(&key, GetOptions::new().with_keys_only()).await?;
             let Some(revision) = found.kvs().first().map(KeyValue::mod_revision) else {
                 return Ok(());
             };
-            if self.forget_missing_node_now(node, &Silence { revision, secs: 0 }).await? {
+            if self.forget_missing_node_now(node, &MachineSilence { revision, secs: 0 }).await? {
                 return Ok(());
             }
         }
@@ -153,32 +166,33 @@ impl EtcdStore {
         node: &str,
         name: &str,
         address: &str,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let prefix = self.keys.addresses_prefix();
-        let all = self.pool.get_prefix(&prefix, PAGE_SIZE, GetOptions::new()).await?;
+        let all = self.pool.get_prefix(&prefix, KEYS_PER_RANGE_REQUEST, GetOptions::new()).await?;
         let same_address = all.iter().filter(|kv| kv.value() == address.as_bytes());
         for key in same_address.map(|kv| String::from_utf8_lossy(kv.key())) {
             let Some(other) = key.strip_prefix(&prefix).filter(|other| *other != node) else {
                 continue;
             };
-            let service = self.keys.service(other);
+            let service = self.keys.in_service_key(other);
             let former = [
-                Compare::value(self.keys.name(other), CompareOp::Equal, name),
-                Compare::value(service.as_str(), CompareOp::Equal, IN_SERVICE),
-                Compare::create_revision(self.keys.alive(other), CompareOp::Equal, 0),
+                Compare::value(self.keys.host_name_key(other), CompareOp::Equal, name),
+                Compare::value(service.as_str(), CompareOp::Equal, SERVICE_STATUS_IN_SERVICE),
+                Compare::create_revision(self.keys.heartbeat_key(other), CompareOp::Equal, 0),
             ];
-            let down = Txn::new().when(former).and_then([TxnOp::put(service, DOWN, None)]);
-            self.pool.txn(CallKind::Write, down).await?;
+            let down =
+                Txn::new().when(former).and_then([TxnOp::put(service, SERVICE_STATUS_DOWN, None)]);
+            self.pool.txn(EtcdCallRetrySafety::Write, down).await?;
         }
         Ok(())
     }
 
     /// Returns transaction guards which check that the node's record is still at `revision` and
     /// that the node has no heartbeat.
-    fn still_missing_guards(&self, node: &str, revision: i64) -> [Compare; 2] {
+    fn node_still_missing_guards(&self, node: &str, revision: i64) -> [Compare; 2] {
         [
-            Compare::mod_revision(self.keys.node(node), CompareOp::Equal, revision),
-            Compare::create_revision(self.keys.alive(node), CompareOp::Equal, 0),
+            Compare::mod_revision(self.keys.node_record_key(node), CompareOp::Equal, revision),
+            Compare::create_revision(self.keys.heartbeat_key(node), CompareOp::Equal, 0),
         ]
     }
 }

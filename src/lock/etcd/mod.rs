@@ -14,31 +14,31 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnResponse,
 };
 
-pub use self::access::EtcdAccess;
+pub use self::access::EtcdConnectionSettings;
 pub use self::{
-    access_error::{AccessError, CredentialFileProblem},
+    access_error::{CredentialFileProblem, EtcdConnectionSetupError},
     quorum::QuorumError,
 };
 use lockkeeper_core::lock::{
     change::SemaphoreChange,
-    history::{HistoryAction, HistoryEntry},
-    semaphore::{GroupSemaphore, GroupView, GroupViews, SemaphoreRefusal},
+    history::{LockHistoryAction, LockHistoryEntry},
+    semaphore::{GroupSemaphore, GroupViews, LockGroupView, SemaphoreRefusal},
 };
 use lockkeeper_host::clock;
 
 use self::{
-    admitted::AdmissionCache,
+    admitted::AcquiredSemaphoreCache,
     backoff::Backoff,
-    client::{CallKind, EndpointPool},
+    client::{EtcdCallRetrySafety, EtcdEndpointPool},
     failure::{EtcdFailure, EtcdFailureKind},
-    halt_leases::HaltLeases,
+    halt_leases::TimedHaltLeaseIds,
     heartbeat::HeartbeatHandle,
     history::HistoryLease,
     keys::KeyLayout,
-    snapshot::{as_get, parse_semaphore},
-    value::{SemaphoreSnapshot, encode},
+    snapshot::{as_get_response, parse_semaphore},
+    value::{SemaphoreSnapshot, encode_json_value},
 };
-use super::{error::StoreError, stored::FencingToken};
+use super::{error::LockStoreError, stored::FencingToken};
 
 mod access;
 mod access_error;
@@ -80,9 +80,9 @@ const MAX_CONFLICT_ROUNDS: u32 = 100;
 const MAX_UNKNOWN_OUTCOME_RETRIES: u32 = 3;
 
 /// Keys per range request, for values of a few hundred bytes.
-const PAGE_SIZE: i64 = 2000;
+const KEYS_PER_RANGE_REQUEST: i64 = 2000;
 /// Keys per range request for node records, which have up to a few kilobytes each.
-const RECORD_PAGE_SIZE: i64 = 250;
+const NODE_RECORD_PAGE_SIZE: i64 = 250;
 /// Lock groups per transaction. etcd allows at most 128 operations in one transaction.
 const MAX_GROUPS_PER_TXN: usize = 32;
 
@@ -100,18 +100,18 @@ struct EtcdTiming {
 /// A lock store that keeps the fleet's semaphores in etcd.
 #[derive(Clone, Debug)]
 pub struct EtcdStore {
-    pool: EndpointPool,
+    pool: EtcdEndpointPool,
     keys: KeyLayout,
     timing: EtcdTiming,
     quarantine: u32,
     heartbeat: Arc<HeartbeatHandle>,
     history_lease: Arc<HistoryLease>,
     unconfirmed_admissions: Arc<in_doubt::UnconfirmedAdmissions>,
-    admission_cache: Arc<AdmissionCache>,
+    admission_cache: Arc<AcquiredSemaphoreCache>,
 }
 
 /// The result of one attempt to change semaphores with a guarded transaction.
-enum EditOutcome {
+enum SemaphoreEditOutcome {
     Written,
     /// The edit changed nothing, so no write was sent.
     Unchanged,
@@ -121,25 +121,25 @@ enum EditOutcome {
 
 /// A settle time or timed halt that starts with a semaphore change. An etcd lease measures it.
 #[derive(Clone, Copy)]
-enum LeaseTimer {
+enum SettleOrHaltTimer {
     Settle(Duration),
     Halt(Duration),
 }
 
 /// A semaphore's new value, and the history entry that describes the change.
-type EditedSemaphore = (GroupSemaphore, HistoryEntry);
+type EditedSemaphore = (GroupSemaphore, LockHistoryEntry);
 
 impl EtcdStore {
     /// Creates a store whose etcd keys start with `prefix`. Does not connect yet.
     #[must_use]
-    pub fn new(access: &EtcdAccess, prefix: &str) -> Self {
+    pub fn new(access: &EtcdConnectionSettings, prefix: &str) -> Self {
         let timing = EtcdTiming {
             ticket_ttl: Duration::from_secs(30),
             refresh_interval: Duration::from_secs(60),
             heartbeat_ttl: Duration::from_secs(60),
         };
         Self {
-            pool: EndpointPool::new(access),
+            pool: EtcdEndpointPool::new(access),
             keys: KeyLayout::new(prefix),
             timing,
             quarantine: 0,
@@ -167,7 +167,7 @@ impl EtcdStore {
 
     /// Lets waiters ignore up to `max_overdue` overdue slot holders (see [`Slots::admit`]).
     #[must_use]
-    pub(crate) fn with_quarantine(mut self, max_overdue: u32) -> Self {
+    pub(crate) fn with_max_ignored_overdue(mut self, max_overdue: u32) -> Self {
         self.quarantine = max_overdue;
         self
     }
@@ -177,18 +177,20 @@ impl EtcdStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
+    ) -> Result<Option<FencingToken>, LockStoreError> {
         for _ in 0..=MAX_UNKNOWN_OUTCOME_RETRIES {
-            let reads = groups.iter().map(|group| TxnOp::get(self.keys.ticket(group, node), None));
-            let responses = self.read_batch(reads.collect()).await?;
-            let found = groups.iter().zip(responses.iter().filter_map(as_get));
+            let reads = groups
+                .iter()
+                .map(|group| TxnOp::get(self.keys.queue_ticket_key(group, node), None));
+            let responses = self.run_read_ops(reads.collect()).await?;
+            let found = groups.iter().zip(responses.iter().filter_map(as_get_response));
             let places = found.filter_map(|(group, get)| {
                 let place = predecessor::parse_queued_ticket(&self.keys, group, get.kvs().first()?);
                 (place.ticket.nonce == nonce).then_some((group, place.mod_revision))
             });
             let (mut guards, mut deletes) = (Vec::new(), Vec::new());
             for (group, changed) in places {
-                let key = self.keys.ticket(group, node);
+                let key = self.keys.queue_ticket_key(group, node);
                 guards.push(Compare::mod_revision(key.as_str(), CompareOp::Equal, changed));
                 deletes.push(TxnOp::delete(key, None));
             }
@@ -196,14 +198,18 @@ impl EtcdStore {
                 let held = self.tokens_by_group(groups, node, nonce).await?;
                 return Ok(held.into_values().flatten().max());
             }
-            match self.pool.txn(CallKind::Write, Txn::new().when(guards).and_then(deletes)).await {
+            match self
+                .pool
+                .txn(EtcdCallRetrySafety::Write, Txn::new().when(guards).and_then(deletes))
+                .await
+            {
                 // Read again after success, conflict or an unknown outcome: meanwhile the ticket
                 // may have expired, been renewed or been admitted.
                 Ok(_) | Err(EtcdFailure { kind: EtcdFailureKind::OutcomeUnknown, .. }) => {}
                 Err(failure) => return Err(failure.into()),
             }
         }
-        Err(StoreError::Unreachable {
+        Err(LockStoreError::Unreachable {
             message: format!(
                 "cannot remove the queue tickets of {node}: too many conflicting or unconfirmed writes"
             ),
@@ -215,7 +221,7 @@ impl EtcdStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
+    ) -> Result<Option<FencingToken>, LockStoreError> {
         let tokens = self.tokens_by_group(groups, node, nonce).await?;
         let all: Option<Vec<FencingToken>> = tokens.into_values().collect();
         Ok(all.and_then(|tokens| tokens.into_iter().max()))
@@ -228,64 +234,74 @@ impl EtcdStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<BTreeMap<String, Option<FencingToken>>, StoreError> {
+    ) -> Result<BTreeMap<String, Option<FencingToken>>, LockStoreError> {
         let reads = groups.iter().flat_map(|group| {
-            [self.keys.slots(group), self.keys.holder(group, node)].map(|key| TxnOp::get(key, None))
+            [self.keys.semaphore_key(group), self.keys.slot_holder_key(group, node)]
+                .map(|key| TxnOp::get(key, None))
         });
-        let responses = self.read_batch(reads.collect()).await?;
-        let gets: Vec<_> = responses.iter().filter_map(as_get).collect();
+        let responses = self.run_read_ops(reads.collect()).await?;
+        let gets: Vec<_> = responses.iter().filter_map(as_get_response).collect();
         let each = groups.iter().zip(gets.chunks_exact(2));
         each.map(|(group, gets)| {
-            let (slots, revision) = parse_semaphore(&self.keys.slots(group), gets[0])?;
+            let (slots, revision) = parse_semaphore(&self.keys.semaphore_key(group), gets[0])?;
             let token = gets[1].kvs().first().map_or(revision, etcd_client::KeyValue::mod_revision);
             Ok((group.clone(), slots.is_held_by(node, nonce).then_some(token)))
         })
         .collect()
     }
 
-    pub(super) async fn release(
+    pub(super) async fn release_slots(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let remove = |slots: &GroupSemaphore| {
             let held = slots.holder(node).filter(|holder| holder.nonce == nonce);
             Ok(held.map(|holder| {
                 (
                     slots.without_holder(node),
-                    HistoryEntry::from_holder(HistoryAction::Unlocked, holder, clock::wall()),
+                    LockHistoryEntry::from_holder(
+                        LockHistoryAction::Unlocked,
+                        holder,
+                        clock::wall_clock_now(),
+                    ),
                 )
             }))
         };
-        let timer = Some(LeaseTimer::Settle(settle));
-        if let Some(snapshot) = self.admission_cache.take(&self.keys, groups, node, nonce) {
+        let timer = Some(SettleOrHaltTimer::Settle(settle));
+        if let Some(snapshot) =
+            self.admission_cache.take_if_held_by_node(&self.keys, groups, node, nonce)
+        {
             // Fast path: the semaphores are often unchanged since our admission. On any failure,
             // fall back to reading them first.
             let result = self.try_edit_semaphores(&snapshot, remove, timer).await;
-            if result.is_ok_and(|outcome| matches!(outcome, EditOutcome::Written)) {
+            if result.is_ok_and(|outcome| matches!(outcome, SemaphoreEditOutcome::Written)) {
                 return Ok(());
             }
         }
         self.edit_semaphores(groups, remove, timer).await
     }
 
-    pub(super) async fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
+    pub(super) async fn view_groups(
+        &self,
+        groups: &[String],
+    ) -> Result<GroupViews, LockStoreError> {
         let (mut views, mut revision) = (GroupViews::new(), 0);
         for batch in groups.chunks(MAX_GROUPS_PER_TXN) {
-            views.extend(self.view_batch(batch, &mut revision).await?);
+            views.extend(self.view_group_batch(batch, &mut revision).await?);
         }
         Ok(views)
     }
 
     /// Reads a batch of groups at `revision`. If `revision` is 0, reads the current state and sets
     /// `revision` accordingly.
-    async fn view_batch(
+    async fn view_group_batch(
         &self,
         groups: &[String],
         revision: &mut i64,
-    ) -> Result<GroupViews, StoreError> {
+    ) -> Result<GroupViews, LockStoreError> {
         let at_revision = GetOptions::new().with_revision(*revision);
         let in_order =
             at_revision.clone().with_prefix().with_sort(SortTarget::Create, SortOrder::Ascend);
@@ -293,29 +309,29 @@ impl EtcdStore {
             .iter()
             .flat_map(|group| {
                 [
-                    TxnOp::get(self.keys.slots(group), Some(at_revision.clone())),
-                    TxnOp::get(self.keys.settle(group), Some(at_revision.clone())),
-                    HaltLeases::read_op(&self.keys, group, at_revision.clone()),
+                    TxnOp::get(self.keys.semaphore_key(group), Some(at_revision.clone())),
+                    TxnOp::get(self.keys.settle_time_key(group), Some(at_revision.clone())),
+                    TimedHaltLeaseIds::read_halt_keys_op(&self.keys, group, at_revision.clone()),
                     TxnOp::get(self.keys.queue_prefix(group), Some(in_order.clone())),
                 ]
             })
             .collect();
-        let response = self.pool.txn(CallKind::Read, Txn::new().and_then(reads)).await?;
+        let response = self.pool.txn(EtcdCallRetrySafety::Read, Txn::new().and_then(reads)).await?;
         if *revision == 0 {
             *revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
         }
         let responses = response.op_responses();
-        let gets: Vec<_> = responses.iter().filter_map(as_get).collect();
+        let gets: Vec<_> = responses.iter().filter_map(as_get_response).collect();
         if gets.len() != 4 * groups.len() {
-            return Err(snapshot::incomplete_response(&self.keys.groups_prefix()));
+            return Err(snapshot::incomplete_response_error(&self.keys.groups_prefix()));
         }
         let each = groups.iter().zip(gets.chunks_exact(4));
         each.map(|(group, gets)| {
-            let (slots, _) = parse_semaphore(&self.keys.slots(group), gets[0])?;
+            let (slots, _) = parse_semaphore(&self.keys.semaphore_key(group), gets[0])?;
             let ticket = |kv| predecessor::parse_ticket(&self.keys, group, kv);
-            let mut halt_leases = HaltLeases::default();
+            let mut halt_leases = TimedHaltLeaseIds::default();
             halt_leases.add_from_response(gets[2]);
-            let view = GroupView {
+            let view = LockGroupView {
                 slots: halt_leases.without_expired_halts(&self.keys, group, &slots),
                 queue: gets[3].kvs().iter().map(ticket).collect(),
                 settling: !gets[1].kvs().is_empty(),
@@ -325,15 +341,17 @@ impl EtcdStore {
         .collect()
     }
 
-    pub(super) async fn groups(&self) -> Result<Vec<String>, StoreError> {
+    pub(super) async fn group_names(&self) -> Result<Vec<String>, LockStoreError> {
         let prefix = self.keys.groups_prefix();
         // '0' is the byte after '/', so this is the first key past the directory.
         let range_end = |dir: &str| format!("{}0", dir.trim_end_matches('/'));
-        let names =
-            GetOptions::new().with_keys_only().with_range(range_end(&prefix)).with_limit(PAGE_SIZE);
+        let names = GetOptions::new()
+            .with_keys_only()
+            .with_range(range_end(&prefix))
+            .with_limit(KEYS_PER_RANGE_REQUEST);
         let (mut groups, mut from) = (BTreeSet::new(), prefix.clone());
         loop {
-            let page = self.pool.get(&from, names.clone()).await?;
+            let page = self.pool.get_key_range(&from, names.clone()).await?;
             for key in page.kvs().iter().map(|kv| String::from_utf8_lossy(kv.key())) {
                 let group = self.keys.group_from_key(&key);
                 // The next page skips the rest of this group, which is mostly history.
@@ -349,31 +367,39 @@ impl EtcdStore {
         }
     }
 
-    pub(super) async fn apply_change(
+    pub(super) async fn apply_semaphore_change(
         &self,
         group: &str,
         change: &SemaphoreChange,
-    ) -> Result<GroupView, StoreError> {
+    ) -> Result<LockGroupView, LockStoreError> {
         let groups = [group.to_owned()];
         let first = OnceLock::new();
         let edit = |slots: &GroupSemaphore| {
-            let next = change.reapply(first.get_or_init(|| slots.clone()), slots)?;
-            Ok((next != *slots).then(|| (next, change.history_entry(slots, clock::wall()))))
+            let next = change.apply_on_retry(first.get_or_init(|| slots.clone()), slots)?;
+            Ok((next != *slots)
+                .then(|| (next, change.history_entry(slots, clock::wall_clock_now()))))
         };
-        let timer =
-            change.halt_duration_secs().map(|secs| LeaseTimer::Halt(Duration::from_secs(secs)));
+        let timer = change
+            .halt_duration_secs()
+            .map(|secs| SettleOrHaltTimer::Halt(Duration::from_secs(secs)));
         self.edit_semaphores(&groups, edit, timer).await?;
-        self.view(&groups).await?.remove(group).ok_or_else(|| snapshot::incomplete_response(group))
+        self.view_groups(&groups)
+            .await?
+            .remove(group)
+            .ok_or_else(|| snapshot::incomplete_response_error(group))
     }
 
-    pub(super) async fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
+    pub(super) async fn group_history(
+        &self,
+        group: &str,
+    ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
         let found = self
             .pool
-            .get_prefix(&self.keys.history_prefix(group), PAGE_SIZE, GetOptions::new())
+            .get_prefix(&self.keys.history_prefix(group), KEYS_PER_RANGE_REQUEST, GetOptions::new())
             .await?;
-        let now = clock::wall();
-        let entries = found.iter().filter_map(history::parse_entry);
-        Ok(entries.filter(|entry| history::is_within_retention(entry, now)).collect())
+        let now = clock::wall_clock_now();
+        let entries = found.iter().filter_map(history::parse_history_entry);
+        Ok(entries.filter(|entry| history::is_within_history_retention(entry, now)).collect())
     }
 
     /// Applies `edit` to the semaphores of `groups` in one transaction, and starts `timer` in each
@@ -385,22 +411,26 @@ impl EtcdStore {
         &self,
         groups: &[String],
         edit: impl Fn(&GroupSemaphore) -> Result<Option<EditedSemaphore>, SemaphoreRefusal>,
-        timer: Option<LeaseTimer>,
-    ) -> Result<(), StoreError> {
+        timer: Option<SettleOrHaltTimer>,
+    ) -> Result<(), LockStoreError> {
         let mut backoff = Backoff::for_conflicts();
         let mut retries = 0;
         for _ in 0..MAX_CONFLICT_ROUNDS {
             let snapshot = self.read_semaphores(groups).await?;
             match self.try_edit_semaphores(&snapshot, &edit, timer).await {
-                Ok(EditOutcome::Written | EditOutcome::Unchanged) => return Ok(()),
-                Ok(EditOutcome::Conflict) => backoff.pause().await,
-                Err(StoreError::Unreachable { .. }) if retries < MAX_UNKNOWN_OUTCOME_RETRIES => {
+                Ok(SemaphoreEditOutcome::Written | SemaphoreEditOutcome::Unchanged) => {
+                    return Ok(());
+                }
+                Ok(SemaphoreEditOutcome::Conflict) => backoff.sleep_and_double().await,
+                Err(LockStoreError::Unreachable { .. })
+                    if retries < MAX_UNKNOWN_OUTCOME_RETRIES =>
+                {
                     retries += 1;
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Unreachable {
+        Err(LockStoreError::Unreachable {
             message: format!(
                 "cannot update the lock of {}: too many conflicting writes",
                 groups.join(", ")
@@ -414,8 +444,8 @@ impl EtcdStore {
         &self,
         snapshot: &SemaphoreSnapshot,
         edit: impl Fn(&GroupSemaphore) -> Result<Option<EditedSemaphore>, SemaphoreRefusal>,
-        timer: Option<LeaseTimer>,
-    ) -> Result<EditOutcome, StoreError> {
+        timer: Option<SettleOrHaltTimer>,
+    ) -> Result<SemaphoreEditOutcome, LockStoreError> {
         let mut edits = BTreeMap::new();
         for (group, (slots, _)) in &snapshot.groups {
             if let Some(edited) = edit(slots)? {
@@ -423,35 +453,38 @@ impl EtcdStore {
             }
         }
         if edits.is_empty() {
-            return Ok(EditOutcome::Unchanged);
+            return Ok(SemaphoreEditOutcome::Unchanged);
         }
-        match self.compare_and_swap(snapshot, &edits, timer).await {
-            Ok(response) if response.succeeded() => Ok(EditOutcome::Written),
-            Ok(_) => Ok(EditOutcome::Conflict),
+        match self.compare_and_swap_semaphores(snapshot, &edits, timer).await {
+            Ok(response) if response.succeeded() => Ok(SemaphoreEditOutcome::Written),
+            Ok(_) => Ok(SemaphoreEditOutcome::Conflict),
             Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
                 self.history_lease.invalidate();
-                Ok(EditOutcome::Conflict)
+                Ok(SemaphoreEditOutcome::Conflict)
             }
             Err(failure) => Err(failure.into()),
         }
     }
 
-    async fn read_semaphores(&self, groups: &[String]) -> Result<SemaphoreSnapshot, StoreError> {
+    async fn read_semaphores(
+        &self,
+        groups: &[String],
+    ) -> Result<SemaphoreSnapshot, LockStoreError> {
         let reads: Vec<_> = groups
             .iter()
             .flat_map(|group| {
                 [
-                    TxnOp::get(self.keys.slots(group), None),
-                    HaltLeases::read_op(&self.keys, group, GetOptions::new()),
+                    TxnOp::get(self.keys.semaphore_key(group), None),
+                    TimedHaltLeaseIds::read_halt_keys_op(&self.keys, group, GetOptions::new()),
                 ]
             })
             .collect();
-        let response = self.pool.txn(CallKind::Read, Txn::new().and_then(reads)).await?;
+        let response = self.pool.txn(EtcdCallRetrySafety::Read, Txn::new().and_then(reads)).await?;
         let responses = response.op_responses();
-        let gets: Vec<_> = responses.iter().filter_map(as_get).collect();
-        let mut halt_leases = HaltLeases::default();
+        let gets: Vec<_> = responses.iter().filter_map(as_get_response).collect();
+        let mut halt_leases = TimedHaltLeaseIds::default();
         let read = groups.iter().zip(gets.chunks_exact(2)).map(|(group, gets)| {
-            let (slots, revision) = parse_semaphore(&self.keys.slots(group), gets[0])?;
+            let (slots, revision) = parse_semaphore(&self.keys.semaphore_key(group), gets[0])?;
             halt_leases.add_from_response(gets[1]);
             Ok((
                 group.clone(),
@@ -460,7 +493,7 @@ impl EtcdStore {
         });
         Ok(SemaphoreSnapshot {
             revision: response.header().map_or(0, etcd_client::ResponseHeader::revision),
-            groups: read.collect::<Result<_, StoreError>>()?,
+            groups: read.collect::<Result<_, LockStoreError>>()?,
             halt_leases,
             extra_guards: Vec::new(),
         })
@@ -468,18 +501,18 @@ impl EtcdStore {
 
     /// Writes the edited semaphores with their holder keys and history entries, in one transaction
     /// that fails if they have changed since `snapshot`.
-    async fn compare_and_swap(
+    async fn compare_and_swap_semaphores(
         &self,
         snapshot: &SemaphoreSnapshot,
         edits: &BTreeMap<String, EditedSemaphore>,
-        timer: Option<LeaseTimer>,
+        timer: Option<SettleOrHaltTimer>,
     ) -> Result<TxnResponse, EtcdFailure> {
         let history = self.history_lease.get_or_grant(&self.pool).await?;
         let (settle, halt) = match timer {
-            Some(LeaseTimer::Settle(duration)) if !duration.is_zero() => {
+            Some(SettleOrHaltTimer::Settle(duration)) if !duration.is_zero() => {
                 (Some(self.pool.grant_lease(duration).await?), None)
             }
-            Some(LeaseTimer::Halt(duration)) if !duration.is_zero() => {
+            Some(SettleOrHaltTimer::Halt(duration)) if !duration.is_zero() => {
                 (None, Some(self.pool.grant_lease(duration).await?))
             }
             Some(_) | None => (None, None),
@@ -487,39 +520,53 @@ impl EtcdStore {
         let (mut unchanged, mut ops) = (snapshot.extra_guards.clone(), Vec::new());
         for (group, (next, entry)) in edits {
             let Some((slots, revision)) = snapshot.groups.get(group) else { continue };
-            let key = self.keys.slots(group);
+            let key = self.keys.semaphore_key(group);
             unchanged.push(Compare::mod_revision(key.as_str(), CompareOp::Equal, *revision));
-            ops.push(TxnOp::put(key, encode(next)?, None));
-            ops.push(history::put_entry_op(
-                self.keys.history_entry(group, snapshot.revision),
+            ops.push(TxnOp::put(key, encode_json_value(next)?, None));
+            ops.push(history::put_history_entry_op(
+                self.keys.history_entry_key(group, snapshot.revision),
                 entry,
                 history,
             )?);
             let gone = slots.holders.iter().filter(|h| next.holder(&h.node).is_none());
-            ops.extend(gone.map(|h| TxnOp::delete(self.keys.holder(group, &h.node), None)));
-            let new = next.holders.iter().filter(|h| slots.holder(&h.node).is_none());
             ops.extend(
-                new.map(|h| TxnOp::put(self.keys.holder(group, &h.node), h.nonce.as_str(), None)),
+                gone.map(|h| TxnOp::delete(self.keys.slot_holder_key(group, &h.node), None)),
             );
-            ops.extend(snapshot.halt_leases.write_ops(&self.keys, group, (slots, next), halt));
+            let new = next.holders.iter().filter(|h| slots.holder(&h.node).is_none());
+            ops.extend(new.map(|h| {
+                TxnOp::put(self.keys.slot_holder_key(group, &h.node), h.nonce.as_str(), None)
+            }));
+            ops.extend(snapshot.halt_leases.write_halt_keys_ops(
+                &self.keys,
+                group,
+                (slots, next),
+                halt,
+            ));
             ops.extend(settle.map(|lease| {
-                TxnOp::put(self.keys.settle(group), "", Some(PutOptions::new().with_lease(lease)))
+                TxnOp::put(
+                    self.keys.settle_time_key(group),
+                    "",
+                    Some(PutOptions::new().with_lease(lease)),
+                )
             }));
         }
-        self.pool.txn(CallKind::Write, Txn::new().when(unchanged).and_then(ops)).await
+        self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().when(unchanged).and_then(ops)).await
     }
 
-    async fn read_batch(
+    async fn run_read_ops(
         &self,
         ops: Vec<TxnOp>,
-    ) -> Result<Vec<etcd_client::TxnOpResponse>, StoreError> {
+    ) -> Result<Vec<etcd_client::TxnOpResponse>, LockStoreError> {
         let expected = ops.len();
-        let responses =
-            self.pool.txn(CallKind::Read, Txn::new().and_then(ops)).await?.op_responses();
+        let responses = self
+            .pool
+            .txn(EtcdCallRetrySafety::Read, Txn::new().and_then(ops))
+            .await?
+            .op_responses();
         if responses.len() == expected {
             Ok(responses)
         } else {
-            Err(snapshot::incomplete_response(&self.keys.groups_prefix()))
+            Err(snapshot::incomplete_response_error(&self.keys.groups_prefix()))
         }
     }
 }

@@ -10,32 +10,32 @@ use lockkeeper_core::{
         overview::{Fleet, FleetMachine},
         record::RelayedRecord,
     },
-    lock::{history::HistoryEntry, semaphore::ETCD_MEMBERS_GROUP},
+    lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP},
 };
 use lockkeeper_host::clock;
 use serde::de::DeserializeOwned;
 
 use super::{
-    EtcdStore, PAGE_SIZE, RECORD_PAGE_SIZE, client::CallKind, failure::EtcdFailureKind, history,
-    value::encode,
+    EtcdStore, KEYS_PER_RANGE_REQUEST, NODE_RECORD_PAGE_SIZE, client::EtcdCallRetrySafety,
+    failure::EtcdFailureKind, history, value::encode_json_value,
 };
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
 impl EtcdStore {
     /// Reads all machines of the fleet. The result's lock groups are left empty.
-    pub(crate) async fn machines(&self) -> Result<Fleet, StoreError> {
-        let (mut fleet, now) = (Fleet::default(), clock::wall());
+    pub(crate) async fn read_fleet_machines(&self) -> Result<Fleet, LockStoreError> {
+        let (mut fleet, now) = (Fleet::default(), clock::wall_clock_now());
         let client =
             |kv: KeyValue| {
-                let relayed = parse_or_warn::<RelayedRecord>(&kv);
+                let relayed = parse_json_value_or_warn::<RelayedRecord>(&kv);
                 fleet.machines.extend(relayed.map(|relayed| {
                     (relayed.node.clone(), FleetMachine::from_relayed(&relayed, now))
                 }));
             };
         self.pool
             .for_each_in_prefix(
-                &self.keys.clients_prefix(),
-                RECORD_PAGE_SIZE,
+                &self.keys.hub_client_records_prefix(),
+                NODE_RECORD_PAGE_SIZE,
                 GetOptions::new(),
                 client,
             )
@@ -43,7 +43,7 @@ impl EtcdStore {
 
         let (prefix, alive) = (self.keys.nodes_prefix(), self.alive_nodes().await?);
         let missed: MissingMachines =
-            self.get_json_lenient(&self.keys.missing_nodes()).await?.unwrap_or_default();
+            self.get_json_lenient(&self.keys.missing_nodes_key()).await?.unwrap_or_default();
         let agent = |kv: KeyValue| {
             let node = String::from_utf8_lossy(kv.key().get(prefix.len()..).unwrap_or_default())
                 .into_owned();
@@ -56,13 +56,19 @@ impl EtcdStore {
             };
             let silent_secs = (!alive.contains(&node)).then(silence);
             let moved_to_hub = silent_secs.is_some() && fleet.machines.contains_key(&node);
-            if let Some(record) = parse_or_warn(&kv).filter(|_| !moved_to_hub) {
+            if let Some(record) = parse_json_value_or_warn(&kv).filter(|_| !moved_to_hub) {
                 fleet.machines.insert(node, FleetMachine { record: Arc::new(record), silent_secs });
             }
         };
-        self.pool.for_each_in_prefix(&prefix, RECORD_PAGE_SIZE, GetOptions::new(), agent).await?;
-        fleet.members =
-            self.history(ETCD_MEMBERS_GROUP).await?.into_iter().map(|entry| entry.node).collect();
+        self.pool
+            .for_each_in_prefix(&prefix, NODE_RECORD_PAGE_SIZE, GetOptions::new(), agent)
+            .await?;
+        fleet.members = self
+            .group_history(ETCD_MEMBERS_GROUP)
+            .await?
+            .into_iter()
+            .map(|entry| entry.node)
+            .collect();
         Ok(fleet)
     }
 
@@ -70,18 +76,17 @@ impl EtcdStore {
         &self,
         group: &str,
         node: &str,
-    ) -> Result<Vec<HistoryEntry>, StoreError> {
-        let (mut found, now) = (Vec::new(), clock::wall());
+    ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
+        let (mut found, now) = (Vec::new(), clock::wall_clock_now());
         let keep = |kv: KeyValue| {
-            found
-                .extend(history::parse_entry(&kv).filter(|entry| {
-                    entry.node == node && history::is_within_retention(entry, now)
-                }));
+            found.extend(history::parse_history_entry(&kv).filter(|entry| {
+                entry.node == node && history::is_within_history_retention(entry, now)
+            }));
         };
         self.pool
             .for_each_in_prefix(
                 &self.keys.history_prefix(group),
-                PAGE_SIZE,
+                KEYS_PER_RANGE_REQUEST,
                 GetOptions::new(),
                 keep,
             )
@@ -92,40 +97,50 @@ impl EtcdStore {
     pub(crate) async fn store_client_record(
         &self,
         relayed: &RelayedRecord,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let lease =
             PutOptions::new().with_lease(self.history_lease.get_or_grant(&self.pool).await?);
-        let put = TxnOp::put(self.keys.client(&relayed.node), encode(relayed)?, Some(lease));
-        let written = self.pool.txn(CallKind::Write, Txn::new().and_then([put])).await;
+        let put = TxnOp::put(
+            self.keys.hub_client_record_key(&relayed.node),
+            encode_json_value(relayed)?,
+            Some(lease),
+        );
+        let written = self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().and_then([put])).await;
         if written.as_ref().is_err_and(|failure| failure.kind == EtcdFailureKind::LeaseGone) {
             self.history_lease.invalidate();
         }
         Ok(written.map(drop)?)
     }
 
-    pub(crate) async fn forget_client(&self, node: &str) -> Result<(), StoreError> {
-        let delete = TxnOp::delete(self.keys.client(node), None);
-        self.pool.txn(CallKind::Write, Txn::new().and_then([delete])).await?;
+    pub(crate) async fn forget_client(&self, node: &str) -> Result<(), LockStoreError> {
+        let delete = TxnOp::delete(self.keys.hub_client_record_key(node), None);
+        self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().and_then([delete])).await?;
         Ok(())
     }
 
     pub(crate) async fn client_record(
         &self,
         node: &str,
-    ) -> Result<Option<RelayedRecord>, StoreError> {
-        self.get_json_lenient(&self.keys.client(node)).await
+    ) -> Result<Option<RelayedRecord>, LockStoreError> {
+        self.get_json_lenient(&self.keys.hub_client_record_key(node)).await
     }
 
     /// Reads a JSON value that is only used for display. An unparsable value counts as absent.
     pub(super) async fn get_json_lenient<T: DeserializeOwned>(
         &self,
         key: &str,
-    ) -> Result<Option<T>, StoreError> {
-        Ok(self.pool.get(key, GetOptions::new()).await?.kvs().first().and_then(parse_or_warn))
+    ) -> Result<Option<T>, LockStoreError> {
+        Ok(self
+            .pool
+            .get_key_range(key, GetOptions::new())
+            .await?
+            .kvs()
+            .first()
+            .and_then(parse_json_value_or_warn))
     }
 }
 
-fn parse_or_warn<T: DeserializeOwned>(kv: &KeyValue) -> Option<T> {
+fn parse_json_value_or_warn<T: DeserializeOwned>(kv: &KeyValue) -> Option<T> {
     let key = || String::from_utf8_lossy(kv.key());
     serde_json::from_slice(kv.value())
         .inspect_err(|error| tracing::warn!("cannot read {}: {error}", key()))

@@ -5,14 +5,14 @@
 
 use etcd_client::{GetOptions, GetResponse, KeyValue, SortOrder, SortTarget, TxnOp};
 use lockkeeper_core::lock::{
-    semaphore::Ticket,
-    turn::{GroupSnapshot, StoredTicket},
+    semaphore::LockQueueTicket,
+    turn::{StoredTicket, WaiterGroupSnapshot},
 };
 
 use super::keys::{self, KeyLayout};
 
 /// The waiter's predecessor cannot be determined without searching the queue.
-pub(super) struct QueueSearchNeeded;
+pub(super) struct PredecessorSearchNeeded;
 
 /// How to find the ticket that is ahead of ours in the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,9 +44,11 @@ impl PredecessorQuery {
             Self::OlderThan(create) => {
                 queue(sorted(SortOrder::Descend, 1).with_max_create_revision(create - 1))
             }
-            Self::Known { node, .. } => [keys.ticket(group, node), keys.last_admitted(group)]
-                .map(|k| TxnOp::get(k, None))
-                .into(),
+            Self::Known { node, .. } => {
+                [keys.queue_ticket_key(group, node), keys.last_admitted_ticket_key(group)]
+                    .map(|k| TxnOp::get(k, None))
+                    .into()
+            }
             Self::AtHead => Vec::new(),
         }
     }
@@ -59,7 +61,7 @@ impl PredecessorQuery {
         group: &str,
         own_key: &str,
         reads: &[&GetResponse],
-    ) -> Result<Option<StoredTicket>, QueueSearchNeeded> {
+    ) -> Result<Option<StoredTicket>, PredecessorSearchNeeded> {
         let found = reads.first().map(|get| get.kvs()).unwrap_or_default();
         let other = found.iter().find(|kv| kv.key() != own_key.as_bytes());
         let place = other.map(|kv| parse_queued_ticket(keys, group, kv));
@@ -74,7 +76,7 @@ impl PredecessorQuery {
                 if still_queued.is_some() || admitted {
                     Ok(still_queued)
                 } else {
-                    Err(QueueSearchNeeded)
+                    Err(PredecessorSearchNeeded)
                 }
             }
         }
@@ -82,7 +84,7 @@ impl PredecessorQuery {
 
     /// Returns the query for the next read, given a group snapshot in which the predecessor is
     /// known.
-    pub(super) fn from_snapshot(group: &GroupSnapshot) -> Self {
+    pub(super) fn from_snapshot(group: &WaiterGroupSnapshot) -> Self {
         match &group.ticket_ahead {
             None => Self::AtHead,
             Some(place) => {
@@ -94,10 +96,10 @@ impl PredecessorQuery {
 
 /// Parses a stored queue ticket. An unparsable ticket keeps its position, under the node id in its
 /// key.
-pub(super) fn parse_ticket(keys: &KeyLayout, group: &str, kv: &KeyValue) -> Ticket {
+pub(super) fn parse_ticket(keys: &KeyLayout, group: &str, kv: &KeyValue) -> LockQueueTicket {
     let key = String::from_utf8_lossy(kv.key());
     let node = keys::decode_node_id(key.strip_prefix(&keys.queue_prefix(group)).unwrap_or(&key));
-    let mut ticket = serde_json::from_slice(kv.value()).unwrap_or_else(|_| Ticket {
+    let mut ticket = serde_json::from_slice(kv.value()).unwrap_or_else(|_| LockQueueTicket {
         node: node.clone(),
         name: node.clone(),
         nonce: String::new(),

@@ -6,20 +6,20 @@ use std::{net::IpAddr, time::Duration};
 use etcd_client::ResponseHeader;
 use lockkeeper_core::{
     lock::quorum::{
-        ClusterUnhealthy, EtcdCluster, EtcdMember, LeadershipHandover, MemberLocationUnknown,
+        ClusterUnhealthy, EtcdCluster, EtcdLeadershipHandover, EtcdMember, MemberLocationUnknown,
     },
-    text::{self, Precision},
+    text::{self, DurationPrecision},
     workloads::health::Evidence,
 };
 use tokio::time::{sleep, timeout};
 
 use super::{
     EtcdStore,
-    client::EndpointPool,
-    failure::{EtcdFailure, PERMISSION_DENIED},
-    member_status::fetch_status,
+    client::EtcdEndpointPool,
+    failure::{EtcdFailure, PERMISSION_DENIED_ERROR_TEXT},
+    member_status::fetch_raw_member_status,
 };
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
 /// The timeout for moving etcd's leadership to another member. etcd itself allows one election
 /// timeout.
@@ -31,14 +31,14 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError {
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] LockStoreError),
     #[error(transparent)]
     PlaceUnknown(MemberLocationUnknown),
     #[error(transparent)]
     Unhealthy(ClusterUnhealthy),
     #[error(
         "leadership of etcd did not move within {}",
-        text::duration(LEADER_TRANSFER_TIMEOUT, Precision::Exact)
+        text::format_duration(LEADER_TRANSFER_TIMEOUT, DurationPrecision::Exact)
     )]
     Timeout,
     #[error("cannot ask etcd member {leader} to transfer its leadership: {why}")]
@@ -63,7 +63,7 @@ impl EtcdStore {
 
     pub(crate) async fn quorum_risk(&self, own: &[IpAddr]) -> Evidence {
         match self.cluster_status(own).await {
-            Ok(cluster) => cluster.quorum_risk(),
+            Ok(cluster) => cluster.quorum_risk_if_rebooted(),
             Err(why) => Evidence::Unknown { why: why.to_string() },
         }
     }
@@ -71,11 +71,11 @@ impl EtcdStore {
     pub(crate) async fn transfer_leadership(
         &self,
         own: &[IpAddr],
-    ) -> Result<LeadershipHandover, QuorumError> {
+    ) -> Result<EtcdLeadershipHandover, QuorumError> {
         let cluster = self.cluster_status(own).await?;
-        let warning = cluster.quorum_pause().map(|pause| pause.to_string());
-        let Some((leader, successor)) = cluster.leadership_transfer() else {
-            return Ok(LeadershipHandover { new_leader: None, warning });
+        let warning = cluster.quorum_pause_warning().map(|pause| pause.to_string());
+        let Some((leader, successor)) = cluster.plan_leadership_transfer() else {
+            return Ok(EtcdLeadershipHandover { new_leader: None, warning });
         };
         let transfer = timeout(
             LEADER_TRANSFER_TIMEOUT,
@@ -83,14 +83,14 @@ impl EtcdStore {
         )
         .await;
         transfer.map_err(|_| QuorumError::Timeout)??;
-        Ok(LeadershipHandover { new_leader: Some(successor.display_name()), warning })
+        Ok(EtcdLeadershipHandover { new_leader: Some(successor.display_name()), warning })
     }
 }
 
 /// Asks `leader` to transfer its leadership to `successor`, and waits until it has. Only the leader
 /// accepts the request, so it is sent to a URL at which that member responds.
 async fn request_leader_transfer(
-    pool: &EndpointPool,
+    pool: &EtcdEndpointPool,
     cluster: &EtcdCluster,
     leader: &EtcdMember,
     successor: &EtcdMember,
@@ -102,9 +102,9 @@ async fn request_leader_transfer(
         let is_leader = |status: &etcd_client::StatusResponse| {
             status.header().map_or(0, ResponseHeader::member_id) == leader.id
         };
-        match fetch_status(pool, url).await {
+        match fetch_raw_member_status(pool, url).await {
             Ok(status) if is_leader(&status) => {
-                return move_leader(pool, url, leader.id, successor.id).await;
+                return send_move_leader_request(pool, url, leader.id, successor.id).await;
             }
             Ok(_) => why = format!("{url}: another member answers"),
             Err(failure) => why = failure.message,
@@ -113,8 +113,8 @@ async fn request_leader_transfer(
     Err(QuorumError::LeaderUnreachable { leader: leader.display_name(), why })
 }
 
-async fn move_leader(
-    pool: &EndpointPool,
+async fn send_move_leader_request(
+    pool: &EtcdEndpointPool,
     url: &str,
     from: u64,
     to: u64,
@@ -123,7 +123,7 @@ async fn move_leader(
         client.move_leader(to).await
     });
     let refused = |failure: EtcdFailure| {
-        if failure.is_etcd_error(PERMISSION_DENIED) {
+        if failure.is_etcd_error(PERMISSION_DENIED_ERROR_TEXT) {
             QuorumError::RootOnly { url: url.to_owned() }
         } else {
             failure.into()
@@ -131,7 +131,7 @@ async fn move_leader(
     };
     request.await.map_err(refused)?;
     // etcd responds as soon as it sees the new leader, so confirm that the change has lasted.
-    while fetch_status(pool, url).await?.leader() == from {
+    while fetch_raw_member_status(pool, url).await?.leader() == from {
         sleep(LEADER_POLL_INTERVAL).await;
     }
     Ok(())

@@ -17,14 +17,16 @@ const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the source address that this machine uses to reach etcd. If that is loopback (etcd runs
 /// locally), returns the machine's first address instead, or `None` if it has none.
-pub(super) async fn own_address(endpoints: impl Iterator<Item = &str>) -> Option<String> {
+pub(super) async fn own_address_towards_etcd(
+    endpoints: impl Iterator<Item = &str>,
+) -> Option<String> {
     for url in endpoints {
         let found = timeout(DNS_LOOKUP_TIMEOUT, source_address_for(url)).await.ok().flatten();
         if let Some(address) = found.filter(|address| !address.is_loopback()) {
             return Some(address.to_string());
         }
     }
-    Some(node::addresses().ok()?.first()?.to_string())
+    Some(node::node_ip_addresses().ok()?.first()?.to_string())
 }
 
 /// Wraps an IPv6 address in brackets, as in a URL, so that `:PORT` can be appended.
@@ -58,8 +60,8 @@ mod tests {
             "127.0.0.1"
         );
         assert_eq!(source_address_for("no url").await, None);
-        let own = own_address(["http://127.0.0.1:2379"].into_iter()).await;
-        let first = node::addresses().unwrap().first().map(ToString::to_string);
+        let own = own_address_towards_etcd(["http://127.0.0.1:2379"].into_iter()).await;
+        let first = node::node_ip_addresses().unwrap().first().map(ToString::to_string);
         assert_eq!(own, first);
     }
 

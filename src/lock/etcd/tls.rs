@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{
 use super::certificates;
 
 /// How long a diagnostic TLS connection waits for the server to report an error.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a TLS handshake with etcd failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,8 +43,8 @@ pub(super) enum TlsProblem {
 /// In TLS 1.3, the server checks the client certificate after the client considers the handshake
 /// complete, and the HTTP/2 layer below `etcd_client` discards the resulting alert. This connection
 /// therefore sends nothing and only reads.
-pub(super) async fn diagnose(url: &str, config: ClientConfig) -> Option<TlsProblem> {
-    let error = timeout(PROBE_TIMEOUT, probe_handshake(url, config)).await.ok()??;
+pub(super) async fn diagnose_tls_problem(url: &str, config: ClientConfig) -> Option<TlsProblem> {
+    let error = timeout(TLS_PROBE_TIMEOUT, probe_handshake(url, config)).await.ok()??;
     classify_tls_error(&error)
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn diagnose(url: &str, config: ClientConfig) -> Option<TlsProbl
 pub(super) async fn server_uses_tls(url: &str) -> bool {
     let Ok(builder) = certificates::rustls_config_builder() else { return false };
     let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
-    let Ok(Some(error)) = timeout(PROBE_TIMEOUT, probe_handshake(url, config)).await else {
+    let Ok(Some(error)) = timeout(TLS_PROBE_TIMEOUT, probe_handshake(url, config)).await else {
         return false;
     };
     matches!(as_rustls_error(&error), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))

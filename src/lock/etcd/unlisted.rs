@@ -7,14 +7,14 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use lockkeeper_core::lock::quorum::{
-    EtcdCluster, EtcdMember, MemberLocation, MemberStatusError, QueriedEndpoint,
+    EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatusError, QueriedEtcdEndpoint,
 };
 
 use super::{
     EtcdStore,
     failure::EtcdFailure,
-    location::{UrlTarget, resolve_url_target},
-    member_status::{MemberReport, StatusByUrl, query_members},
+    location::{UrlHostLocation, locate_url_host},
+    member_status::{MemberStatusReport, StatusByUrl, query_member_statuses},
     members::collect_alarms,
 };
 
@@ -27,9 +27,9 @@ impl EtcdStore {
         list_error: EtcdFailure,
     ) -> Result<EtcdCluster, EtcdFailure> {
         let endpoints: Vec<&str> = self.pool.endpoints().collect();
-        let local_urls = local_candidate_urls(own, &endpoints);
+        let local_urls = possible_local_member_urls(own, &endpoints);
         let urls = endpoints.iter().copied().chain(local_urls.iter().map(String::as_str));
-        let reports = query_members(&self.pool, urls, &self.keys.groups_prefix()).await;
+        let reports = query_member_statuses(&self.pool, urls, &self.keys.groups_prefix()).await;
         if !endpoints.iter().any(|url| matches!(reports.get(*url), Some(Ok(_)))) {
             return Err(list_error);
         }
@@ -40,14 +40,14 @@ impl EtcdStore {
                 members.push(member_from_endpoint(
                     url,
                     &reports,
-                    location_from_target(&resolve_url_target(url, own).await, url),
+                    member_location_from_url_host(&locate_url_host(url, own).await, url),
                 ));
             }
         }
-        if !members.iter().any(|member| member.location == MemberLocation::Local) {
-            find_local_member(&local_urls, &reports, &mut members);
+        if !members.iter().any(|member| member.location == EtcdMemberLocation::Local) {
+            detect_local_etcd_member(&local_urls, &reports, &mut members);
         }
-        let endpoint = |url: &&str| QueriedEndpoint {
+        let endpoint = |url: &&str| QueriedEtcdEndpoint {
             url: (*url).to_owned(),
             member_id: match reports.get(*url) {
                 Some(Err(failure)) => Err(failure.message.clone()),
@@ -66,7 +66,7 @@ impl EtcdStore {
 
 /// Returns the URLs at which an etcd member on this machine would respond, if it uses the same
 /// scheme and port as a configured endpoint.
-fn local_candidate_urls(own: &[IpAddr], endpoints: &[&str]) -> BTreeSet<String> {
+fn possible_local_member_urls(own: &[IpAddr], endpoints: &[&str]) -> BTreeSet<String> {
     let loopback: [IpAddr; 1] = [std::net::Ipv4Addr::LOCALHOST.into()];
     let schemes_and_ports = endpoints.iter().filter_map(|url| {
         let (scheme, rest) = url.split_once("://")?;
@@ -90,7 +90,7 @@ fn reported_member_id(reports: &StatusByUrl, url: &str) -> Option<u64> {
 
 /// Searches `local_urls` for an etcd member on this machine that is not an endpoint, or is an
 /// endpoint under another address, and records it in `members`.
-fn find_local_member(
+fn detect_local_etcd_member(
     local_urls: &BTreeSet<String>,
     reports: &StatusByUrl,
     members: &mut Vec<EtcdMember>,
@@ -103,13 +103,15 @@ fn find_local_member(
     let mut unknown = None;
     for url in local_urls {
         match reports.get(url) {
-            Some(Ok(MemberReport { ids: Some((cluster, id)), .. })) => {
+            Some(Ok(MemberStatusReport { ids: Some((cluster, id)), .. })) => {
                 if !cluster_ids.contains(cluster) {
                     continue;
                 }
                 match members.iter_mut().find(|member| member.id == *id) {
-                    Some(member) => member.location = MemberLocation::Local,
-                    None => members.push(member_from_endpoint(url, reports, MemberLocation::Local)),
+                    Some(member) => member.location = EtcdMemberLocation::Local,
+                    None => {
+                        members.push(member_from_endpoint(url, reports, EtcdMemberLocation::Local))
+                    }
                 }
                 return;
             }
@@ -122,29 +124,30 @@ fn find_local_member(
             Some(Err(_)) | None => {}
         }
     }
-    members.extend(
-        unknown.map(|(url, why)| member_from_endpoint(url, reports, MemberLocation::Unknown(why))),
-    );
+    members
+        .extend(unknown.map(|(url, why)| {
+            member_from_endpoint(url, reports, EtcdMemberLocation::Unknown(why))
+        }));
 }
 
-fn location_from_target(target: &UrlTarget, url: &str) -> MemberLocation {
+fn member_location_from_url_host(target: &UrlHostLocation, url: &str) -> EtcdMemberLocation {
     match target {
-        UrlTarget::ThisMachine | UrlTarget::Loopback => MemberLocation::Local,
-        UrlTarget::OtherMachine => MemberLocation::Remote,
-        UrlTarget::Unresolved => {
-            MemberLocation::Unknown(format!("cannot resolve the host name in {url}"))
+        UrlHostLocation::ThisMachine | UrlHostLocation::Loopback => EtcdMemberLocation::Local,
+        UrlHostLocation::OtherMachine => EtcdMemberLocation::Remote,
+        UrlHostLocation::Unresolved => {
+            EtcdMemberLocation::Unknown(format!("cannot resolve the host name in {url}"))
         }
     }
 }
 
-fn member_from_endpoint(url: &str, reports: &StatusByUrl, place: MemberLocation) -> EtcdMember {
+fn member_from_endpoint(url: &str, reports: &StatusByUrl, place: EtcdMemberLocation) -> EtcdMember {
     let answer = match reports.get(url) {
         Some(Ok(heard)) => Ok(heard.status.clone()),
-        Some(Err(failure)) => Err(MemberStatusError {
+        Some(Err(failure)) => Err(EtcdMemberStatusError {
             unresponsive: failure.is_endpoint_down(),
             message: failure.message.clone(),
         }),
-        None => Err(MemberStatusError::inconclusive("not queried")),
+        None => Err(EtcdMemberStatusError::inconclusive("not queried")),
     };
     EtcdMember {
         id: reported_member_id(reports, url).unwrap_or(0),

@@ -11,9 +11,9 @@ use std::{
 
 use etcd_client::{Compare, CompareOp, PutOptions, ResponseHeader, Txn, TxnOp, TxnResponse};
 use lockkeeper_core::lock::{
-    history::{HistoryAction, HistoryEntry},
-    semaphore::{GroupSemaphore, GroupViews, Holder, Ticket},
-    turn::{QueueSnapshot, WaiterAction, WaiterParams, WatchTarget},
+    history::{LockHistoryAction, LockHistoryEntry},
+    semaphore::{GroupSemaphore, GroupViews, LockQueueTicket, LockSlotHolder},
+    turn::{LockQueueSnapshot, LockWaiterAction, LockWaiterParams, LockWatchTarget},
 };
 use lockkeeper_host::clock;
 use tokio::time::{Instant, sleep_until};
@@ -21,24 +21,24 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     EtcdStore,
     backoff::Backoff,
-    client::CallKind,
+    client::EtcdCallRetrySafety,
     failure::{EtcdFailure, EtcdFailureKind},
     history,
     keys::KeyRange,
     predecessor::PredecessorQuery,
-    snapshot::{self, SnapshotQuery},
-    value::encode,
+    snapshot::{self, QueueSnapshotQuery},
+    value::encode_json_value,
     watch::{KeyWatch, WatchEvent},
 };
 use crate::{
-    error::StoreError,
+    error::LockStoreError,
     stored::{FencingToken, with_admission_time},
 };
 
 /// Why a waiter for a lock slot woke up.
-enum WakeReason {
+enum WaiterWakeReason {
     /// Watch events arrived, and this is the updated snapshot.
-    Updated(Box<QueueSnapshot>),
+    Updated(Box<LockQueueSnapshot>),
     /// The snapshot may be outdated and must be read again.
     Stale,
     /// It may be our turn now, so the snapshot must be read again.
@@ -51,7 +51,7 @@ enum WakeReason {
 struct SlotWaiter<'a, F> {
     store: &'a EtcdStore,
     groups: &'a [String],
-    claim: &'a Holder,
+    claim: &'a LockSlotHolder,
     since: Instant,
     on_update: F,
     last_reported: Option<GroupViews>,
@@ -69,11 +69,11 @@ impl EtcdStore {
     pub(crate) async fn acquire<F>(
         &self,
         groups: &[String],
-        claim: &Holder,
+        claim: &LockSlotHolder,
         on_update: F,
-    ) -> Result<FencingToken, StoreError>
+    ) -> Result<FencingToken, LockStoreError>
     where
-        F: Fn(Result<GroupViews, StoreError>),
+        F: Fn(Result<GroupViews, LockStoreError>),
     {
         let now = Instant::now();
         let mut waiter = SlotWaiter {
@@ -91,11 +91,11 @@ impl EtcdStore {
         };
         let mut backoff = Backoff::for_outages();
         loop {
-            match waiter.run(&mut backoff).await {
-                Err(error @ StoreError::Unreachable { .. }) => {
+            match waiter.run_until_admitted(&mut backoff).await {
+                Err(error @ LockStoreError::Unreachable { .. }) => {
                     waiter.last_reported = None;
                     (waiter.on_update)(Err(error));
-                    backoff.pause().await;
+                    backoff.sleep_and_double().await;
                 }
                 done => return done,
             }
@@ -103,75 +103,84 @@ impl EtcdStore {
     }
 }
 
-impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
+impl<'a, F: Fn(Result<GroupViews, LockStoreError>)> SlotWaiter<'a, F> {
     /// Drives the claim from its current state until it holds the slots or the store fails.
-    async fn run(&mut self, backoff: &mut Backoff) -> Result<FencingToken, StoreError> {
+    async fn run_until_admitted(
+        &mut self,
+        backoff: &mut Backoff,
+    ) -> Result<FencingToken, LockStoreError> {
         let keys = &self.store.keys;
         let mut conflict = Backoff::for_conflicts();
         let mut watch: Option<KeyWatch> = None;
         // A new claim is usually unknown to etcd, so join the queues without reading first.
         let mut snapshot = match self.lease {
-            None => self.enqueue(self.not_holder_guards()).await?,
+            None => self.enqueue(self.holds_no_slot_guards()).await?,
             Some(_) => self.read_snapshot().await?,
         };
         loop {
             backoff.reset();
-            self.report_if_changed(&snapshot);
-            snapshot = match snapshot.next_action(self.waiting()) {
-                WaiterAction::Held(token) => return self.leave_queues().await.map(|()| token),
-                WaiterAction::Refused(refusal) => {
+            self.report_group_views_if_changed(&snapshot);
+            snapshot = match snapshot.next_action(self.waiter_params()) {
+                LockWaiterAction::Held(token) => return self.leave_queues().await.map(|()| token),
+                LockWaiterAction::Refused(refusal) => {
                     self.leave_queues().await?;
                     return Err(refusal.into());
                 }
-                WaiterAction::ReleasePartial => {
+                LockWaiterAction::ReleasePartial => {
                     let (node, nonce) = (&self.claim.node, &self.claim.nonce);
-                    self.store.release(self.groups, node, nonce, Duration::ZERO).await?;
+                    self.store.release_slots(self.groups, node, nonce, Duration::ZERO).await?;
                     self.read_snapshot().await?
                 }
-                WaiterAction::Requeue => {
+                LockWaiterAction::Requeue => {
                     self.leave_queues().await?;
                     self.read_snapshot().await?
                 }
-                WaiterAction::JoinQueue => self.enqueue(Vec::new()).await?,
-                WaiterAction::AdoptTickets => self.adopt_tickets(&snapshot).await?,
-                WaiterAction::TryAcquire(next) => match self.try_admit(&snapshot, next).await? {
-                    Ok(token) => return Ok(token),
-                    Err(lost) => {
-                        conflict.pause().await;
-                        lost
+                LockWaiterAction::JoinQueue => self.enqueue(Vec::new()).await?,
+                LockWaiterAction::AdoptTickets => self.adopt_tickets(&snapshot).await?,
+                LockWaiterAction::TryAcquire(next) => {
+                    match self.try_admit(&snapshot, next).await? {
+                        Ok(token) => return Ok(token),
+                        Err(lost) => {
+                            conflict.sleep_and_double().await;
+                            lost
+                        }
                     }
-                },
-                WaiterAction::Wait(on) => {
+                }
+                LockWaiterAction::Wait(on) => {
                     let ranges: BTreeSet<KeyRange> =
                         on.iter().map(|awaited| keys.watch_range(awaited)).collect();
                     match self.wait_for_change(&mut watch, &ranges, snapshot).await? {
-                        WakeReason::Updated(look) => *look,
-                        WakeReason::Stale => self.read_snapshot().await?,
-                        WakeReason::MaybeOurTurn => {
+                        WaiterWakeReason::Updated(look) => *look,
+                        WaiterWakeReason::Stale => self.read_snapshot().await?,
+                        WaiterWakeReason::MaybeOurTurn => {
                             self.watch_slots_and_read_snapshot(&mut watch).await?
                         }
-                        WakeReason::TicketExpired => self.enqueue(Vec::new()).await?,
+                        WaiterWakeReason::TicketExpired => self.enqueue(Vec::new()).await?,
                     }
                 }
             };
         }
     }
 
-    fn waiting(&self) -> WaiterParams<'_> {
-        WaiterParams { claim: self.claim, lease: self.lease, quarantine: self.store.quarantine }
+    fn waiter_params(&self) -> LockWaiterParams<'_> {
+        LockWaiterParams { claim: self.claim, lease: self.lease, quarantine: self.store.quarantine }
     }
 
     /// Returns the guards for joining the queues without a prior read: the node must not hold a
     /// slot yet.
-    fn not_holder_guards(&self) -> Vec<Compare> {
-        let holder =
-            |group: &String| key_is_absent(self.store.keys.holder(group, &self.claim.node));
+    fn holds_no_slot_guards(&self) -> Vec<Compare> {
+        let holder = |group: &String| {
+            key_absent_guard(self.store.keys.slot_holder_key(group, &self.claim.node))
+        };
         self.groups.iter().map(holder).collect()
     }
 
     /// Appends our tickets to the queues and returns a fresh snapshot. Only reads if a ticket
     /// already exists or one of `extra_guards` fails.
-    async fn enqueue(&mut self, extra_guards: Vec<Compare>) -> Result<QueueSnapshot, StoreError> {
+    async fn enqueue(
+        &mut self,
+        extra_guards: Vec<Compare>,
+    ) -> Result<LockQueueSnapshot, LockStoreError> {
         self.revoke_unconfirmed_tickets().await?;
         self.reset_queue_positions();
         let store = self.store;
@@ -181,12 +190,12 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
         history?;
         let leased = PutOptions::new().with_lease(lease?);
         let tickets: Vec<String> = self.ticket_keys().collect();
-        let value = encode(&Ticket::from_claim(self.claim))?;
+        let value = encode_json_value(&LockQueueTicket::from_claim(self.claim))?;
         let puts =
             tickets.iter().map(|key| TxnOp::put(key.as_str(), value.clone(), Some(leased.clone())));
         let query = self.snapshot_query();
         let ops: Vec<_> = puts.chain(query.read_ops()).collect();
-        let none = tickets.iter().map(|key| key_is_absent(key.as_str()));
+        let none = tickets.iter().map(|key| key_absent_guard(key.as_str()));
         let txn = Txn::new().when(none.chain(extra_guards).collect::<Vec<_>>());
         let put = self.write_under_lease(txn.and_then(ops).or_else(query.read_ops())).await;
         self.tickets_unconfirmed =
@@ -214,16 +223,16 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     /// queue positions.
     async fn adopt_tickets(
         &mut self,
-        snapshot: &QueueSnapshot,
-    ) -> Result<QueueSnapshot, StoreError> {
+        snapshot: &LockQueueSnapshot,
+    ) -> Result<LockQueueSnapshot, LockStoreError> {
         let keys = &self.store.keys;
-        let value = encode(&Ticket::from_claim(self.claim))?;
+        let value = encode_json_value(&LockQueueTicket::from_claim(self.claim))?;
         let leased = PutOptions::new().with_lease(self.get_or_grant_lease().await?);
         let places =
             snapshot.groups.iter().filter_map(|(group, g)| Some((group, g.own_ticket.as_ref()?)));
         let (mut unchanged, mut puts) = (Vec::new(), Vec::new());
         for (group, place) in places {
-            let key = keys.ticket(group, &self.claim.node);
+            let key = keys.queue_ticket_key(group, &self.claim.node);
             unchanged.push(Compare::mod_revision(
                 key.as_str(),
                 CompareOp::Equal,
@@ -239,15 +248,15 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     /// an error with a fresh snapshot.
     async fn try_admit(
         &mut self,
-        snapshot: &QueueSnapshot,
+        snapshot: &LockQueueSnapshot,
         next: BTreeMap<String, GroupSemaphore>,
-    ) -> Result<Result<FencingToken, QueueSnapshot>, StoreError> {
+    ) -> Result<Result<FencingToken, LockQueueSnapshot>, LockStoreError> {
         let store = self.store;
         let next = with_admission_times(next, self.claim, self.since.elapsed());
         let (guards, admit) = build_admission_txn(store, snapshot, self.claim, &next).await?;
         let query = self.snapshot_query();
         let txn = Txn::new().when(guards).and_then(admit).or_else(query.read_ops());
-        let response = match store.pool.txn(CallKind::Write, txn).await {
+        let response = match store.pool.txn(EtcdCallRetrySafety::Write, txn).await {
             Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
                 store.history_lease.invalidate();
                 return self.read_snapshot().await.map(Err);
@@ -263,11 +272,11 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     }
 
     /// Reads a snapshot of our lock groups, including our predecessor in each queue.
-    async fn read_snapshot(&mut self) -> Result<QueueSnapshot, StoreError> {
+    async fn read_snapshot(&mut self) -> Result<LockQueueSnapshot, LockStoreError> {
         loop {
             let query = self.snapshot_query();
             let txn = Txn::new().and_then(query.read_ops());
-            let response = self.store.pool.txn(CallKind::Read, txn).await?;
+            let response = self.store.pool.txn(EtcdCallRetrySafety::Read, txn).await?;
             if let Some(look) = self.parse_snapshot(&query, &response)? {
                 return Ok(look);
             }
@@ -278,9 +287,9 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     /// predecessors.
     async fn parse_or_read_snapshot(
         &mut self,
-        query: &SnapshotQuery<'_>,
+        query: &QueueSnapshotQuery<'_>,
         response: &TxnResponse,
-    ) -> Result<QueueSnapshot, StoreError> {
+    ) -> Result<LockQueueSnapshot, LockStoreError> {
         match self.parse_snapshot(query, response)? {
             Some(look) => Ok(look),
             None => self.read_snapshot().await,
@@ -290,11 +299,11 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     /// Parses the snapshot in `response`, and remembers our queue positions for the next read.
     fn parse_snapshot(
         &mut self,
-        query: &SnapshotQuery<'_>,
+        query: &QueueSnapshotQuery<'_>,
         response: &TxnResponse,
-    ) -> Result<Option<QueueSnapshot>, StoreError> {
+    ) -> Result<Option<LockQueueSnapshot>, LockStoreError> {
         let look = query.parse_response(response)?;
-        let own = |look: &QueueSnapshot| {
+        let own = |look: &LockQueueSnapshot| {
             look.groups.values().find_map(|group| Some(group.own_ticket.as_ref()?.create_revision))
         };
         let create = look.as_ref().and_then(own);
@@ -312,16 +321,16 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
         Ok(Some(look))
     }
 
-    fn snapshot_query(&self) -> SnapshotQuery<'a> {
+    fn snapshot_query(&self) -> QueueSnapshotQuery<'a> {
         let unknown =
             self.create_revision.map_or(PredecessorQuery::Newest, PredecessorQuery::OlderThan);
         let line = |group: &String| self.predecessor_queries.get(group).unwrap_or(&unknown).clone();
         let groups = self.groups.iter().map(|group| (group.as_str(), line(group)));
-        SnapshotQuery::new(&self.store.keys, &self.claim.node, groups)
+        QueueSnapshotQuery::new(&self.store.keys, &self.claim.node, groups)
     }
 
     fn ticket_keys(&self) -> impl Iterator<Item = String> + '_ {
-        self.groups.iter().map(|group| self.store.keys.ticket(group, &self.claim.node))
+        self.groups.iter().map(|group| self.store.keys.queue_ticket_key(group, &self.claim.node))
     }
 
     /// Waits for a change in the watched key `ranges`, and renews our tickets in the meantime.
@@ -329,22 +338,22 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
         &mut self,
         watch: &mut Option<KeyWatch>,
         ranges: &BTreeSet<KeyRange>,
-        snapshot: QueueSnapshot,
-    ) -> Result<WakeReason, StoreError> {
+        snapshot: LockQueueSnapshot,
+    ) -> Result<WaiterWakeReason, LockStoreError> {
         let Some(open) = watch.as_mut().filter(|watch| watch.covers(ranges)) else {
             *watch = Some(KeyWatch::open(&self.store.pool, ranges, watch.take()).await?);
             // Read again: the watch misses changes made between the snapshot and its creation, and
             // may be late to deliver changes made while it was opening.
-            return Ok(WakeReason::Stale);
+            return Ok(WaiterWakeReason::Stale);
         };
         let refresh_at = Instant::now() + self.store.timing.refresh_interval;
         loop {
             tokio::select! {
                 news = open.next() => return self.handle_watch_event(news, watch, snapshot),
                 () = sleep_until(self.renew_at) => if !self.renew_lease().await? {
-                    return Ok(WakeReason::TicketExpired);
+                    return Ok(WaiterWakeReason::TicketExpired);
                 },
-                () = sleep_until(refresh_at) => return Ok(WakeReason::Stale),
+                () = sleep_until(refresh_at) => return Ok(WaiterWakeReason::Stale),
             }
         }
     }
@@ -354,9 +363,9 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     async fn watch_slots_and_read_snapshot(
         &mut self,
         watch: &mut Option<KeyWatch>,
-    ) -> Result<QueueSnapshot, StoreError> {
+    ) -> Result<LockQueueSnapshot, LockStoreError> {
         let slots =
-            |group: &String| self.store.keys.watch_range(&WatchTarget::Slots(group.clone()));
+            |group: &String| self.store.keys.watch_range(&LockWatchTarget::Slots(group.clone()));
         let ranges: BTreeSet<KeyRange> = self.groups.iter().map(slots).collect();
         if watch.as_ref().is_some_and(|watch| watch.covers(&ranges)) {
             return self.read_snapshot().await;
@@ -373,19 +382,24 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
         &self,
         event: WatchEvent,
         watch: &mut Option<KeyWatch>,
-        snapshot: QueueSnapshot,
-    ) -> Result<WakeReason, StoreError> {
+        snapshot: LockQueueSnapshot,
+    ) -> Result<WaiterWakeReason, LockStoreError> {
         match event {
             WatchEvent::Changes(changes) => {
-                let after =
-                    snapshot::apply_changes(snapshot, &self.store.keys, self.claim, &changes)?;
-                Ok(after
-                    .map_or(WakeReason::MaybeOurTurn, |look| WakeReason::Updated(Box::new(look))))
+                let after = snapshot::apply_key_changes_to_snapshot(
+                    snapshot,
+                    &self.store.keys,
+                    self.claim,
+                    &changes,
+                )?;
+                Ok(after.map_or(WaiterWakeReason::MaybeOurTurn, |look| {
+                    WaiterWakeReason::Updated(Box::new(look))
+                }))
             }
             WatchEvent::Lost(why) => {
                 tracing::debug!(why, "the etcd watch was lost");
                 *watch = None;
-                Ok(WakeReason::Stale)
+                Ok(WaiterWakeReason::Stale)
             }
         }
     }
@@ -422,7 +436,7 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     /// Commits a transaction that uses our lease. If the lease has expired, returns `None` and
     /// forgets it, so that a new one is granted.
     async fn write_under_lease(&mut self, txn: Txn) -> Result<Option<TxnResponse>, EtcdFailure> {
-        match self.store.pool.txn(CallKind::Write, txn).await {
+        match self.store.pool.txn(EtcdCallRetrySafety::Write, txn).await {
             Ok(answer) => Ok(Some(answer)),
             Err(EtcdFailure { kind: EtcdFailureKind::LeaseGone, .. }) => {
                 self.lease = None;
@@ -433,7 +447,7 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
     }
 
     /// Removes our tickets, so that they do not block any queue.
-    async fn leave_queues(&mut self) -> Result<(), StoreError> {
+    async fn leave_queues(&mut self) -> Result<(), LockStoreError> {
         self.reset_queue_positions();
         self.store.leave_queues(self.groups, &self.claim.node, &self.claim.nonce).await.map(|_| ())
     }
@@ -444,8 +458,8 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
         self.predecessor_queries.clear();
     }
 
-    fn report_if_changed(&mut self, snapshot: &QueueSnapshot) {
-        let views = snapshot.views();
+    fn report_group_views_if_changed(&mut self, snapshot: &LockQueueSnapshot) {
+        let views = snapshot.group_views();
         if self.last_reported.as_ref() != Some(&views) {
             (self.on_update)(Ok(views.clone()));
             self.last_reported = Some(views);
@@ -456,7 +470,7 @@ impl<'a, F: Fn(Result<GroupViews, StoreError>)> SlotWaiter<'a, F> {
 /// Applies [`with_admission_time`] to the new semaphore of each group.
 pub(super) fn with_admission_times(
     next: BTreeMap<String, GroupSemaphore>,
-    claim: &Holder,
+    claim: &LockSlotHolder,
     waited: Duration,
 ) -> BTreeMap<String, GroupSemaphore> {
     next.into_iter()
@@ -468,36 +482,41 @@ pub(super) fn with_admission_times(
 /// the new semaphores, computed from `snapshot`.
 pub(super) async fn build_admission_txn(
     store: &EtcdStore,
-    snapshot: &QueueSnapshot,
-    claim: &Holder,
+    snapshot: &LockQueueSnapshot,
+    claim: &LockSlotHolder,
     next: &BTreeMap<String, GroupSemaphore>,
 ) -> Result<(Vec<Compare>, Vec<TxnOp>), EtcdFailure> {
     let (keys, node) = (&store.keys, &claim.node);
     let history = store.history_lease.get_or_grant(&store.pool).await?;
-    let entry = HistoryEntry::from_holder(HistoryAction::Locked, claim, clock::wall());
+    let entry =
+        LockHistoryEntry::from_holder(LockHistoryAction::Locked, claim, clock::wall_clock_now());
     let (mut guards, mut admit) = (Vec::new(), Vec::new());
     for (group, slots) in next {
         let Some(state) = snapshot.groups.get(group) else { continue };
         let create = state.own_ticket.as_ref().map_or(0, |own| own.create_revision);
-        let ticket = keys.ticket(group, node);
+        let ticket = keys.queue_ticket_key(group, node);
         guards.extend([
-            Compare::mod_revision(keys.slots(group), CompareOp::Equal, state.revision),
-            key_is_absent(keys.settle(group)),
+            Compare::mod_revision(keys.semaphore_key(group), CompareOp::Equal, state.revision),
+            key_absent_guard(keys.settle_time_key(group)),
             Compare::create_revision(ticket.as_str(), CompareOp::Equal, create),
         ]);
         // A halt that seems to have expired may still be active, if the watch has not yet delivered
         // its key.
-        guards.extend(state.slots.halt.is_some().then(|| key_is_absent(keys.halt(group))));
+        guards.extend(
+            state.slots.halt.is_some().then(|| key_absent_guard(keys.timed_halt_key(group))),
+        );
         let stamp = snapshot.revision.max(state.revision);
         admit.extend([
-            TxnOp::put(keys.slots(group), encode(slots)?, None),
-            TxnOp::put(keys.holder(group, node), claim.nonce.as_str(), None),
+            TxnOp::put(keys.semaphore_key(group), encode_json_value(slots)?, None),
+            TxnOp::put(keys.slot_holder_key(group, node), claim.nonce.as_str(), None),
             TxnOp::delete(ticket, None),
-            history::put_entry_op(keys.history_entry(group, stamp), &entry, history)?,
+            history::put_history_entry_op(keys.history_entry_key(group, stamp), &entry, history)?,
         ]);
         // Lets the next waiter know that it is now the head of the queue.
         admit.extend(
-            (create > 0).then(|| TxnOp::put(keys.last_admitted(group), create.to_string(), None)),
+            (create > 0).then(|| {
+                TxnOp::put(keys.last_admitted_ticket_key(group), create.to_string(), None)
+            }),
         );
     }
     Ok((guards, admit))
@@ -507,6 +526,6 @@ pub(super) fn response_revision(response: &TxnResponse) -> i64 {
     response.header().map_or(0, ResponseHeader::revision)
 }
 
-pub(super) fn key_is_absent(key: impl Into<Vec<u8>>) -> Compare {
+pub(super) fn key_absent_guard(key: impl Into<Vec<u8>>) -> Compare {
     Compare::create_revision(key, CompareOp::Equal, 0)
 }

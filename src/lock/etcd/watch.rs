@@ -7,7 +7,7 @@ use etcd_client::{
 };
 use tokio::time::timeout;
 
-use super::client::{CallKind, EndpointPool};
+use super::client::{EtcdCallRetrySafety, EtcdEndpointPool};
 use super::failure::EtcdFailure;
 use super::keys::KeyRange;
 
@@ -48,18 +48,21 @@ impl KeyWatch {
     /// Opens a watch on `ranges` and waits until etcd confirms it. Reuses the stream of an
     /// `earlier` watch if possible.
     pub(super) async fn open(
-        pool: &EndpointPool,
+        pool: &EtcdEndpointPool,
         ranges: &BTreeSet<KeyRange>,
         earlier: Option<Self>,
     ) -> Result<Self, EtcdFailure> {
-        if let Some(mut watch) = earlier.filter(|watch| watch.has_room_for(ranges)) {
-            match timeout(pool.timeout(), watch.extend(ranges)).await {
+        if let Some(mut watch) = earlier.filter(|watch| watch.has_room_for_ranges(ranges)) {
+            match timeout(pool.timeout_per_attempt(), watch.add_ranges(ranges)).await {
                 Ok(Ok(())) => return Ok(watch),
                 Ok(Err(error)) => tracing::debug!(%error, "the etcd watch was lost"),
                 Err(_elapsed) => tracing::debug!("the etcd watch does not respond"),
             }
         }
-        pool.call(CallKind::Read, |client| create_watch(client, ranges.clone())).await
+        pool.call_with_failover(EtcdCallRetrySafety::Read, |client| {
+            create_watch(client, ranges.clone())
+        })
+        .await
     }
 
     pub(super) fn covers(&self, ranges: &BTreeSet<KeyRange>) -> bool {
@@ -71,11 +74,11 @@ impl KeyWatch {
         self.since <= revision
     }
 
-    fn has_room_for(&self, ranges: &BTreeSet<KeyRange>) -> bool {
+    fn has_room_for_ranges(&self, ranges: &BTreeSet<KeyRange>) -> bool {
         self.ranges.len() + ranges.len() <= MAX_RANGES_PER_STREAM
     }
 
-    async fn extend(&mut self, ranges: &BTreeSet<KeyRange>) -> Result<(), Error> {
+    async fn add_ranges(&mut self, ranges: &BTreeSet<KeyRange>) -> Result<(), Error> {
         let new: Vec<KeyRange> = ranges.difference(&self.ranges).cloned().collect();
         for range in &new {
             self.stream.watch(range.from.as_str(), range.watch_options()).await?;
@@ -92,7 +95,7 @@ impl KeyWatch {
         while created < count {
             match self.stream.message().await? {
                 Some(response) if response.canceled() => {
-                    return Err(Error::WatchError(cancellation_reason(&response)));
+                    return Err(Error::WatchError(watch_cancellation_reason(&response)));
                 }
                 Some(response) if response.created() => {
                     created += 1;
@@ -111,12 +114,12 @@ impl KeyWatch {
         loop {
             match self.stream.message().await {
                 Ok(Some(response)) if response.canceled() => {
-                    return WatchEvent::Lost(cancellation_reason(&response));
+                    return WatchEvent::Lost(watch_cancellation_reason(&response));
                 }
                 Ok(Some(response)) if response.events().is_empty() => {}
                 Ok(Some(response)) => {
                     return WatchEvent::Changes(
-                        response.events().iter().filter_map(change_from_event).collect(),
+                        response.events().iter().filter_map(key_change_from_event).collect(),
                     );
                 }
                 Ok(None) => return WatchEvent::Lost("the watch ended".to_owned()),
@@ -137,7 +140,7 @@ async fn create_watch(mut client: Client, ranges: BTreeSet<KeyRange>) -> Result<
     let stream = client.watch(first.from.as_str(), first.watch_options()).await?;
     let mut watch = KeyWatch { ranges: BTreeSet::from([first.clone()]), stream, since: 0 };
     watch.await_confirmations(1).await?;
-    watch.extend(&ranges).await?;
+    watch.add_ranges(&ranges).await?;
     Ok(watch)
 }
 
@@ -148,7 +151,7 @@ impl KeyRange {
     }
 }
 
-fn change_from_event(event: &Event) -> Option<KeyChange> {
+fn key_change_from_event(event: &Event) -> Option<KeyChange> {
     let kv = event.kv()?;
     Some(KeyChange {
         key: String::from_utf8_lossy(kv.key()).into_owned(),
@@ -160,7 +163,7 @@ fn change_from_event(event: &Event) -> Option<KeyChange> {
     })
 }
 
-fn cancellation_reason(response: &WatchResponse) -> String {
+fn watch_cancellation_reason(response: &WatchResponse) -> String {
     match response.compact_revision() {
         0 => format!("etcd cancelled the watch: {}", response.cancel_reason()),
         revision => format!("etcd compacted its history at revision {revision}"),

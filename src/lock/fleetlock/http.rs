@@ -8,9 +8,9 @@ use std::{
 };
 
 use lockkeeper_core::{
-    error::chain,
-    lock::{change::SemaphoreChange, history::HistoryEntry, semaphore::GroupView},
-    text::{Replacement, sanitized_prefix},
+    error::format_error_chain,
+    lock::{change::SemaphoreChange, history::LockHistoryEntry, semaphore::LockGroupView},
+    text::{ControlCharReplacement, sanitized_prefix},
 };
 use lockkeeper_http::{self as http, HttpClientOptions};
 use reqwest::{
@@ -20,15 +20,17 @@ use reqwest::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::{
-    BUSY_KINDS, ClientParams, FleetLockProblem, GROUP_PATH, GroupRequest, GroupResponse,
-    HUB_HEADER, KIND_DUPLICATE_ID, LockRequest, NAME_HEADER, NONCE_HEADER, PRE_REBOOT_PATH,
-    PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STEADY_STATE_PATH, TOKEN_HEADER,
+    BUSY_ERROR_KINDS, CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, ClientParams,
+    FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH, HUB_MARKER_HEADER,
+    KIND_DUPLICATE_ID, LockOrUnlockRequest, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER,
+    PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
+    STEADY_STATE_UNLOCK_URL_PATH,
 };
-use crate::{error::StoreError, stored::FencingToken};
+use crate::{error::LockStoreError, stored::FencingToken};
 
 /// The number of bytes that are read from the response to a lock or unlock request, or from any
 /// error response.
-const MAX_BODY_BYTES: usize = 64 * 1024;
+const MAX_LOCK_RESPONSE_BYTES: usize = 64 * 1024;
 /// The size limit for the hub's description of a group or fleet; enough for tens of thousands of
 /// machines.
 const MAX_HUB_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
@@ -48,7 +50,7 @@ pub(super) enum LockOperation {
 pub(super) struct ClientIdentity {
     pub(super) id: String,
     /// Distinguishes machines that share an id; see
-    /// [`lockkeeper_core::lock::semaphore::Holder::nonce`].
+    /// [`lockkeeper_core::lock::semaphore::LockSlotHolder::nonce`].
     pub(super) nonce: String,
     /// The client's host name; empty in requests that do not need it.
     pub(super) name: String,
@@ -68,7 +70,7 @@ pub(super) enum LockRequestError {
     /// if the server is lockkeeper-hub.
     DuplicateId(Box<FleetLockProblem>),
     /// The request's outcome is unknown, or retrying would not help.
-    Failed(StoreError),
+    Failed(LockStoreError),
 }
 
 /// The HTTP client for one FleetLock server. Clones share its connections.
@@ -92,7 +94,7 @@ impl FleetLockClient {
 
     /// Sends one lock or unlock request. Once started, the request runs to completion even if this
     /// future is dropped, and the next request waits for it.
-    pub(super) async fn post(
+    pub(super) async fn lock_or_unlock(
         &self,
         operation: LockOperation,
         group: &str,
@@ -105,7 +107,7 @@ impl FleetLockClient {
             drop(in_flight);
             response
         });
-        task.await.unwrap_or_else(|error| Err(self.unreachable(&chain(&error))))
+        task.await.unwrap_or_else(|error| Err(self.unreachable_error(&format_error_chain(&error))))
     }
 
     async fn send_lock_request(
@@ -115,42 +117,42 @@ impl FleetLockClient {
         caller: &ClientIdentity,
     ) -> Result<FencingToken, LockRequestError> {
         let path = match operation {
-            LockOperation::Lock => PRE_REBOOT_PATH,
-            LockOperation::Unlock => STEADY_STATE_PATH,
+            LockOperation::Lock => PRE_REBOOT_LOCK_URL_PATH,
+            LockOperation::Unlock => STEADY_STATE_UNLOCK_URL_PATH,
         };
         let client_params = ClientParams { id: caller.id.clone(), group };
-        let response = self.send(path, &LockRequest { client_params }, caller).await?;
+        let response = self.post_json(path, &LockOrUnlockRequest { client_params }, caller).await?;
         self.parse_lock_response(response).await
     }
 
     /// Applies `change`, if any, and returns the group's state from lockkeeper-hub. Returns `None`
     /// for other servers, which do not support group queries.
-    pub(super) async fn group(
+    pub(super) async fn query_or_change_group(
         &self,
         group: &str,
         change: Option<SemaphoreChange>,
-    ) -> Result<Option<GroupView>, StoreError> {
-        Ok(self.request_group(group, change, false).await?.map(|parsed| parsed.view))
+    ) -> Result<Option<LockGroupView>, LockStoreError> {
+        Ok(self.send_group_request(group, change, false).await?.map(|parsed| parsed.view))
     }
 
     /// Returns the group's lock history, or `None` if the server is not lockkeeper-hub.
-    pub(super) async fn history(
+    pub(super) async fn group_history(
         &self,
         group: &str,
-    ) -> Result<Option<Vec<HistoryEntry>>, StoreError> {
-        Ok(self.request_group(group, None, true).await?.map(|parsed| parsed.history))
+    ) -> Result<Option<Vec<LockHistoryEntry>>, LockStoreError> {
+        Ok(self.send_group_request(group, None, true).await?.map(|parsed| parsed.history))
     }
 
-    async fn request_group(
+    async fn send_group_request(
         &self,
         group: &str,
         change: Option<SemaphoreChange>,
         history: bool,
-    ) -> Result<Option<GroupResponse>, StoreError> {
+    ) -> Result<Option<QueryOrChangeGroupResponse>, LockStoreError> {
         // The request concerns no particular machine, but other servers require an id.
         let client_params = ClientParams { id: "-".to_owned(), group: group.to_owned() };
-        let request = GroupRequest { client_params, change, history };
-        self.request_from_hub(GROUP_PATH, &request).await
+        let request = QueryOrChangeGroupRequest { client_params, change, history };
+        self.request_from_hub(HUB_GROUP_URL_PATH, &request).await
     }
 
     /// Sends a request that only lockkeeper-hub supports. Returns `None` if the server is another
@@ -159,11 +161,11 @@ impl FleetLockClient {
         &self,
         path: &str,
         request: &impl Serialize,
-    ) -> Result<Option<T>, StoreError> {
+    ) -> Result<Option<T>, LockStoreError> {
         self.send_hub_request(path, request).await.map_err(|refused| match refused {
             LockRequestError::Failed(error) => error,
             LockRequestError::Busy { problem, .. } | LockRequestError::DuplicateId(problem) => {
-                self.retryable_error(&problem)
+                self.retryable_error_from_refusal(&problem)
             }
         })
     }
@@ -173,9 +175,10 @@ impl FleetLockClient {
         path: &str,
         request: &impl Serialize,
     ) -> Result<Option<T>, LockRequestError> {
-        let mut response = self.send(path, request, &ClientIdentity::default()).await?;
-        let (status, is_hub) = (response.status(), response.headers().contains_key(HUB_HEADER));
-        if status == StatusCode::NOT_FOUND && path != GROUP_PATH {
+        let mut response = self.post_json(path, request, &ClientIdentity::default()).await?;
+        let (status, is_hub) =
+            (response.status(), response.headers().contains_key(HUB_MARKER_HEADER));
+        if status == StatusCode::NOT_FOUND && path != HUB_GROUP_URL_PATH {
             return Ok(None);
         }
         let transient = [
@@ -191,41 +194,46 @@ impl FleetLockClient {
         if !is_hub {
             return Ok(None);
         }
-        let body = read_body(&mut response, MAX_HUB_RESPONSE_BYTES).await;
-        let parsed = serde_json::from_slice(&body)
-            .map_err(|error| self.unreachable(&format!("the answer cannot be read: {error}")))?;
+        let body = read_limited_response_body(&mut response, MAX_HUB_RESPONSE_BYTES).await;
+        let parsed = serde_json::from_slice(&body).map_err(|error| {
+            self.unreachable_error(&format!("the answer cannot be read: {error}"))
+        })?;
         Ok(Some(parsed))
     }
 
-    async fn send(
+    async fn post_json(
         &self,
         path: &str,
         request: &impl Serialize,
         caller: &ClientIdentity,
     ) -> Result<reqwest::Response, LockRequestError> {
         let url = format!("{}{path}", self.server.url.trim_end_matches('/'));
-        let body = serde_json::to_vec(request).map_err(|error| self.unusable(&chain(&error)))?;
+        let body = serde_json::to_vec(request)
+            .map_err(|error| self.unusable_error(&format_error_chain(&error)))?;
         let mut request = self
-            .client()
-            .map_err(|why| self.unusable(&why.to_string()))?
+            .http_client()
+            .map_err(|why| self.unusable_error(&why.to_string()))?
             .post(url)
             .header(PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE)
             .header(CONTENT_TYPE, "application/json")
             .body(body);
-        for (name, value) in [(NONCE_HEADER, &caller.nonce), (NAME_HEADER, &caller.name)] {
+        for (name, value) in
+            [(CLIENT_NONCE_HEADER, &caller.nonce), (CLIENT_HOST_NAME_HEADER, &caller.name)]
+        {
             if let Some(value) = HeaderValue::from_str(value).ok().filter(|v| !v.is_empty()) {
                 request = request.header(name, value);
             }
         }
         if let Some(path) = &self.server.token_file {
             request = request.bearer_auth(
-                http::read_token(path).map_err(|why| self.unusable(&why.to_string()))?,
+                http::read_newest_bearer_token(path)
+                    .map_err(|why| self.unusable_error(&why.to_string()))?,
             );
         }
         request.send().await.map_err(|error| {
             // The certificates may have been renewed, so rebuild the client for the next request.
             *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            self.unreachable(&http::describe_request_error(&error))
+            self.unreachable_error(&http::describe_request_error(&error))
         })
     }
 
@@ -235,17 +243,22 @@ impl FleetLockClient {
     ) -> Result<FencingToken, LockRequestError> {
         let status = response.status();
         if status.is_success() {
-            let token = header(response.headers(), TOKEN_HEADER).and_then(|text| text.parse().ok());
-            if token.is_none() && is_web_page(&read_body(&mut response, MAX_BODY_BYTES).await) {
-                return Err(self.unusable("it answers with a web page, so it is no FleetLock server: correct fleet_lock.url"));
+            let token = header_text(response.headers(), FENCING_TOKEN_HEADER)
+                .and_then(|text| text.parse().ok());
+            if token.is_none()
+                && is_web_page(
+                    &read_limited_response_body(&mut response, MAX_LOCK_RESPONSE_BYTES).await,
+                )
+            {
+                return Err(self.unusable_error("it answers with a web page, so it is no FleetLock server: correct fleet_lock.url"));
             }
             return Ok(token.unwrap_or_default());
         }
-        let retry_after = header(response.headers(), RETRY_AFTER.as_str())
+        let retry_after = header_text(response.headers(), RETRY_AFTER.as_str())
             .and_then(|text| text.parse().ok())
             .map(Duration::from_secs);
-        let location = header(response.headers(), LOCATION.as_str()).map(str::to_owned);
-        let body = read_body(&mut response, MAX_BODY_BYTES).await;
+        let location = header_text(response.headers(), LOCATION.as_str()).map(str::to_owned);
+        let body = read_limited_response_body(&mut response, MAX_LOCK_RESPONSE_BYTES).await;
         let problem = serde_json::from_slice(&body)
             .unwrap_or_else(|_| problem_from_http_response(status, location.as_deref(), &body));
         Err(self.classify_refusal(status, problem, retry_after))
@@ -262,45 +275,48 @@ impl FleetLockClient {
         let text = format!("{} {}", status.as_u16(), format_problem(&problem));
         if problem.kind == KIND_DUPLICATE_ID {
             LockRequestError::DuplicateId(Box::new(problem))
-        } else if BUSY_KINDS.contains(&problem.kind.as_str())
+        } else if BUSY_ERROR_KINDS.contains(&problem.kind.as_str())
             || [StatusCode::LOCKED, StatusCode::CONFLICT].contains(&status)
         {
             LockRequestError::Busy { problem: Box::new(problem), retry_after }
         } else if status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
         {
-            self.unreachable(&text)
+            self.unreachable_error(&text)
         } else {
-            self.unusable(&text)
+            self.unusable_error(&text)
         }
     }
 
     /// Converts an unexpected refusal, such as that of an unlock, into a retryable store error.
-    pub(super) fn retryable_error(&self, problem: &FleetLockProblem) -> StoreError {
-        StoreError::Unreachable {
+    pub(super) fn retryable_error_from_refusal(
+        &self,
+        problem: &FleetLockProblem,
+    ) -> LockStoreError {
+        LockStoreError::Unreachable {
             message: format!("{}: {}", self.server.url, format_problem(problem)),
         }
     }
 
-    fn unreachable(&self, cause: &str) -> LockRequestError {
-        LockRequestError::Failed(StoreError::Unreachable {
+    fn unreachable_error(&self, cause: &str) -> LockRequestError {
+        LockRequestError::Failed(LockStoreError::Unreachable {
             message: format!("{}: {cause}", self.server.url),
         })
     }
 
-    fn unusable(&self, cause: &str) -> LockRequestError {
-        LockRequestError::Failed(StoreError::Unusable {
+    fn unusable_error(&self, cause: &str) -> LockRequestError {
+        LockRequestError::Failed(LockStoreError::Unusable {
             message: format!("{}: {cause}", self.server.url),
         })
     }
 
-    fn client(&self) -> Result<Client, http::HttpError> {
+    fn http_client(&self) -> Result<Client, http::HttpError> {
         let mut cached = self.client.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = cached.as_ref() {
             return Ok(client.clone());
         }
         let FleetLockServer { ca_file, identity, timeout, .. } = &*self.server;
-        let client = http::build_client(&HttpClientOptions {
+        let client = http::build_single_server_client(&HttpClientOptions {
             ca_file: ca_file.as_deref(),
             identity: identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())),
             timeout: *timeout,
@@ -312,11 +328,11 @@ impl FleetLockClient {
 
 /// Formats the server's error body as one line.
 pub(super) fn format_problem(problem: &FleetLockProblem) -> String {
-    format!("{}: {}", printable(&problem.kind), printable(&problem.value))
+    format!("{}: {}", sanitize_server_text(&problem.kind), sanitize_server_text(&problem.value))
 }
 
 /// Reads a response body, and stops once it exceeds `limit` bytes.
-async fn read_body(response: &mut reqwest::Response, limit: usize) -> Vec<u8> {
+async fn read_limited_response_body(response: &mut reqwest::Response, limit: usize) -> Vec<u8> {
     let mut body = Vec::new();
     while let Ok(Some(bytes)) = response.chunk().await {
         body.extend_from_slice(&bytes);
@@ -327,7 +343,7 @@ async fn read_body(response: &mut reqwest::Response, limit: usize) -> Vec<u8> {
     body
 }
 
-fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok()
 }
 
@@ -354,8 +370,8 @@ fn problem_from_http_response(
 }
 
 /// Reduces untrusted text from the server to one line of limited length.
-fn printable(text: &str) -> String {
-    sanitized_prefix(text, Replacement::Space, MAX_SERVER_TEXT_LEN)
+fn sanitize_server_text(text: &str) -> String {
+    sanitized_prefix(text, ControlCharReplacement::Space, MAX_SERVER_TEXT_LEN)
 }
 
 /// The URL of a FleetLock server, and the credentials and timing for requests to it.

@@ -16,18 +16,23 @@ use std::{
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-pub use self::{http::FleetLockServer, retained_slot::FILE as RETAINED_SLOT_FILE};
+pub use self::{
+    http::FleetLockServer, retained_slot::RETAINED_SLOT_FILE_NAME as RETAINED_SLOT_FILE,
+};
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    history::HistoryEntry,
-    semaphore::{GroupSemaphore, GroupView, GroupViews, Halt, Holder, SemaphoreRefusal, Ticket},
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    history::LockHistoryEntry,
+    semaphore::{
+        GroupHalt, GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
+        SemaphoreRefusal,
+    },
 };
 
 use self::{
     http::{ClientIdentity, FleetLockClient, LockOperation, LockRequestError},
     retained_slot::{RetainedSlot, RetainedSlotFile},
 };
-use super::{error::StoreError, stored::FencingToken};
+use super::{error::LockStoreError, stored::FencingToken};
 
 mod http;
 mod records;
@@ -56,7 +61,7 @@ pub struct FleetLockStore {
 #[derive(Debug)]
 struct ServerCache {
     /// The group's state according to the last lock request, or that request's error.
-    last_views: Result<GroupViews, StoreError>,
+    last_views: Result<GroupViews, LockStoreError>,
     /// When the server was last found not to support group queries.
     groups_unsupported_since: Option<Instant>,
     /// When the server was last found not to accept node records.
@@ -98,12 +103,12 @@ impl FleetLockStore {
     }
 
     /// Polls the server until it grants a slot. The fencing token is 0 if the server sends none.
-    pub(super) async fn acquire(
+    pub(super) async fn acquire_slots(
         &self,
         groups: &[String],
-        claim: &Holder,
-        on_update: impl Fn(Result<GroupViews, StoreError>),
-    ) -> Result<FencingToken, StoreError> {
+        claim: &LockSlotHolder,
+        on_update: impl Fn(Result<GroupViews, LockStoreError>),
+    ) -> Result<FencingToken, LockStoreError> {
         let group = self.single_group(groups)?;
         let (mut last_reported, mut id) = (None, None);
         loop {
@@ -113,7 +118,10 @@ impl FleetLockStore {
                     return Ok(token);
                 }
                 Err(LockRequestError::Busy { problem, retry_after }) => {
-                    let view = problem.view.clone().map(|view| self.with_own_id(view, claim));
+                    let view = problem
+                        .view
+                        .clone()
+                        .map(|view| self.restore_own_node_id_in_view(view, claim));
                     let view = view.unwrap_or_else(|| self.view_from_refusal(claim, &problem));
                     let views = GroupViews::from([(group.to_owned(), view)]);
                     self.cache_views(Ok(views.clone()));
@@ -134,9 +142,11 @@ impl FleetLockStore {
                     }
                     return Err(SemaphoreRefusal::DuplicateNode { node, name }.into());
                 }
-                Err(LockRequestError::Failed(error @ StoreError::Unreachable { .. })) => {
+                Err(LockRequestError::Failed(error @ LockStoreError::Unreachable { .. })) => {
                     last_reported = None;
-                    self.cache_views(Err(StoreError::Unreachable { message: error.to_string() }));
+                    self.cache_views(Err(LockStoreError::Unreachable {
+                        message: error.to_string(),
+                    }));
                     on_update(Err(error));
                     None
                 }
@@ -151,7 +161,7 @@ impl FleetLockStore {
     async fn request_slot(
         &self,
         group: &str,
-        claim: &Holder,
+        claim: &LockSlotHolder,
         id: &mut Option<String>,
     ) -> Result<FencingToken, LockRequestError> {
         let client_id = match id {
@@ -164,11 +174,15 @@ impl FleetLockStore {
         *id = Some(client_id.clone());
         let caller =
             ClientIdentity { id: client_id, nonce: claim.nonce.clone(), name: claim.name.clone() };
-        self.http.post(LockOperation::Lock, group, caller).await
+        self.http.lock_or_unlock(LockOperation::Lock, group, caller).await
     }
 
     /// Returns the id by which this FleetLock server should know the node.
-    async fn client_id_for_server(&self, group: &str, node: &str) -> Result<String, StoreError> {
+    async fn client_id_for_server(
+        &self,
+        group: &str,
+        node: &str,
+    ) -> Result<String, LockStoreError> {
         match &self.third_party_id {
             Some(id) if self.query_group(group).await?.is_none() => Ok(id.clone()),
             Some(_) | None => Ok(node.to_owned()),
@@ -177,7 +191,11 @@ impl FleetLockStore {
 
     /// Replaces this node's third-party id in `view` with its node id. Early hub versions list the
     /// node under the third-party id.
-    fn with_own_id(&self, mut view: GroupView, claim: &Holder) -> GroupView {
+    fn restore_own_node_id_in_view(
+        &self,
+        mut view: LockGroupView,
+        claim: &LockSlotHolder,
+    ) -> LockGroupView {
         let holders = view.slots.holders.iter_mut().map(|holder| &mut holder.node);
         let ids = holders.chain(view.queue.iter_mut().map(|ticket| &mut ticket.node));
         for id in ids.filter(|id| self.third_party_id.as_ref() == Some(id)) {
@@ -193,25 +211,25 @@ impl FleetLockStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
-        self.release(groups, node, nonce).await.map(|()| None)
+    ) -> Result<Option<FencingToken>, LockStoreError> {
+        self.release_slots(groups, node, nonce).await.map(|()| None)
     }
 
     /// Always fails: FleetLock cannot report who holds a slot, and neither answer is safe to guess.
-    pub(super) fn held_token(&self) -> Result<Option<FencingToken>, StoreError> {
-        Err(self.unsupported("tell who holds a slot"))
+    pub(super) fn held_token(&self) -> Result<Option<FencingToken>, LockStoreError> {
+        Err(self.unsupported_operation_error("tell who holds a slot"))
     }
 
     /// Releases the slot. The server decides on the group's settle time.
     ///
     /// # Errors
     /// Also fails while the node keeps its slot as a substitute for a halt.
-    pub(super) async fn release(
+    pub(super) async fn release_slots(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), LockStoreError> {
         let group = self.single_group(groups)?;
         if let Some(retained) = self.retained_slot(group)? {
             self.retry_deferred_halt(retained).await?;
@@ -225,18 +243,20 @@ impl FleetLockStore {
         Ok(())
     }
 
-    async fn send_unlock(&self, group: &str, id: &str, nonce: &str) -> Result<(), StoreError> {
+    async fn send_unlock(&self, group: &str, id: &str, nonce: &str) -> Result<(), LockStoreError> {
         let caller = ClientIdentity {
             id: id.to_owned(),
             nonce: nonce.to_owned(),
             ..ClientIdentity::default()
         };
-        match self.http.post(LockOperation::Unlock, group, caller).await {
+        match self.http.lock_or_unlock(LockOperation::Unlock, group, caller).await {
             Ok(_) => Ok(()),
             // Some servers reject an unlock by a non-holder with "held by another". Either way, we
             // hold no slot.
             Err(LockRequestError::Busy { problem, .. }) if problem.kind == "lock_held" => Ok(()),
-            Err(LockRequestError::Busy { problem, .. }) => Err(self.http.retryable_error(&problem)),
+            Err(LockRequestError::Busy { problem, .. }) => {
+                Err(self.http.retryable_error_from_refusal(&problem))
+            }
             Err(LockRequestError::DuplicateId(_)) => Ok(()),
             Err(LockRequestError::Failed(error)) => Err(error),
         }
@@ -244,9 +264,10 @@ impl FleetLockStore {
 
     /// Retries the halt for which the slot was kept, since the server may support halts by now.
     /// Fails if it still does not.
-    async fn retry_deferred_halt(&self, retained: RetainedSlot) -> Result<(), StoreError> {
+    async fn retry_deferred_halt(&self, retained: RetainedSlot) -> Result<(), LockStoreError> {
         let reason = retained.change.reason.clone();
-        if self.http.group(&retained.group, Some(retained.change)).await?.is_some() {
+        if self.http.query_or_change_group(&retained.group, Some(retained.change)).await?.is_some()
+        {
             return self.clear_retained_slot();
         }
         let message = format!(
@@ -254,28 +275,31 @@ impl FleetLockStore {
                 slot to block the others, until you run `rebootctl resume` on it",
             self.http.url()
         );
-        Err(StoreError::Unreachable { message })
+        Err(LockStoreError::Unreachable { message })
     }
 
     /// Returns the group's state. If the server does not support group queries, returns the result
     /// of the last lock request, which may be empty.
-    pub(super) async fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
+    pub(super) async fn view_groups(
+        &self,
+        groups: &[String],
+    ) -> Result<GroupViews, LockStoreError> {
         let group = self.single_group(groups)?;
         let mut views = match self.query_group(group).await? {
             Some(view) => GroupViews::from([(group.to_owned(), view)]),
-            None => self.last_views()?,
+            None => self.cached_group_views()?,
         };
         if let Some(retained) = self.retained_slot(group)?
-            && let AdminOp::Halt { halt, .. } = retained.change.op
+            && let SemaphoreAdminOp::Halt { halt, .. } = retained.change.op
         {
             let view = views.entry(group.to_owned()).or_insert_with(|| {
                 let own = placeholder_holder(
                     &halt.by,
                     "keeps its slot because an update failed on this machine",
                 );
-                GroupView {
+                LockGroupView {
                     slots: GroupSemaphore { holders: vec![own], ..GroupSemaphore::default() },
-                    ..GroupView::default()
+                    ..LockGroupView::default()
                 }
             });
             view.slots = view.slots.with_halt(halt);
@@ -284,52 +308,60 @@ impl FleetLockStore {
     }
 
     /// Queries the group's state. Returns `None` if the server does not support group queries.
-    async fn query_group(&self, group: &str) -> Result<Option<GroupView>, StoreError> {
+    async fn query_group(&self, group: &str) -> Result<Option<LockGroupView>, LockStoreError> {
         if self
-            .cache()
+            .response_cache()
             .groups_unsupported_since
             .is_some_and(|since| since.elapsed() < GROUP_QUERY_RETRY_INTERVAL)
         {
             return Ok(None);
         }
-        let view = self.http.group(group, None).await?;
-        self.cache().groups_unsupported_since = view.is_none().then(Instant::now);
+        let view = self.http.query_or_change_group(group, None).await?;
+        self.response_cache().groups_unsupported_since = view.is_none().then(Instant::now);
         Ok(view)
     }
 
     /// Returns the group's state according to the last lock request, or that request's error.
-    fn last_views(&self) -> Result<GroupViews, StoreError> {
-        match &self.cache().last_views {
+    fn cached_group_views(&self) -> Result<GroupViews, LockStoreError> {
+        match &self.response_cache().last_views {
             Ok(views) => Ok(views.clone()),
-            Err(error) => Err(StoreError::Unreachable { message: error.to_string() }),
+            Err(error) => Err(LockStoreError::Unreachable { message: error.to_string() }),
         }
     }
 
     /// Returns the group's lock history. Fails if the server is not lockkeeper-hub.
-    pub(super) async fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
-        let history = self.http.history(group).await?;
-        history.ok_or_else(|| self.unsupported("tell what happened to a group"))
+    pub(super) async fn group_history(
+        &self,
+        group: &str,
+    ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
+        let history = self.http.group_history(group).await?;
+        history.ok_or_else(|| self.unsupported_operation_error("tell what happened to a group"))
     }
 
-    pub(super) fn groups(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.last_views()?.into_keys().collect())
+    pub(super) fn group_names(&self) -> Result<Vec<String>, LockStoreError> {
+        Ok(self.cached_group_views()?.into_keys().collect())
     }
 
     /// Applies an administrative change at lockkeeper-hub. Fails for other servers, and for changes
     /// that only the hub itself may make.
-    pub(super) async fn apply_change(
+    pub(super) async fn apply_semaphore_change(
         &self,
         group: &str,
         change: &SemaphoreChange,
-    ) -> Result<GroupView, StoreError> {
+    ) -> Result<LockGroupView, LockStoreError> {
         match &change.op {
-            AdminOp::Halt { .. } | AdminOp::Resume | AdminOp::EndHalt(_) | AdminOp::Unlock(_) => {}
-            AdminOp::SetMax(_) | AdminOp::Lock(_) | AdminOp::MarkOverdue { .. } => {
-                return Err(self.unsupported("change a group: do it at the server"));
+            SemaphoreAdminOp::Halt { .. }
+            | SemaphoreAdminOp::Resume
+            | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::Unlock(_) => {}
+            SemaphoreAdminOp::SetMax(_)
+            | SemaphoreAdminOp::Lock(_)
+            | SemaphoreAdminOp::MarkOverdue { .. } => {
+                return Err(self.unsupported_operation_error("change a group: do it at the server"));
             }
         }
-        let changed = self.http.group(group, Some(change.clone())).await?;
-        if change.op == AdminOp::Resume && self.retained_slot(group)?.is_some() {
+        let changed = self.http.query_or_change_group(group, Some(change.clone())).await?;
+        if change.op == SemaphoreAdminOp::Resume && self.retained_slot(group)?.is_some() {
             self.clear_retained_slot()?;
             return Ok(changed.unwrap_or_default());
         }
@@ -340,8 +372,8 @@ impl FleetLockStore {
         &self,
         group: &str,
         change: &SemaphoreChange,
-    ) -> Result<(), StoreError> {
-        if self.http.group(group, Some(change.clone())).await?.is_some() {
+    ) -> Result<(), LockStoreError> {
+        if self.http.query_or_change_group(group, Some(change.clone())).await?.is_some() {
             return Ok(());
         }
         let Some(file) = &self.retained_slot_file else {
@@ -355,7 +387,7 @@ impl FleetLockStore {
     }
 
     /// Builds the error, with a workaround, for an operation that only lockkeeper-hub supports.
-    fn needs_hub_error(&self, group: &str, op: &AdminOp) -> StoreError {
+    fn needs_hub_error(&self, group: &str, op: &SemaphoreAdminOp) -> LockStoreError {
         let url = self.http.url().trim_end_matches('/');
         let curl_command = |path: &str| {
             format!(
@@ -364,57 +396,64 @@ impl FleetLockStore {
             )
         };
         let message = match op {
-            AdminOp::Halt { .. } => format!(
+            SemaphoreAdminOp::Halt { .. } => format!(
                 "{url} cannot halt a group (lockkeeper-hub can), and nothing is halted. If the server has only \
                     one slot, you can stop the other machines by taking it manually: {} (use {} to release it). To \
                     stop a single machine, set strategy = \"off\" on it",
-                curl_command(wire::PRE_REBOOT_PATH),
-                wire::STEADY_STATE_PATH
+                curl_command(wire::PRE_REBOOT_LOCK_URL_PATH),
+                wire::STEADY_STATE_UNLOCK_URL_PATH
             ),
-            AdminOp::Resume => format!(
+            SemaphoreAdminOp::Resume => format!(
                 "{url} cannot halt a group, so there is nothing to resume here. After a failed update, run \
                     `rebootctl resume` on the machine that failed: it keeps its slot until then"
             ),
-            AdminOp::SetMax(_)
-            | AdminOp::Lock(_)
-            | AdminOp::Unlock(_)
-            | AdminOp::EndHalt(_)
-            | AdminOp::MarkOverdue { .. } => {
+            SemaphoreAdminOp::SetMax(_)
+            | SemaphoreAdminOp::Lock(_)
+            | SemaphoreAdminOp::Unlock(_)
+            | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::MarkOverdue { .. } => {
                 format!("{url}: FleetLock cannot change a group: do it at the server")
             }
         };
-        StoreError::Unusable { message }
+        LockStoreError::Unusable { message }
     }
 
-    fn retained_slot(&self, group: &str) -> Result<Option<RetainedSlot>, StoreError> {
+    fn retained_slot(&self, group: &str) -> Result<Option<RetainedSlot>, LockStoreError> {
         self.retained_slot_file.as_ref().map_or(Ok(None), |kept| kept.load(group))
     }
 
-    fn clear_retained_slot(&self) -> Result<(), StoreError> {
+    fn clear_retained_slot(&self) -> Result<(), LockStoreError> {
         self.retained_slot_file.as_ref().map_or(Ok(()), RetainedSlotFile::remove)
     }
 
-    fn single_group<'a>(&self, groups: &'a [String]) -> Result<&'a str, StoreError> {
+    fn single_group<'a>(&self, groups: &'a [String]) -> Result<&'a str, LockStoreError> {
         match groups {
             [group] => Ok(group),
-            _ => Err(self.unsupported("take slots of several groups at once: name one")),
+            _ => {
+                Err(self
+                    .unsupported_operation_error("take slots of several groups at once: name one"))
+            }
         }
     }
 
-    fn cache_views(&self, last: Result<GroupViews, StoreError>) {
-        self.cache().last_views = last;
+    fn cache_views(&self, last: Result<GroupViews, LockStoreError>) {
+        self.response_cache().last_views = last;
     }
 
-    fn cache(&self) -> MutexGuard<'_, ServerCache> {
+    fn response_cache(&self) -> MutexGuard<'_, ServerCache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Builds an approximate view of the group from a refusal that includes no details.
-    fn view_from_refusal(&self, claim: &Holder, problem: &wire::FleetLockProblem) -> GroupView {
+    fn view_from_refusal(
+        &self,
+        claim: &LockSlotHolder,
+        problem: &wire::FleetLockProblem,
+    ) -> LockGroupView {
         let summary = http::format_problem(problem);
         let mut slots = GroupSemaphore::default();
-        if problem.kind == wire::KIND_HALTED {
-            slots = slots.with_halt(Halt {
+        if problem.kind == wire::ERROR_KIND_GROUP_HALTED {
+            slots = slots.with_halt(GroupHalt {
                 reason: summary,
                 by: self.http.url().to_owned(),
                 since: Timestamp::UNIX_EPOCH,
@@ -424,19 +463,19 @@ impl FleetLockStore {
         } else {
             slots.holders.push(placeholder_holder(&format!("another node ({summary})"), ""));
         }
-        GroupView { slots, queue: vec![Ticket::from_claim(claim)], settling: false }
+        LockGroupView { slots, queue: vec![LockQueueTicket::from_claim(claim)], settling: false }
     }
 
-    pub(super) fn unsupported(&self, operation: &str) -> StoreError {
-        StoreError::Unusable {
+    pub(super) fn unsupported_operation_error(&self, operation: &str) -> LockStoreError {
+        LockStoreError::Unusable {
             message: format!("{}: FleetLock cannot {operation}", self.http.url()),
         }
     }
 }
 
 /// Returns a placeholder for a slot holder whose identity is unknown.
-fn placeholder_holder(name: &str, reason: &str) -> Holder {
-    Holder {
+fn placeholder_holder(name: &str, reason: &str) -> LockSlotHolder {
+    LockSlotHolder {
         node: String::new(),
         name: name.to_owned(),
         nonce: String::new(),

@@ -8,53 +8,60 @@ use tokio::time::Instant;
 
 use super::{
     FleetLockStore,
-    wire::{FLEET_PATH, MESSAGES_PATH, NODE_PATH, NodeRequest, NodeResponse},
+    wire::{
+        HUB_FLEET_URL_PATH, HUB_NODE_RECORD_URL_PATH, NOTIFICATION_PROBLEMS_URL_PATH,
+        PublishNodeRecordRequest, PublishNodeRecordResponse,
+    },
 };
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
 /// How long to wait before publishing again to a server that does not accept node records.
-const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(3600);
+const RECORD_PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl FleetLockStore {
     /// Publishes the node's status record, or withdraws it if `record` is `None`. If several
     /// machines use this node id, returns their host names.
-    pub(crate) async fn publish_record(
+    pub(crate) async fn publish_node_record(
         &self,
         node: &str,
         record: Option<&NodeRecord>,
-    ) -> Result<Vec<String>, StoreError> {
+    ) -> Result<Vec<String>, LockStoreError> {
         if self
-            .cache()
+            .response_cache()
             .records_unsupported_since
-            .is_some_and(|since| since.elapsed() < PUBLISH_RETRY_INTERVAL)
+            .is_some_and(|since| since.elapsed() < RECORD_PUBLISH_RETRY_INTERVAL)
         {
             return Ok(Vec::new());
         }
-        let request = NodeRequest { id: node.to_owned(), record: record.cloned() };
-        let response: Option<NodeResponse> =
-            self.http.request_from_hub(NODE_PATH, &request).await?;
-        let mut cache = self.cache();
+        let request = PublishNodeRecordRequest { id: node.to_owned(), record: record.cloned() };
+        let response: Option<PublishNodeRecordResponse> =
+            self.http.request_from_hub(HUB_NODE_RECORD_URL_PATH, &request).await?;
+        let mut cache = self.response_cache();
         cache.records_unsupported_since = response.is_none().then(Instant::now);
         cache.hub_sends_notifications =
             response.as_ref().is_some_and(|answer| answer.sends_messages);
         Ok(response.map(|answer| answer.duplicates).unwrap_or_default())
     }
 
-    pub(crate) async fn fleet(&self) -> Result<Fleet, StoreError> {
+    pub(crate) async fn read_fleet(&self) -> Result<Fleet, LockStoreError> {
         self.http
-            .request_from_hub(FLEET_PATH, &())
+            .request_from_hub(HUB_FLEET_URL_PATH, &())
             .await?
-            .ok_or_else(|| self.unsupported("list other machines"))
+            .ok_or_else(|| self.unsupported_operation_error("list other machines"))
     }
 
     /// Returns whether the hub has reported that it sends the fleet's notifications.
     #[must_use]
     pub fn hub_sends_notifications(&self) -> bool {
-        self.cache().hub_sends_notifications
+        self.response_cache().hub_sends_notifications
     }
 
     /// Returns the reasons why the hub cannot deliver its notifications.
-    pub async fn notification_problems(&self) -> Result<Vec<String>, StoreError> {
-        Ok(self.http.request_from_hub(MESSAGES_PATH, &()).await?.unwrap_or_default())
+    pub async fn notification_delivery_problems(&self) -> Result<Vec<String>, LockStoreError> {
+        Ok(self
+            .http
+            .request_from_hub(NOTIFICATION_PROBLEMS_URL_PATH, &())
+            .await?
+            .unwrap_or_default())
     }
 }

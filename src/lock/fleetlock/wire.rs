@@ -5,76 +5,82 @@ use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
         change::SemaphoreChange,
-        history::HistoryEntry,
-        semaphore::{GroupView, is_group_name},
+        history::LockHistoryEntry,
+        semaphore::{LockGroupView, is_valid_lock_group_name},
     },
 };
 use serde::{Deserialize, Serialize};
 
 /// The FleetLock path that takes a slot. Repeating the request while holding the slot changes
 /// nothing.
-pub const PRE_REBOOT_PATH: &str = "/v1/pre-reboot";
+pub const PRE_REBOOT_LOCK_URL_PATH: &str = "/v1/pre-reboot";
 /// The FleetLock path that releases the client's slot, if it holds one.
-pub const STEADY_STATE_PATH: &str = "/v1/steady-state";
-/// Hub extension: the path that shows, halts or resumes a group. See [`GroupRequest`].
-pub const GROUP_PATH: &str = "/v1/group";
-/// Hub extension: the path that accepts a machine's status record. See [`NodeRequest`].
-pub const NODE_PATH: &str = "/v1/node";
+pub const STEADY_STATE_UNLOCK_URL_PATH: &str = "/v1/steady-state";
+/// Hub extension: the path that shows, halts or resumes a group. See [`QueryOrChangeGroupRequest`].
+pub const HUB_GROUP_URL_PATH: &str = "/v1/group";
+/// Hub extension: the path that accepts a machine's status record. See [`PublishNodeRecordRequest`].
+pub const HUB_NODE_RECORD_URL_PATH: &str = "/v1/node";
 /// Hub extension: the path that lists all machines and groups.
-pub const FLEET_PATH: &str = "/v1/fleet";
+pub const HUB_FLEET_URL_PATH: &str = "/v1/fleet";
 /// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
-pub const MESSAGES_PATH: &str = "/v1/messages";
+pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
 /// request.
 pub const PROTOCOL_HEADER: &str = "fleet-lock-protocol";
 pub const PROTOCOL_HEADER_VALUE: &str = "true";
 /// Hub extension: the response header with the fencing token of a granted slot. Other clients
 /// ignore it.
-pub const TOKEN_HEADER: &str = "fleet-lock-token";
+pub const FENCING_TOKEN_HEADER: &str = "fleet-lock-token";
 
-/// Hub extension: a header on every response, which shows that the server supports [`GROUP_PATH`].
-pub const HUB_HEADER: &str = "lockkeeper-hub";
+/// Hub extension: a header on every response, which shows that the server supports [`HUB_GROUP_URL_PATH`].
+pub const HUB_MARKER_HEADER: &str = "lockkeeper-hub";
 /// Hub extension: the request header that distinguishes two machines with the same id. It is not in
 /// the body, because other servers may reject unknown fields.
-pub const NONCE_HEADER: &str = "fleet-lock-nonce";
+pub const CLIENT_NONCE_HEADER: &str = "fleet-lock-nonce";
 /// Hub extension: the request header with the client's host name, for display.
-pub const NAME_HEADER: &str = "fleet-lock-name";
+pub const CLIENT_HOST_NAME_HEADER: &str = "fleet-lock-name";
 
 /// The nonce of every claim made over FleetLock. A shared value lets any hub instance release a
 /// slot that another granted, and distinguishes these claims from those of agents. The client's own
-/// nonce ([`NONCE_HEADER`]), if it sends one, is stored in the holder's `boot_id`.
+/// nonce ([`CLIENT_NONCE_HEADER`]), if it sends one, is stored in the holder's `boot_id`.
 pub const FLEET_LOCK_NONCE: &str = "fleet-lock";
 
 /// The maximum length of a client id. Zincati's ids have 32 bytes.
-pub const MAX_ID_BYTES: usize = 256;
+pub const MAX_CLIENT_ID_BYTES: usize = 256;
 pub const MAX_GROUP_NAME_BYTES: usize = 128;
 
 /// FleetLock error kind: all slots are taken.
-pub const KIND_FULL: &str = "failed_lock_semaphore_full";
+pub const ERROR_KIND_SLOTS_FULL: &str = "failed_lock_semaphore_full";
 /// FleetLock error kind: a slot is free, but other clients are ahead in the queue.
-pub const KIND_QUEUED: &str = "failed_lock_queued";
+pub const ERROR_KIND_QUEUED: &str = "failed_lock_queued";
 /// FleetLock error kind: the group is halted until an administrator resumes it.
-pub const KIND_HALTED: &str = "failed_lock_halted";
+pub const ERROR_KIND_GROUP_HALTED: &str = "failed_lock_halted";
 /// FleetLock error kind: the group is in its settle time after a slot was released.
-pub const KIND_SETTLING: &str = "failed_lock_settling";
+pub const ERROR_KIND_GROUP_SETTLING: &str = "failed_lock_settling";
 /// FleetLock error kind: an agent or another machine already uses this id.
 pub const KIND_DUPLICATE_ID: &str = "failed_lock_duplicate_id";
 
 /// The error kinds which mean that a slot may be free later: those of the specification and the
 /// hub, poseidon's `lock_held`, and airlock's `failed_lock` (which it also uses for write
 /// conflicts).
-pub(crate) const BUSY_KINDS: [&str; 6] =
-    [KIND_FULL, KIND_QUEUED, KIND_HALTED, KIND_SETTLING, "lock_held", "failed_lock"];
+pub(crate) const BUSY_ERROR_KINDS: [&str; 6] = [
+    ERROR_KIND_SLOTS_FULL,
+    ERROR_KIND_QUEUED,
+    ERROR_KIND_GROUP_HALTED,
+    ERROR_KIND_GROUP_SETTLING,
+    "lock_held",
+    "failed_lock",
+];
 
 /// The body of a FleetLock lock or unlock request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LockRequest {
+pub struct LockOrUnlockRequest {
     pub client_params: ClientParams,
 }
 
-/// The body of a request to [`GROUP_PATH`], which queries or changes a lock group.
+/// The body of a request to [`HUB_GROUP_URL_PATH`], which queries or changes a lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupRequest {
+pub struct QueryOrChangeGroupRequest {
     /// Names the lock group. The client id is ignored.
     pub client_params: ClientParams,
     /// An optional change to the group: halting, resuming, or manually taking or freeing a slot.
@@ -85,29 +91,29 @@ pub struct GroupRequest {
     pub history: bool,
 }
 
-/// The hub's response to a [`GroupRequest`].
+/// The hub's response to a [`QueryOrChangeGroupRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupResponse {
+pub struct QueryOrChangeGroupResponse {
     /// The group's state after the requested change.
-    pub view: GroupView,
+    pub view: LockGroupView,
     /// The group's lock history, oldest entry first, if it was requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub history: Vec<HistoryEntry>,
+    pub history: Vec<LockHistoryEntry>,
 }
 
-/// The body of a request to [`NODE_PATH`], which publishes a node's record. It has no
+/// The body of a request to [`HUB_NODE_RECORD_URL_PATH`], which publishes a node's record. It has no
 /// `client_params`, so that no server mistakes it for a lock request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeRequest {
+pub struct PublishNodeRecordRequest {
     /// The id of the node that publishes the record.
     pub id: String,
     /// The node's status record, or `None` when the node leaves the fleet.
     pub record: Option<NodeRecord>,
 }
 
-/// The hub's response to a [`NodeRequest`].
+/// The hub's response to a [`PublishNodeRecordRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct NodeResponse {
+pub struct PublishNodeRecordResponse {
     /// Whether the hub sends the fleet's notifications, in which case the machine sends none.
     pub sends_messages: bool,
     /// If several machines use this node id, their host names.
@@ -133,7 +139,7 @@ pub struct FleetLockProblem {
     pub value: String,
     /// Hub extension: the group's state when the lock was refused. Other clients ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub view: Option<GroupView>,
+    pub view: Option<LockGroupView>,
 }
 
 /// Why the [`ClientParams`] of a FleetLock request are invalid.
@@ -141,7 +147,7 @@ pub struct FleetLockProblem {
 pub enum InvalidClientParams {
     #[error("client_params.id is empty")]
     EmptyId,
-    #[error("client_params.id has more than {MAX_ID_BYTES} bytes")]
+    #[error("client_params.id has more than {MAX_CLIENT_ID_BYTES} bytes")]
     LongId,
     #[error("client_params.group is empty")]
     EmptyGroup,
@@ -158,7 +164,7 @@ impl ClientParams {
         if self.id.is_empty() {
             return Some(InvalidClientParams::EmptyId);
         }
-        if self.id.len() > MAX_ID_BYTES {
+        if self.id.len() > MAX_CLIENT_ID_BYTES {
             return Some(InvalidClientParams::LongId);
         }
         if self.group.is_empty() {
@@ -167,7 +173,7 @@ impl ClientParams {
         if self.group.len() > MAX_GROUP_NAME_BYTES {
             return Some(InvalidClientParams::LongGroup);
         }
-        if !is_group_name(&self.group) {
+        if !is_valid_lock_group_name(&self.group) {
             return Some(InvalidClientParams::GroupName);
         }
         None
@@ -184,20 +190,20 @@ mod tests {
             ClientParams { id: id.to_owned(), group: group.to_owned() }.validation_error().is_none()
         };
         assert!(is_valid("a/b %\n\u{1f512}", "rack-1.Az"));
-        assert!(is_valid(&"i".repeat(MAX_ID_BYTES), &"g".repeat(MAX_GROUP_NAME_BYTES)));
+        assert!(is_valid(&"i".repeat(MAX_CLIENT_ID_BYTES), &"g".repeat(MAX_GROUP_NAME_BYTES)));
         for (id, group) in
             [("", "g"), ("a", ""), ("a", "g/h"), ("a", "g_h"), ("a", "ä"), ("a", "g ")]
         {
             assert!(!is_valid(id, group), "{id:?} {group:?}");
         }
-        assert!(!is_valid(&"i".repeat(MAX_ID_BYTES + 1), "g"));
+        assert!(!is_valid(&"i".repeat(MAX_CLIENT_ID_BYTES + 1), "g"));
         assert!(!is_valid("a", &"g".repeat(MAX_GROUP_NAME_BYTES + 1)));
     }
 
     #[test]
     fn unknown_and_optional_body_fields_are_ignored() {
         let text = r#"{"client_params":{"id":"a","group":"g","more":1},"other":[]}"#;
-        let request: LockRequest = serde_json::from_str(text).unwrap();
+        let request: LockOrUnlockRequest = serde_json::from_str(text).unwrap();
         assert_eq!(request.client_params, ClientParams { id: "a".into(), group: "g".into() });
         let problem: FleetLockProblem =
             serde_json::from_str(r#"{"kind":"k","value":"v"}"#).unwrap();

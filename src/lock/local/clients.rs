@@ -13,25 +13,25 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
-    digest::hex,
+    digest::encode_hex,
     fleet::{overview::FleetMachine, record::RelayedRecord},
 };
 use sha2::{Digest as _, Sha256};
 
-use crate::error::StoreError;
+use crate::error::LockStoreError;
 
-const RECORD_RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
+const HUB_CLIENT_RECORD_RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// Limits the number of records, so that clients that invent ids cannot fill memory and disk.
-const MAX_RECORDS: usize = 20_000;
+const MAX_HUB_CLIENT_RECORDS: usize = 20_000;
 
 /// The status records of a hub's clients, by node id.
 #[derive(Debug)]
-pub(crate) struct ClientRecords {
+pub(crate) struct HubClientRecords {
     dir: PathBuf,
     records: Mutex<BTreeMap<String, RelayedRecord>>,
 }
 
-impl ClientRecords {
+impl HubClientRecords {
     pub(super) fn open(dir: PathBuf) -> Self {
         let files = fs::read_dir(&dir).into_iter().flatten().flatten();
         let read = |file: fs::DirEntry| {
@@ -42,18 +42,21 @@ impl ClientRecords {
         Self { dir, records: Mutex::new(records) }
     }
 
-    pub fn insert(&self, relayed: RelayedRecord) -> Result<(), StoreError> {
-        let mut records = self.records();
+    pub fn insert(&self, relayed: RelayedRecord) -> Result<(), LockStoreError> {
+        let mut records = self.lock_records();
         if !records.contains_key(&relayed.node) {
             // Delete expired records occasionally, as new machines are added.
             if records.len().is_multiple_of(100) {
                 records.retain(|node, old| {
-                    is_within_retention(old, relayed.received_at) || self.remove_file(node).is_err()
+                    is_client_record_within_retention(old, relayed.received_at)
+                        || self.remove_file(node).is_err()
                 });
             }
-            if records.len() >= MAX_RECORDS {
-                return Err(StoreError::Unusable {
-                    message: format!("the embedded store keeps at most {MAX_RECORDS} records"),
+            if records.len() >= MAX_HUB_CLIENT_RECORDS {
+                return Err(LockStoreError::Unusable {
+                    message: format!(
+                        "the embedded store keeps at most {MAX_HUB_CLIENT_RECORDS} records"
+                    ),
                 });
             }
         }
@@ -64,27 +67,27 @@ impl ClientRecords {
         written.map_err(|error| self.write_error(&error))
     }
 
-    pub fn forget(&self, node: &str) -> Result<(), StoreError> {
-        self.records().remove(node);
+    pub fn forget(&self, node: &str) -> Result<(), LockStoreError> {
+        self.lock_records().remove(node);
         self.remove_file(node)
     }
 
     pub fn get(&self, node: &str) -> Option<RelayedRecord> {
-        self.records().get(node).cloned()
+        self.lock_records().get(node).cloned()
     }
 
-    pub fn machines(&self, now: Timestamp) -> BTreeMap<String, FleetMachine> {
+    pub fn fleet_machines(&self, now: Timestamp) -> BTreeMap<String, FleetMachine> {
         let machine = |relayed: &RelayedRecord| {
             (relayed.node.clone(), FleetMachine::from_relayed(relayed, now))
         };
-        self.records()
+        self.lock_records()
             .values()
-            .filter(|relayed| is_within_retention(relayed, now))
+            .filter(|relayed| is_client_record_within_retention(relayed, now))
             .map(machine)
             .collect()
     }
 
-    fn remove_file(&self, node: &str) -> Result<(), StoreError> {
+    fn remove_file(&self, node: &str) -> Result<(), LockStoreError> {
         match fs::remove_file(self.record_path(node)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.write_error(&error)),
             _ => Ok(()),
@@ -94,20 +97,20 @@ impl ClientRecords {
     /// Returns the path of a node's record. A node id may be any text, so the file is named after
     /// its digest.
     fn record_path(&self, node: &str) -> PathBuf {
-        self.dir.join(hex(&Sha256::digest(node)))
+        self.dir.join(encode_hex(&Sha256::digest(node)))
     }
 
-    fn write_error(&self, error: &io::Error) -> StoreError {
-        StoreError::Unreachable {
+    fn write_error(&self, error: &io::Error) -> LockStoreError {
+        LockStoreError::Unreachable {
             message: format!("cannot write in {}: {error}", self.dir.display()),
         }
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<String, RelayedRecord>> {
+    fn lock_records(&self) -> MutexGuard<'_, BTreeMap<String, RelayedRecord>> {
         self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn is_within_retention(relayed: &RelayedRecord, now: Timestamp) -> bool {
-    now.duration_since(relayed.received_at) < RECORD_RETENTION
+fn is_client_record_within_retention(relayed: &RelayedRecord, now: Timestamp) -> bool {
+    now.duration_since(relayed.received_at) < HUB_CLIENT_RECORD_RETENTION
 }

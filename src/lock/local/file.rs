@@ -12,15 +12,15 @@ use std::{
 use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
-        history::HistoryEntry,
-        semaphore::{GroupSemaphore, SCHEMA, Ticket},
+        history::LockHistoryEntry,
+        semaphore::{GroupSemaphore, LockQueueTicket, SEMAPHORE_SCHEMA},
     },
 };
 use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    error::StoreError,
+    error::LockStoreError,
     stored::{FencingToken, parse_versioned},
 };
 
@@ -40,7 +40,7 @@ pub struct LocalLockData {
     pub nodes: BTreeMap<String, NodeRecord>,
     /// The tickets of polling clients in queue order, each with the name of its group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub pollers: Vec<(String, Ticket)>,
+    pub pollers: Vec<(String, LockQueueTicket)>,
 }
 
 /// The persistent state of one lock group.
@@ -50,13 +50,13 @@ pub struct StoredGroup {
     /// The fencing token of each slot holder, by node id.
     pub tokens: BTreeMap<String, FencingToken>,
     /// The group's lock history, oldest entry first.
-    pub history: Vec<HistoryEntry>,
+    pub history: Vec<LockHistoryEntry>,
 }
 
 impl Default for LocalLockData {
     fn default() -> Self {
         Self {
-            schema: SCHEMA,
+            schema: SEMAPHORE_SCHEMA,
             groups: BTreeMap::new(),
             last_token: 0,
             nodes: BTreeMap::new(),
@@ -67,26 +67,31 @@ impl Default for LocalLockData {
 
 impl LocalLockData {
     /// Parses the stored JSON, and refuses a newer schema. `location` is used in error messages.
-    pub fn parse(bytes: &[u8], location: &str) -> Result<Self, StoreError> {
+    pub fn parse_json(bytes: &[u8], location: &str) -> Result<Self, LockStoreError> {
         parse_versioned(bytes, location)
     }
 
     /// Returns the semaphore of `group`, or an empty one if the group is unknown.
-    pub(super) fn slots(&self, group: &str) -> GroupSemaphore {
+    pub(super) fn group_semaphore(&self, group: &str) -> GroupSemaphore {
         self.groups.get(group).map(|group| group.slots.clone()).unwrap_or_default()
     }
 
     /// Returns the fencing token of the claim's slot in `group`, if it holds one.
-    pub(super) fn token(&self, group: &str, node: &str, nonce: &str) -> Option<FencingToken> {
+    pub(super) fn fencing_token(
+        &self,
+        group: &str,
+        node: &str,
+        nonce: &str,
+    ) -> Option<FencingToken> {
         let group = self.groups.get(group).filter(|group| group.slots.is_held_by(node, nonce))?;
         Some(group.tokens.get(node).copied().unwrap_or(self.last_token))
     }
 
     /// Stores changed semaphores and appends their history entries. A new holder gets the next
     /// fencing token, which is the same in all groups.
-    pub(super) fn update_groups(
+    pub(super) fn store_changed_semaphores(
         &mut self,
-        changes: BTreeMap<String, (GroupSemaphore, HistoryEntry)>,
+        changes: BTreeMap<String, (GroupSemaphore, LockHistoryEntry)>,
     ) {
         let token = self.last_token + 1;
         for (name, (slots, entry)) in changes {
@@ -110,11 +115,11 @@ impl LocalLockData {
 ///
 /// # Errors
 /// `Unusable` if the file cannot be read or parsed.
-pub(super) fn read_lock_data(path: &Path) -> Result<LocalLockData, StoreError> {
+pub(super) fn read_lock_data(path: &Path) -> Result<LocalLockData, LockStoreError> {
     match fs::read(path) {
         Ok(bytes) => parse_versioned(&bytes, &path.display().to_string()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LocalLockData::default()),
-        Err(error) => Err(StoreError::Unusable {
+        Err(error) => Err(LockStoreError::Unusable {
             message: format!("cannot read {}: {error}", path.display()),
         }),
     }
@@ -128,26 +133,26 @@ pub(super) fn read_lock_data(path: &Path) -> Result<LocalLockData, StoreError> {
 /// written, because a full disk may have space later.
 pub(super) fn update_lock_data<T>(
     path: &Path,
-    edit: impl FnOnce(&mut LocalLockData) -> Result<T, StoreError>,
-) -> Result<T, StoreError> {
-    let failed = |error: io::Error| StoreError::Unreachable {
+    edit: impl FnOnce(&mut LocalLockData) -> Result<T, LockStoreError>,
+) -> Result<T, LockStoreError> {
+    let failed = |error: io::Error| LockStoreError::Unreachable {
         message: format!("cannot write {}: {error}", path.display()),
     };
-    let _lock = lock_exclusively(path).map_err(failed)?;
+    let _lock = flock_companion_file(path).map_err(failed)?;
     let before = read_lock_data(path)?;
     let mut content = before.clone();
     let result = edit(&mut content)?;
     if content != before {
         let text = serde_json::to_vec(&content).map_err(|error| failed(error.into()))?;
-        state_file::replace(path, &text, 0o644).map_err(failed)?;
+        state_file::replace_file_atomically(path, &text, 0o644).map_err(failed)?;
     }
     Ok(result)
 }
 
 /// Locks a separate `.lock` file, because the data file itself gets replaced. Read access suffices,
 /// so it does not matter which user created the lock file.
-fn lock_exclusively(path: &Path) -> io::Result<File> {
-    let lock_path = with_suffix(path, ".lock");
+fn flock_companion_file(path: &Path) -> io::Result<File> {
+    let lock_path = path_with_suffix(path, ".lock");
     let file = match File::open(&lock_path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             OpenOptions::new().write(true).create(true).truncate(false).mode(0o644).open(&lock_path)
@@ -158,7 +163,7 @@ fn lock_exclusively(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+fn path_with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
@@ -192,7 +197,7 @@ mod tests {
                 c.last_token = 3;
                 Ok(())
             });
-            assert!(matches!(error, Err(StoreError::Unusable { .. })), "{text:?}");
+            assert!(matches!(error, Err(LockStoreError::Unusable { .. })), "{text:?}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
     }

@@ -16,8 +16,11 @@ use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
         change::SemaphoreChange,
-        history::{HistoryAction, HistoryEntry},
-        semaphore::{GroupSemaphore, GroupView, GroupViews, Holder, SemaphoreRefusal, Ticket},
+        history::{LockHistoryAction, LockHistoryEntry},
+        semaphore::{
+            GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
+            SemaphoreRefusal,
+        },
     },
 };
 use lockkeeper_host::clock;
@@ -27,16 +30,16 @@ use tokio::{
 };
 
 use self::{
-    clients::ClientRecords,
+    clients::HubClientRecords,
     queue::{WaitQueue, WaiterHandle},
-    storage::LocalBackend,
+    storage::LocalLockStorage,
 };
 pub use self::{
     file::{LocalLockData, StoredGroup},
     storage::{LockDataEdit, LockDatabase},
 };
 use super::{
-    error::StoreError,
+    error::LockStoreError,
     poll::PollOutcome,
     stored::{FencingToken, with_admission_time},
 };
@@ -48,14 +51,14 @@ mod storage;
 
 /// How often a waiter reads the file again, because another process, such as an administrator's
 /// command, may have changed it.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const LOCK_FILE_REREAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A lock store that keeps its semaphores on this machine.
 #[derive(Clone, Debug)]
 pub struct LocalStore {
-    storage: LocalBackend,
+    storage: LocalLockStorage,
     shared: Arc<SharedQueueState>,
-    clients: Option<Arc<ClientRecords>>,
+    clients: Option<Arc<HubClientRecords>>,
 }
 
 /// The in-memory state of a local lock store, shared by its clones.
@@ -68,12 +71,12 @@ struct SharedQueueState {
 
 /// Keeps one `acquire` call in the queue. Dropping it removes the ticket and wakes the other
 /// waiters.
-struct QueueGuard<'a> {
+struct QueueTicketGuard<'a> {
     store: &'a LocalStore,
     handle: WaiterHandle,
 }
 
-impl Drop for QueueGuard<'_> {
+impl Drop for QueueTicketGuard<'_> {
     fn drop(&mut self) {
         // Leave the queue before waking the other waiters.
         self.handle = WaiterHandle::default();
@@ -86,7 +89,7 @@ impl LocalStore {
     /// times are in memory, and are shared only between clones of the store.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self::from_storage(LocalBackend::File(path.into()), WaitQueue::default())
+        Self::from_storage(LocalLockStorage::File(path.into()), WaitQueue::default())
     }
 
     /// Creates a store in `database`, with the status records of the hub's clients in the directory
@@ -96,39 +99,39 @@ impl LocalStore {
         database: Arc<dyn LockDatabase>,
         clients: PathBuf,
         ttl: Duration,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, LockStoreError> {
         let (mut queue, until) = (WaitQueue::default(), Instant::now() + ttl);
-        for (group, ticket) in &database.content()?.pollers {
-            queue.join_until(group, ticket.clone(), until)?;
+        for (group, ticket) in &database.read_data()?.pollers {
+            queue.join_as_poller(group, ticket.clone(), until)?;
         }
-        let clients = Some(Arc::new(ClientRecords::open(clients)));
-        Ok(Self { clients, ..Self::from_storage(LocalBackend::Database(database), queue) })
+        let clients = Some(Arc::new(HubClientRecords::open(clients)));
+        Ok(Self { clients, ..Self::from_storage(LocalLockStorage::Database(database), queue) })
     }
 
     /// Returns the status records of a hub's clients, or `None` for a file-backed store.
-    pub(super) fn clients(&self) -> Option<&ClientRecords> {
+    pub(super) fn hub_client_records(&self) -> Option<&HubClientRecords> {
         self.clients.as_deref()
     }
 
     /// Checks that the storage is writable, as far as is known. If the last write failed, tries
     /// another one.
-    pub fn check_writable(&self) -> Result<(), StoreError> {
+    pub fn check_writable(&self) -> Result<(), LockStoreError> {
         self.storage.check_writable()
     }
 
-    fn from_storage(storage: LocalBackend, queue: WaitQueue) -> Self {
+    fn from_storage(storage: LocalLockStorage, queue: WaitQueue) -> Self {
         let shared = SharedQueueState { queue: Mutex::new(queue), changes: watch::Sender::new(0) };
         Self { storage, shared: Arc::new(shared), clients: None }
     }
 
-    pub(super) async fn acquire(
+    pub(super) async fn acquire_slots(
         &self,
         groups: &[String],
-        claim: &Holder,
-        on_update: impl Fn(Result<GroupViews, StoreError>),
-    ) -> Result<FencingToken, StoreError> {
+        claim: &LockSlotHolder,
+        on_update: impl Fn(Result<GroupViews, LockStoreError>),
+    ) -> Result<FencingToken, LockStoreError> {
         let since = Instant::now();
-        let guard = QueueGuard { store: self, handle: WaiterHandle::default() };
+        let guard = QueueTicketGuard { store: self, handle: WaiterHandle::default() };
         let mut changes = self.shared.changes.subscribe();
         let mut last_reported = None;
         loop {
@@ -136,13 +139,13 @@ impl LocalStore {
             match self.enqueue_and_try_admit(groups, claim, &guard.handle, since) {
                 Ok(Some(token)) => return Ok(token),
                 Ok(None) => {
-                    let views = self.view(groups)?;
+                    let views = self.view_groups(groups)?;
                     if last_reported.as_ref() != Some(&views) {
                         on_update(Ok(views.clone()));
                         last_reported = Some(views);
                     }
                 }
-                Err(error @ StoreError::Unreachable { .. }) => {
+                Err(error @ LockStoreError::Unreachable { .. }) => {
                     last_reported = None;
                     on_update(Err(error));
                 }
@@ -160,12 +163,12 @@ impl LocalStore {
     fn enqueue_and_try_admit(
         &self,
         groups: &[String],
-        claim: &Holder,
+        claim: &LockSlotHolder,
         handle: &WaiterHandle,
         since: Instant,
-    ) -> Result<Option<FencingToken>, StoreError> {
-        let mut queue = self.queue();
-        queue.join(groups, claim, handle)?;
+    ) -> Result<Option<FencingToken>, LockStoreError> {
+        let mut queue = self.wait_queue();
+        queue.join_as_waiter(groups, claim, handle)?;
         self.try_admit(&mut queue, groups, claim, since)
     }
 
@@ -174,14 +177,15 @@ impl LocalStore {
         &self,
         queue: &mut WaitQueue,
         groups: &[String],
-        claim: &Holder,
+        claim: &LockSlotHolder,
         since: Instant,
-    ) -> Result<Option<FencingToken>, StoreError> {
-        let is_our_turn = queue.is_head(groups, claim)
+    ) -> Result<Option<FencingToken>, LockStoreError> {
+        let is_our_turn = queue.is_first_in_all_groups(groups, claim)
             && groups.iter().all(|group| queue.remaining_settle_time(group).is_none());
-        let mut pollers = queue.pollers();
-        let token = self.storage.change(|content| {
-            let token = admit(content, groups, claim, is_our_turn.then_some(since))?;
+        let mut pollers = queue.poller_tickets();
+        let token = self.storage.edit_data(|content| {
+            let token =
+                admit_claim_if_possible(content, groups, claim, is_our_turn.then_some(since))?;
             if token.is_some() {
                 pollers
                     .retain(|(group, ticket)| ticket.node != claim.node || !groups.contains(group));
@@ -195,25 +199,25 @@ impl LocalStore {
         Ok(token)
     }
 
-    pub(super) fn poll(
+    pub(super) fn poll_for_slot(
         &self,
         group: &str,
-        claim: &Holder,
+        claim: &LockSlotHolder,
         ttl: Duration,
-    ) -> Result<PollOutcome, StoreError> {
+    ) -> Result<PollOutcome, LockStoreError> {
         let now = Instant::now();
         let groups = [group.to_owned()];
-        let mut queue = self.queue();
-        queue.join_until(group, Ticket::from_claim(claim), now + ttl)?;
+        let mut queue = self.wait_queue();
+        queue.join_as_poller(group, LockQueueTicket::from_claim(claim), now + ttl)?;
         if let Some(token) = self.try_admit(&mut queue, &groups, claim, now)? {
             return Ok(PollOutcome::Granted(token));
         }
-        let slots = without_expired_halts(&self.storage.read()?.slots(group));
+        let slots = without_expired_halts(&self.storage.read_data()?.group_semaphore(group));
         let settling = queue.remaining_settle_time(group).is_some();
         let tickets = queue.tickets(group);
         let ahead = tickets.iter().take_while(|t| t.node != claim.node).count() as u64;
         let queue = tickets.into_iter().filter(|t| t.node == claim.node).collect();
-        Ok(PollOutcome::Waiting { ahead, view: GroupView { slots, queue, settling } })
+        Ok(PollOutcome::Waiting { ahead, view: LockGroupView { slots, queue, settling } })
     }
 
     pub(super) fn end_polled_claim(
@@ -222,25 +226,25 @@ impl LocalStore {
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, LockStoreError> {
         let groups = [group.to_owned()];
         let held = self.held_token(&groups, node, nonce)?.is_some();
-        if self.queue().leave_group(group, node, nonce) {
-            let pollers = self.queue().pollers();
-            self.storage.change(|content| {
+        if self.wait_queue().leave_group(group, node, nonce) {
+            let pollers = self.wait_queue().poller_tickets();
+            self.storage.edit_data(|content| {
                 content.pollers = pollers;
                 Ok(())
             })?;
             self.wake_waiters();
         }
-        self.release(&groups, node, nonce, settle).map(|()| held)
+        self.release_slots(&groups, node, nonce, settle).map(|()| held)
     }
 
     /// Returns how long a waiter sleeps before checking again, if no change wakes it.
     fn recheck_delay(&self, groups: &[String]) -> Duration {
-        let queue = self.queue();
+        let queue = self.wait_queue();
         let settles = groups.iter().filter_map(|group| queue.remaining_settle_time(group));
-        settles.fold(REFRESH_INTERVAL, Duration::min)
+        settles.fold(LOCK_FILE_REREAD_INTERVAL, Duration::min)
     }
 
     pub(super) fn leave_queues(
@@ -248,11 +252,11 @@ impl LocalStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
-        self.queue().leave(node, nonce);
+    ) -> Result<Option<FencingToken>, LockStoreError> {
+        self.wait_queue().leave_all_groups(node, nonce);
         self.wake_waiters();
-        let content = self.storage.read()?;
-        Ok(groups.iter().filter_map(|group| content.token(group, node, nonce)).max())
+        let content = self.storage.read_data()?;
+        Ok(groups.iter().filter_map(|group| content.fencing_token(group, node, nonce)).max())
     }
 
     pub(super) fn held_token(
@@ -260,24 +264,25 @@ impl LocalStore {
         groups: &[String],
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
-        let content = self.storage.read()?;
+    ) -> Result<Option<FencingToken>, LockStoreError> {
+        let content = self.storage.read_data()?;
         Ok(token_if_held(&content, groups, node, nonce))
     }
 
-    pub(super) fn release(
+    pub(super) fn release_slots(
         &self,
         groups: &[String],
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<(), StoreError> {
-        let released =
-            self.storage.change(|content| Ok(release_slots(content, groups, node, nonce)))?;
+    ) -> Result<(), LockStoreError> {
+        let released = self
+            .storage
+            .edit_data(|content| Ok(remove_claim_from_holders(content, groups, node, nonce)))?;
         if !settle.is_zero() {
             let until = Instant::now() + settle;
             for group in &released {
-                self.queue().start_settle_time(group, until);
+                self.wait_queue().start_settle_time(group, until);
             }
         }
         if !released.is_empty() {
@@ -286,60 +291,67 @@ impl LocalStore {
         Ok(())
     }
 
-    pub(super) fn view(&self, groups: &[String]) -> Result<GroupViews, StoreError> {
-        let content = self.storage.read()?;
-        let mut queue = self.queue();
-        let mut view = |group: &String| GroupView {
-            slots: without_expired_halts(&content.slots(group)),
+    pub(super) fn view_groups(&self, groups: &[String]) -> Result<GroupViews, LockStoreError> {
+        let content = self.storage.read_data()?;
+        let mut queue = self.wait_queue();
+        let mut view = |group: &String| LockGroupView {
+            slots: without_expired_halts(&content.group_semaphore(group)),
             queue: queue.tickets(group),
             settling: queue.remaining_settle_time(group).is_some(),
         };
         Ok(groups.iter().map(|group| (group.clone(), view(group))).collect())
     }
 
-    pub(super) fn groups(&self) -> Result<Vec<String>, StoreError> {
-        let content = self.storage.read()?;
+    pub(super) fn group_names(&self) -> Result<Vec<String>, LockStoreError> {
+        let content = self.storage.read_data()?;
         let mut all: BTreeSet<String> = content.groups.keys().cloned().collect();
-        all.extend(self.queue().groups().cloned());
+        all.extend(self.wait_queue().groups_with_waiters().cloned());
         Ok(all.into_iter().collect())
     }
 
-    pub(super) fn apply_change(
+    pub(super) fn apply_semaphore_change(
         &self,
         group: &str,
         change: &SemaphoreChange,
-    ) -> Result<GroupView, StoreError> {
-        self.storage.change(|content| {
-            let slots = without_expired_halts(&content.slots(group));
+    ) -> Result<LockGroupView, LockStoreError> {
+        self.storage.edit_data(|content| {
+            let slots = without_expired_halts(&content.group_semaphore(group));
             let next = change.apply(&slots)?;
             if next != slots {
-                let entry = change.history_entry(&slots, clock::wall());
-                content.update_groups([(group.to_owned(), (next, entry))].into());
+                let entry = change.history_entry(&slots, clock::wall_clock_now());
+                content.store_changed_semaphores([(group.to_owned(), (next, entry))].into());
             }
             Ok(())
         })?;
         self.wake_waiters();
-        let views = self.view(&[group.to_owned()])?;
+        let views = self.view_groups(&[group.to_owned()])?;
         Ok(views.into_values().next().unwrap_or_default())
     }
 
-    pub(super) fn history(&self, group: &str) -> Result<Vec<HistoryEntry>, StoreError> {
-        let content = self.storage.read()?;
+    pub(super) fn group_history(
+        &self,
+        group: &str,
+    ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
+        let content = self.storage.read_data()?;
         Ok(content.groups.get(group).map(|group| group.history.clone()).unwrap_or_default())
     }
 
-    pub(super) fn publish_record(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
-        self.storage.change(|content| {
+    pub(super) fn publish_node_record(
+        &self,
+        node: &str,
+        record: &NodeRecord,
+    ) -> Result<(), LockStoreError> {
+        self.storage.edit_data(|content| {
             content.nodes.insert(node.to_owned(), record.clone());
             Ok(())
         })
     }
 
-    pub(super) fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
-        Ok(self.storage.read()?.nodes.clone())
+    pub(super) fn node_records(&self) -> Result<BTreeMap<String, NodeRecord>, LockStoreError> {
+        Ok(self.storage.read_data()?.nodes.clone())
     }
 
-    fn queue(&self) -> MutexGuard<'_, WaitQueue> {
+    fn wait_queue(&self) -> MutexGuard<'_, WaitQueue> {
         self.shared.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -356,32 +368,36 @@ fn token_if_held(
     nonce: &str,
 ) -> Option<FencingToken> {
     let tokens: Option<Vec<FencingToken>> =
-        groups.iter().map(|group| content.token(group, node, nonce)).collect();
+        groups.iter().map(|group| content.fencing_token(group, node, nonce)).collect();
     tokens?.into_iter().max()
 }
 
 /// Gives `claim` a slot in all `groups` if possible. `turn` is the time at which the claim started
 /// waiting, or `None` if it is not yet its turn.
-fn admit(
+fn admit_claim_if_possible(
     content: &mut LocalLockData,
     groups: &[String],
-    claim: &Holder,
+    claim: &LockSlotHolder,
     turn: Option<Instant>,
-) -> Result<Option<FencingToken>, StoreError> {
+) -> Result<Option<FencingToken>, LockStoreError> {
     let (node, nonce) = (&claim.node, &claim.nonce);
     if let Some(token) = token_if_held(content, groups, node, nonce) {
         return Ok(Some(token));
     }
     // Release any partial set of slots: holding some while waiting for the rest could deadlock.
-    release_slots(content, groups, node, nonce);
+    remove_claim_from_holders(content, groups, node, nonce);
     let mut next = BTreeMap::new();
     for group in groups {
-        match (without_expired_halts(&content.slots(group)).admit(claim, 0), turn) {
+        match (without_expired_halts(&content.group_semaphore(group)).admit(claim, 0), turn) {
             (Err(refusal @ SemaphoreRefusal::DuplicateNode { .. }), _) => {
                 return Err(refusal.into());
             }
             (Ok(slots), Some(since)) => {
-                let entry = HistoryEntry::from_holder(HistoryAction::Locked, claim, clock::wall());
+                let entry = LockHistoryEntry::from_holder(
+                    LockHistoryAction::Locked,
+                    claim,
+                    clock::wall_clock_now(),
+                );
                 next.insert(
                     group.clone(),
                     (with_admission_time(slots, claim, since.elapsed()), entry),
@@ -390,12 +406,12 @@ fn admit(
             (Ok(_) | Err(_), _) => return Ok(None),
         }
     }
-    content.update_groups(next);
+    content.store_changed_semaphores(next);
     Ok(token_if_held(content, groups, node, nonce))
 }
 
 /// Removes the claim from the holders of `groups`, and returns the groups in which it held a slot.
-fn release_slots(
+fn remove_claim_from_holders(
     content: &mut LocalLockData,
     groups: &[String],
     node: &str,
@@ -403,19 +419,23 @@ fn release_slots(
 ) -> Vec<String> {
     let mut next = BTreeMap::new();
     for group in groups {
-        let slots = content.slots(group);
+        let slots = content.group_semaphore(group);
         if let Some(holder) = slots.holder(node).filter(|holder| holder.nonce == nonce) {
-            let entry = HistoryEntry::from_holder(HistoryAction::Unlocked, holder, clock::wall());
+            let entry = LockHistoryEntry::from_holder(
+                LockHistoryAction::Unlocked,
+                holder,
+                clock::wall_clock_now(),
+            );
             next.insert(group.clone(), (slots.without_holder(node), entry));
         }
     }
     let released = next.keys().cloned().collect();
-    content.update_groups(next);
+    content.store_changed_semaphores(next);
     released
 }
 
 /// Returns the semaphore without its expired halts. The local wall clock is sufficient, because no
 /// other machine's clock is involved.
 fn without_expired_halts(slots: &GroupSemaphore) -> GroupSemaphore {
-    slots.retain_halts(|halt| halt.expires.is_none_or(|at| clock::wall() < at))
+    slots.retain_halts(|halt| halt.expires.is_none_or(|at| clock::wall_clock_now() < at))
 }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::lock::semaphore::{Holder, SemaphoreRefusal, Ticket};
+use lockkeeper_core::lock::semaphore::{LockQueueTicket, LockSlotHolder, SemaphoreRefusal};
 use tokio::time::Instant;
 
 /// A handle that keeps a waiter's ticket in the queue. The ticket expires when all its handles are
@@ -22,7 +22,7 @@ pub(super) struct WaitQueue {
 
 #[derive(Debug)]
 struct QueueEntry {
-    ticket: Ticket,
+    ticket: LockQueueTicket,
     groups: Vec<String>,
     waiters: Vec<Weak<()>>,
     /// The expiry time of a polling client's ticket, which has no waiter handles.
@@ -32,10 +32,10 @@ struct QueueEntry {
 impl WaitQueue {
     /// Queues a ticket for `claim` in `groups` unless it is already queued, and keeps it there
     /// while `waiter` lives. Fails if another installation is queued under the same node id.
-    pub(super) fn join(
+    pub(super) fn join_as_waiter(
         &mut self,
         groups: &[String],
-        claim: &Holder,
+        claim: &LockSlotHolder,
         waiter: &WaiterHandle,
     ) -> Result<(), SemaphoreRefusal> {
         self.remove_expired();
@@ -56,7 +56,7 @@ impl WaitQueue {
             // A claim whose groups have changed goes to the back of the queue.
             Some(_) | None => {
                 self.entries.retain(|e| e.ticket.node != claim.node);
-                let (ticket, groups) = (Ticket::from_claim(claim), groups.to_vec());
+                let (ticket, groups) = (LockQueueTicket::from_claim(claim), groups.to_vec());
                 self.entries.push(QueueEntry {
                     ticket,
                     groups,
@@ -70,10 +70,10 @@ impl WaitQueue {
 
     /// Queues a polling client's `ticket` in `group` unless it is already queued, and sets its
     /// expiry to `until`. Fails if another installation is queued under the same node id.
-    pub(super) fn join_until(
+    pub(super) fn join_as_poller(
         &mut self,
         group: &str,
-        ticket: Ticket,
+        ticket: LockQueueTicket,
         until: Instant,
     ) -> Result<(), SemaphoreRefusal> {
         self.remove_expired();
@@ -105,7 +105,7 @@ impl WaitQueue {
     }
 
     /// Returns the tickets of polling clients in queue order, each with its group.
-    pub(super) fn pollers(&mut self) -> Vec<(String, Ticket)> {
+    pub(super) fn poller_tickets(&mut self) -> Vec<(String, LockQueueTicket)> {
         self.remove_expired();
         let polls = |e: &&QueueEntry| e.expires_at.is_some() && e.waiters.is_empty();
         let group_and_ticket = |e: &QueueEntry| Some((e.groups.first()?.clone(), e.ticket.clone()));
@@ -121,19 +121,19 @@ impl WaitQueue {
     }
 
     /// Removes a claim's tickets from all groups.
-    pub(super) fn leave(&mut self, node: &str, nonce: &str) {
+    pub(super) fn leave_all_groups(&mut self, node: &str, nonce: &str) {
         self.entries.retain(|e| e.ticket.node != node || e.ticket.nonce != nonce);
     }
 
     /// Removes the tickets of `claim` for `groups` after it has been given its slots.
-    pub(super) fn remove_admitted(&mut self, groups: &[String], claim: &Holder) {
+    pub(super) fn remove_admitted(&mut self, groups: &[String], claim: &LockSlotHolder) {
         self.entries.retain(|e| {
             e.ticket.node != claim.node || e.ticket.nonce != claim.nonce || e.groups != groups
         });
     }
 
     /// Returns whether `claim` is first in the queues of all `groups`.
-    pub(super) fn is_head(&self, groups: &[String], claim: &Holder) -> bool {
+    pub(super) fn is_first_in_all_groups(&self, groups: &[String], claim: &LockSlotHolder) -> bool {
         let shares = |e: &&QueueEntry| e.groups.iter().any(|group| groups.contains(group));
         self.entries.iter().find(shares).is_some_and(|e| e.ticket.node == claim.node)
     }
@@ -149,14 +149,14 @@ impl WaitQueue {
         (!left.is_zero()).then_some(left)
     }
 
-    pub(super) fn tickets(&mut self, group: &str) -> Vec<Ticket> {
+    pub(super) fn tickets(&mut self, group: &str) -> Vec<LockQueueTicket> {
         self.remove_expired();
         let waits = |e: &&QueueEntry| e.groups.iter().any(|name| name == group);
         self.entries.iter().filter(waits).map(|e| e.ticket.clone()).collect()
     }
 
     /// Returns the groups that have at least one waiting claim.
-    pub(super) fn groups(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn groups_with_waiters(&self) -> impl Iterator<Item = &String> {
         self.entries.iter().flat_map(|e| &e.groups)
     }
 
@@ -178,11 +178,15 @@ mod tests {
 
     use super::*;
 
-    fn claim(node: &str, nonce: &str) -> Holder {
-        Holder { name: node.into(), nonce: nonce.into(), ..testing::holder(node) }
+    fn sample_claim(node: &str, nonce: &str) -> LockSlotHolder {
+        LockSlotHolder {
+            name: node.into(),
+            nonce: nonce.into(),
+            ..testing::sample_lock_holder(node)
+        }
     }
 
-    fn group() -> Vec<String> {
+    fn sample_group_list() -> Vec<String> {
         vec!["g".to_owned()]
     }
 
@@ -190,24 +194,26 @@ mod tests {
     fn queue_head_is_determined_per_group() {
         let (mut queue, waiter) = (WaitQueue::default(), WaiterHandle::default());
         let groups = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        queue.join(&groups(&["a", "b"]), &claim("both", "n"), &waiter).unwrap();
-        queue.join(&groups(&["b"]), &claim("b", "n"), &waiter).unwrap();
-        queue.join(&groups(&["c"]), &claim("c", "n"), &waiter).unwrap();
-        assert!(queue.is_head(&groups(&["a", "b"]), &claim("both", "n")));
-        assert!(!queue.is_head(&groups(&["b"]), &claim("b", "n")));
-        assert!(queue.is_head(&groups(&["c"]), &claim("c", "n")));
+        queue.join_as_waiter(&groups(&["a", "b"]), &sample_claim("both", "n"), &waiter).unwrap();
+        queue.join_as_waiter(&groups(&["b"]), &sample_claim("b", "n"), &waiter).unwrap();
+        queue.join_as_waiter(&groups(&["c"]), &sample_claim("c", "n"), &waiter).unwrap();
+        assert!(queue.is_first_in_all_groups(&groups(&["a", "b"]), &sample_claim("both", "n")));
+        assert!(!queue.is_first_in_all_groups(&groups(&["b"]), &sample_claim("b", "n")));
+        assert!(queue.is_first_in_all_groups(&groups(&["c"]), &sample_claim("c", "n")));
     }
 
     #[test]
     fn a_ticket_lives_as_long_as_one_of_its_waiters() {
         let (mut queue, first, second) =
             (WaitQueue::default(), WaiterHandle::default(), WaiterHandle::default());
-        queue.join(&group(), &claim("a", "n"), &first).unwrap();
-        queue.join(&group(), &claim("a", "n"), &second).unwrap();
-        queue.join(&group(), &claim("b", "n"), &WaiterHandle::default()).unwrap();
+        queue.join_as_waiter(&sample_group_list(), &sample_claim("a", "n"), &first).unwrap();
+        queue.join_as_waiter(&sample_group_list(), &sample_claim("a", "n"), &second).unwrap();
+        queue
+            .join_as_waiter(&sample_group_list(), &sample_claim("b", "n"), &WaiterHandle::default())
+            .unwrap();
         drop(first);
         assert_eq!(queue.tickets("g").len(), 1, "b's waiter was dropped, and a still has one");
-        assert!(queue.is_head(&group(), &claim("a", "n")));
+        assert!(queue.is_first_in_all_groups(&sample_group_list(), &sample_claim("a", "n")));
         drop(second);
         assert!(queue.tickets("g").is_empty());
     }
@@ -216,15 +222,32 @@ mod tests {
     fn polling_tickets_expire_and_are_separate_per_group() {
         let mut queue = WaitQueue::default();
         let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(60));
-        queue.join_until("g", Ticket::from_claim(&claim("a", "n")), now).unwrap();
+        queue
+            .join_as_poller("g", LockQueueTicket::from_claim(&sample_claim("a", "n")), now)
+            .unwrap();
         assert!(queue.tickets("g").is_empty(), "the ticket has expired");
-        queue.join_until("g", Ticket::from_claim(&claim("a", "n")), later).unwrap();
-        queue.join_until("h", Ticket::from_claim(&claim("a", "n")), later).unwrap();
-        queue.join_until("g", Ticket::from_claim(&claim("b", "n")), later).unwrap();
-        queue.join_until("g", Ticket::from_claim(&claim("a", "n")), later).unwrap();
-        assert!(queue.join_until("g", Ticket::from_claim(&claim("a", "m")), later).is_err());
-        assert!(queue.is_head(&group(), &claim("a", "n")), "polling again keeps the position");
-        assert_eq!(queue.pollers().len(), 3);
+        queue
+            .join_as_poller("g", LockQueueTicket::from_claim(&sample_claim("a", "n")), later)
+            .unwrap();
+        queue
+            .join_as_poller("h", LockQueueTicket::from_claim(&sample_claim("a", "n")), later)
+            .unwrap();
+        queue
+            .join_as_poller("g", LockQueueTicket::from_claim(&sample_claim("b", "n")), later)
+            .unwrap();
+        queue
+            .join_as_poller("g", LockQueueTicket::from_claim(&sample_claim("a", "n")), later)
+            .unwrap();
+        assert!(
+            queue
+                .join_as_poller("g", LockQueueTicket::from_claim(&sample_claim("a", "m")), later)
+                .is_err()
+        );
+        assert!(
+            queue.is_first_in_all_groups(&sample_group_list(), &sample_claim("a", "n")),
+            "polling again keeps the position"
+        );
+        assert_eq!(queue.poller_tickets().len(), 3);
         assert!(queue.leave_group("g", "a", "n") && !queue.leave_group("g", "a", "n"));
         assert_eq!((queue.tickets("g").len(), queue.tickets("h").len()), (1, 1));
     }
@@ -232,9 +255,17 @@ mod tests {
     #[test]
     fn a_second_installation_under_one_node_id_is_refused() {
         let (mut queue, waiter) = (WaitQueue::default(), WaiterHandle::default());
-        queue.join(&group(), &claim("a", "n"), &waiter).unwrap();
-        assert!(queue.join(&group(), &claim("a", "m"), &WaiterHandle::default()).is_err());
-        queue.leave("a", "m");
+        queue.join_as_waiter(&sample_group_list(), &sample_claim("a", "n"), &waiter).unwrap();
+        assert!(
+            queue
+                .join_as_waiter(
+                    &sample_group_list(),
+                    &sample_claim("a", "m"),
+                    &WaiterHandle::default()
+                )
+                .is_err()
+        );
+        queue.leave_all_groups("a", "m");
         assert_eq!(
             queue.tickets("g").len(),
             1,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{AptError, config_path, durable, program::noninteractive_command};
 
@@ -12,51 +12,52 @@ const DPKG_LOCK_TIMEOUT_SECS: u32 = 120;
 
 /// Returns an apt command that reads the configuration `file`, if it exists. Later options override
 /// the file.
-fn with_config_file(layout: &Layout, name: &str, file: &Path) -> HostCommand {
+fn apt_command_with_config(layout: &SystemPathLayout, name: &str, file: &Path) -> HostCommand {
     let command = noninteractive_command(layout, name);
     if file.exists() { command.arg("-c").arg(file) } else { command }
 }
 
-fn with_common_options(command: HostCommand) -> HostCommand {
-    COMMON_OPTIONS.iter().fold(command, |command, option| command.args(["-o", option]))
+fn with_common_apt_options(command: HostCommand) -> HostCommand {
+    COMMON_APT_OPTIONS.iter().fold(command, |command, option| command.args(["-o", option]))
 }
 
 /// Returns the directory of the package lists that updates may come from, which excludes the stale
 /// lists of broken sources.
-pub(super) fn lists_dir(layout: &Layout) -> PathBuf {
-    Some(layout.current_lists_dir())
+pub(super) fn usable_package_lists_dir(layout: &SystemPathLayout) -> PathBuf {
+    Some(layout.working_source_lists_dir())
         .filter(|dir| dir.exists())
-        .unwrap_or_else(|| layout.lists_dir())
+        .unwrap_or_else(|| layout.package_lists_dir())
 }
 
 /// Returns an apt command that uses the system's sources with lockkeeper's private package lists,
 /// and takes none of the system's locks. Parsing the lists is most of the cost of a call, so apt
-/// caches the result until [`remove_cache`].
+/// caches the result until [`remove_private_apt_cache`].
 #[must_use]
-pub fn with_private_lists(layout: &Layout, name: &str) -> HostCommand {
-    let mut command = with_common_options(with_config_file(
+pub fn apt_command_with_private_lists(layout: &SystemPathLayout, name: &str) -> HostCommand {
+    let mut command = with_common_apt_options(apt_command_with_config(
         layout,
         name,
-        &config_path::for_private_lists(layout),
+        &config_path::private_lists_apt_config_path(layout),
     ));
     if layout.sources_list_path().exists() {
-        command = with_options(
+        command = with_apt_options(
             command,
             &[("Dir::Etc::SourceList", layout.sources_list_path().display().to_string())],
         );
     }
     if layout.valid_sources_dir().exists() {
         let parts = layout.valid_sources_dir().display().to_string();
-        command = with_options(command, &[("Dir::Etc::SourceParts", parts)]);
+        command = with_apt_options(command, &[("Dir::Etc::SourceParts", parts)]);
     }
     if let Some(bytes) = layout.download_limit() {
         // apt expects the limit in KiB, and applies the http setting to https too.
-        command = with_options(command, &[("Acquire::http::Dl-Limit", (bytes / 1024).to_string())]);
+        command =
+            with_apt_options(command, &[("Acquire::http::Dl-Limit", (bytes / 1024).to_string())]);
     }
-    with_options(
+    with_apt_options(
         command,
         &[
-            ("Dir::State::Lists", lists_dir(layout).display().to_string()),
+            ("Dir::State::Lists", usable_package_lists_dir(layout).display().to_string()),
             ("Dir::Cache::Archives", layout.empty_archives_dir().display().to_string()),
             ("Dir::Cache::pkgcache", layout.apt_cache_path().display().to_string()),
             // We run unattended, so refuse unsigned repositories unless the source itself is marked
@@ -76,10 +77,18 @@ pub fn with_private_lists(layout: &Layout, name: &str) -> HostCommand {
 
 /// Returns an apt command whose only source is the staged repository in `plan_dir`.
 #[must_use]
-pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> HostCommand {
+pub(crate) fn apt_command_for_staged_repo(
+    layout: &SystemPathLayout,
+    plan_dir: &Path,
+    name: &str,
+) -> HostCommand {
     let inside = |file: &str| plan_dir.join(file).display().to_string();
-    with_options(
-        with_common_options(with_config_file(layout, name, &config_path::for_stage(layout))),
+    with_apt_options(
+        with_common_apt_options(apt_command_with_config(
+            layout,
+            name,
+            &config_path::staged_repo_apt_config_path(layout),
+        )),
         &[
             ("Dir::Etc::SourceList", inside("sources.list")),
             ("Dir::Etc::SourceParts", inside("empty")),
@@ -109,7 +118,7 @@ pub(crate) fn with_stage(layout: &Layout, plan_dir: &Path, name: &str) -> HostCo
 /// Adds the options for an apt call that really changes packages, as opposed to a simulation.
 #[must_use]
 pub(crate) fn with_install_options(command: HostCommand) -> HostCommand {
-    with_options(
+    with_apt_options(
         command,
         &[
             ("Dpkg::Use-Pty", "0".to_owned()),
@@ -129,7 +138,7 @@ pub(crate) fn with_install_options(command: HostCommand) -> HostCommand {
 
 /// Returns a dpkg command that operates on the managed system's root directory.
 #[must_use]
-pub fn dpkg(layout: &Layout) -> HostCommand {
+pub fn dpkg_command(layout: &SystemPathLayout) -> HostCommand {
     let command = noninteractive_command(layout, "dpkg");
     if layout.is_running_system() {
         return command;
@@ -139,27 +148,27 @@ pub fn dpkg(layout: &Layout) -> HostCommand {
 
 /// Returns a dpkg-query command that reads the managed system's database.
 #[must_use]
-pub(crate) fn dpkg_query(layout: &Layout) -> HostCommand {
+pub(crate) fn dpkg_query_command(layout: &SystemPathLayout) -> HostCommand {
     noninteractive_command(layout, "dpkg-query")
-        .arg(format!("--admindir={}", layout.system_path("var/lib/dpkg").display()))
+        .arg(format!("--admindir={}", layout.path_under_root("var/lib/dpkg").display()))
 }
 
 /// Deletes apt's binary cache of the private lists, which is as large as the lists. Call this when
 /// no further apt call follows soon.
-pub(crate) fn remove_cache(layout: &Layout) -> Result<(), AptError> {
-    durable::remove(&layout.apt_cache_path())
+pub(crate) fn remove_private_apt_cache(layout: &SystemPathLayout) -> Result<(), AptError> {
+    durable::remove_file_or_dir(&layout.apt_cache_path())
 }
 
 /// Options for every apt call: use no cache files (they would be the system's, or stale), fetch no
 /// translations, and respect holds.
-const COMMON_OPTIONS: [&str; 4] = [
+const COMMON_APT_OPTIONS: [&str; 4] = [
     "Dir::Cache::pkgcache=",
     "Dir::Cache::srcpkgcache=",
     "Acquire::Languages=none",
     "APT::Ignore-Hold=false",
 ];
 
-fn with_options(command: HostCommand, options: &[(&str, String)]) -> HostCommand {
+fn with_apt_options(command: HostCommand, options: &[(&str, String)]) -> HostCommand {
     options
         .iter()
         .fold(command, |command, (key, value)| command.arg("-o").arg(format!("{key}={value}")))

@@ -5,19 +5,19 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use jiff::Timestamp;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
-use lockkeeper_host::{clock, layout::Layout, state_file};
+use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
 use super::{
     AptError,
-    index_targets::{IndexTarget, without_credentials},
+    index_targets::{IndexTarget, without_url_credentials},
     source_entries::SourceEntry,
 };
 
-const SCHEMA: u32 = 1;
+const BROKEN_SOURCES_SCHEMA_VERSION: u32 = 1;
 
 /// An error message names at most this many sources.
-const MAX_NAMED_SOURCES: usize = 3;
+const MAX_SOURCES_NAMED_IN_ERROR: usize = 3;
 
 /// The package sources that failed during one refresh of the lists.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,13 +36,16 @@ struct SourceFailure {
 
 impl Default for BrokenSources {
     fn default() -> Self {
-        Self { schema: SCHEMA, sources: BTreeMap::new() }
+        Self { schema: BROKEN_SOURCES_SCHEMA_VERSION, sources: BTreeMap::new() }
     }
 }
 
 impl BrokenSources {
     pub fn add(&mut self, source: &str, entry: SourceEntry, why: String) {
-        self.sources.insert(source.to_owned(), SourceFailure { since: clock::wall(), entry, why });
+        self.sources.insert(
+            source.to_owned(),
+            SourceFailure { since: clock::wall_clock_now(), entry, why },
+        );
     }
 
     pub fn contains(&self, target: &IndexTarget) -> bool {
@@ -51,50 +54,53 @@ impl BrokenSources {
 
     /// Replaces the stored list of broken sources. A source that was already broken keeps the time
     /// of its first failure.
-    pub fn store(&mut self, layout: &Layout) -> Result<(), AptError> {
+    pub fn store(&mut self, layout: &SystemPathLayout) -> Result<(), AptError> {
         // The installation disc never has updates, so its failure is not worth reporting.
         self.sources.retain(|source, _| !source.starts_with("cdrom:"));
         if self.sources.is_empty() {
-            return Ok(state_file::remove(&state_path(layout))?);
+            return Ok(state_file::remove_state_file(&broken_sources_path(layout))?);
         }
-        for (source, before) in load(layout).sources {
-            if let Some(failure) = self.sources.get_mut(&without_credentials(&source)) {
+        for (source, before) in load_broken_sources(layout).sources {
+            if let Some(failure) = self.sources.get_mut(&without_url_credentials(&source)) {
                 failure.since = failure.since.min(before.since);
             }
         }
-        Ok(state_file::write(&state_path(layout), self)?)
+        Ok(state_file::write_state_file(&broken_sources_path(layout), self)?)
     }
 
     /// Returns one sentence with the broken sources' errors and files, or `None` if no source is
     /// broken.
-    pub fn summary(&self) -> Option<String> {
-        let named = self.sources.values().take(MAX_NAMED_SOURCES);
+    pub fn error_summary(&self) -> Option<String> {
+        let named = self.sources.values().take(MAX_SOURCES_NAMED_IN_ERROR);
         let mut parts: Vec<_> =
             named.map(|failure| format!("{} (in {})", failure.why, failure.entry.0)).collect();
-        if self.sources.len() > MAX_NAMED_SOURCES {
-            parts.push(format!("and {} more", self.sources.len() - MAX_NAMED_SOURCES));
+        if self.sources.len() > MAX_SOURCES_NAMED_IN_ERROR {
+            parts.push(format!("and {} more", self.sources.len() - MAX_SOURCES_NAMED_IN_ERROR));
         }
         (!parts.is_empty()).then(|| parts.join("; "))
     }
 }
 
-fn state_path(layout: &Layout) -> PathBuf {
+fn broken_sources_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("silent-sources.json")
 }
 
-fn load(layout: &Layout) -> BrokenSources {
-    state_file::read(&state_path(layout), SCHEMA).ok().flatten().unwrap_or_default()
+fn load_broken_sources(layout: &SystemPathLayout) -> BrokenSources {
+    state_file::read_state_file(&broken_sources_path(layout), BROKEN_SOURCES_SCHEMA_VERSION)
+        .ok()
+        .flatten()
+        .unwrap_or_default()
 }
 
 /// Returns a verdict for each broken source that the last refresh skipped.
-pub(super) fn verdicts(layout: &Layout) -> Vec<Verdict> {
+pub(super) fn broken_source_verdicts(layout: &SystemPathLayout) -> Vec<Verdict> {
     let note = |SourceFailure { since, entry: (file, _), why }| {
         let text = format!(
             "a package source in {file} is broken, and updates continue without it: {why}; fix or remove it"
         );
-        Verdict::new(VerdictCode::SourceSilent, text).since(since)
+        Verdict::new(VerdictCode::SourceSilent, text).with_start_time(since)
     };
-    load(layout).sources.into_values().map(note).collect()
+    load_broken_sources(layout).sources.into_values().map(note).collect()
 }
 
 /// Returns the sources that a failed `apt-get update` reports errors for, each with its lines of
@@ -110,7 +116,7 @@ pub(super) fn find_failed_sources<'a>(
         named.max_by_key(|target| target.base_uri.len())
     };
     let mut found: BTreeMap<&str, (&IndexTarget, String)> = BTreeMap::new();
-    for line in without_credentials(stderr).lines() {
+    for line in without_url_credentials(stderr).lines() {
         if let Some(target) = source_of(line) {
             let (_, lines) = found.entry(&target.base_uri).or_insert((target, String::new()));
             lines.extend([line, "\n"]);
@@ -120,7 +126,7 @@ pub(super) fn find_failed_sources<'a>(
     if found.is_empty() {
         // The errors may name another URL, such as a mirror's. apt's progress output names the
         // source itself.
-        let progress = without_credentials(stdout);
+        let progress = without_url_credentials(stdout);
         for (line, reason) in progress.lines().zip(progress.lines().skip(1)) {
             if let Some(target) = source_of(line).filter(|_| line.starts_with("Err:")) {
                 let error = format!("E: {}: {}", target.name, reason.trim());

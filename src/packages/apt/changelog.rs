@@ -1,7 +1,7 @@
 //! Reads the changelog entries that a planned package version adds to the installed version.
 
 use lockkeeper_core::packages::plan::{PackageChange, PlanId};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, apt_get, program, repository};
 
@@ -11,25 +11,25 @@ const MAX_CHANGELOG_BYTES: usize = 64 * 1024;
 /// Returns a package's new changelog entries, from the staged .deb or else from the repository's
 /// changelog server. Returns `None` if neither has a changelog, or only a link to another
 /// package's.
-pub async fn read_new_entries(
-    layout: &Layout,
+pub async fn read_new_changelog_entries(
+    layout: &SystemPathLayout,
     id: &PlanId,
     package: &PackageChange,
 ) -> Result<Option<String>, AptError> {
-    let text = match extract_from_stage(layout, id, package).await? {
+    let text = match extract_changelog_from_deb(layout, id, package).await? {
         Some(text) => text,
         None => match download_changelog(layout, package).await? {
             Some(text) => text,
             None => return Ok(None),
         },
     };
-    Ok(Some(entries_newer_than(&text, package.from.as_deref()))
+    Ok(Some(changelog_entries_newer_than(&text, package.from.as_deref()))
         .filter(|text| !text.trim().is_empty()))
 }
 
 /// Extracts the changelog from the staged .deb, at the paths of Debian Policy 12.7.
-async fn extract_from_stage(
-    layout: &Layout,
+async fn extract_changelog_from_deb(
+    layout: &SystemPathLayout,
     id: &PlanId,
     package: &PackageChange,
 ) -> Result<Option<String>, AptError> {
@@ -44,7 +44,8 @@ async fn extract_from_stage(
         let member =
             program::noninteractive_command(layout, "tar").args(["-xO", "--occurrence=1", &path]);
         let text = program::noninteractive_command(layout, "gzip").arg("-dc");
-        let done = archive.pipe(member)?.pipe(text)?.run_unchecked().await?;
+        let done =
+            archive.spawn_and_pipe_into(member)?.spawn_and_pipe_into(text)?.run_unchecked().await?;
         if done.status.success() && !done.stdout.is_empty() {
             return Ok(Some(done.stdout));
         }
@@ -53,24 +54,24 @@ async fn extract_from_stage(
 }
 
 async fn download_changelog(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     package: &PackageChange,
 ) -> Result<Option<String>, AptError> {
-    let exact = super::installed::exact_name(package);
-    let command = apt_get::with_private_lists(layout, "apt-get");
+    let exact = super::installed::name_arch_version_spec(package);
+    let command = apt_get::apt_command_with_private_lists(layout, "apt-get");
     let done = command.args(["-qq", "changelog", &exact]).with_network().run_unchecked().await?;
     Ok(Some(done.stdout).filter(|_| done.status.success()))
 }
 
 /// Returns the changelog entries that are newer than the version `from`.
-fn entries_newer_than(text: &str, from: Option<&str>) -> String {
+fn changelog_entries_newer_than(text: &str, from: Option<&str>) -> String {
     let mut kept = String::new();
     for line in text.lines() {
         let version = line.split_once(" (").and_then(|(_, rest)| rest.split_once(')'));
         let is_heading = !line.starts_with(' ') && version.is_some();
         let old = version.is_some_and(|(version, _)| {
             from.is_some_and(|from| {
-                lockkeeper_core::packages::deb_version::compare(version, from).is_le()
+                lockkeeper_core::packages::deb_version::compare_deb_versions(version, from).is_le()
             })
         });
         if (is_heading && old) || kept.len() > MAX_CHANGELOG_BYTES {
@@ -86,7 +87,7 @@ fn entries_newer_than(text: &str, from: Option<&str>) -> String {
 /// Returns the highest urgency among changelog entries: `low`, `medium`, `high`, `emergency` or
 /// `critical`.
 #[must_use]
-pub fn highest_urgency(news: &str) -> Option<String> {
+pub fn highest_changelog_urgency(news: &str) -> Option<String> {
     let urgencies = ["critical", "emergency", "high", "medium", "low"];
     let headings =
         || news.lines().filter(|line| !line.starts_with(' ')).map(str::to_ascii_lowercase);
@@ -98,7 +99,7 @@ pub fn highest_urgency(news: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    const TEXT: &str = "\
+    const SAMPLE_CHANGELOG: &str = "\
 web (1:2-1+deb12u2) bookworm-security; urgency=high
 
   * Fix (CVE-2026-1) something.
@@ -116,13 +117,13 @@ web (1:2-1) unstable; urgency=critical
 
     #[test]
     fn only_entries_newer_than_the_installed_version_are_returned() {
-        let found = entries_newer_than(TEXT, Some("1:2-1"));
+        let found = changelog_entries_newer_than(SAMPLE_CHANGELOG, Some("1:2-1"));
         assert!(found.contains("Older") && !found.contains("Oldest"), "{found}");
-        assert_eq!(highest_urgency(&found).as_deref(), Some("high"));
-        assert_eq!(entries_newer_than(TEXT, Some("1:2-1+deb12u2")), "");
+        assert_eq!(highest_changelog_urgency(&found).as_deref(), Some("high"));
+        assert_eq!(changelog_entries_newer_than(SAMPLE_CHANGELOG, Some("1:2-1+deb12u2")), "");
         // The changelog need not have an entry for the installed version.
-        assert_eq!(entries_newer_than(TEXT, Some("1:2-1+deb12u1~x")), found);
-        assert!(entries_newer_than(TEXT, None).contains("Oldest"));
-        assert_eq!(highest_urgency(""), None);
+        assert_eq!(changelog_entries_newer_than(SAMPLE_CHANGELOG, Some("1:2-1+deb12u1~x")), found);
+        assert!(changelog_entries_newer_than(SAMPLE_CHANGELOG, None).contains("Oldest"));
+        assert_eq!(highest_changelog_urgency(""), None);
     }
 }

@@ -6,11 +6,11 @@
 
 use std::{fmt::Write as _, fs};
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError,
-    config_path::{for_private_lists, for_stage},
+    config_path::{private_lists_apt_config_path, staged_repo_apt_config_path},
     durable,
     index_targets::IndexTarget,
     program,
@@ -23,29 +23,29 @@ const CLEAR_POST_UPDATE_HOOKS: &str = "#clear APT::Update::Post-Invoke;\n\
 
 /// Writes the two apt configuration files: for the private lists with these `sources`, and for
 /// stages.
-pub(super) async fn write_config_files(
-    layout: &Layout,
+pub(super) async fn write_apt_config_files(
+    layout: &SystemPathLayout,
     sources: &[IndexTarget],
 ) -> Result<(), AptError> {
-    durable::write(
-        &for_stage(layout),
+    durable::write_world_readable_file(
+        &staged_repo_apt_config_path(layout),
         &[CLEAR_PRE_UPDATE_HOOKS, CLEAR_POST_UPDATE_HOOKS].concat(),
     )?;
     let dump = program::noninteractive_command(layout, "apt-config").arg("dump").output().await?;
-    durable::write(
-        &for_private_lists(layout),
-        &render_config(&dump, sources.iter().any(IndexTarget::has_mirrors)),
+    durable::write_world_readable_file(
+        &private_lists_apt_config_path(layout),
+        &render_apt_config(&dump, sources.iter().any(IndexTarget::has_mirrors)),
     )
 }
 
 /// Disables the `APT::Update::Pre-Invoke` hooks for the remaining attempts of this refresh.
-pub(super) fn disable_pre_update_hooks(layout: &Layout) -> Result<(), AptError> {
-    let path = for_private_lists(layout);
+pub(super) fn disable_pre_update_hooks(layout: &SystemPathLayout) -> Result<(), AptError> {
+    let path = private_lists_apt_config_path(layout);
     let text = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
-    durable::write(&path, &(text + CLEAR_PRE_UPDATE_HOOKS))
+    durable::write_world_readable_file(&path, &(text + CLEAR_PRE_UPDATE_HOOKS))
 }
 
-fn render_config(dump: &str, has_mirrors: bool) -> String {
+fn render_apt_config(dump: &str, has_mirrors: bool) -> String {
     // The hooks after `apt-get update` are meant for the system's lists, which we do not refresh,
     // and would write files next to them.
     let mut text = CLEAR_POST_UPDATE_HOOKS.to_owned();
@@ -64,7 +64,7 @@ fn render_config(dump: &str, has_mirrors: bool) -> String {
             let _ = writeln!(text, "{key}::DefaultEnabled \"false\";");
         }
         if key == "APT::Default-Release"
-            && let Some(pattern) = release_pattern_with_updates(value)
+            && let Some(pattern) = widen_default_release_pattern(value)
         {
             let _ = writeln!(text, "{key} \"{pattern}\";");
         }
@@ -79,7 +79,7 @@ fn render_config(dump: &str, has_mirrors: bool) -> String {
 /// Extends an `APT::Default-Release` name to a pattern that also matches its `-security` and
 /// `-updates` suites, whose packages apt would otherwise never select. Returns `None` for anything
 /// but a plain name, because such a value already says exactly which suites are meant.
-fn release_pattern_with_updates(release: &str) -> Option<String> {
+fn widen_default_release_pattern(release: &str) -> Option<String> {
     let is_name = release.starts_with(|first: char| first.is_ascii_alphabetic())
         && release.chars().all(|letter| letter.is_ascii_alphanumeric());
     is_name.then(|| format!("/^{release}(|-security|-updates)$/"))
@@ -89,7 +89,7 @@ fn release_pattern_with_updates(release: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    const DUMP: &str = r#"APT "";
+    const SAMPLE_APT_CONFIG_DUMP: &str = r#"APT "";
 APT::Default-Release "bookworm";
 APT::Update::Post-Invoke "";
 APT::Update::Post-Invoke:: "date > /var/lib/apt-stamp";
@@ -109,14 +109,17 @@ APT::Default-Release "/^bookworm(|-security|-updates)$/";
 Acquire::IndexTargets::deb::Contents-deb::DefaultEnabled "false";
 Acquire::IndexTargets::deb-src::Sources::DefaultEnabled "false";
 "#;
-        assert_eq!(render_config(DUMP, false), expected);
-        assert_eq!(render_config(DUMP, true), format!("{expected}Acquire::Retries \"0\";\n"));
+        assert_eq!(render_apt_config(SAMPLE_APT_CONFIG_DUMP, false), expected);
+        assert_eq!(
+            render_apt_config(SAMPLE_APT_CONFIG_DUMP, true),
+            format!("{expected}Acquire::Retries \"0\";\n")
+        );
     }
 
     #[test]
     fn default_release_that_is_not_a_plain_name_is_unchanged() {
         for exact in ["", "12*", "/^bookworm/", "bookworm-backports", "o=Debian"] {
-            assert_eq!(release_pattern_with_updates(exact), None, "{exact}");
+            assert_eq!(widen_default_release_pattern(exact), None, "{exact}");
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 /// Returns the path of the apt configuration for the private lists. The file does not exist before
 /// the first update check.
 #[must_use]
-pub fn for_private_lists(layout: &Layout) -> PathBuf {
+pub fn private_lists_apt_config_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("apt.conf")
 }
 
 /// Returns the path of the apt configuration for stages. It disables the hooks of `apt-get update`,
 /// which are not meant for a stage's repository.
 #[must_use]
-pub(crate) fn for_stage(layout: &Layout) -> PathBuf {
+pub(crate) fn staged_repo_apt_config_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("stage.conf")
 }

@@ -4,32 +4,34 @@
 //! architecture in apt's simulations and in our plans. Only the field `Architecture-Variant` and
 //! the name of the downloaded file tell the builds apart.
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, control, program};
 
 /// Returns the CPU variants that the system's apt accepts, the preferred one first.
-pub async fn query_enabled_variants(layout: &Layout) -> Result<Vec<String>, AptError> {
+pub async fn query_enabled_cpu_variants(
+    layout: &SystemPathLayout,
+) -> Result<Vec<String>, AptError> {
     // `APT::Architecture-Variants` may be "auto", and apt reports its choice only in debug output.
     let query = program::noninteractive_command(layout, "apt-get")
         .args(["-o", "Debug::Acquire::Variants=true"])
         .args(["indextargets", "--no-release-info"]);
-    Ok(parse_enabled(&query.run_unchecked().await?.stderr))
+    Ok(parse_enabled_cpu_variants(&query.run_unchecked().await?.stderr))
 }
 
-fn parse_enabled(stderr: &str) -> Vec<String> {
+fn parse_enabled_cpu_variants(stderr: &str) -> Vec<String> {
     let names = stderr.lines().find_map(|line| line.strip_prefix("Variants enabled:"));
     names.unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
 /// Returns the CPU variant in a control stanza, or an empty string for the plain build.
-pub(super) fn stanza_variant(stanza: &str) -> &str {
-    control::field(stanza, "Architecture-Variant").unwrap_or_default()
+pub(super) fn stanza_cpu_variant(stanza: &str) -> &str {
+    control::stanza_field(stanza, "Architecture-Variant").unwrap_or_default()
 }
 
 /// Selects the file for `arch` among the files of one package version. Each file is paired with the
 /// last part of its name, which is an architecture or a CPU variant.
-pub(super) fn select_file<'a, T>(
+pub(super) fn select_package_file_for_arch<'a, T>(
     files: impl Iterator<Item = (&'a str, T)>,
     arch: &str,
 ) -> Option<T> {
@@ -51,9 +53,9 @@ mod tests {
     fn enabled_variants_are_read_from_apts_debug_output() {
         let recorded =
             include_str!("../../../tests/fixtures/apt/debian-testing/variant-enabled.txt");
-        assert_eq!(parse_enabled(recorded), ["amd64v3"]);
-        assert!(parse_enabled("Variants enabled:\n").is_empty());
-        assert!(parse_enabled("").is_empty());
+        assert_eq!(parse_enabled_cpu_variants(recorded), ["amd64v3"]);
+        assert!(parse_enabled_cpu_variants("Variants enabled:\n").is_empty());
+        assert!(parse_enabled_cpu_variants("").is_empty());
     }
 
     #[test]
@@ -67,7 +69,7 @@ mod tests {
             (&[], "amd64", None),
         ] {
             let files = labels.iter().map(|label| (*label, *label));
-            assert_eq!(select_file(files, arch), expected, "{labels:?}");
+            assert_eq!(select_package_file_for_arch(files, arch), expected, "{labels:?}");
         }
     }
 }

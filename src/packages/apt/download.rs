@@ -7,7 +7,7 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::PackageChange;
-use lockkeeper_host::{layout::Layout, mounts::mount_point, node};
+use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point, node};
 
 use super::{
     AptError, apt_get, cpu_variants, durable, installed,
@@ -20,7 +20,7 @@ use super::{
 /// The download directory is recreated first, because apt accepts any existing file of the right
 /// size. If some downloads fail, the successful ones are still moved into the repository.
 pub(super) async fn download_packages(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     destination: &LocalRepository,
 ) -> Result<(), AptError> {
     let dir = destination.dir();
@@ -31,8 +31,8 @@ pub(super) async fn download_packages(
     let incoming = destination.download_dir();
     durable::recreate_dir(&incoming)?;
     chown_to_apt_user(&incoming)?;
-    let exact = destination.packages().iter().map(installed::exact_name);
-    let download = apt_get::with_private_lists(layout, "apt-get")
+    let exact = destination.packages().iter().map(installed::name_arch_version_spec);
+    let download = apt_get::apt_command_with_private_lists(layout, "apt-get")
         .args(["-qq", "download"])
         .args(exact)
         .current_dir(&incoming)
@@ -42,13 +42,16 @@ pub(super) async fn download_packages(
     let take = |package| {
         let file = find_downloaded_file(&files, package).ok_or_else(|| AptError::Failed {
             operation: "downloading",
-            message: format!("apt-get did not download {}", installed::exact_name(package)),
+            message: format!(
+                "apt-get did not download {}",
+                installed::name_arch_version_spec(package)
+            ),
         })?;
-        move_into_place(file, &repository::deb_path(dir, package))
+        chown_and_move_deb(file, &repository::deb_path(dir, package))
     };
     let taken: Vec<_> = destination.packages().iter().map(take).collect();
     let failure = (!done.status.success()).then(|| download_error(&incoming, done.error_output()));
-    durable::remove(&incoming)?;
+    durable::remove_file_or_dir(&incoming)?;
     failure.map_or_else(|| taken.into_iter().collect(), Err)
 }
 
@@ -67,7 +70,7 @@ fn download_error(incoming: &Path, stderr: &str) -> AptError {
 /// Makes a directory writable for `_apt`, the user that apt downloads as. Otherwise apt would
 /// download as root.
 fn chown_to_apt_user(dir: &Path) -> Result<(), AptError> {
-    chown(dir, node::user_id("_apt"), None).map_err(AptError::io("chown", dir))
+    chown(dir, node::uid_of_user("_apt"), None).map_err(AptError::io("chown", dir))
 }
 
 pub(super) fn list_files(dir: &Path) -> Result<Vec<PathBuf>, AptError> {
@@ -83,11 +86,11 @@ fn find_downloaded_file<'a>(files: &'a [PathBuf], package: &PackageChange) -> Op
         let (_, label) = name.strip_prefix(&prefix)?.strip_suffix(".deb")?.rsplit_once('_')?;
         (fs::metadata(path).ok()?.len() == package.size).then_some((label, path))
     });
-    cpu_variants::select_file(labelled, &package.arch)
+    cpu_variants::select_package_file_for_arch(labelled, &package.arch)
 }
 
 /// Makes root the owner of a downloaded .deb, and moves it to `destination`.
-pub(super) fn move_into_place(file: &Path, destination: &Path) -> Result<(), AptError> {
+pub(super) fn chown_and_move_deb(file: &Path, destination: &Path) -> Result<(), AptError> {
     chown(file, Some(0), Some(0))
         .and_then(|()| fs::set_permissions(file, fs::Permissions::from_mode(0o644)))
         .and_then(|()| fs::rename(file, destination))

@@ -6,8 +6,8 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use lockkeeper_core::packages::choice::SelectionRules;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_core::packages::choice::PackageSelectionRules;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError, apt_get, durable, releases,
@@ -16,33 +16,33 @@ use super::{
 
 /// Returns the files that the allowed repositories offer for each `name:arch=version` in `exact`,
 /// according to their signed indexes.
-pub(super) async fn query_allowed_files(
-    layout: &Layout,
-    rules: &SelectionRules,
+pub(super) async fn query_debs_in_allowed_repos(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     exact: impl Iterator<Item = String>,
 ) -> Result<Vec<PackageDownload>, AptError> {
-    let dir = layout.allowed_lists_dir();
-    let unwanted = disallowed_list_files(layout, rules).await?;
+    let dir = layout.allowed_repo_lists_dir();
+    let unwanted = disallowed_repo_list_files(layout, rules).await?;
     let is_wanted = |file: &Path| !unwanted.contains(&file.display().to_string());
-    durable::link_files(&apt_get::lists_dir(layout), &dir, is_wanted)?;
+    durable::link_files(&apt_get::usable_package_lists_dir(layout), &dir, is_wanted)?;
     let lists = format!("Dir::State::Lists={}", dir.display());
-    let apt_get = apt_get::with_private_lists(layout, "apt-get")
+    let apt_get = apt_get::apt_command_with_private_lists(layout, "apt-get")
         .args(["-o", &lists])
         // Bypass apt's cache, which was built from all lists.
         .args(["-o", "Dir::Cache::pkgcache="]);
     let found = uris::query_downloads_with(apt_get, exact).await;
-    durable::remove(&dir)?;
+    durable::remove_file_or_dir(&dir)?;
     found
 }
 
 /// Returns the paths of the private package lists that belong to disallowed repositories.
-async fn disallowed_list_files(
-    layout: &Layout,
-    rules: &SelectionRules,
+async fn disallowed_repo_list_files(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
 ) -> Result<BTreeSet<String>, AptError> {
-    let archives = releases::query_sources(layout).await?;
+    let archives = releases::query_configured_archives(layout).await?;
     let format = "$(DESCRIPTION)\t$(FILENAME)";
-    let indexes = apt_get::with_private_lists(layout, "apt-get")
+    let indexes = apt_get::apt_command_with_private_lists(layout, "apt-get")
         .args(["indextargets", "--format", format, "Identifier: Packages"])
         .output()
         .await?;

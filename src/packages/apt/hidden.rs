@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{AptError, durable, program, status};
 
@@ -65,15 +65,18 @@ impl ResolverConstraints {
 
 /// Writes the constraints as a private preferences file and a copy of dpkg's status, and links the
 /// system's preferences next to them.
-pub async fn write_constraints(
-    layout: &Layout,
+pub async fn write_resolver_constraints(
+    layout: &SystemPathLayout,
     constraints: &ResolverConstraints,
 ) -> Result<(), AptError> {
-    let dir = layout.hidden_versions_dir();
+    let dir = layout.version_hiding_preferences_dir();
     durable::recreate_dir(&dir)?;
     let parts = dir.join("parts");
     durable::create_dir(&parts)?;
-    durable::write(&dir.join("preferences"), &constraints.render_preferences())?;
+    durable::write_world_readable_file(
+        &dir.join("preferences"),
+        &constraints.render_preferences(),
+    )?;
     if !constraints.held.is_empty() {
         let is_held = |name: &str, arch: &str| {
             constraints
@@ -81,9 +84,12 @@ pub async fn write_constraints(
                 .iter()
                 .any(|fixed| (fixed.0.as_str(), fixed.1.as_str()) == (name, arch))
         };
-        durable::write(&status_copy_path(layout), &status::with_holds(layout, is_held)?)?;
+        durable::write_world_readable_file(
+            &dpkg_status_copy_path(layout),
+            &status::dpkg_status_with_holds(layout, is_held)?,
+        )?;
     }
-    let (file, system_parts) = system_preferences(layout).await?;
+    let (file, system_parts) = system_apt_preferences_paths(layout).await?;
     // The dashes sort before any letter or digit, so the system's main file is still read before
     // its other files.
     link_if_exists(&file, &parts.join("--preferences"))?;
@@ -96,8 +102,8 @@ pub async fn write_constraints(
 
 /// Makes an apt command use the private pins, so that it ignores the hidden versions.
 #[must_use]
-pub fn with_pins(layout: &Layout, command: HostCommand) -> HostCommand {
-    let dir = layout.hidden_versions_dir();
+pub fn with_private_apt_pins(layout: &SystemPathLayout, command: HostCommand) -> HostCommand {
+    let dir = layout.version_hiding_preferences_dir();
     command
         .arg("-o")
         .arg(format!("Dir::Etc::Preferences={}", dir.join("preferences").display()))
@@ -108,23 +114,25 @@ pub fn with_pins(layout: &Layout, command: HostCommand) -> HostCommand {
 /// Makes an apt command use the private pins, and the copy of dpkg's status with the additional
 /// holds.
 #[must_use]
-pub fn with_pins_and_holds(layout: &Layout, command: HostCommand) -> HostCommand {
-    let command = with_pins(layout, command);
-    let status = status_copy_path(layout);
+pub fn with_private_pins_and_holds(layout: &SystemPathLayout, command: HostCommand) -> HostCommand {
+    let command = with_private_apt_pins(layout, command);
+    let status = dpkg_status_copy_path(layout);
     if !status.exists() {
         return command;
     }
     command.arg("-o").arg(format!("Dir::State::status={}", status.display()))
 }
 
-fn status_copy_path(layout: &Layout) -> PathBuf {
-    layout.hidden_versions_dir().join("status")
+fn dpkg_status_copy_path(layout: &SystemPathLayout) -> PathBuf {
+    layout.version_hiding_preferences_dir().join("status")
 }
 
 /// Returns the paths of the system's apt preferences file and of its preferences.d directory.
-pub(super) async fn system_preferences(layout: &Layout) -> Result<(PathBuf, PathBuf), AptError> {
+pub(super) async fn system_apt_preferences_paths(
+    layout: &SystemPathLayout,
+) -> Result<(PathBuf, PathBuf), AptError> {
     let keys = ["Dir::Etc::Preferences/f", "Dir::Etc::PreferencesParts/d"];
-    Ok(program::query_config_paths(layout, keys).await?.into())
+    Ok(program::query_apt_config_paths(layout, keys).await?.into())
 }
 
 fn link_if_exists(file: &Path, link_path: &Path) -> Result<(), AptError> {

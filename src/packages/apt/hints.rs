@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lockkeeper_host::{layout::Layout, node, readable};
+use lockkeeper_host::{layout::SystemPathLayout, node, readable};
 
 use super::{AptError, index_targets, program, source_entries};
 
@@ -17,7 +17,7 @@ const MISSING_KEY_MESSAGES: [&str; 5] = [
 ];
 
 /// Returns one sentence for each fixable cause of the apt errors in `stderr`.
-pub(super) async fn hints_for_errors(layout: &Layout, stderr: &str) -> Vec<String> {
+pub(super) async fn hints_for_apt_errors(layout: &SystemPathLayout, stderr: &str) -> Vec<String> {
     let found = if MISSING_KEY_MESSAGES.iter().any(|words| stderr.contains(words)) {
         unreadable_key_hints(layout).await
     } else if let Some(uri) = parse_conflicting_source(stderr) {
@@ -30,10 +30,11 @@ pub(super) async fn hints_for_errors(layout: &Layout, stderr: &str) -> Vec<Strin
 
 /// Returns a hint for each keyring that is unreadable for `_apt`, the user that apt verifies
 /// signatures as.
-async fn unreadable_key_hints(layout: &Layout) -> Result<Vec<String>, AptError> {
-    let [trusted_dir] = program::query_config_paths(layout, ["Dir::Etc::TrustedParts/d"]).await?;
+async fn unreadable_key_hints(layout: &SystemPathLayout) -> Result<Vec<String>, AptError> {
+    let [trusted_dir] =
+        program::query_apt_config_paths(layout, ["Dir::Etc::TrustedParts/d"]).await?;
     // apt 3 no longer has the setting for the legacy trusted.gpg file.
-    let file = program::query_config_paths(layout, ["Dir::Etc::Trusted/f"]).await.ok();
+    let file = program::query_apt_config_paths(layout, ["Dir::Etc::Trusted/f"]).await.ok();
     let trusted =
         fs::read_dir(&trusted_dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut keyrings: BTreeSet<PathBuf> = trusted.chain(file.into_iter().flatten()).collect();
@@ -45,9 +46,9 @@ async fn unreadable_key_hints(layout: &Layout) -> Result<Vec<String>, AptError> 
     let extensions = ["gpg", "asc", "pgp"];
     let is_key =
         |path: &&PathBuf| path.extension().is_some_and(|end| extensions.iter().any(|e| end == *e));
-    let ids = node::user_and_group("_apt");
+    let ids = node::uid_and_gid_of_user("_apt");
     let hint = |file: &PathBuf| {
-        let fix = readable::suggest_chmod(file, ids)?;
+        let fix = readable::suggest_chmod_for_unreadable_file(file, ids)?;
         Some(format!("apt's user _apt cannot read the key {}: {fix}", file.display()))
     };
     Ok(keyrings.iter().filter(is_key).filter_map(hint).collect())
@@ -61,7 +62,7 @@ fn parse_conflicting_source(stderr: &str) -> Option<&str> {
 }
 
 /// Returns the sources files among `files` that apt rejects with these errors.
-pub(super) fn find_invalid_files(files: &[PathBuf], errors: &str) -> Vec<PathBuf> {
+pub(super) fn find_invalid_sources_files(files: &[PathBuf], errors: &str) -> Vec<PathBuf> {
     let conflict = parse_conflicting_source(errors).map(|uri| uri.trim_end_matches('/'));
     let is_invalid = |file: &&PathBuf| {
         let Some(uri) = conflict else {
@@ -78,14 +79,15 @@ pub(super) fn find_invalid_files(files: &[PathBuf], errors: &str) -> Vec<PathBuf
 }
 
 async fn duplicate_source_hints(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     uri: &str,
     errors: &str,
 ) -> Result<Vec<String>, AptError> {
-    let uri = index_targets::without_credentials(uri.trim_end_matches('/'));
-    let files = find_invalid_files(&source_entries::list_sources_files(layout).await?, errors);
+    let uri = index_targets::without_url_credentials(uri.trim_end_matches('/'));
+    let files =
+        find_invalid_sources_files(&source_entries::list_sources_files(layout).await?, errors);
     let files: Vec<_> =
-        files.iter().map(|file| source_entries::original_name(layout, file)).collect();
+        files.iter().map(|file| source_entries::original_sources_file_name(layout, file)).collect();
     let text =
         format!("{uri} is listed in {}: keep it in only one of them", files.join(" and in "));
     Ok(if files.len() > 1 { vec![text] } else { Vec::new() })

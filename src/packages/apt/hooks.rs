@@ -3,8 +3,8 @@
 
 use std::{fs::File, path::Path, process::ExitStatus};
 
-use lockkeeper_core::error::chain;
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{AptError, program};
 
@@ -13,24 +13,31 @@ use super::{AptError, program};
 pub(super) struct AptHooks(String);
 
 impl AptHooks {
-    pub(super) async fn read(layout: &Layout) -> Self {
+    pub(super) async fn read_from_apt_config(layout: &SystemPathLayout) -> Self {
         let dump = ["dump", "--no-empty", "--format", "%f %v%n", "DPkg"];
         let config_dump =
             program::noninteractive_command(layout, "apt-config").args(dump).output().await;
         Self(config_dump.unwrap_or_else(|error| {
             // A rollback must work even if apt is broken, so continue without hooks.
-            tracing::warn!("cannot read apt's hooks, continuing without them: {}", chain(&error));
+            tracing::warn!(
+                "cannot read apt's hooks, continuing without them: {}",
+                format_error_chain(&error)
+            );
             String::new()
         }))
     }
 
-    pub(super) async fn run_pre_invoke(&self, layout: &Layout, log: &File) -> Result<(), AptError> {
+    pub(super) async fn run_pre_invoke(
+        &self,
+        layout: &SystemPathLayout,
+        log: &File,
+    ) -> Result<(), AptError> {
         run_hooks(layout, &self.0, "DPkg::Pre-Invoke::", log).await
     }
 
     pub(super) async fn run_post_invoke(
         &self,
-        layout: &Layout,
+        layout: &SystemPathLayout,
         log: &File,
     ) -> Result<(), AptError> {
         run_hooks(layout, &self.0, "DPkg::Post-Invoke::", log).await
@@ -38,12 +45,12 @@ impl AptHooks {
 }
 
 /// Runs a dpkg command that changes packages, with apt's hooks before and after it.
-pub(super) async fn run_with_hooks(
-    layout: &Layout,
+pub(super) async fn run_dpkg_with_apt_hooks(
+    layout: &SystemPathLayout,
     dpkg: HostCommand,
     log: &File,
 ) -> Result<ExitStatus, AptError> {
-    let hooks = AptHooks::read(layout).await;
+    let hooks = AptHooks::read_from_apt_config(layout).await;
     hooks.run_pre_invoke(layout, log).await?;
     let status = dpkg.run_detached(log).await?;
     hooks.run_post_invoke(layout, log).await?;
@@ -52,7 +59,7 @@ pub(super) async fn run_with_hooks(
 
 /// Runs all hooks of one kind. Each hook is a shell command line.
 async fn run_hooks(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     config_dump: &str,
     kind: &str,
     log: &File,

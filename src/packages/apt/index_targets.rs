@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, apt_get, source_entries::SourceEntry};
 
@@ -32,16 +32,16 @@ pub(super) struct InvalidSources {
     pub stderr: String,
 }
 
-const QUERY_FORMAT: &str =
+const INDEX_TARGETS_QUERY_FORMAT: &str =
     "$(SOURCESENTRY)\t$(BASE_URI)\t$(SITE)\t$(RELEASE)\t$(FILENAME)\t$(METAKEY)";
 
 /// Returns all package indexes of the system's sources, downloaded or not, or apt's errors if it
 /// cannot parse the sources.
 pub(super) async fn query_index_targets(
-    layout: &Layout,
+    layout: &SystemPathLayout,
 ) -> Result<Result<Vec<IndexTarget>, InvalidSources>, AptError> {
-    let query = apt_get::with_private_lists(layout, "apt-get")
-        .args(["indextargets", "--no-release-info", "--format", QUERY_FORMAT])
+    let query = apt_get::apt_command_with_private_lists(layout, "apt-get")
+        .args(["indextargets", "--no-release-info", "--format", INDEX_TARGETS_QUERY_FORMAT])
         .arg("Identifier: Packages");
     let done = query.run_unchecked().await?;
     if !done.status.success() {
@@ -57,7 +57,7 @@ fn parse_index_target(line: &str) -> Option<IndexTarget> {
     let (path, position) = entry.rsplit_once(':')?;
     Some(IndexTarget {
         entry: (path.to_owned(), position.parse().ok()?),
-        base_uri: without_credentials(base),
+        base_uri: without_url_credentials(base),
         name: format!("{address} {release}"),
         file_prefix: file.strip_suffix(&key.replace('/', "_")).unwrap_or(file).to_owned(),
         list: PathBuf::from(file),
@@ -65,7 +65,7 @@ fn parse_index_target(line: &str) -> Option<IndexTarget> {
 }
 
 /// Removes `user:password@` from each URL in a text. apt does so only in some of its messages.
-pub(super) fn without_credentials(text: &str) -> String {
+pub(super) fn without_url_credentials(text: &str) -> String {
     let parts = text.split("://").enumerate().map(|(index, part)| {
         let end = part.find(|letter: char| letter == '/' || letter.is_whitespace());
         match part[..end.unwrap_or(part.len())].rfind('@') {
@@ -91,7 +91,7 @@ impl IndexTarget {
 
 /// Returns the host name in a repository's URI. For a mirror list, returns all its hosts, separated
 /// by spaces.
-pub(super) fn host_names(uri: &str) -> String {
+pub(super) fn repository_host_names(uri: &str) -> String {
     let host = |uri: &str| {
         let (_, rest) = uri.split_once("://")?;
         let host = rest.split('/').next()?.rsplit('@').next()?;
@@ -126,7 +126,7 @@ mod tests {
     fn only_credentials_are_removed_from_a_text() {
         let text = "a@b http://u:p@w@h/x@y and https://h2 <t@example.com> ftp://u@h3";
         let expected = "a@b http://h/x@y and https://h2 <t@example.com> ftp://h3";
-        assert_eq!(without_credentials(text), expected);
+        assert_eq!(without_url_credentials(text), expected);
     }
 
     #[test]
@@ -136,9 +136,9 @@ mod tests {
         let text = "# ours\nhttps://u:p@one.example.com:8080/debian\tpriority:1\n\nhttp://two.example.com/\n";
         fs::write(&list, text).unwrap();
         let uri = format!("mirror+file:{}", list.display());
-        assert_eq!(host_names(&uri), "one.example.com two.example.com");
-        assert_eq!(host_names("https://deb.example.com/debian"), "deb.example.com");
-        assert_eq!(host_names("file:/srv/lab"), "");
-        assert_eq!(host_names("cdrom:[Debian 12]/"), "");
+        assert_eq!(repository_host_names(&uri), "one.example.com two.example.com");
+        assert_eq!(repository_host_names("https://deb.example.com/debian"), "deb.example.com");
+        assert_eq!(repository_host_names("file:/srv/lab"), "");
+        assert_eq!(repository_host_names("cdrom:[Debian 12]/"), "");
     }
 }

@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, fs};
 
 use lockkeeper_core::packages::{
-    deb_version::compare,
-    plan::{PackageChange, Plan, Removal},
+    deb_version::compare_deb_versions,
+    plan::{PackageChange, PackageRemoval, Plan},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, apt_get, simulation};
 use crate::ExpectedPlanState;
 
-const QUERY_FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
+const DPKG_QUERY_FORMAT: &str = "${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t\
                       ${db:Status-Eflag}\t${Installed-Size}\n";
 
 /// A package in dpkg's database, in any state.
@@ -64,14 +64,18 @@ impl DpkgPackage {
 }
 
 /// Returns all packages in dpkg's database.
-pub async fn query_packages(layout: &Layout) -> Result<Vec<DpkgPackage>, AptError> {
-    parse(&apt_get::dpkg_query(layout).args(["-W", "-f", QUERY_FORMAT]).output().await?)
+pub async fn query_dpkg_packages(layout: &SystemPathLayout) -> Result<Vec<DpkgPackage>, AptError> {
+    parse_dpkg_query_output(
+        &apt_get::dpkg_query_command(layout).args(["-W", "-f", DPKG_QUERY_FORMAT]).output().await?,
+    )
 }
 
 /// Returns the version of each installed package, keyed by `name:arch`. Fails if a package is
 /// broken.
-pub async fn query_versions(layout: &Layout) -> Result<BTreeMap<String, String>, AptError> {
-    let installed = query_packages(layout).await?;
+pub async fn query_versions(
+    layout: &SystemPathLayout,
+) -> Result<BTreeMap<String, String>, AptError> {
+    let installed = query_dpkg_packages(layout).await?;
     if let Some(broken) = installed.iter().find(|package| package.is_broken()) {
         return Err(AptError::Failed {
             operation: "listing the installed packages",
@@ -83,17 +87,17 @@ pub async fn query_versions(layout: &Layout) -> Result<BTreeMap<String, String>,
 }
 
 /// Returns the `name:arch` of each package that is on hold.
-pub async fn query_held(layout: &Layout) -> Result<Vec<String>, AptError> {
+pub async fn query_held(layout: &SystemPathLayout) -> Result<Vec<String>, AptError> {
     let format = "${Package}:${Architecture}\t${db:Status-Want}\n";
-    let text = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
+    let text = apt_get::dpkg_query_command(layout).args(["-W", "-f", format]).output().await?;
     let held = text.lines().filter_map(|line| line.strip_suffix("\thold"));
     Ok(held.map(str::to_owned).collect())
 }
 
 /// Returns the `name:arch` of each package that is marked `Essential` or `Protected`.
-pub async fn query_essential(layout: &Layout) -> Result<Vec<String>, AptError> {
+pub async fn query_essential(layout: &SystemPathLayout) -> Result<Vec<String>, AptError> {
     let format = "${Package}:${Architecture}\t${Essential}\t${Protected}\n";
-    let text = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
+    let text = apt_get::dpkg_query_command(layout).args(["-W", "-f", format]).output().await?;
     let essential = text.lines().filter_map(|line| {
         let (name, flags) = line.split_once('\t')?;
         flags.split('\t').any(|word| word == "yes").then(|| name.to_owned())
@@ -108,11 +112,11 @@ pub fn find_by_apt_name<'a>(installed: &'a [DpkgPackage], name: &str) -> Option<
     installed.iter().find(|p| p.matches_apt_name(name) && p.status != "config-files")
 }
 
-/// Parses the output of dpkg-query in [`QUERY_FORMAT`].
-pub fn parse(text: &str) -> Result<Vec<DpkgPackage>, AptError> {
+/// Parses the output of dpkg-query in [`DPKG_QUERY_FORMAT`].
+pub fn parse_dpkg_query_output(text: &str) -> Result<Vec<DpkgPackage>, AptError> {
     text.lines()
         .map(|line| {
-            parse_line(line).ok_or_else(|| AptError::UnexpectedOutput {
+            parse_dpkg_query_line(line).ok_or_else(|| AptError::UnexpectedOutput {
                 program: "dpkg-query",
                 line: line.to_owned(),
             })
@@ -120,7 +124,7 @@ pub fn parse(text: &str) -> Result<Vec<DpkgPackage>, AptError> {
         .collect()
 }
 
-fn parse_line(line: &str) -> Option<DpkgPackage> {
+fn parse_dpkg_query_line(line: &str) -> Option<DpkgPackage> {
     let mut fields = line.split('\t');
     let mut next = || fields.next().map(str::to_owned);
     Some(DpkgPackage {
@@ -135,7 +139,7 @@ fn parse_line(line: &str) -> Option<DpkgPackage> {
 
 /// Finds dpkg's entry for a package of a plan, in any version and state.
 #[must_use]
-pub fn find_package<'a>(
+pub fn find_dpkg_entry_for_change<'a>(
     installed: &'a [DpkgPackage],
     wanted: &PackageChange,
 ) -> Option<&'a DpkgPackage> {
@@ -150,7 +154,7 @@ pub fn find_package<'a>(
 /// Returns whether a package is installed and configured at exactly the planned version.
 #[must_use]
 pub(crate) fn is_fully_installed(installed: &[DpkgPackage], wanted: &PackageChange) -> bool {
-    find_package(installed, wanted)
+    find_dpkg_entry_for_change(installed, wanted)
         .is_some_and(|current| current.is_complete() && current.version == wanted.to)
 }
 
@@ -158,16 +162,21 @@ pub(crate) fn is_fully_installed(installed: &[DpkgPackage], wanted: &PackageChan
 /// installed.
 #[must_use]
 pub(crate) fn is_at_planned_version(installed: &[DpkgPackage], wanted: &PackageChange) -> bool {
-    find_package(installed, wanted)
+    find_dpkg_entry_for_change(installed, wanted)
         .is_some_and(|current| !current.is_absent() && current.version == wanted.to)
 }
 
 /// Reads a package's file in /var/lib/dpkg/info. `kind` is the extension, such as `list` or
 /// `postinst`.
 #[must_use]
-pub fn read_info_file(layout: &Layout, name: &str, arch: &str, kind: &str) -> Option<String> {
+pub fn read_dpkg_info_file(
+    layout: &SystemPathLayout,
+    name: &str,
+    arch: &str,
+    kind: &str,
+) -> Option<String> {
     let files = [format!("{name}.{kind}"), format!("{name}:{arch}.{kind}")];
-    let read = |file| fs::read(layout.system_path("var/lib/dpkg/info").join(file)).ok();
+    let read = |file| fs::read(layout.path_under_root("var/lib/dpkg/info").join(file)).ok();
     files.iter().find_map(read).map(|text| String::from_utf8_lossy(&text).into_owned())
 }
 
@@ -175,15 +184,16 @@ pub fn read_info_file(layout: &Layout, name: &str, arch: &str, kind: &str) -> Op
 /// is empty if the plan is fully installed.
 #[must_use]
 pub fn unapplied_changes(plan: &Plan, installed: &[DpkgPackage]) -> Vec<String> {
-    let describe_missing = |wanted: &PackageChange| match find_package(installed, wanted) {
-        Some(current) if current.is_broken() => Some(current.describe_state()),
-        Some(current) if current.version == wanted.to && current.is_complete() => None,
-        Some(current) if current.is_complete() => {
-            Some(format!("{} is at {}, not {}", wanted.name, current.version, wanted.to))
-        }
-        _ => Some(format!("{} {} is not installed", wanted.name, wanted.to)),
-    };
-    let stays = |removal: &Removal| {
+    let describe_missing =
+        |wanted: &PackageChange| match find_dpkg_entry_for_change(installed, wanted) {
+            Some(current) if current.is_broken() => Some(current.describe_state()),
+            Some(current) if current.version == wanted.to && current.is_complete() => None,
+            Some(current) if current.is_complete() => {
+                Some(format!("{} is at {}, not {}", wanted.name, current.version, wanted.to))
+            }
+            _ => Some(format!("{} {} is not installed", wanted.name, wanted.to)),
+        };
+    let stays = |removal: &PackageRemoval| {
         let current = find_unremoved(installed, removal)?;
         Some(format!("{} {} is still installed", current.name, current.version))
     };
@@ -199,22 +209,26 @@ pub fn unapplied_changes(plan: &Plan, installed: &[DpkgPackage]) -> Vec<String> 
 /// fixed it by upgrading). If `expected` allows a rollback, there are also none if all packages are
 /// back at their previous versions.
 #[must_use]
-pub fn find_problems(
+pub fn find_plan_package_problems(
     plan: &Plan,
     installed: &[DpkgPackage],
     expected: ExpectedPlanState,
 ) -> Vec<String> {
-    let complete =
-        |wanted: &PackageChange| find_package(installed, wanted).filter(|p| p.is_complete());
+    let complete = |wanted: &PackageChange| {
+        find_dpkg_entry_for_change(installed, wanted).filter(|p| p.is_complete())
+    };
     let is_rolled_back = plan.packages.iter().all(|wanted| match &wanted.from {
         Some(from) => complete(wanted).is_some_and(|current| current.version == *from),
-        None => find_package(installed, wanted).is_none_or(|current| !current.is_broken()),
+        None => {
+            find_dpkg_entry_for_change(installed, wanted).is_none_or(|current| !current.is_broken())
+        }
     }) && plan.removes.iter().all(|removal| {
         find_unremoved(installed, removal)
             .is_some_and(|current| current.is_complete() && current.version == removal.version)
     });
     let newer = |wanted: &PackageChange| {
-        complete(wanted).is_some_and(|current| compare(&current.version, &wanted.to).is_ge())
+        complete(wanted)
+            .is_some_and(|current| compare_deb_versions(&current.version, &wanted.to).is_ge())
     };
     if expected == ExpectedPlanState::InstalledOrRolledBack && is_rolled_back {
         return Vec::new();
@@ -231,7 +245,7 @@ pub fn find_problems(
 
 /// Returns `name:arch=version`, which identifies exactly one package to apt.
 #[must_use]
-pub(crate) fn exact_name(package: &PackageChange) -> String {
+pub(crate) fn name_arch_version_spec(package: &PackageChange) -> String {
     format!("{}:{}={}", package.name, package.arch, package.to)
 }
 
@@ -239,7 +253,7 @@ pub(crate) fn exact_name(package: &PackageChange) -> String {
 #[must_use]
 pub fn find_unremoved<'a>(
     installed: &'a [DpkgPackage],
-    removal: &Removal,
+    removal: &PackageRemoval,
 ) -> Option<&'a DpkgPackage> {
     let is_same_package =
         |current: &&DpkgPackage| (&current.name, &current.arch) == (&removal.name, &removal.arch);
@@ -248,20 +262,21 @@ pub fn find_unremoved<'a>(
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::packages::plan::testing::{change, plan};
+    use lockkeeper_core::packages::plan::testing::{sample_package_change, sample_update_plan};
 
     use super::*;
 
-    const BOOKWORM: &str = include_str!("../../../tests/fixtures/apt/debian-12/dpkg-query.txt");
+    const BOOKWORM_DPKG_QUERY_OUTPUT: &str =
+        include_str!("../../../tests/fixtures/apt/debian-12/dpkg-query.txt");
 
     #[test]
     fn newer_versions_or_a_complete_rollback_are_not_problems() {
-        let plan = plan(&["a", "b"]);
+        let plan = sample_update_plan(&["a", "b"]);
         let problems = |a: &str, b: &str| {
             let text = format!("a\tall\t{a}\tinstalled\tok\t1\nb\tall\t{b}\tinstalled\tok\t1\n");
-            super::find_problems(
+            super::find_plan_package_problems(
                 &plan,
-                &parse(&text).unwrap(),
+                &parse_dpkg_query_output(&text).unwrap(),
                 ExpectedPlanState::InstalledOrRolledBack,
             )
         };
@@ -269,19 +284,30 @@ mod tests {
         assert!(problems("2", "2.1").is_empty());
         assert!(problems("1", "1").is_empty());
         assert_eq!(problems("1", "2"), ["a is at 1, not 2"]);
-        let broken = parse("a\tall\t2\thalf-configured\tok\t1\nb\tall\t2\tinstalled\tok\t1\n");
+        let broken = parse_dpkg_query_output(
+            "a\tall\t2\thalf-configured\tok\t1\nb\tall\t2\tinstalled\tok\t1\n",
+        );
         assert_eq!(
-            super::find_problems(&plan, &broken.unwrap(), ExpectedPlanState::InstalledOrRolledBack)
-                .len(),
+            super::find_plan_package_problems(
+                &plan,
+                &broken.unwrap(),
+                ExpectedPlanState::InstalledOrRolledBack
+            )
+            .len(),
             1
         );
-        let before = parse("a\tall\t1\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n").unwrap();
-        assert_eq!(super::find_problems(&plan, &before, ExpectedPlanState::Installed).len(), 2);
+        let before =
+            parse_dpkg_query_output("a\tall\t1\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n")
+                .unwrap();
+        assert_eq!(
+            super::find_plan_package_problems(&plan, &before, ExpectedPlanState::Installed).len(),
+            2
+        );
     }
 
     #[test]
     fn broken_package_states_are_distinguished() {
-        let found = parse(BOOKWORM).unwrap();
+        let found = parse_dpkg_query_output(BOOKWORM_DPKG_QUERY_OUTPUT).unwrap();
         let broken: Vec<_> =
             found.iter().filter(|p| p.is_broken()).map(DpkgPackage::describe_state).collect();
         assert_eq!(
@@ -296,13 +322,13 @@ mod tests {
 
     #[test]
     fn missing_older_and_unconfigured_packages_count_as_unapplied() {
-        let found = parse(BOOKWORM).unwrap();
+        let found = parse_dpkg_query_output(BOOKWORM_DPKG_QUERY_OUTPUT).unwrap();
         let plan = Plan::new(vec![
-            change("lab-hello", "all", None, "1.1"),
-            change("lab-old", "amd64", None, "2:1.1"),
-            change("lab-bad", "all", None, "1.1"),
-            change("lab-gone", "all", None, "1.1"),
-            change("lab-none", "all", None, "1.1"),
+            sample_package_change("lab-hello", "all", None, "1.1"),
+            sample_package_change("lab-old", "amd64", None, "2:1.1"),
+            sample_package_change("lab-bad", "all", None, "1.1"),
+            sample_package_change("lab-gone", "all", None, "1.1"),
+            sample_package_change("lab-none", "all", None, "1.1"),
         ]);
         assert_eq!(
             unapplied_changes(&plan.unwrap(), &found),
@@ -317,6 +343,9 @@ mod tests {
 
     #[test]
     fn malformed_line_is_an_error() {
-        assert!(matches!(parse("lab-hello\tall\t1.0\n"), Err(AptError::UnexpectedOutput { .. })));
+        assert!(matches!(
+            parse_dpkg_query_output("lab-hello\tall\t1.0\n"),
+            Err(AptError::UnexpectedOutput { .. })
+        ));
     }
 }

@@ -4,13 +4,13 @@
 use std::{collections::BTreeSet, path::Path};
 
 use lockkeeper_core::channel::release::ReleasePackage;
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{AptError, control, cpu_variants, installed};
 
 /// The number of packages per `apt-cache show` call, because the length of an argument list is
 /// limited.
-const QUERY_BATCH_SIZE: usize = 500;
+const APT_CACHE_SHOW_BATCH_SIZE: usize = 500;
 
 /// The installed packages, looked up in the system's own apt lists.
 #[derive(Debug)]
@@ -28,18 +28,18 @@ pub struct InstalledSet {
 /// Lists the installed packages of the running system, with their digests.
 pub async fn query_installed_set() -> Result<InstalledSet, AptError> {
     // These queries never use lockkeeper's state directory.
-    let layout = Layout::system(Path::new("/nonexistent"));
+    let layout = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
     let installed: Vec<(String, String)> =
         installed::query_versions(&layout).await?.into_iter().collect();
     let (mut known, mut unknown) = (Vec::new(), Vec::new());
     let mut used = BTreeSet::new();
-    for batch in installed.chunks(QUERY_BATCH_SIZE) {
+    for batch in installed.chunks(APT_CACHE_SHOW_BATCH_SIZE) {
         let exact = batch.iter().map(|(package, version)| format!("{package}={version}"));
         let show = HostCommand::new("apt-cache").args(["-q", "show"]).args(exact);
         let show_output = show.run_unchecked().await?.stdout;
         used.extend(
             control::stanzas(&show_output)
-                .map(|stanza| cpu_variants::stanza_variant(stanza).to_owned()),
+                .map(|stanza| cpu_variants::stanza_cpu_variant(stanza).to_owned()),
         );
         for (package, version) in batch {
             match find_in_repositories(package, version, &show_output) {
@@ -48,7 +48,7 @@ pub async fn query_installed_set() -> Result<InstalledSet, AptError> {
             }
         }
     }
-    let variant = cpu_variants::query_enabled_variants(&layout)
+    let variant = cpu_variants::query_enabled_cpu_variants(&layout)
         .await?
         .into_iter()
         .find(|name| used.contains(name));
@@ -62,7 +62,7 @@ fn find_in_repositories(package: &str, version: &str, show_output: &str) -> Opti
         name: name.to_owned(),
         arch: arch.to_owned(),
         version: version.to_owned(),
-        sha256: control::field(stanza, "SHA256")?.to_ascii_lowercase(),
-        size: control::field(stanza, "Size")?.parse().ok()?,
+        sha256: control::stanza_field(stanza, "SHA256")?.to_ascii_lowercase(),
+        size: control::stanza_field(stanza, "Size")?.parse().ok()?,
     })
 }

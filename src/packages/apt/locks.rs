@@ -6,13 +6,13 @@
 
 use std::{fs::File, path::PathBuf, time::Duration};
 
-use lockkeeper_host::{clock, layout::Layout, processes};
+use lockkeeper_host::{clock, layout::SystemPathLayout, processes};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 use super::AptError;
-use crate::locks::{LockHolder, identify_holder, is_free, open};
+use crate::locks::{LockHolder, identify_holder, is_lock_file_free, open_lock_file};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A guard for apt's `daily_lock`, which keeps apt-daily from running. The lock is released on
 /// drop.
@@ -21,34 +21,34 @@ pub(crate) struct DailyLock(#[allow(dead_code)] File);
 
 /// Takes apt's daily lock and waits until dpkg's locks are free. Returns the holder of a lock that
 /// is still busy after `timeout`.
-pub async fn acquire_daily_lock(
-    layout: &Layout,
+pub async fn acquire_apt_daily_lock(
+    layout: &SystemPathLayout,
     timeout: Duration,
 ) -> Result<Result<DailyLock, LockHolder>, AptError> {
-    let path = layout.system_path("var/lib/apt/daily_lock");
-    let daily = open(&path)?;
+    let path = layout.path_under_root("var/lib/apt/daily_lock");
+    let daily = open_lock_file(&path)?;
     let busy = || match flock(&daily, FlockOperation::NonBlockingLockExclusive) {
         Err(_) if processes::is_flocked_by_root(&daily).unwrap_or(true) => Ok(Some(path.clone())),
         _ => find_busy_dpkg_lock(layout),
     };
-    Ok(wait_until_free(timeout, busy).await?.map_or_else(|| Ok(DailyLock(daily)), Err))
+    Ok(wait_until_locks_free(timeout, busy).await?.map_or_else(|| Ok(DailyLock(daily)), Err))
 }
 
 /// Waits until dpkg's locks are free, for callers that already hold the daily lock. Returns the
 /// holder of a lock that is still busy after `timeout`.
 pub async fn wait_for_dpkg(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     timeout: Duration,
 ) -> Result<Option<LockHolder>, AptError> {
-    wait_until_free(timeout, || find_busy_dpkg_lock(layout)).await
+    wait_until_locks_free(timeout, || find_busy_dpkg_lock(layout)).await
 }
 
 /// Returns the path of a dpkg lock that is currently held, if there is one.
-fn find_busy_dpkg_lock(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
+fn find_busy_dpkg_lock(layout: &SystemPathLayout) -> Result<Option<PathBuf>, AptError> {
     for path in
-        ["var/lib/dpkg/lock-frontend", "var/lib/dpkg/lock"].map(|path| layout.system_path(path))
+        ["var/lib/dpkg/lock-frontend", "var/lib/dpkg/lock"].map(|path| layout.path_under_root(path))
     {
-        if !is_free(&path)? {
+        if !is_lock_file_free(&path)? {
             return Ok(Some(path));
         }
     }
@@ -57,16 +57,16 @@ fn find_busy_dpkg_lock(layout: &Layout) -> Result<Option<PathBuf>, AptError> {
 
 /// Polls until `busy` finds no held lock. Returns the holder of a lock that is still busy after
 /// `timeout`.
-async fn wait_until_free(
+async fn wait_until_locks_free(
     timeout: Duration,
     busy: impl Fn() -> Result<Option<PathBuf>, AptError>,
 ) -> Result<Option<LockHolder>, AptError> {
-    let deadline = clock::since_boot() + timeout;
+    let deadline = clock::time_since_boot() + timeout;
     while let Some(path) = busy()? {
-        if clock::since_boot() >= deadline {
+        if clock::time_since_boot() >= deadline {
             return Ok(Some(identify_holder(&path)));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(LOCK_POLL_INTERVAL).await;
     }
     Ok(None)
 }
@@ -79,12 +79,12 @@ pub(crate) struct FrontendLock(#[allow(dead_code)] File);
 /// Takes dpkg's frontend lock. Returns `None` if another process holds it for longer than
 /// `timeout`.
 pub(crate) async fn acquire_frontend_lock(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     timeout: Duration,
 ) -> Result<Option<FrontendLock>, AptError> {
-    let path = layout.system_path("var/lib/dpkg/lock-frontend");
-    let file = open(&path)?;
+    let path = layout.path_under_root("var/lib/dpkg/lock-frontend");
+    let file = open_lock_file(&path)?;
     let is_busy = || fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_err();
-    let held = wait_until_free(timeout, || Ok(is_busy().then(|| path.clone()))).await?;
+    let held = wait_until_locks_free(timeout, || Ok(is_busy().then(|| path.clone()))).await?;
     Ok(held.is_none().then(|| FrontendLock(file)))
 }

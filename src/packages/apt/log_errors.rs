@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use lockkeeper_core::cycle::failure_reason;
 
 /// Errors that are caused by the machine, and not by the package that happened to hit them first.
-const MACHINE_ERRORS: &[&str] = &[
+const MACHINE_CAUSED_ERROR_MESSAGES: &[&str] = &[
     "No space left on device",
     "Read-only file system",
     "Input/output error",
@@ -21,7 +21,7 @@ const MAX_ERROR_SUMMARY_BYTES: usize = 400;
 /// Summarizes the first errors in a log: apt's `E:` lines, and dpkg's errors with their
 /// explanation. The output of a failed maintainer script or apt hook is quoted. Packages that only
 /// wait for a failed dependency are omitted.
-pub(super) fn summarize_errors(log: &str) -> String {
+pub(super) fn summarize_apt_log_errors(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     let (mut errors, mut consequences, mut packages) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (index, line) in lines.iter().enumerate() {
@@ -48,7 +48,7 @@ pub(super) fn summarize_errors(log: &str) -> String {
             }
         }
     }
-    failure_reason::join_sentences(
+    failure_reason::join_sentences_within_limit(
         if errors.is_empty() { &consequences } else { &errors },
         MAX_ERROR_SUMMARY_BYTES,
     )
@@ -72,7 +72,7 @@ const HOOK_ERROR_PREFIXES: [&str; 2] = ["Problem executing scripts ", "Failure r
 /// failed because of a dependency are omitted, and no package is blamed for a machine error such as
 /// a full disk.
 pub(super) fn find_failed_packages(log: &str) -> Vec<(String, String)> {
-    if MACHINE_ERRORS.iter().any(|text| log.contains(text)) {
+    if MACHINE_CAUSED_ERROR_MESSAGES.iter().any(|text| log.contains(text)) {
         return Vec::new();
     }
     let mut blamed: Vec<(String, String)> = Vec::new();
@@ -152,39 +152,45 @@ fn quote_script_output(lines: &[&str]) -> String {
         .map_or(0, |own| own + 1);
     let output =
         lines[start..].iter().copied().filter(|line| !starts_with(line, &PROGRESS_PREFIXES));
-    failure_reason::quote_error(&output.collect::<Vec<_>>())
+    failure_reason::extract_error_from_output(&output.collect::<Vec<_>>())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const FAILING: &str =
+    const FAILING_POSTINST_LOG: &str =
         include_str!("../../../tests/fixtures/apt/debian-12/failing-postinst.txt");
 
-    fn failed_names(log: &str) -> Vec<String> {
+    fn failed_package_names(log: &str) -> Vec<String> {
         find_failed_packages(log).into_iter().map(|(name, _)| name).collect()
     }
 
     #[test]
     fn summary_has_apt_and_dpkg_errors_with_their_explanations() {
         assert_eq!(
-            summarize_errors(FAILING),
+            summarize_apt_log_errors(FAILING_POSTINST_LOG),
             "processing package alpha (--configure): installed alpha package post-installation \
              script subprocess returned error exit status 1"
         );
-        assert_eq!(summarize_errors("Setting up x ...\n"), "");
+        assert_eq!(summarize_apt_log_errors("Setting up x ...\n"), "");
     }
 
     #[test]
     fn failed_package_is_blamed_but_its_dependents_are_not() {
         let why = "installed alpha package post-installation script subprocess returned error exit status 1";
-        assert_eq!(find_failed_packages(FAILING), [("alpha".to_owned(), why.to_owned())]);
+        assert_eq!(
+            find_failed_packages(FAILING_POSTINST_LOG),
+            [("alpha".to_owned(), why.to_owned())]
+        );
         let more = "dpkg: error processing package beta:amd64 (--configure):\n \
                     dependency problems - leaving unconfigured\n\
                     dpkg: error processing archive /st/debs/gamma_1%3a2_all.deb (--unpack):\n \
                     new gamma package pre-installation script subprocess returned error exit status 3\n";
-        assert_eq!(failed_names(&format!("{FAILING}{more}{FAILING}")), ["alpha", "gamma"]);
+        assert_eq!(
+            failed_package_names(&format!("{FAILING_POSTINST_LOG}{more}{FAILING_POSTINST_LOG}")),
+            ["alpha", "gamma"]
+        );
     }
 
     #[test]
@@ -192,7 +198,10 @@ mod tests {
         let log = include_str!("../../../tests/fixtures/apt/debian-12/nginx-postinst.txt");
         let why = "installed nginx package post-installation script subprocess returned error exit status 1: \
                    [emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
-        assert_eq!(summarize_errors(log), format!("processing package nginx (--configure): {why}"));
+        assert_eq!(
+            summarize_apt_log_errors(log),
+            format!("processing package nginx (--configure): {why}")
+        );
         assert_eq!(find_failed_packages(log), [("nginx".to_owned(), why.to_owned())]);
     }
 
@@ -200,13 +209,13 @@ mod tests {
     fn no_package_is_blamed_for_a_full_disk() {
         let log = "dpkg: error processing archive /st/a_2_all.deb (--unpack):\n cannot copy extracted data \
                    for './x' to '/x.dpkg-new': failed to write (No space left on device)\n";
-        assert_eq!(failed_names(log), [""; 0]);
+        assert_eq!(failed_package_names(log), [""; 0]);
         assert_eq!(
-            failed_names("dpkg: error: dpkg frontend lock was locked by another process\n"),
+            failed_package_names("dpkg: error: dpkg frontend lock was locked by another process\n"),
             [""; 0]
         );
         assert_eq!(
-            failed_names("dpkg: error processing \ndpkg: error processing package (--\n"),
+            failed_package_names("dpkg: error processing \ndpkg: error processing package (--\n"),
             [""; 0]
         );
     }
@@ -227,16 +236,20 @@ mod tests {
             "{:?}",
             find_failed_packages(log)
         );
-        assert!(summarize_errors(log).contains(expected), "{}", summarize_errors(log));
         assert!(
-            !summarize_errors(log).contains("dependency problems"),
+            summarize_apt_log_errors(log).contains(expected),
             "{}",
-            summarize_errors(log)
+            summarize_apt_log_errors(log)
+        );
+        assert!(
+            !summarize_apt_log_errors(log).contains("dependency problems"),
+            "{}",
+            summarize_apt_log_errors(log)
         );
         let refused = "** commit first\nE: Problem executing scripts DPkg::Pre-Invoke 'keeper'\n\
                        E: Sub-process returned an error code\n";
         assert_eq!(
-            summarize_errors(refused),
+            summarize_apt_log_errors(refused),
             "Problem executing scripts DPkg::Pre-Invoke 'keeper': ** commit first"
         );
     }

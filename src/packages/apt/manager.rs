@@ -6,16 +6,16 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_config::settings::SnapshotBackend;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
-    error::chain,
+    error::format_error_chain,
     packages::plan::{PackageChange, Plan, PlanId},
     workloads::health::{Evidence, combine_evidence},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError, apt_get, broken_sources, changelog, cpu_variants, durable, etckeeper, installed,
     old_kernels, owners,
-    plans::{Direction, TransactionOutcome},
+    plans::{TransactionDirection, TransactionOutcome},
     reboot_flag, refresh, release_upgrade, repair, repository, resolve, rollback, soaking, sources,
     space, stage, stale_lists, statoverride, transaction,
 };
@@ -28,12 +28,12 @@ use crate::{
 /// The package manager of a Debian-based system: apt with dpkg.
 #[derive(Debug)]
 pub struct Apt<'l> {
-    layout: &'l Layout,
+    layout: &'l SystemPathLayout,
 }
 
 impl<'l> Apt<'l> {
     #[must_use]
-    pub fn new(layout: &'l Layout) -> Self {
+    pub fn new(layout: &'l SystemPathLayout) -> Self {
         Self { layout }
     }
 
@@ -44,28 +44,31 @@ impl<'l> Apt<'l> {
         operation: impl Future<Output = Result<T, AptError>>,
     ) -> Result<T, AptError> {
         let result = operation.await;
-        apt_get::remove_cache(self.layout)?;
+        apt_get::remove_private_apt_cache(self.layout)?;
         result
     }
 }
 
 impl PackageManager for Apt<'_> {
-    fn check<'a>(&'a self, request: &'a SelectionCriteria) -> PackageFuture<'a, ResolvedUpdates> {
+    fn resolve_available_updates<'a>(
+        &'a self,
+        request: &'a SelectionCriteria,
+    ) -> PackageFuture<'a, ResolvedUpdates> {
         self.with_cache_cleanup(check_for_updates(self.layout, request)).boxed()
     }
 
     fn cpu_variants(&self) -> PackageFuture<'_, Vec<String>> {
-        cpu_variants::query_enabled_variants(self.layout).boxed()
+        cpu_variants::query_enabled_cpu_variants(self.layout).boxed()
     }
 
-    fn check_warnings(&self) -> Vec<Verdict> {
-        broken_sources::verdicts(self.layout)
+    fn update_check_warnings(&self) -> Vec<Verdict> {
+        broken_sources::broken_source_verdicts(self.layout)
     }
 
-    fn foreseeable_refusal(&self) -> BoxFuture<'_, Option<TransactionRefusal>> {
+    fn foreseeable_install_refusal(&self) -> BoxFuture<'_, Option<TransactionRefusal>> {
         async move {
-            match statoverride::find_stale_override(self.layout) {
-                None => etckeeper::check_uncommitted_changes(self.layout).await,
+            match statoverride::find_stale_statoverride(self.layout) {
+                None => etckeeper::find_etckeeper_refusal(self.layout).await,
                 found => found,
             }
         }
@@ -73,14 +76,14 @@ impl PackageManager for Apt<'_> {
     }
 
     fn is_stage_intact<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool> {
-        stage::is_intact(self.layout, plan).boxed()
+        stage::are_staged_packages_intact(self.layout, plan).boxed()
     }
 
     fn fill_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
         self.with_cache_cleanup(stage::stage_plan(self.layout, plan)).boxed()
     }
 
-    fn test_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
+    fn simulate_staged_install<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
         self.with_cache_cleanup(stage::verify_offline_install(self.layout, plan)).boxed()
     }
 
@@ -90,15 +93,21 @@ impl PackageManager for Apt<'_> {
         choice: SnapshotBackend,
     ) -> PackageFuture<'a, ()> {
         let room = async |plan: &Plan| space::ensure_space_with_snapshot(self.layout, plan).await;
-        self.with_cache_cleanup(snapshot::arrange_snapshot(self.layout, id, choice, room)).boxed()
+        self.with_cache_cleanup(snapshot::arrange_pre_install_snapshot(
+            self.layout,
+            id,
+            choice,
+            room,
+        ))
+        .boxed()
     }
 
     fn clear_stage_and_rollback(&self, id: &PlanId) -> Result<(), AptError> {
         repository::clear_stage_and_rollback(self.layout, id)
     }
 
-    fn clear_stage(&self, id: &PlanId) -> Result<(), AptError> {
-        repository::clear_stage(self.layout, id)
+    fn clear_staged_packages(&self, id: &PlanId) -> Result<(), AptError> {
+        repository::clear_staged_packages(self.layout, id)
     }
 
     fn preview_rollback<'a>(
@@ -108,9 +117,16 @@ impl PackageManager for Apt<'_> {
         rollback::preview_rollback(self.layout, plan).boxed()
     }
 
-    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> PackageFuture<'a, Vec<String>> {
+    fn staged_packages_depending_on<'a>(
+        &'a self,
+        id: &'a PlanId,
+        name: &'a str,
+    ) -> PackageFuture<'a, Vec<String>> {
         async move {
-            Ok(repository::find_dependents(&repository::read_stage_index(self.layout, id)?, name))
+            Ok(repository::find_dependents_in_index(
+                &repository::read_staged_packages_index(self.layout, id)?,
+                name,
+            ))
         }
         .boxed()
     }
@@ -120,28 +136,33 @@ impl PackageManager for Apt<'_> {
         id: &'a PlanId,
         package: &'a PackageChange,
     ) -> PackageFuture<'a, Option<PackageChangelog>> {
-        let news =
-            |text: String| PackageChangelog { urgency: changelog::highest_urgency(&text), text };
-        async move { Ok(changelog::read_new_entries(self.layout, id, package).await?.map(news)) }
-            .boxed()
+        let news = |text: String| PackageChangelog {
+            urgency: changelog::highest_changelog_urgency(&text),
+            text,
+        };
+        async move {
+            Ok(changelog::read_new_changelog_entries(self.layout, id, package).await?.map(news))
+        }
+        .boxed()
     }
 
     fn attempt_transaction<'a>(
         &'a self,
         id: &'a PlanId,
-        direction: Direction,
+        direction: TransactionDirection,
         lock_timeout: Duration,
     ) -> BoxFuture<'a, TransactionOutcome> {
         attempt_transaction(self.layout, id, direction, lock_timeout).boxed()
     }
 
-    fn plan_problems<'a>(
+    fn plan_package_problems<'a>(
         &'a self,
         plan: &'a Plan,
         expected: ExpectedPlanState,
     ) -> PackageFuture<'a, Vec<String>> {
-        let installed = installed::query_packages(self.layout);
-        async move { Ok(installed::find_problems(plan, &installed.await?, expected)) }.boxed()
+        let installed = installed::query_dpkg_packages(self.layout);
+        async move { Ok(installed::find_plan_package_problems(plan, &installed.await?, expected)) }
+            .boxed()
     }
 
     fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>> {
@@ -152,19 +173,22 @@ impl PackageManager for Apt<'_> {
         &'a self,
         files: &'a [String],
     ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>> {
-        owners::find_owners(self.layout, files).boxed()
+        owners::find_packages_owning_files(self.layout, files).boxed()
     }
 
     fn db_status(&self) -> PackageFuture<'_, PackageDbStatus> {
-        repair::inspect_condition(self.layout).boxed()
+        repair::inspect_dpkg_db_status(self.layout).boxed()
     }
 
     fn finish_interrupted(&self, lock_timeout: Duration) -> PackageFuture<'_, ()> {
         repair::finish_interrupted(self.layout, lock_timeout).boxed()
     }
 
-    fn old_kernels<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, Vec<String>> {
-        old_kernels::removable_after_plan(self.layout, plan).boxed()
+    fn kernels_to_remove_after_plan<'a>(
+        &'a self,
+        plan: &'a Plan,
+    ) -> PackageFuture<'a, Vec<String>> {
+        old_kernels::kernels_removable_after_plan(self.layout, plan).boxed()
     }
 
     fn remove_old_kernels(&self, lock_timeout: Duration) -> PackageFuture<'_, ()> {
@@ -177,11 +201,11 @@ impl PackageManager for Apt<'_> {
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {
         async move {
-            let kernel = super::kernel::reboot_evidence(self.layout).await;
+            let kernel = super::kernel::newer_kernel_reboot_evidence(self.layout).await;
             combine_evidence([
-                reboot_flag::reboot_evidence(self.layout),
+                reboot_flag::reboot_flag_evidence(self.layout),
                 kernel,
-                microcode::evidence(self.layout),
+                microcode::microcode_reboot_evidence(self.layout),
             ])
         }
         .boxed()
@@ -189,7 +213,7 @@ impl PackageManager for Apt<'_> {
 }
 
 async fn check_for_updates(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     request: &SelectionCriteria,
 ) -> Result<ResolvedUpdates, AptError> {
     let mut rules = request.selection_rules(layout)?;
@@ -198,22 +222,22 @@ async fn check_for_updates(
     let store = if let (Some((_, ripe)), None) = (&request.canary, &request.release) {
         rules.saved_packages_uri =
             Some(format!("file:{}/", layout.soaking_packages_dir().display()));
-        Some(soaking::SoakStore::open(layout, ripe, &request.packages.origins).await?)
+        Some(soaking::SoakingPackageStore::open(layout, ripe, &request.packages.origins).await?)
     } else {
-        durable::remove(&layout.soaking_packages_dir())?;
+        durable::remove_file_or_dir(&layout.soaking_packages_dir())?;
         None
     };
     let release_archives = request.release.iter().flat_map(|release| &release.archives);
-    let saved = store.iter().flat_map(soaking::SoakStore::sources_list_lines);
+    let saved = store.iter().flat_map(soaking::SoakingPackageStore::sources_list_lines);
     let archives: Vec<String> = release_archives.map(ToString::to_string).chain(saved).collect();
     sources::set_extra_sources(layout, &archives).await?;
-    let stale = refresh::refresh_lists(layout).await?;
-    if let Some(upgrade) = release_upgrade::detect_upgrade(layout).await? {
-        rules = rules.during_upgrade(upgrade);
+    let stale = refresh::refresh_private_apt_lists(layout).await?;
+    if let Some(upgrade) = release_upgrade::detect_distribution_upgrade(layout).await? {
+        rules = rules.during_distribution_upgrade(upgrade);
     }
     let policy_with_stale = stale_lists::hide_stale_lists(layout, &stale).await?;
     let (phased, without_rollback) =
-        (request.packages.phased, request.packages.no_rollback_policy());
+        (request.packages.phased, request.packages.policy_if_rollback_impossible());
     let mut found =
         resolve::resolve_plan(layout, &rules, phased, without_rollback, policy_with_stale.clone())
             .await?;
@@ -222,32 +246,34 @@ async fn check_for_updates(
         store.restore_origins(plan);
     }
     if store.has_unsaved_versions(&found.kept_back) {
-        rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.after_soak()));
+        rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.with_soak_assumed_over()));
         let future =
             resolve::resolve_plan(layout, &rules, phased, without_rollback, policy_with_stale)
                 .await;
-        store.save(future.map(|future| future.plan)).await;
+        store.save_soaking_packages(future.map(|future| future.plan)).await;
     }
     Ok(found)
 }
 
 async fn attempt_transaction(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
     lock_timeout: Duration,
 ) -> TransactionOutcome {
     let outcome = match direction {
-        Direction::Apply => match refusal_to_outcome(
+        TransactionDirection::Apply => match refusal_to_outcome(
             transaction::prepare_installation(layout, id, lock_timeout).await,
         ) {
-            Ok(ready) => match snapshot::take_snapshot(layout, id).await {
-                Ok(()) => transaction::install(layout, ready).await,
-                Err(error) => return TransactionOutcome::Refused { reason: chain(&error) },
+            Ok(ready) => match snapshot::take_pre_install_snapshot(layout, id).await {
+                Ok(()) => transaction::install_prepared_plan(layout, ready).await,
+                Err(error) => {
+                    return TransactionOutcome::Refused { reason: format_error_chain(&error) };
+                }
             },
             Err(refused) => return refused,
         },
-        Direction::Rollback => match snapshot::roll_back_to_snapshot(layout, id).await {
+        TransactionDirection::Rollback => match snapshot::roll_back_to_snapshot(layout, id).await {
             Ok(Some(outcome)) => Ok(outcome),
             Ok(None) => {
                 match refusal_to_outcome(rollback::prepare_rollback(layout, id, lock_timeout).await)
@@ -256,15 +282,19 @@ async fn attempt_transaction(
                     Err(refused) => return refused,
                 }
             }
-            Err(error) => return TransactionOutcome::Refused { reason: chain(&error) },
+            Err(error) => {
+                return TransactionOutcome::Refused { reason: format_error_chain(&error) };
+            }
         },
     };
-    outcome.unwrap_or_else(|error| TransactionOutcome::Failed { reason: chain(&error) })
+    outcome
+        .unwrap_or_else(|error| TransactionOutcome::Failed { reason: format_error_chain(&error) })
 }
 
 fn refusal_to_outcome<T>(
     ready: Result<Result<T, TransactionRefusal>, AptError>,
 ) -> Result<T, TransactionOutcome> {
-    let ready = ready.map_err(|error| TransactionOutcome::Refused { reason: chain(&error) })?;
+    let ready = ready
+        .map_err(|error| TransactionOutcome::Refused { reason: format_error_chain(&error) })?;
     ready.map_err(|why| TransactionOutcome::Refused { reason: why.to_string() })
 }

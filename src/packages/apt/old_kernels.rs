@@ -9,7 +9,7 @@ use std::{fs, time::Duration};
 use lockkeeper_core::packages::{deb_version, old_kernels, plan::Plan};
 use lockkeeper_host::{
     command::{CommandOutput, HostCommand},
-    layout::Layout,
+    layout::SystemPathLayout,
 };
 
 use super::{
@@ -21,33 +21,39 @@ use super::{
 };
 use crate::{kernel, kernel_history::KernelHistory, log::TransactionLog};
 
-const ERROR_CONTEXT: &str = "removing old kernels";
+const KERNEL_REMOVAL_ERROR_CONTEXT: &str = "removing old kernels";
 
 /// Predicts which kernel packages will be removed once a staged plan is installed and confirmed.
-pub async fn removable_after_plan(layout: &Layout, plan: &Plan) -> Result<Vec<String>, AptError> {
+pub async fn kernels_removable_after_plan(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+) -> Result<Vec<String>, AptError> {
     let dir = layout.state_dir().join("afterwards");
     durable::recreate_dir(&dir)?;
     let status = dir.join("status");
-    durable::write(&status, &predict_dpkg_status(layout, plan)?)?;
+    durable::write_world_readable_file(&status, &predict_dpkg_status(layout, plan)?)?;
     let command = autoremove_simulation(layout)
         .arg("-o")
         .arg(format!("Dir::State::status={}", status.display()));
-    let found = parse_simulation(&command.run_unchecked().await?);
-    durable::remove(&dir)?;
+    let found = parse_removal_simulation(&command.run_unchecked().await?);
+    durable::remove_file_or_dir(&dir)?;
     let planned: Vec<&str> = plan.packages.iter().map(|package| package.name.as_str()).collect();
     Ok(old_kernels::removable_kernel_packages(
         &found?.removes,
-        &protected_releases(layout, &[], &planned).await?,
+        &protected_kernel_releases(layout, &[], &planned).await?,
     ))
 }
 
 /// Returns dpkg's status file as it will be after the plan is installed.
-fn predict_dpkg_status(layout: &Layout, plan: &Plan) -> Result<String, AptError> {
-    let path = layout.system_path("var/lib/dpkg/status");
+fn predict_dpkg_status(layout: &SystemPathLayout, plan: &Plan) -> Result<String, AptError> {
+    let path = layout.path_under_root("var/lib/dpkg/status");
     let status = fs::read_to_string(&path).map_err(AptError::io("read", &path))?;
-    let index = repository::read_stage_index(layout, &plan.id)?;
+    let index = repository::read_staged_packages_index(layout, &plan.id)?;
     let is_changed = |stanza: &&str| {
-        let named = (control::field(stanza, "Package"), control::field(stanza, "Architecture"));
+        let named = (
+            control::stanza_field(stanza, "Package"),
+            control::stanza_field(stanza, "Architecture"),
+        );
         let changed = plan.packages.iter().map(|p| (&p.name, &p.arch));
         let mut all = changed.chain(plan.removes.iter().map(|p| (&p.name, &p.arch)));
         all.any(|(name, arch)| (Some(name.as_str()), Some(arch.as_str())) == named)
@@ -64,17 +70,20 @@ fn predict_dpkg_status(layout: &Layout, plan: &Plan) -> Result<String, AptError>
 
 /// Returns the command that simulates `apt-get autoremove`. The default release is unset, because
 /// it only matters for installing.
-pub(super) fn autoremove_simulation(layout: &Layout) -> HostCommand {
-    let command = apt_get::with_private_lists(layout, "apt-get");
+pub(super) fn autoremove_simulation(layout: &SystemPathLayout) -> HostCommand {
+    let command = apt_get::apt_command_with_private_lists(layout, "apt-get");
     command.args(["-o", "APT::Default-Release=", "-s", "autoremove"])
 }
 
 /// Returns the kernel packages that can be removed now. Packages of an interrupted removal are
 /// added, because apt then treats them as manually installed.
-async fn find_removable(layout: &Layout, kernels: &KernelHistory) -> Result<Vec<String>, AptError> {
+async fn find_removable_kernels(
+    layout: &SystemPathLayout,
+    kernels: &KernelHistory,
+) -> Result<Vec<String>, AptError> {
     let mut names =
-        parse_simulation(&autoremove_simulation(layout).run_unchecked().await?)?.removes;
-    let installed = installed::query_packages(layout).await?;
+        parse_removal_simulation(&autoremove_simulation(layout).run_unchecked().await?)?.removes;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let is_present = |name: &&String| {
         installed::find_by_apt_name(&installed, name).is_some_and(|p| !p.is_absent())
     };
@@ -83,22 +92,25 @@ async fn find_removable(layout: &Layout, kernels: &KernelHistory) -> Result<Vec<
     names.extend(interrupted.cloned().collect::<Vec<_>>());
     Ok(old_kernels::removable_kernel_packages(
         &names,
-        &protected_releases(layout, &kernels.known_good, &[]).await?,
+        &protected_kernel_releases(layout, &kernels.known_good, &[]).await?,
     ))
 }
 
 /// Removes old kernels, and finishes an interrupted removal. The package names are stored before
 /// anything is changed.
-pub async fn remove_old_kernels(layout: &Layout, lock_timeout: Duration) -> Result<(), AptError> {
+pub async fn remove_old_kernels(
+    layout: &SystemPathLayout,
+    lock_timeout: Duration,
+) -> Result<(), AptError> {
     let Some(mut kernels) = KernelHistory::load(layout)? else { return Ok(()) };
-    let _lock = locks::acquire_daily_lock(layout, lock_timeout)
-        .await?
-        .map_err(|held| AptError::Failed { operation: ERROR_CONTEXT, message: held.to_string() })?;
-    repair::merge_journal(layout).await?;
+    let _lock = locks::acquire_apt_daily_lock(layout, lock_timeout).await?.map_err(|held| {
+        AptError::Failed { operation: KERNEL_REMOVAL_ERROR_CONTEXT, message: held.to_string() }
+    })?;
+    repair::merge_dpkg_journal(layout).await?;
     let log = TransactionLog::open(layout.state_dir().join("old-kernels.log"))?;
     // apt cannot simulate anything while a kernel is half removed, so finish that removal with dpkg
     // first.
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let is_half_removed = |name: &&String| {
         installed::find_by_apt_name(&installed, name).is_some_and(DpkgPackage::is_broken)
     };
@@ -107,30 +119,31 @@ pub async fn remove_old_kernels(layout: &Layout, lock_timeout: Duration) -> Resu
     if !half_removed.is_empty() {
         kernels.tries += 1;
         kernels.store(layout)?;
-        let remove = apt_get::dpkg(layout).arg("--remove").args(&half_removed);
-        let status = hooks::run_with_hooks(layout, remove, &log.file).await?;
+        let remove = apt_get::dpkg_command(layout).arg("--remove").args(&half_removed);
+        let status = hooks::run_dpkg_with_apt_hooks(layout, remove, &log.file).await?;
         tracing::info!(%status, "resumed the interrupted removal of kernels: {}", half_removed.join(", "));
     }
-    if repair::has_unfinished_work(layout).await? {
+    if repair::has_unfinished_dpkg_work(layout).await? {
         repair::configure_pending(layout, &log.file).await?;
     }
     // Keep the old kernels while an unconfirmed plan may still have to be rolled back.
-    if plans::list_package_plans(layout)?.iter().any(|id| plans::is_in_use(layout, id)) {
+    if plans::list_package_plans(layout)?.iter().any(|id| plans::is_plan_in_use(layout, id)) {
         return Ok(());
     }
-    let removable = find_removable(layout, &kernels).await?;
+    let removable = find_removable_kernels(layout, &kernels).await?;
     if removable.is_empty() {
         kernels.being_removed.clear();
         return kernels.store(layout);
     }
     let call = || {
-        let call = apt_get::with_private_lists(layout, "apt-get");
+        let call = apt_get::apt_command_with_private_lists(layout, "apt-get");
         call.args(["-o", "APT::Default-Release=", "--no-download", "remove"])
     };
-    let found = parse_simulation(&call().arg("-s").args(&removable).run_unchecked().await?)?;
+    let found =
+        parse_removal_simulation(&call().arg("-s").args(&removable).run_unchecked().await?)?;
     if !found.installs.is_empty() || found.removes.iter().any(|name| !removable.contains(name)) {
         let message = format!("apt would change other packages besides {}", removable.join(", "));
-        return Err(AptError::Failed { operation: ERROR_CONTEXT, message });
+        return Err(AptError::Failed { operation: KERNEL_REMOVAL_ERROR_CONTEXT, message });
     }
     kernels.being_removed.clone_from(&removable);
     kernels.tries += 1;
@@ -138,7 +151,7 @@ pub async fn remove_old_kernels(layout: &Layout, lock_timeout: Duration) -> Resu
     tracing::info!("removing old kernels: {}", removable.join(", "));
     let status =
         apt_get::with_install_options(call()).args(&removable).run_detached(&log.file).await?;
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let is_still_installed = |name: &&String| {
         installed::find_by_apt_name(&installed, name).is_some_and(|current| !current.is_absent())
     };
@@ -149,37 +162,37 @@ pub async fn remove_old_kernels(layout: &Layout, lock_timeout: Duration) -> Resu
         }
         Some(name) => {
             let message = format!("{name} is still installed ({status}): see old-kernels.log");
-            Err(AptError::Failed { operation: ERROR_CONTEXT, message })
+            Err(AptError::Failed { operation: KERNEL_REMOVAL_ERROR_CONTEXT, message })
         }
     }
 }
 
-fn parse_simulation(done: &CommandOutput) -> Result<Simulation, AptError> {
+fn parse_removal_simulation(done: &CommandOutput) -> Result<Simulation, AptError> {
     if done.status.success() {
-        return simulation::parse(&done.stdout);
+        return simulation::parse_apt_simulation(&done.stdout);
     }
     Err(AptError::Failed {
-        operation: ERROR_CONTEXT,
+        operation: KERNEL_REMOVAL_ERROR_CONTEXT,
         message: sources::summarize_apt_errors(done.error_output()),
     })
 }
 
 /// Returns the kernel releases that are never removed: the running one, the newest, and those that
 /// `worked` on this machine. The packages in `planned` count as installed.
-async fn protected_releases(
-    layout: &Layout,
+async fn protected_kernel_releases(
+    layout: &SystemPathLayout,
     worked: &[String],
     planned: &[&str],
 ) -> Result<Vec<String>, AptError> {
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let present = installed
         .iter()
         .filter(|current| !current.is_absent())
         .map(|current| current.name.as_str());
     let kernels = present.chain(planned.iter().copied()).filter(|name| is_kernel_image(name));
-    let releases = kernels.filter_map(kernel::image_package_release);
-    let newest = releases.max_by(|a, b| deb_version::compare(a, b)).map(str::to_owned);
-    let running = kernel::running_release();
+    let releases = kernels.filter_map(kernel::kernel_release_from_package_name);
+    let newest = releases.max_by(|a, b| deb_version::compare_deb_versions(a, b)).map(str::to_owned);
+    let running = kernel::running_kernel_release();
     Ok(worked.iter().cloned().chain([running]).chain(newest).collect())
 }
 

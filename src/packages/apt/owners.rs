@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, apt_get};
 
 /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
-pub async fn find_owners(
-    layout: &Layout,
+pub async fn find_packages_owning_files(
+    layout: &SystemPathLayout,
     files: &[String],
 ) -> Result<BTreeMap<String, Vec<String>>, AptError> {
     // dpkg knows a file by its path in the package, which may or may not start with /usr, so search
     // by pattern.
     let patterns = files.iter().map(|file| format!("*{}", escape_glob(without_usr(file))));
-    let done = apt_get::dpkg_query(layout).arg("-S").args(patterns).run_unchecked().await?;
-    Ok(parse(&done.stdout, files))
+    let done = apt_get::dpkg_query_command(layout).arg("-S").args(patterns).run_unchecked().await?;
+    Ok(parse_dpkg_search_output(&done.stdout, files))
 }
 
 fn without_usr(file: &str) -> &str {
@@ -28,7 +28,7 @@ fn escape_glob(text: &str) -> String {
 }
 
 /// Parses lines of `dpkg-query -S` such as `nginx-core, nginx-light: /usr/sbin/nginx`.
-fn parse(output: &str, files: &[String]) -> BTreeMap<String, Vec<String>> {
+fn parse_dpkg_search_output(output: &str, files: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (names, path) in output.lines().filter_map(|line| line.split_once(": /")) {
         let path = format!("/{path}");
@@ -50,7 +50,7 @@ mod tests {
         let files = ["/usr/lib/systemd/system/a.service", "/sbin/b", "/opt/c"].map(str::to_owned);
         let output = "a:amd64, a-more: /lib/systemd/system/a.service\nb: /usr/sbin/b\n\
                     diversion by b from: /usr/sbin/b\nother: /x/usr/sbin/b\n";
-        let found = parse(output, &files);
+        let found = parse_dpkg_search_output(output, &files);
         assert_eq!(found["/usr/lib/systemd/system/a.service"], ["a", "a-more"]);
         assert!(
             found["/sbin/b"].contains(&"b".to_owned())

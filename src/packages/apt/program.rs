@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::AptError;
 
 /// Returns a command for an apt or dpkg program, with an environment that suppresses all prompts.
 #[must_use]
-pub fn noninteractive_command(layout: &Layout, name: &str) -> HostCommand {
+pub fn noninteractive_command(layout: &SystemPathLayout, name: &str) -> HostCommand {
     let command = HostCommand::new(name)
         .env("DEBIAN_FRONTEND", "noninteractive")
         .env("DEBIAN_PRIORITY", "critical")
@@ -28,8 +28,8 @@ pub fn noninteractive_command(layout: &Layout, name: &str) -> HostCommand {
 }
 
 /// Returns the paths that apt's configuration has for `keys`, such as `Dir::Etc::SourceList/f`.
-pub async fn query_config_paths<const N: usize>(
-    layout: &Layout,
+pub async fn query_apt_config_paths<const N: usize>(
+    layout: &SystemPathLayout,
     keys: [&str; N],
 ) -> Result<[PathBuf; N], AptError> {
     let names: Vec<String> = (0..N).map(|at| format!("P{at}")).collect();

@@ -3,26 +3,30 @@
 use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use lockkeeper_core::{reboot::reason::RebootReason, workloads::health::Evidence};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 /// Returns whether `/run/reboot-required` exists, and which packages have requested the reboot.
 #[must_use]
-pub fn reboot_evidence(layout: &Layout) -> Evidence {
-    read_flag(&layout.system_path("run"))
+pub fn reboot_flag_evidence(layout: &SystemPathLayout) -> Evidence {
+    read_reboot_required_flag(&layout.path_under_root("run"))
 }
 
 /// Reads `reboot-required` and `reboot-required.pkgs` in the directory `run`. A package may be
 /// listed several times.
-fn read_flag(run: &Path) -> Evidence {
+fn read_reboot_required_flag(run: &Path) -> Evidence {
     match run.join("reboot-required").try_exists() {
         Ok(false) => return Evidence::No,
         Ok(true) => {}
-        Err(error) => return unreadable_evidence(&run.join("reboot-required"), &error),
+        Err(error) => {
+            return unknown_evidence_from_read_error(&run.join("reboot-required"), &error);
+        }
     }
     let packages = match fs::read_to_string(run.join("reboot-required.pkgs")) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return unreadable_evidence(&run.join("reboot-required.pkgs"), &error),
+        Err(error) => {
+            return unknown_evidence_from_read_error(&run.join("reboot-required.pkgs"), &error);
+        }
     };
     Evidence::Yes { reasons: reboot_reasons(&packages) }
 }
@@ -30,11 +34,11 @@ fn read_flag(run: &Path) -> Evidence {
 /// Returns a fingerprint of the reboot flag files, which changes whenever they are rewritten, even
 /// with the same content. Returns `None` if they are missing or unreadable.
 #[must_use]
-pub fn fingerprint(layout: &Layout) -> Option<String> {
-    fingerprint_in(&layout.system_path("run"))
+pub fn reboot_flag_fingerprint(layout: &SystemPathLayout) -> Option<String> {
+    reboot_flag_fingerprint_in(&layout.path_under_root("run"))
 }
 
-fn fingerprint_in(run: &Path) -> Option<String> {
+fn reboot_flag_fingerprint_in(run: &Path) -> Option<String> {
     let (flag, packages) = (run.join("reboot-required"), run.join("reboot-required.pkgs"));
     let (flag_metadata, packages_metadata) =
         (fs::metadata(flag).ok()?, fs::metadata(&packages).ok()?);
@@ -43,7 +47,7 @@ fn fingerprint_in(run: &Path) -> Option<String> {
     Some(format!("{} {}\n{text}", changed(&flag_metadata), changed(&packages_metadata)))
 }
 
-fn unreadable_evidence(path: &Path, error: &io::Error) -> Evidence {
+fn unknown_evidence_from_read_error(path: &Path, error: &io::Error) -> Evidence {
     Evidence::Unknown { why: format!("cannot read {}: {error}", path.display()) }
 }
 
@@ -60,34 +64,37 @@ fn reboot_reasons(packages: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn yes(reasons: &[&str]) -> Evidence {
+    fn reboot_needed_evidence(reasons: &[&str]) -> Evidence {
         Evidence::Yes { reasons: reasons.iter().map(|r| (*r).to_owned()).collect() }
     }
 
     #[test]
     fn packages_requesting_a_reboot_are_deduplicated_and_sorted() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(read_flag(dir.path()), Evidence::No);
+        assert_eq!(read_reboot_required_flag(dir.path()), Evidence::No);
         fs::write(dir.path().join("reboot-required"), "*** System restart required ***\n").unwrap();
-        assert_eq!(read_flag(dir.path()), yes(&["/run/reboot-required is there"]));
+        assert_eq!(
+            read_reboot_required_flag(dir.path()),
+            reboot_needed_evidence(&["/run/reboot-required is there"])
+        );
         let packages = "linux-image-6.1.0-56-amd64\ndbus\n\nlinux-image-6.1.0-56-amd64\n";
         fs::write(dir.path().join("reboot-required.pkgs"), packages).unwrap();
         let expected = ["dbus asks for a reboot", "linux-image-6.1.0-56-amd64 asks for a reboot"];
-        assert_eq!(read_flag(dir.path()), yes(&expected));
+        assert_eq!(read_reboot_required_flag(dir.path()), reboot_needed_evidence(&expected));
     }
 
     #[test]
     fn rewriting_the_flag_changes_its_fingerprint() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
-        assert_eq!(fingerprint_in(dir.path()), None);
+        assert_eq!(reboot_flag_fingerprint_in(dir.path()), None);
         write("reboot-required", "");
-        assert_eq!(fingerprint_in(dir.path()), None);
+        assert_eq!(reboot_flag_fingerprint_in(dir.path()), None);
         write("reboot-required.pkgs", "dbus\n");
-        let first = fingerprint_in(dir.path());
-        assert!(first.is_some() && first == fingerprint_in(dir.path()));
+        let first = reboot_flag_fingerprint_in(dir.path());
+        assert!(first.is_some() && first == reboot_flag_fingerprint_in(dir.path()));
         write("reboot-required.pkgs", "dbus\ndbus\n");
-        assert_ne!(fingerprint_in(dir.path()), first);
+        assert_ne!(reboot_flag_fingerprint_in(dir.path()), first);
     }
 
     #[test]
@@ -95,6 +102,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("reboot-required"), "").unwrap();
         fs::create_dir(dir.path().join("reboot-required.pkgs")).unwrap();
-        assert!(matches!(read_flag(dir.path()), Evidence::Unknown { .. }));
+        assert!(matches!(read_reboot_required_flag(dir.path()), Evidence::Unknown { .. }));
     }
 }

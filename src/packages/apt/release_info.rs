@@ -4,7 +4,7 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, durable, index_targets::IndexTarget, program};
 
@@ -13,7 +13,7 @@ const RELEASE_FILES: [&str; 3] = ["InRelease", "Release", "Release.gpg"];
 
 /// Parses apt's error `Repository 'http://h/x ./ InRelease' changed its 'Label' value from 'a' to
 /// 'b'` into the repository, the field and the new value.
-fn parse_changed_field(line: &str) -> Option<(&str, &str, &str)> {
+fn parse_changed_release_field(line: &str) -> Option<(&str, &str, &str)> {
     let (source, rest) = line.strip_prefix("E: Repository '")?.split_once("' changed its '")?;
     let (field, rest) = rest.split_once("' value from '")?;
     let (_, to) = rest.strip_suffix('\'')?.split_once("' to '")?;
@@ -22,16 +22,16 @@ fn parse_changed_field(line: &str) -> Option<(&str, &str, &str)> {
 
 /// Copies the system's Release files into the private lists, for each repository whose changes in
 /// `stderr` the system's lists have all accepted. Returns whether anything was copied.
-pub(super) async fn adopt_accepted_changes(
-    layout: &Layout,
+pub(super) async fn adopt_accepted_release_info(
+    layout: &SystemPathLayout,
     sources: &[IndexTarget],
     stderr: &str,
 ) -> Result<bool, AptError> {
-    let changes: Vec<_> = stderr.lines().filter_map(parse_changed_field).collect();
+    let changes: Vec<_> = stderr.lines().filter_map(parse_changed_release_field).collect();
     if changes.is_empty() {
         return Ok(false);
     }
-    let [system_lists] = program::query_config_paths(layout, ["Dir::State::Lists/d"]).await?;
+    let [system_lists] = program::query_apt_config_paths(layout, ["Dir::State::Lists/d"]).await?;
     let mut adopted = false;
     for target in sources {
         let is_this_source = |source: &str| target.is_named_in(&format!("{source} "));
@@ -63,16 +63,16 @@ pub(super) async fn adopt_accepted_changes(
 /// Replaces a repository's private Release files with the system's. The private package lists of
 /// the repository are deleted too, because they may be older than the new Release file.
 fn replace_release_files(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     system_lists: &Path,
     prefix: &str,
 ) -> Result<(), AptError> {
-    let private_lists = layout.lists_dir();
+    let private_lists = layout.package_lists_dir();
     for entry in
         fs::read_dir(&private_lists).map_err(AptError::io("read", &private_lists))?.flatten()
     {
         if entry.file_name().to_string_lossy().starts_with(prefix) {
-            durable::remove(&entry.path())?;
+            durable::remove_file_or_dir(&entry.path())?;
         }
     }
     for name in RELEASE_FILES.map(|name| format!("{prefix}{name}")) {
@@ -92,7 +92,10 @@ mod tests {
     fn changed_release_field_is_parsed_from_apts_error() {
         let line =
             "E: Repository 'http://h/x ./ InRelease' changed its 'Label' value from 'a b' to 'c'";
-        assert_eq!(parse_changed_field(line), Some(("http://h/x ./ InRelease", "Label", "c")));
-        assert_eq!(parse_changed_field("E: Some index files failed to download."), None);
+        assert_eq!(
+            parse_changed_release_field(line),
+            Some(("http://h/x ./ InRelease", "Label", "c"))
+        );
+        assert_eq!(parse_changed_release_field("E: Some index files failed to download."), None);
     }
 }

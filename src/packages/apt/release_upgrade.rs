@@ -5,67 +5,84 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::packages::{
     choice::{
-        ArchiveRelease,
-        upgrade::{ReleaseComparison, ReleaseState, ReleaseUpgrade, SCHEMA, VersionCounts},
+        AptArchiveIdentity,
+        upgrade::{
+            DISTRO_RELEASE_STATE_SCHEMA, DistroReleaseComparison, DistroReleaseState,
+            DistroUpgrade, UpgradeProgressCounts,
+        },
     },
     deb_version,
 };
-use lockkeeper_host::{layout::Layout, os_release::read_distribution, state_file};
+use lockkeeper_host::{layout::SystemPathLayout, os_release::read_distribution, state_file};
 
 use super::{AptError, durable, installed, releases, repair};
 
 /// Returns the release upgrade in progress, if any, judging by the sources in the private lists.
 /// Stores the result for the next call.
-pub async fn detect_upgrade(layout: &Layout) -> Result<Option<ReleaseUpgrade>, AptError> {
-    let before = load_state(layout)?;
-    let sources: Vec<_> = releases::query_sources(layout).await?.into_values().collect();
-    let observation = ReleaseComparison::new(before.clone(), &read_distribution(layout), &sources);
-    let (ages, unfinished) = match observation.possible_targets() {
-        Some(to) => {
-            (compare_with_releases(layout, to).await?, repair::has_unfinished_work(layout).await?)
-        }
-        None => (VersionCounts::default(), false),
+pub async fn detect_distribution_upgrade(
+    layout: &SystemPathLayout,
+) -> Result<Option<DistroUpgrade>, AptError> {
+    let before = load_distribution_upgrade_state(layout)?;
+    let sources: Vec<_> =
+        releases::query_configured_archives(layout).await?.into_values().collect();
+    let observation =
+        DistroReleaseComparison::new(before.clone(), &read_distribution(layout), &sources);
+    let (ages, unfinished) = match observation.possible_upgrade_targets() {
+        Some(to) => (
+            count_packages_in_target_releases(layout, to).await?,
+            repair::has_unfinished_dpkg_work(layout).await?,
+        ),
+        None => (UpgradeProgressCounts::default(), false),
     };
     let now = observation.into_state(ages, unfinished);
     if before.as_ref() != Some(&now) {
-        store_state(layout, &now)?;
+        store_distribution_upgrade_state(layout, &now)?;
     }
-    Ok(now.upgrade().cloned())
+    Ok(now.upgrade_in_progress().cloned())
 }
 
 /// Loads the stored result of the last release upgrade detection, or `None` if there has been none.
-pub fn load_state(layout: &Layout) -> Result<Option<ReleaseState>, AptError> {
-    Ok(state_file::read(&layout.release_state_path(), SCHEMA)?)
+pub fn load_distribution_upgrade_state(
+    layout: &SystemPathLayout,
+) -> Result<Option<DistroReleaseState>, AptError> {
+    Ok(state_file::read_state_file(
+        &layout.distribution_release_state_path(),
+        DISTRO_RELEASE_STATE_SCHEMA,
+    )?)
 }
 
 /// Stores the result of a release upgrade detection.
-pub fn store_state(layout: &Layout, memory: &ReleaseState) -> Result<(), AptError> {
-    durable::create_dir(&layout.plans_dir())?;
-    Ok(state_file::write(&layout.release_state_path(), memory)?)
+pub fn store_distribution_upgrade_state(
+    layout: &SystemPathLayout,
+    memory: &DistroReleaseState,
+) -> Result<(), AptError> {
+    durable::create_dir(&layout.package_plans_dir())?;
+    Ok(state_file::write_state_file(&layout.distribution_release_state_path(), memory)?)
 }
 
 /// Counts the installed packages that already come from the releases in `to`, and those for which
 /// these releases have a newer version.
-async fn compare_with_releases(
-    layout: &Layout,
+async fn count_packages_in_target_releases(
+    layout: &SystemPathLayout,
     to: &BTreeSet<String>,
-) -> Result<VersionCounts, AptError> {
-    let installed = installed::query_packages(layout).await?;
+) -> Result<UpgradeProgressCounts, AptError> {
+    let installed = installed::query_dpkg_packages(layout).await?;
     let present = installed.into_iter().filter(|package| !package.is_absent());
     let present: BTreeMap<(String, String), String> =
         present.map(|package| ((package.name, package.arch), package.version)).collect();
     let names = present.keys().map(|(name, arch)| format!("{name}:{arch}"));
-    let policy = releases::query_policy(layout, names).await?;
-    let upgrade = ReleaseUpgrade { to: to.clone(), ..ReleaseUpgrade::default() };
-    let is_in_new_release =
-        |found: &[ArchiveRelease]| found.iter().any(|release| upgrade.is_target_archive(release));
-    let mut ages = VersionCounts::default();
+    let policy = releases::query_apt_policy(layout, names).await?;
+    let upgrade = DistroUpgrade { to: to.clone(), ..DistroUpgrade::default() };
+    let is_in_new_release = |found: &[AptArchiveIdentity]| {
+        found.iter().any(|release| upgrade.is_target_archive(release))
+    };
+    let mut ages = UpgradeProgressCounts::default();
     for ((name, arch), version) in &present {
         let newest = policy.candidate(name, arch).unwrap_or_default();
-        if is_in_new_release(policy.releases(name, arch, version)) {
+        if is_in_new_release(policy.archives_offering_version(name, arch, version)) {
             ages.current += 1;
-        } else if is_in_new_release(policy.releases(name, arch, newest))
-            && deb_version::compare(newest, version).is_gt()
+        } else if is_in_new_release(policy.archives_offering_version(name, arch, newest))
+            && deb_version::compare_deb_versions(newest, version).is_gt()
         {
             ages.add_older(version, newest);
         }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::packages::choice::{ArchiveRelease, upgrade::ConfiguredArchive};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_core::packages::choice::{AptArchiveIdentity, upgrade::ConfiguredArchive};
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, apt_get, index_targets, sources};
 
 /// apt's priority for installed versions. Repositories with a lower priority never provide updates.
-const INSTALLED_PRIORITY: i32 = 100;
+const INSTALLED_VERSION_PIN_PRIORITY: i32 = 100;
 
 /// The output of `apt-cache policy` for a set of packages, keyed by apt's name for each package.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,31 +21,32 @@ struct PackagePolicy {
     /// The highest repository priority for the package, and the newest version with that priority.
     best: Option<(i32, String)>,
     /// The repositories that offer each version. dpkg's status file does not count as a repository.
-    versions: BTreeMap<String, Vec<ArchiveRelease>>,
+    versions: BTreeMap<String, Vec<AptArchiveIdentity>>,
 }
 
 /// Runs `apt-cache policy` on the private lists for the packages in `names`, each given as
 /// `name:arch`.
-pub(crate) async fn query_policy(
-    layout: &Layout,
+pub(crate) async fn query_apt_policy(
+    layout: &SystemPathLayout,
     names: impl Iterator<Item = String>,
 ) -> Result<PolicyTable, AptError> {
-    let files = parse_package_files(&run_policy(layout, std::iter::empty()).await?);
-    Ok(parse(&run_policy(layout, names).await?, &files))
+    let files =
+        parse_policy_package_files(&run_apt_cache_policy(layout, std::iter::empty()).await?);
+    Ok(parse_apt_policy_table(&run_apt_cache_policy(layout, names).await?, &files))
 }
 
 /// Returns the repositories in the private lists, keyed by apt's description of each.
-pub async fn query_sources(
-    layout: &Layout,
+pub async fn query_configured_archives(
+    layout: &SystemPathLayout,
 ) -> Result<BTreeMap<String, ConfiguredArchive>, AptError> {
-    Ok(parse_package_files(&run_policy(layout, std::iter::empty()).await?))
+    Ok(parse_policy_package_files(&run_apt_cache_policy(layout, std::iter::empty()).await?))
 }
 
-async fn run_policy(
-    layout: &Layout,
+async fn run_apt_cache_policy(
+    layout: &SystemPathLayout,
     names: impl Iterator<Item = String>,
 ) -> Result<String, AptError> {
-    let done = apt_get::with_private_lists(layout, "apt-cache")
+    let done = apt_get::apt_command_with_private_lists(layout, "apt-cache")
         .arg("policy")
         .args(names)
         .run_unchecked()
@@ -60,33 +61,38 @@ async fn run_policy(
 impl PolicyTable {
     /// Returns the repositories that offer a package version.
     #[must_use]
-    pub fn releases(&self, name: &str, arch: &str, version: &str) -> &[ArchiveRelease] {
-        let versions = self.package(name, arch).map(|package| &package.versions);
+    pub fn archives_offering_version(
+        &self,
+        name: &str,
+        arch: &str,
+        version: &str,
+    ) -> &[AptArchiveIdentity] {
+        let versions = self.find_package_policy(name, arch).map(|package| &package.versions);
         versions.and_then(|versions| versions.get(version)).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the version that apt would install.
     #[must_use]
     pub(crate) fn candidate(&self, name: &str, arch: &str) -> Option<&str> {
-        self.package(name, arch)?.candidate.as_deref()
+        self.find_package_policy(name, arch)?.candidate.as_deref()
     }
 
     /// Returns the version that apt would install if the package itself had no pin.
     #[must_use]
     pub(crate) fn unpinned_candidate(&self, name: &str, arch: &str) -> Option<&str> {
-        self.package(name, arch)?.best.as_ref().map(|(_, version)| version.as_str())
+        self.find_package_policy(name, arch)?.best.as_ref().map(|(_, version)| version.as_str())
     }
 
     /// Looks up a package by `name:arch`, then by `name`, because apt omits the native architecture
     /// and `all`.
-    fn package(&self, name: &str, arch: &str) -> Option<&PackagePolicy> {
+    fn find_package_policy(&self, name: &str, arch: &str) -> Option<&PackagePolicy> {
         self.0.get(&format!("{name}:{arch}")).or_else(|| self.0.get(name))
     }
 }
 
 /// Parses the "Package files" section of `apt-cache policy` into each repository's priority and
 /// release fields. If a repository repeats a field, all its release fields are ignored.
-fn parse_package_files(text: &str) -> BTreeMap<String, ConfiguredArchive> {
+fn parse_policy_package_files(text: &str) -> BTreeMap<String, ConfiguredArchive> {
     let mut found: BTreeMap<String, ConfiguredArchive> = BTreeMap::new();
     let mut file = String::new();
     for line in text.lines().take_while(|line| !line.starts_with("Pinned packages")) {
@@ -112,7 +118,7 @@ fn parse_package_files(text: &str) -> BTreeMap<String, ConfiguredArchive> {
     for (name, source) in &mut found {
         name.split(' ').next().unwrap_or_default().clone_into(&mut source.release.base);
         if source.release.site.is_empty() {
-            source.release.site = index_targets::host_names(&source.release.base);
+            source.release.site = index_targets::repository_host_names(&source.release.base);
         }
     }
     found
@@ -126,7 +132,7 @@ fn split_priority(words: &str) -> Option<(i32, &str)> {
 
 /// Parses release fields such as `v=12,o=Debian,a=stable,n=bookworm,l=Debian,c=main,b=amd64` into
 /// the release and its version. A value may contain commas.
-fn parse_release_fields(text: &str) -> Option<(ArchiveRelease, String)> {
+fn parse_release_fields(text: &str) -> Option<(AptArchiveIdentity, String)> {
     let mut fields: BTreeMap<char, String> = BTreeMap::new();
     let mut last = None;
     for part in text.split(',') {
@@ -149,7 +155,7 @@ fn parse_release_fields(text: &str) -> Option<(ArchiveRelease, String)> {
     }
     let mut take = |key| fields.remove(&key).unwrap_or_default();
     let version = take('v');
-    let release = ArchiveRelease {
+    let release = AptArchiveIdentity {
         origin: take('o'),
         label: take('l'),
         suite: take('a'),
@@ -161,7 +167,7 @@ fn parse_release_fields(text: &str) -> Option<(ArchiveRelease, String)> {
     Some((release, version))
 }
 
-fn parse(text: &str, files: &BTreeMap<String, ConfiguredArchive>) -> PolicyTable {
+fn parse_apt_policy_table(text: &str, files: &BTreeMap<String, ConfiguredArchive>) -> PolicyTable {
     let mut table = PolicyTable::default();
     let (mut name, mut version) = (String::new(), String::new());
     for line in text.lines() {
@@ -186,7 +192,7 @@ fn parse(text: &str, files: &BTreeMap<String, ConfiguredArchive>) -> PolicyTable
             // apt lists the newest version first, so only a higher priority replaces the best
             // version.
             let better = package.best.as_ref().is_none_or(|(best, _)| *best < priority);
-            if better && priority >= INSTALLED_PRIORITY {
+            if better && priority >= INSTALLED_VERSION_PIN_PRIORITY {
                 package.best = Some((priority, version.clone()));
             }
         }
@@ -198,7 +204,7 @@ fn parse(text: &str, files: &BTreeMap<String, ConfiguredArchive>) -> PolicyTable
 mod tests {
     use super::*;
 
-    const FILES: &str = "\
+    const POLICY_PACKAGE_FILES_OUTPUT: &str = "\
 Package files:
  100 /var/lib/dpkg/status
      release a=now
@@ -218,7 +224,7 @@ Pinned packages:
      bash -> 5 with priority 990
 ";
 
-    const PACKAGES: &str = "\
+    const POLICY_PACKAGES_OUTPUT: &str = "\
 bash:
   Installed: 5.2-2+b8
   Candidate: 5.2-2+b13
@@ -238,9 +244,12 @@ libc6:i386:
 
     #[test]
     fn each_version_lists_the_repositories_that_offer_it() {
-        let table = parse(PACKAGES, &parse_package_files(FILES));
+        let table = parse_apt_policy_table(
+            POLICY_PACKAGES_OUTPUT,
+            &parse_policy_package_files(POLICY_PACKAGE_FILES_OUTPUT),
+        );
         let codenames = |version: &str| -> Vec<&str> {
-            let releases = table.releases("bash", "amd64", version);
+            let releases = table.archives_offering_version("bash", "amd64", version);
             releases.iter().map(|release| release.codename.as_str()).collect()
         };
         assert_eq!(codenames("5.2-2+b13"), ["bookworm", "bookworm-security"]);
@@ -252,7 +261,9 @@ libc6:i386:
         assert_eq!(codenames("6"), Vec::<&str>::new());
         assert_eq!(table.candidate("bash", "amd64"), Some("5.2-2+b13"));
         assert_eq!(table.candidate("libc6", "i386"), None);
-        let [lab] = table.releases("libc6", "i386", "1:2") else { panic!("{table:?}") };
+        let [lab] = table.archives_offering_version("libc6", "i386", "1:2") else {
+            panic!("{table:?}")
+        };
         assert_eq!((lab.origin.as_str(), lab.site.as_str()), ("Lab, Inc", ""));
     }
 
@@ -265,14 +276,15 @@ libc6:i386:
             "a:\n  Candidate: 2\n     4 -1\n        100 {archive}\n     3 -1\n        500 {security}\n     \
              2 990\n        500 {archive}\n *** 1 100\n        100 /var/lib/dpkg/status\n"
         );
-        let table = parse(&text, &parse_package_files(FILES));
+        let table =
+            parse_apt_policy_table(&text, &parse_policy_package_files(POLICY_PACKAGE_FILES_OUTPUT));
         assert_eq!(table.unpinned_candidate("a", "amd64"), Some("3"));
         assert_eq!(table.unpinned_candidate("b", "amd64"), None);
     }
 
     #[test]
     fn release_with_a_repeated_field_is_ignored() {
-        let files = parse_package_files(FILES);
+        let files = parse_policy_package_files(POLICY_PACKAGE_FILES_OUTPUT);
         let two = &files["https://two.example.com ./ Packages"].release;
         assert_eq!((two.origin.as_str(), two.site.as_str()), ("", "two.example.com"));
         assert_eq!(files.len(), 4);

@@ -12,13 +12,13 @@ use std::{
 };
 
 use lockkeeper_core::{
-    digest::hex,
+    digest::encode_hex,
     packages::{
         deb_version,
-        plan::{PackageChange, Plan, PlanId, Removal},
+        plan::{PackageChange, PackageRemoval, Plan, PlanId},
     },
 };
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -34,13 +34,13 @@ pub struct LocalRepository {
     id: PlanId,
     dir: PathBuf,
     packages: Vec<PackageChange>,
-    removes: Vec<Removal>,
+    removes: Vec<PackageRemoval>,
 }
 
 impl LocalRepository {
     /// Returns the repository of a plan's staged packages.
     #[must_use]
-    pub fn for_stage(layout: &Layout, plan: &Plan) -> Self {
+    pub fn for_stage(layout: &SystemPathLayout, plan: &Plan) -> Self {
         Self {
             id: plan.id.clone(),
             dir: layout.plan_dir(&plan.id),
@@ -52,14 +52,18 @@ impl LocalRepository {
     /// Returns the repository for a plan's rollback, which holds the previous versions in
     /// `packages`.
     #[must_use]
-    pub fn for_rollback(layout: &Layout, id: &PlanId, packages: Vec<PackageChange>) -> Self {
+    pub fn for_rollback(
+        layout: &SystemPathLayout,
+        id: &PlanId,
+        packages: Vec<PackageChange>,
+    ) -> Self {
         Self { id: id.clone(), dir: layout.rollback_dir(id), packages, removes: Vec::new() }
     }
 
     /// Returns the repository for a batch of packages that are saved while they soak on the canary
     /// group.
     #[must_use]
-    pub fn for_soaking_batch(layout: &Layout, batch: &Plan) -> Self {
+    pub fn for_soaking_batch(layout: &SystemPathLayout, batch: &Plan) -> Self {
         let dir = layout.soaking_packages_dir().join(batch.id.as_str());
         Self { dir, ..Self::for_stage(layout, batch) }
     }
@@ -87,28 +91,28 @@ impl LocalRepository {
 
     /// Returns the packages that are removed when the repository's packages are installed.
     #[must_use]
-    pub fn removes(&self) -> &[Removal] {
+    pub fn removes(&self) -> &[PackageRemoval] {
         &self.removes
     }
 
-    /// Returns the `Packages` index that [`build_index`] wrote last, or an empty string if there is
+    /// Returns the `Packages` index that [`build_local_repository_index`] wrote last, or an empty string if there is
     /// none.
-    pub fn index(&self) -> Result<String, AptError> {
+    pub fn read_packages_index(&self) -> Result<String, AptError> {
         read_index(&self.dir)
     }
 
     /// Flushes every .deb file and the repository's directories to disk.
-    pub fn sync(&self) -> Result<(), AptError> {
+    pub fn sync_to_disk(&self) -> Result<(), AptError> {
         for package in &self.packages {
-            durable::sync(&deb_path(&self.dir, package))?;
+            durable::sync_path_to_disk(&deb_path(&self.dir, package))?;
         }
-        durable::sync(&self.dir.join("debs"))?;
-        durable::sync(&self.dir)
+        durable::sync_path_to_disk(&self.dir.join("debs"))?;
+        durable::sync_path_to_disk(&self.dir)
     }
 }
 
 /// The `Origin` in the repository's `Release` file. The pins match on it, so it must be present.
-const ORIGIN: &str = "lockkeeper";
+const LOCAL_REPOSITORY_ORIGIN: &str = "lockkeeper";
 
 /// Returns the path of a package's .deb in a stage. The file name omits the version, because apt
 /// would interpret `:` and `%` in it.
@@ -135,7 +139,7 @@ pub async fn verify_debs(repository: &LocalRepository) -> Result<(), AptError> {
 fn verify_deb(dir: &Path, id: &PlanId, package: &PackageChange) -> Result<(), AptError> {
     let path = deb_path(dir, package);
     let damaged = |why| AptError::Damaged { id: id.clone(), why };
-    let (sha256, size) = durable::digest(&path)
+    let (sha256, size) = durable::file_sha256_and_size(&path)
         .map_err(|error| damaged(format!("{} cannot be read: {error}", deb_name(package))))?;
     if (&sha256, size) == (&package.sha256, package.size) {
         return Ok(());
@@ -149,7 +153,10 @@ fn verify_deb(dir: &Path, id: &PlanId, package: &PackageChange) -> Result<(), Ap
 
 /// Writes a repository's index, pins and sources.list, and runs `apt-get update` on it. The .deb
 /// files must have been verified.
-pub async fn build_index(layout: &Layout, repository: &LocalRepository) -> Result<(), AptError> {
+pub async fn build_local_repository_index(
+    layout: &SystemPathLayout,
+    repository: &LocalRepository,
+) -> Result<(), AptError> {
     let LocalRepository { id, dir, packages, .. } = repository;
     let mut index = String::new();
     for package in packages {
@@ -161,16 +168,19 @@ pub async fn build_index(layout: &Layout, repository: &LocalRepository) -> Resul
             .await?;
         index.push_str(&render_index_entry(id, package, &control)?);
     }
-    durable::write(&dir.join("Packages"), &index)?;
-    durable::write(&dir.join("Release"), &render_release_file(&index))?;
-    durable::write(&dir.join("prefs"), &render_preferences(packages))?;
-    durable::write(&dir.join("sources.list"), &sources_list_line(dir))?;
+    durable::write_world_readable_file(&dir.join("Packages"), &index)?;
+    durable::write_world_readable_file(&dir.join("Release"), &render_release_file(&index))?;
+    durable::write_world_readable_file(&dir.join("prefs"), &render_preferences(packages))?;
+    durable::write_world_readable_file(&dir.join("sources.list"), &sources_list_line(dir))?;
     for subdir in ["empty", "lists", "cache"] {
         durable::recreate_dir(&dir.join(subdir))?;
     }
-    durable::sync(dir)?;
-    let update =
-        apt_get::with_stage(layout, dir, "apt-get").args(["-qq", "--error-on=any", "update"]);
+    durable::sync_path_to_disk(dir)?;
+    let update = apt_get::apt_command_for_staged_repo(layout, dir, "apt-get").args([
+        "-qq",
+        "--error-on=any",
+        "update",
+    ]);
     let done = update.run_unchecked().await?;
     if done.status.success() {
         return Ok(());
@@ -180,7 +190,10 @@ pub async fn build_index(layout: &Layout, repository: &LocalRepository) -> Resul
 }
 
 /// Returns the `Packages` index of a plan's stage, or an empty string if there is none.
-pub fn read_stage_index(layout: &Layout, id: &PlanId) -> Result<String, AptError> {
+pub fn read_staged_packages_index(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<String, AptError> {
     read_index(&layout.plan_dir(id))
 }
 
@@ -195,21 +208,23 @@ fn read_index(dir: &Path) -> Result<String, AptError> {
 /// Returns the packages in an index that depend on or recommend `name`, or a virtual package that
 /// `name` provides.
 #[must_use]
-pub fn find_dependents(index: &str, name: &str) -> Vec<String> {
-    let is_target = |stanza: &&str| control::field(stanza, "Package") == Some(name);
+pub fn find_dependents_in_index(index: &str, name: &str) -> Vec<String> {
+    let is_target = |stanza: &&str| control::stanza_field(stanza, "Package") == Some(name);
     let own = control::stanzas(index).find(is_target);
-    let provided = own.and_then(|stanza| control::field(stanza, "Provides")).unwrap_or_default();
+    let provided =
+        own.and_then(|stanza| control::stanza_field(stanza, "Provides")).unwrap_or_default();
     let provided_names: Vec<&str> =
-        std::iter::once(name).chain(control::relation_names(provided)).collect();
+        std::iter::once(name).chain(control::dependency_package_names(provided)).collect();
     let needs = |stanza: &&str| {
         ["Pre-Depends", "Depends", "Recommends"].iter().any(|field| {
-            let relation = control::field(stanza, field).unwrap_or_default();
-            control::relation_names(relation).any(|needed| provided_names.contains(&needed))
+            let relation = control::stanza_field(stanza, field).unwrap_or_default();
+            control::dependency_package_names(relation)
+                .any(|needed| provided_names.contains(&needed))
         })
     };
     let others = control::stanzas(index).filter(|stanza| !is_target(stanza)).filter(needs);
     let names: BTreeSet<&str> =
-        others.filter_map(|stanza| control::field(stanza, "Package")).collect();
+        others.filter_map(|stanza| control::stanza_field(stanza, "Package")).collect();
     names.into_iter().map(str::to_owned).collect()
 }
 
@@ -219,50 +234,56 @@ pub fn find_dependents(index: &str, name: &str) -> Vec<String> {
 pub(crate) fn has_downgrade(packages: &[PackageChange]) -> bool {
     packages.iter().any(|package| {
         let from = package.from.as_ref();
-        from.is_some_and(|from| deb_version::compare(from, &package.to).is_gt())
+        from.is_some_and(|from| deb_version::compare_deb_versions(from, &package.to).is_gt())
     })
 }
 
 /// Returns the apt command that installs exactly the repository's packages and performs its
 /// removals.
-pub async fn upgrade_command(
-    layout: &Layout,
+pub async fn local_repository_install_command(
+    layout: &SystemPathLayout,
     repository: &LocalRepository,
 ) -> Result<HostCommand, AptError> {
-    let mut apt_get = apt_get::with_stage(layout, &repository.dir, "apt-get");
+    let mut apt_get = apt_get::apt_command_for_staged_repo(layout, &repository.dir, "apt-get");
     if has_downgrade(&repository.packages) {
         apt_get = apt_get.arg("--allow-downgrades");
     }
     if repository.removes.is_empty() {
         return Ok(apt_get.args(["upgrade", "--with-new-pkgs"]));
     }
-    let removes =
-        removals::removal_arguments(&installed::query_packages(layout).await?, &repository.removes);
+    let removes = removals::apt_removal_arguments(
+        &installed::query_dpkg_packages(layout).await?,
+        &repository.removes,
+    );
     Ok(apt_get.arg("dist-upgrade").args(removes))
 }
 
 /// Simulates installing the repository's packages on the current system, without network access.
-pub(crate) async fn simulate_upgrade(
-    layout: &Layout,
+pub(crate) async fn simulate_local_repository_install(
+    layout: &SystemPathLayout,
     repository: &LocalRepository,
 ) -> Result<Simulation, AptError> {
-    let done = upgrade_command(layout, repository).await?.arg("-s").run_unchecked().await?;
+    let done = local_repository_install_command(layout, repository)
+        .await?
+        .arg("-s")
+        .run_unchecked()
+        .await?;
     if done.status.success() {
-        return simulation::parse(&done.stdout);
+        return simulation::parse_apt_simulation(&done.stdout);
     }
     let message = super::sources::summarize_apt_errors(done.error_output());
     Err(AptError::Failed { operation: "simulating the upgrade", message })
 }
 
 /// Deletes a plan's stage and the data saved for its rollback. The plan's JSON documents stay.
-pub fn clear_stage_and_rollback(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
-    clear_stage(layout, id)?;
+pub fn clear_stage_and_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), AptError> {
+    clear_staged_packages(layout, id)?;
     super::plans::discard_rollback(layout, id)
 }
 
 /// Deletes a plan's stage, but keeps the packages saved for its rollback. The reference to the file
 /// system snapshot is dropped, because a later rollback to it would lose all data written since.
-pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
+pub fn clear_staged_packages(layout: &SystemPathLayout, id: &PlanId) -> Result<(), AptError> {
     super::plans::unmark_staged(layout, id)?;
     let dir = layout.plan_dir(id);
     let parts = [
@@ -277,7 +298,7 @@ pub fn clear_stage(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
         "lists",
         "cache",
     ];
-    parts.iter().try_for_each(|part| durable::remove(&dir.join(part)))
+    parts.iter().try_for_each(|part| durable::remove_file_or_dir(&dir.join(part)))
 }
 
 /// Renders a package's entry in `Packages`: its control data, plus the file name, size and digest
@@ -288,7 +309,7 @@ fn render_index_entry(
     control: &str,
 ) -> Result<String, AptError> {
     let expected = (package.name.as_str(), package.arch.as_str(), package.to.as_str());
-    if control::identity(control) != Some(expected) {
+    if control::stanza_name_arch_version(control) != Some(expected) {
         let why =
             format!("{} contains a different package than the plan specifies", deb_name(package));
         return Err(AptError::Damaged { id: id.clone(), why });
@@ -303,9 +324,9 @@ fn render_index_entry(
 }
 
 fn render_release_file(index: &str) -> String {
-    let digest = hex(&Sha256::digest(index.as_bytes()));
+    let digest = encode_hex(&Sha256::digest(index.as_bytes()));
     format!(
-        "Origin: {ORIGIN}\nLabel: {ORIGIN}\nSuite: stage\nDate: Thu, 01 Jan 1970 00:00:00 UTC\n\
+        "Origin: {LOCAL_REPOSITORY_ORIGIN}\nLabel: {LOCAL_REPOSITORY_ORIGIN}\nSuite: stage\nDate: Thu, 01 Jan 1970 00:00:00 UTC\n\
          SHA256:\n {digest} {} Packages\n",
         index.len()
     )
@@ -313,7 +334,8 @@ fn render_release_file(index: &str) -> String {
 
 /// Renders pins that make the planned package versions apt's only candidates.
 fn render_preferences(packages: &[PackageChange]) -> String {
-    let mut text = format!("Package: *\nPin: release o={ORIGIN}\nPin-Priority: -1\n");
+    let mut text =
+        format!("Package: *\nPin: release o={LOCAL_REPOSITORY_ORIGIN}\nPin-Priority: -1\n");
     for package in packages {
         // apt does not accept `name:all` in a preferences file.
         let arch = Some(&package.arch).filter(|arch| *arch != "all");
@@ -339,10 +361,10 @@ mod tests {
 
     use super::*;
 
-    fn plan() -> Plan {
+    fn sample_plan() -> Plan {
         let change = |name: &str, arch: &str, to: &str| PackageChange {
             size: 7,
-            ..testing::change(name, arch, None, to)
+            ..testing::sample_package_change(name, arch, None, to)
         };
         Plan::new(vec![change("a", "all", "1"), change("b", "i386", "2:1")]).unwrap()
     }
@@ -350,7 +372,7 @@ mod tests {
     #[test]
     fn pins_name_each_package_at_its_version_and_refuse_the_rest() {
         assert_eq!(
-            render_preferences(&plan().packages),
+            render_preferences(&sample_plan().packages),
             "Package: *\nPin: release o=lockkeeper\nPin-Priority: -1\n\
              \nPackage: a\nPin: version 1\nPin-Priority: 1001\n\
              \nPackage: b:i386\nPin: version 2:1\nPin-Priority: 1001\n"
@@ -364,13 +386,13 @@ mod tests {
                      Package: db\nRecommends: foo-engine\n\n\
                      Package: other\nSuggests: libfoo2\n\n\
                      Package: libfoo2\nProvides: foo-engine (= 2)\nDepends: libfoo2\n";
-        assert_eq!(find_dependents(index, "libfoo2"), ["db", "web"]);
-        assert_eq!(find_dependents("", "libfoo2"), Vec::<String>::new());
+        assert_eq!(find_dependents_in_index(index, "libfoo2"), ["db", "web"]);
+        assert_eq!(find_dependents_in_index("", "libfoo2"), Vec::<String>::new());
     }
 
     #[test]
     fn an_index_entry_carries_the_plans_digest_and_refuses_another_package() {
-        let plan = plan();
+        let plan = sample_plan();
         let control = "Package: a\nArchitecture: all\nVersion: 1\nDescription: x\n y\n";
         let entry = render_index_entry(&plan.id, &plan.packages[0], control).unwrap();
         let expected = format!("Filename: debs/a_all.deb\nSize: 7\nSHA256: {}\n\n", "0".repeat(64));

@@ -2,17 +2,17 @@
 
 use lockkeeper_config::settings::{NoRollbackPolicy, PhasedUpdatePolicy};
 use lockkeeper_core::packages::{
-    choice::SelectionRules,
+    choice::PackageSelectionRules,
     plan::{PackageChange, Plan},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError,
     kept_back::reasons,
     releases::PolicyTable,
     removals,
-    search::{UpgradeSearch, exact_install_name, find_download},
+    search::{UpgradeSearch, find_download, simulated_install_spec},
     simulation::{SimulatedInstall, Simulation},
     space,
     uris::{self, PackageDownload},
@@ -26,8 +26,8 @@ use crate::ResolvedUpdates;
 /// `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
 /// sources were hidden.
 pub async fn resolve_plan(
-    layout: &Layout,
-    rules: &SelectionRules,
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     phased: PhasedUpdatePolicy,
     without_rollback: NoRollbackPolicy,
     policy_with_stale: PolicyTable,
@@ -56,17 +56,17 @@ pub async fn resolve_plan(
 }
 
 async fn plan_from_simulation(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     simulation: &Simulation,
 ) -> Result<Option<Plan>, AptError> {
     let installs = &simulation.installs;
     if installs.is_empty() {
         return Ok(None);
     }
-    let files = uris::query_downloads(layout, installs.iter().map(exact_install_name)).await?;
+    let files = uris::query_downloads(layout, installs.iter().map(simulated_install_spec)).await?;
     let packages = installs.iter().map(|install| to_package_change(install, &files));
     let plan = Plan::new(packages.collect::<Result<_, _>>()?);
-    let removes = removals::from_apt_names(layout, &simulation.removes).await?;
+    let removes = removals::removals_from_apt_names(layout, &simulation.removes).await?;
     Ok(plan.map(|plan| plan.with_removals(removes)))
 }
 
@@ -100,20 +100,23 @@ mod tests {
         let upgrade =
             include_str!("../../../tests/fixtures/apt/debian-testing/variant-upgrade.txt");
         let files = include_str!("../../../tests/fixtures/apt/debian-testing/variant-uris.txt");
-        let installs = simulation::parse(upgrade).unwrap().installs;
+        let installs = simulation::parse_apt_simulation(upgrade).unwrap().installs;
         let [update, same] = &installs[..] else { panic!("{installs:?}") };
         assert!(same.is_reinstall() && !update.is_reinstall());
-        let found = to_package_change(update, &uris::parse(files).unwrap()).unwrap();
+        let found =
+            to_package_change(update, &uris::parse_print_uris_output(files).unwrap()).unwrap();
         assert_eq!((&*found.name, &*found.arch, &*found.to), ("lab-fast", "amd64", "1:2.0"));
         assert!(files.contains(&format!("_amd64v3.deb {} SHA256:{}", found.size, found.sha256)));
     }
 
     #[test]
     fn package_without_a_sha256_is_an_error() {
-        let install =
-            simulation::parse("Inst a [1] (2 Lab:stable [all])").unwrap().installs.remove(0);
+        let install = simulation::parse_apt_simulation("Inst a [1] (2 Lab:stable [all])")
+            .unwrap()
+            .installs
+            .remove(0);
         for lines in ["", "'x' a_2_all.deb 5 MD5Sum:0", "'x' a_2_amd64.deb 5 SHA256:0"] {
-            let files = uris::parse(lines).unwrap();
+            let files = uris::parse_print_uris_output(lines).unwrap();
             assert!(
                 matches!(to_package_change(&install, &files), Err(AptError::NoDigest { .. })),
                 "{lines}"

@@ -5,19 +5,19 @@
 //! ([`super::exact`]). They may contain secrets, so only root may enter their directory.
 
 use lockkeeper_core::{
-    error::chain,
-    packages::plan::{PackageChange, Plan, PlanId, Removal},
+    error::format_error_chain,
+    packages::plan::{PackageChange, PackageRemoval, Plan, PlanId},
 };
 use lockkeeper_host::{
     command::{self, HostCommand},
-    layout::Layout,
+    layout::SystemPathLayout,
 };
 
 use super::{
     AptError, apt_get, control, durable,
     exact::staging::{self, PackageRebuilder},
     installed::{self, DpkgPackage},
-    plans::{self, Direction},
+    plans::{self, TransactionDirection},
     removals,
     repository::{self, LocalRepository},
 };
@@ -26,45 +26,52 @@ use crate::{
     rollback_plan::{RestoreMethod, RollbackEntry, RollbackPlan},
 };
 
-/// The subcommand of `lockkeeper-executor` that runs [`save_in_process`] for a plan.
-pub const SAVE_SUBCOMMAND: &str = "save-packages";
+/// The subcommand of `lockkeeper-executor` that runs [`save_previous_versions_in_process`] for a plan.
+pub const SAVE_PREVIOUS_VERSIONS_SUBCOMMAND: &str = "save-packages";
 
 /// Estimates the size in bytes of a package's saved previous version.
 #[must_use]
 pub(crate) fn estimate_package_bytes(installed: &[DpkgPackage], package: &PackageChange) -> u64 {
-    installed::find_package(installed, package)
+    installed::find_dpkg_entry_for_change(installed, package)
         .filter(|current| !current.is_absent())
         .map_or(0, |current| current.bytes)
 }
 
 /// Estimates the size in bytes of all data saved for a plan's rollback, including the copy of
 /// `/etc`.
-pub async fn estimate_rollback_bytes(layout: &Layout, plan: &Plan) -> Result<u64, AptError> {
-    let installed = installed::query_packages(layout).await?;
-    let removed: Vec<PackageChange> = plan.removes.iter().map(Removal::reversed).collect();
+pub async fn estimate_rollback_bytes(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+) -> Result<u64, AptError> {
+    let installed = installed::query_dpkg_packages(layout).await?;
+    let removed: Vec<PackageChange> =
+        plan.removes.iter().map(PackageRemoval::reinstall_change).collect();
     let packages = plan
         .packages
         .iter()
         .chain(&removed)
         .map(|package| estimate_package_bytes(&installed, package));
     Ok(packages.fold(
-        file_system::reclaimable_space(&layout.system_path("etc")).bytes(),
+        file_system::space_freed_by_removing(&layout.path_under_root("etc")).bytes(),
         u64::saturating_add,
     ))
 }
 
 /// Durably saves the previous versions of a plan's packages. A package that cannot be saved is
 /// recorded with the reason, and is not an error.
-pub async fn save_previous_versions(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
-    if layout.is_running_system() && !command::has_network() {
+pub async fn save_previous_versions(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+) -> Result<(), AptError> {
+    if layout.is_running_system() && !command::process_may_use_network() {
         // We are in the executor's sandbox, which hides the kernel modules, so save the packages in
         // a separate unit.
         let program = command::own_executable().map_err(AptError::io("find", "/proc/self/exe"))?;
-        let save =
-            HostCommand::new(&program.to_string_lossy()).args([SAVE_SUBCOMMAND, plan.id.as_str()]);
+        let save = HostCommand::new(&program.to_string_lossy())
+            .args([SAVE_PREVIOUS_VERSIONS_SUBCOMMAND, plan.id.as_str()]);
         save.in_save_unit().output().await?;
     } else {
-        save_in_process(layout, &plan.id).await?;
+        save_previous_versions_in_process(layout, &plan.id).await?;
     }
     for missing in
         plans::load_rollback_plan(layout, &plan.id)?.iter().flat_map(RollbackPlan::unsaved_packages)
@@ -75,19 +82,22 @@ pub async fn save_previous_versions(layout: &Layout, plan: &Plan) -> Result<(), 
 }
 
 /// Does the work of [`save_previous_versions`] in the current process.
-pub async fn save_in_process(layout: &Layout, id: &PlanId) -> Result<(), AptError> {
-    let plan = plans::load(layout, id)?;
+pub async fn save_previous_versions_in_process(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), AptError> {
+    let plan = plans::load_stored_plan(layout, id)?;
     match write_rollback_data(layout, &plan, None).await {
         Err(error @ AptError::Full { .. }) => {
-            record_not_saved(layout, &plan, &error.to_string()).await
+            record_no_packages_saved(layout, &plan, &error.to_string()).await
         }
         written => written,
     }
 }
 
 /// Records that no package of a plan is saved, and why.
-pub(crate) async fn record_not_saved(
-    layout: &Layout,
+pub(crate) async fn record_no_packages_saved(
+    layout: &SystemPathLayout,
     plan: &Plan,
     why: &str,
 ) -> Result<(), AptError> {
@@ -95,14 +105,14 @@ pub(crate) async fn record_not_saved(
 }
 
 async fn write_rollback_data(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     skip_reason: Option<&str>,
 ) -> Result<(), AptError> {
     durable::recreate_private_dir(&layout.rollback_dir(&plan.id))?;
     durable::create_dir(&layout.rollback_dir(&plan.id).join("debs"))?;
-    let installed = installed::query_packages(layout).await?;
-    let status = apt_get::dpkg_query(layout).arg("--status").output().await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
+    let status = apt_get::dpkg_query_command(layout).arg("--status").output().await?;
     let mut rebuilder = PackageRebuilder::new(layout, &plan.id)?;
     let mut save = |wanted: PackageChange| match skip_reason {
         Some(why) => Ok(RestoreMethod::Missing { version: wanted.to, why: why.to_owned() }),
@@ -115,8 +125,10 @@ async fn write_rollback_data(
         packages.push(RollbackEntry { name: package.name.clone(), method: how });
     }
     for package in &plan.removes {
-        removed
-            .push(RollbackEntry { name: package.name.clone(), method: save(package.reversed())? });
+        removed.push(RollbackEntry {
+            name: package.name.clone(),
+            method: save(package.reinstall_change())?,
+        });
     }
     let broken =
         installed.iter().filter(|p| p.is_broken()).map(DpkgPackage::describe_state).collect();
@@ -125,17 +137,16 @@ async fn write_rollback_data(
     let saved = LocalRepository::for_rollback(layout, &plan.id, rollback_plan.saved_packages());
     // We hold no lock, so dpkg may have changed a package meanwhile. Its saved copy would then mix
     // two versions.
-    let now = installed::query_packages(layout).await?;
-    if let Some(changed) = saved
-        .packages()
-        .iter()
-        .find(|p| installed::find_package(&installed, p) != installed::find_package(&now, p))
-    {
+    let now = installed::query_dpkg_packages(layout).await?;
+    if let Some(changed) = saved.packages().iter().find(|p| {
+        installed::find_dpkg_entry_for_change(&installed, p)
+            != installed::find_dpkg_entry_for_change(&now, p)
+    }) {
         let message = format!("another package manager has changed {}", changed.name);
         return Err(AptError::Failed { operation: "saving the installed packages", message });
     }
-    saved.sync()?;
-    rebuilder.finish(staging::list_shipped_paths(layout, plan).await?)?;
+    saved.sync_to_disk()?;
+    rebuilder.store_manifest(staging::list_paths_in_staged_debs(layout, plan).await?)?;
     plans::set_rollback_plan(layout, &plan.id, &rollback_plan)
 }
 
@@ -143,8 +154,8 @@ async fn write_rollback_data(
 /// digest or size. Returns `None` for a new package.
 fn reverse_change(package: &PackageChange, installed: &[DpkgPackage]) -> Option<PackageChange> {
     let from = package.from.clone()?;
-    let current =
-        installed::find_package(installed, package).filter(|current| current.version == from);
+    let current = installed::find_dpkg_entry_for_change(installed, package)
+        .filter(|current| current.version == from);
     Some(PackageChange {
         name: package.name.clone(),
         arch: current.map_or(&package.arch, |current| &current.arch).clone(),
@@ -159,7 +170,7 @@ fn reverse_change(package: &PackageChange, installed: &[DpkgPackage]) -> Option<
 /// Rebuilds one installed package, and returns how a rollback can restore it. `status` is the
 /// output of `dpkg-query --status`.
 fn rebuild_package(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     rebuilder: &mut PackageRebuilder,
     status: &str,
@@ -168,8 +179,10 @@ fn rebuild_package(
     let missing =
         |why: &str| Ok(RestoreMethod::Missing { version: wanted.to.clone(), why: why.to_owned() });
     let identity = Some((wanted.name.as_str(), wanted.arch.as_str(), wanted.to.as_str()));
-    let stanza = control::stanzas(status).find(|stanza| control::identity(stanza) == identity);
-    let state = stanza.and_then(|stanza| control::field(stanza, "Status")).unwrap_or_default();
+    let stanza = control::stanzas(status)
+        .find(|stanza| control::stanza_name_arch_version(stanza) == identity);
+    let state =
+        stanza.and_then(|stanza| control::stanza_field(stanza, "Status")).unwrap_or_default();
     let Some(stanza) = stanza.filter(|_| !state.ends_with("config-files")) else {
         return missing("that version is not installed");
     };
@@ -177,15 +190,15 @@ fn rebuild_package(
         return missing("it is only half installed");
     }
     let deb = repository::deb_path(&layout.rollback_dir(id), &wanted);
-    match rebuilder.rebuild(&wanted, stanza) {
+    match rebuilder.rebuild_deb(&wanted, stanza) {
         Ok(()) => {}
         Err(error @ AptError::Full { .. }) => return Err(error),
         Err(error) => {
-            durable::remove(&deb)?;
-            return missing(&chain(&error));
+            durable::remove_file_or_dir(&deb)?;
+            return missing(&format_error_chain(&error));
         }
     }
-    let (sha256, size) = durable::digest(&deb).map_err(AptError::io("read", &deb))?;
+    let (sha256, size) = durable::file_sha256_and_size(&deb).map_err(AptError::io("read", &deb))?;
     Ok(RestoreMethod::Repacked {
         package: PackageChange { sha256, size, origin: "repacked".to_owned(), ..wanted },
     })
@@ -193,12 +206,13 @@ fn rebuild_package(
 
 /// Returns whether the saved packages of a staged plan are intact, and are the versions that the
 /// plan replaces.
-pub async fn are_saved_packages_valid(layout: &Layout, plan: &Plan) -> bool {
+pub async fn are_saved_packages_valid(layout: &SystemPathLayout, plan: &Plan) -> bool {
     let Ok(Some(rollback_plan)) = plans::load_rollback_plan(layout, &plan.id) else { return false };
     // lockkeeper 0.1 failed to save many packages that this version can, so save its plans again.
-    let should_save_again = !staging::has_manifest(layout, &plan.id)
+    let should_save_again = !staging::has_staging_manifest(layout, &plan.id)
         && !rollback_plan.unsaved_packages().is_empty()
-        && plans::attempts(layout, &plan.id, Direction::Apply).is_ok_and(|started| started == 0);
+        && plans::load_transaction_attempts(layout, &plan.id, TransactionDirection::Apply)
+            .is_ok_and(|started| started == 0);
     rollback_plan.matches_plan(plan)
         && !should_save_again
         && repository::verify_debs(&LocalRepository::for_rollback(

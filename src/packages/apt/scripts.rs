@@ -7,7 +7,7 @@
 use std::{fs, path::Path};
 
 use lockkeeper_core::packages::plan::{PackageChange, PlanId};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, durable};
 
@@ -17,14 +17,14 @@ const REMOVAL_SCRIPTS: [&str; 2] = ["prerm", "postrm"];
 /// Moves the `prerm` and `postrm` scripts of `packages` from dpkg's database into the plan's
 /// directory.
 pub(crate) fn disable_removal_scripts<'a>(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     packages: impl Iterator<Item = &'a PackageChange>,
 ) -> Result<(), AptError> {
     let aside = layout.plan_dir(id).join("scripts");
     durable::create_dir(&aside)?;
-    for file in packages.flat_map(script_file_names) {
-        let path = layout.system_path("var/lib/dpkg/info").join(&file);
+    for file in packages.flat_map(removal_script_file_names) {
+        let path = layout.path_under_root("var/lib/dpkg/info").join(&file);
         if path.exists() {
             tracing::warn!(
                 file,
@@ -39,13 +39,14 @@ pub(crate) fn disable_removal_scripts<'a>(
 /// Moves the disabled scripts back into dpkg's database. `packages` must still be at the version
 /// that the scripts belong to.
 pub fn restore_removal_scripts<'a>(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     packages: impl Iterator<Item = &'a PackageChange>,
 ) -> Result<(), AptError> {
     let aside = layout.plan_dir(id).join("scripts");
-    for file in packages.flat_map(script_file_names) {
-        let (from, to) = (aside.join(&file), layout.system_path("var/lib/dpkg/info").join(&file));
+    for file in packages.flat_map(removal_script_file_names) {
+        let (from, to) =
+            (aside.join(&file), layout.path_under_root("var/lib/dpkg/info").join(&file));
         if from.exists() && !to.exists() {
             move_file(&from, &to)?;
         }
@@ -55,7 +56,7 @@ pub fn restore_removal_scripts<'a>(
 
 /// Returns the possible file names of a package's removal scripts. dpkg names those of multi-arch
 /// packages `name:arch.script`.
-fn script_file_names(package: &PackageChange) -> impl Iterator<Item = String> {
+fn removal_script_file_names(package: &PackageChange) -> impl Iterator<Item = String> {
     let names = [package.name.clone(), format!("{}:{}", package.name, package.arch)];
     names.into_iter().flat_map(|name| REMOVAL_SCRIPTS.map(|script| format!("{name}.{script}")))
 }

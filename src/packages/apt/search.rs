@@ -7,13 +7,13 @@ use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::{
     channel::allowed::AllowedPackages,
     packages::{
-        choice::{Candidate, KeepBackCode, KeepBackReason, SelectionRules},
+        choice::{CandidatePackage, KeepBackCode, KeepBackReason, PackageSelectionRules},
         deb_version,
         plan::PackageChange,
-        removal::RemovalObstacle,
+        removal::PackageRemovalObstacle,
     },
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError, apt_get, cpu_variants, duplicate_versions,
@@ -27,7 +27,7 @@ use super::{
 
 /// The limit for resolver rounds. Each round hides one more version of some package, and no
 /// repository has this many versions.
-const MAX_ROUNDS: usize = 50;
+const MAX_RESOLVER_ROUNDS: usize = 50;
 
 /// The state of the search for an allowed upgrade: apt's current proposal, and everything that the
 /// rules have rejected so far.
@@ -39,13 +39,13 @@ pub(super) struct UpgradeSearch {
     /// The reason for each rejected version, keyed by name, architecture and version.
     pub refused: BTreeMap<(String, String, String), KeepBackReason>,
     /// The packages that apt wanted to remove but that must stay installed, each with the reason.
-    pub refused_removals: BTreeMap<String, RemovalObstacle>,
+    pub refused_removals: BTreeMap<String, PackageRemovalObstacle>,
     /// The pins and holds that keep apt from proposing rejected changes again.
     constraints: ResolverConstraints,
     /// apt's policy for the installed packages, from before the lists of broken sources were
     /// hidden.
     policy_with_stale: PolicyTable,
-    /// The apt-get subcommand to simulate: [`DIST_UPGRADE`] or [`UPGRADE`].
+    /// The apt-get subcommand to simulate: [`APT_DIST_UPGRADE_ARGS`] or [`APT_UPGRADE_ARGS`].
     command: &'static [&'static str],
 }
 
@@ -61,13 +61,13 @@ pub(super) enum VersionVisibility {
 
 impl UpgradeSearch {
     pub(super) async fn begin(
-        layout: &Layout,
-        rules: &SelectionRules,
+        layout: &SystemPathLayout,
+        rules: &PackageSelectionRules,
         phased: PhasedUpdatePolicy,
         policy_with_stale: PolicyTable,
     ) -> Result<Self, AptError> {
-        let command = if rules.removals { DIST_UPGRADE } else { UPGRADE };
-        let all = simulate(layout, command, phased, VersionVisibility::Everything).await?;
+        let command = if rules.removals { APT_DIST_UPGRADE_ARGS } else { APT_UPGRADE_ARGS };
+        let all = simulate_apt_get(layout, command, phased, VersionVisibility::Everything).await?;
         let mut search = Self {
             proposal: all.clone(),
             unrestricted: all,
@@ -90,16 +90,16 @@ impl UpgradeSearch {
     /// proposal.
     pub(super) async fn resolve_until_allowed(
         &mut self,
-        layout: &Layout,
-        rules: &SelectionRules,
+        layout: &SystemPathLayout,
+        rules: &PackageSelectionRules,
         phased: PhasedUpdatePolicy,
     ) -> Result<(), AptError> {
-        for _ in 0..MAX_ROUNDS {
+        for _ in 0..MAX_RESOLVER_ROUNDS {
             if self.hide_reinstalls() {
                 self.simulate_again(layout, phased).await?;
                 continue;
             }
-            let refused = find_rejected(layout, rules, self).await?;
+            let refused = find_versions_rejected_by_rules(layout, rules, self).await?;
             let refused_removals =
                 removals::find_refused_removals(layout, rules, &self.proposal.removes).await?;
             if refused.is_empty() && refused_removals.is_empty() {
@@ -109,7 +109,7 @@ impl UpgradeSearch {
                 if !self.constraints.hold(&package.name, &package.arch) {
                     // apt removes the package despite the hold, so fall back to an upgrade without
                     // any removals.
-                    self.command = UPGRADE;
+                    self.command = APT_UPGRADE_ARGS;
                 }
                 self.refused_removals.insert(package.name, why);
             }
@@ -150,42 +150,43 @@ impl UpgradeSearch {
 
     pub(super) async fn simulate_again(
         &mut self,
-        layout: &Layout,
+        layout: &SystemPathLayout,
         phased: PhasedUpdatePolicy,
     ) -> Result<(), AptError> {
-        hidden::write_constraints(layout, &self.constraints).await?;
+        hidden::write_resolver_constraints(layout, &self.constraints).await?;
         self.proposal =
-            simulate(layout, self.command, phased, VersionVisibility::WithoutHidden).await?;
+            simulate_apt_get(layout, self.command, phased, VersionVisibility::WithoutHidden)
+                .await?;
         Ok(())
     }
 }
 
 fn not_converging_error() -> AptError {
     let message = "apt keeps proposing package versions that were excluded".to_owned();
-    AptError::Failed { operation: ERROR_CONTEXT, message }
+    AptError::Failed { operation: RESOLVE_ERROR_CONTEXT, message }
 }
 
 /// Returns the versions in apt's current proposal that the rules reject, each with the reason.
-async fn find_rejected(
-    layout: &Layout,
-    rules: &SelectionRules,
+async fn find_versions_rejected_by_rules(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     search: &UpgradeSearch,
 ) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
     let installs = &search.proposal.installs;
     let policy = if rules.needs_origins() && !installs.is_empty() {
         let names: BTreeSet<String> =
             installs.iter().map(|p| format!("{}:{}", p.name, p.arch)).collect();
-        releases::query_policy(layout, names.into_iter()).await?
+        releases::query_apt_policy(layout, names.into_iter()).await?
     } else {
         PolicyTable::default()
     };
     let objection = |install: &SimulatedInstall| {
-        let candidate = Candidate {
+        let candidate = CandidatePackage {
             name: &install.name,
             arch: &install.arch,
             version: &install.to,
             is_new: install.from.is_none(),
-            releases: policy.releases(&install.name, &install.arch, &install.to),
+            releases: policy.archives_offering_version(&install.name, &install.arch, &install.to),
         };
         // If the administrator has pinned a package to an older version, do not install a newer one
         // instead.
@@ -208,7 +209,7 @@ async fn find_rejected(
         let reserved = || {
             let preferred = search.policy_with_stale.candidate(&install.name, &install.arch)?;
             let text = "apt's preferences pin it to a package source that is broken";
-            let is_beyond = deb_version::compare(&install.to, preferred).is_gt();
+            let is_beyond = deb_version::compare_deb_versions(&install.to, preferred).is_gt();
             is_beyond.then(|| KeepBackReason::new(KeepBackCode::Pinned, text))
         };
         rules
@@ -219,20 +220,23 @@ async fn find_rejected(
     };
     let mut refused: Vec<_> = installs.iter().filter_map(objection).collect();
     let disputed = |install: &&SimulatedInstall| {
-        rules.has_disallowed_archive(policy.releases(&install.name, &install.arch, &install.to))
-            && refused.iter().all(|(other, _)| other != *install)
+        rules.has_disallowed_archive(policy.archives_offering_version(
+            &install.name,
+            &install.arch,
+            &install.to,
+        )) && refused.iter().all(|(other, _)| other != *install)
     };
     let disputed: Vec<&SimulatedInstall> = installs.iter().filter(disputed).collect();
     refused.extend(reject_by_download_source(layout, rules, &policy, &disputed).await?);
-    refused.extend(reject_by_digest(layout, rules, installs, &refused).await?);
+    refused.extend(reject_channel_digest_mismatches(layout, rules, installs, &refused).await?);
     Ok(refused)
 }
 
 /// Rejects packages whose digest does not match the channel's release. Packages that are already in
 /// `refused` are skipped.
-async fn reject_by_digest(
-    layout: &Layout,
-    rules: &SelectionRules,
+async fn reject_channel_digest_mismatches(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     installs: &[SimulatedInstall],
     refused: &[(SimulatedInstall, KeepBackReason)],
 ) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
@@ -242,9 +246,11 @@ async fn reject_by_digest(
     if rules.release.is_none() || accepted.is_empty() {
         return Ok(Vec::new());
     }
-    let files =
-        uris::query_downloads(layout, accepted.iter().map(|install| exact_install_name(install)))
-            .await?;
+    let files = uris::query_downloads(
+        layout,
+        accepted.iter().map(|install| simulated_install_spec(install)),
+    )
+    .await?;
     let objection = |install: &&SimulatedInstall| {
         let sha256 = find_download(install, &files).and_then(|file| file.sha256.as_deref());
         let package = format!("{}:{}", install.name, install.arch);
@@ -256,26 +262,29 @@ async fn reject_by_digest(
 /// Checks versions that both an allowed and a disallowed repository offer. A version is rejected if
 /// apt would download it from the disallowed one, unless both files have the same digest.
 async fn reject_by_download_source(
-    layout: &Layout,
-    rules: &SelectionRules,
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     policy: &PolicyTable,
     disputed: &[&SimulatedInstall],
 ) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
     if disputed.is_empty() {
         return Ok(Vec::new());
     }
-    let files =
-        uris::query_downloads(layout, disputed.iter().map(|install| exact_install_name(install)))
-            .await?;
+    let files = uris::query_downloads(
+        layout,
+        disputed.iter().map(|install| simulated_install_spec(install)),
+    )
+    .await?;
     let objection = |install: &&SimulatedInstall| {
         let uri = find_download(install, &files).map_or("", |file| file.uri.as_str());
-        let releases = policy.releases(&install.name, &install.arch, &install.to);
+        let releases = policy.archives_offering_version(&install.name, &install.arch, &install.to);
         rules.uri_rejection(releases, uri).map(|why| ((*install).clone(), why))
     };
     let mut refused: Vec<_> = disputed.iter().filter_map(objection).collect();
     if !refused.is_empty() {
-        let names = refused.iter().map(|(install, _)| exact_install_name(install));
-        let allowed_files = duplicate_versions::query_allowed_files(layout, rules, names).await?;
+        let names = refused.iter().map(|(install, _)| simulated_install_spec(install));
+        let allowed_files =
+            duplicate_versions::query_debs_in_allowed_repos(layout, rules, names).await?;
         let sha256 =
             |install: &SimulatedInstall, files| find_download(install, files)?.sha256.as_ref();
         refused.retain(|(install, _)| {
@@ -286,53 +295,53 @@ async fn reject_by_download_source(
     Ok(refused)
 }
 
-const ERROR_CONTEXT: &str = "resolving the upgrade";
+const RESOLVE_ERROR_CONTEXT: &str = "resolving the upgrade";
 
 /// The apt-get subcommand that installs all available updates, even if it must remove packages.
-pub(super) const DIST_UPGRADE: &[&str] = &["dist-upgrade"];
+pub(super) const APT_DIST_UPGRADE_ARGS: &[&str] = &["dist-upgrade"];
 
 /// The apt-get subcommand that upgrades without ever removing a package.
-const UPGRADE: &[&str] = &["upgrade", "--with-new-pkgs"];
+const APT_UPGRADE_ARGS: &[&str] = &["upgrade", "--with-new-pkgs"];
 
 /// Simulates an apt-get subcommand on the private lists.
-pub(super) async fn simulate(
-    layout: &Layout,
+pub(super) async fn simulate_apt_get(
+    layout: &SystemPathLayout,
     command: &[&str],
     phased: PhasedUpdatePolicy,
     visibility: VersionVisibility,
 ) -> Result<Simulation, AptError> {
-    let mut simulate = apt_get::with_private_lists(layout, "apt-get");
+    let mut simulate = apt_get::apt_command_with_private_lists(layout, "apt-get");
     simulate = simulate.arg("-o").arg(match phased {
         PhasedUpdatePolicy::Ignore => "APT::Get::Always-Include-Phased-Updates=true",
         // apt installs all phased updates in a chroot, and `ischroot` mistakes our mount namespace
         // for one.
         PhasedUpdatePolicy::Respect => "Dir::Bin::ischroot=/bin/false",
     });
-    if command == DIST_UPGRADE {
+    if command == APT_DIST_UPGRADE_ARGS {
         // apt's newer solver skips an update rather than remove a manually installed package. From
         // apt 3.3 on, no option changes that.
         simulate = simulate.args(["-o", "APT::Solver=internal"]);
     }
     if visibility == VersionVisibility::WithoutHidden {
-        simulate = hidden::with_pins_and_holds(layout, simulate);
+        simulate = hidden::with_private_pins_and_holds(layout, simulate);
     }
     // At a higher quiet level, apt omits the list of kept-back packages.
     let done = simulate.args(["-o", "quiet=1", "-s"]).args(command).run_unchecked().await?;
     if !done.status.success() {
         return Err(AptError::Failed {
-            operation: ERROR_CONTEXT,
+            operation: RESOLVE_ERROR_CONTEXT,
             message: sources::explain_resolver_failure(&done),
         });
     }
-    let found = simulation::parse(&done.stdout)?;
-    if command == UPGRADE && !found.removes.is_empty() {
+    let found = simulation::parse_apt_simulation(&done.stdout)?;
+    if command == APT_UPGRADE_ARGS && !found.removes.is_empty() {
         let message = format!("apt would remove {}", found.removes.join(", "));
-        return Err(AptError::Failed { operation: ERROR_CONTEXT, message });
+        return Err(AptError::Failed { operation: RESOLVE_ERROR_CONTEXT, message });
     }
     Ok(found)
 }
 
-pub(super) fn exact_install_name(install: &SimulatedInstall) -> String {
+pub(super) fn simulated_install_spec(install: &SimulatedInstall) -> String {
     format!("{}:{}={}", install.name, install.arch, install.to)
 }
 
@@ -341,5 +350,8 @@ pub(super) fn find_download<'a>(
     files: &'a [PackageDownload],
 ) -> Option<&'a PackageDownload> {
     let same = files.iter().filter(|file| file.name == install.name && file.version == install.to);
-    cpu_variants::select_file(same.map(|file| (file.arch.as_str(), file)), &install.arch)
+    cpu_variants::select_package_file_for_arch(
+        same.map(|file| (file.arch.as_str(), file)),
+        &install.arch,
+    )
 }

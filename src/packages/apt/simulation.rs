@@ -23,7 +23,9 @@ pub struct SimulatedInstall {
 impl SimulatedInstall {
     #[must_use]
     pub(crate) fn is_downgrade(&self) -> bool {
-        self.from.as_ref().is_some_and(|from| deb_version::compare(from, &self.to).is_gt())
+        self.from
+            .as_ref()
+            .is_some_and(|from| deb_version::compare_deb_versions(from, &self.to).is_gt())
     }
 
     /// Returns whether apt would replace the installed version with another build of the same
@@ -49,7 +51,7 @@ pub struct Simulation {
 
 /// Whether downgrades are expected in a simulation.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Downgrades {
+pub(crate) enum DowngradeExpectation {
     Wanted,
     Unwanted,
 }
@@ -70,16 +72,18 @@ impl Simulation {
     /// Compares the simulation with the `wanted` installations (`name:arch=version`) and the
     /// `removals` (name and architecture). Returns `None` if they match exactly.
     #[must_use]
-    pub(crate) fn difference(
+    pub(crate) fn difference_from_expected(
         &self,
         wanted: &BTreeSet<String>,
         removals: &[(&str, &str)],
-        downgrades: Downgrades,
+        downgrades: DowngradeExpectation,
     ) -> Option<SimulationDifference> {
         let found: BTreeSet<String> =
             self.installs.iter().map(|p| format!("{}:{}={}", p.name, p.arch, p.to)).collect();
-        let older =
-            self.installs.iter().filter(|p| downgrades == Downgrades::Unwanted && p.is_downgrade());
+        let older = self
+            .installs
+            .iter()
+            .filter(|p| downgrades == DowngradeExpectation::Unwanted && p.is_downgrade());
         let is_kept = |(name, arch): &&(&str, &str)| {
             !self.removes.iter().any(|removed| is_apt_name_for(removed, name, arch))
         };
@@ -113,11 +117,11 @@ pub fn is_apt_name_for(apt_name: &str, name: &str, arch: &str) -> bool {
 
 /// The headings of the two package lists in apt's output that lockkeeper parses.
 const KEPT_BACK_HEADING: &str = "The following packages have been kept back:";
-const DEFERRED_HEADING: &str = "The following upgrades have been deferred due to phasing:";
+const PHASING_DEFERRED_HEADING: &str = "The following upgrades have been deferred due to phasing:";
 
 /// Parses the output of `apt-get --simulate`: the `Inst` and `Remv` lines, and the lists of
 /// kept-back and deferred packages.
-pub fn parse(text: &str) -> Result<Simulation, AptError> {
+pub fn parse_apt_simulation(text: &str) -> Result<Simulation, AptError> {
     let mut found = Simulation::default();
     let mut title = "";
     for line in text.lines() {
@@ -125,7 +129,7 @@ pub fn parse(text: &str) -> Result<Simulation, AptError> {
             let names = names.split_whitespace().map(str::to_owned);
             match title {
                 KEPT_BACK_HEADING => found.kept.extend(names),
-                DEFERRED_HEADING => found.deferred.extend(names),
+                PHASING_DEFERRED_HEADING => found.deferred.extend(names),
                 _ => {}
             }
             continue;
@@ -170,7 +174,7 @@ mod tests {
     use super::*;
 
     fn parse_single(line: &str) -> SimulatedInstall {
-        parse(line).unwrap().installs.remove(0)
+        parse_apt_simulation(line).unwrap().installs.remove(0)
     }
 
     #[test]
@@ -202,7 +206,10 @@ mod tests {
     #[test]
     fn malformed_inst_line_is_an_error_and_not_skipped() {
         for line in ["Inst a", "Inst a [1]", "Inst a [1] (2 x)", "Inst a (2"] {
-            assert!(matches!(parse(line), Err(AptError::UnexpectedOutput { .. })), "{line}");
+            assert!(
+                matches!(parse_apt_simulation(line), Err(AptError::UnexpectedOutput { .. })),
+                "{line}"
+            );
         }
     }
 
@@ -219,7 +226,7 @@ The following packages will be upgraded:
 1 upgraded, 0 newly installed, 0 to remove and 4 not upgraded.
 Inst c [1] (2 Lab:stable [all])
 ";
-        let found = parse(text).unwrap();
+        let found = parse_apt_simulation(text).unwrap();
         assert_eq!(found.kept, ["a", "libc6:i386", "b"]);
         assert_eq!(found.deferred, ["d1"]);
         assert_eq!(found.installs.len(), 1);
@@ -229,19 +236,30 @@ Inst c [1] (2 Lab:stable [all])
     fn difference_lists_missing_extra_kept_and_removed_packages() {
         let text = "Inst a [1] (2 Lab:stable [all])\nInst b [2] (1 Lab:stable [all])\n\
                     Remv old [1]\nRemv lib:i386 [1]\n";
-        let found = parse(text).unwrap();
+        let found = parse_apt_simulation(text).unwrap();
         let wanted = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let exactly = wanted(&["a:all=2", "b:all=1"]);
         let removals = [("old", "amd64"), ("lib", "i386")];
-        assert!(found.difference(&exactly, &removals, Downgrades::Wanted).is_none());
+        assert!(
+            found
+                .difference_from_expected(&exactly, &removals, DowngradeExpectation::Wanted)
+                .is_none()
+        );
         assert_eq!(
-            found.difference(&exactly, &removals, Downgrades::Unwanted).unwrap().to_string(),
+            found
+                .difference_from_expected(&exactly, &removals, DowngradeExpectation::Unwanted)
+                .unwrap()
+                .to_string(),
             "downgrading b"
         );
         let other = wanted(&["a:all=2", "c:all=1"]);
         assert_eq!(
             found
-                .difference(&other, &[("old", "all"), ("lib", "amd64")], Downgrades::Wanted)
+                .difference_from_expected(
+                    &other,
+                    &[("old", "all"), ("lib", "amd64")],
+                    DowngradeExpectation::Wanted
+                )
                 .unwrap()
                 .to_string(),
             "without c:all=1; with b:all=1; keeping lib; removing lib:i386"
@@ -250,7 +268,8 @@ Inst c [1] (2 Lab:stable [all])
 
     #[test]
     fn remv_lines_are_parsed() {
-        let found = parse("Remv lab-old [1.0] [lab-new ]\nConf x (1 y [all])\n").unwrap();
+        let found =
+            parse_apt_simulation("Remv lab-old [1.0] [lab-new ]\nConf x (1 y [all])\n").unwrap();
         assert_eq!(found.removes, ["lab-old"]);
         assert!(found.installs.is_empty());
     }

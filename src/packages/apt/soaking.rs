@@ -3,21 +3,21 @@
 //! that is released more often than `canary.soak`.
 //!
 //! Each update check saves its new packages as one batch: a flat repository below
-//! [`Layout::soaking`]. Later checks add the batches with a version that has finished soaking to
+//! [`SystemPathLayout::soaking`]. Later checks add the batches with a version that has finished soaking to
 //! apt's sources, so resolving and staging work as for any repository.
 
 use std::{fs, path::Path};
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::{
         canary::SoakedVersions,
-        choice::{KeepBackCode, KeptBack, Origins},
+        choice::{AllowedOrigins, KeepBackCode, KeptBackPackage},
         deb_version,
         plan::{PackageChange, Plan},
     },
 };
-use lockkeeper_host::{layout::Layout, state_file};
+use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -27,12 +27,12 @@ use super::{
     repository::{self, LocalRepository},
 };
 
-const SCHEMA: u32 = 1;
+const SOAKING_BATCH_SCHEMA_VERSION: u32 = 1;
 /// The file that describes a batch. It is written last, so a batch without it is incomplete.
-const MANIFEST: &str = "batch.json";
+const SOAKING_BATCH_MANIFEST_FILE: &str = "batch.json";
 
 #[derive(Serialize, Deserialize)]
-struct BatchManifest {
+struct SoakingBatchManifest {
     schema: u32,
     /// The value of `packages.origins` under which the batch was downloaded.
     origins: String,
@@ -40,37 +40,42 @@ struct BatchManifest {
 }
 
 /// The packages that a machine has saved while they soak on the canary group.
-pub(super) struct SoakStore<'a> {
-    layout: &'a Layout,
+pub(super) struct SoakingPackageStore<'a> {
+    layout: &'a SystemPathLayout,
     verified: &'a SoakedVersions,
     origins: String,
     batches: Vec<Plan>,
 }
 
-impl<'a> SoakStore<'a> {
+impl<'a> SoakingPackageStore<'a> {
     /// Loads the saved batches, and deletes those that are damaged or no longer useful.
     pub(super) async fn open(
-        layout: &'a Layout,
+        layout: &'a SystemPathLayout,
         verified: &'a SoakedVersions,
-        origins: &Origins,
+        origins: &AllowedOrigins,
     ) -> Result<Self, AptError> {
         let mut store =
             Self { layout, verified, origins: format!("{origins:?}"), batches: Vec::new() };
         for entry in fs::read_dir(layout.soaking_packages_dir()).into_iter().flatten().flatten() {
             match store.load_batch(&entry.path()).await? {
                 Some(batch) => store.batches.push(batch),
-                None => durable::remove(&entry.path())?,
+                None => durable::remove_file_or_dir(&entry.path())?,
             }
         }
         Ok(store)
     }
 
     async fn load_batch(&self, directory: &Path) -> Result<Option<Plan>, AptError> {
-        let manifest = state_file::read::<BatchManifest>(&directory.join(MANIFEST), SCHEMA);
-        let Ok(Some(BatchManifest { origins, plan, .. })) = manifest else { return Ok(None) };
-        let installed = installed::query_packages(self.layout).await?;
+        let manifest = state_file::read_state_file::<SoakingBatchManifest>(
+            &directory.join(SOAKING_BATCH_MANIFEST_FILE),
+            SOAKING_BATCH_SCHEMA_VERSION,
+        );
+        let Ok(Some(SoakingBatchManifest { origins, plan, .. })) = manifest else {
+            return Ok(None);
+        };
+        let installed = installed::query_dpkg_packages(self.layout).await?;
         let is_useful = |package: &PackageChange| {
-            let current = installed::find_package(&installed, package)
+            let current = installed::find_dpkg_entry_for_change(&installed, package)
                 .filter(|current| current.is_complete());
             // A halted canary group lists no versions, but its versions become valid again after
             // `resume`.
@@ -78,7 +83,7 @@ impl<'a> SoakStore<'a> {
                 || self.has_finished_soaking(package)
                 || self.is_soaking(package))
                 && current.is_none_or(|current| {
-                    deb_version::compare(&package.to, &current.version).is_gt()
+                    deb_version::compare_deb_versions(&package.to, &current.version).is_gt()
                 })
         };
         let keep = origins == self.origins
@@ -114,11 +119,11 @@ impl<'a> SoakStore<'a> {
 
     /// Returns whether a package that waits for the canary has a soaking version that is not saved
     /// yet.
-    pub(super) fn has_unsaved_versions(&self, kept_back: &[KeptBack]) -> bool {
+    pub(super) fn has_unsaved_versions(&self, kept_back: &[KeptBackPackage]) -> bool {
         kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Canary).any(|kept| {
             let name = format!("{}:{}", kept.name, kept.arch);
             let is_saved = |version: &String| {
-                self.saved_packages().any(|p| qualified_name(p) == name && p.to == *version)
+                self.saved_packages().any(|p| package_name_with_arch(p) == name && p.to == *version)
             };
             self.verified
                 .soaking_until
@@ -129,7 +134,7 @@ impl<'a> SoakStore<'a> {
 
     /// Saves the soaking packages of `future`, the plan that will apply once all versions have
     /// finished soaking. A failure only loses the saved copy, so it does not fail the update check.
-    pub(super) async fn save(&self, future: Result<Option<Plan>, AptError>) {
+    pub(super) async fn save_soaking_packages(&self, future: Result<Option<Plan>, AptError>) {
         let saved = async {
             let mut packages = future?.map(|plan| plan.packages).unwrap_or_default();
             packages.retain(|package| {
@@ -142,13 +147,23 @@ impl<'a> SoakStore<'a> {
             durable::recreate_dir(batch.dir())?;
             download_packages(self.layout, &batch).await?;
             repository::verify_debs(&batch).await?;
-            repository::build_index(self.layout, &batch).await?;
-            batch.sync()?;
-            let manifest = BatchManifest { schema: SCHEMA, origins: self.origins.clone(), plan };
-            Ok::<(), AptError>(state_file::write(&batch.dir().join(MANIFEST), &manifest)?)
+            repository::build_local_repository_index(self.layout, &batch).await?;
+            batch.sync_to_disk()?;
+            let manifest = SoakingBatchManifest {
+                schema: SOAKING_BATCH_SCHEMA_VERSION,
+                origins: self.origins.clone(),
+                plan,
+            };
+            Ok::<(), AptError>(state_file::write_state_file(
+                &batch.dir().join(SOAKING_BATCH_MANIFEST_FILE),
+                &manifest,
+            )?)
         };
         if let Err(error) = saved.await {
-            tracing::warn!("cannot save the packages that are soaking: {}", chain(&error));
+            tracing::warn!(
+                "cannot save the packages that are soaking: {}",
+                format_error_chain(&error)
+            );
         }
     }
 
@@ -159,18 +174,18 @@ impl<'a> SoakStore<'a> {
     fn has_finished_soaking(&self, package: &PackageChange) -> bool {
         self.verified
             .allowed
-            .get(&qualified_name(package))
+            .get(&package_name_with_arch(package))
             .is_some_and(|all| all.contains(&package.to))
     }
 
     fn is_soaking(&self, package: &PackageChange) -> bool {
         self.verified
             .soaking_until
-            .get(&qualified_name(package))
+            .get(&package_name_with_arch(package))
             .is_some_and(|all| all.contains_key(&package.to))
     }
 }
 
-fn qualified_name(package: &PackageChange) -> String {
+fn package_name_with_arch(package: &PackageChange) -> String {
     format!("{}:{}", package.name, package.arch)
 }

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{AptError, durable, program};
 
@@ -16,9 +16,11 @@ use super::{AptError, durable, program};
 pub(super) type SourceEntry = (String, usize);
 
 /// Returns the system's sources files: sources.list first, then the files in sources.list.d.
-pub(super) async fn list_sources_files(layout: &Layout) -> Result<Vec<PathBuf>, AptError> {
+pub(super) async fn list_sources_files(
+    layout: &SystemPathLayout,
+) -> Result<Vec<PathBuf>, AptError> {
     let keys = ["Dir::Etc::SourceList/f", "Dir::Etc::SourceParts/d"];
-    let [main, parts] = program::query_config_paths(layout, keys).await?;
+    let [main, parts] = program::query_apt_config_paths(layout, keys).await?;
     let main = if layout.sources_list_path().exists() { layout.sources_list_path() } else { main };
     let parts =
         if layout.valid_sources_dir().exists() { layout.valid_sources_dir() } else { parts };
@@ -32,18 +34,21 @@ pub(super) async fn list_sources_files(layout: &Layout) -> Result<Vec<PathBuf>, 
 
 /// Hides these files of sources.list.d from apt until the next refresh. The paths come from
 /// [`list_sources_files`].
-pub(super) async fn hide_sources_files(layout: &Layout, files: &[PathBuf]) -> Result<(), AptError> {
+pub(super) async fn hide_sources_files(
+    layout: &SystemPathLayout,
+    files: &[PathBuf],
+) -> Result<(), AptError> {
     if layout.valid_sources_dir().exists() {
-        return files.iter().try_for_each(|link| durable::remove(link));
+        return files.iter().try_for_each(|link| durable::remove_file_or_dir(link));
     }
-    let [parts] = program::query_config_paths(layout, ["Dir::Etc::SourceParts/d"]).await?;
+    let [parts] = program::query_apt_config_paths(layout, ["Dir::Etc::SourceParts/d"]).await?;
     let is_valid = |file: &Path| files.iter().all(|invalid| invalid != file);
     durable::link_files(&parts, &layout.valid_sources_dir(), is_valid)
 }
 
 /// Returns the name under which the administrator knows a sources file, which may be lockkeeper's
 /// link to it or copy of it.
-pub(super) fn original_name(layout: &Layout, file: &Path) -> String {
+pub(super) fn original_sources_file_name(layout: &SystemPathLayout, file: &Path) -> String {
     if file == layout.sources_list_path() {
         return "sources.list or the channel's release".to_owned();
     }
@@ -53,8 +58,8 @@ pub(super) fn original_name(layout: &Layout, file: &Path) -> String {
 
 /// Makes an apt command use copies of the system's sources that lack the `skipped` entries. apt
 /// keeps the package lists of those entries.
-pub(super) async fn without_entries(
-    layout: &Layout,
+pub(super) async fn without_source_entries(
+    layout: &SystemPathLayout,
     skipped: &BTreeSet<SourceEntry>,
     command: HostCommand,
 ) -> Result<HostCommand, AptError> {
@@ -71,12 +76,12 @@ pub(super) async fn without_entries(
         let positions: BTreeSet<usize> = positions.map(|(_, place)| *place).collect();
         let is_deb822 = file.extension().is_some_and(|end| end == "sources");
         let (text, extension) = if is_deb822 {
-            (without_stanzas(&text, &positions), "sources")
+            (without_deb822_stanzas(&text, &positions), "sources")
         } else {
-            (without_lines(&text, &positions), "list")
+            (without_sources_list_lines(&text, &positions), "list")
         };
         // A source's URL may contain a password.
-        durable::write_secret(&parts.join(format!("{number:04}.{extension}")), &text)?;
+        durable::write_root_only_file(&parts.join(format!("{number:04}.{extension}")), &text)?;
     }
     Ok(command
         .args(["-o", "Dir::Etc::SourceList=/dev/null"])
@@ -84,23 +89,23 @@ pub(super) async fn without_entries(
         .args(["-o", "APT::Get::List-Cleanup=false"]))
 }
 
-/// Deletes the copies of the sources files that [`without_entries`] has written.
-pub(super) fn remove_filtered_sources(layout: &Layout) -> Result<(), AptError> {
-    durable::remove(&filtered_sources_dir(layout))
+/// Deletes the copies of the sources files that [`without_source_entries`] has written.
+pub(super) fn remove_filtered_sources(layout: &SystemPathLayout) -> Result<(), AptError> {
+    durable::remove_file_or_dir(&filtered_sources_dir(layout))
 }
 
-fn filtered_sources_dir(layout: &Layout) -> PathBuf {
+fn filtered_sources_dir(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("sources")
 }
 
-fn without_lines(text: &str, skipped: &BTreeSet<usize>) -> String {
+fn without_sources_list_lines(text: &str, skipped: &BTreeSet<usize>) -> String {
     let kept = text.lines().enumerate().filter(|(index, _)| !skipped.contains(&(index + 1)));
     kept.flat_map(|(_, line)| [line, "\n"]).collect()
 }
 
 /// Removes stanzas from a deb822 sources file. Stanzas are numbered from 1, and a block of only
 /// comments does not count.
-fn without_stanzas(text: &str, skipped: &BTreeSet<usize>) -> String {
+fn without_deb822_stanzas(text: &str, skipped: &BTreeSet<usize>) -> String {
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
     let stanzas = lines.split(|line| line.trim().is_empty()).filter(|stanza| !stanza.is_empty());
     let kept = stanzas.enumerate().filter(|(index, _)| !skipped.contains(&(index + 1)));
@@ -114,8 +119,8 @@ mod tests {
     #[test]
     fn lines_and_stanzas_are_counted_as_apt_does() {
         let drop = BTreeSet::from([2]);
-        assert_eq!(without_lines("# a\ndeb b\n\ndeb c\n", &drop), "# a\n\ndeb c\n");
+        assert_eq!(without_sources_list_lines("# a\ndeb b\n\ndeb c\n", &drop), "# a\n\ndeb c\n");
         let text = "# only a comment\n\nTypes: deb\n# inside\nURIs: a\n\n\nTypes: deb\nURIs: b\n \nTypes: c\n";
-        assert_eq!(without_stanzas(text, &drop), "Types: deb\nURIs: a\n\nTypes: c\n\n");
+        assert_eq!(without_deb822_stanzas(text, &drop), "Types: deb\nURIs: a\n\nTypes: c\n\n");
     }
 }

@@ -3,22 +3,25 @@
 
 use std::{fs, io};
 
-use lockkeeper_host::{command::CommandOutput, layout::Layout};
+use lockkeeper_host::{command::CommandOutput, layout::SystemPathLayout};
 
 use super::{AptError, durable, program};
 
 /// At most this many sources are named in an error; the rest are counted.
-const MAX_NAMED_SOURCES: usize = 3;
+const MAX_SOURCES_NAMED_IN_ERROR: usize = 3;
 
 /// Adds sources.list lines to a private copy of the system's sources, replacing the lines of the
 /// previous call.
-pub async fn set_extra_sources(layout: &Layout, archives: &[String]) -> Result<(), AptError> {
+pub async fn set_extra_sources(
+    layout: &SystemPathLayout,
+    archives: &[String],
+) -> Result<(), AptError> {
     let private_copy = layout.sources_list_path();
-    durable::remove(&private_copy)?;
+    durable::remove_file_or_dir(&private_copy)?;
     if archives.is_empty() {
         return Ok(());
     }
-    let [file] = program::query_config_paths(layout, ["Dir::Etc::SourceList/f"]).await?;
+    let [file] = program::query_apt_config_paths(layout, ["Dir::Etc::SourceList/f"]).await?;
     let mut text = match fs::read_to_string(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.map_err(AptError::io("read", file))?,
@@ -31,7 +34,7 @@ pub async fn set_extra_sources(layout: &Layout, archives: &[String]) -> Result<(
     durable::create_dir(layout.state_dir())?;
     // A source's URL may contain a password. apt reads the file as root, and only its download
     // helpers drop privileges.
-    durable::write_secret(&private_copy, &text)
+    durable::write_root_only_file(&private_copy, &text)
 }
 
 /// Summarizes apt's errors in one line that names each failing source once, with apt's reason.
@@ -39,24 +42,24 @@ pub async fn set_extra_sources(layout: &Layout, archives: &[String]) -> Result<(
 pub fn summarize_apt_errors(stderr: &str) -> String {
     let mut errors: Vec<String> = Vec::new();
     for line in stderr.lines().filter_map(|line| line.strip_prefix("E: ")) {
-        let text = shorten_error(line, stderr);
+        let text = shorten_apt_source_error(line, stderr);
         if !errors.contains(&text) {
             errors.push(text);
         }
     }
     // Prefer specific errors: general ones such as "Some index files failed" add no information.
-    let specific: Vec<&String> = errors.iter().filter(|text| !is_generic_error(text)).collect();
+    let specific: Vec<&String> = errors.iter().filter(|text| !is_generic_apt_error(text)).collect();
     let errors = if specific.is_empty() { errors.iter().collect() } else { specific };
     if errors.is_empty() {
         return "apt gave no reason".to_owned();
     }
     let named = errors
         .iter()
-        .take(MAX_NAMED_SOURCES)
+        .take(MAX_SOURCES_NAMED_IN_ERROR)
         .map(|text| text.as_str())
         .collect::<Vec<_>>()
         .join("; ");
-    match errors.len().saturating_sub(MAX_NAMED_SOURCES) {
+    match errors.len().saturating_sub(MAX_SOURCES_NAMED_IN_ERROR) {
         0 => named,
         more => format!("{named}; and {more} more"),
     }
@@ -71,7 +74,7 @@ pub fn explain_resolver_failure(done: &CommandOutput) -> String {
     let unmet = done.stdout.lines().filter(|line| line.starts_with(' ') && line.contains(" : "));
     let unmet: Vec<String> = unmet
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ").replace(" : ", ": "))
-        .take(MAX_NAMED_SOURCES)
+        .take(MAX_SOURCES_NAMED_IN_ERROR)
         .collect();
     if !unmet.is_empty() {
         return format!("{}: {summary}", unmet.join("; "));
@@ -86,12 +89,12 @@ pub fn explain_resolver_failure(done: &CommandOutput) -> String {
     }
 }
 
-fn is_generic_error(text: &str) -> bool {
+fn is_generic_apt_error(text: &str) -> bool {
     text.starts_with("Some index files failed") || text == "The list of sources could not be read."
 }
 
 /// Shortens one of apt's `E:` lines to `source: reason` if it is about a source.
-fn shorten_error(line: &str, stderr: &str) -> String {
+fn shorten_apt_source_error(line: &str, stderr: &str) -> String {
     if let Some(rest) = line.strip_prefix("Failed to fetch ") {
         let (uri, reason) = rest.split_once("  ").unwrap_or((rest, "cannot be fetched"));
         let reason = reason.split(" [IP: ").next().unwrap_or(reason);

@@ -13,7 +13,7 @@ use lockkeeper_core::packages::{
     choice::{KeepBackCode, KeepBackReason},
     plan::{PackageChange, Plan},
 };
-use lockkeeper_host::{layout::Layout, mounts::mount_point};
+use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point};
 
 use super::{
     AptError, apt_get, control, installed,
@@ -98,21 +98,27 @@ impl TotalFootprint {
     }
 
     /// Returns how many bytes the packages need in /boot.
-    fn boot_bytes(&self, boot: BootUsage) -> u64 {
+    fn boot_bytes(&self, boot: KernelBootDirUsage) -> u64 {
         let ramdisk = if self.rebuilds_initramfs { boot.initramfs } else { 0 };
         self.kernels.saturating_mul(boot.kernel).saturating_add(ramdisk)
     }
 
-    fn space_requirements(&self, layout: &Layout, boot: BootUsage) -> Vec<SpaceRequirement> {
+    fn space_requirements(
+        &self,
+        layout: &SystemPathLayout,
+        boot: KernelBootDirUsage,
+    ) -> Vec<SpaceRequirement> {
         let system = self.growth.saturating_add(self.largest);
         let stage = if self.count == 0 { 0 } else { STAGE_METADATA_FILES + 2 * self.count };
         vec![
-            SpaceRequirement::new(layout.plans_dir(), self.archive_bytes).with_files(stage),
-            SpaceRequirement::new(layout.system_path("usr"), system)
-                .with_files(self.files + self.max_upgraded_files),
-            SpaceRequirement::new(layout.system_path("boot"), self.boot_bytes(boot)).with_files(
-                self.kernels * BOOT_FILES_PER_KERNEL + u64::from(self.rebuilds_initramfs),
-            ),
+            SpaceRequirement::new(layout.package_plans_dir(), self.archive_bytes)
+                .with_inodes(stage),
+            SpaceRequirement::new(layout.path_under_root("usr"), system)
+                .with_inodes(self.files + self.max_upgraded_files),
+            SpaceRequirement::new(layout.path_under_root("boot"), self.boot_bytes(boot))
+                .with_inodes(
+                    self.kernels * BOOT_FILES_PER_KERNEL + u64::from(self.rebuilds_initramfs),
+                ),
         ]
     }
 }
@@ -120,8 +126,8 @@ impl TotalFootprint {
 /// Fails if a plan would fill a file system. It counts the downloads in the state directory, the
 /// growth of the system and new kernels in /boot, each with a safety margin, plus `rollback_bytes`
 /// for the saved packages.
-pub async fn ensure_space(
-    layout: &Layout,
+pub async fn ensure_disk_space_for_plan(
+    layout: &SystemPathLayout,
     plan: &Plan,
     rollback_bytes: u64,
 ) -> Result<(), AptError> {
@@ -133,27 +139,31 @@ pub async fn ensure_space(
 
 /// Returns the shortage of the file system that is too small for a plan, if there is one.
 pub async fn find_shortage(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     rollback_bytes: u64,
 ) -> Result<Option<SpaceShortage>, AptError> {
     let sizes = estimate_footprints(layout, plan).await?;
     let mut needs = TotalFootprint::from_packages(&sizes)
-        .space_requirements(layout, BootUsage::measure(layout));
-    needs.push(SpaceRequirement::new(layout.plans_dir(), rollback_bytes));
+        .space_requirements(layout, KernelBootDirUsage::measure(layout));
+    needs.push(SpaceRequirement::new(layout.package_plans_dir(), rollback_bytes));
     file_system::find_shortage(needs)
 }
 
 /// Fails if the new versions do not fit in addition to the files that they replace, which a file
 /// system snapshot keeps.
 pub(crate) async fn ensure_space_with_snapshot(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<(), AptError> {
     let load = TotalFootprint::from_packages(&estimate_footprints(layout, plan).await?);
-    let bytes = load.total_new_bytes.saturating_add(load.boot_bytes(BootUsage::measure(layout)));
+    let bytes =
+        load.total_new_bytes.saturating_add(load.boot_bytes(KernelBootDirUsage::measure(layout)));
     let measure_shortage = || {
-        file_system::find_shortage(vec![SpaceRequirement::new(layout.system_path("usr"), bytes)])
+        file_system::find_shortage(vec![SpaceRequirement::new(
+            layout.path_under_root("usr"),
+            bytes,
+        )])
     };
     free_rollback_space(layout, measure_shortage()?.as_ref())?;
     match measure_shortage()? {
@@ -165,26 +175,29 @@ pub(crate) async fn ensure_space_with_snapshot(
 /// Deletes the data kept for rolling back the last update, if it is on the file system that is too
 /// small.
 pub(crate) fn free_rollback_space(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     shortage: Option<&SpaceShortage>,
 ) -> Result<(), AptError> {
-    if shortage.is_some_and(|lack| lack.mount == mount_point(&layout.plans_dir())) {
+    if shortage.is_some_and(|lack| lack.mount == mount_point(&layout.package_plans_dir())) {
         plans::discard_kept_rollback(layout, "the next update needs the space")?;
     }
     Ok(())
 }
 
-async fn fail_with_remedies(layout: &Layout, shortage: SpaceShortage) -> Result<(), AptError> {
-    let remedies = suggest_remedies(layout, &shortage).await;
+async fn fail_with_remedies(
+    layout: &SystemPathLayout,
+    shortage: SpaceShortage,
+) -> Result<(), AptError> {
+    let remedies = suggest_disk_space_remedies(layout, &shortage).await;
     Err(AptError::Space { shortage, remedies })
 }
 
 /// Returns the message that a plan's previous versions are not saved for lack of disk space.
 pub(crate) async fn describe_rollback_shortage(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     shortage: &SpaceShortage,
 ) -> String {
-    let remedies = format_remedies(&suggest_remedies(layout, shortage).await);
+    let remedies = format_remedies(&suggest_disk_space_remedies(layout, shortage).await);
     format!("{} has no room for it{remedies}", shortage.mount.display())
 }
 
@@ -193,22 +206,22 @@ pub(crate) async fn describe_rollback_shortage(
 /// get space first, then small packages before large ones. If plans without a rollback are refused,
 /// the rollback must fit too.
 pub(super) async fn select_packages_to_drop(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     without_rollback: NoRollbackPolicy,
     max_dropped: usize,
 ) -> Result<Vec<(PackageChange, KeepBackReason)>, AptError> {
     let mut sizes = estimate_footprints(layout, plan).await?;
     if without_rollback == NoRollbackPolicy::Refuse {
-        let installed = installed::query_packages(layout).await?;
+        let installed = installed::query_dpkg_packages(layout).await?;
         for (size, package) in sizes.iter_mut().zip(&plan.packages) {
             size.archive_bytes = size
                 .archive_bytes
                 .saturating_add(saved_packages::estimate_package_bytes(&installed, package));
         }
     }
-    let boot = BootUsage::measure(layout);
-    let reclaimable = reclaimable_space(layout)?;
+    let boot = KernelBootDirUsage::measure(layout);
+    let reclaimable = space_reclaimable_from_old_plans(layout)?;
     let shortage_for = |load: TotalFootprint| {
         file_system::find_shortage_after_freeing(
             load.space_requirements(layout, boot),
@@ -231,12 +244,14 @@ pub(super) async fn select_packages_to_drop(
             None => load = more,
             Some(shortage) if dropped.len() < max_dropped => {
                 if !remedies_by_mount.contains_key(&shortage.mount) {
-                    remedies_by_mount
-                        .insert(shortage.mount.clone(), suggest_remedies(layout, &shortage).await);
+                    remedies_by_mount.insert(
+                        shortage.mount.clone(),
+                        suggest_disk_space_remedies(layout, &shortage).await,
+                    );
                 }
                 let remedies =
                     remedies_by_mount.get(&shortage.mount).map_or(&[][..], Vec::as_slice);
-                let why = space_rejection(
+                let why = disk_space_keep_back_reason(
                     layout,
                     &shortage,
                     TotalFootprint::default().with_package(size),
@@ -253,17 +268,17 @@ pub(super) async fn select_packages_to_drop(
 
 /// Returns the reason for dropping a package that does not fit. The text omits figures such as the
 /// free space, which change from one update check to the next.
-fn space_rejection(
-    layout: &Layout,
+fn disk_space_keep_back_reason(
+    layout: &SystemPathLayout,
     shortage: &SpaceShortage,
     package: TotalFootprint,
-    boot: BootUsage,
+    boot: KernelBootDirUsage,
     remedies: &[String],
 ) -> KeepBackReason {
     let is_on_mount = |need: &SpaceRequirement| mount_point(need.path()) == shortage.mount;
     let needs = package.space_requirements(layout, boot).into_iter().filter(is_on_mount);
-    let (bytes, files) =
-        needs.fold((0, 0), |(bytes, files), need| (bytes + need.bytes(), files + need.files()));
+    let (bytes, files) = needs
+        .fold((0, 0), |(bytes, files), need| (bytes + need.bytes(), files + need.inode_count()));
     let amount = match shortage.resource {
         DiskResource::Bytes => format!("{} MB", bytes.div_ceil(1_000_000)),
         DiskResource::Inodes => format!("{files} inodes"),
@@ -277,14 +292,18 @@ fn space_rejection(
 
 /// Returns the space that a new stage may free by deleting older stages and the last update's
 /// rollback data.
-fn reclaimable_space(layout: &Layout) -> Result<SpaceRequirement, AptError> {
-    let mut taken = SpaceRequirement::new(layout.plans_dir(), 0);
+fn space_reclaimable_from_old_plans(
+    layout: &SystemPathLayout,
+) -> Result<SpaceRequirement, AptError> {
+    let mut taken = SpaceRequirement::new(layout.package_plans_dir(), 0);
     for id in plans::list_package_plans(layout)? {
-        if !plans::is_in_use(layout, &id) {
-            let replaced =
-                file_system::reclaimable_space(&layout.plan_dir(&id).join(plans::REPLACED));
-            taken =
-                taken.plus(&file_system::reclaimable_space(&layout.plan_dir(&id)).minus(&replaced));
+        if !plans::is_plan_in_use(layout, &id) {
+            let replaced = file_system::space_freed_by_removing(
+                &layout.plan_dir(&id).join(plans::REPLACED_ETC_FILES_DIR),
+            );
+            taken = taken.plus(
+                &file_system::space_freed_by_removing(&layout.plan_dir(&id)).minus(&replaced),
+            );
         }
     }
     Ok(taken)
@@ -292,16 +311,19 @@ fn reclaimable_space(layout: &Layout) -> Result<SpaceRequirement, AptError> {
 
 /// Suggests commands with which an administrator can free space on the file system that is too
 /// small.
-async fn suggest_remedies(layout: &Layout, shortage: &SpaceShortage) -> Vec<String> {
+async fn suggest_disk_space_remedies(
+    layout: &SystemPathLayout,
+    shortage: &SpaceShortage,
+) -> Vec<String> {
     let mut remedies = Vec::new();
     let old_kernels = autoremovable_kernels(layout, &shortage.mount).await;
     if !old_kernels.is_empty() {
         remedies.push(format!("`apt-get autoremove` would remove {}", old_kernels.join(", ")));
     }
-    let cache = layout.system_path("var/cache/apt/archives");
+    let cache = layout.path_under_root("var/cache/apt/archives");
     if shortage.resource == DiskResource::Bytes
         && mount_point(&cache) == shortage.mount
-        && file_system::reclaimable_space(&cache).bytes() >= shortage.deficit()
+        && file_system::space_freed_by_removing(&cache).bytes() >= shortage.deficit()
     {
         remedies.push("`apt-get clean` would make room".to_owned());
     }
@@ -310,40 +332,49 @@ async fn suggest_remedies(layout: &Layout, shortage: &SpaceShortage) -> Vec<Stri
 
 /// Returns the kernels that `apt-get autoremove` would remove, if /boot is on the file system at
 /// `mount`. apt spares the running kernel and the previous one.
-async fn autoremovable_kernels(layout: &Layout, mount: &Path) -> Vec<String> {
-    if mount_point(&layout.system_path("boot")) != mount {
+async fn autoremovable_kernels(layout: &SystemPathLayout, mount: &Path) -> Vec<String> {
+    if mount_point(&layout.path_under_root("boot")) != mount {
         return Vec::new();
     }
     let result = old_kernels::autoremove_simulation(layout).run_unchecked().await;
     // The list is only a hint for the administrator, so ignore apt's failures.
-    let found =
-        result.ok().and_then(|done| simulation::parse(&done.stdout).ok()).unwrap_or_default();
+    let found = result
+        .ok()
+        .and_then(|done| simulation::parse_apt_simulation(&done.stdout).ok())
+        .unwrap_or_default();
     found.removes.into_iter().filter(|name| is_kernel_image(name)).collect()
 }
 
 /// Estimates the footprint of each package of a plan from the package lists and dpkg's database.
 async fn estimate_footprints(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<Vec<PackageFootprint>, AptError> {
-    let exact = plan.packages.iter().map(super::installed::exact_name);
-    let show = apt_get::with_private_lists(layout, "apt-cache").args(["-q", "show"]).args(exact);
+    let exact = plan.packages.iter().map(super::installed::name_arch_version_spec);
+    let show = apt_get::apt_command_with_private_lists(layout, "apt-cache")
+        .args(["-q", "show"])
+        .args(exact);
     let done = show.run_unchecked().await?;
     if !done.status.success() {
         let message = super::sources::summarize_apt_errors(done.error_output());
         return Err(AptError::Failed { operation: "looking up the plan's packages", message });
     }
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let stanzas = control::stanzas(&done.stdout);
     let bytes: BTreeMap<_, _> = stanzas
-        .filter_map(|stanza| Some((control::identity(stanza)?, control::installed_bytes(stanza))))
+        .filter_map(|stanza| {
+            Some((
+                control::stanza_name_arch_version(stanza)?,
+                control::stanza_installed_bytes(stanza),
+            ))
+        })
         .collect();
     let size = |wanted: &PackageChange| {
         let identity = (wanted.name.as_str(), wanted.arch.as_str(), wanted.to.as_str());
         let new = bytes.get(&identity).copied().unwrap_or(0);
-        let current =
-            installed::find_package(&installed, wanted).filter(|current| !current.is_absent());
-        let info = |kind| installed::read_info_file(layout, &wanted.name, &wanted.arch, kind);
+        let current = installed::find_dpkg_entry_for_change(&installed, wanted)
+            .filter(|current| !current.is_absent());
+        let info = |kind| installed::read_dpkg_info_file(layout, &wanted.name, &wanted.arch, kind);
         let list = current.and_then(|_| info("list"));
         let files = list.map(|list| list.lines().count() as u64);
         PackageFootprint {
@@ -363,16 +394,16 @@ async fn estimate_footprints(
 
 /// The space that the largest installed kernel takes in /boot, as an estimate for the next kernel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct BootUsage {
+struct KernelBootDirUsage {
     /// The size of all files of one kernel, including its initramfs.
     kernel: u64,
     /// The size of the largest initramfs. Its replacement is written before the old one is deleted.
     initramfs: u64,
 }
 
-impl BootUsage {
-    fn measure(layout: &Layout) -> Self {
-        let entries = fs::read_dir(layout.system_path("boot")).into_iter().flatten().flatten();
+impl KernelBootDirUsage {
+    fn measure(layout: &SystemPathLayout) -> Self {
+        let entries = fs::read_dir(layout.path_under_root("boot")).into_iter().flatten().flatten();
         let files: Vec<(String, u64)> = entries
             .filter_map(|entry| {
                 let meta = entry.metadata().ok().filter(fs::Metadata::is_file)?;
@@ -419,9 +450,9 @@ mod tests {
         ] {
             fs::write(dir.path().join("boot").join(name), vec![0; bytes]).unwrap();
         }
-        let layout = Layout::rooted(dir.path(), dir.path(), dir.path());
-        let boot = BootUsage::measure(&layout);
-        assert_eq!(boot, BootUsage { kernel: 65, initramfs: 50 });
+        let layout = SystemPathLayout::for_root_dir(dir.path(), dir.path(), dir.path());
+        let boot = KernelBootDirUsage::measure(&layout);
+        assert_eq!(boot, KernelBootDirUsage { kernel: 65, initramfs: 50 });
         let kernel = PackageFootprint { is_kernel: true, ..PackageFootprint::default() };
         let udev = PackageFootprint { rebuilds_initramfs: true, ..PackageFootprint::default() };
         let taken =

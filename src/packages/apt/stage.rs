@@ -1,8 +1,8 @@
 //! Stages a plan: downloads its packages, verifies their digests, and checks that apt can install
 //! them offline.
 
-use lockkeeper_core::packages::plan::{PackageChange, Plan, Removal};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_core::packages::plan::{PackageChange, PackageRemoval, Plan};
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError,
@@ -10,19 +10,19 @@ use super::{
     installed, plans,
     repository::{self, LocalRepository},
     saved_packages,
-    simulation::{Downgrades, Simulation, SimulationDifference},
+    simulation::{DowngradeExpectation, Simulation, SimulationDifference},
     space,
 };
 
 /// Returns whether a plan's staged packages and the packages saved for its rollback are intact.
-pub async fn is_intact(layout: &Layout, plan: &Plan) -> bool {
+pub async fn are_staged_packages_intact(layout: &SystemPathLayout, plan: &Plan) -> bool {
     repository::verify_debs(&LocalRepository::for_stage(layout, plan)).await.is_ok()
         && saved_packages::are_saved_packages_valid(layout, plan).await
 }
 
 /// Downloads and verifies a plan's packages, and saves the previous versions for a rollback if they
 /// fit on disk too.
-pub async fn stage_plan(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
+pub async fn stage_plan(layout: &SystemPathLayout, plan: &Plan) -> Result<(), AptError> {
     let saved_bytes = saved_packages::estimate_rollback_bytes(layout, plan).await?;
     if space::find_shortage(layout, plan, saved_bytes).await?.is_some() {
         // An older stage stays useful until the new one is complete, so delete it only when its
@@ -33,17 +33,17 @@ pub async fn stage_plan(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
             space::find_shortage(layout, plan, saved_bytes).await?.as_ref(),
         )?;
     }
-    space::ensure_space(layout, plan, 0).await?;
+    space::ensure_disk_space_for_plan(layout, plan, 0).await?;
     let rollback_shortage = space::find_shortage(layout, plan, saved_bytes).await?;
     let stage = LocalRepository::for_stage(layout, plan);
     download_packages(layout, &stage).await?;
     repository::verify_debs(&stage).await?;
     verify_offline_install(layout, plan).await?;
-    stage.sync()?;
+    stage.sync_to_disk()?;
     match rollback_shortage {
         Some(shortage) => {
             let why = space::describe_rollback_shortage(layout, &shortage).await;
-            saved_packages::record_not_saved(layout, plan, &why).await
+            saved_packages::record_no_packages_saved(layout, plan, &why).await
         }
         None => saved_packages::save_previous_versions(layout, plan).await,
     }
@@ -51,11 +51,14 @@ pub async fn stage_plan(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
 
 /// Checks with a simulation that apt installs exactly the plan from the stage alone, without
 /// network access.
-pub async fn verify_offline_install(layout: &Layout, plan: &Plan) -> Result<(), AptError> {
+pub async fn verify_offline_install(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+) -> Result<(), AptError> {
     let stage = &LocalRepository::for_stage(layout, plan);
-    repository::build_index(layout, stage).await?;
-    let simulation = repository::simulate_upgrade(layout, stage).await?;
-    match compare_simulation(stage.packages(), stage.removes(), &simulation) {
+    repository::build_local_repository_index(layout, stage).await?;
+    let simulation = repository::simulate_local_repository_install(layout, stage).await?;
+    match compare_simulation_with_changes(stage.packages(), stage.removes(), &simulation) {
         None => Ok(()),
         Some(why) => Err(AptError::Differs { id: stage.id().clone(), why: why.to_string() }),
     }
@@ -64,15 +67,18 @@ pub async fn verify_offline_install(layout: &Layout, plan: &Plan) -> Result<(), 
 /// Compares a simulation with the expected changes and removals. Returns `None` if they match
 /// exactly.
 #[must_use]
-pub(crate) fn compare_simulation(
+pub(crate) fn compare_simulation_with_changes(
     wanted: &[PackageChange],
-    removes: &[Removal],
+    removes: &[PackageRemoval],
     simulation: &Simulation,
 ) -> Option<SimulationDifference> {
-    let downgrades =
-        if repository::has_downgrade(wanted) { Downgrades::Wanted } else { Downgrades::Unwanted };
-    let wanted = wanted.iter().map(installed::exact_name).collect();
+    let downgrades = if repository::has_downgrade(wanted) {
+        DowngradeExpectation::Wanted
+    } else {
+        DowngradeExpectation::Unwanted
+    };
+    let wanted = wanted.iter().map(installed::name_arch_version_spec).collect();
     let removals: Vec<(&str, &str)> =
         removes.iter().map(|removal| (removal.name.as_str(), removal.arch.as_str())).collect();
-    simulation.difference(&wanted, &removals, downgrades)
+    simulation.difference_from_expected(&wanted, &removals, downgrades)
 }

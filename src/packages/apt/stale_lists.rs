@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError, apt_get, durable,
@@ -18,22 +18,24 @@ use super::{
 /// Hides the `stale` package lists until the next refresh. Returns apt's policy for the installed
 /// packages from before the lists were hidden, or an empty table if no list is stale.
 pub(super) async fn hide_stale_lists(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     stale: &[IndexTarget],
 ) -> Result<PolicyTable, AptError> {
     if stale.is_empty() {
         return Ok(PolicyTable::default());
     }
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let names = installed.iter().map(|package| format!("{}:{}", package.name, package.arch));
-    let before = releases::query_policy(layout, names).await?;
+    let before = releases::query_apt_policy(layout, names).await?;
     // A list's file may have a compression suffix. Release files stay visible, because
     // `APT::Default-Release` must match one.
     let is_stale = |file: &Path| {
         let plain = file.with_extension("");
         stale.iter().any(|target| target.list == file || target.list == plain)
     };
-    durable::link_files(&layout.lists_dir(), &layout.current_lists_dir(), |file| !is_stale(file))?;
-    apt_get::remove_cache(layout)?;
+    durable::link_files(&layout.package_lists_dir(), &layout.working_source_lists_dir(), |file| {
+        !is_stale(file)
+    })?;
+    apt_get::remove_private_apt_cache(layout)?;
     Ok(before)
 }

@@ -3,14 +3,14 @@
 
 use std::fs;
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use crate::TransactionRefusal;
 
 /// Returns a refusal for the first override whose user or group does not exist.
 #[must_use]
-pub(super) fn find_stale_override(layout: &Layout) -> Option<TransactionRefusal> {
-    let read = |path: &str| fs::read_to_string(layout.system_path(path)).unwrap_or_default();
+pub(super) fn find_stale_statoverride(layout: &SystemPathLayout) -> Option<TransactionRefusal> {
+    let read = |path: &str| fs::read_to_string(layout.path_under_root(path)).unwrap_or_default();
     let list = read("var/lib/dpkg/statoverride");
     if list.trim().is_empty() {
         return None;

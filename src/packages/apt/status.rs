@@ -2,38 +2,38 @@
 
 use std::fs;
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{AptError, control};
 
 /// Returns the content of dpkg's status file with all holds removed.
-pub(crate) fn without_holds(layout: &Layout) -> Result<String, AptError> {
-    Ok(change_selections(&read_status_file(layout)?, |_| Some(("hold", "install"))))
+pub(crate) fn dpkg_status_without_holds(layout: &SystemPathLayout) -> Result<String, AptError> {
+    Ok(change_dpkg_selections(&read_dpkg_status_file(layout)?, |_| Some(("hold", "install"))))
 }
 
 /// Returns the content of dpkg's status file with a hold on each package whose name and
 /// architecture `should_hold` accepts.
-pub fn with_holds(
-    layout: &Layout,
+pub fn dpkg_status_with_holds(
+    layout: &SystemPathLayout,
     should_hold: impl Fn(&str, &str) -> bool,
 ) -> Result<String, AptError> {
     let held = |stanza: &str| {
-        let name = control::field(stanza, "Package")?;
-        let arch = control::field(stanza, "Architecture")?;
+        let name = control::stanza_field(stanza, "Package")?;
+        let arch = control::stanza_field(stanza, "Architecture")?;
         should_hold(name, arch).then_some(("install", "hold"))
     };
-    Ok(change_selections(&read_status_file(layout)?, held))
+    Ok(change_dpkg_selections(&read_dpkg_status_file(layout)?, held))
 }
 
-fn read_status_file(layout: &Layout) -> Result<String, AptError> {
-    let path = layout.system_path("var/lib/dpkg/status");
+fn read_dpkg_status_file(layout: &SystemPathLayout) -> Result<String, AptError> {
+    let path = layout.path_under_root("var/lib/dpkg/status");
     let status = fs::read(&path).map_err(AptError::io("read", &path))?;
     Ok(String::from_utf8_lossy(&status).into_owned())
 }
 
 /// Changes the selection state, which is the first word of `Status`, in each stanza for which
 /// `change` returns the current and the new state.
-fn change_selections<'a>(
+fn change_dpkg_selections<'a>(
     status: &str,
     change: impl Fn(&str) -> Option<(&'a str, &'a str)>,
 ) -> String {
@@ -59,11 +59,11 @@ mod tests {
     fn only_the_chosen_packages_selection_state_changes() {
         let status = "Package: a\nStatus: install ok installed\nArchitecture: all\n\n\
                       Package: b\nStatus: hold ok installed\nArchitecture: amd64\n";
-        let held = change_selections(status, |stanza| {
-            (control::field(stanza, "Package") == Some("a")).then_some(("install", "hold"))
+        let held = change_dpkg_selections(status, |stanza| {
+            (control::stanza_field(stanza, "Package") == Some("a")).then_some(("install", "hold"))
         });
         assert_eq!(held, status.replace("install ok", "hold ok"));
-        let free = change_selections(status, |_| Some(("hold", "install")));
+        let free = change_dpkg_selections(status, |_| Some(("hold", "install")));
         assert_eq!(free, status.replace("hold ok", "install ok"));
     }
 }

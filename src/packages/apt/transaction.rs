@@ -4,10 +4,10 @@ use std::{io::Write as _, time::Duration};
 
 use lockkeeper_core::{
     cycle::failure_reason,
-    error::chain,
-    packages::plan::{PackageChange, Plan, PlanId, Removal},
+    error::format_error_chain,
+    packages::plan::{PackageChange, PackageRemoval, Plan, PlanId},
 };
-use lockkeeper_host::{clock, layout::Layout};
+use lockkeeper_host::{clock, layout::SystemPathLayout};
 
 use super::{
     AptError, apt_get,
@@ -39,46 +39,46 @@ pub struct PreparedInstallation {
 ///
 /// After an error or a refusal, the installation has not begun.
 pub async fn prepare_installation(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     lock_timeout: Duration,
 ) -> Result<Result<PreparedInstallation, TransactionRefusal>, AptError> {
-    let plan = plans::load(layout, id)?;
+    let plan = plans::load_stored_plan(layout, id)?;
     if !plans::is_staged(layout, id) {
         return Ok(Err(TransactionRefusal::NotStaged(id.clone())));
     }
     let stage = LocalRepository::for_stage(layout, &plan);
     repository::verify_debs(&stage).await?;
-    let lock = match locks::acquire_daily_lock(layout, lock_timeout).await? {
+    let lock = match locks::acquire_apt_daily_lock(layout, lock_timeout).await? {
         Ok(lock) => lock,
         Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
     };
-    capture::record_before_retry(layout, id)?;
+    capture::record_file_changes_before_retry(layout, id)?;
     let log = TransactionLog::open(layout.plan_dir(id).join("apply.log"))?;
-    if repair::has_unfinished_work(layout).await? {
-        repair::unpack_damaged(layout, &stage, &log.file).await?;
+    if repair::has_unfinished_dpkg_work(layout).await? {
+        repair::unpack_damaged_packages_again(layout, &stage, &log.file).await?;
         repair::configure_pending(layout, &log.file).await?;
     }
-    repository::build_index(layout, &stage).await?;
-    let simulation = repository::simulate_upgrade(layout, &stage).await?;
-    let installed = installed::query_packages(layout).await?;
-    if let Some(why) = find_changed_version(&plan, &installed) {
+    repository::build_local_repository_index(layout, &stage).await?;
+    let simulation = repository::simulate_local_repository_install(layout, &stage).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
+    if let Some(why) = refuse_if_version_changed(&plan, &installed) {
         return Ok(Err(why));
     }
-    if let Some(why) = find_unexpected_changes(&plan, &installed, simulation) {
-        return Ok(Err(explain_difference(
+    if let Some(why) = compare_simulation_with_plan(&plan, &installed, simulation) {
+        return Ok(Err(explain_simulation_difference(
             &plan,
             &installed,
             &installed::query_held(layout).await?,
             why,
         )));
     }
-    let started = clock::since_boot();
-    match capture::record_before_installation(layout, &plan, &installed).await {
+    let started = clock::time_since_boot();
+    match capture::record_files_before_installation(layout, &plan, &installed).await {
         Err(AptError::Full { .. })
             if plans::discard_kept_rollback(layout, "the next update needs the space")? =>
         {
-            capture::record_before_installation(layout, &plan, &installed).await?;
+            capture::record_files_before_installation(layout, &plan, &installed).await?;
         }
         saved => saved?,
     }
@@ -97,14 +97,15 @@ const ORPHANED_DPKG_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Installs the prepared plan. The outcome is judged by dpkg's database, and apt's exit code is
 /// only a hint.
-pub async fn install(
-    layout: &Layout,
+pub async fn install_prepared_plan(
+    layout: &SystemPathLayout,
     ready: PreparedInstallation,
 ) -> Result<TransactionOutcome, AptError> {
     let stage = LocalRepository::for_stage(layout, &ready.plan);
     for round in 1..=MAX_APT_RUNS {
-        let upgrade =
-            apt_get::with_install_options(repository::upgrade_command(layout, &stage).await?);
+        let upgrade = apt_get::with_install_options(
+            repository::local_repository_install_command(layout, &stage).await?,
+        );
         let status = upgrade.run_detached(&ready.log.file).await?;
         if !status.success()
             && let Some(held) = locks::wait_for_dpkg(layout, ORPHANED_DPKG_TIMEOUT).await?
@@ -115,57 +116,60 @@ pub async fn install(
             break;
         }
         // A maintainer script was killed because it hung, and another round would run it again.
-        if log_errors::script_was_killed(&ready.log.read_for_errors()) {
+        if log_errors::script_was_killed(&ready.log.read_attempt_or_empty()) {
             break;
         }
         tracing::warn!(%status, round, "apt-get failed; finishing the remaining work with dpkg");
-        repair::unpack_damaged(layout, &stage, &ready.log.file).await?;
+        repair::unpack_damaged_packages_again(layout, &stage, &ready.log.file).await?;
         repair::configure_pending(layout, &ready.log.file).await?;
-        let next = repository::simulate_upgrade(layout, &stage).await;
+        let next = repository::simulate_local_repository_install(layout, &stage).await;
         if next.is_ok_and(|next| next.installs.is_empty() && next.removes.is_empty()) {
             break;
         }
     }
     let unapplied =
-        installed::unapplied_changes(&ready.plan, &installed::query_packages(layout).await?);
-    let (after, log) = (repair::read_dpkg_state(layout).await?, ready.log.read_for_errors());
-    let reasons = log_errors::summarize_errors(&log);
-    let outcome = determine_outcome(unapplied, &ready.before, &after, &reasons);
+        installed::unapplied_changes(&ready.plan, &installed::query_dpkg_packages(layout).await?);
+    let (after, log) = (repair::read_dpkg_state(layout).await?, ready.log.read_attempt_or_empty());
+    let reasons = log_errors::summarize_apt_log_errors(&log);
+    let outcome = determine_install_outcome(unapplied, &ready.before, &after, &reasons);
     if matches!(outcome, TransactionOutcome::Complete) && !reasons.is_empty() {
         tracing::warn!("everything is installed, but there were errors: {reasons}");
     }
     if matches!(outcome, TransactionOutcome::Failed { .. }) {
         let blamed = log_errors::find_failed_packages(&log);
         let memory = faulty::load_faulty_versions(layout)
-            .map(|memory| memory.with_failures(&ready.plan, &blamed, clock::wall()));
+            .map(|memory| memory.with_failures(&ready.plan, &blamed, clock::wall_clock_now()));
         if let Err(error) = memory.and_then(|memory| faulty::store_faulty_versions(layout, &memory))
         {
-            tracing::warn!("cannot record which packages failed: {}", chain(&error));
+            tracing::warn!("cannot record which packages failed: {}", format_error_chain(&error));
         }
     }
     // Writing this line also updates the log's mtime, which marks the end of the transaction for
     // the `after` manifest.
     let _ = writeln!(&ready.log.file, "lockkeeper: dpkg has finished");
-    let started = clock::since_boot();
-    match capture::record_after_installation(layout, &ready.plan.id) {
+    let started = clock::time_since_boot();
+    match capture::record_files_after_installation(layout, &ready.plan.id) {
         Ok(()) => log_duration(&ready.log, "recorded the state after the update", started),
         // Not fatal: a rollback records the state itself if the manifest is missing.
         Err(error) => {
-            tracing::warn!("cannot record the state after the update: {}", chain(&error));
+            tracing::warn!(
+                "cannot record the state after the update: {}",
+                format_error_chain(&error)
+            );
         }
     }
     Ok(outcome)
 }
 
 fn log_duration(log: &TransactionLog, action: &str, started: Duration) {
-    let milliseconds = clock::since_boot().saturating_sub(started).as_millis();
+    let milliseconds = clock::time_since_boot().saturating_sub(started).as_millis();
     let _ = writeln!(&log.file, "lockkeeper: {action} in {milliseconds} ms");
 }
 
 /// Refuses the plan if a package is at neither its version from planning time nor the planned
 /// version, because a rollback would then not restore the previous state. Partly installed packages
 /// are ignored.
-fn find_changed_version(
+fn refuse_if_version_changed(
     plan: &Plan,
     installed: &[installed::DpkgPackage],
 ) -> Option<TransactionRefusal> {
@@ -179,8 +183,8 @@ fn find_changed_version(
         })
     });
     let changed = plan.packages.iter().find_map(|wanted| {
-        let now =
-            installed::find_package(installed, wanted).filter(|current| current.is_complete())?;
+        let now = installed::find_dpkg_entry_for_change(installed, wanted)
+            .filter(|current| current.is_complete())?;
         let expected = [Some(&wanted.to), wanted.from.as_ref()].contains(&Some(&now.version));
         (!expected).then(|| TransactionRefusal::VersionChanged {
             name: wanted.name.clone(),
@@ -193,15 +197,15 @@ fn find_changed_version(
 
 /// Explains an unexpected simulation result by a change since staging, such as a removed or held
 /// package, if dpkg's database shows one.
-fn explain_difference(
+fn explain_simulation_difference(
     plan: &Plan,
     installed: &[installed::DpkgPackage],
     held: &[String],
     difference: SimulationDifference,
 ) -> TransactionRefusal {
     for package in plan.packages.iter().filter(|package| package.from.is_some()) {
-        let found =
-            installed::find_package(installed, package).filter(|current| !current.is_absent());
+        let found = installed::find_dpkg_entry_for_change(installed, package)
+            .filter(|current| !current.is_absent());
         let is_held = found
             .is_some_and(|current| held.contains(&format!("{}:{}", current.name, current.arch)));
         if found.is_none() {
@@ -216,13 +220,13 @@ fn explain_difference(
 
 /// Compares apt's simulation with the part of the plan that is not installed yet. Returns `None` if
 /// they match.
-fn find_unexpected_changes(
+fn compare_simulation_with_plan(
     plan: &Plan,
     installed: &[installed::DpkgPackage],
     mut next: Simulation,
 ) -> Option<SimulationDifference> {
     let at_version = |p: &PackageChange| {
-        installed::find_package(installed, p)
+        installed::find_dpkg_entry_for_change(installed, p)
             .is_some_and(|current| current.version == p.to && !current.needs_reinstall)
     };
     let (unpacked, missing): (Vec<_>, Vec<_>) = plan.packages.iter().cloned().partition(at_version);
@@ -236,14 +240,14 @@ fn find_unexpected_changes(
         .removes
         .iter()
         .filter(|removal| installed::find_unremoved(installed, removal).is_some());
-    let pending_removals: Vec<Removal> = pending_removals.cloned().collect();
-    stage::compare_simulation(&missing, &pending_removals, &next)
+    let pending_removals: Vec<PackageRemoval> = pending_removals.cloned().collect();
+    stage::compare_simulation_with_changes(&missing, &pending_removals, &next)
 }
 
 /// How many bytes of a failure reason may be used for the states of packages.
 const MAX_PACKAGE_SUMMARY_BYTES: usize = 140;
 
-fn determine_outcome(
+fn determine_install_outcome(
     unapplied: Vec<String>,
     before: &DpkgState,
     after: &DpkgState,
@@ -265,7 +269,8 @@ fn determine_outcome(
     }
     // List the failed packages before the packages that only wait for them.
     problems.sort_by_key(|sentence| !sentence.contains(" is half-"));
-    let mut reason = failure_reason::join_sentences(&problems, MAX_PACKAGE_SUMMARY_BYTES);
+    let mut reason =
+        failure_reason::join_sentences_within_limit(&problems, MAX_PACKAGE_SUMMARY_BYTES);
     if !errors.is_empty() {
         reason = format!("{reason} ({errors})");
     }
@@ -274,7 +279,7 @@ fn determine_outcome(
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::packages::plan::testing::plan;
+    use lockkeeper_core::packages::plan::testing::sample_update_plan;
 
     use super::*;
     use crate::apt::simulation;
@@ -288,7 +293,7 @@ mod tests {
         let broken = dpkg_state(1, &["old 1 is half-configured"]);
         let after = dpkg_state(2, &["old 1 is half-configured"]);
         assert_eq!(
-            determine_outcome(vec![], &broken, &after, "old fails"),
+            determine_install_outcome(vec![], &broken, &after, "old fails"),
             TransactionOutcome::Complete
         );
     }
@@ -297,7 +302,7 @@ mod tests {
     fn a_package_outside_the_plan_that_broke_is_a_failure() {
         let after = dpkg_state(2, &["other 1 is triggers-pending"]);
         let TransactionOutcome::Failed { reason } =
-            determine_outcome(vec![], &dpkg_state(1, &[]), &after, "")
+            determine_install_outcome(vec![], &dpkg_state(1, &[]), &after, "")
         else {
             panic!("expected a failed outcome");
         };
@@ -307,10 +312,14 @@ mod tests {
     #[test]
     fn outcome_is_refused_only_if_dpkg_changed_nothing() {
         let unapplied = || vec!["a is at 1, not 2".to_owned()];
-        let same =
-            determine_outcome(unapplied(), &dpkg_state(1, &[]), &dpkg_state(1, &[]), "locked");
+        let same = determine_install_outcome(
+            unapplied(),
+            &dpkg_state(1, &[]),
+            &dpkg_state(1, &[]),
+            "locked",
+        );
         assert_eq!(same, TransactionOutcome::Refused { reason: "locked".into() });
-        let touched = determine_outcome(
+        let touched = determine_install_outcome(
             unapplied(),
             &dpkg_state(1, &[]),
             &dpkg_state(2, &[]),
@@ -326,24 +335,26 @@ mod tests {
     fn an_interrupted_dpkg_is_never_a_success() {
         let after = DpkgState::for_test((2, 0, 0), true, vec![]);
         assert!(matches!(
-            determine_outcome(vec![], &dpkg_state(1, &[]), &after, ""),
+            determine_install_outcome(vec![], &dpkg_state(1, &[]), &after, ""),
             TransactionOutcome::Failed { .. }
         ));
     }
 
     #[test]
     fn resumed_plan_expects_only_the_remaining_packages() {
-        let plan = plan(&["a", "b"]);
+        let plan = sample_update_plan(&["a", "b"]);
         let have = "a\tall\t2\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n";
-        let have = installed::parse(have).unwrap();
-        let next = |text| simulation::parse(text).unwrap();
-        assert!(find_unexpected_changes(&plan, &have, next("Inst b [1] (2 s [all])")).is_none());
+        let have = installed::parse_dpkg_query_output(have).unwrap();
+        let next = |text| simulation::parse_apt_simulation(text).unwrap();
+        assert!(
+            compare_simulation_with_plan(&plan, &have, next("Inst b [1] (2 s [all])")).is_none()
+        );
         let twice = "Inst b [1] (2 s [all])\nInst a [2] (2 s [all])";
-        assert!(find_unexpected_changes(&plan, &have, next(twice)).is_none());
-        let nothing = find_unexpected_changes(&plan, &have, next("")).unwrap();
+        assert!(compare_simulation_with_plan(&plan, &have, next(twice)).is_none());
+        let nothing = compare_simulation_with_plan(&plan, &have, next("")).unwrap();
         assert_eq!(nothing.to_string(), "without b:all=2");
         let more =
-            find_unexpected_changes(&plan, &have, next("Inst b [1] (2 s [all])\nRemv c [1]"))
+            compare_simulation_with_plan(&plan, &have, next("Inst b [1] (2 s [all])\nRemv c [1]"))
                 .unwrap();
         assert_eq!(more.to_string(), "removing c");
     }

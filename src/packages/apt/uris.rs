@@ -1,7 +1,7 @@
 //! Looks up the URL, size and digest of package files with `apt-get --print-uris download`.
 
 use lockkeeper_core::digest::is_sha256;
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{AptError, apt_get, sources};
 
@@ -23,10 +23,10 @@ pub(crate) struct PackageDownload {
 /// Returns the files that apt would download for each `name:arch=version` in `exact`, using the
 /// private lists.
 pub(crate) async fn query_downloads(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     exact: impl Iterator<Item = String>,
 ) -> Result<Vec<PackageDownload>, AptError> {
-    query_downloads_with(apt_get::with_private_lists(layout, "apt-get"), exact).await
+    query_downloads_with(apt_get::apt_command_with_private_lists(layout, "apt-get"), exact).await
 }
 
 /// Like [`query_downloads`], but with the package lists that the `apt_get` command is configured
@@ -40,7 +40,7 @@ pub(super) async fn query_downloads_with(
         .args(exact);
     let done = print.run_unchecked().await?;
     if done.status.success() {
-        return parse(&done.stdout);
+        return parse_print_uris_output(&done.stdout);
     }
     Err(AptError::Failed {
         operation: "looking up the digests",
@@ -49,11 +49,11 @@ pub(super) async fn query_downloads_with(
 }
 
 /// Parses apt's lines of the form `'URI' NAME_VERSION_ARCH.deb SIZE HASH:…`.
-pub fn parse(text: &str) -> Result<Vec<PackageDownload>, AptError> {
+pub fn parse_print_uris_output(text: &str) -> Result<Vec<PackageDownload>, AptError> {
     text.lines()
         .filter(|line| line.starts_with('\''))
         .map(|line| {
-            parse_line(line).ok_or_else(|| AptError::UnexpectedOutput {
+            parse_print_uris_line(line).ok_or_else(|| AptError::UnexpectedOutput {
                 program: "apt-get",
                 line: line.to_owned(),
             })
@@ -61,7 +61,7 @@ pub fn parse(text: &str) -> Result<Vec<PackageDownload>, AptError> {
         .collect()
 }
 
-fn parse_line(line: &str) -> Option<PackageDownload> {
+fn parse_print_uris_line(line: &str) -> Option<PackageDownload> {
     let mut words = line.rsplit(' ');
     let (hash, size, file) = (words.next()?, words.next()?, words.next()?);
     let uri = words.next()?.strip_prefix('\'')?.strip_suffix('\'')?;
@@ -97,32 +97,34 @@ fn percent_decode(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    const SHA: &str = "ea7dc84dd405278add0c54bca1fb6926a83fac5f9ac3e8ec1f08a75bc2908d64";
+    const SAMPLE_SHA256: &str = "ea7dc84dd405278add0c54bca1fb6926a83fac5f9ac3e8ec1f08a75bc2908d64";
 
     #[test]
     fn an_epoch_is_read_back_from_the_file_name() {
-        let line =
-            format!("'file:/r/./beta_1.1_amd64.deb' beta_1%3a1.1_amd64.deb 812 SHA256:{SHA}");
-        let found = parse(&line).unwrap().remove(0);
+        let line = format!(
+            "'file:/r/./beta_1.1_amd64.deb' beta_1%3a1.1_amd64.deb 812 SHA256:{SAMPLE_SHA256}"
+        );
+        let found = parse_print_uris_output(&line).unwrap().remove(0);
         assert_eq!((found.name.as_str(), found.version.as_str()), ("beta", "1:1.1"));
         assert_eq!((found.arch.as_str(), found.size), ("amd64", 812));
         assert_eq!(found.uri, "file:/r/./beta_1.1_amd64.deb");
-        assert_eq!(found.sha256.as_deref(), Some(SHA));
+        assert_eq!(found.sha256.as_deref(), Some(SAMPLE_SHA256));
     }
 
     #[test]
     fn other_or_malformed_hashes_give_no_sha256() {
         for hash in ["MD5Sum:7631bcdcfce71246e2673ed3add16247", "SHA256:short", ""] {
-            let found = parse(&format!("'http://x/a.deb' a_1_all.deb 5 {hash}")).unwrap();
+            let found =
+                parse_print_uris_output(&format!("'http://x/a.deb' a_1_all.deb 5 {hash}")).unwrap();
             assert_eq!(found[0].sha256, None, "{hash}");
         }
     }
 
     #[test]
     fn unrelated_lines_are_skipped_and_malformed_lines_are_errors() {
-        assert_eq!(parse("Reading package lists...\n").unwrap(), []);
+        assert_eq!(parse_print_uris_output("Reading package lists...\n").unwrap(), []);
         for line in ["'x' a_1.deb 5 h", "'x' a_1_all.deb five h", "'x' a_1%3_all.deb 5 h", "'x'"] {
-            assert!(parse(line).is_err(), "{line}");
+            assert!(parse_print_uris_output(line).is_err(), "{line}");
         }
     }
 }

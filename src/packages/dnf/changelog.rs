@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_core::packages::plan::{PackageChange, PlanId};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{changeset::RpmChangeset, program};
 use crate::{PackageChangelog, PackageError, plans};
@@ -16,22 +16,27 @@ const MAX_CHANGELOG_BYTES: usize = 64 * 1024;
 /// Reads the new changelog entries from a staged rpm file. Returns `None` if the file is missing or
 /// has none.
 pub async fn read_changelog(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     package: &PackageChange,
 ) -> Result<Option<PackageChangelog>, PackageError> {
-    let file = RpmChangeset::for_apply(layout, &plans::load(layout, id)?).rpm_path(package);
+    let file =
+        RpmChangeset::for_apply(layout, &plans::load_stored_plan(layout, id)?).rpm_path(package);
     if !file.exists() {
         return Ok(None);
     }
-    let text = program::rpm(layout, "rpm").args(["-qp", "--changelog"]).arg(file).output().await?;
-    let text = entries_since(&text, package.from.as_deref());
+    let text = program::rpm_tool_command(layout, "rpm")
+        .args(["-qp", "--changelog"])
+        .arg(file)
+        .output()
+        .await?;
+    let text = changelog_entries_since(&text, package.from.as_deref());
     Ok(Some(PackageChangelog { text, urgency: None }).filter(|news| !news.text.trim().is_empty()))
 }
 
 /// Returns the changelog entries that are newer than version `from`. An entry's first line ends
 /// with its version, usually without the epoch and the distribution tag.
-fn entries_since(text: &str, from: Option<&str>) -> String {
+fn changelog_entries_since(text: &str, from: Option<&str>) -> String {
     let from = from.map(|from| from.split_once(':').map_or(from, |(_, rest)| rest));
     let is_old = |line: &str| {
         let version = line.strip_prefix("* ").and_then(|line| line.split_whitespace().last());
@@ -53,12 +58,12 @@ fn entries_since(text: &str, from: Option<&str>) -> String {
 
 /// Returns the packages of a staged plan that require or recommend the package `name`, or anything
 /// that it provides.
-pub async fn needed_by(
-    layout: &Layout,
+pub async fn staged_rpms_depending_on(
+    layout: &SystemPathLayout,
     id: &PlanId,
     name: &str,
 ) -> Result<Vec<String>, PackageError> {
-    let plan = plans::load(layout, id)?;
+    let plan = plans::load_stored_plan(layout, id)?;
     let changes = RpmChangeset::for_apply(layout, &plan);
     let is_staged = |package: &&PackageChange| changes.rpm_path(package).exists();
     let target = plan.packages.iter().filter(is_staged).filter(|package| package.name == name);
@@ -75,7 +80,7 @@ pub async fn needed_by(
 
 /// Queries the staged rpm files of `packages` with the rpm query format `format`.
 async fn query_rpm_files(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     changes: &RpmChangeset,
     format: &str,
     packages: Vec<&PackageChange>,
@@ -84,7 +89,11 @@ async fn query_rpm_files(
         return Ok(String::new());
     }
     let files = packages.into_iter().map(|package| changes.rpm_path(package));
-    Ok(program::rpm(layout, "rpm").args(["-qp", "--qf", format]).args(files).output().await?)
+    Ok(program::rpm_tool_command(layout, "rpm")
+        .args(["-qp", "--qf", format])
+        .args(files)
+        .output()
+        .await?)
 }
 
 #[cfg(test)]
@@ -96,11 +105,11 @@ mod tests {
         let text = "* Thu Jan 01 2026 A <a@example.com> - 2:1.2-3\n- new\n\n\
                     * Wed Dec 31 2025 A <a@example.com> - 2:1.2-1\n- older\n";
         let first = "* Thu Jan 01 2026 A <a@example.com> - 2:1.2-3\n- new\n\n";
-        assert_eq!(entries_since(text, Some("2:1.2-1.fc39")), first);
-        assert_eq!(entries_since(text, Some("2:1.2-1")), first);
-        assert_eq!(entries_since(text, Some("2:1.2-3")), "");
-        assert_eq!(entries_since(text, Some("2:1.2-11")), text);
-        assert_eq!(entries_since(text, None), text);
-        assert_eq!(entries_since("(none)\n", None), "");
+        assert_eq!(changelog_entries_since(text, Some("2:1.2-1.fc39")), first);
+        assert_eq!(changelog_entries_since(text, Some("2:1.2-1")), first);
+        assert_eq!(changelog_entries_since(text, Some("2:1.2-3")), "");
+        assert_eq!(changelog_entries_since(text, Some("2:1.2-11")), text);
+        assert_eq!(changelog_entries_since(text, None), text);
+        assert_eq!(changelog_entries_since("(none)\n", None), "");
     }
 }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan};
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::{
     installed::{self, InstalledRpm, installed_nevra},
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     PackageError, durable,
-    plans::Direction,
+    plans::TransactionDirection,
     rollback_plan::{RestoreMethod, RollbackPlan},
 };
 
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RpmChangeset {
     /// Whether the transaction installs a plan or rolls it back.
-    pub direction: Direction,
+    pub direction: TransactionDirection,
     /// The directory whose subdirectory `rpms` holds the package files to install.
     pub dir: PathBuf,
     /// The packages to install. Each one's version `to` replaces its version `from`.
@@ -32,16 +32,16 @@ pub(crate) struct RpmChangeset {
 impl RpmChangeset {
     /// Returns the changeset that installs `plan`.
     #[must_use]
-    pub fn for_apply(layout: &Layout, plan: &Plan) -> Self {
+    pub fn for_apply(layout: &SystemPathLayout, plan: &Plan) -> Self {
         let (dir, installs) = (layout.plan_dir(&plan.id), plan.packages.clone());
-        Self { direction: Direction::Apply, dir, installs, removals: Vec::new() }
+        Self { direction: TransactionDirection::Apply, dir, installs, removals: Vec::new() }
     }
 
     /// Returns the changeset that rolls `plan` back as far as possible. It never removes the kernel
     /// with the release `running`, which the machine needs until it has booted another one.
     #[must_use]
     pub fn for_rollback(
-        layout: &Layout,
+        layout: &SystemPathLayout,
         plan: &Plan,
         rollback: &RollbackPlan,
         running: &str,
@@ -52,7 +52,7 @@ impl RpmChangeset {
                 && !belongs_to_kernel(package, running)
         });
         Self {
-            direction: Direction::Rollback,
+            direction: TransactionDirection::Rollback,
             dir: layout.rollback_dir(&plan.id),
             installs: rollback.saved_packages(),
             removals: removals.map(|(package, _)| package.clone()).collect(),
@@ -68,10 +68,13 @@ impl RpmChangeset {
     /// Returns the part of the changeset that is still to be done, given the packages installed
     /// `now`.
     #[must_use]
-    pub fn remaining(&self, now: &[InstalledRpm]) -> Self {
+    pub fn remaining_changes(&self, now: &[InstalledRpm]) -> Self {
         let to_install =
             self.installs.iter().filter(|package| !installed::is_change_complete(now, package));
-        let to_remove = self.removals.iter().filter(|package| !installed::is_removed(now, package));
+        let to_remove = self
+            .removals
+            .iter()
+            .filter(|package| !installed::is_planned_version_absent(now, package));
         Self {
             installs: to_install.cloned().collect(),
             removals: to_remove.cloned().collect(),
@@ -96,7 +99,7 @@ impl RpmChangeset {
             !self.installs.iter().any(replaced) && !self.removals.iter().any(removed)
         };
         let stay = before.iter().filter(stays).map(installed_nevra);
-        stay.chain(self.installs.iter().map(nevra)).collect()
+        stay.chain(self.installs.iter().map(new_version_nevra)).collect()
     }
 }
 
@@ -111,25 +114,25 @@ pub(crate) fn belongs_to_kernel(package: &PackageChange, release: &str) -> bool 
 
 /// Returns `name-evr.arch` for the new version of a package.
 #[must_use]
-pub fn nevra(package: &PackageChange) -> String {
+pub fn new_version_nevra(package: &PackageChange) -> String {
     format!("{}-{}.{}", package.name, package.to, package.arch)
 }
 
 /// Builds the offline dnf command that carries out a changeset. For a rollback, also writes the
 /// script for `dnf shell`.
 pub(super) fn dnf_command(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     changes: &RpmChangeset,
 ) -> Result<HostCommand, PackageError> {
     let dnf = program::dnf_offline(layout);
     let files = changes.installs.iter().map(|package| changes.rpm_path(package));
     match changes.direction {
-        Direction::Apply => Ok(dnf.arg("upgrade").args(files)),
-        Direction::Rollback => {
+        TransactionDirection::Apply => Ok(dnf.arg("upgrade").args(files)),
+        TransactionDirection::Rollback => {
             // Put all files on one line: `dnf shell` would use only the first of several such
             // lines.
             let files: Vec<String> = files.map(|file| file.display().to_string()).collect();
-            let names: Vec<String> = changes.removals.iter().map(nevra).collect();
+            let names: Vec<String> = changes.removals.iter().map(new_version_nevra).collect();
             let line = |verb: &str, arguments: &[String]| match arguments {
                 [] => String::new(),
                 _ => format!("{verb} {}\n", arguments.join(" ")),
@@ -137,7 +140,7 @@ pub(super) fn dnf_command(
             let script = [line("downgrade", &files), line("remove", &names), "run\n".to_owned()];
             let script = script.concat();
             let path = changes.dir.join("script");
-            durable::write(&path, &script)?;
+            durable::write_world_readable_file(&path, &script)?;
             Ok(dnf.arg("shell").arg(path))
         }
     }
@@ -152,30 +155,38 @@ mod tests {
     use super::*;
     use crate::rollback_plan::RollbackEntry;
 
-    fn change(name: &str, from: Option<&str>, to: &str) -> PackageChange {
-        testing::change(name, "noarch", from, to)
+    fn sample_package_change(name: &str, from: Option<&str>, to: &str) -> PackageChange {
+        testing::sample_package_change(name, "noarch", from, to)
     }
 
-    fn installed_packages(packages: &[&str]) -> Vec<InstalledRpm> {
+    fn fake_installed_rpms(packages: &[&str]) -> Vec<InstalledRpm> {
         let line = |package: &&str| {
             let (name, evr) = package.split_once(' ').unwrap();
             format!("{name}\tnoarch\t{evr}\t1\t7\n")
         };
-        installed::parse(&packages.iter().map(line).collect::<String>()).unwrap()
+        installed::parse_installed_rpms(&packages.iter().map(line).collect::<String>()).unwrap()
     }
 
-    fn apply_and_rollback() -> (RpmChangeset, RpmChangeset) {
-        let plan = vec![change("a", Some("1-1"), "2-1"), change("kernel", None, "3-1")];
+    fn sample_changeset_and_rollback() -> (RpmChangeset, RpmChangeset) {
+        let plan = vec![
+            sample_package_change("a", Some("1-1"), "2-1"),
+            sample_package_change("kernel", None, "3-1"),
+        ];
         let plan = Plan::new(plan).unwrap();
         let entry = |name: &str, how| RollbackEntry { name: name.to_owned(), method: how };
         let rollback = RollbackPlan {
             packages: vec![
-                entry("a", RestoreMethod::Archive { package: change("a", Some("2-1"), "1-1") }),
+                entry(
+                    "a",
+                    RestoreMethod::Archive {
+                        package: sample_package_change("a", Some("2-1"), "1-1"),
+                    },
+                ),
                 entry("kernel", RestoreMethod::Remove { purge: true }),
             ],
             ..RollbackPlan::default()
         };
-        let layout = Layout::system(Path::new("/nonexistent"));
+        let layout = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
         (
             RpmChangeset::for_apply(&layout, &plan),
             RpmChangeset::for_rollback(&layout, &plan, &rollback, "2-1.noarch"),
@@ -184,11 +195,11 @@ mod tests {
 
     #[test]
     fn apply_and_rollback_change_only_the_plans_packages() {
-        let (apply, rollback) = apply_and_rollback();
-        let before = installed_packages(&["a 1-1", "b 1-1", "kernel 1-1", "kernel 2-1"]);
+        let (apply, rollback) = sample_changeset_and_rollback();
+        let before = fake_installed_rpms(&["a 1-1", "b 1-1", "kernel 1-1", "kernel 2-1"]);
         let after =
-            installed_packages(&["a 2-1", "b 1-1", "kernel 1-1", "kernel 2-1", "kernel 3-1"]);
-        let interrupted = installed_packages(&[
+            fake_installed_rpms(&["a 2-1", "b 1-1", "kernel 1-1", "kernel 2-1", "kernel 3-1"]);
+        let interrupted = fake_installed_rpms(&[
             "a 1-1",
             "a 2-1",
             "b 1-1",
@@ -197,16 +208,28 @@ mod tests {
             "kernel 3-1",
         ]);
         for start in [&before, &interrupted, &after] {
-            assert!(installed::differences(&apply.expected_packages(start), &after).is_empty());
-            assert!(installed::differences(&rollback.expected_packages(start), &before).is_empty());
+            assert!(
+                installed::differences_from_expected_rpms(&apply.expected_packages(start), &after)
+                    .is_empty()
+            );
+            assert!(
+                installed::differences_from_expected_rpms(
+                    &rollback.expected_packages(start),
+                    &before
+                )
+                .is_empty()
+            );
         }
         assert_eq!(
-            installed::differences(&apply.expected_packages(&before), &interrupted),
+            installed::differences_from_expected_rpms(
+                &apply.expected_packages(&before),
+                &interrupted
+            ),
             ["a-1-1.noarch is installed"]
         );
-        let without = installed_packages(&["a 2-1", "kernel 1-1", "kernel 2-1", "kernel 3-1"]);
+        let without = fake_installed_rpms(&["a 2-1", "kernel 1-1", "kernel 2-1", "kernel 3-1"]);
         assert_eq!(
-            installed::differences(&apply.expected_packages(&before), &without),
+            installed::differences_from_expected_rpms(&apply.expected_packages(&before), &without),
             ["b-1-1.noarch is not installed"]
         );
     }
@@ -220,7 +243,7 @@ mod tests {
             ("web", "6.9.4-200.fc40", "6.9.4-200.fc40.noarch", false),
         ] {
             assert_eq!(
-                belongs_to_kernel(&change(name, None, to), running),
+                belongs_to_kernel(&sample_package_change(name, None, to), running),
                 expected,
                 "{name} {to}"
             );
@@ -229,9 +252,9 @@ mod tests {
 
     #[test]
     fn a_package_installed_twice_remains_to_be_done_in_both_directions() {
-        let (apply, rollback) = apply_and_rollback();
+        let (apply, rollback) = sample_changeset_and_rollback();
         let names = |changes: RpmChangeset| {
-            let names = changes.installs.iter().chain(&changes.removals).map(nevra);
+            let names = changes.installs.iter().chain(&changes.removals).map(new_version_nevra);
             names.collect::<Vec<_>>().join(" ")
         };
         for (now, left_to_apply, left_to_roll_back) in [
@@ -240,10 +263,10 @@ mod tests {
             (&["a 2-1", "kernel 3-1"], "", "a-1-1.noarch kernel-3-1.noarch"),
             (&["a 1-1", "a 2-1"], "a-2-1.noarch kernel-3-1.noarch", "a-1-1.noarch"),
         ] {
-            let now = installed_packages(now);
-            assert_eq!(names(apply.remaining(&now)), left_to_apply, "{now:?}");
-            assert_eq!(names(rollback.remaining(&now)), left_to_roll_back, "{now:?}");
+            let now = fake_installed_rpms(now);
+            assert_eq!(names(apply.remaining_changes(&now)), left_to_apply, "{now:?}");
+            assert_eq!(names(rollback.remaining_changes(&now)), left_to_roll_back, "{now:?}");
         }
-        assert!(apply.remaining(&installed_packages(&["a 2-1", "kernel 3-1"])).is_empty());
+        assert!(apply.remaining_changes(&fake_installed_rpms(&["a 2-1", "kernel 3-1"])).is_empty());
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::PackageChange;
-use lockkeeper_host::{command::CommandOutput, layout::Layout, mounts::mount_point};
+use lockkeeper_host::{command::CommandOutput, layout::SystemPathLayout, mounts::mount_point};
 
 use super::{
     changeset::{self, RpmChangeset},
@@ -19,8 +19,8 @@ use crate::{PackageError, durable};
 /// Downloads the exact versions that a changeset installs, using lockkeeper's private metadata.
 /// Returns the packages that could not be downloaded, each with the reason. The others are moved to
 /// their final paths.
-pub(super) async fn download<'c>(
-    layout: &Layout,
+pub(super) async fn download_changeset_rpms<'c>(
+    layout: &SystemPathLayout,
     changes: &'c RpmChangeset,
 ) -> Result<Vec<(&'c PackageChange, String)>, PackageError> {
     durable::create_dir(&changes.dir.join("rpms"))?;
@@ -34,7 +34,7 @@ pub(super) async fn download<'c>(
         // download.
         .args([program::NO_METADATA_EXPIRY, "--disableexcludes=all", "download", "--destdir"])
         .arg(&incoming)
-        .args(changes.installs.iter().map(changeset::nevra));
+        .args(changes.installs.iter().map(changeset::new_version_nevra));
     let output = download.with_network().run_unchecked().await?;
     if output.stderr.contains("No space left on device") {
         return Err(PackageError::Full { mount: mount_point(&incoming) });
@@ -52,7 +52,7 @@ pub(super) async fn download<'c>(
             None => missing.push((package, download_failure(&output, &package.name))),
         }
     }
-    durable::remove(&incoming)?;
+    durable::remove_file_or_dir(&incoming)?;
     Ok(missing)
 }
 
@@ -65,7 +65,7 @@ fn download_failure(output: &CommandOutput, name: &str) -> String {
     };
     let line = output.stdout.split(['\n', '\r']).find(is_about_package);
     let why = line.and_then(|line| line.split_once(": ")).map(|(_, why)| why.to_owned());
-    why.unwrap_or_else(|| program::error_message(output))
+    why.unwrap_or_else(|| program::dnf_error_message(output))
 }
 
 /// A file's SHA-256 and its size in bytes.
@@ -82,7 +82,8 @@ async fn hash_files(dir: PathBuf) -> Result<Vec<(PathBuf, Sha256AndSize)>, Packa
         let entries = fs::read_dir(&dir).map_err(PackageError::io("read", &dir))?;
         let files = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
         let digest = |path: PathBuf| {
-            let digest = durable::digest(&path).map_err(PackageError::io("read", &path))?;
+            let digest =
+                durable::file_sha256_and_size(&path).map_err(PackageError::io("read", &path))?;
             Ok((path, digest))
         };
         files.map(digest).collect()
@@ -109,10 +110,10 @@ fn move_into_place(file: &Path, destination: &Path) -> Result<(), PackageError> 
 /// Syncs a changeset's rpm files and their directories to disk.
 pub(super) fn sync_rpms(changes: &RpmChangeset) -> Result<(), PackageError> {
     for package in &changes.installs {
-        durable::sync(&changes.rpm_path(package))?;
+        durable::sync_path_to_disk(&changes.rpm_path(package))?;
     }
-    durable::sync(&changes.dir.join("rpms"))?;
-    durable::sync(&changes.dir)
+    durable::sync_path_to_disk(&changes.dir.join("rpms"))?;
+    durable::sync_path_to_disk(&changes.dir)
 }
 
 /// Why rpm does not accept the downloaded files.
@@ -129,11 +130,12 @@ pub(super) enum BadRpmFile {
 /// Checks a changeset's files with rpm, and returns the first problem. Each file must be signed by
 /// a key that the system trusts, and must contain the expected package.
 pub(super) async fn check_signatures(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     changes: &RpmChangeset,
 ) -> Result<Option<BadRpmFile>, PackageError> {
     let files = || changes.installs.iter().map(|package| changes.rpm_path(package));
-    let check = program::rpm(layout, "rpmkeys").args(["--define", "_pkgverify_level all"]);
+    let check =
+        program::rpm_tool_command(layout, "rpmkeys").args(["--define", "_pkgverify_level all"]);
     let output = check.arg("--checksig").args(files()).run_unchecked().await?;
     if !output.status.success() {
         let bad = output.stdout.lines().find(|line| line.contains("NOT OK")).unwrap_or("a package");
@@ -142,9 +144,11 @@ pub(super) async fn check_signatures(
         return Ok(Some(BadRpmFile::Unsigned(name)));
     }
     let format = ["-qp", "--qf", "%{NAME}-%{EVR}.%{ARCH}\\n"];
-    let named = program::rpm(layout, "rpm").args(format).args(files()).output().await?;
+    let named =
+        program::rpm_tool_command(layout, "rpm").args(format).args(files()).output().await?;
     let short = |name: &str| name.replacen("-0:", "-", 1);
     let found: BTreeSet<String> = named.lines().map(short).collect();
-    let wanted: BTreeSet<String> = changes.installs.iter().map(changeset::nevra).collect();
+    let wanted: BTreeSet<String> =
+        changes.installs.iter().map(changeset::new_version_nevra).collect();
     Ok(wanted.difference(&found).next().map(|name| BadRpmFile::Missing(name.clone())))
 }

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan};
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{program, version};
 use crate::{ExpectedPlanState, PackageError};
 
-const QUERY_FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
+const RPM_QUERY_FORMAT: &str = "%{NAME}\\t%{ARCH}\\t%{EVR}\\t%{SIZE}\\t%{INSTALLTIME}\\n";
 
 /// One installed rpm package. Kernels may be installed in several versions at once; other packages
 /// only after an interrupted transaction.
@@ -36,12 +36,19 @@ impl InstalledRpm {
 }
 
 /// Lists all installed rpm packages.
-pub async fn query(layout: &Layout) -> Result<Vec<InstalledRpm>, PackageError> {
-    parse(&program::rpm(layout, "rpm").args(["-qa", "--qf", QUERY_FORMAT]).output().await?)
+pub async fn query_installed_rpms(
+    layout: &SystemPathLayout,
+) -> Result<Vec<InstalledRpm>, PackageError> {
+    parse_installed_rpms(
+        &program::rpm_tool_command(layout, "rpm")
+            .args(["-qa", "--qf", RPM_QUERY_FORMAT])
+            .output()
+            .await?,
+    )
 }
 
-/// Parses the output of `rpm -qa` in [`QUERY_FORMAT`].
-pub(super) fn parse(text: &str) -> Result<Vec<InstalledRpm>, PackageError> {
+/// Parses the output of `rpm -qa` in [`RPM_QUERY_FORMAT`].
+pub(super) fn parse_installed_rpms(text: &str) -> Result<Vec<InstalledRpm>, PackageError> {
     let package = |line: &str| {
         let mut fields = line.split('\t');
         let mut next = || fields.next().map(str::to_owned);
@@ -66,7 +73,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<InstalledRpm>, PackageError> {
 }
 
 /// Returns the installed versions of one of a plan's packages.
-pub fn versions<'a>(
+pub fn installed_versions_of<'a>(
     installed: &'a [InstalledRpm],
     package: &'a PackageChange,
 ) -> impl Iterator<Item = &'a str> {
@@ -75,28 +82,33 @@ pub fn versions<'a>(
 
 /// Returns the newest installed version of the package `name` that is compatible with `arch`.
 #[must_use]
-pub fn newest<'a>(
+pub fn newest_installed_rpm<'a>(
     installed: &'a [InstalledRpm],
     name: &str,
     arch: &str,
 ) -> Option<&'a InstalledRpm> {
     let same = installed.iter().filter(|rpm| rpm.name == name);
     let fits = same.filter(|rpm| rpm.arch == arch || rpm.arch == "noarch" || arch == "noarch");
-    fits.max_by(|a, b| version::compare(&a.evr, &b.evr))
+    fits.max_by(|a, b| version::compare_rpm_versions(&a.evr, &b.evr))
 }
 
 /// Returns whether the new version of `package` is installed and the version that it replaces is
 /// not.
 #[must_use]
 pub fn is_change_complete(installed: &[InstalledRpm], package: &PackageChange) -> bool {
-    let has = |evr: &String| versions(installed, package).any(|version_found| version_found == evr);
+    let has = |evr: &String| {
+        installed_versions_of(installed, package).any(|version_found| version_found == evr)
+    };
     has(&package.to) && !package.from.as_ref().is_some_and(has)
 }
 
 /// Returns whether the plan's version of `package` is not installed.
 #[must_use]
-pub(crate) fn is_removed(installed: &[InstalledRpm], package: &PackageChange) -> bool {
-    versions(installed, package).all(|version_found| version_found != package.to)
+pub(crate) fn is_planned_version_absent(
+    installed: &[InstalledRpm],
+    package: &PackageChange,
+) -> bool {
+    installed_versions_of(installed, package).all(|version_found| version_found != package.to)
 }
 
 /// Returns `name-evr.arch` of an installed package.
@@ -108,7 +120,10 @@ pub(crate) fn installed_nevra(rpm: &InstalledRpm) -> String {
 /// Compares the packages installed `now` with the `expected` ones, and returns one sentence for
 /// each difference.
 #[must_use]
-pub fn differences(expected: &BTreeSet<String>, now: &[InstalledRpm]) -> Vec<String> {
+pub fn differences_from_expected_rpms(
+    expected: &BTreeSet<String>,
+    now: &[InstalledRpm],
+) -> Vec<String> {
     let now: BTreeSet<String> = now.iter().map(installed_nevra).collect();
     let missing = expected.difference(&now).map(|name| format!("{name} is not installed"));
     let unexpected = now.difference(expected).map(|name| format!("{name} is installed"));
@@ -119,7 +134,7 @@ pub fn differences(expected: &BTreeSet<String>, now: &[InstalledRpm]) -> Vec<Str
 /// problem. There is none if each package is at the plan's version or newer, or if `expected`
 /// allows a rollback and all are at their previous versions.
 #[must_use]
-pub fn problems(
+pub fn find_plan_rpm_problems(
     plan: &Plan,
     installed: &[InstalledRpm],
     expected: ExpectedPlanState,
@@ -130,14 +145,16 @@ pub fn problems(
         return Vec::new();
     }
     let problem = |package: &PackageChange| {
-        let mut present: Vec<&str> = versions(installed, package).collect();
-        present.sort_by(|a, b| version::compare(a, b));
+        let mut present: Vec<&str> = installed_versions_of(installed, package).collect();
+        present.sort_by(|a, b| version::compare_rpm_versions(a, b));
         match (present.last(), present.len()) {
             (None, _) => Some(format!("{} {} is not installed", package.name, package.to)),
             (Some(_), 2..) if package.from.is_some() => {
                 Some(format!("{} is installed twice: {}", package.name, present.join(", ")))
             }
-            (Some(version_found), _) if version::compare(version_found, &package.to).is_lt() => {
+            (Some(version_found), _)
+                if version::compare_rpm_versions(version_found, &package.to).is_lt() =>
+            {
                 Some(format!("{} is at {version_found}, not {}", package.name, package.to))
             }
             _ => None,
@@ -148,7 +165,7 @@ pub fn problems(
 
 fn is_rolled_back(installed: &[InstalledRpm], package: &PackageChange) -> bool {
     match &package.from {
-        Some(from) => versions(installed, package).eq([from.as_str()]),
+        Some(from) => installed_versions_of(installed, package).eq([from.as_str()]),
         // A new package may stay after a rollback, because it may be the running kernel.
         None => true,
     }
@@ -160,7 +177,7 @@ pub(crate) fn newest_versions(installed: Vec<InstalledRpm>) -> BTreeMap<String, 
     let mut newest: BTreeMap<String, String> = BTreeMap::new();
     for rpm in installed {
         let known = newest.entry(format!("{}:{}", rpm.name, rpm.arch)).or_default();
-        if version::compare(known, &rpm.evr).is_lt() {
+        if version::compare_rpm_versions(known, &rpm.evr).is_lt() {
             *known = rpm.evr;
         }
     }
@@ -168,13 +185,14 @@ pub(crate) fn newest_versions(installed: Vec<InstalledRpm>) -> BTreeMap<String, 
 }
 
 /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
-pub async fn owners(
-    layout: &Layout,
+pub async fn find_rpms_owning_files(
+    layout: &SystemPathLayout,
     files: &[String],
 ) -> Result<BTreeMap<String, Vec<String>>, PackageError> {
     let mut owners = BTreeMap::new();
     for file in files {
-        let query = program::rpm(layout, "rpm").args(["-qf", "--qf", "%{NAME}\n", file]);
+        let query =
+            program::rpm_tool_command(layout, "rpm").args(["-qf", "--qf", "%{NAME}\n", file]);
         let output = query.run_unchecked().await?;
         if output.status.success() {
             owners.insert(file.clone(), output.stdout.lines().map(str::to_owned).collect());
@@ -189,30 +207,38 @@ mod tests {
 
     use super::*;
 
-    fn change(name: &str, from: Option<&str>, to: &str) -> PackageChange {
-        testing::change(name, "noarch", from, to)
+    fn sample_package_change(name: &str, from: Option<&str>, to: &str) -> PackageChange {
+        testing::sample_package_change(name, "noarch", from, to)
     }
 
-    fn installed_packages(packages: &[&str]) -> Vec<InstalledRpm> {
+    fn fake_installed_rpms(packages: &[&str]) -> Vec<InstalledRpm> {
         let line = |package: &&str| {
             let (name, evr) = package.split_once(' ').unwrap();
             format!("{name}\tnoarch\t{evr}\t1\t7\n")
         };
-        parse(&packages.iter().map(line).collect::<String>()).unwrap()
+        parse_installed_rpms(&packages.iter().map(line).collect::<String>()).unwrap()
     }
 
     #[test]
     fn parse_skips_keys_and_drops_a_zero_epoch() {
-        let found = parse("gpg-pubkey\t(none)\tab-cd\t0\t5\na\tnoarch\t0:1-1\t12\t5\n").unwrap();
+        let found =
+            parse_installed_rpms("gpg-pubkey\t(none)\tab-cd\t0\t5\na\tnoarch\t0:1-1\t12\t5\n")
+                .unwrap();
         assert_eq!(found.len(), 1);
         assert_eq!((installed_nevra(&found[0]).as_str(), found[0].bytes), ("a-1-1.noarch", 12));
-        assert!(matches!(parse("a\tnoarch\t1-1\n"), Err(PackageError::UnexpectedOutput { .. })));
+        assert!(matches!(
+            parse_installed_rpms("a\tnoarch\t1-1\n"),
+            Err(PackageError::UnexpectedOutput { .. })
+        ));
     }
 
     #[test]
     fn a_plan_is_healthy_when_fully_installed_or_fully_rolled_back() {
-        let plan =
-            Plan::new(vec![change("a", Some("1-1"), "2-1"), change("n", None, "1-1")]).unwrap();
+        let plan = Plan::new(vec![
+            sample_package_change("a", Some("1-1"), "2-1"),
+            sample_package_change("n", None, "1-1"),
+        ])
+        .unwrap();
         for (present, state, expected) in [
             (&["a 2-1", "n 1-1"][..], ExpectedPlanState::Installed, ""),
             (&["a 2.1-1", "n 1-1"], ExpectedPlanState::Installed, ""),
@@ -229,7 +255,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                problems(&plan, &installed_packages(present), state).join("; "),
+                find_plan_rpm_problems(&plan, &fake_installed_rpms(present), state).join("; "),
                 expected,
                 "{present:?}"
             );

@@ -8,7 +8,7 @@ use lockkeeper_core::{
     packages::plan::{PackageChange, Plan, PlanId},
     workloads::health::Evidence,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{changelog, installed, reboot, resolve, stage, transaction};
 use crate::{
@@ -16,51 +16,58 @@ use crate::{
     PackageManager, ResolvedUpdates, SelectionCriteria,
     database::PackageDatabase,
     db_status::find_lock_holder,
-    plans::{Direction, TransactionOutcome},
+    plans::{TransactionDirection, TransactionOutcome},
 };
 
 /// The [`PackageManager`] for systems that use dnf and rpm.
 #[derive(Debug)]
 pub struct Dnf<'l> {
-    layout: &'l Layout,
+    layout: &'l SystemPathLayout,
 }
 
 impl<'l> Dnf<'l> {
     #[must_use]
-    pub fn new(layout: &'l Layout) -> Self {
+    pub fn new(layout: &'l SystemPathLayout) -> Self {
         Self { layout }
     }
 }
 
 impl PackageManager for Dnf<'_> {
-    fn check<'a>(&'a self, criteria: &'a SelectionCriteria) -> PackageFuture<'a, ResolvedUpdates> {
+    fn resolve_available_updates<'a>(
+        &'a self,
+        criteria: &'a SelectionCriteria,
+    ) -> PackageFuture<'a, ResolvedUpdates> {
         if criteria.release.is_some() {
             let message =
                 "release channels provide only Debian packages: unset channel.name".to_owned();
             let refused = PackageError::Failed { operation: "choosing packages", message };
             return std::future::ready(Err(refused)).boxed();
         }
-        resolve::resolve(self.layout, criteria).boxed()
+        resolve::resolve_dnf_updates(self.layout, criteria).boxed()
     }
 
     fn is_stage_intact<'a>(&'a self, plan: &'a Plan) -> BoxFuture<'a, bool> {
-        stage::is_stage_intact(self.layout, plan).boxed()
+        stage::are_staged_rpms_intact(self.layout, plan).boxed()
     }
 
     fn fill_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
-        stage::fill_stage(self.layout, plan).boxed()
+        stage::stage_plan_rpms(self.layout, plan).boxed()
     }
 
-    fn test_stage<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
-        stage::test_stage(self.layout, plan).boxed()
+    fn simulate_staged_install<'a>(&'a self, plan: &'a Plan) -> PackageFuture<'a, ()> {
+        stage::test_install_staged_rpms(self.layout, plan).boxed()
     }
 
     fn clear_stage_and_rollback(&self, id: &PlanId) -> Result<(), PackageError> {
         stage::clear_stage_and_rollback(self.layout, id)
     }
 
-    fn needed_by<'a>(&'a self, id: &'a PlanId, name: &'a str) -> PackageFuture<'a, Vec<String>> {
-        changelog::needed_by(self.layout, id, name).boxed()
+    fn staged_packages_depending_on<'a>(
+        &'a self,
+        id: &'a PlanId,
+        name: &'a str,
+    ) -> PackageFuture<'a, Vec<String>> {
+        changelog::staged_rpms_depending_on(self.layout, id, name).boxed()
     }
 
     fn changelog<'a>(
@@ -74,19 +81,19 @@ impl PackageManager for Dnf<'_> {
     fn attempt_transaction<'a>(
         &'a self,
         id: &'a PlanId,
-        direction: Direction,
+        direction: TransactionDirection,
         lock_timeout: Duration,
     ) -> BoxFuture<'a, TransactionOutcome> {
-        transaction::attempt(self.layout, id, direction, lock_timeout).boxed()
+        transaction::attempt_dnf_transaction(self.layout, id, direction, lock_timeout).boxed()
     }
 
-    fn plan_problems<'a>(
+    fn plan_package_problems<'a>(
         &'a self,
         plan: &'a Plan,
         expected: ExpectedPlanState,
     ) -> PackageFuture<'a, Vec<String>> {
-        let query = installed::query(self.layout);
-        async move { Ok(installed::problems(plan, &query.await?, expected)) }.boxed()
+        let query = installed::query_installed_rpms(self.layout);
+        async move { Ok(installed::find_plan_rpm_problems(plan, &query.await?, expected)) }.boxed()
     }
 
     fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>> {
@@ -97,7 +104,7 @@ impl PackageManager for Dnf<'_> {
         &'a self,
         files: &'a [String],
     ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>> {
-        installed::owners(self.layout, files).boxed()
+        installed::find_rpms_owning_files(self.layout, files).boxed()
     }
 
     fn db_status(&self) -> PackageFuture<'_, PackageDbStatus> {
@@ -114,6 +121,6 @@ impl PackageManager for Dnf<'_> {
     }
 
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence> {
-        reboot::evidence(self.layout).boxed()
+        reboot::rpm_reboot_evidence(self.layout).boxed()
     }
 }

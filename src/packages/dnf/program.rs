@@ -3,14 +3,14 @@
 
 use lockkeeper_host::{
     command::{CommandOutput, HostCommand, last_lines},
-    layout::Layout,
+    layout::SystemPathLayout,
 };
 
 use crate::{PackageError, durable};
 
 /// Returns a dnf command for the managed system, with the system's own cache and repositories.
-pub fn dnf(layout: &Layout) -> HostCommand {
-    let dnf = base_command(layout, "dnf").arg("-y");
+pub fn system_dnf_command(layout: &SystemPathLayout) -> HostCommand {
+    let dnf = command_with_system_rpm_config(layout, "dnf").arg("-y");
     if layout.is_running_system() {
         return dnf;
     }
@@ -18,12 +18,14 @@ pub fn dnf(layout: &Layout) -> HostCommand {
 }
 
 /// Returns a dnf command that keeps its metadata and its log in lockkeeper's state directory.
-pub(crate) fn dnf_with_private_cache(layout: &Layout) -> Result<HostCommand, PackageError> {
+pub(crate) fn dnf_with_private_cache(
+    layout: &SystemPathLayout,
+) -> Result<HostCommand, PackageError> {
     let log = layout.dnf_cache_dir().join("log");
     durable::create_dir(&log)?;
     let dnf = match layout.download_limit() {
-        Some(bytes) => dnf(layout).arg(format!("--setopt=*.throttle={bytes}")),
-        None => dnf(layout),
+        Some(bytes) => system_dnf_command(layout).arg(format!("--setopt=*.throttle={bytes}")),
+        None => system_dnf_command(layout),
     };
     Ok(dnf
         .arg(format!("--setopt=cachedir={}", layout.dnf_cache_dir().display()))
@@ -38,8 +40,8 @@ pub(crate) const NO_METADATA_EXPIRY: &str = "--setopt=*.metadata_expire=-1";
 /// Returns a dnf command with all repositories disabled, so that it uses only the files passed to
 /// it. It does not wait for another dnf, and removes neither unneeded dependencies nor the oldest
 /// kernel.
-pub(crate) fn dnf_offline(layout: &Layout) -> HostCommand {
-    dnf(layout).args([
+pub(crate) fn dnf_offline(layout: &SystemPathLayout) -> HostCommand {
+    system_dnf_command(layout).args([
         "--disablerepo=*",
         "--noautoremove",
         "--setopt=installonly_limit=0",
@@ -48,25 +50,25 @@ pub(crate) fn dnf_offline(layout: &Layout) -> HostCommand {
 }
 
 /// dnf's exit status when another dnf holds the lock.
-pub const EXIT_LOCKED: i32 = 200;
+pub const DNF_LOCKED_EXIT_CODE: i32 = 200;
 
 /// Returns a command that runs `name` (rpm, or a related tool such as rpmkeys) on the managed
 /// system.
-pub fn rpm(layout: &Layout, name: &str) -> HostCommand {
-    let rpm = base_command(layout, name);
+pub fn rpm_tool_command(layout: &SystemPathLayout, name: &str) -> HostCommand {
+    let rpm = command_with_system_rpm_config(layout, name);
     if layout.is_running_system() { rpm } else { rpm.arg("--root").arg(layout.root()) }
 }
 
 /// Returns a command for `name` that uses the managed system's rpm configuration, even if that
 /// system is not the running one.
-fn base_command(layout: &Layout, name: &str) -> HostCommand {
+fn command_with_system_rpm_config(layout: &SystemPathLayout, name: &str) -> HostCommand {
     let mut command = HostCommand::new(name);
     if !layout.may_manage_services() {
         // With this variable, systemctl only enables and disables units (see systemd's
         // ENVIRONMENT.md).
         command = command.env("SYSTEMD_OFFLINE", "1");
     }
-    let config = layout.system_path("usr/lib/rpm");
+    let config = layout.path_under_root("usr/lib/rpm");
     if layout.is_running_system() || !config.exists() {
         return command;
     }
@@ -75,7 +77,7 @@ fn base_command(layout: &Layout, name: &str) -> HostCommand {
 
 /// Returns a short error message from a finished dnf command: its `Error:` lines, or else its last
 /// lines of output.
-pub fn error_message(output: &CommandOutput) -> String {
+pub fn dnf_error_message(output: &CommandOutput) -> String {
     let errors: Vec<&str> =
         output.stderr.lines().filter_map(|line| line.strip_prefix("Error: ")).collect();
     match errors[..] {
@@ -85,8 +87,8 @@ pub fn error_message(output: &CommandOutput) -> String {
 }
 
 /// Fails unless dnf is version 4. The output of dnf 5 differs and cannot be parsed.
-pub async fn require_dnf4(layout: &Layout) -> Result<(), PackageError> {
-    let version = base_command(layout, "dnf").arg("--version").output().await?;
+pub async fn require_dnf4(layout: &SystemPathLayout) -> Result<(), PackageError> {
+    let version = command_with_system_rpm_config(layout, "dnf").arg("--version").output().await?;
     let version = version.lines().next().unwrap_or_default();
     if version.starts_with("4.") {
         return Ok(());

@@ -1,27 +1,29 @@
 //! Decides whether an rpm system needs a reboot. Like `dnf needs-restarting -r`, it checks whether
 //! a core package such as the kernel or glibc was installed since this boot.
 
-use lockkeeper_core::{error::chain, packages::plan, workloads::health::Evidence};
-use lockkeeper_host::{boot::is_container, clock, layout::Layout};
+use lockkeeper_core::{error::format_error_chain, packages::plan, workloads::health::Evidence};
+use lockkeeper_host::{boot::is_running_in_container, clock, layout::SystemPathLayout};
 
 use super::installed::{self, InstalledRpm};
 
 /// Reports the packages that were installed since this boot and take effect only after a reboot.
 /// Kernels and microcode do not count in a container, which uses its host's.
-pub async fn evidence(layout: &Layout) -> Evidence {
-    let uptime_secs = i64::try_from(clock::since_boot().as_secs()).unwrap_or(i64::MAX);
-    let booted = clock::wall().as_second().saturating_sub(uptime_secs);
-    match installed::query(layout).await {
-        Ok(packages) => evidence_from_packages(&packages, booted, is_container(layout)),
-        Err(error) => {
-            Evidence::Unknown { why: format!("cannot list the packages: {}", chain(&error)) }
+pub async fn rpm_reboot_evidence(layout: &SystemPathLayout) -> Evidence {
+    let uptime_secs = i64::try_from(clock::time_since_boot().as_secs()).unwrap_or(i64::MAX);
+    let booted = clock::wall_clock_now().as_second().saturating_sub(uptime_secs);
+    match installed::query_installed_rpms(layout).await {
+        Ok(packages) => {
+            reboot_evidence_from_rpms(&packages, booted, is_running_in_container(layout))
         }
+        Err(error) => Evidence::Unknown {
+            why: format!("cannot list the packages: {}", format_error_chain(&error)),
+        },
     }
 }
 
-fn evidence_from_packages(packages: &[InstalledRpm], booted: i64, container: bool) -> Evidence {
+fn reboot_evidence_from_rpms(packages: &[InstalledRpm], booted: i64, container: bool) -> Evidence {
     let needs_reboot = |rpm: &&InstalledRpm| {
-        let counts = plan::in_use_until_reboot(&rpm.name)
+        let counts = plan::is_package_in_use_until_reboot(&rpm.name)
             && !(container && plan::is_kernel_or_microcode(&rpm.name));
         counts && rpm.installed_at >= booted
     };
@@ -41,12 +43,12 @@ mod tests {
     fn only_core_packages_installed_since_boot_need_a_reboot() {
         let text = "glibc\tx86_64\t2.39-1\t1\t100\nkernel-core\tx86_64\t6.9-1\t1\t200\n\
                     web\tnoarch\t1-1\t1\t200\nkernel-core\tx86_64\t6.8-1\t1\t50\n";
-        let packages = installed::parse(text).unwrap();
-        let reasons = |booted, container| match evidence_from_packages(&packages, booted, container)
-        {
-            Evidence::Yes { reasons } => reasons.join("; "),
-            other => format!("{other:?}"),
-        };
+        let packages = installed::parse_installed_rpms(text).unwrap();
+        let reasons =
+            |booted, container| match reboot_evidence_from_rpms(&packages, booted, container) {
+                Evidence::Yes { reasons } => reasons.join("; "),
+                other => format!("{other:?}"),
+            };
         assert_eq!(
             reasons(100, false),
             "glibc 2.39-1 was installed since this boot; \

@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::PackageChange;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     changeset::{self, RpmChangeset},
@@ -24,7 +24,7 @@ use crate::{PackageError, log::TransactionLog};
 /// reinstalled too, because it is unknown which of its scriptlets have run and which version each
 /// of its files has.
 pub async fn reinstall_interrupted(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     changes: &RpmChangeset,
     current: &[InstalledRpm],
     resumed: bool,
@@ -32,20 +32,25 @@ pub async fn reinstall_interrupted(
 ) -> Result<bool, PackageError> {
     let needs_reinstall = |package: &&PackageChange| {
         let has_target_version =
-            installed::versions(current, package).any(|version| version == package.to);
+            installed::installed_versions_of(current, package).any(|version| version == package.to);
         has_target_version && (resumed || !installed::is_change_complete(current, package))
     };
     let to_reinstall: Vec<&PackageChange> =
         changes.installs.iter().filter(needs_reinstall).collect();
     for package in &to_reinstall {
-        tracing::warn!("finishing the interrupted installation of {}", changeset::nevra(package));
+        tracing::warn!(
+            "finishing the interrupted installation of {}",
+            changeset::new_version_nevra(package)
+        );
         let mode = if package.from.is_some() { "-U" } else { "-i" };
-        let rpm = program::rpm(layout, "rpm").args([mode, "--replacepkgs", "--oldpackage"]);
+        let rpm =
+            program::rpm_tool_command(layout, "rpm").args([mode, "--replacepkgs", "--oldpackage"]);
         // Skip the dependency check: the rest of the transaction installs the dependencies.
         let rpm = rpm.args(["--nodeps", "-v"]).arg(changes.rpm_path(package));
         let status = rpm.run_detached(&log.file).await?;
         if !status.success() {
-            let message = format!("rpm could not install {} again", changeset::nevra(package));
+            let message =
+                format!("rpm could not install {} again", changeset::new_version_nevra(package));
             return Err(PackageError::Failed {
                 operation: "finishing an interrupted transaction",
                 message,
@@ -58,12 +63,16 @@ pub async fn reinstall_interrupted(
 /// Removes the temporary files (`FILE;69679a3d`) that an interrupted rpm left for these packages.
 /// The suffix comes from the clock, and rpm fails on a leftover file if the same suffix occurs
 /// again.
-pub async fn remove_temp_files(layout: &Layout, packages: &[PathBuf]) -> Result<(), PackageError> {
+pub async fn remove_rpm_temp_files(
+    layout: &SystemPathLayout,
+    packages: &[PathBuf],
+) -> Result<(), PackageError> {
     let packages: Vec<&PathBuf> = packages.iter().filter(|path| path.exists()).collect();
     if packages.is_empty() {
         return Ok(());
     }
-    let files = program::rpm(layout, "rpm").arg("-qpl").args(packages).output().await?;
+    let files =
+        program::rpm_tool_command(layout, "rpm").arg("-qpl").args(packages).output().await?;
     let mut dirs: BTreeMap<&Path, BTreeSet<&str>> = BTreeMap::new();
     for file in files.lines().map(Path::new) {
         if let (Some(dir), Some(name)) = (file.parent(), file.file_name()) {
@@ -71,7 +80,7 @@ pub async fn remove_temp_files(layout: &Layout, packages: &[PathBuf]) -> Result<
         }
     }
     for (dir, names) in dirs {
-        let dir = layout.system_path(&dir.to_string_lossy());
+        let dir = layout.path_under_root(&dir.to_string_lossy());
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let is_temp_file =

@@ -1,12 +1,12 @@
 //! Runs `dnf repoquery` on lockkeeper's private metadata, to find the available packages with their
 //! sizes and digests.
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{program, version};
 use crate::PackageError;
 
-const QUERY_FORMAT: &str =
+const REPOQUERY_FORMAT: &str =
     "%{name}\\t%{arch}\\t%{evr}\\t%{reponame}\\t%{downloadsize}\\t%{chksum}\\n";
 
 /// A package version that a dnf repository offers.
@@ -27,34 +27,39 @@ pub struct RepoPackage {
 
 /// Looks up packages in the repositories by `name-evr.arch`. Excluded packages are found, too.
 pub async fn find_by_nevra(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     names: impl IntoIterator<Item = String>,
 ) -> Result<Vec<RepoPackage>, PackageError> {
     let names: Vec<String> = names.into_iter().collect();
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    query(layout, names).await
+    run_dnf_repoquery(layout, names).await
 }
 
 /// Returns the newest available version of each upgradable package, including excluded packages.
-pub async fn available_upgrades(layout: &Layout) -> Result<Vec<RepoPackage>, PackageError> {
-    query(layout, ["--upgrades", "--latest-limit=1"].map(str::to_owned).into()).await
+pub async fn available_upgrades(
+    layout: &SystemPathLayout,
+) -> Result<Vec<RepoPackage>, PackageError> {
+    run_dnf_repoquery(layout, ["--upgrades", "--latest-limit=1"].map(str::to_owned).into()).await
 }
 
-async fn query(layout: &Layout, arguments: Vec<String>) -> Result<Vec<RepoPackage>, PackageError> {
+async fn run_dnf_repoquery(
+    layout: &SystemPathLayout,
+    arguments: Vec<String>,
+) -> Result<Vec<RepoPackage>, PackageError> {
     let query = program::dnf_with_private_cache(layout)?;
     let query =
-        query.args(["-q", "-C", "--disableexcludes=all", "repoquery", "--qf", QUERY_FORMAT]);
+        query.args(["-q", "-C", "--disableexcludes=all", "repoquery", "--qf", REPOQUERY_FORMAT]);
     let output = query.args(arguments).run_unchecked().await?;
     if !output.status.success() {
-        let message = program::error_message(&output);
+        let message = program::dnf_error_message(&output);
         return Err(PackageError::Failed { operation: "querying the repositories", message });
     }
-    parse(&output.stdout)
+    parse_repoquery_output(&output.stdout)
 }
 
-fn parse(text: &str) -> Result<Vec<RepoPackage>, PackageError> {
+fn parse_repoquery_output(text: &str) -> Result<Vec<RepoPackage>, PackageError> {
     let offer = |line: &str| {
         let mut fields = line.splitn(6, '\t');
         let mut next = || fields.next().map(str::to_owned);
@@ -88,15 +93,15 @@ fn parse_sha256(text: &str) -> Option<String> {
     let mut letters = bytes.chars();
     while let Some(letter) = letters.next() {
         found.push(match letter {
-            '\\' => decode_escape(&mut letters)?,
+            '\\' => decode_python_bytes_escape(&mut letters)?,
             other => u8::try_from(other).ok()?,
         });
     }
-    (found.len() == 32).then(|| lockkeeper_core::digest::hex(&found))
+    (found.len() == 32).then(|| lockkeeper_core::digest::encode_hex(&found))
 }
 
 /// Decodes the escape sequence after a backslash in a Python bytes literal, as `repr` writes it.
-fn decode_escape(letters: &mut std::str::Chars<'_>) -> Option<u8> {
+fn decode_python_bytes_escape(letters: &mut std::str::Chars<'_>) -> Option<u8> {
     Some(match letters.next()? {
         'n' => b'\n',
         'r' => b'\r',
@@ -114,11 +119,12 @@ fn decode_escape(letters: &mut std::str::Chars<'_>) -> Option<u8> {
 mod tests {
     use super::*;
 
-    const OFFERS: &str = include_str!("../../../tests/fixtures/dnf/debian-12/repoquery.txt");
+    const SAMPLE_REPOQUERY_OUTPUT: &str =
+        include_str!("../../../tests/fixtures/dnf/debian-12/repoquery.txt");
 
     #[test]
     fn a_digest_is_parsed_from_a_python_bytes_literal() {
-        let offers = parse(OFFERS).unwrap();
+        let offers = parse_repoquery_output(SAMPLE_REPOQUERY_OUTPUT).unwrap();
         let digests: Vec<String> = offers.into_iter().filter_map(|offer| offer.sha256).collect();
         // The expected values come from sha256sum(1).
         let expected: Vec<&str> =
@@ -134,8 +140,8 @@ mod tests {
         for text in ["", "(none)", "(1, b'abc')", "(2, b'\\q')", "(2, '')", "(2, b'\\x')"] {
             assert_eq!(parse_sha256(text), None, "{text}");
         }
-        assert!(parse("a\tnoarch\t1-1\tlab\n").is_err());
-        let offer = parse("a\tnoarch\t0:1-1\tlab\t5\t(none)\n").unwrap().remove(0);
+        assert!(parse_repoquery_output("a\tnoarch\t1-1\tlab\n").is_err());
+        let offer = parse_repoquery_output("a\tnoarch\t0:1-1\tlab\t5\t(none)\n").unwrap().remove(0);
         assert_eq!((offer.evr.as_str(), offer.size, offer.sha256), ("1-1", 5, None));
     }
 }

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use lockkeeper_config::settings::RemovalPolicy;
 use lockkeeper_core::packages::{
     choice::{
-        ArchiveRelease, Candidate, KeepBackCode, KeepBackReason, KeptBack, Origins, SelectionRules,
+        AllowedOrigins, AptArchiveIdentity, CandidatePackage, KeepBackCode, KeepBackReason,
+        KeptBackPackage, PackageSelectionRules,
     },
     plan::{PackageChange, Plan},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     installed::{self, InstalledRpm},
@@ -23,7 +24,7 @@ use crate::{PackageError, ResolvedUpdates, SelectionCriteria};
 /// Maximum number of times that dnf resolves the upgrade again. Each round excludes at least one
 /// more version of a package, and no repository has more versions than this.
 const MAX_RESOLVE_ROUNDS: usize = 50;
-const RESOLVE_OPERATION: &str = "resolving the upgrade";
+const RESOLVE_ERROR_CONTEXT: &str = "resolving the upgrade";
 
 /// The transaction that dnf proposes, and the versions that the selection rules rejected along the
 /// way.
@@ -40,8 +41,8 @@ struct DnfResolution {
 
 /// Refreshes the metadata and determines the updates to install. The system's excludes and version
 /// locks are respected. No package is ever removed or downgraded.
-pub async fn resolve(
-    layout: &Layout,
+pub async fn resolve_dnf_updates(
+    layout: &SystemPathLayout,
     criteria: &SelectionCriteria,
 ) -> Result<ResolvedUpdates, PackageError> {
     program::require_dnf4(layout).await?;
@@ -49,41 +50,41 @@ pub async fn resolve(
         return Err(PackageError::RemovalsUnsupported);
     }
     // dnf has no security repositories. Security updates are identified by advisories instead.
-    let security = criteria.packages.origins == Origins::Security;
+    let security = criteria.packages.origins == AllowedOrigins::Security;
     let mut criteria = criteria.clone();
     if security {
-        criteria.packages.origins = Origins::All;
+        criteria.packages.origins = AllowedOrigins::All;
     }
     let rules = criteria.selection_rules(layout)?;
-    refresh(layout).await?;
-    let current = installed::query(layout).await?;
+    refresh_dnf_metadata(layout).await?;
+    let current = installed::query_installed_rpms(layout).await?;
     let resolution = resolve_with_rules(layout, &rules, security, &current).await?;
-    let plan = build_plan(layout, &resolution.selected, &current).await?;
+    let plan = plan_from_transaction_table(layout, &resolution.selected, &current).await?;
     let kept_back = list_kept_back(layout, &resolution, plan.as_ref(), &current).await?;
     Ok(ResolvedUpdates { plan, kept_back })
 }
 
 /// Refreshes the private metadata. Fails if any repository is unavailable.
-async fn refresh(layout: &Layout) -> Result<(), PackageError> {
+async fn refresh_dnf_metadata(layout: &SystemPathLayout) -> Result<(), PackageError> {
     let refresh = program::dnf_with_private_cache(layout)?.args(["-q", "--refresh", "makecache"]);
     let output = refresh.with_network().run_unchecked().await?;
     if output.status.success() {
         Ok(())
     } else {
-        Err(PackageError::Sources(program::error_message(&output)))
+        Err(PackageError::Sources(program::dnf_error_message(&output)))
     }
 }
 
 /// Runs dnf's resolver repeatedly, excluding the versions that the rules reject, until they accept
 /// its result.
 async fn resolve_with_rules(
-    layout: &Layout,
-    rules: &SelectionRules,
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     security: bool,
     current: &[InstalledRpm],
 ) -> Result<DnfResolution, PackageError> {
-    let all = simulate(layout, false, &[]).await?;
-    let found = if security { simulate(layout, true, &[]).await? } else { all.clone() };
+    let all = simulate_dnf_upgrade(layout, false, &[]).await?;
+    let found = if security { simulate_dnf_upgrade(layout, true, &[]).await? } else { all.clone() };
     let mut resolution = DnfResolution {
         unrestricted: all,
         selected: found,
@@ -97,26 +98,26 @@ async fn resolve_with_rules(
                 .selected
                 .removes
                 .first()
-                .map_or(Ok(()), removal_error)
+                .map_or(Ok(()), fail_on_proposed_removal)
                 .map(|()| resolution);
         }
         for (row, why) in refused {
             resolution.refused.insert(row_nevra(&row), (row, why));
         }
         let excluded: Vec<&String> = resolution.refused.keys().collect();
-        resolution.selected = simulate(layout, security, &excluded).await?;
+        resolution.selected = simulate_dnf_upgrade(layout, security, &excluded).await?;
     }
     let message = "dnf keeps proposing excluded packages".to_owned();
-    Err(PackageError::Failed { operation: RESOLVE_OPERATION, message })
+    Err(PackageError::Failed { operation: RESOLVE_ERROR_CONTEXT, message })
 }
 
-fn removal_error(row: &TransactionRow) -> Result<(), PackageError> {
+fn fail_on_proposed_removal(row: &TransactionRow) -> Result<(), PackageError> {
     let message = format!("dnf would remove {}", row_nevra(row));
-    Err(PackageError::Failed { operation: RESOLVE_OPERATION, message })
+    Err(PackageError::Failed { operation: RESOLVE_ERROR_CONTEXT, message })
 }
 
-async fn simulate(
-    layout: &Layout,
+async fn simulate_dnf_upgrade(
+    layout: &SystemPathLayout,
     security: bool,
     excluded: &[&String],
 ) -> Result<TransactionTable, PackageError> {
@@ -135,32 +136,32 @@ async fn simulate(
     // With `--assumeno`, dnf exits with an error even though it resolved the upgrade.
     let aborted = output.stderr.lines().any(|line| line == "Operation aborted.");
     if output.status.success() || aborted {
-        return table::parse(&output.stdout);
+        return table::parse_dnf_transaction_table(&output.stdout);
     }
     Err(PackageError::Failed {
-        operation: RESOLVE_OPERATION,
-        message: program::error_message(&output),
+        operation: RESOLVE_ERROR_CONTEXT,
+        message: program::dnf_error_message(&output),
     })
 }
 
 /// Returns the proposed versions that the rules reject, or that would downgrade or remove a
 /// package.
 async fn rejected_versions(
-    layout: &Layout,
-    rules: &SelectionRules,
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     found: &TransactionTable,
     current: &[InstalledRpm],
 ) -> Result<Vec<(TransactionRow, KeepBackReason)>, PackageError> {
     let offers = repoquery::find_by_nevra(layout, found.incoming().map(row_nevra)).await?;
     let rejection = |row: &TransactionRow| {
         let is_same = |offer: &&RepoPackage| is_same_package(offer, row);
-        let releases: Vec<ArchiveRelease> =
+        let releases: Vec<AptArchiveIdentity> =
             offers.iter().filter(is_same).map(repo_as_archive).collect();
-        let candidate = Candidate {
+        let candidate = CandidatePackage {
             name: &row.name,
             arch: &row.arch,
             version: &row.evr,
-            is_new: installed::newest(current, &row.name, &row.arch).is_none(),
+            is_new: installed::newest_installed_rpm(current, &row.name, &row.arch).is_none(),
             releases: &releases,
         };
         let downgrade_or_removal = || {
@@ -184,12 +185,12 @@ async fn rejected_versions(
 
 /// Describes a dnf repository as an archive for origin patterns. Its id, the only field available,
 /// becomes the origin.
-fn repo_as_archive(offer: &RepoPackage) -> ArchiveRelease {
-    ArchiveRelease { origin: offer.repository.clone(), ..ArchiveRelease::default() }
+fn repo_as_archive(offer: &RepoPackage) -> AptArchiveIdentity {
+    AptArchiveIdentity { origin: offer.repository.clone(), ..AptArchiveIdentity::default() }
 }
 
-async fn build_plan(
-    layout: &Layout,
+async fn plan_from_transaction_table(
+    layout: &SystemPathLayout,
     found: &TransactionTable,
     current: &[InstalledRpm],
 ) -> Result<Option<Plan>, PackageError> {
@@ -210,26 +211,28 @@ async fn build_plan(
     };
     let new = found.installs.iter().map(|row| change(row, None));
     let newer = found.upgrades.iter();
-    let newer = newer.map(|row| change(row, installed::newest(current, &row.name, &row.arch)));
+    let newer = newer
+        .map(|row| change(row, installed::newest_installed_rpm(current, &row.name, &row.arch)));
     Ok(Plan::new(new.chain(newer).collect::<Result<_, PackageError>>()?))
 }
 
 /// Returns the packages that have a newer version but are not in the plan, each with the reason.
 async fn list_kept_back(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     resolution: &DnfResolution,
     plan: Option<&Plan>,
     current: &[InstalledRpm],
-) -> Result<Vec<KeptBack>, PackageError> {
-    let kept = |name: &str, arch: &str, version: &str, why| KeptBack {
+) -> Result<Vec<KeptBackPackage>, PackageError> {
+    let kept = |name: &str, arch: &str, version: &str, why| KeptBackPackage {
         name: name.to_owned(),
         arch: arch.to_owned(),
-        installed: installed::newest(current, name, arch).map(|current| current.evr.clone()),
+        installed: installed::newest_installed_rpm(current, name, arch)
+            .map(|current| current.evr.clone()),
         version: version.to_owned(),
         why,
         security: false,
     };
-    let mut all: Vec<KeptBack> = resolution
+    let mut all: Vec<KeptBackPackage> = resolution
         .refused
         .values()
         .map(|(row, why)| kept(&row.name, &row.arch, &row.evr, why.clone()))

@@ -7,10 +7,10 @@
 use std::{fs, path::PathBuf};
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::plan::{PackageChange, Plan},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     changeset::{self, RpmChangeset},
@@ -23,11 +23,12 @@ use crate::{
 
 /// Returns the currently installed versions of a plan's packages that the repositories still offer.
 pub(crate) async fn available_previous_versions(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<Vec<PackageChange>, PackageError> {
     let previous: Vec<PackageChange> = plan.packages.iter().filter_map(reverse_change).collect();
-    let offers = repoquery::find_by_nevra(layout, previous.iter().map(changeset::nevra)).await?;
+    let offers =
+        repoquery::find_by_nevra(layout, previous.iter().map(changeset::new_version_nevra)).await?;
     let found = |wanted: PackageChange| {
         let same = |offer: &&repoquery::RepoPackage| {
             (&offer.name, &offer.arch, &offer.evr) == (&wanted.name, &wanted.arch, &wanted.to)
@@ -55,26 +56,27 @@ fn reverse_change(package: &PackageChange) -> Option<PackageChange> {
 /// system's dnf cache. A package that is unavailable or lacks a valid signature is recorded as
 /// missing, which is not an error.
 pub async fn prepare_rollback(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     offered: Vec<PackageChange>,
 ) -> Result<(), PackageError> {
     let changeset_for = |installs| RpmChangeset {
-        direction: plans::Direction::Rollback,
+        direction: plans::TransactionDirection::Rollback,
         dir: layout.rollback_dir(&plan.id),
         installs,
         removals: Vec::new(),
     };
     let offered = changeset_for(offered);
     durable::recreate_private_dir(&offered.dir)?;
-    let failed_downloads = download::download(layout, &offered).await?;
+    let failed_downloads = download::download_changeset_rpms(layout, &offered).await?;
     let mut packages = Vec::new();
     for package in &plan.packages {
         let method = match reverse_change(package) {
             None => RestoreMethod::Remove { purge: false },
             Some(wanted) => {
-                let is_wanted =
-                    |other: &PackageChange| changeset::nevra(other) == changeset::nevra(&wanted);
+                let is_wanted = |other: &PackageChange| {
+                    changeset::new_version_nevra(other) == changeset::new_version_nevra(&wanted)
+                };
                 let download_error = failed_downloads
                     .iter()
                     .find(|(other, _)| is_wanted(other))
@@ -86,7 +88,7 @@ pub async fn prepare_rollback(
                     .filter(|_| download_error.is_none());
                 let found = match offer {
                     Some(offer) => Some(offer.clone()),
-                    None => copy_from_cache(layout, &offered, wanted).await?,
+                    None => copy_rpm_from_dnf_cache(layout, &offered, wanted).await?,
                 };
                 restore_method(
                     layout,
@@ -108,7 +110,7 @@ pub async fn prepare_rollback(
 /// file, whose digest is already verified. `download_error` says why the download from a repository
 /// failed.
 async fn restore_method(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     package: &PackageChange,
     found: Option<RpmChangeset>,
     download_error: Option<&str>,
@@ -121,7 +123,7 @@ async fn restore_method(
                 None => String::new(),
             },
             Ok(Some(why)) => why.to_string(),
-            Err(error) => chain(&error),
+            Err(error) => format_error_chain(&error),
         },
     };
     let version = package.from.clone().unwrap_or_default();
@@ -132,15 +134,15 @@ async fn restore_method(
 /// Copies a package from dnf's cache into the rollback, if the cached file is exactly the installed
 /// package. rpm stores the digest of the installed header, and the header holds the digests of all
 /// contents.
-async fn copy_from_cache(
-    layout: &Layout,
+async fn copy_rpm_from_dnf_cache(
+    layout: &SystemPathLayout,
     changes: &RpmChangeset,
     wanted: PackageChange,
 ) -> Result<Option<PackageChange>, PackageError> {
-    let Some(cached) = find_in_cache(layout, &wanted) else { return Ok(None) };
+    let Some(cached) = find_rpm_in_dnf_cache(layout, &wanted) else { return Ok(None) };
     let header = ["--qf", "%{SHA256HEADER}\\n"];
-    let rpm = || program::rpm(layout, "rpm").arg("-q").args(header);
-    let installed = rpm().arg(changeset::nevra(&wanted)).run_unchecked().await?;
+    let rpm = || program::rpm_tool_command(layout, "rpm").arg("-q").args(header);
+    let installed = rpm().arg(changeset::new_version_nevra(&wanted)).run_unchecked().await?;
     let offered = rpm().arg("-p").arg(&cached).run_unchecked().await?;
     let known = installed.status.success() && installed.stdout.trim().len() == 64;
     if !known || installed.stdout != offered.stdout {
@@ -148,16 +150,16 @@ async fn copy_from_cache(
     }
     let destination = changes.rpm_path(&wanted);
     fs::copy(&cached, &destination).map_err(PackageError::io("copy", &cached))?;
-    let (sha256, size) =
-        durable::digest(&destination).map_err(PackageError::io("read", &destination))?;
+    let (sha256, size) = durable::file_sha256_and_size(&destination)
+        .map_err(PackageError::io("read", &destination))?;
     Ok(Some(PackageChange { sha256, size, origin: "cache".to_owned(), ..wanted }))
 }
 
 /// Finds a package's rpm file in the system's dnf cache, which has it only if `keepcache` is set.
-fn find_in_cache(layout: &Layout, wanted: &PackageChange) -> Option<PathBuf> {
+fn find_rpm_in_dnf_cache(layout: &SystemPathLayout, wanted: &PackageChange) -> Option<PathBuf> {
     let version = wanted.to.split_once(':').map_or(wanted.to.as_str(), |(_, version)| version);
     let name = format!("{}-{version}.{}.rpm", wanted.name, wanted.arch);
-    let repositories = fs::read_dir(layout.system_path("var/cache/dnf")).ok()?.flatten();
+    let repositories = fs::read_dir(layout.path_under_root("var/cache/dnf")).ok()?.flatten();
     let mut files = repositories.map(|dir| dir.path().join("packages").join(&name));
     files.find(|file| file.is_file())
 }

@@ -78,12 +78,12 @@ impl TransactionTable {
 ///
 /// # Errors
 /// If the table has an unknown section or line.
-pub fn parse(output: &str) -> Result<TransactionTable, PackageError> {
+pub fn parse_dnf_transaction_table(output: &str) -> Result<TransactionTable, PackageError> {
     let mut table = TransactionTable::default();
     let mut section = None;
     // The rows start after the second ruler. Before it are messages and the column headings.
-    let mut body = output.lines().skip_while(|line| !is_ruler(line)).skip(1);
-    body.by_ref().find(|line| is_ruler(line));
+    let mut body = output.lines().skip_while(|line| !is_table_ruler_line(line)).skip(1);
+    body.by_ref().find(|line| is_table_ruler_line(line));
     for line in body.take_while(|line| *line != "Transaction Summary") {
         if line.is_empty()
             || (section == Some(TransactionSection::Skips) && line.starts_with("(add '"))
@@ -108,7 +108,10 @@ pub fn parse(output: &str) -> Result<TransactionTable, PackageError> {
         } else {
             let mut next = || words.next().map(str::to_owned).ok_or_else(unknown);
             let (name, arch, evr) = (next()?, next()?, next()?);
-            if !(is_safe_field(&name) && is_safe_field(&arch) && is_safe_field(&evr)) {
+            if !(is_safe_as_argument_and_file_name(&name)
+                && is_safe_as_argument_and_file_name(&arch)
+                && is_safe_as_argument_and_file_name(&evr))
+            {
                 return Err(unknown());
             }
             rows.push(TransactionRow { name, arch, evr, replaces: Vec::new() });
@@ -119,12 +122,12 @@ pub fn parse(output: &str) -> Result<TransactionTable, PackageError> {
 
 /// Returns whether a field is safe to pass to other programs and to use in a file name: it cannot
 /// be mistaken for an option, a glob or a path.
-fn is_safe_field(text: &str) -> bool {
+fn is_safe_as_argument_and_file_name(text: &str) -> bool {
     let first = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     first && text.chars().all(|c| c.is_ascii_alphanumeric() || "._+~^:-".contains(c))
 }
 
-fn is_ruler(line: &str) -> bool {
+fn is_table_ruler_line(line: &str) -> bool {
     line.len() > 20 && line.bytes().all(|byte| byte == b'=')
 }
 
@@ -132,38 +135,51 @@ fn is_ruler(line: &str) -> bool {
 mod tests {
     use super::*;
 
-    const UPGRADE: &str = include_str!("../../../tests/fixtures/dnf/debian-12/upgrade.txt");
+    const DNF_UPGRADE_OUTPUT: &str =
+        include_str!("../../../tests/fixtures/dnf/debian-12/upgrade.txt");
 
-    fn names(rows: &[TransactionRow]) -> Vec<String> {
+    fn row_nevras(rows: &[TransactionRow]) -> Vec<String> {
         rows.iter().map(|row| format!("{}-{}.{}", row.name, row.evr, row.arch)).collect()
     }
 
     #[test]
     fn all_sections_and_wrapped_rows_are_parsed() {
-        let table = parse(UPGRADE).unwrap();
+        let table = parse_dnf_transaction_table(DNF_UPGRADE_OUTPUT).unwrap();
         assert_eq!(
-            names(&table.installs),
+            row_nevras(&table.installs),
             ["kernel-4-1.noarch", "new-2-1.noarch", "newdep-1-1.noarch"]
         );
         assert_eq!(table.installs[1].replaces, ["old.noarch"]);
-        assert_eq!(names(&table.upgrades)[1..], ["alpha-2-1.noarch", "gamma-2-1.noarch"]);
+        assert_eq!(row_nevras(&table.upgrades)[1..], ["alpha-2-1.noarch", "gamma-2-1.noarch"]);
         assert_eq!(table.upgrades[0].evr, "3:2.2.2.20261127git0123456789abcdef-1");
-        assert_eq!(names(&table.removes), ["kernel-1-1.noarch"]);
-        assert_eq!(names(&table.skips), ["brk-2-1.noarch"]);
+        assert_eq!(row_nevras(&table.removes), ["kernel-1-1.noarch"]);
+        assert_eq!(row_nevras(&table.skips), ["brk-2-1.noarch"]);
         assert!(table.downgrades.is_empty());
     }
 
     #[test]
     fn nothing_to_do_is_an_empty_table_and_an_unknown_section_an_error() {
         let nothing = "Dependencies resolved.\nNothing to do.\nComplete!\n";
-        assert_eq!(parse(nothing).unwrap(), TransactionTable::default());
-        let module = UPGRADE.replace("Upgrading:", "Switching module streams:");
-        assert!(matches!(parse(&module), Err(PackageError::UnexpectedOutput { .. })));
+        assert_eq!(parse_dnf_transaction_table(nothing).unwrap(), TransactionTable::default());
+        let module = DNF_UPGRADE_OUTPUT.replace("Upgrading:", "Switching module streams:");
+        assert!(matches!(
+            parse_dnf_transaction_table(&module),
+            Err(PackageError::UnexpectedOutput { .. })
+        ));
         for evil in ["-alph", "../al", "alph*"] {
-            let evil = UPGRADE.replace(" alpha ", &format!(" {evil} "));
-            assert!(matches!(parse(&evil), Err(PackageError::UnexpectedOutput { .. })), "{evil}");
+            let evil = DNF_UPGRADE_OUTPUT.replace(" alpha ", &format!(" {evil} "));
+            assert!(
+                matches!(
+                    parse_dnf_transaction_table(&evil),
+                    Err(PackageError::UnexpectedOutput { .. })
+                ),
+                "{evil}"
+            );
         }
-        let cut = UPGRADE.replace(" alpha   ", " alpha\n        ");
-        assert!(matches!(parse(&cut), Err(PackageError::UnexpectedOutput { .. })), "{cut}");
+        let cut = DNF_UPGRADE_OUTPUT.replace(" alpha   ", " alpha\n        ");
+        assert!(
+            matches!(parse_dnf_transaction_table(&cut), Err(PackageError::UnexpectedOutput { .. })),
+            "{cut}"
+        );
     }
 }

@@ -4,10 +4,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::plan::{PackageChange, Plan, PlanId},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     PackageError, kernel, locks,
     log::TransactionLog,
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
 };
 
 /// How often to check whether another dnf or rpm has released its lock.
@@ -31,104 +31,116 @@ const MAX_QUOTED_ERRORS: usize = 4;
 struct PreparedDnfTransaction {
     plan: Plan,
     changes: RpmChangeset,
-    /// Whether an earlier attempt may have been interrupted. See [`is_resumed`].
+    /// Whether an earlier attempt may have been interrupted. See [`was_earlier_attempt_interrupted`].
     resumed: bool,
     log: TransactionLog,
 }
 
 /// Makes one attempt to install or roll back a plan. First finishes the work of an interrupted
 /// attempt. Waits up to `lock_timeout` for another dnf.
-pub async fn attempt(
-    layout: &Layout,
+pub async fn attempt_dnf_transaction(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
     lock_timeout: Duration,
 ) -> TransactionOutcome {
     let refused = |reason| TransactionOutcome::Refused { reason };
     let deadline = Instant::now() + lock_timeout;
-    match prepare(layout, id, direction, deadline).await {
+    match prepare_dnf_transaction(layout, id, direction, deadline).await {
         Ok(Ok(prepared)) => {
             let outcome = run_transaction(layout, &prepared, deadline).await;
-            outcome.unwrap_or_else(|error| TransactionOutcome::Failed { reason: chain(&error) })
+            outcome.unwrap_or_else(|error| TransactionOutcome::Failed {
+                reason: format_error_chain(&error),
+            })
         }
         Ok(Err(reason)) => refused(reason),
-        Err(error) => refused(chain(&error)),
+        Err(error) => refused(format_error_chain(&error)),
     }
 }
 
 /// Runs all checks that precede a transaction. Neither an error nor a refusal (the inner `Err`)
 /// changes the system.
-async fn prepare(
-    layout: &Layout,
+async fn prepare_dnf_transaction(
+    layout: &SystemPathLayout,
     id: &PlanId,
-    direction: Direction,
+    direction: TransactionDirection,
     deadline: Instant,
 ) -> Result<Result<PreparedDnfTransaction, String>, PackageError> {
-    let plan = plans::load(layout, id)?;
+    let plan = plans::load_stored_plan(layout, id)?;
     let changes = match direction {
-        Direction::Apply if !plans::is_staged(layout, id) => {
+        TransactionDirection::Apply if !plans::is_staged(layout, id) => {
             return Ok(Err(format!("plan {} is not staged", id.short())));
         }
-        Direction::Apply => RpmChangeset::for_apply(layout, &plan),
-        Direction::Rollback => match plans::load_rollback_plan(layout, id)?
+        TransactionDirection::Apply => RpmChangeset::for_apply(layout, &plan),
+        TransactionDirection::Rollback => match plans::load_rollback_plan(layout, id)?
             .filter(|rollback| rollback.matches_plan(&plan))
         {
-            Some(rollback) => {
-                RpmChangeset::for_rollback(layout, &plan, &rollback, &kernel::running_release())
-            }
+            Some(rollback) => RpmChangeset::for_rollback(
+                layout,
+                &plan,
+                &rollback,
+                &kernel::running_kernel_release(),
+            ),
             None => return Ok(Err("the previous versions were not saved".to_owned())),
         },
     };
     stage::verify_rpms(layout, id, &changes).await?;
     let log = TransactionLog::open(layout.plan_dir(id).join(match direction {
-        Direction::Apply => "apply.log",
-        Direction::Rollback => "undo.log",
+        TransactionDirection::Apply => "apply.log",
+        TransactionDirection::Rollback => "undo.log",
     }))?;
     if let Some(lock_holder) = wait_for_rpm_lock(layout, deadline).await? {
         return Ok(Err(lock_holder));
     }
-    let current = installed::query(layout).await?;
-    if let Some(why) = changed_since_staging(&plan, &current) {
+    let current = installed::query_installed_rpms(layout).await?;
+    if let Some(why) = describe_change_since_staging(&plan, &current) {
         return Ok(Err(format!("the system has changed since staging: {why}")));
     }
-    for package in plan.packages.iter().filter(|_| direction == Direction::Rollback) {
-        if changeset::belongs_to_kernel(package, &kernel::running_release()) {
+    for package in plan.packages.iter().filter(|_| direction == TransactionDirection::Rollback) {
+        if changeset::belongs_to_kernel(package, &kernel::running_kernel_release()) {
             tracing::warn!(
                 "keeping {}: it belongs to the running kernel",
-                changeset::nevra(package)
+                changeset::new_version_nevra(package)
             );
         }
     }
     if let Some(why) = missing_rollback_message(&plan, &changes, &current) {
         return Ok(Err(why));
     }
-    let resumed = is_resumed(layout, id, direction)?;
+    let resumed = was_earlier_attempt_interrupted(layout, id, direction)?;
     Ok(Ok(PreparedDnfTransaction { plan, changes, resumed, log }))
 }
 
 /// Returns whether an earlier attempt stopped at an unknown point: either an attempt in the same
 /// direction, or the incomplete installation that is being rolled back. It may have left a package
 /// with files of both versions.
-fn is_resumed(layout: &Layout, id: &PlanId, direction: Direction) -> Result<bool, PackageError> {
-    let apply_incomplete = plans::attempts(layout, id, Direction::Apply)? > 0
-        && plans::result(layout, id, Direction::Apply)? != Some(TransactionOutcome::Complete);
-    Ok(plans::attempts(layout, id, direction)? > 1
-        || (direction == Direction::Rollback && apply_incomplete))
+fn was_earlier_attempt_interrupted(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    direction: TransactionDirection,
+) -> Result<bool, PackageError> {
+    let apply_incomplete =
+        plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)? > 0
+            && plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)?
+                != Some(TransactionOutcome::Complete);
+    Ok(plans::load_transaction_attempts(layout, id, direction)? > 1
+        || (direction == TransactionDirection::Rollback && apply_incomplete))
 }
 
 /// Returns the lock files that programs hold while they change rpm's database.
-pub(super) fn rpm_locks(layout: &Layout) -> [PathBuf; 2] {
-    ["var/lib/rpm/.rpm.lock", "usr/lib/sysimage/rpm/.rpm.lock"].map(|path| layout.system_path(path))
+pub(super) fn rpm_locks(layout: &SystemPathLayout) -> [PathBuf; 2] {
+    ["var/lib/rpm/.rpm.lock", "usr/lib/sysimage/rpm/.rpm.lock"]
+        .map(|path| layout.path_under_root(path))
 }
 
 /// Waits until rpm's database is unlocked. If it is still locked at `deadline`, returns a sentence
 /// that names the holder.
 async fn wait_for_rpm_lock(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     deadline: Instant,
 ) -> Result<Option<String>, PackageError> {
     for path in rpm_locks(layout).iter().filter(|path| path.exists()) {
-        while !locks::is_free(path)? {
+        while !locks::is_lock_file_free(path)? {
             if Instant::now() >= deadline {
                 return Ok(Some(locks::identify_holder(path).to_string()));
             }
@@ -140,18 +152,20 @@ async fn wait_for_rpm_lock(
 
 /// Describes the first package whose installed version is neither the plan's old version nor its
 /// new one.
-fn changed_since_staging(plan: &Plan, current: &[InstalledRpm]) -> Option<String> {
+fn describe_change_since_staging(plan: &Plan, current: &[InstalledRpm]) -> Option<String> {
     plan.packages.iter().find_map(|package| {
         let other =
             |version: &&str| *version != package.to && Some(*version) != package.from.as_deref();
         // A package without an old version may be a kernel, of which other versions stay installed.
-        let other =
-            installed::versions(current, package).find(other).filter(|_| package.from.is_some());
+        let other = installed::installed_versions_of(current, package)
+            .find(other)
+            .filter(|_| package.from.is_some());
         let before = package.from.as_deref().unwrap_or_default();
         if let Some(other) = other {
             return Some(format!("{} is at {other}, and was {before}", package.name));
         }
-        let gone = package.from.is_some() && installed::versions(current, package).next().is_none();
+        let gone = package.from.is_some()
+            && installed::installed_versions_of(current, package).next().is_none();
         gone.then(|| format!("{} {before} is not installed any more", package.name))
     })
 }
@@ -167,24 +181,25 @@ fn missing_rollback_message(
         p.from.is_none() || changes.installs.iter().any(|other| other.name == p.name)
     };
     let is_updated = |package: &&PackageChange| {
-        installed::versions(current, package).any(|version| version == package.to)
+        installed::installed_versions_of(current, package).any(|version| version == package.to)
     };
     let stuck = plan.packages.iter().filter(|package| !is_covered(package)).filter(is_updated);
-    let names: Vec<String> = stuck.map(changeset::nevra).collect();
+    let names: Vec<String> = stuck.map(changeset::new_version_nevra).collect();
     (!names.is_empty()).then(|| format!("cannot roll back {}", names.join(", ")))
 }
 
 /// Repairs the remains of an earlier attempt, then carries out the changeset. After an error, the
 /// system may have been changed.
 async fn run_transaction(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     prepared: &PreparedDnfTransaction,
     deadline: Instant,
 ) -> Result<TransactionOutcome, PackageError> {
     let PreparedDnfTransaction { changes, log, .. } = prepared;
     let mut touched = repair_interrupted(layout, prepared, prepared.resumed).await?;
-    let before = installed::query(layout).await?;
-    if let Some(reason) = transaction_blocker(layout, &changes.remaining(&before), deadline).await?
+    let before = installed::query_installed_rpms(layout).await?;
+    if let Some(reason) =
+        transaction_blocker(layout, &changes.remaining_changes(&before), deadline).await?
     {
         let failed = TransactionOutcome::Failed { reason: reason.clone() };
         return Ok(if touched { failed } else { TransactionOutcome::Refused { reason } });
@@ -192,7 +207,7 @@ async fn run_transaction(
     let mut after = before.clone();
     let mut killed = false;
     loop {
-        let rest = changes.remaining(&after);
+        let rest = changes.remaining_changes(&after);
         if rest.is_empty() {
             break;
         }
@@ -201,25 +216,32 @@ async fn run_transaction(
             tracing::warn!(%status, "dnf was killed by a signal; finishing its interrupted transaction");
             killed = true;
             repair_interrupted(layout, prepared, true).await?;
-        } else if status.code() == Some(program::EXIT_LOCKED) && Instant::now() < deadline {
+        } else if status.code() == Some(program::DNF_LOCKED_EXIT_CODE) && Instant::now() < deadline
+        {
             sleep(LOCK_POLL_INTERVAL).await;
         } else {
-            after = installed::query(layout).await?;
+            after = installed::query_installed_rpms(layout).await?;
             break;
         }
-        after = installed::query(layout).await?;
+        after = installed::query_installed_rpms(layout).await?;
     }
-    let differences = installed::differences(&changes.expected_packages(&before), &after);
-    let output = log.read_for_errors();
+    let differences =
+        installed::differences_from_expected_rpms(&changes.expected_packages(&before), &after);
+    let output = log.read_attempt_or_empty();
     // Files may have changed even if rpm's database has not.
     touched |= killed
         || output.is_empty()
         || output.lines().any(|line| line.trim() == "Running transaction");
-    Ok(determine_outcome(changes.direction, differences, !touched && before == after, &output))
+    Ok(determine_transaction_outcome(
+        changes.direction,
+        differences,
+        !touched && before == after,
+        &output,
+    ))
 }
 
 async fn repair_interrupted(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     prepared: &PreparedDnfTransaction,
     resumed: bool,
 ) -> Result<bool, PackageError> {
@@ -228,21 +250,27 @@ async fn repair_interrupted(
         let apply = RpmChangeset::for_apply(layout, plan);
         let files = apply.installs.iter().map(|package| apply.rpm_path(package));
         let files = files.chain(changes.installs.iter().map(|package| changes.rpm_path(package)));
-        repair::remove_temp_files(layout, &files.collect::<Vec<_>>()).await?;
+        repair::remove_rpm_temp_files(layout, &files.collect::<Vec<_>>()).await?;
     }
-    repair::reinstall_interrupted(layout, changes, &installed::query(layout).await?, resumed, log)
-        .await
+    repair::reinstall_interrupted(
+        layout,
+        changes,
+        &installed::query_installed_rpms(layout).await?,
+        resumed,
+        log,
+    )
+    .await
 }
 
 /// Returns why dnf would not carry out exactly the changeset, if it would not. Waits for another
 /// dnf until `deadline`.
 async fn transaction_blocker(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     changes: &RpmChangeset,
     deadline: Instant,
 ) -> Result<Option<String>, PackageError> {
     loop {
-        match stage::test_transaction(layout, changes).await? {
+        match stage::run_dnf_test_transaction(layout, changes).await? {
             DnfTestResult::Exact => return Ok(None),
             DnfTestResult::Differs(why) => {
                 return Ok(Some(format!("the system has changed since staging: {why}")));
@@ -257,18 +285,18 @@ async fn transaction_blocker(
 
 /// Derives a transaction's outcome from the `differences` to the expected packages and from its
 /// log. `untouched` means that the transaction has changed nothing.
-fn determine_outcome(
-    direction: Direction,
+fn determine_transaction_outcome(
+    direction: TransactionDirection,
     mut differences: Vec<String>,
     untouched: bool,
     log: &str,
 ) -> TransactionOutcome {
-    let errors = extract_errors(log);
+    let errors = extract_dnf_log_errors(log);
     if differences.is_empty() {
         let failed: Vec<&str> = log.lines().filter(|line| is_failed_script(line)).collect();
         // A rollback is judged only by rpm's database, so failed scriptlets of either version do
         // not count.
-        if direction == Direction::Rollback || failed.is_empty() {
+        if direction == TransactionDirection::Rollback || failed.is_empty() {
             return TransactionOutcome::Complete;
         }
         return TransactionOutcome::Failed { reason: errors };
@@ -293,7 +321,7 @@ fn is_failed_script(line: &str) -> bool {
 }
 
 /// Extracts the first distinct error messages of dnf and rpm from a transaction log.
-fn extract_errors(log: &str) -> String {
+fn extract_dnf_log_errors(log: &str) -> String {
     let mut errors: Vec<&str> = Vec::new();
     for line in log.lines() {
         let error = line.strip_prefix("Error: ").or_else(|| line.strip_prefix("error: "));

@@ -4,10 +4,12 @@ use std::cmp::Ordering;
 
 /// Compares two versions of the form `[epoch:]version-release`.
 #[must_use]
-pub fn compare(a: &str, b: &str) -> Ordering {
+pub fn compare_rpm_versions(a: &str, b: &str) -> Ordering {
     let (a, b) = (split_evr(a), split_evr(b));
     let epoch = numeric_key(a.0).cmp(&numeric_key(b.0));
-    epoch.then_with(|| compare_part(a.1, b.1)).then_with(|| compare_part(a.2, b.2))
+    epoch
+        .then_with(|| compare_rpm_version_part(a.1, b.1))
+        .then_with(|| compare_rpm_version_part(a.2, b.2))
 }
 
 /// Strips an epoch of 0 from a version, as dnf does when it prints one.
@@ -31,7 +33,7 @@ fn numeric_key(digits: &str) -> (usize, &str) {
 /// Compares two version or release strings by their runs of digits and runs of letters. `~` sorts
 /// before the end of the string; `^` sorts after the end but before anything else. All other
 /// characters are separators.
-fn compare_part(mut a: &str, mut b: &str) -> Ordering {
+fn compare_rpm_version_part(mut a: &str, mut b: &str) -> Ordering {
     let is_significant = |c: char| c.is_ascii_alphanumeric() || c == '~' || c == '^';
     loop {
         a = a.trim_start_matches(|c| !is_significant(c));
@@ -49,10 +51,10 @@ fn compare_part(mut a: &str, mut b: &str) -> Ordering {
             (Some('^'), _) => Ordering::Less,
             (_, Some('^')) => Ordering::Greater,
             (Some(x), Some(y)) => match (x.is_ascii_digit(), y.is_ascii_digit()) {
-                (true, true) => {
-                    numeric_key(take_run(&mut a, true)).cmp(&numeric_key(take_run(&mut b, true)))
-                }
-                (false, false) => take_run(&mut a, false).cmp(take_run(&mut b, false)),
+                (true, true) => numeric_key(take_digit_or_letter_run(&mut a, true))
+                    .cmp(&numeric_key(take_digit_or_letter_run(&mut b, true))),
+                (false, false) => take_digit_or_letter_run(&mut a, false)
+                    .cmp(take_digit_or_letter_run(&mut b, false)),
                 // A run of digits is newer than a run of letters.
                 (true, false) => Ordering::Greater,
                 (false, true) => Ordering::Less,
@@ -64,7 +66,7 @@ fn compare_part(mut a: &str, mut b: &str) -> Ordering {
     }
 }
 
-fn take_run<'a>(text: &mut &'a str, digits: bool) -> &'a str {
+fn take_digit_or_letter_run<'a>(text: &mut &'a str, digits: bool) -> &'a str {
     let other = |c: char| if digits { !c.is_ascii_digit() } else { !c.is_ascii_alphabetic() };
     let end = text.find(other).unwrap_or(text.len());
     let (head, tail) = text.split_at(end);
@@ -85,7 +87,7 @@ mod tests {
         ];
         for (i, a) in ascending.iter().enumerate() {
             for (j, b) in ascending.iter().enumerate() {
-                assert_eq!(compare(a, b), i.cmp(&j), "{a} {b}");
+                assert_eq!(compare_rpm_versions(a, b), i.cmp(&j), "{a} {b}");
             }
         }
     }
@@ -93,7 +95,7 @@ mod tests {
     #[test]
     fn different_spellings_of_a_version_are_equal() {
         for (a, b) in [("1-1", "0:1-1"), ("1.0-1", "1_0-1"), ("1.01-1", "1.1-1"), ("1-1", "1-1")] {
-            assert_eq!(compare(a, b), Ordering::Equal, "{a} {b}");
+            assert_eq!(compare_rpm_versions(a, b), Ordering::Equal, "{a} {b}");
         }
         assert_eq!(
             (strip_zero_epoch("0:1-1"), strip_zero_epoch("10:1-1"), strip_zero_epoch("1-1")),

@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::ffi::OsStrExt as _, path::Path};
 
-use lockkeeper_core::digest::hex;
+use lockkeeper_core::digest::encode_hex;
 use sha2::{Digest as _, Sha256};
 
 use super::error::SnapshotError;
@@ -16,20 +16,25 @@ const GRUB_ENV_FILE: &str = "grubenv";
 pub(super) fn hash_tree(dir: &Path) -> Result<String, SnapshotError> {
     let (mut entries, mut pending) = (Vec::new(), vec![dir.to_owned()]);
     while let Some(path) = pending.pop() {
-        let meta = fs::symlink_metadata(&path).map_err(SnapshotError::io("examine", &path))?;
+        let meta =
+            fs::symlink_metadata(&path).map_err(SnapshotError::wrap_io_error("examine", &path))?;
         let content = if meta.is_dir() {
-            let inside = fs::read_dir(&path).map_err(SnapshotError::io("read", &path))?;
+            let inside =
+                fs::read_dir(&path).map_err(SnapshotError::wrap_io_error("read", &path))?;
             for entry in inside {
-                pending.push(entry.map_err(SnapshotError::io("read", &path))?.path());
+                pending.push(entry.map_err(SnapshotError::wrap_io_error("read", &path))?.path());
             }
             continue;
         } else if meta.is_symlink() {
-            let target = fs::read_link(&path).map_err(SnapshotError::io("read", &path))?;
-            hex(target.as_os_str().as_bytes())
+            let target =
+                fs::read_link(&path).map_err(SnapshotError::wrap_io_error("read", &path))?;
+            encode_hex(target.as_os_str().as_bytes())
         } else if path.ends_with(GRUB_ENV_FILE) {
             continue;
         } else if meta.is_file() {
-            durable::digest(&path).map_err(SnapshotError::io("read", &path))?.0
+            durable::file_sha256_and_size(&path)
+                .map_err(SnapshotError::wrap_io_error("read", &path))?
+                .0
         } else {
             String::new()
         };
@@ -43,7 +48,7 @@ pub(super) fn hash_tree(dir: &Path) -> Result<String, SnapshotError> {
         hasher.update(content.as_bytes());
         hasher.update([0]);
     }
-    Ok(hex(&hasher.finalize()))
+    Ok(encode_hex(&hasher.finalize()))
 }
 
 #[cfg(test)]

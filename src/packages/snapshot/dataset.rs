@@ -11,9 +11,9 @@ use super::{
 
 /// The value of `root=` on the kernel command line that makes the initial ramdisk use the pool's
 /// `bootfs`.
-const ROOT_FROM_BOOTFS: &str = "zfs:AUTO";
+const ZFS_BOOTFS_ROOT_ARGUMENT: &str = "zfs:AUTO";
 /// Name prefix of lockkeeper's ZFS snapshots and clones. The plan id follows it.
-const SNAPSHOT_PREFIX: &str = "lockkeeper_";
+const ZFS_SNAPSHOT_PREFIX: &str = "lockkeeper_";
 
 /// The ZFS dataset that is the root file system, as stored with a plan's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,31 +30,31 @@ pub struct ZfsRoot {
 impl ZfsRoot {
     /// Returns the name of the root dataset's pool.
     pub(super) fn pool(&self) -> &str {
-        pool_of(&self.dataset)
+        zfs_pool_name_of(&self.dataset)
     }
 
     /// Returns the name of the snapshot that is taken before plan `id`.
-    pub(super) fn snapshot_for(&self, id: &PlanId) -> String {
-        format!("{}@{SNAPSHOT_PREFIX}{id}", self.dataset)
+    pub(super) fn snapshot_name_for_plan(&self, id: &PlanId) -> String {
+        format!("{}@{ZFS_SNAPSHOT_PREFIX}{id}", self.dataset)
     }
 
     /// Returns the name of the clone that is booted to roll back plan `id`. The clone is a sibling
     /// of the root dataset.
-    pub(super) fn clone_for(&self, id: &PlanId) -> String {
+    pub(super) fn rollback_clone_name(&self, id: &PlanId) -> String {
         let parent = self.dataset.rsplit_once('/').map_or(self.pool(), |(parent, _)| parent);
-        format!("{parent}/{SNAPSHOT_PREFIX}{id}")
+        format!("{parent}/{ZFS_SNAPSHOT_PREFIX}{id}")
     }
 
     /// Returns the plan that `dataset` was taken for, if it is one of lockkeeper's snapshots of
     /// this root.
     pub(super) fn plan_of_snapshot(&self, dataset: &ZfsDataset) -> Option<PlanId> {
         let rest = dataset.name.strip_prefix(&self.dataset)?.strip_prefix('@')?;
-        PlanId::parse(rest.strip_prefix(SNAPSHOT_PREFIX)?).ok()
+        PlanId::parse(rest.strip_prefix(ZFS_SNAPSHOT_PREFIX)?).ok()
     }
 }
 
 /// Returns the pool part of a dataset name.
-pub(super) fn pool_of(name: &str) -> &str {
+pub(super) fn zfs_pool_name_of(name: &str) -> &str {
     name.split('/').next().unwrap_or(name)
 }
 
@@ -106,7 +106,7 @@ pub(super) fn require_boot_by_bootfs(
     let last = |key: &str| {
         cmdline.split_whitespace().filter_map(|word| word.strip_prefix(key)).next_back()
     };
-    if last("root=") != Some(ROOT_FROM_BOOTFS) {
+    if last("root=") != Some(ZFS_BOOTFS_ROOT_ARGUMENT) {
         return Err(SnapshotObstacle::NotByBootfs);
     }
     match last("rpool=") {
@@ -122,36 +122,40 @@ pub(super) fn require_boot_by_bootfs(
 #[cfg(test)]
 mod tests {
     use super::{
-        super::zfs::tests::{before, bootfs_switched, finalized, taken},
+        super::zfs::tests::{
+            sample_pool_after_rollback, sample_pool_before_snapshot, sample_pool_booting_clone,
+            sample_pool_with_snapshot,
+        },
         *,
     };
 
-    const ROOT: &str = "lab/ROOT/debian";
+    const SAMPLE_ROOT_DATASET: &str = "lab/ROOT/debian";
 
     #[test]
     fn the_root_must_be_the_pools_bootfs_and_keeps_its_guid() {
-        let root = find_zfs_root(&before(), ROOT).unwrap();
-        assert_eq!(find_zfs_root(&taken(), ROOT).unwrap(), root);
+        let root = find_zfs_root(&sample_pool_before_snapshot(), SAMPLE_ROOT_DATASET).unwrap();
+        assert_eq!(find_zfs_root(&sample_pool_with_snapshot(), SAMPLE_ROOT_DATASET).unwrap(), root);
         assert_eq!(
-            find_zfs_root(&bootfs_switched(), ROOT),
-            Err(SnapshotObstacle::NotBootfs(ROOT.to_owned()))
+            find_zfs_root(&sample_pool_booting_clone(), SAMPLE_ROOT_DATASET),
+            Err(SnapshotObstacle::NotBootfs(SAMPLE_ROOT_DATASET.to_owned()))
         );
         let id = PlanId::parse(&"ab".repeat(32)).unwrap();
-        let copy = find_zfs_root(&bootfs_switched(), &root.clone_for(&id)).unwrap();
+        let copy =
+            find_zfs_root(&sample_pool_booting_clone(), &root.rollback_clone_name(&id)).unwrap();
         assert_ne!(copy.guid, root.guid);
         assert_eq!(
-            find_zfs_root(&finalized(), ROOT).unwrap(),
-            ZfsRoot { dataset: ROOT.to_owned(), ..copy }
+            find_zfs_root(&sample_pool_after_rollback(), SAMPLE_ROOT_DATASET).unwrap(),
+            ZfsRoot { dataset: SAMPLE_ROOT_DATASET.to_owned(), ..copy }
         );
         for other in ["lab/ROOT/other", "lab/ROOT/debian@other"] {
             assert_eq!(
-                find_zfs_root(&taken(), other),
+                find_zfs_root(&sample_pool_with_snapshot(), other),
                 Err(SnapshotObstacle::NotMounted),
                 "{other}"
             );
         }
         assert_eq!(
-            find_zfs_root(&taken(), "lab/srv"),
+            find_zfs_root(&sample_pool_with_snapshot(), "lab/srv"),
             Err(SnapshotObstacle::NotBootfs("lab/srv".to_owned()))
         );
     }
@@ -165,19 +169,27 @@ mod tests {
             |root| root.mountpoint = "/mnt".to_owned(),
         ];
         for change in changes {
-            let mut pool = before();
-            change(pool.datasets.iter_mut().find(|dataset| dataset.name == ROOT).unwrap());
+            let mut pool = sample_pool_before_snapshot();
+            change(
+                pool.datasets
+                    .iter_mut()
+                    .find(|dataset| dataset.name == SAMPLE_ROOT_DATASET)
+                    .unwrap(),
+            );
             assert_eq!(
-                find_zfs_root(&pool, ROOT),
-                Err(SnapshotObstacle::WrongMountProperties(ROOT.to_owned()))
+                find_zfs_root(&pool, SAMPLE_ROOT_DATASET),
+                Err(SnapshotObstacle::WrongMountProperties(SAMPLE_ROOT_DATASET.to_owned()))
             );
         }
-        let mut pool = before();
-        let inner = format!("{ROOT}/var");
+        let mut pool = sample_pool_before_snapshot();
+        let inner = format!("{SAMPLE_ROOT_DATASET}/var");
         let mut below = pool.find_by_name("lab/srv").unwrap().clone();
         below.name.clone_from(&inner);
         pool.datasets.push(below);
-        assert_eq!(find_zfs_root(&pool, ROOT), Err(SnapshotObstacle::ChildDataset(inner)));
+        assert_eq!(
+            find_zfs_root(&pool, SAMPLE_ROOT_DATASET),
+            Err(SnapshotObstacle::ChildDataset(inner))
+        );
     }
 
     #[test]
@@ -186,14 +198,19 @@ mod tests {
         let plans_with_snapshot = |root: &ZfsRoot, pool: &ZfsPool| -> Vec<PlanId> {
             pool.datasets.iter().filter_map(|dataset| root.plan_of_snapshot(dataset)).collect()
         };
-        let root = find_zfs_root(&before(), ROOT).unwrap();
-        assert_eq!(plans_with_snapshot(&root, &before()), []);
-        assert_eq!(plans_with_snapshot(&root, &taken()), std::slice::from_ref(&id));
-        assert!(taken().find_by_name(&root.snapshot_for(&id)).is_some());
-        let other = ZfsRoot { dataset: "lab/ROOT/deb".to_owned(), ..root.clone() };
-        assert_eq!(plans_with_snapshot(&other, &taken()), []);
+        let root = find_zfs_root(&sample_pool_before_snapshot(), SAMPLE_ROOT_DATASET).unwrap();
+        assert_eq!(plans_with_snapshot(&root, &sample_pool_before_snapshot()), []);
         assert_eq!(
-            (root.pool(), root.clone_for(&id)),
+            plans_with_snapshot(&root, &sample_pool_with_snapshot()),
+            std::slice::from_ref(&id)
+        );
+        assert!(
+            sample_pool_with_snapshot().find_by_name(&root.snapshot_name_for_plan(&id)).is_some()
+        );
+        let other = ZfsRoot { dataset: "lab/ROOT/deb".to_owned(), ..root.clone() };
+        assert_eq!(plans_with_snapshot(&other, &sample_pool_with_snapshot()), []);
+        assert_eq!(
+            (root.pool(), root.rollback_clone_name(&id)),
             ("lab", format!("lab/ROOT/lockkeeper_{id}"))
         );
     }

@@ -8,7 +8,7 @@ use super::error::SnapshotError;
 
 /// Runs a program that needs `control_device`, and returns its standard output. If that device is
 /// not visible, the program runs in a transient unit outside the executor's sandbox.
-pub(super) async fn run_with_device(
+pub(super) async fn run_with_control_device(
     control_device: &str,
     program: &str,
     arguments: &[&str],

@@ -156,20 +156,20 @@ pub enum SnapshotObstacle {
 }
 
 /// Maximum number of paths that one error message lists.
-const MAX_LISTED_PATHS: usize = 5;
+const MAX_PATHS_IN_ERROR: usize = 5;
 
 fn format_paths(paths: &[PathBuf]) -> String {
     let mut names: Vec<String> =
-        paths.iter().take(MAX_LISTED_PATHS).map(|path| path.display().to_string()).collect();
-    if paths.len() > MAX_LISTED_PATHS {
-        names.push(format!("and {} more", paths.len() - MAX_LISTED_PATHS));
+        paths.iter().take(MAX_PATHS_IN_ERROR).map(|path| path.display().to_string()).collect();
+    if paths.len() > MAX_PATHS_IN_ERROR {
+        names.push(format!("and {} more", paths.len() - MAX_PATHS_IN_ERROR));
     }
     names.join(", ")
 }
 
 impl SnapshotError {
     /// Returns a closure for `map_err` that adds the operation and path to an I/O error.
-    pub(super) fn io(
+    pub(super) fn wrap_io_error(
         operation: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(io::Error) -> Self {

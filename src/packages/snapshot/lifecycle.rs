@@ -3,15 +3,15 @@
 
 use lockkeeper_config::settings::SnapshotBackend as Choice;
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::plan::{Plan, PlanId},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
-    btrfs, check_snapshot_support,
+    btrfs,
     error::{SnapshotError, SnapshotObstacle},
-    lvm_rollback,
+    lvm_rollback, require_snapshottable_root,
     root::{ArrangedSnapshot, SnapshotRoot},
     subvolume, zfs_rollback,
 };
@@ -27,22 +27,22 @@ use crate::{
 ///
 /// # Errors
 /// If a rollback by snapshot would not work on this root, or there is too little space.
-pub async fn arrange_snapshot(
-    layout: &Layout,
+pub async fn arrange_pre_install_snapshot(
+    layout: &SystemPathLayout,
     id: &PlanId,
     choice: Choice,
     has_room: impl AsyncFnOnce(&Plan) -> Result<(), PackageError>,
 ) -> Result<(), PackageError> {
-    if plans::is_under_way(layout, id)? {
+    if plans::is_transaction_under_way(layout, id)? {
         return Ok(());
     }
-    plans::clear_snapshot(layout, id)?;
-    let plan = plans::load(layout, id)?;
+    plans::clear_arranged_snapshot(layout, id)?;
+    let plan = plans::load_stored_plan(layout, id)?;
     let package_outside_root = match choice {
         Choice::Off => return Ok(()),
         Choice::Btrfs => plan.boot_loader_package(),
         Choice::LvmThin | Choice::Zfs => {
-            plan.boot_loader_package().or_else(|| plan.kernel_package())
+            plan.boot_loader_package().or_else(|| plan.kernel_or_microcode_package())
         }
     };
     if let Some(name) = package_outside_root {
@@ -53,9 +53,9 @@ pub async fn arrange_snapshot(
         );
         return Ok(());
     }
-    let root = check_snapshot_support(layout, choice).await?;
+    let root = require_snapshottable_root(layout, choice).await?;
     has_room(&plan).await?;
-    plans::set_snapshot(layout, id, &ArrangedSnapshot { root, taken: false })
+    plans::store_arranged_snapshot(layout, id, &ArrangedSnapshot { root, taken: false })
 }
 
 /// Takes the durable snapshot that staging has arranged, unless there is none or it exists already.
@@ -63,12 +63,15 @@ pub async fn arrange_snapshot(
 ///
 /// # Errors
 /// If the snapshot cannot be taken. The plan must not be installed then.
-pub async fn take_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+pub async fn take_pre_install_snapshot(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), PackageError> {
     let Some(arranged) = plans::arranged_snapshot(layout, id)?.filter(|arranged| !arranged.taken)
     else {
         return Ok(());
     };
-    let root = check_snapshot_support(layout, arranged.root.snapshot_setting()).await?;
+    let root = require_snapshottable_root(layout, arranged.root.snapshot_setting()).await?;
     if !root.is_same_root(&arranged.root) {
         return Err(SnapshotError::from(SnapshotObstacle::RootChanged).into());
     }
@@ -78,13 +81,13 @@ pub async fn take_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageEr
             SnapshotRoot::Btrfs(root)
         }
         SnapshotRoot::LvmThin(root) => {
-            SnapshotRoot::LvmThin(lvm_rollback::take_snapshot(layout, id, root).await?)
+            SnapshotRoot::LvmThin(lvm_rollback::take_lvm_root_snapshot(layout, id, root).await?)
         }
         SnapshotRoot::Zfs(root) => {
-            SnapshotRoot::Zfs(zfs_rollback::take_snapshot(layout, id, root).await?)
+            SnapshotRoot::Zfs(zfs_rollback::take_zfs_root_snapshot(layout, id, root).await?)
         }
     };
-    plans::set_snapshot(layout, id, &ArrangedSnapshot { root, taken: true })?;
+    plans::store_arranged_snapshot(layout, id, &ArrangedSnapshot { root, taken: true })?;
     tracing::info!(plan = id.short(), "took a snapshot of the root");
     Ok(())
 }
@@ -92,7 +95,7 @@ pub async fn take_snapshot(layout: &Layout, id: &PlanId) -> Result<(), PackageEr
 /// Rolls back to the snapshot that was taken before a plan, which takes effect at the next boot.
 /// Returns `None`, having changed nothing, if there is no snapshot or it cannot be restored.
 pub async fn roll_back_to_snapshot(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<Option<TransactionOutcome>, PackageError> {
     let Some(arranged) = plans::arranged_snapshot(layout, id)?.filter(|arranged| arranged.taken)
@@ -100,17 +103,19 @@ pub async fn roll_back_to_snapshot(
         return Ok(None);
     };
     let result = match &arranged.root {
-        SnapshotRoot::Btrfs(root) => btrfs::roll_back(layout, id, root).await,
-        SnapshotRoot::LvmThin(root) => lvm_rollback::roll_back(layout, id, root).await,
-        SnapshotRoot::Zfs(root) => zfs_rollback::roll_back(layout, id, root).await,
+        SnapshotRoot::Btrfs(root) => btrfs::roll_back_to_btrfs_snapshot(layout, id, root).await,
+        SnapshotRoot::LvmThin(root) => {
+            lvm_rollback::roll_back_to_lvm_snapshot(layout, id, root).await
+        }
+        SnapshotRoot::Zfs(root) => zfs_rollback::roll_back_to_zfs_snapshot(layout, id, root).await,
     };
     Ok(match result {
         Ok(Ok(())) => Some(TransactionOutcome::Complete),
-        Ok(Err(error)) => Some(TransactionOutcome::Failed { reason: chain(&error) }),
+        Ok(Err(error)) => Some(TransactionOutcome::Failed { reason: format_error_chain(&error) }),
         Err(error) => {
             tracing::warn!(
                 "cannot roll back by snapshot, using the saved packages instead: {}",
-                chain(&error)
+                format_error_chain(&error)
             );
             None
         }
@@ -119,8 +124,8 @@ pub async fn roll_back_to_snapshot(
 
 /// Removes the snapshot of a plan that is being confirmed, because an LVM or ZFS snapshot uses more
 /// of its pool over time. A btrfs snapshot is kept for inspection until the next one is taken.
-pub async fn discard_snapshot(layout: &Layout, id: &PlanId) {
-    if plans::is_under_way(layout, id).unwrap_or(true) {
+pub async fn discard_pre_install_snapshot(layout: &SystemPathLayout, id: &PlanId) {
+    if plans::is_transaction_under_way(layout, id).unwrap_or(true) {
         return;
     }
     let Ok(Some(ArrangedSnapshot { root, taken: true })) = plans::arranged_snapshot(layout, id)
@@ -130,14 +135,17 @@ pub async fn discard_snapshot(layout: &Layout, id: &PlanId) {
     let (freed, snapshot_name) = match &root {
         SnapshotRoot::Btrfs(_) => return,
         SnapshotRoot::LvmThin(root) => {
-            (lvm_rollback::discard_snapshot(id, root).await, root.snapshot_path(id))
+            (lvm_rollback::discard_lvm_snapshot(id, root).await, root.qualified_snapshot_name(id))
         }
         SnapshotRoot::Zfs(root) => {
-            (zfs_rollback::discard_snapshot(id, root).await, root.snapshot_for(id))
+            (zfs_rollback::discard_zfs_snapshot(id, root).await, root.snapshot_name_for_plan(id))
         }
     };
     if let Err(error) = freed {
-        tracing::warn!("cannot remove the snapshot {snapshot_name}: {}", chain(&error));
+        tracing::warn!(
+            "cannot remove the snapshot {snapshot_name}: {}",
+            format_error_chain(&error)
+        );
     }
 }
 
@@ -146,12 +154,14 @@ pub async fn discard_snapshot(layout: &Layout, id: &PlanId) {
 ///
 /// # Errors
 /// If the mount table or the state of LVM or ZFS cannot be read.
-pub async fn rollback_awaiting_reboot(layout: &Layout) -> Result<Option<String>, SnapshotError> {
-    if let Some(plan) = subvolume::rollback_awaiting_reboot(layout)? {
+pub async fn snapshot_rollback_awaiting_reboot(
+    layout: &SystemPathLayout,
+) -> Result<Option<String>, SnapshotError> {
+    if let Some(plan) = subvolume::btrfs_rollback_awaiting_reboot(layout)? {
         return Ok(Some(plan));
     }
-    match lvm_rollback::rollback_awaiting_reboot(layout).await? {
-        None => zfs_rollback::rollback_awaiting_reboot(layout).await,
+    match lvm_rollback::lvm_rollback_awaiting_reboot(layout).await? {
+        None => zfs_rollback::zfs_rollback_awaiting_reboot(layout).await,
         plan => Ok(plan),
     }
 }

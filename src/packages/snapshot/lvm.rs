@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::{device_access, error::SnapshotError};
 
 /// device-mapper's control device. If it is missing, this process is in a sandbox without devices.
-const CONTROL_DEVICE: &str = "/dev/mapper/control";
+const DEVICE_MAPPER_CONTROL_PATH: &str = "/dev/mapper/control";
 /// The fields that `lvs` is asked to report for each volume.
 const LVS_FIELDS: &str = "vg_name,lv_name,lv_uuid,lv_attr,lv_kernel_major,lv_kernel_minor,pool_lv,origin,\
                       thin_id,data_percent,metadata_percent";
@@ -67,13 +67,19 @@ struct LvsReportSection {
 }
 
 /// Lists all logical volumes, including hidden ones.
-pub(super) async fn list_volumes() -> Result<Vec<LogicalVolume>, SnapshotError> {
-    parse(&run("lvm", &["lvs", "--all", "--reportformat", "json", "--options", LVS_FIELDS]).await?)
+pub(super) async fn list_logical_volumes() -> Result<Vec<LogicalVolume>, SnapshotError> {
+    parse_lvs_report(
+        &run_lvm_command(
+            "lvm",
+            &["lvs", "--all", "--reportformat", "json", "--options", LVS_FIELDS],
+        )
+        .await?,
+    )
 }
 
 /// Parses the JSON report of `lvs`. A volume with several segments has several rows, which agree in
 /// all fields that matter here.
-pub(super) fn parse(text: &str) -> Result<Vec<LogicalVolume>, SnapshotError> {
+pub(super) fn parse_lvs_report(text: &str) -> Result<Vec<LogicalVolume>, SnapshotError> {
     let report: LvsReport = serde_json::from_str(text).map_err(SnapshotError::LvsOutput)?;
     let mut volumes: Vec<LogicalVolume> =
         report.report.into_iter().flat_map(|part| part.lv).collect();
@@ -88,14 +94,19 @@ pub(super) fn parse(text: &str) -> Result<Vec<LogicalVolume>, SnapshotError> {
 
 /// Asks the kernel which thin device id is behind a block device. LVM's own report is not enough,
 /// because it records a merge as finished only some time after the boot that performed it.
-pub(super) async fn active_thin_id(major: u32, minor: u32) -> Result<Option<u64>, SnapshotError> {
+pub(super) async fn kernel_thin_device_id(
+    major: u32,
+    minor: u32,
+) -> Result<Option<u64>, SnapshotError> {
     let (major, minor) = (major.to_string(), minor.to_string());
-    Ok(parse_thin_id(&run("dmsetup", &["table", "--major", &major, "--minor", &minor]).await?))
+    Ok(parse_thin_device_id(
+        &run_lvm_command("dmsetup", &["table", "--major", &major, "--minor", &minor]).await?,
+    ))
 }
 
 /// Parses the thin device id, the last field of a device-mapper table such as `0 4194304 thin 253:2
 /// 1`.
-fn parse_thin_id(table: &str) -> Option<u64> {
+fn parse_thin_device_id(table: &str) -> Option<u64> {
     let words: Vec<&str> = table.split_whitespace().collect();
     match words[..] {
         [_, _, "thin", _, thin] => thin.parse().ok(),
@@ -105,24 +116,27 @@ fn parse_thin_id(table: &str) -> Option<u64> {
 
 /// Creates a snapshot of a thin volume. The snapshot is excluded from activation, because its file
 /// system has the same UUID as the origin's.
-pub(super) async fn create_snapshot(origin: &str, name: &str) -> Result<(), SnapshotError> {
+pub(super) async fn create_lvm_thin_snapshot(
+    origin: &str,
+    name: &str,
+) -> Result<(), SnapshotError> {
     let skip = ["--setactivationskip", "y", "--name", name, origin];
-    run("lvm", &[&["lvcreate", "--yes", "--quiet", "--snapshot"][..], &skip].concat())
+    run_lvm_command("lvm", &[&["lvcreate", "--yes", "--quiet", "--snapshot"][..], &skip].concat())
         .await
         .map(drop)
 }
 
 /// Schedules a snapshot to be merged into its origin at the origin's next activation.
-pub(super) async fn merge_snapshot(snapshot: &str) -> Result<(), SnapshotError> {
-    run("lvm", &["lvconvert", "--yes", "--quiet", "--merge", snapshot]).await.map(drop)
+pub(super) async fn schedule_lvm_snapshot_merge(snapshot: &str) -> Result<(), SnapshotError> {
+    run_lvm_command("lvm", &["lvconvert", "--yes", "--quiet", "--merge", snapshot]).await.map(drop)
 }
 
-pub(super) async fn remove_volume(volume: &str) -> Result<(), SnapshotError> {
-    run("lvm", &["lvremove", "--yes", "--quiet", volume]).await.map(drop)
+pub(super) async fn remove_logical_volume(volume: &str) -> Result<(), SnapshotError> {
+    run_lvm_command("lvm", &["lvremove", "--yes", "--quiet", volume]).await.map(drop)
 }
 
-async fn run(program: &str, arguments: &[&str]) -> Result<String, SnapshotError> {
-    device_access::run_with_device(CONTROL_DEVICE, program, arguments).await
+async fn run_lvm_command(program: &str, arguments: &[&str]) -> Result<String, SnapshotError> {
+    device_access::run_with_control_device(DEVICE_MAPPER_CONTROL_PATH, program, arguments).await
 }
 
 #[cfg(test)]
@@ -131,24 +145,24 @@ pub(super) mod tests {
 
     /// Returns recorded `lvs` output from before the snapshot. The next three fixtures show the
     /// snapshot taken, its merge awaiting a reboot, and the merge done.
-    pub(in super::super) fn before() -> Vec<LogicalVolume> {
-        recorded(include_str!("../../../tests/fixtures/lvm/debian-12/before.json"))
+    pub(in super::super) fn sample_volumes_before_snapshot() -> Vec<LogicalVolume> {
+        parse_lvs_fixture(include_str!("../../../tests/fixtures/lvm/debian-12/before.json"))
     }
 
-    pub(in super::super) fn taken() -> Vec<LogicalVolume> {
-        recorded(include_str!("../../../tests/fixtures/lvm/debian-12/taken.json"))
+    pub(in super::super) fn sample_volumes_with_snapshot() -> Vec<LogicalVolume> {
+        parse_lvs_fixture(include_str!("../../../tests/fixtures/lvm/debian-12/taken.json"))
     }
 
-    pub(in super::super) fn merging() -> Vec<LogicalVolume> {
-        recorded(include_str!("../../../tests/fixtures/lvm/debian-12/merging.json"))
+    pub(in super::super) fn sample_volumes_merge_pending() -> Vec<LogicalVolume> {
+        parse_lvs_fixture(include_str!("../../../tests/fixtures/lvm/debian-12/merging.json"))
     }
 
-    pub(in super::super) fn merged() -> Vec<LogicalVolume> {
-        recorded(include_str!("../../../tests/fixtures/lvm/debian-12/merged.json"))
+    pub(in super::super) fn sample_volumes_after_merge() -> Vec<LogicalVolume> {
+        parse_lvs_fixture(include_str!("../../../tests/fixtures/lvm/debian-12/merged.json"))
     }
 
-    fn recorded(text: &str) -> Vec<LogicalVolume> {
-        parse(text).unwrap()
+    fn parse_lvs_fixture(text: &str) -> Vec<LogicalVolume> {
+        parse_lvs_report(text).unwrap()
     }
 
     #[test]
@@ -158,9 +172,12 @@ pub(super) mod tests {
         };
         let snapshot = format!("lockkeeper_{}", "ab".repeat(32));
         let hidden = ["lvol0_pmspare", "pool_tdata", "pool_tmeta"];
-        for (volumes, has) in
-            [(before(), false), (taken(), true), (merging(), true), (merged(), false)]
-        {
+        for (volumes, has) in [
+            (sample_volumes_before_snapshot(), false),
+            (sample_volumes_with_snapshot(), true),
+            (sample_volumes_merge_pending(), true),
+            (sample_volumes_after_merge(), false),
+        ] {
             let names = names(volumes);
             assert!(hidden.iter().all(|name| names.iter().any(|n| n == name)), "{names:?}");
             assert_eq!(names.contains(&snapshot), has, "{names:?}");
@@ -169,21 +186,21 @@ pub(super) mod tests {
 
     #[test]
     fn malformed_lvs_output_is_an_error() {
-        assert!(parse("").is_err());
-        assert!(parse("  No volume groups found\n").is_err());
-        assert!(parse(r#"{"report":[{"lv":[{"lv_name":"root"}]}]}"#).is_err());
-        assert_eq!(parse(r#"{"report":[]}"#).unwrap(), []);
+        assert!(parse_lvs_report("").is_err());
+        assert!(parse_lvs_report("  No volume groups found\n").is_err());
+        assert!(parse_lvs_report(r#"{"report":[{"lv":[{"lv_name":"root"}]}]}"#).is_err());
+        assert_eq!(parse_lvs_report(r#"{"report":[]}"#).unwrap(), []);
     }
 
     #[test]
     fn the_thin_id_is_parsed_from_a_device_mapper_table() {
-        assert_eq!(parse_thin_id("0 4194304 thin 253:2 3\n"), Some(3));
+        assert_eq!(parse_thin_device_id("0 4194304 thin 253:2 3\n"), Some(3));
         for other in
             ["", "0 204800 linear 254:2 10240\n", "0 6144000 thin-pool 253:0 253:1 128 0 1\n"]
         {
-            assert_eq!(parse_thin_id(other), None, "{other}");
+            assert_eq!(parse_thin_device_id(other), None, "{other}");
         }
         // An extended thin volume still has one segment, so a table with two is not supported.
-        assert_eq!(parse_thin_id("0 8 thin 253:2 3\n8 8 thin 253:2 3\n"), None);
+        assert_eq!(parse_thin_device_id("0 8 thin 253:2 3\n8 8 thin 253:2 3\n"), None);
     }
 }

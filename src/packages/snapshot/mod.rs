@@ -36,11 +36,14 @@ mod volume;
 mod zfs;
 mod zfs_rollback;
 
-pub use self::lifecycle::rollback_awaiting_reboot;
+pub use self::lifecycle::snapshot_rollback_awaiting_reboot;
 pub use dataset::ZfsRoot;
 pub use error::{SnapshotError, SnapshotObstacle};
-pub use lifecycle::{arrange_snapshot, discard_snapshot, roll_back_to_snapshot, take_snapshot};
-pub use requirements::check_snapshot_support;
+pub use lifecycle::{
+    arrange_pre_install_snapshot, discard_pre_install_snapshot, roll_back_to_snapshot,
+    take_pre_install_snapshot,
+};
+pub use requirements::require_snapshottable_root;
 pub use root::{ArrangedSnapshot, SnapshotRoot};
-pub use subvolume::Subvolume;
+pub use subvolume::RootSubvolume;
 pub use volume::LvmThinRoot;

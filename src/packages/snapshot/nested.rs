@@ -10,20 +10,20 @@ use std::{
 use super::error::SnapshotError;
 
 /// The inode number of every subvolume's top directory (btrfs(5)).
-const SUBVOLUME_INODE: u64 = 256;
+const BTRFS_SUBVOLUME_INODE: u64 = 256;
 /// The inode number of the placeholder directory that a snapshot has for a nested subvolume. A
 /// placeholder cannot be written to.
-const PLACEHOLDER_INODE: u64 = 2;
+const SUBVOLUME_PLACEHOLDER_INODE: u64 = 2;
 
 /// Returns the non-empty subvolumes nested in `root`, whose contents would be missing after a
 /// rollback. Mount points are skipped. The paths are absolute within `root`.
-pub(super) fn non_empty_subvolumes(
+pub(super) fn non_empty_nested_subvolumes(
     root: &Path,
     is_mounted: impl Fn(&Path) -> bool,
 ) -> Result<Vec<PathBuf>, SnapshotError> {
     let mut non_empty = Vec::new();
-    for inner in find_dirs(root, |inner| inner.is_subvolume)? {
-        if !is_mounted(&inner) && !is_empty(&inner)? {
+    for inner in find_dirs_in_subvolume(root, |inner| inner.is_subvolume)? {
+        if !is_mounted(&inner) && !is_dir_empty(&inner)? {
             non_empty.push(Path::new("/").join(inner.strip_prefix(root).unwrap_or(&inner)));
         }
     }
@@ -32,8 +32,11 @@ pub(super) fn non_empty_subvolumes(
 
 /// Replaces the placeholders for nested subvolumes in the snapshot `copy` with ordinary
 /// directories. They get the owner and mode of the subvolumes in `original`.
-pub(super) fn replace_placeholders(copy: &Path, original: &Path) -> Result<(), SnapshotError> {
-    for placeholder in find_dirs(copy, |inner| inner.is_placeholder)? {
+pub(super) fn replace_subvolume_placeholders(
+    copy: &Path,
+    original: &Path,
+) -> Result<(), SnapshotError> {
+    for placeholder in find_dirs_in_subvolume(copy, |inner| inner.is_placeholder)? {
         let subvolume_path = original.join(placeholder.strip_prefix(copy).unwrap_or(&placeholder));
         let make = || {
             fs::remove_dir(&placeholder)?;
@@ -52,7 +55,7 @@ pub(super) fn replace_placeholders(copy: &Path, original: &Path) -> Result<(), S
                 Err(error) => Err(error),
             }
         };
-        make().map_err(SnapshotError::io("create", &placeholder))?;
+        make().map_err(SnapshotError::wrap_io_error("create", &placeholder))?;
     }
     Ok(())
 }
@@ -60,13 +63,13 @@ pub(super) fn replace_placeholders(copy: &Path, original: &Path) -> Result<(), S
 /// Removes the empty subvolumes nested in `root`. Non-empty ones stay, and prevent `root` from
 /// being deleted.
 pub(super) fn remove_empty_subvolumes(root: &Path) -> Result<(), SnapshotError> {
-    for inner in find_dirs(root, |inner| inner.is_subvolume)? {
+    for inner in find_dirs_in_subvolume(root, |inner| inner.is_subvolume)? {
         let _ = fs::remove_dir(inner);
     }
     Ok(())
 }
 
-struct NestedDirKind {
+struct BtrfsDirKind {
     /// The directory is another subvolume, or the mount point of another file system.
     is_subvolume: bool,
     is_placeholder: bool,
@@ -74,34 +77,35 @@ struct NestedDirKind {
 
 /// Walks the subvolume at `root` without entering other subvolumes, and returns the directories
 /// that `wanted` accepts.
-fn find_dirs(
+fn find_dirs_in_subvolume(
     root: &Path,
-    wanted: impl Fn(&NestedDirKind) -> bool,
+    wanted: impl Fn(&BtrfsDirKind) -> bool,
 ) -> Result<Vec<PathBuf>, SnapshotError> {
-    let examine =
-        |path: &Path| fs::symlink_metadata(path).map_err(SnapshotError::io("examine", path));
+    let examine = |path: &Path| {
+        fs::symlink_metadata(path).map_err(SnapshotError::wrap_io_error("examine", path))
+    };
     let root_device = examine(root)?.dev();
     let (mut found, mut pending) = (Vec::new(), vec![root.to_owned()]);
     while let Some(dir) = pending.pop() {
         let entries = match fs::read_dir(&dir) {
             // The system is live, so directories can disappear during the walk.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            entries => entries.map_err(SnapshotError::io("read", &dir))?,
+            entries => entries.map_err(SnapshotError::wrap_io_error("read", &dir))?,
         };
         for entry in entries {
-            let entry = entry.map_err(SnapshotError::io("read", &dir))?;
+            let entry = entry.map_err(SnapshotError::wrap_io_error("read", &dir))?;
             if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 continue;
             }
             let path = entry.path();
             let Ok(meta) = fs::symlink_metadata(&path) else { continue };
-            let inner = NestedDirKind {
-                is_subvolume: meta.dev() != root_device && meta.ino() == SUBVOLUME_INODE,
-                is_placeholder: meta.ino() == PLACEHOLDER_INODE,
+            let inner = BtrfsDirKind {
+                is_subvolume: meta.dev() != root_device && meta.ino() == BTRFS_SUBVOLUME_INODE,
+                is_placeholder: meta.ino() == SUBVOLUME_PLACEHOLDER_INODE,
             };
             if wanted(&inner) {
                 found.push(path);
-            } else if meta.dev() == root_device && meta.ino() != PLACEHOLDER_INODE {
+            } else if meta.dev() == root_device && meta.ino() != SUBVOLUME_PLACEHOLDER_INODE {
                 pending.push(path);
             }
         }
@@ -110,7 +114,7 @@ fn find_dirs(
     Ok(found)
 }
 
-fn is_empty(dir: &Path) -> Result<bool, SnapshotError> {
-    let mut entries = fs::read_dir(dir).map_err(SnapshotError::io("read", dir))?;
+fn is_dir_empty(dir: &Path) -> Result<bool, SnapshotError> {
+    let mut entries = fs::read_dir(dir).map_err(SnapshotError::wrap_io_error("read", dir))?;
     Ok(entries.next().is_none())
 }

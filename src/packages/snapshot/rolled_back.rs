@@ -2,7 +2,7 @@
 //! detect a rollback that awaits a reboot.
 
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     error::SnapshotError,
@@ -10,19 +10,22 @@ use super::{
 };
 use crate::{
     PackageError,
-    plans::{self, Direction},
+    plans::{self, TransactionDirection},
 };
 
 /// Returns the plans whose snapshot was taken and whose rollback was started, each with its root.
-pub(super) fn started_rollbacks(
-    layout: &Layout,
+pub(super) fn started_snapshot_rollbacks(
+    layout: &SystemPathLayout,
 ) -> Result<Vec<(PlanId, SnapshotRoot)>, SnapshotError> {
     let unreadable = |error: PackageError| SnapshotError::PlanUnreadable(error.to_string());
     let mut found = Vec::new();
     for id in plans::list_package_plans(layout).map_err(unreadable)? {
         let arranged = plans::arranged_snapshot(layout, &id).map_err(unreadable)?;
         let Some(ArrangedSnapshot { root, taken: true }) = arranged else { continue };
-        if plans::attempts(layout, &id, Direction::Rollback).map_err(unreadable)? > 0 {
+        if plans::load_transaction_attempts(layout, &id, TransactionDirection::Rollback)
+            .map_err(unreadable)?
+            > 0
+        {
             found.push((id, root));
         }
     }

@@ -4,13 +4,13 @@
 use lockkeeper_config::settings::SnapshotBackend as Choice;
 use serde::{Deserialize, Serialize};
 
-use super::{dataset::ZfsRoot, subvolume::Subvolume, volume::LvmThinRoot};
+use super::{dataset::ZfsRoot, subvolume::RootSubvolume, volume::LvmThinRoot};
 
 /// The identity of the root file system, for each supported kind of snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum SnapshotRoot {
-    Btrfs(Subvolume),
+    Btrfs(RootSubvolume),
     LvmThin(LvmThinRoot),
     Zfs(ZfsRoot),
 }
@@ -52,15 +52,15 @@ mod tests {
     use std::fs;
 
     use lockkeeper_core::packages::plan::PlanId;
-    use lockkeeper_host::layout::Layout;
+    use lockkeeper_host::layout::SystemPathLayout;
 
     use super::*;
     use crate::{
-        plans::{self, Direction},
-        snapshot::rolled_back::started_rollbacks,
+        plans::{self, TransactionDirection},
+        snapshot::rolled_back::started_snapshot_rollbacks,
     };
 
-    fn roots() -> [SnapshotRoot; 3] {
+    fn sample_snapshot_roots() -> [SnapshotRoot; 3] {
         let btrfs = r#"{"name": "@", "id": 256, "source": "/dev/vda1"}"#;
         let thin = r#"{"group": "vg", "volume": "root", "uuid": "abc", "thin": 1}"#;
         let zfs = r#"{"dataset": "rpool/ROOT/debian", "guid": 7}"#;
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_root_round_trips_through_json() {
-        let roots = roots();
+        let roots = sample_snapshot_roots();
         let choices = roots.each_ref().map(SnapshotRoot::snapshot_setting);
         assert_eq!(choices, [Choice::Btrfs, Choice::LvmThin, Choice::Zfs]);
         for (i, a) in roots.iter().enumerate() {
@@ -84,24 +84,33 @@ mod tests {
     #[test]
     fn started_rollbacks_lists_only_rolled_back_plans_with_a_snapshot() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::system(dir.path());
-        assert_eq!(started_rollbacks(&layout).unwrap(), []);
-        let [_, root, _] = roots();
+        let layout = SystemPathLayout::for_running_system(dir.path());
+        assert_eq!(started_snapshot_rollbacks(&layout).unwrap(), []);
+        let [_, root, _] = sample_snapshot_roots();
         let plan = |letters: &str, taken, attempts| {
             let id = PlanId::parse(&letters.repeat(32)).unwrap();
             fs::create_dir_all(layout.plan_dir(&id)).unwrap();
             let arranged = ArrangedSnapshot { root: root.clone(), taken };
-            plans::set_snapshot(&layout, &id, &arranged).unwrap();
-            plans::set_attempts(&layout, &id, Direction::Rollback, attempts).unwrap();
+            plans::store_arranged_snapshot(&layout, &id, &arranged).unwrap();
+            plans::store_transaction_attempts(
+                &layout,
+                &id,
+                TransactionDirection::Rollback,
+                attempts,
+            )
+            .unwrap();
             id
         };
         plan("aa", true, 0);
         plan("bb", false, 1);
         let rolled_back_id = plan("cc", true, 1);
-        assert_eq!(started_rollbacks(&layout).unwrap(), [(rolled_back_id.clone(), root.clone())]);
+        assert_eq!(
+            started_snapshot_rollbacks(&layout).unwrap(),
+            [(rolled_back_id.clone(), root.clone())]
+        );
         fs::write(layout.plan_dir(&rolled_back_id).join("snapshot.json"), "{").unwrap();
         assert!(
-            started_rollbacks(&layout).is_err(),
+            started_snapshot_rollbacks(&layout).is_err(),
             "an unreadable snapshot.json must be an error"
         );
     }

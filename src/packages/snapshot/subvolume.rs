@@ -9,7 +9,7 @@ use std::{
 
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{
-    layout::Layout,
+    layout::SystemPathLayout,
     mounts::{self, Mount},
 };
 use serde::{Deserialize, Serialize};
@@ -18,13 +18,13 @@ use super::error::{SnapshotError, SnapshotObstacle};
 
 /// The directory, in the top level of the btrfs file system, that holds snapshots and rolled-back
 /// roots.
-pub(super) const SNAPSHOTS_DIR: &str = ".lockkeeper";
+pub(super) const BTRFS_SNAPSHOTS_DIR: &str = ".lockkeeper";
 /// The mount table of this process (`proc_pid_mountinfo(5)`).
 const MOUNTINFO_PATH: &str = "/proc/self/mountinfo";
 
 /// The btrfs subvolume that is mounted as the root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subvolume {
+pub struct RootSubvolume {
     /// The subvolume's path from the top level of its file system, without a leading slash (`@`).
     pub name: String,
     /// The subvolume id, which survives a rename.
@@ -34,14 +34,18 @@ pub struct Subvolume {
 }
 
 /// Returns the btrfs subvolume that is currently mounted as the root.
-pub(super) fn mounted_root_subvolume(layout: &Layout) -> Result<Subvolume, SnapshotError> {
-    let table =
-        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
-    Ok(find_subvolume(&table, layout.root())?)
+pub(super) fn mounted_root_subvolume(
+    layout: &SystemPathLayout,
+) -> Result<RootSubvolume, SnapshotError> {
+    let table = fs::read_to_string(MOUNTINFO_PATH)
+        .map_err(SnapshotError::wrap_io_error("read", MOUNTINFO_PATH))?;
+    Ok(find_mounted_subvolume(&table, layout.root())?)
 }
 
-/// Implements [`super::rollback_awaiting_reboot`] for btrfs.
-pub(super) fn rollback_awaiting_reboot(layout: &Layout) -> Result<Option<String>, SnapshotError> {
+/// Implements [`super::btrfs_rollback_awaiting_reboot`] for btrfs.
+pub(super) fn btrfs_rollback_awaiting_reboot(
+    layout: &SystemPathLayout,
+) -> Result<Option<String>, SnapshotError> {
     match mounted_root_subvolume(layout) {
         Ok(root) => Ok(root.rolled_back_plan()),
         Err(SnapshotError::Obstacle(_)) => Ok(None),
@@ -50,44 +54,47 @@ pub(super) fn rollback_awaiting_reboot(layout: &Layout) -> Result<Option<String>
 }
 
 /// Returns the type of the root file system, such as `ext4`.
-pub(super) fn root_fs_type(layout: &Layout) -> Result<String, SnapshotError> {
-    let table =
-        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
+pub(super) fn root_fs_type(layout: &SystemPathLayout) -> Result<String, SnapshotError> {
+    let table = fs::read_to_string(MOUNTINFO_PATH)
+        .map_err(SnapshotError::wrap_io_error("read", MOUNTINFO_PATH))?;
     Ok(find_mount(&table, layout.root())?.fs_type)
 }
 
 /// Returns the root's mount source: a device, or a ZFS dataset name.
-pub(super) fn root_mount_source(layout: &Layout) -> Result<PathBuf, SnapshotError> {
-    let table =
-        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
+pub(super) fn root_mount_source(layout: &SystemPathLayout) -> Result<PathBuf, SnapshotError> {
+    let table = fs::read_to_string(MOUNTINFO_PATH)
+        .map_err(SnapshotError::wrap_io_error("read", MOUNTINFO_PATH))?;
     Ok(find_mount(&table, layout.root())?.source)
 }
 
 /// Returns all mount points that this process sees.
 pub(super) fn list_mount_points() -> Result<BTreeSet<PathBuf>, SnapshotError> {
-    let table =
-        fs::read_to_string(MOUNTINFO_PATH).map_err(SnapshotError::io("read", MOUNTINFO_PATH))?;
-    Ok(mounts::parse_table(&table).map(|mount| mount.mount_point).collect())
+    let table = fs::read_to_string(MOUNTINFO_PATH)
+        .map_err(SnapshotError::wrap_io_error("read", MOUNTINFO_PATH))?;
+    Ok(mounts::parse_mount_table(&table).map(|mount| mount.mount_point).collect())
 }
 
-impl Subvolume {
+impl RootSubvolume {
     /// If a rollback has moved this subvolume aside, returns the short id of the plan that was
     /// rolled back.
     pub(super) fn rolled_back_plan(&self) -> Option<String> {
-        let rest = Path::new(&self.name).strip_prefix(SNAPSHOTS_DIR).ok()?;
+        let rest = Path::new(&self.name).strip_prefix(BTRFS_SNAPSHOTS_DIR).ok()?;
         let plan = rest.iter().next().unwrap_or_default().to_string_lossy().into_owned();
         Some(PlanId::parse(&plan).map_or(plan, |id| id.short().to_owned()))
     }
 }
 
 fn find_mount(table: &str, mount_point: &Path) -> Result<Mount, SnapshotObstacle> {
-    mounts::parse_table(table)
+    mounts::parse_mount_table(table)
         .rfind(|mount| mount.mount_point == mount_point)
         .ok_or(SnapshotObstacle::NotMounted)
 }
 
 /// Finds the btrfs subvolume that is mounted at `mount_point` in a mount table.
-fn find_subvolume(table: &str, mount_point: &Path) -> Result<Subvolume, SnapshotObstacle> {
+fn find_mounted_subvolume(
+    table: &str,
+    mount_point: &Path,
+) -> Result<RootSubvolume, SnapshotObstacle> {
     let mount = find_mount(table, mount_point)?;
     if mount.fs_type != "btrfs" {
         return Err(SnapshotObstacle::NotBtrfs(mount.fs_type));
@@ -103,13 +110,16 @@ fn find_subvolume(table: &str, mount_point: &Path) -> Result<Subvolume, Snapshot
     }
     let id = mount.options.split(',').find_map(|option| option.strip_prefix("subvolid="));
     let id = id.and_then(|id| id.parse().ok()).ok_or(SnapshotObstacle::NotMounted)?;
-    Ok(Subvolume { name: name.to_owned(), id, source: mount.source })
+    Ok(RootSubvolume { name: name.to_owned(), id, source: mount.source })
 }
 
 /// Checks that the next boot takes both the kernel and the root from the subvolume that is then
 /// called `name`. The kernel command line shows where the boot loader found the kernel, and how the
 /// root is selected.
-pub(super) fn require_boot_by_name(cmdline: &str, name: &str) -> Result<(), SnapshotObstacle> {
+pub(super) fn require_boot_by_subvolume_name(
+    cmdline: &str,
+    name: &str,
+) -> Result<(), SnapshotObstacle> {
     let values = |key: &'static str| {
         cmdline.split_whitespace().filter_map(move |word| word.strip_prefix(key))
     };
@@ -132,7 +142,7 @@ pub(super) fn require_boot_by_name(cmdline: &str, name: &str) -> Result<(), Snap
 mod tests {
     use super::*;
 
-    const TABLE: &str = "\
+    const SAMPLE_MOUNTINFO: &str = "\
 22 1 0:20 /lower / rw - ext4 /dev/sda1 rw
 30 22 0:39 /@ / rw,relatime shared:1 - btrfs /dev/sda2 rw,space_cache=v2,subvolid=256,subvol=/@
 31 30 0:40 / /data rw shared:2 - btrfs /dev/sdb rw,subvolid=5,subvol=/
@@ -142,25 +152,34 @@ mod tests {
 
     #[test]
     fn the_topmost_mount_at_a_path_is_used() {
-        let root = Subvolume { name: "@".into(), id: 256, source: "/dev/sda2".into() };
-        assert_eq!(find_subvolume(TABLE, Path::new("/")), Ok(root));
-        let root = Subvolume { name: "a b".into(), id: 300, source: "/dev/sdb".into() };
-        assert_eq!(find_subvolume(TABLE, Path::new("/x\\y")), Ok(root));
-        assert_eq!(find_subvolume(TABLE, Path::new("/data")), Err(SnapshotObstacle::TopLevel));
+        let root = RootSubvolume { name: "@".into(), id: 256, source: "/dev/sda2".into() };
+        assert_eq!(find_mounted_subvolume(SAMPLE_MOUNTINFO, Path::new("/")), Ok(root));
+        let root = RootSubvolume { name: "a b".into(), id: 300, source: "/dev/sdb".into() };
+        assert_eq!(find_mounted_subvolume(SAMPLE_MOUNTINFO, Path::new("/x\\y")), Ok(root));
         assert_eq!(
-            find_subvolume(TABLE, Path::new("/dev")),
+            find_mounted_subvolume(SAMPLE_MOUNTINFO, Path::new("/data")),
+            Err(SnapshotObstacle::TopLevel)
+        );
+        assert_eq!(
+            find_mounted_subvolume(SAMPLE_MOUNTINFO, Path::new("/dev")),
             Err(SnapshotObstacle::NotBtrfs("devtmpfs".into()))
         );
-        assert_eq!(find_subvolume(TABLE, Path::new("/nowhere")), Err(SnapshotObstacle::NotMounted));
+        assert_eq!(
+            find_mounted_subvolume(SAMPLE_MOUNTINFO, Path::new("/nowhere")),
+            Err(SnapshotObstacle::NotMounted)
+        );
     }
 
     #[test]
     fn a_rolled_back_root_is_recognized_by_its_subvolume_path() {
         let id = "ab".repeat(32);
-        let table = TABLE.replace("/@ /", &format!("/.lockkeeper/{id}/aside /"));
-        let plan = find_subvolume(&table, Path::new("/")).unwrap().rolled_back_plan();
+        let table = SAMPLE_MOUNTINFO.replace("/@ /", &format!("/.lockkeeper/{id}/aside /"));
+        let plan = find_mounted_subvolume(&table, Path::new("/")).unwrap().rolled_back_plan();
         assert_eq!(plan.as_deref(), Some("abababababab"));
-        assert_eq!(find_subvolume(TABLE, Path::new("/")).unwrap().rolled_back_plan(), None);
+        assert_eq!(
+            find_mounted_subvolume(SAMPLE_MOUNTINFO, Path::new("/")).unwrap().rolled_back_plan(),
+            None
+        );
     }
 
     #[test]
@@ -179,7 +198,7 @@ mod tests {
             ("BOOT_IMAGE=none rootflags=subvol=@", Err(outside())),
             ("rootflags=subvol=@", Err(outside())),
         ] {
-            assert_eq!(require_boot_by_name(cmdline, "@"), expected, "{cmdline}");
+            assert_eq!(require_boot_by_subvolume_name(cmdline, "@"), expected, "{cmdline}");
         }
     }
 }

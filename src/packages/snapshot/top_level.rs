@@ -10,7 +10,7 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 use rustix::{
     fs::{CWD, RenameFlags, renameat_with, syncfs},
     mount::{MountFlags, UnmountFlags, mount, unmount},
@@ -18,43 +18,47 @@ use rustix::{
 
 use super::{
     error::SnapshotError,
-    subvolume::{SNAPSHOTS_DIR, Subvolume},
+    subvolume::{BTRFS_SNAPSHOTS_DIR, RootSubvolume},
 };
 
 /// Where the btrfs top level is mounted. It is in /run, where nothing is deleted recursively.
-const MOUNT_POINT: &str = "run/lockkeeper-executor/top";
+const BTRFS_TOP_LEVEL_MOUNT_POINT: &str = "run/lockkeeper-executor/top";
 
 /// A mount of the btrfs top level that only root can enter. Dropping it unmounts the file system.
 #[derive(Debug)]
-pub(super) struct TopLevelMount {
+pub(super) struct BtrfsTopLevelMount {
     mount_point: PathBuf,
 }
 
-impl TopLevelMount {
-    pub(super) fn mount(layout: &Layout, root: &Subvolume) -> Result<Self, SnapshotError> {
-        let mount_point = layout.system_path(MOUNT_POINT);
+impl BtrfsTopLevelMount {
+    pub(super) fn mount(
+        layout: &SystemPathLayout,
+        root: &RootSubvolume,
+    ) -> Result<Self, SnapshotError> {
+        let mount_point = layout.path_under_root(BTRFS_TOP_LEVEL_MOUNT_POINT);
         let make = fs::DirBuilder::new().recursive(true).mode(0o700).create(&mount_point);
-        make.map_err(SnapshotError::io("create", &mount_point))?;
+        make.map_err(SnapshotError::wrap_io_error("create", &mount_point))?;
         // An interrupted executor may have left its mount behind.
         while is_mount_point(&mount_point)? {
-            unmount(&mount_point, UnmountFlags::DETACH)
-                .map_err(|error| SnapshotError::io("unmount", &mount_point)(error.into()))?;
+            unmount(&mount_point, UnmountFlags::DETACH).map_err(|error| {
+                SnapshotError::wrap_io_error("unmount", &mount_point)(error.into())
+            })?;
         }
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         let options = CString::from(c"subvolid=5");
         mount(&root.source, &mount_point, "btrfs", flags, options.as_c_str())
-            .map_err(|error| SnapshotError::io("mount", &root.source)(error.into()))?;
+            .map_err(|error| SnapshotError::wrap_io_error("mount", &root.source)(error.into()))?;
         Ok(Self { mount_point })
     }
 
     /// Returns the path of the subvolume that currently has the root's name.
-    pub(super) fn root_path(&self, root: &Subvolume) -> PathBuf {
+    pub(super) fn root_subvolume_path(&self, root: &RootSubvolume) -> PathBuf {
         self.mount_point.join(&root.name)
     }
 
     /// Returns the directory that holds all of lockkeeper's snapshots.
     pub(super) fn snapshots_dir(&self) -> PathBuf {
-        self.mount_point.join(SNAPSHOTS_DIR)
+        self.mount_point.join(BTRFS_SNAPSHOTS_DIR)
     }
 
     /// Returns the path of the read-only snapshot that is taken before plan `id`.
@@ -64,7 +68,7 @@ impl TopLevelMount {
 
     /// Returns the path of the writable copy that a rollback swaps with the root. After the swap,
     /// the old root is at this path.
-    pub(super) fn aside_path(&self, id: &PlanId) -> PathBuf {
+    pub(super) fn rollback_copy_path(&self, id: &PlanId) -> PathBuf {
         self.snapshots_dir().join(id.as_str()).join("aside")
     }
 
@@ -72,11 +76,11 @@ impl TopLevelMount {
     pub(super) fn sync(&self) -> Result<(), SnapshotError> {
         File::open(&self.mount_point)
             .and_then(|top| Ok(syncfs(top)?))
-            .map_err(SnapshotError::io("sync", &self.mount_point))
+            .map_err(SnapshotError::wrap_io_error("sync", &self.mount_point))
     }
 }
 
-impl Drop for TopLevelMount {
+impl Drop for BtrfsTopLevelMount {
     fn drop(&mut self) {
         if let Err(error) = unmount(&self.mount_point, UnmountFlags::DETACH) {
             tracing::warn!(%error, "cannot unmount {}", self.mount_point.display());
@@ -90,23 +94,23 @@ impl Drop for TopLevelMount {
 fn is_mount_point(mount_point: &Path) -> Result<bool, SnapshotError> {
     let device = |path: &Path| fs::metadata(path).map(|meta| meta.dev());
     let differs = || io::Result::Ok(device(mount_point)? != device(&mount_point.join(".."))?);
-    differs().map_err(SnapshotError::io("examine", mount_point))
+    differs().map_err(SnapshotError::wrap_io_error("examine", mount_point))
 }
 
 /// Whether a btrfs snapshot is created read-only or writable.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum SnapshotAccess {
+pub(super) enum SnapshotWritability {
     ReadOnly,
     Writable,
 }
 
 /// Creates a snapshot of the subvolume `source` at `destination`.
-pub(super) async fn create_snapshot(
+pub(super) async fn create_btrfs_snapshot(
     source: &Path,
     destination: &Path,
-    access: SnapshotAccess,
+    access: SnapshotWritability,
 ) -> Result<(), SnapshotError> {
-    let flags: &[&str] = if access == SnapshotAccess::ReadOnly { &["-r"] } else { &[] };
+    let flags: &[&str] = if access == SnapshotWritability::ReadOnly { &["-r"] } else { &[] };
     let command = HostCommand::new("btrfs")
         .args(["subvolume", "snapshot"])
         .args(flags)
@@ -138,5 +142,5 @@ pub(super) async fn subvolume_id(path: &Path) -> Result<u64, SnapshotError> {
 /// Atomically exchanges the names of two subvolumes (rename(2) with `RENAME_EXCHANGE`).
 pub(super) fn exchange_subvolumes(a: &Path, b: &Path) -> Result<(), SnapshotError> {
     renameat_with(CWD, a, CWD, b, RenameFlags::EXCHANGE)
-        .map_err(|error| SnapshotError::io("rename", a)(error.into()))
+        .map_err(|error| SnapshotError::wrap_io_error("rename", a)(error.into()))
 }

@@ -6,19 +6,19 @@ use super::{device_access, error::SnapshotError};
 
 /// The ZFS kernel module's control device. If it is missing, this process is in a sandbox without
 /// devices.
-const CONTROL_DEVICE: &str = "/dev/zfs";
+const ZFS_CONTROL_DEVICE_PATH: &str = "/dev/zfs";
 /// The properties that `zfs list` is asked to report for each dataset.
-const LIST_PROPERTIES: &str =
+const ZFS_LIST_PROPERTIES: &str =
     "name,type,guid,origin,mountpoint,canmount,org.lockkeeper:plan,org.lockkeeper:left";
 /// The user property of a clone that holds the id of the plan that it rolls back.
-const PLAN_PROPERTY: &str = "org.lockkeeper:plan";
+const ZFS_PLAN_ID_PROPERTY: &str = "org.lockkeeper:plan";
 /// The user property of a clone that holds the GUID and name of the old root that it replaces.
-const OLD_ROOT_PROPERTY: &str = "org.lockkeeper:left";
+const ZFS_OLD_ROOT_PROPERTY: &str = "org.lockkeeper:left";
 /// Properties that a clone does not take from the root. Reservations would be counted twice, the
 /// key location belongs to the dataset that owns the key, and lockkeeper sets its own properties
 /// afresh.
-const UNCOPIED_PROPERTIES: [&str; 5] =
-    ["reservation", "refreservation", "keylocation", PLAN_PROPERTY, OLD_ROOT_PROPERTY];
+const ZFS_PROPERTIES_NOT_CLONED: [&str; 5] =
+    ["reservation", "refreservation", "keylocation", ZFS_PLAN_ID_PROPERTY, ZFS_OLD_ROOT_PROPERTY];
 
 /// A ZFS pool's boot dataset and its list of datasets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,53 +57,63 @@ impl ZfsDataset {
 
     /// Returns the GUID and name of the old root that this dataset replaces, if it is one of
     /// lockkeeper's clones.
-    pub(super) fn old_root(&self) -> Option<(u64, &str)> {
+    pub(super) fn replaced_root(&self) -> Option<(u64, &str)> {
         let (guid, name) = self.old_root.split_once(' ')?;
         self.is_file_system().then_some((guid.parse().ok()?, name))
     }
 }
 
 /// Reads the `bootfs` and the datasets of the pool `name`.
-pub(super) async fn read_pool(name: &str) -> Result<ZfsPool, SnapshotError> {
-    let bootfs = run("zpool", &["get", "-H", "-o", "value", "bootfs", name]).await?;
-    let list_args =
-        ["list", "-H", "-p", "-r", "-t", "filesystem,volume,snapshot", "-o", LIST_PROPERTIES, name];
-    parse(&bootfs, &run("zfs", &list_args).await?)
+pub(super) async fn read_zfs_pool(name: &str) -> Result<ZfsPool, SnapshotError> {
+    let bootfs = run_zfs_command("zpool", &["get", "-H", "-o", "value", "bootfs", name]).await?;
+    let list_args = [
+        "list",
+        "-H",
+        "-p",
+        "-r",
+        "-t",
+        "filesystem,volume,snapshot",
+        "-o",
+        ZFS_LIST_PROPERTIES,
+        name,
+    ];
+    parse_zfs_pool(&bootfs, &run_zfs_command("zfs", &list_args).await?)
 }
 
 /// Lists the pools whose `bootfs` property is set.
-pub(super) async fn bootable_pools() -> Result<Vec<String>, SnapshotError> {
-    let stdout = run("zpool", &["list", "-H", "-o", "name,bootfs"]).await?;
+pub(super) async fn bootable_zfs_pools() -> Result<Vec<String>, SnapshotError> {
+    let stdout = run_zfs_command("zpool", &["list", "-H", "-o", "name,bootfs"]).await?;
     let pools = stdout.lines().filter_map(|line| line.split_once('\t'));
     Ok(pools.filter(|(_, bootfs)| *bootfs != "-").map(|(name, _)| name.to_owned()).collect())
 }
 
 /// Returns the value of one property of a dataset. Numbers are exact, without a unit.
-pub(super) async fn get_property(name: &str, property: &str) -> Result<String, SnapshotError> {
-    let stdout = run("zfs", &["get", "-H", "-p", "-o", "value", property, name]).await?;
+pub(super) async fn read_zfs_property(name: &str, property: &str) -> Result<String, SnapshotError> {
+    let stdout =
+        run_zfs_command("zfs", &["get", "-H", "-p", "-o", "value", property, name]).await?;
     Ok(stdout.trim().to_owned())
 }
 
 /// Returns the name of a file system's most recent snapshot.
-pub(super) async fn newest_snapshot(name: &str) -> Result<Option<String>, SnapshotError> {
+pub(super) async fn newest_zfs_snapshot(name: &str) -> Result<Option<String>, SnapshotError> {
     let by_time =
         ["list", "-H", "-t", "snapshot", "-d", "1", "-o", "name", "-s", "createtxg", name];
-    Ok(run("zfs", &by_time).await?.lines().last().map(str::to_owned))
+    Ok(run_zfs_command("zfs", &by_time).await?.lines().last().map(str::to_owned))
 }
 
 /// Parses the output of `zpool get bootfs` and `zfs list`.
-pub(super) fn parse(bootfs: &str, list: &str) -> Result<ZfsPool, SnapshotError> {
+pub(super) fn parse_zfs_pool(bootfs: &str, list: &str) -> Result<ZfsPool, SnapshotError> {
     let unknown = |line: &str| SnapshotError::ZfsOutput(line.to_owned());
     let bootfs = match bootfs.trim_end_matches('\n') {
         "" => return Err(unknown(bootfs)),
         "-" => None,
         name => Some(name.to_owned()),
     };
-    let dataset = |line: &str| parse_dataset(line).ok_or_else(|| unknown(line));
+    let dataset = |line: &str| parse_zfs_dataset(line).ok_or_else(|| unknown(line));
     Ok(ZfsPool { bootfs, datasets: list.lines().map(dataset).collect::<Result<_, _>>()? })
 }
 
-fn parse_dataset(line: &str) -> Option<ZfsDataset> {
+fn parse_zfs_dataset(line: &str) -> Option<ZfsDataset> {
     let fields: Vec<&str> = line.split('\t').collect();
     let &[name, kind, guid, origin, mountpoint, canmount, plan, old_root] = &fields[..] else {
         return None;
@@ -121,14 +131,14 @@ fn parse_dataset(line: &str) -> Option<ZfsDataset> {
 }
 
 /// Creates a snapshot, which is durable on return.
-pub(super) async fn create_snapshot(name: &str) -> Result<(), SnapshotError> {
-    run("zfs", &["snapshot", name]).await.map(drop)
+pub(super) async fn create_zfs_snapshot(name: &str) -> Result<(), SnapshotError> {
+    run_zfs_command("zfs", &["snapshot", name]).await.map(drop)
 }
 
 /// Clones `snapshot` as the file system `name`, with the properties that are set on `old_root`.
 /// User properties record the plan and the old root. The clone is durable on return, and is not
 /// mounted.
-pub(super) async fn create_clone(
+pub(super) async fn create_zfs_rollback_clone(
     snapshot: &str,
     name: &str,
     plan: &PlanId,
@@ -136,50 +146,50 @@ pub(super) async fn create_clone(
 ) -> Result<(), SnapshotError> {
     let get_args =
         ["get", "-H", "-p", "-s", "local,received", "-o", "property,value", "all", &old_root.name];
-    let mut options = properties_to_copy(&run("zfs", &get_args).await?);
-    options.push(format!("{PLAN_PROPERTY}={plan}"));
-    options.push(format!("{OLD_ROOT_PROPERTY}={} {}", old_root.guid, old_root.name));
+    let mut options = zfs_properties_for_clone(&run_zfs_command("zfs", &get_args).await?);
+    options.push(format!("{ZFS_PLAN_ID_PROPERTY}={plan}"));
+    options.push(format!("{ZFS_OLD_ROOT_PROPERTY}={} {}", old_root.guid, old_root.name));
     let mut arguments = vec!["clone"];
     arguments.extend(options.iter().flat_map(|option| ["-o", option.as_str()]));
     arguments.extend([snapshot, name]);
-    run("zfs", &arguments).await.map(drop)
+    run_zfs_command("zfs", &arguments).await.map(drop)
 }
 
 /// Selects the properties that a clone takes over from the `zfs get` output for the root, as
 /// `property=value`.
-fn properties_to_copy(zfs_get_output: &str) -> Vec<String> {
+fn zfs_properties_for_clone(zfs_get_output: &str) -> Vec<String> {
     let properties = zfs_get_output.lines().filter_map(|line| line.split_once('\t'));
-    let copied = properties.filter(|(property, _)| !UNCOPIED_PROPERTIES.contains(property));
+    let copied = properties.filter(|(property, _)| !ZFS_PROPERTIES_NOT_CLONED.contains(property));
     copied.map(|(property, value)| format!("{property}={value}")).collect()
 }
 
 /// Sets the file system that the next boot starts. The change is atomic and durable.
 pub(super) async fn set_bootfs(pool: &str, name: &str) -> Result<(), SnapshotError> {
-    run("zpool", &["set", &format!("bootfs={name}"), pool]).await.map(drop)
+    run_zfs_command("zpool", &["set", &format!("bootfs={name}"), pool]).await.map(drop)
 }
 
 /// Promotes a clone, so that it owns its origin snapshot and no longer depends on the old root.
-pub(super) async fn promote(name: &str) -> Result<(), SnapshotError> {
-    run("zfs", &["promote", name]).await.map(drop)
+pub(super) async fn promote_zfs_clone(name: &str) -> Result<(), SnapshotError> {
+    run_zfs_command("zfs", &["promote", name]).await.map(drop)
 }
 
 /// Renames a file system without remounting it.
-pub(super) async fn rename(name: &str, to: &str) -> Result<(), SnapshotError> {
-    run("zfs", &["rename", "-u", name, to]).await.map(drop)
+pub(super) async fn rename_zfs_dataset(name: &str, to: &str) -> Result<(), SnapshotError> {
+    run_zfs_command("zfs", &["rename", "-u", name, to]).await.map(drop)
 }
 
 /// Clears the property of a clone that names the old root that it replaced.
 pub(super) async fn clear_old_root_property(name: &str) -> Result<(), SnapshotError> {
-    run("zfs", &["inherit", OLD_ROOT_PROPERTY, name]).await.map(drop)
+    run_zfs_command("zfs", &["inherit", ZFS_OLD_ROOT_PROPERTY, name]).await.map(drop)
 }
 
 /// Destroys a snapshot, or a file system without snapshots. Never recurses.
-pub(super) async fn destroy(name: &str) -> Result<(), SnapshotError> {
-    run("zfs", &["destroy", name]).await.map(drop)
+pub(super) async fn destroy_zfs_dataset(name: &str) -> Result<(), SnapshotError> {
+    run_zfs_command("zfs", &["destroy", name]).await.map(drop)
 }
 
-async fn run(program: &str, arguments: &[&str]) -> Result<String, SnapshotError> {
-    device_access::run_with_device(CONTROL_DEVICE, program, arguments).await
+async fn run_zfs_command(program: &str, arguments: &[&str]) -> Result<String, SnapshotError> {
+    device_access::run_with_control_device(ZFS_CONTROL_DEVICE_PATH, program, arguments).await
 }
 
 #[cfg(test)]
@@ -188,29 +198,29 @@ pub(super) mod tests {
 
     /// Returns a recorded pool from before the snapshot. The next four fixtures show the snapshot
     /// taken, the clone created, `bootfs` set to the clone, and the old root replaced by the clone.
-    pub(in super::super) fn before() -> ZfsPool {
-        recorded(include_str!("../../../tests/fixtures/zfs/debian-12/before.txt"))
+    pub(in super::super) fn sample_pool_before_snapshot() -> ZfsPool {
+        parse_zfs_pool_fixture(include_str!("../../../tests/fixtures/zfs/debian-12/before.txt"))
     }
 
-    pub(in super::super) fn taken() -> ZfsPool {
-        recorded(include_str!("../../../tests/fixtures/zfs/debian-12/taken.txt"))
+    pub(in super::super) fn sample_pool_with_snapshot() -> ZfsPool {
+        parse_zfs_pool_fixture(include_str!("../../../tests/fixtures/zfs/debian-12/taken.txt"))
     }
 
-    pub(in super::super) fn cloned() -> ZfsPool {
-        recorded(include_str!("../../../tests/fixtures/zfs/debian-12/copied.txt"))
+    pub(in super::super) fn sample_pool_with_clone() -> ZfsPool {
+        parse_zfs_pool_fixture(include_str!("../../../tests/fixtures/zfs/debian-12/copied.txt"))
     }
 
-    pub(in super::super) fn bootfs_switched() -> ZfsPool {
-        recorded(include_str!("../../../tests/fixtures/zfs/debian-12/going.txt"))
+    pub(in super::super) fn sample_pool_booting_clone() -> ZfsPool {
+        parse_zfs_pool_fixture(include_str!("../../../tests/fixtures/zfs/debian-12/going.txt"))
     }
 
-    pub(in super::super) fn finalized() -> ZfsPool {
-        recorded(include_str!("../../../tests/fixtures/zfs/debian-12/settled.txt"))
+    pub(in super::super) fn sample_pool_after_rollback() -> ZfsPool {
+        parse_zfs_pool_fixture(include_str!("../../../tests/fixtures/zfs/debian-12/settled.txt"))
     }
 
-    fn recorded(text: &str) -> ZfsPool {
+    fn parse_zfs_pool_fixture(text: &str) -> ZfsPool {
         let (bootfs, list) = text.split_once('\n').unwrap();
-        parse(bootfs, list).unwrap()
+        parse_zfs_pool(bootfs, list).unwrap()
     }
 
     #[test]
@@ -223,30 +233,34 @@ pub(super) mod tests {
                 .filter(|dataset| dataset.rolled_back_plan() == Some(id.clone()));
             all.map(|dataset| dataset.name.clone()).collect()
         };
-        assert_eq!(clones_of_plan(&taken()), Vec::<String>::new());
+        assert_eq!(clones_of_plan(&sample_pool_with_snapshot()), Vec::<String>::new());
         let copy = format!("lab/ROOT/lockkeeper_{id}");
-        for pool in [cloned(), bootfs_switched()] {
+        for pool in [sample_pool_with_clone(), sample_pool_booting_clone()] {
             assert_eq!(clones_of_plan(&pool), std::slice::from_ref(&copy));
             let [root, copy] =
                 ["lab/ROOT/debian", &copy].map(|name| pool.find_by_name(name).unwrap());
-            assert_eq!(copy.old_root(), Some((root.guid, "lab/ROOT/debian")));
+            assert_eq!(copy.replaced_root(), Some((root.guid, "lab/ROOT/debian")));
             assert_eq!(copy.origin, Some(format!("lab/ROOT/debian@lockkeeper_{id}")));
             assert_eq!(
-                (root.rolled_back_plan(), root.old_root(), &root.origin),
+                (root.rolled_back_plan(), root.replaced_root(), &root.origin),
                 (None, None, &None)
             );
         }
-        assert_eq!(clones_of_plan(&finalized()), ["lab/ROOT/debian"]);
-        assert_eq!(finalized().find_by_name("lab/ROOT/debian").unwrap().old_root(), None);
+        assert_eq!(clones_of_plan(&sample_pool_after_rollback()), ["lab/ROOT/debian"]);
+        assert_eq!(
+            sample_pool_after_rollback().find_by_name("lab/ROOT/debian").unwrap().replaced_root(),
+            None
+        );
     }
 
     #[test]
     fn malformed_zfs_output_is_an_error() {
-        assert!(parse("", "").is_err());
-        assert!(parse("-\n", "no datasets available\n").is_err());
-        assert!(parse("-\n", "lab\tfilesystem\tmany\t-\tnone\ton\t-\t-\n").is_err());
-        assert_eq!(parse("-\n", "").unwrap(), ZfsPool { bootfs: None, datasets: vec![] });
-        let pool = parse("lab/a b\n", "lab/a b\tfilesystem\t7\t-\tnone\ton\t-\t-\n").unwrap();
+        assert!(parse_zfs_pool("", "").is_err());
+        assert!(parse_zfs_pool("-\n", "no datasets available\n").is_err());
+        assert!(parse_zfs_pool("-\n", "lab\tfilesystem\tmany\t-\tnone\ton\t-\t-\n").is_err());
+        assert_eq!(parse_zfs_pool("-\n", "").unwrap(), ZfsPool { bootfs: None, datasets: vec![] });
+        let pool =
+            parse_zfs_pool("lab/a b\n", "lab/a b\tfilesystem\t7\t-\tnone\ton\t-\t-\n").unwrap();
         assert_eq!(pool.boot_dataset().unwrap().guid, 7);
     }
 
@@ -255,7 +269,7 @@ pub(super) mod tests {
         let zfs_get_output = "mountpoint\t/\ncanmount\tnoauto\nreservation\t1024\norg.lockkeeper:left\t7 lab\n\
                    org.example:note\ta b\n";
         assert_eq!(
-            properties_to_copy(zfs_get_output),
+            zfs_properties_for_clone(zfs_get_output),
             ["mountpoint=/", "canmount=noauto", "org.example:note=a b"]
         );
     }

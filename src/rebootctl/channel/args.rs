@@ -4,11 +4,13 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
-use lockkeeper_core::channel::{archive::Archive, pins::ImagePin, release::Urgency};
-use lockkeeper_publish::KeyRole;
+use lockkeeper_core::channel::{
+    archive::AptArchive, pins::ContainerImagePin, release::ReleaseUrgency,
+};
+use lockkeeper_publish::SigningKeyRole;
 use semver::{Version, VersionReq};
 
-use crate::values::duration;
+use crate::values::parse_duration_arg;
 
 /// Create, publish and inspect release channels.
 #[derive(Debug, Args)]
@@ -147,8 +149,8 @@ pub struct AddReleaseArgs {
     pub source: ReleaseContentArgs,
     /// Package archive that nodes use in addition to their own, such as a snapshot, as a line of
     /// sources.list(5) (repeatable).
-    #[arg(long = "archive", value_name = "LINE", value_parser = Archive::parse)]
-    pub archives: Vec<Archive>,
+    #[arg(long = "archive", value_name = "LINE", value_parser = AptArchive::parse_sources_line)]
+    pub archives: Vec<AptArchive>,
     /// System that the image is built for, as `ID CODENAME ARCHITECTURE` ("debian bookworm amd64";
     /// default: the system of the release's packages, or else this machine's).
     #[arg(long, value_name = "SYSTEM", requires = "image")]
@@ -158,7 +160,7 @@ pub struct AddReleaseArgs {
     pub image_version: Option<String>,
     /// Pin a container image to a digest (repeatable); no other image is then pulled.
     #[arg(long = "container", value_name = "NAME:TAG@sha256:DIGEST")]
-    pub images: Vec<ImagePin>,
+    pub images: Vec<ContainerImagePin>,
     /// Rollout schedule of the release.
     #[command(flatten)]
     pub pace: RolloutScheduleArgs,
@@ -205,7 +207,7 @@ pub struct ReleaseContentArgs {
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RolloutScheduleArgs {
     /// How long the rollout takes to reach all machines ("24h"; default: at once).
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "0s")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg, default_value = "0s")]
     pub over: Duration,
     /// When the rollout starts (default: now).
     #[arg(long, value_name = "RFC3339")]
@@ -216,12 +218,12 @@ pub struct RolloutScheduleArgs {
 #[derive(Debug, Subcommand)]
 pub enum RolloutChange {
     /// Pause the rollout at its current share of machines.
-    Pause(ChannelReleaseArgs),
+    Pause(ReleaseSelectorArgs),
     /// Continue the rollout from its current share of machines.
     Resume {
         /// The channel and the release.
         #[command(flatten)]
-        which: ChannelReleaseArgs,
+        which: ReleaseSelectorArgs,
         /// Schedule for the rest of the rollout.
         #[command(flatten)]
         pace: RolloutScheduleArgs,
@@ -230,7 +232,7 @@ pub enum RolloutChange {
     Set {
         /// The channel and the release.
         #[command(flatten)]
-        which: ChannelReleaseArgs,
+        which: ReleaseSelectorArgs,
         /// Percentage of the nodes, from 0 to 100.
         #[arg(value_name = "PERCENT")]
         percent: f64,
@@ -239,7 +241,7 @@ pub enum RolloutChange {
 
 /// Arguments that identify a release in a channel.
 #[derive(Debug, Args)]
-pub struct ChannelReleaseArgs {
+pub struct ReleaseSelectorArgs {
     /// Name of the channel.
     pub channel: String,
     /// Version of the release.
@@ -247,7 +249,7 @@ pub struct ChannelReleaseArgs {
     pub release: Version,
 }
 
-/// The values of `--urgency`, which map to [`Urgency`].
+/// The values of `--urgency`, which map to [`ReleaseUrgency`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum UrgencyArg {
     /// Can be installed at any time.
@@ -260,7 +262,7 @@ pub enum UrgencyArg {
     Critical,
 }
 
-impl From<UrgencyArg> for Urgency {
+impl From<UrgencyArg> for ReleaseUrgency {
     fn from(urgency: UrgencyArg) -> Self {
         match urgency {
             UrgencyArg::Low => Self::Low,
@@ -282,7 +284,7 @@ pub enum KeyRoleArg {
     Online,
 }
 
-impl From<KeyRoleArg> for KeyRole {
+impl From<KeyRoleArg> for SigningKeyRole {
     fn from(role: KeyRoleArg) -> Self {
         match role {
             KeyRoleArg::Root => Self::Root,

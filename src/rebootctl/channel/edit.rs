@@ -5,10 +5,10 @@ use std::{fs, path::Path};
 
 use jiff::Timestamp;
 use lockkeeper_core::channel::{
-    archive::Archive,
-    edit::{EditError, RolloutSchedule},
+    archive::AptArchive,
+    edit::{ListingEditError, RolloutSchedule},
     listing::{ChannelListing, ReleaseOffer},
-    release::{Release, ReleaseSet},
+    release::{Release, ReleaseSystemSet},
     rollout::Rollout,
 };
 use lockkeeper_packages::distribution_and_arch;
@@ -18,9 +18,9 @@ use serde_json::json;
 
 use super::{
     args::{
-        AddReleaseArgs, ChannelReleaseArgs, ReleaseContentArgs, RolloutChange, RolloutScheduleArgs,
+        AddReleaseArgs, ReleaseContentArgs, ReleaseSelectorArgs, RolloutChange, RolloutScheduleArgs,
     },
-    common::{installed_release_set, open_publisher},
+    common::{installed_packages_as_release_set, open_channel_publisher},
 };
 use crate::{
     error::CliError,
@@ -36,18 +36,18 @@ impl RolloutScheduleArgs {
         if self.over.is_zero() && self.start.is_none() {
             Rollout::ALL_NODES
         } else {
-            self.to_schedule(now).rollout(0.0)
+            self.to_schedule(now).rollout_from_share(0.0)
         }
     }
 }
 
-pub(super) async fn add_release(
+pub(super) async fn add_release_to_channel(
     dir: &Path,
     args: AddReleaseArgs,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let mut publisher = open_publisher(dir)?;
-    let mut listing = publisher.listing(&args.channel)?;
+    let mut publisher = open_channel_publisher(dir)?;
+    let mut listing = publisher.channel_listing(&args.channel)?;
     let version = args.release;
     let mut sets = load_release_sets(&args.source, &args.archives).await?;
     let mut offer = ReleaseOffer::new(version.clone(), args.pace.to_rollout(now));
@@ -56,17 +56,17 @@ pub(super) async fn add_release(
     offer.from = args.from;
     offer.min_agent = args.min_agent;
     offer.expires = args.expires;
-    listing.add(offer)?;
+    listing.add_release(offer)?;
     if let Some(file) = &args.source.image {
         // Importing an image is slow, so check for a version conflict first.
-        if publisher.release(&version)?.is_some() {
+        if publisher.find_release(&version)?.is_some() {
             let message =
                 format!("release {version} already exists, and releases cannot be changed");
             return Err(CliError::Failed(message));
         }
         let image_version = args.image_version.unwrap_or_else(|| version.to_string());
-        let set = find_or_add_image_set(&mut sets, args.image_for.as_deref()).await?;
-        set.image = Some(publisher.put_image(file, &image_version)?);
+        let set = find_or_add_release_set_for_image(&mut sets, args.image_for.as_deref()).await?;
+        set.image = Some(publisher.put_system_image(file, &image_version)?);
     }
     let mut release = Release::new(version.clone(), now, sets);
     release.notes = args.notes;
@@ -74,7 +74,7 @@ pub(super) async fn add_release(
     release.images = Some(args.images).filter(|images| !images.is_empty());
     let count: usize = release.sets.iter().map(|set| set.packages.len()).sum();
     let image = if args.source.image.is_some() { " and an image" } else { "" };
-    let systems: Vec<String> = release.sets.iter().map(ReleaseSet::system_name).collect();
+    let systems: Vec<String> = release.sets.iter().map(ReleaseSystemSet::system_name).collect();
     publisher.put_release(&release)?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
@@ -87,10 +87,10 @@ pub(super) async fn add_release(
 
 /// Returns the release set of the system that an image is built for, and adds an empty set if there
 /// is none yet.
-async fn find_or_add_image_set<'a>(
-    sets: &'a mut Vec<ReleaseSet>,
+async fn find_or_add_release_set_for_image<'a>(
+    sets: &'a mut Vec<ReleaseSystemSet>,
     system: Option<&str>,
-) -> Result<&'a mut ReleaseSet, CliError> {
+) -> Result<&'a mut ReleaseSystemSet, CliError> {
     let (id, codename, arch) = match (system, sets.as_slice()) {
         (Some(system), _) => {
             let words: Vec<&str> = system.split_whitespace().collect();
@@ -114,12 +114,20 @@ async fn find_or_add_image_set<'a>(
             return Err(CliError::Failed(message.to_owned()));
         }
     };
-    let is_same_system =
-        |set: &ReleaseSet| set.distribution == id && set.codename == codename && set.arch == arch;
+    let is_same_system = |set: &ReleaseSystemSet| {
+        set.distribution == id && set.codename == codename && set.arch == arch
+    };
     let index = sets.iter().position(is_same_system).unwrap_or_else(|| {
         let (distribution, archives, packages) = (id.clone(), Vec::new(), Vec::new());
         let (codename, arch) = (codename.clone(), arch.clone());
-        sets.push(ReleaseSet { distribution, codename, arch, archives, packages, image: None });
+        sets.push(ReleaseSystemSet {
+            distribution,
+            codename,
+            arch,
+            archives,
+            packages,
+            image: None,
+        });
         sets.len() - 1
     });
     Ok(&mut sets[index])
@@ -127,16 +135,16 @@ async fn find_or_add_image_set<'a>(
 
 async fn load_release_sets(
     source: &ReleaseContentArgs,
-    archives: &[Archive],
-) -> Result<Vec<ReleaseSet>, CliError> {
-    let mut sets: Vec<ReleaseSet> = Vec::new();
+    archives: &[AptArchive],
+) -> Result<Vec<ReleaseSystemSet>, CliError> {
+    let mut sets: Vec<ReleaseSystemSet> = Vec::new();
     for file in &source.files {
         let failed = |message: String| CliError::Failed(format!("{}: {message}", file.display()));
         let text = fs::read(file).map_err(|error| failed(error.to_string()))?;
         sets.push(serde_json::from_slice(&text).map_err(|error| failed(error.to_string()))?);
     }
     if source.from_node {
-        sets.push(installed_release_set().await?);
+        sets.push(installed_packages_as_release_set().await?);
     }
     for set in &mut sets {
         set.archives.extend(archives.iter().cloned());
@@ -151,10 +159,10 @@ pub(super) async fn promote_release(
     pace: RolloutScheduleArgs,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let mut publisher = open_publisher(dir)?;
-    let source = publisher.listing(from)?;
-    let mut listing = publisher.listing(to)?;
-    listing.promote(&source, version, pace.to_rollout(now))?;
+    let mut publisher = open_channel_publisher(dir)?;
+    let source = publisher.channel_listing(from)?;
+    let mut listing = publisher.channel_listing(to)?;
+    listing.promote_release(&source, version, pace.to_rollout(now))?;
     publisher.put_listing(&listing)?;
     publisher.commit(now).await?;
     print_text(&format!("release {version} is in {to}; publish the channel\n"))
@@ -168,20 +176,20 @@ pub(super) async fn change_rollout(
     let (RolloutChange::Pause(which)
     | RolloutChange::Resume { which, .. }
     | RolloutChange::Set { which, .. }) = &change;
-    let ChannelReleaseArgs { channel, release: version } = which;
-    let mut publisher = open_publisher(dir)?;
-    let mut listing = publisher.listing(channel)?;
+    let ReleaseSelectorArgs { channel, release: version } = which;
+    let mut publisher = open_channel_publisher(dir)?;
+    let mut listing = publisher.channel_listing(channel)?;
     let message = match &change {
         RolloutChange::Pause(_) => {
-            let share = listing.pause(version, now)?;
+            let share = listing.pause_rollout(version, now)?;
             format!("{version} stays at {:.1} % of {channel}", share * 100.0)
         }
         RolloutChange::Resume { pace, .. } => {
-            let share = listing.resume(version, pace.to_schedule(now))?;
+            let share = listing.resume_rollout(version, pace.to_schedule(now))?;
             format!("{version} continues from {:.1} % of {channel}", share * 100.0)
         }
         RolloutChange::Set { percent, .. } => {
-            listing.set_share(version, percent / 100.0)?;
+            listing.set_rollout_share(version, percent / 100.0)?;
             format!("{version} is offered to {percent} % of {channel}")
         }
     };
@@ -200,13 +208,14 @@ pub(super) async fn recall_release(
 ) -> Result<u8, CliError> {
     let mut without_rollback = Vec::new();
     let change = |listing: &mut ChannelListing| {
-        let rollback_to = back_to.filter(|older| only.is_some() || listing.offer(older).is_some());
+        let rollback_to =
+            back_to.filter(|older| only.is_some() || listing.find_offer(older).is_some());
         if rollback_to.is_none() {
             without_rollback.push(listing.channel.clone());
         }
-        listing.recall(version, why, rollback_to, now)
+        listing.recall_release(version, why, rollback_to, now)
     };
-    let (mut publisher, changed) = edit_listings(dir, version, only, change)?;
+    let (mut publisher, changed) = edit_listings_with_release(dir, version, only, change)?;
     let names = changed.join(", ");
     let missing = match back_to.filter(|_| !without_rollback.is_empty()) {
         Some(older) if without_rollback == changed => {
@@ -222,14 +231,14 @@ pub(super) async fn recall_release(
     print_text(&format!("{version} is recalled from {names}; publish the channel\n{missing}"))
 }
 
-pub(super) async fn lift_barrier(
+pub(super) async fn lift_release_barrier(
     dir: &Path,
     version: &Version,
     only: Option<&str>,
     now: Timestamp,
 ) -> Result<u8, CliError> {
     let change = |listing: &mut ChannelListing| listing.lift_barrier(version);
-    let (mut publisher, changed) = edit_listings(dir, version, only, change)?;
+    let (mut publisher, changed) = edit_listings_with_release(dir, version, only, change)?;
     publisher.commit(now).await?;
     print_text(&format!(
         "{version} is no longer a barrier in {}; publish the channel\n",
@@ -239,18 +248,18 @@ pub(super) async fn lift_barrier(
 
 /// Applies `change` to each channel that has the release, or to the channel `only`. Returns the
 /// names of the changed channels; nothing is signed yet.
-fn edit_listings(
+fn edit_listings_with_release(
     dir: &Path,
     version: &Version,
     only: Option<&str>,
-    mut change: impl FnMut(&mut ChannelListing) -> Result<(), EditError>,
+    mut change: impl FnMut(&mut ChannelListing) -> Result<(), ListingEditError>,
 ) -> Result<(ChannelPublisher, Vec<String>), CliError> {
-    let mut publisher = open_publisher(dir)?;
+    let mut publisher = open_channel_publisher(dir)?;
     let mut changed = Vec::new();
     for name in publisher.channel_names() {
-        let mut listing = publisher.listing(&name)?;
+        let mut listing = publisher.channel_listing(&name)?;
         let is_selected = only.is_none_or(|only| only == name);
-        if !is_selected || (only.is_none() && listing.offer(version).is_none()) {
+        if !is_selected || (only.is_none() && listing.find_offer(version).is_none()) {
             continue;
         }
         change(&mut listing)?;
@@ -272,25 +281,26 @@ pub(super) fn show_channels(
     output: OutputFormat,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let publisher = open_publisher(dir)?;
+    let publisher = open_channel_publisher(dir)?;
     let names = publisher.channel_names();
     let listings =
-        names.iter().map(|name| publisher.listing(name)).collect::<Result<Vec<_>, _>>()?;
+        names.iter().map(|name| publisher.channel_listing(name)).collect::<Result<Vec<_>, _>>()?;
     if output == OutputFormat::Json {
         return print_json(&json!({ "channels": listings }));
     }
-    let texts: Vec<String> = listings.iter().map(|listing| format_listing(listing, now)).collect();
+    let texts: Vec<String> =
+        listings.iter().map(|listing| format_channel_listing(listing, now)).collect();
     print_text(&texts.join("\n"))
 }
 
 /// Formats a channel's releases as text, newest first.
-pub(super) fn format_listing(listing: &ChannelListing, now: Timestamp) -> String {
+pub(super) fn format_channel_listing(listing: &ChannelListing, now: Timestamp) -> String {
     if listing.releases.is_empty() {
         return format!("{}\n  (no releases)\n", listing.channel);
     }
     let line = |offer: &ReleaseOffer| {
         let version = offer.version.to_string();
-        format!("  {version:<20} {}\n", release_labels(listing, offer, now).join(", "))
+        format!("  {version:<20} {}\n", release_status_labels(listing, offer, now).join(", "))
     };
     let lines: String = listing.releases.iter().rev().map(line).collect();
     format!("{}\n{lines}", listing.channel)
@@ -298,8 +308,12 @@ pub(super) fn format_listing(listing: &ChannelListing, now: Timestamp) -> String
 
 /// Returns the labels shown next to a release: its rollout share or recall, barrier, dead end and
 /// rollback target.
-fn release_labels(listing: &ChannelListing, offer: &ReleaseOffer, now: Timestamp) -> Vec<String> {
-    let share = offer.rollout.share(now);
+fn release_status_labels(
+    listing: &ChannelListing,
+    offer: &ReleaseOffer,
+    now: Timestamp,
+) -> Vec<String> {
+    let share = offer.rollout.node_share_at(now);
     let mut labels = vec![match &offer.recalled {
         Some(why) => format!("recalled: {why}"),
         None if share < 1.0 && matches!(offer.rollout, Rollout::Ramp { .. }) => {
@@ -316,8 +330,8 @@ fn release_labels(listing: &ChannelListing, offer: &ReleaseOffer, now: Timestamp
     labels
 }
 
-impl From<EditError> for CliError {
-    fn from(error: EditError) -> Self {
+impl From<ListingEditError> for CliError {
+    fn from(error: ListingEditError) -> Self {
         Self::Failed(error.to_string())
     }
 }

@@ -18,16 +18,16 @@ use lockkeeper_publish::{ChannelDirLock, ChannelPublisher, PublishError, Signatu
 
 use self::{
     args::{ChannelArgs, ChannelCommand},
-    common::{installed_release_set, open_publisher},
+    common::{installed_packages_as_release_set, open_channel_publisher},
 };
 use super::error::CliError;
 use crate::output::{OutputFormat, print_json, print_text};
 
 /// `channel refresh` warns when the signatures of the releases expire within this time.
-const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(45 * 24 * 60 * 60);
+const SIGNATURE_EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(45 * 24 * 60 * 60);
 
 /// Runs a `rebootctl channel` subcommand.
-pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
+pub async fn run_channel_command(args: ChannelArgs) -> Result<u8, CliError> {
     let dir = args.folder.as_path();
     // Read-only commands need no directory lock: they see either the old channel or the new one.
     let is_read_only = matches!(
@@ -43,7 +43,7 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             let _ = writeln!(io::stderr(), "waiting for another command that changes {dir}");
         })
     });
-    let now = clock::wall();
+    let now = clock::wall_clock_now();
     match args.command {
         ChannelCommand::Init { channels, root_keys, threshold } => {
             let keys = (root_keys, threshold);
@@ -59,10 +59,10 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
             ))
         }
         ChannelCommand::Set => {
-            let set = installed_release_set().await?;
+            let set = installed_packages_as_release_set().await?;
             print_json(&set)
         }
-        ChannelCommand::Add(args) => edit::add_release(dir, *args, now).await,
+        ChannelCommand::Add(args) => edit::add_release_to_channel(dir, *args, now).await,
         ChannelCommand::Promote { release, from, to, pace } => {
             edit::promote_release(dir, &release, (&from, &to), pace, now).await
         }
@@ -72,15 +72,15 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
                 .await
         }
         ChannelCommand::LiftBarrier { release, channel } => {
-            edit::lift_barrier(dir, &release, channel.as_deref(), now).await
+            edit::lift_release_barrier(dir, &release, channel.as_deref(), now).await
         }
         ChannelCommand::Show { json } => {
             edit::show_channels(dir, OutputFormat::from_json_flag(json), now)
         }
         ChannelCommand::Refresh => {
-            let mut publisher = open_publisher(dir)?;
-            let until = publisher.refresh(now).await?;
-            let expires_soon = until < now + EXPIRY_WARNING_PERIOD;
+            let mut publisher = open_channel_publisher(dir)?;
+            let until = publisher.refresh_signatures(now).await?;
+            let expires_soon = until < now + SIGNATURE_EXPIRY_WARNING_PERIOD;
             let warning = format!(
                 "warning: the releases' signatures expire at {until}: run this command once on the machine \
                     that has keys/release.pem\n"
@@ -92,13 +92,14 @@ pub async fn run(args: ChannelArgs) -> Result<u8, CliError> {
         }
         ChannelCommand::RenewRoot { replace, key } => {
             let replace: Vec<_> = replace.into_iter().map(Into::into).collect();
-            let version = open_publisher(dir)?.renew_root(&replace, &key, now).await?;
+            let version =
+                open_channel_publisher(dir)?.renew_root_metadata(&replace, &key, now).await?;
             print_text(&format!("root {version} is signed; publish the channel\n"))
         }
         ChannelCommand::Verify { source, root } => source::verify_channel(&source, &root).await,
-        ChannelCommand::Publish { target } => publish::publish(dir, &target).await,
+        ChannelCommand::Publish { target } => publish::publish_channel(dir, &target).await,
         ChannelCommand::Mirror { source, target, root } => {
-            source::mirror_to(&source, &target, &root).await
+            source::mirror_channel_to_dir(&source, &target, &root).await
         }
     }
 }

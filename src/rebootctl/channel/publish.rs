@@ -6,27 +6,27 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::digest::{hex, is_sha256};
+use lockkeeper_core::digest::{encode_hex, is_sha256};
 use lockkeeper_host::{command::HostCommand, state_file};
-use lockkeeper_publish::bucket::{self, Bucket, Caching};
+use lockkeeper_publish::bucket::{self, HttpCachePolicy, S3Bucket};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::{error::CliError, output::print_text};
 
 /// The subdirectories of `public/` that are published.
-const PUBLISHED_DIRS: [&str; 2] = ["targets", "metadata"];
+const PUBLISHED_CHANNEL_DIRS: [&str; 2] = ["targets", "metadata"];
 /// The TUF timestamp file. It is uploaded last, because it tells clients that all other files are
 /// in place.
-const TIMESTAMP_FILE: &str = "metadata/timestamp.json";
+const TUF_TIMESTAMP_FILE: &str = "metadata/timestamp.json";
 /// The first version of the root metadata, which identifies a channel.
-const FIRST_ROOT_FILE: &str = "metadata/1.root.json";
+const FIRST_TUF_ROOT_FILE: &str = "metadata/1.root.json";
 
 /// Copies the channel's public files to `target`. The timestamp goes last, so that concurrent
 /// readers see either the old channel or the new one.
-pub(super) async fn publish(dir: &Path, target: &str) -> Result<u8, CliError> {
+pub(super) async fn publish_channel(dir: &Path, target: &str) -> Result<u8, CliError> {
     let public = dir.join("public");
-    if !public.join(TIMESTAMP_FILE).is_file() {
+    if !public.join(TUF_TIMESTAMP_FILE).is_file() {
         let message = format!(
             "{} contains no channel: create one with `rebootctl channel init`",
             dir.display()
@@ -34,7 +34,7 @@ pub(super) async fn publish(dir: &Path, target: &str) -> Result<u8, CliError> {
         return Err(CliError::Failed(message));
     }
     let remote = target.contains(':') && !Path::new(target).exists();
-    let summary = if target.starts_with(bucket::SCHEME) {
+    let summary = if target.starts_with(bucket::S3_URL_PREFIX) {
         publish_to_bucket(&public, target).await?
     } else if remote {
         publish_with_rsync(&public, target).await?
@@ -47,23 +47,23 @@ pub(super) async fn publish(dir: &Path, target: &str) -> Result<u8, CliError> {
 /// Fails if `target` has changes that this directory lacks: made from another copy of the
 /// directory, or made here before an older copy was restored. `read_published` reads a file from
 /// the target; a file that cannot be read does not prevent publishing.
-fn check_no_foreign_changes(
+fn refuse_if_destination_diverged(
     public: &Path,
     target: &str,
     read_published: impl Fn(&str) -> Option<Vec<u8>>,
 ) -> Result<(), CliError> {
     let read_local = |file: &str| fs::read(public.join(file)).ok();
-    let Some(published) = read_published(TIMESTAMP_FILE)
-        .filter(|text| Some(text) != read_local(TIMESTAMP_FILE).as_ref())
+    let Some(published) = read_published(TUF_TIMESTAMP_FILE)
+        .filter(|text| Some(text) != read_local(TUF_TIMESTAMP_FILE).as_ref())
     else {
         return Ok(());
     };
-    if read_published(FIRST_ROOT_FILE) != read_local(FIRST_ROOT_FILE) {
+    if read_published(FIRST_TUF_ROOT_FILE) != read_local(FIRST_TUF_ROOT_FILE) {
         return Ok(());
     }
     let (published, local): (Value, Value) = (
         parse_json_or_null(&published),
-        parse_json_or_null(&read_local(TIMESTAMP_FILE).unwrap_or_default()),
+        parse_json_or_null(&read_local(TUF_TIMESTAMP_FILE).unwrap_or_default()),
     );
     let snapshot = &published["signed"]["meta"]["snapshot.json"];
     let (Some(number), Some(digest)) =
@@ -72,7 +72,7 @@ fn check_no_foreign_changes(
         return Ok(());
     };
     let known = match read_local(&format!("metadata/{number}.snapshot.json")) {
-        Some(text) => hex(&Sha256::digest(text)) == digest,
+        Some(text) => encode_hex(&Sha256::digest(text)) == digest,
         // Old snapshots may have been deleted locally, so accept any version older than the current
         // one.
         None => Some(number) < local["signed"]["meta"]["snapshot.json"]["version"].as_u64(),
@@ -84,7 +84,7 @@ fn check_no_foreign_changes(
     Err(CliError::Failed(format!(
         "{target} has changes that are missing from this directory: a colleague made them, or you did before \
             an older copy of the directory was restored. Nothing was published. Fetch the changes, then repeat \
-            your own: rebootctl channel mirror WHERE-NODES-FETCH-IT {public} --root {public}/{FIRST_ROOT_FILE}"
+            your own: rebootctl channel mirror WHERE-NODES-FETCH-IT {public} --root {public}/{FIRST_TUF_ROOT_FILE}"
     )))
 }
 
@@ -103,7 +103,9 @@ async fn publish_with_rsync(public: &Path, target: &str) -> Result<String, CliEr
     // Ignore errors: the download fails if nothing has been published yet, or if the target is
     // write-only.
     let _ = only.arg("--").arg(&to).arg(download_dir.path()).output().await;
-    check_no_foreign_changes(public, target, |file| fs::read(download_dir.path().join(file)).ok())?;
+    refuse_if_destination_diverged(public, target, |file| {
+        fs::read(download_dir.path().join(file)).ok()
+    })?;
     let all = ["--recursive", "--times", "--chmod=D755,F644", "--delay-updates"];
     let rounds: [&[&str]; 2] = [
         &["--exclude=/metadata/timestamp.json", "--exclude=/.seen"],
@@ -117,42 +119,46 @@ async fn publish_with_rsync(public: &Path, target: &str) -> Result<String, CliEr
 }
 
 async fn publish_to_bucket(public: &Path, target: &str) -> Result<String, CliError> {
-    let bucket = Bucket::from_env(target).map_err(|error| CliError::Failed(error.to_string()))?;
+    let bucket = S3Bucket::from_env(target).map_err(|error| CliError::Failed(error.to_string()))?;
     let (last, first) =
-        (bucket.download(TIMESTAMP_FILE).await, bucket.download(FIRST_ROOT_FILE).await);
-    check_no_foreign_changes(public, target, |file| {
-        if file == TIMESTAMP_FILE { last.clone() } else { first.clone() }
+        (bucket.download(TUF_TIMESTAMP_FILE).await, bucket.download(FIRST_TUF_ROOT_FILE).await);
+    refuse_if_destination_diverged(public, target, |file| {
+        if file == TUF_TIMESTAMP_FILE { last.clone() } else { first.clone() }
     })?;
     let (files, mut new) = (files_in_upload_order(public)?, 0);
     for file in &files {
         let name = file.to_string_lossy();
-        let caching = if file == Path::new(TIMESTAMP_FILE) {
-            Caching::Revalidate
+        let caching = if file == Path::new(TUF_TIMESTAMP_FILE) {
+            HttpCachePolicy::Revalidate
         } else {
-            Caching::Immutable
+            HttpCachePolicy::Immutable
         };
-        let put =
-            bucket.upload(&name, &public.join(file), digest_from_file_name(file), caching).await;
+        let put = bucket
+            .upload_if_changed(&name, &public.join(file), digest_from_file_name(file), caching)
+            .await;
         new += usize::from(put.map_err(|why| CliError::Failed(format!("{target}: {why}")))?);
     }
     Ok(format!("{new} of {} files are new", files.len()))
 }
 
 fn publish_to_directory(public: &Path, target: &str) -> Result<String, CliError> {
-    check_no_foreign_changes(public, target, |file| fs::read(Path::new(target).join(file)).ok())?;
+    refuse_if_destination_diverged(public, target, |file| {
+        fs::read(Path::new(target).join(file)).ok()
+    })?;
     let target = Path::new(target);
     let (files, mut new) = (files_in_upload_order(public)?, 0);
-    for part in PUBLISHED_DIRS {
+    for part in PUBLISHED_CHANNEL_DIRS {
         let subdir = target.join(part);
         fs::create_dir_all(&subdir).map_err(io_error_at(&subdir))?;
     }
     for file in &files {
         let (from, path) = (public.join(file), target.join(file));
-        if is_copy_up_to_date(file, &from, &path).map_err(io_error_at(file))? {
+        if is_published_copy_current(file, &from, &path).map_err(io_error_at(file))? {
             continue;
         }
         let mut source = fs::File::open(&from).map_err(io_error_at(file))?;
-        state_file::replace_from(&path, &mut source, 0o644).map_err(io_error_at(&path))?;
+        state_file::replace_file_from_reader(&path, &mut source, 0o644)
+            .map_err(io_error_at(&path))?;
         new += 1;
     }
     Ok(format!("{new} of {} files are new", files.len()))
@@ -166,7 +172,7 @@ fn digest_from_file_name(file: &Path) -> Option<&str> {
 
 /// Returns whether `copy` is already up to date. For a file in `targets/`, comparing sizes is
 /// enough: its name contains its digest, and copies are renamed into place only when complete.
-fn is_copy_up_to_date(file: &Path, from: &Path, copy: &Path) -> io::Result<bool> {
+fn is_published_copy_current(file: &Path, from: &Path, copy: &Path) -> io::Result<bool> {
     let size = fs::metadata(from)?.len();
     if !fs::metadata(copy).is_ok_and(|metadata| metadata.is_file() && metadata.len() == size) {
         return Ok(false);
@@ -177,14 +183,14 @@ fn is_copy_up_to_date(file: &Path, from: &Path, copy: &Path) -> io::Result<bool>
 /// Lists the files to publish in a safe upload order, with the timestamp last.
 fn files_in_upload_order(public: &Path) -> Result<Vec<PathBuf>, CliError> {
     let mut files = Vec::new();
-    for part in PUBLISHED_DIRS {
+    for part in PUBLISHED_CHANNEL_DIRS {
         let from = public.join(part);
         for entry in fs::read_dir(&from).map_err(io_error_at(&from))? {
             let name = entry.map_err(io_error_at(&from))?.file_name();
             files.push(Path::new(part).join(name));
         }
     }
-    files.sort_by_key(|file| file == Path::new(TIMESTAMP_FILE));
+    files.sort_by_key(|file| file == Path::new(TUF_TIMESTAMP_FILE));
     Ok(files)
 }
 

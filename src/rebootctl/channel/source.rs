@@ -13,7 +13,7 @@ use lockkeeper_host::clock;
 use lockkeeper_publish::mirror::{MirrorStats, mirror_channel};
 use url::Url;
 
-use super::edit::format_listing;
+use super::edit::format_channel_listing;
 use crate::{error::CliError, output::print_text};
 
 /// The location of a published channel: an HTTP server or a local directory.
@@ -40,10 +40,13 @@ impl ChannelLocation {
         }
     }
 
-    async fn open(self, client: &ChannelClient) -> Result<VerifiedChannel, ChannelError> {
+    async fn open_and_verify(
+        self,
+        client: &ChannelClient,
+    ) -> Result<VerifiedChannel, ChannelError> {
         match self {
-            Self::Server(remote) => client.open(remote).await,
-            Self::Directory(folder) => client.open(folder).await,
+            Self::Server(remote) => client.fetch_and_verify_metadata(remote).await,
+            Self::Directory(folder) => client.fetch_and_verify_metadata(folder).await,
         }
     }
 
@@ -64,25 +67,30 @@ pub(super) async fn verify_channel(source: &str, root: &Path) -> Result<u8, CliE
     // Use a temporary metadata store, so that verification starts from the trusted root alone and
     // leaves no state.
     let store = tempfile::tempdir()?;
-    let channel =
-        ChannelLocation::parse(source)?.open(&ChannelClient::new(root, store.path())).await?;
-    let mut text = format!("signed until {}\n", channel.expires());
+    let channel = ChannelLocation::parse(source)?
+        .open_and_verify(&ChannelClient::new(root, store.path()))
+        .await?;
+    let mut text = format!("signed until {}\n", channel.earliest_metadata_expiry());
     for name in channel.channel_names() {
-        let listing = channel.listing(&name).await?;
+        let listing = channel.fetch_listing(&name).await?;
         for offer in &listing.releases {
-            let release = channel.release(&offer.version).await?;
+            let release = channel.fetch_release(&offer.version).await?;
             for image in release.sets.iter().filter_map(|set| set.image.as_ref()) {
-                channel.index(image).await?;
+                channel.fetch_chunk_index(image).await?;
             }
         }
-        text.push_str(&format_listing(&listing, clock::wall()));
+        text.push_str(&format_channel_listing(&listing, clock::wall_clock_now()));
     }
     print_text(&text)
 }
 
-pub(super) async fn mirror_to(source: &str, to: &Path, root: &Path) -> Result<u8, CliError> {
+pub(super) async fn mirror_channel_to_dir(
+    source: &str,
+    to: &Path,
+    root: &Path,
+) -> Result<u8, CliError> {
     let (channel, MirrorStats { downloaded: new, already_present: known }) =
         ChannelLocation::parse(source)?.mirror(root, to).await?;
-    let until = channel.expires();
+    let until = channel.earliest_metadata_expiry();
     print_text(&format!("{new} files downloaded, {known} already present; signed until {until}\n"))
 }

@@ -9,48 +9,48 @@ use std::{
 
 use lockkeeper_api::{
     Json,
-    agent::{AcceptRequest, PreparationDoc, StatusDoc},
+    agent::{AcceptFailuresRequest, AgentStatusDoc, CheckAndStageDoc},
 };
 use lockkeeper_config as config;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_host::clock;
 
-use super::connection::{self, control_proxy, status_proxy};
+use super::connection::{self, agent_control_proxy, agent_status_proxy};
 use crate::{
     error::CliError,
-    output::{OutputFormat, print_raw, print_text},
+    output::{OutputFormat, print_text, print_unescaped},
     plans, render,
 };
 
-pub async fn explain(output: OutputFormat) -> Result<u8, CliError> {
-    let doc = status_proxy().await?.explain().await?.parse()?;
-    output.print(&doc, |doc| render::format_explanation(doc, clock::wall()))
+pub async fn show_agent_explanation(output: OutputFormat) -> Result<u8, CliError> {
+    let doc = agent_status_proxy().await?.explain().await?.parse()?;
+    output.print(&doc, |doc| render::format_explanation(doc, clock::wall_clock_now()))
 }
 
-pub async fn check(output: OutputFormat) -> Result<u8, CliError> {
-    let control = control_proxy().await?;
+pub async fn check_for_updates(output: OutputFormat) -> Result<u8, CliError> {
+    let control = agent_control_proxy().await?;
     let response = tokio::select! {
         response = control.check() => response?,
-        never = show_progress() => return never,
+        never = draw_progress_bar_forever() => return never,
     };
-    clear_line();
+    clear_progress_line();
     let doc = response.parse()?;
     let doc = with_plan_details(doc).await;
-    output.print(&doc, |doc| plans::format_preparation(doc, clock::wall()))?;
+    output.print(&doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()))?;
     match doc.problem {
         None => Ok(0),
         Some(problem) => Err(CliError::Failed(problem.text)),
     }
 }
 
-pub async fn plan(output: OutputFormat) -> Result<u8, CliError> {
-    let status = connection::fetch_status().await?;
+pub async fn show_update_plan(output: OutputFormat) -> Result<u8, CliError> {
+    let status = connection::fetch_local_agent_status().await?;
     if output == OutputFormat::Text
-        && let Some(text) = plans::unchecked_message(&status)
+        && let Some(text) = plans::no_update_check_yet_message(&status)
     {
         return print_text(text);
     }
-    let StatusDoc { staged, kept_back, verdict, mut also, .. } = status;
+    let AgentStatusDoc { staged, kept_back, verdict, mut also, .. } = status;
     let fails = |verdict: &Verdict| {
         verdict.has_code(VerdictCode::CheckFailed) || verdict.has_code(VerdictCode::StageFailed)
     };
@@ -59,26 +59,26 @@ pub async fn plan(output: OutputFormat) -> Result<u8, CliError> {
             .filter(|verdict| fails(verdict) || verdict.has_code(VerdictCode::SourceSilent)),
     );
     let problem = also.iter().find(|verdict| fails(verdict)).cloned();
-    let doc = PreparationDoc { staged, kept_back, problem, also, details: None };
+    let doc = CheckAndStageDoc { staged, kept_back, problem, also, details: None };
     let doc = with_plan_details(doc).await;
-    output.print(&doc, |doc| plans::format_preparation(doc, clock::wall()))
+    output.print(&doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()))
 }
 
 /// Adds the details of the staged plan to `doc`. If they cannot be fetched, the plan is shown
 /// without them.
-async fn with_plan_details(doc: PreparationDoc) -> PreparationDoc {
+async fn with_plan_details(doc: CheckAndStageDoc) -> CheckAndStageDoc {
     let Some(plan) = &doc.staged else { return doc };
     let details = async {
-        let response = status_proxy().await?.details().await?;
+        let response = agent_status_proxy().await?.details().await?;
         Ok::<_, CliError>(response.parse()?)
     };
     let details = details.await.ok().flatten().filter(|details| details.id == plan.id);
-    PreparationDoc { details, ..doc }
+    CheckAndStageDoc { details, ..doc }
 }
 
 /// Prints the changelogs of the staged packages, or only that of `package` if it is not empty.
 pub async fn show_changelogs(package: &str, output: OutputFormat) -> Result<u8, CliError> {
-    let response = control_proxy().await?.changelogs(package).await?;
+    let response = agent_control_proxy().await?.changelogs(package).await?;
     let found = response.parse()?;
     if found.is_empty() {
         return Err(CliError::Failed(format!("{package} is not staged")));
@@ -88,13 +88,13 @@ pub async fn show_changelogs(package: &str, output: OutputFormat) -> Result<u8, 
 
 /// Prints what a reboot would do to each running service and container.
 pub async fn show_workloads(output: OutputFormat) -> Result<u8, CliError> {
-    let doc = control_proxy().await?.workloads().await?.parse()?;
+    let doc = agent_control_proxy().await?.workloads().await?.parse()?;
     output.print(&doc, render::format_workloads)?;
     Ok(u8::from(!doc.blocking.is_empty()))
 }
 
-pub async fn apply() -> Result<u8, CliError> {
-    control_proxy().await?.apply().await?;
+pub async fn request_update_installation() -> Result<u8, CliError> {
+    agent_control_proxy().await?.apply().await?;
     print_text(
         "installation requested; `rebootctl watch` shows its progress, `rebootctl explain` shows what it is \
             waiting for, `rebootctl cancel` cancels it\n",
@@ -115,8 +115,8 @@ impl RebootTiming {
     }
 }
 
-pub(super) async fn reboot(start: RebootTiming) -> Result<u8, CliError> {
-    control_proxy().await?.reboot(start == RebootTiming::Now).await?;
+pub(super) async fn request_reboot(start: RebootTiming) -> Result<u8, CliError> {
+    agent_control_proxy().await?.reboot(start == RebootTiming::Now).await?;
     print_text(
         "reboot requested; `rebootctl explain` shows what it is waiting for, `rebootctl cancel` cancels it\n",
     )
@@ -124,12 +124,12 @@ pub(super) async fn reboot(start: RebootTiming) -> Result<u8, CliError> {
 
 /// Prints the notes that only the agent can give on a valid configuration: that it is not in effect
 /// yet, or that it excludes kernel updates.
-pub(crate) async fn print_config_notes() -> Result<(), CliError> {
-    let Ok(status) = connection::fetch_status().await else { return Ok(()) };
+pub(crate) async fn print_agent_config_notes() -> Result<(), CliError> {
+    let Ok(status) = connection::fetch_local_agent_status().await else { return Ok(()) };
     if let Some(why) = &status.config_problem {
         print_text(&format!("not in effect yet: {why}\n"))?;
     }
-    let loaded = config::load(Path::new("/")).ok();
+    let loaded = config::load_config(Path::new("/")).ok();
     if let Some(kernel) =
         loaded.and_then(|loaded| plans::excluded_kernel_warning(&status, &loaded.settings))
     {
@@ -139,8 +139,8 @@ pub(crate) async fn print_config_notes() -> Result<(), CliError> {
 }
 
 /// Requests a reboot that installs nothing, to test which workloads survive it.
-pub(super) async fn rehearse(start: RebootTiming) -> Result<u8, CliError> {
-    control_proxy().await?.rehearse(start == RebootTiming::Now).await?;
+pub(super) async fn request_rehearsal_reboot(start: RebootTiming) -> Result<u8, CliError> {
+    agent_control_proxy().await?.rehearse(start == RebootTiming::Now).await?;
     print_text(
         "reboot rehearsal requested; `rebootctl explain` shows what it is waiting for and, after the reboot, \
             which workloads did not come back; `rebootctl cancel` cancels it\n",
@@ -148,26 +148,29 @@ pub(super) async fn rehearse(start: RebootTiming) -> Result<u8, CliError> {
 }
 
 /// Tells the agent to accept this machine's current state after a failed update or reboot.
-pub async fn accept(request: AcceptRequest, output: OutputFormat) -> Result<u8, CliError> {
-    let response = control_proxy().await?.accept(Json::new(&request)?).await?;
+pub async fn accept_failed_machine_state(
+    request: AcceptFailuresRequest,
+    output: OutputFormat,
+) -> Result<u8, CliError> {
+    let response = agent_control_proxy().await?.accept(Json::new(&request)?).await?;
     let doc = response.parse()?;
-    output.print(&doc, render::format_accepted)
+    output.print(&doc, render::format_accepted_failures)
 }
 
-pub(crate) async fn cancel() -> Result<u8, CliError> {
-    control_proxy().await?.cancel().await?;
+pub(crate) async fn cancel_reboot_or_rollback() -> Result<u8, CliError> {
+    agent_control_proxy().await?.cancel().await?;
     Ok(0)
 }
 
 /// Allows a failed or rolled-back update to be tried again.
-pub async fn allow(name: &str, output: OutputFormat) -> Result<u8, CliError> {
-    let lift = control_proxy().await?.allow(name).await?.parse()?;
+pub async fn allow_update_retry(name: &str, output: OutputFormat) -> Result<u8, CliError> {
+    let lift = agent_control_proxy().await?.allow(name).await?.parse()?;
     output.print(&lift, |lift| format!("allowed again: {}\n", lift.descriptions().join(", ")))
 }
 
 /// Shows the progress of staging and installing on this machine, until interrupted.
-pub async fn watch() -> Result<u8, CliError> {
-    let status = status_proxy().await?;
+pub async fn watch_update_progress() -> Result<u8, CliError> {
+    let status = agent_status_proxy().await?;
     let terminal = io::stdout().is_terminal();
     let mut shown = String::new();
     loop {
@@ -177,8 +180,8 @@ pub async fn watch() -> Result<u8, CliError> {
             None => "nothing is being staged or installed".to_owned(),
         };
         if line != shown {
-            let (start, end) = if terminal { (CLEAR_LINE, "") } else { ("", "\n") };
-            print_raw(&format!("{start}{line}{end}"))?;
+            let (start, end) = if terminal { (CLEAR_LINE_SEQUENCE, "") } else { ("", "\n") };
+            print_unescaped(&format!("{start}{line}{end}"))?;
             io::stdout().flush()?;
             shown = line;
         }
@@ -189,27 +192,31 @@ pub async fn watch() -> Result<u8, CliError> {
 /// Interval between polls of the agent's progress.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Terminal sequence that moves to the start of the line and erases it.
-const CLEAR_LINE: &str = "\r\x1b[K";
+const CLEAR_LINE_SEQUENCE: &str = "\r\x1b[K";
 
 /// Draws a progress bar on standard error while the caller waits for the agent. Runs until it is
 /// dropped, and draws nothing if there is no terminal or the agent reports no progress.
-async fn show_progress() -> Result<u8, CliError> {
+async fn draw_progress_bar_forever() -> Result<u8, CliError> {
     if !io::stderr().is_terminal() {
         return std::future::pending().await;
     }
-    let status = status_proxy().await?;
+    let status = agent_status_proxy().await?;
     loop {
         let response = status.progress().await;
         if let Ok(Ok(Some(progress))) = response.map(|response| response.parse()) {
-            let _ = write!(io::stderr(), "{CLEAR_LINE}{}", render::format_progress_bar(&progress));
+            let _ = write!(
+                io::stderr(),
+                "{CLEAR_LINE_SEQUENCE}{}",
+                render::format_progress_bar(&progress)
+            );
             let _ = io::stderr().flush();
         }
         tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
     }
 }
 
-fn clear_line() {
+fn clear_progress_line() {
     if io::stderr().is_terminal() {
-        let _ = write!(io::stderr(), "{CLEAR_LINE}");
+        let _ = write!(io::stderr(), "{CLEAR_LINE_SEQUENCE}");
     }
 }

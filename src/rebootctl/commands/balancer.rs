@@ -5,18 +5,18 @@ use std::{collections::BTreeSet, error::Error, path::Path, time::Duration};
 
 use lockkeeper_config::{self as config, confd};
 use lockkeeper_core::{
-    error::chain,
-    fleet::balancer_list::{self, BackendList, StoreVersion},
-    template::{TemplateKeys, keys::absolute_key},
-    time::backoff,
+    error::format_error_chain,
+    fleet::balancer_list::{self, EtcdStoreVersion, LoadBalancerBackends},
+    template::{TemplateEtcdKeys, keys::absolute_etcd_key},
+    time::exponential_backoff_delay,
 };
 use lockkeeper_host::state_file;
-use lockkeeper_lock::etcd::{EtcdAccess, feed::KeyFeed};
+use lockkeeper_lock::etcd::{EtcdConnectionSettings, feed::KeyFeed};
 
 use super::connection;
 use crate::{
     args::BalancerArgs,
-    confd::{ResourceSyncOutcome, hidden_sibling_path, sync_resource},
+    confd::{ConfdSyncOutcome, hidden_sibling_path, sync_confd_resource},
     error::CliError,
 };
 
@@ -25,16 +25,16 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Updates the files whenever the keys in etcd change, until the process is stopped; with
 /// `--onetime`, only once.
-pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
+pub async fn run_balancer_command(args: &BalancerArgs) -> Result<u8, CliError> {
     let access = if args.endpoint.is_empty() {
         configured_etcd_access(&args.config_root)?
     } else {
-        connection::etcd_access(&args.endpoint, &args.credentials)
+        connection::build_etcd_access(&args.endpoint, &args.credentials)
     };
     let mut feed = KeyFeed::new(&access);
     let (mut logged, mut tries) = (Vec::new(), 0);
     loop {
-        let problems = sync_all_resources(args, &mut feed).await;
+        let problems = sync_all_confd_resources(args, &mut feed).await;
         if args.onetime {
             for problem in &problems {
                 tracing::error!("{problem}");
@@ -51,14 +51,14 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
         logged = problems;
         if logged.is_empty() {
             tries = 0;
-            feed.changed().await;
+            feed.wait_for_change().await;
         } else {
             tries += 1;
             // Retry early if a key changes, because the change may fix the problem.
-            let pause = backoff(tries).min(MAX_RETRY_DELAY);
+            let pause = exponential_backoff_delay(tries).min(MAX_RETRY_DELAY);
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                () = feed.changed() => {}
+                () = feed.wait_for_change() => {}
             }
         }
     }
@@ -66,30 +66,31 @@ pub async fn run(args: &BalancerArgs) -> Result<u8, CliError> {
 
 /// Brings every generated file up to date, and returns the problems that occurred. The confd
 /// directory is read again each time.
-async fn sync_all_resources(args: &BalancerArgs, feed: &mut KeyFeed) -> Vec<String> {
-    let describe = |error: &(dyn Error + 'static)| chain(error);
-    let (resources, bad) = match confd::load(&args.confdir, args.prefix.as_deref()) {
-        Ok(found) => found,
-        Err(error) => return vec![describe(&error)],
-    };
+async fn sync_all_confd_resources(args: &BalancerArgs, feed: &mut KeyFeed) -> Vec<String> {
+    let describe = |error: &(dyn Error + 'static)| format_error_chain(error);
+    let (resources, bad) =
+        match confd::load_template_resources(&args.confdir, args.prefix.as_deref()) {
+            Ok(found) => found,
+            Err(error) => return vec![describe(&error)],
+        };
     let mut problems: Vec<String> = bad.iter().map(|error| describe(error)).collect();
     let absolute_keys = |resource: &confd::TemplateResource| {
-        let keys = resource.keys.iter().map(|key| absolute_key(&resource.prefix, key));
+        let keys = resource.keys.iter().map(|key| absolute_etcd_key(&resource.prefix, key));
         keys.collect::<Vec<_>>()
     };
     let key_prefixes: BTreeSet<String> = resources.iter().flat_map(absolute_keys).collect();
     if key_prefixes.is_empty() {
         return problems;
     }
-    let found = match feed.read(&key_prefixes).await {
+    let found = match feed.read_subtrees(&key_prefixes).await {
         Ok(found) => found,
         Err(error) => return [problems, vec![describe(&error)]].concat(),
     };
     for resource in &resources {
         let mut keys =
-            TemplateKeys::select_under_prefix(&resource.prefix, &resource.keys, &found.keys);
+            TemplateEtcdKeys::select_under_prefix(&resource.prefix, &resource.keys, &found.keys);
         if !args.any_values {
-            let (plain, rejected) = keys.partition_safe();
+            let (plain, rejected) = keys.split_off_unsafe_keys();
             let skipped = |key| {
                 format!(
                     "{key} is skipped, because its name or value contains special characters (--any-values allows them)"
@@ -99,12 +100,12 @@ async fn sync_all_resources(args: &BalancerArgs, feed: &mut KeyFeed) -> Vec<Stri
             keys = plain;
         }
         let dest = resource.dest.display();
-        let (keys, problem) = restore_lost_machines(resource, found.store, &keys);
+        let (keys, problem) = restore_keys_of_lost_machines(resource, found.store, &keys);
         problems.extend(problem);
-        match sync_resource(resource, &keys).await {
-            Ok(ResourceSyncOutcome::Unchanged) => {}
-            Ok(ResourceSyncOutcome::Updated) => tracing::info!("{dest} was updated"),
-            Ok(ResourceSyncOutcome::Reloaded) => {
+        match sync_confd_resource(resource, &keys).await {
+            Ok(ConfdSyncOutcome::Unchanged) => {}
+            Ok(ConfdSyncOutcome::Updated) => tracing::info!("{dest} was updated"),
+            Ok(ConfdSyncOutcome::Reloaded) => {
                 tracing::info!("{dest} was unchanged, and its pending reload_cmd has succeeded");
             }
             Err(error) => problems.push(describe(&error)),
@@ -115,17 +116,21 @@ async fn sync_all_resources(args: &BalancerArgs, feed: &mut KeyFeed) -> Vec<Stri
 
 /// Returns `keys` plus the keys of machines that etcd has lost although they never announced that
 /// they were leaving. Also returns the error, if the list of machines could not be saved.
-fn restore_lost_machines(
+fn restore_keys_of_lost_machines(
     resource: &confd::TemplateResource,
-    store: StoreVersion,
-    keys: &TemplateKeys,
-) -> (TemplateKeys, Option<String>) {
+    store: EtcdStoreVersion,
+    keys: &TemplateEtcdKeys,
+) -> (TemplateEtcdKeys, Option<String>) {
     let list_file = hidden_sibling_path(&resource.dest, "listed");
-    let previous = state_file::read(&list_file, balancer_list::SCHEMA).unwrap_or_else(|error| {
-        tracing::warn!("cannot read the previous list of machines: {}", chain(&error));
-        None
-    });
-    let current = BackendList::from_keys(previous.as_ref(), store, &resource.prefix, keys);
+    let previous = state_file::read_state_file(&list_file, balancer_list::BACKEND_LIST_SCHEMA)
+        .unwrap_or_else(|error| {
+            tracing::warn!(
+                "cannot read the previous list of machines: {}",
+                format_error_chain(&error)
+            );
+            None
+        });
+    let current = LoadBalancerBackends::from_keys(previous.as_ref(), store, &resource.prefix, keys);
     let missed = current.newly_missing(previous.as_ref());
     if !missed.is_empty() {
         tracing::warn!(
@@ -139,13 +144,16 @@ fn restore_lost_machines(
     let changed = previous
         .as_ref()
         .map_or(!current.is_empty(), |known| !current.equals_ignoring_revision(known));
-    let written = if changed { state_file::write(&list_file, &current) } else { Ok(()) };
-    (current.with_missing_keys(keys), written.err().map(|error| chain(&error)))
+    let written = if changed { state_file::write_state_file(&list_file, &current) } else { Ok(()) };
+    (
+        current.with_vanished_machine_keys(keys),
+        written.err().map(|error| format_error_chain(&error)),
+    )
 }
 
 /// Returns the etcd connection settings in this machine's configuration, regardless of its
 /// strategy.
-fn configured_etcd_access(root: &Path) -> Result<EtcdAccess, CliError> {
-    let loaded = config::load(root)?;
-    Ok(EtcdAccess::from(&loaded.settings.etcd))
+fn configured_etcd_access(root: &Path) -> Result<EtcdConnectionSettings, CliError> {
+    let loaded = config::load_config(root)?;
+    Ok(EtcdConnectionSettings::from(&loaded.settings.etcd))
 }

@@ -5,30 +5,30 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use lockkeeper_api::{
     Json,
-    agent::{ControlProxy, LockDoc, StatusDoc, StatusProxy},
+    agent::{AgentStatusDoc, ControlProxy, LockGroupDoc, StatusProxy},
     error::is_unknown_method,
 };
 use lockkeeper_core::{
     fleet::overview::{Fleet, FleetMachine},
-    lock::{change::SemaphoreChange, history::HistoryEntry},
+    lock::{change::SemaphoreChange, history::LockHistoryEntry},
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use lockkeeper_notify as notify;
 
 use crate::{
-    args::{EtcdCredentials, LockTarget},
+    args::{EtcdCredentials, LockSelectorArgs},
     error::CliError,
 };
 
 /// Time limit for one request to etcd.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lock group to use with `--endpoint` when `--group` is not given.
-pub(crate) const DEFAULT_GROUP: &str = "default";
+pub(crate) const DEFAULT_LOCK_GROUP: &str = "default";
 
 /// How a command accesses the reboot lock.
 pub enum LockConnection {
@@ -40,7 +40,7 @@ pub enum LockConnection {
 
 impl LockConnection {
     /// Uses etcd directly if `--endpoint` is given, and the local agent otherwise.
-    pub fn from_target(target: &LockTarget) -> Self {
+    pub fn from_target(target: &LockSelectorArgs) -> Self {
         if target.endpoint.is_empty() {
             return Self::Agent;
         }
@@ -51,39 +51,43 @@ impl LockConnection {
     }
 
     /// Returns the lock of `group`, or the locks of all groups if it is `None`.
-    pub async fn locks(&self, group: Option<&str>) -> Result<Vec<LockDoc>, CliError> {
+    pub async fn fetch_group_locks(
+        &self,
+        group: Option<&str>,
+    ) -> Result<Vec<LockGroupDoc>, CliError> {
         let locks = match self {
-            Self::Agent => fetch_status().await?.locks,
+            Self::Agent => fetch_local_agent_status().await?.locks,
             Self::Store(store) => {
                 let nodes = store.node_records().await?;
                 let phase = |id: &str| nodes.get(id).map(|n| n.phase.clone()).unwrap_or_default();
                 let groups = match group {
                     Some(group) => vec![group.to_owned()],
-                    None => store.groups().await?,
+                    None => store.group_names().await?,
                 };
-                let views = store.view(&groups).await?;
+                let views = store.view_groups(&groups).await?;
                 let doc = |(group, view): (&String, &_)| {
-                    LockDoc::from_view(group, view, Some(clock::wall()), phase)
+                    LockGroupDoc::from_group_view(group, view, Some(clock::wall_clock_now()), phase)
                 };
                 views.iter().map(doc).collect()
             }
         };
         match group {
-            Some(group) => Ok(vec![select_group(locks, group)?]),
+            Some(group) => Ok(vec![select_lock_of_group(locks, group)?]),
             None => Ok(locks),
         }
     }
 
     /// Returns the lock of `group`. If it is `None`, uses the agent's first group, or "default"
     /// with `--endpoint`.
-    pub async fn lock(&self, group: Option<&str>) -> Result<LockDoc, CliError> {
-        let first = || LockDoc { group: DEFAULT_GROUP.to_owned(), ..LockDoc::default() };
+    pub async fn fetch_group_lock(&self, group: Option<&str>) -> Result<LockGroupDoc, CliError> {
+        let first =
+            || LockGroupDoc { group: DEFAULT_LOCK_GROUP.to_owned(), ..LockGroupDoc::default() };
         match (self, group) {
             (Self::Agent, None) => {
-                Ok(self.locks(None).await?.into_iter().next().unwrap_or_else(first))
+                Ok(self.fetch_group_locks(None).await?.into_iter().next().unwrap_or_else(first))
             }
-            (Self::Agent, Some(_)) | (Self::Store(_), _) => select_group(
-                self.locks(Some(group.unwrap_or(DEFAULT_GROUP))).await?,
+            (Self::Agent, Some(_)) | (Self::Store(_), _) => select_lock_of_group(
+                self.fetch_group_locks(Some(group.unwrap_or(DEFAULT_LOCK_GROUP))).await?,
                 self.group_or_default(group),
             ),
         }
@@ -94,43 +98,47 @@ impl LockConnection {
         &self,
         group: Option<&str>,
         change: &SemaphoreChange,
-    ) -> Result<(LockDoc, LockDoc), CliError> {
+    ) -> Result<(LockGroupDoc, LockGroupDoc), CliError> {
         let group = self.group_or_default(group);
         let Self::Store(store) = self else {
             let change = Json::new(change)?;
-            let response = control_proxy().await?.admin(group, change).await;
+            let response = agent_control_proxy().await?.admin(group, change).await;
             let response = response.map_err(|error| CliError::from(error).on_one_line())?;
             return Ok(response.parse()?);
         };
         let groups = [group.to_owned()];
-        let before = store.view(&groups).await?.remove(group).unwrap_or_default();
-        let after = store.apply_change(group, change).await?;
-        let doc = |view| LockDoc::from_view(group, view, Some(clock::wall()), |_| String::new());
+        let before = store.view_groups(&groups).await?.remove(group).unwrap_or_default();
+        let after = store.apply_semaphore_change(group, change).await?;
+        let doc = |view| {
+            LockGroupDoc::from_group_view(group, view, Some(clock::wall_clock_now()), |_| {
+                String::new()
+            })
+        };
         Ok((doc(&before), doc(&after)))
     }
 
     /// Returns the records of all nodes, by node id.
-    pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, CliError> {
+    pub async fn fetch_node_records(&self) -> Result<BTreeMap<String, NodeRecord>, CliError> {
         match self {
-            Self::Agent => Ok(status_proxy().await?.nodes().await?.parse()?),
+            Self::Agent => Ok(agent_status_proxy().await?.nodes().await?.parse()?),
             Self::Store(store) => Ok(store.node_records().await?),
         }
     }
 
     /// Returns all machines and lock groups of the fleet.
-    pub async fn fleet(&self) -> Result<Fleet, CliError> {
+    pub async fn fetch_fleet(&self) -> Result<Fleet, CliError> {
         if let Self::Store(store) = self {
-            return Ok(store.fleet().await?);
+            return Ok(store.read_fleet().await?);
         }
-        match status_proxy().await?.fleet().await {
+        match agent_status_proxy().await?.fleet().await {
             // The running agent predates the `Fleet` method: it has not been restarted since an
             // upgrade.
             Err(error) if is_unknown_method(&error) => {
                 let machines = self
-                    .nodes()
+                    .fetch_node_records()
                     .await?
                     .into_iter()
-                    .map(|(id, record)| (id, FleetMachine::reporting(record)));
+                    .map(|(id, record)| (id, FleetMachine::new_reporting(record)));
                 Ok(Fleet { machines: machines.collect(), ..Fleet::default() })
             }
             response => Ok(response?.parse()?),
@@ -143,20 +151,23 @@ impl LockConnection {
         let query = async {
             match self {
                 Self::Agent => {
-                    status_proxy().await.ok()?.message_problems().await.ok()?.parse().ok()
+                    agent_status_proxy().await.ok()?.message_problems().await.ok()?.parse().ok()
                 }
                 Self::Store(store) => notify::delivery_problems(store, None).await.ok(),
             }
         };
-        tokio::time::timeout(REQUEST_TIMEOUT, query).await.ok().flatten().unwrap_or_default()
+        tokio::time::timeout(ETCD_REQUEST_TIMEOUT, query).await.ok().flatten().unwrap_or_default()
     }
 
     /// Returns the history of a lock group.
-    pub async fn history(&self, group: Option<&str>) -> Result<Vec<HistoryEntry>, CliError> {
+    pub async fn fetch_group_history(
+        &self,
+        group: Option<&str>,
+    ) -> Result<Vec<LockHistoryEntry>, CliError> {
         let group = self.group_or_default(group);
         match self {
-            Self::Agent => Ok(status_proxy().await?.history(group).await?.parse()?),
-            Self::Store(store) => Ok(store.history(group).await?),
+            Self::Agent => Ok(agent_status_proxy().await?.history(group).await?.parse()?),
+            Self::Store(store) => Ok(store.group_history(group).await?),
         }
     }
 
@@ -165,21 +176,24 @@ impl LockConnection {
     fn group_or_default<'a>(&self, group: Option<&'a str>) -> &'a str {
         group.unwrap_or(match self {
             Self::Agent => "",
-            Self::Store(_) => DEFAULT_GROUP,
+            Self::Store(_) => DEFAULT_LOCK_GROUP,
         })
     }
 }
 
 /// Returns the etcd connection settings given on the command line.
-pub fn etcd_access_from_target(target: &LockTarget) -> EtcdAccess {
-    etcd_access(&target.endpoint, &target.credentials)
+pub fn etcd_access_from_target(target: &LockSelectorArgs) -> EtcdConnectionSettings {
+    build_etcd_access(&target.endpoint, &target.credentials)
 }
 
 /// Builds etcd connection settings from endpoints and credential options.
-pub fn etcd_access(endpoints: &[String], credentials: &EtcdCredentials) -> EtcdAccess {
-    EtcdAccess {
+pub fn build_etcd_access(
+    endpoints: &[String],
+    credentials: &EtcdCredentials,
+) -> EtcdConnectionSettings {
+    EtcdConnectionSettings {
         endpoints: endpoints.to_vec(),
-        timeout: REQUEST_TIMEOUT,
+        timeout: ETCD_REQUEST_TIMEOUT,
         ca_file: credentials.cacert.clone(),
         cert_file: credentials.cert.clone(),
         key_file: credentials.key.clone(),
@@ -189,15 +203,15 @@ pub fn etcd_access(endpoints: &[String], credentials: &EtcdCredentials) -> EtcdA
 }
 
 /// Formats `access` as `rebootctl` options, for use in suggested commands.
-pub fn format_etcd_options(access: &EtcdAccess) -> String {
+pub fn format_etcd_options(access: &EtcdConnectionSettings) -> String {
     let endpoints = access.endpoints.iter().flat_map(|url| [" --endpoint ", url]);
-    endpoints.map(str::to_owned).chain(format_credential_options(access, ' ')).collect()
+    endpoints.map(str::to_owned).chain(format_etcd_credential_options(access, ' ')).collect()
 }
 
 /// Formats the certificate and user options, which have the same names in `rebootctl` and
 /// `etcdctl`. `separator` goes between an option and its value.
-pub(crate) fn format_credential_options(
-    access: &EtcdAccess,
+pub(crate) fn format_etcd_credential_options(
+    access: &EtcdConnectionSettings,
     separator: char,
 ) -> impl Iterator<Item = String> {
     let path = |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string());
@@ -214,11 +228,11 @@ pub(crate) fn format_credential_options(
 }
 
 /// Fetches the local agent's status.
-pub async fn fetch_status() -> Result<StatusDoc, CliError> {
-    Ok(status_proxy().await?.status().await?.parse()?)
+pub async fn fetch_local_agent_status() -> Result<AgentStatusDoc, CliError> {
+    Ok(agent_status_proxy().await?.status().await?.parse()?)
 }
 
-fn select_group(locks: Vec<LockDoc>, group: &str) -> Result<LockDoc, CliError> {
+fn select_lock_of_group(locks: Vec<LockGroupDoc>, group: &str) -> Result<LockGroupDoc, CliError> {
     let mut known: Vec<String> = locks.iter().map(|lock| lock.group.clone()).collect();
     let found = locks.into_iter().find(|lock| lock.group == group);
     known.sort();
@@ -231,11 +245,11 @@ fn select_group(locks: Vec<LockDoc>, group: &str) -> Result<LockDoc, CliError> {
 }
 
 /// Connects to the agent's read-only D-Bus interface, which any user may call.
-pub(crate) async fn status_proxy() -> Result<StatusProxy<'static>, CliError> {
+pub(crate) async fn agent_status_proxy() -> Result<StatusProxy<'static>, CliError> {
     Ok(StatusProxy::new(&zbus::Connection::system().await?).await?)
 }
 
 /// Connects to the agent's control interface, which only root and the group `lockkeeper` may call.
-pub(crate) async fn control_proxy() -> Result<ControlProxy<'static>, CliError> {
+pub(crate) async fn agent_control_proxy() -> Result<ControlProxy<'static>, CliError> {
     Ok(ControlProxy::new(&zbus::Connection::system().await?).await?)
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
 
-use lockkeeper_api::agent::{ControlProxy, StatusDoc, StatusProxy};
+use lockkeeper_api::agent::{AgentStatusDoc, ControlProxy, StatusProxy};
 use lockkeeper_config::{
     self as config,
     probes::ProbeTarget as ProbeKind,
@@ -11,19 +11,20 @@ use lockkeeper_config::{
 };
 use lockkeeper_core::{
     doctor::{
-        AgedVerdict, AgentFacts, DoctorFacts, DoctorFinding, MachineFacts, NodeFacts, StoreFacts,
-        StrategyKind, diagnose, duplicates, has_trouble, messages,
+        AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts,
+        DoctorMachineFacts, DoctorNodeFacts, UpdateStrategyKind, diagnose_machine_and_lock_store,
+        duplicates, has_trouble, messages,
     },
-    error::chain,
-    lock::semaphore::{ETCD_MEMBERS_GROUP, GroupView},
+    error::format_error_chain,
+    lock::semaphore::{ETCD_MEMBERS_GROUP, LockGroupView},
     workloads::outlook::RebootOutlook,
 };
 use lockkeeper_host::{
-    accounts::UnixCredentials, clock, layout::Layout, node, trust, volatile_root,
+    accounts::UnixCredentials, clock, layout::SystemPathLayout, node, trust, volatile_root,
 };
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire::FLEET_LOCK_NONCE,
 };
 use lockkeeper_named_files as named_files;
@@ -32,13 +33,14 @@ use serde::Serialize;
 
 use super::{
     connection::{
-        LockConnection, etcd_access_from_target, format_credential_options, format_etcd_options,
+        LockConnection, etcd_access_from_target, format_etcd_credential_options,
+        format_etcd_options,
     },
     hooks,
 };
 use crate::{
-    args::LockTarget,
-    error::{CliError, EXIT_TROUBLE},
+    args::LockSelectorArgs,
+    error::{CliError, EXIT_DOCTOR_FOUND_PROBLEM},
     neighbours,
     output::{OutputFormat, print_json, print_text},
     plans::excluded_kernel_warning,
@@ -46,7 +48,7 @@ use crate::{
 };
 
 /// Time limit for reading the fleet's node records.
-const FLEET_TIMEOUT: Duration = Duration::from_secs(10);
+const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The JSON document that `doctor --json` prints.
 #[derive(Debug, Serialize)]
@@ -58,43 +60,50 @@ struct DoctorOutput<'a> {
 
 /// Diagnoses the lock at `target` if it names an endpoint; otherwise diagnoses this machine and its
 /// lock, using the configuration under `root`.
-pub async fn doctor(
+pub async fn run_doctor_command(
     output: OutputFormat,
-    target: &LockTarget,
+    target: &LockSelectorArgs,
     root: &Path,
     apt_config: Option<&Path>,
 ) -> Result<u8, CliError> {
     let facts = match LockConnection::from_target(target) {
-        LockConnection::Store(store) => {
-            DoctorFacts { machine: None, store: Some(remote_store_facts(&store, target).await) }
-        }
-        LockConnection::Agent => local_facts(root, apt_config).await,
+        LockConnection::Store(store) => DoctorFacts {
+            machine: None,
+            store: Some(remote_lock_store_facts(&store, target).await),
+        },
+        LockConnection::Agent => gather_local_doctor_facts(root, apt_config).await,
     };
-    let mut findings = diagnose(&facts);
-    messages::add_findings(
+    let mut findings = diagnose_machine_and_lock_store(&facts);
+    messages::add_notification_problem_findings(
         &mut findings,
         &LockConnection::from_target(target).notification_problems().await,
     );
     // If the fleet cannot be read, the other findings already explain why.
     if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok())
-        && let Ok(Ok(fleet)) =
-            tokio::time::timeout(FLEET_TIMEOUT, LockConnection::from_target(target).fleet()).await
+        && let Ok(Ok(fleet)) = tokio::time::timeout(
+            FLEET_READ_TIMEOUT,
+            LockConnection::from_target(target).fetch_fleet(),
+        )
+        .await
     {
-        duplicates::add_findings(&mut findings, &fleet);
+        duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
     }
     let trouble = has_trouble(&findings);
     if output == OutputFormat::Json {
         print_json(&DoctorOutput { schema: 1, trouble, findings: &findings })?;
     } else {
-        print_text(&render::format_findings(&findings))?;
+        print_text(&render::format_doctor_findings(&findings))?;
     }
-    Ok(if trouble { EXIT_TROUBLE } else { 0 })
+    Ok(if trouble { EXIT_DOCTOR_FOUND_PROBLEM } else { 0 })
 }
 
 /// Gathers the facts about the lock at `--endpoint`, without inspecting this machine.
-async fn remote_store_facts(store: &SlotStore, target: &LockTarget) -> StoreFacts {
+async fn remote_lock_store_facts(
+    store: &SlotStore,
+    target: &LockSelectorArgs,
+) -> DoctorLockStoreFacts {
     let access = etcd_access_from_target(target);
-    let lock = ExaminedLock {
+    let lock = LockUnderDiagnosis {
         access: &access,
         prefix: &target.prefix,
         groups: target.group.as_ref().map(std::slice::from_ref),
@@ -103,40 +112,44 @@ async fn remote_store_facts(store: &SlotStore, target: &LockTarget) -> StoreFact
     lock.gather_facts(store).await
 }
 
-async fn local_facts(root: &Path, apt_config: Option<&Path>) -> DoctorFacts {
-    let loaded = config::load(root);
-    let unusable_files = loaded.as_ref().ok().and_then(|loaded| unusable_files(root, loaded));
+async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> DoctorFacts {
+    let loaded = config::load_config(root);
+    let unusable_files =
+        loaded.as_ref().ok().and_then(|loaded| unusable_configured_files(root, loaded));
     let settings = loaded.map(|loaded| loaded.settings);
-    let neighbours =
-        neighbours::detect_other_updaters(root, apt_config).await.map_err(|error| chain(&error));
-    let (status, clock, outlook) = query_system_bus().await;
+    let neighbours = neighbours::detect_other_updaters(root, apt_config)
+        .await
+        .map_err(|error| format_error_chain(&error));
+    let (status, clock, outlook) = query_agent_clock_and_outlook().await;
     let status_and_settings = status.as_ref().ok().zip(settings.as_ref().ok());
     let on_etcd = settings.as_ref().ok().filter(|settings| settings.strategy == Strategy::EtcdLock);
-    let machine = MachineFacts {
+    let machine = DoctorMachineFacts {
         credential_denied: on_etcd.and_then(unreadable_credential_file),
         unusable_files: unusable_files.unwrap_or_default(),
-        mode: strategy_kind(&settings),
+        mode: configured_strategy_kind(&settings),
         clock_synchronised: clock,
         other_updaters: neighbours,
-        unrunnable_checks: unrunnable_checks(root, &settings),
+        unrunnable_checks: unrunnable_health_checks(root, &settings),
         unrunnable_hooks: hooks::unrunnable_hooks(root, settings.as_ref().ok()),
         executor_dir_symlink: lockkeeper_host::layout::detect_state_dir_symlink()
             .map(|why| why.to_string()),
-        volatile_root: volatile_root::find_volatile_dir(&Layout::system(Path::new("/nonexistent")))
-            .map(|why| why.to_string()),
+        volatile_root: volatile_root::find_in_memory_package_dir(
+            &SystemPathLayout::for_running_system(Path::new("/nonexistent")),
+        )
+        .map(|why| why.to_string()),
         kernel_origin_excluded: status_and_settings
             .and_then(|(status, settings)| excluded_kernel_warning(status, settings)),
         without_rollback: packages_without_rollback().await.unwrap_or_default(),
-        agent: status.map(agent_facts),
+        agent: status.map(agent_facts_from_status),
         workloads_at_risk: outlook.risk_messages().collect(),
         failing_checks: outlook.checks,
         restart_exemptions: settings
             .as_ref()
-            .map(|settings| restart_exemptions::find(root, &settings.services))
+            .map(|settings| restart_exemptions::find_restart_exemptions(root, &settings.services))
             .unwrap_or_default(),
     };
     let store = match on_etcd.filter(|_| machine.credential_denied.is_none()) {
-        Some(settings) => Some(configured_store_facts(settings).await),
+        Some(settings) => Some(configured_lock_store_facts(settings).await),
         None => None,
     };
     DoctorFacts { machine: Some(machine), store }
@@ -144,17 +157,17 @@ async fn local_facts(root: &Path, apt_config: Option<&Path>) -> DoctorFacts {
 
 /// Returns the problems with configured files that the agent cannot use. Only root can test that,
 /// and only on the running system.
-fn unusable_files(root: &Path, loaded: &config::LoadedConfig) -> Option<Vec<String>> {
+fn unusable_configured_files(root: &Path, loaded: &config::LoadedConfig) -> Option<Vec<String>> {
     let agent =
         UnixCredentials::from_account(named_files::AGENT_SERVICE.user).filter(|_| root == "/")?;
-    named_files::agent_problems(loaded, &agent).ok()
+    named_files::find_agent_file_problems(loaded, &agent).ok()
 }
 
 /// Returns an etcd credential file that the current user may not read. The agent may still be able
 /// to read it.
 fn unreadable_credential_file(settings: &Settings) -> Option<String> {
-    let EtcdAccess { ca_file, cert_file, key_file, password_file, .. } =
-        EtcdAccess::from(&settings.etcd);
+    let EtcdConnectionSettings { ca_file, cert_file, key_file, password_file, .. } =
+        EtcdConnectionSettings::from(&settings.etcd);
     let mut files = [ca_file, cert_file, key_file, password_file].into_iter().flatten();
     let denied = files.find(|file| {
         File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
@@ -163,10 +176,10 @@ fn unreadable_credential_file(settings: &Settings) -> Option<String> {
 }
 
 /// Gathers the facts about the lock in this machine's configuration.
-async fn configured_store_facts(settings: &Settings) -> StoreFacts {
+async fn configured_lock_store_facts(settings: &Settings) -> DoctorLockStoreFacts {
     let etcd = &settings.etcd;
-    let access = EtcdAccess::from(etcd);
-    let lock = ExaminedLock {
+    let access = EtcdConnectionSettings::from(etcd);
+    let lock = LockUnderDiagnosis {
         access: &access,
         prefix: &etcd.prefix,
         groups: Some(&settings.lock.groups),
@@ -178,25 +191,25 @@ async fn configured_store_facts(settings: &Settings) -> StoreFacts {
 
 /// Returns an `etcdctl` command line for the etcd in `access`. The password file is omitted,
 /// because `etcdctl` prompts for the password.
-fn etcdctl_command(access: &EtcdAccess) -> String {
-    let without_password = EtcdAccess { password_file: None, ..access.clone() };
+fn etcdctl_command(access: &EtcdConnectionSettings) -> String {
+    let without_password = EtcdConnectionSettings { password_file: None, ..access.clone() };
     let start = format!("etcdctl --endpoints={}", access.endpoints.join(","));
-    std::iter::once(start).chain(format_credential_options(&without_password, '=')).collect()
+    std::iter::once(start).chain(format_etcd_credential_options(&without_password, '=')).collect()
 }
 
 /// The lock that `doctor` examines, with the options to repeat in the commands that it suggests.
-struct ExaminedLock<'a> {
-    access: &'a EtcdAccess,
+struct LockUnderDiagnosis<'a> {
+    access: &'a EtcdConnectionSettings,
     prefix: &'a str,
     /// The groups to examine, or `None` for all groups in the store.
     groups: Option<&'a [String]>,
     cli_options: String,
 }
 
-impl ExaminedLock<'_> {
-    async fn gather_facts(self, store: &SlotStore) -> StoreFacts {
-        let own = node::addresses().unwrap_or_default();
-        let cluster = match store.cluster_status(&own).await {
+impl LockUnderDiagnosis<'_> {
+    async fn gather_facts(self, store: &SlotStore) -> DoctorLockStoreFacts {
+        let own = node::node_ip_addresses().unwrap_or_default();
+        let cluster = match store.etcd_cluster_status(&own).await {
             Ok(Some(cluster)) => Ok(cluster),
             Ok(None) => Err("the lock is a local file".to_owned()),
             Err(why) => Err(why.to_string()),
@@ -207,7 +220,7 @@ impl ExaminedLock<'_> {
             groups = self.read_groups(store, cluster.has_known_local_member()).await;
             known = read_node_facts(store, groups.values().flatten()).await;
         }
-        StoreFacts {
+        DoctorLockStoreFacts {
             etcdctl: etcdctl_command(self.access),
             rebootctl_options: self.cli_options,
             prefix: self.prefix.trim_end_matches('/').to_owned(),
@@ -222,12 +235,14 @@ impl ExaminedLock<'_> {
         &self,
         store: &SlotStore,
         has_local_member: bool,
-    ) -> BTreeMap<String, Result<GroupView, String>> {
+    ) -> BTreeMap<String, Result<LockGroupView, String>> {
         let mut groups = match self.groups {
             Some(groups) => groups.to_vec(),
-            None => match store.groups().await {
+            None => match store.group_names().await {
                 Ok(groups) => groups,
-                Err(error) => return BTreeMap::from([("*".to_owned(), Err(chain(&error)))]),
+                Err(error) => {
+                    return BTreeMap::from([("*".to_owned(), Err(format_error_chain(&error)))]);
+                }
             },
         };
         if has_local_member && self.cli_options.is_empty() {
@@ -235,9 +250,9 @@ impl ExaminedLock<'_> {
         }
         let mut views = BTreeMap::new();
         for group in groups {
-            let result = store.view(std::slice::from_ref(&group)).await;
+            let result = store.view_groups(std::slice::from_ref(&group)).await;
             let view = result.map(|mut views| views.remove(&group).unwrap_or_default());
-            views.insert(group, view.map_err(|error| chain(&error)));
+            views.insert(group, view.map_err(|error| format_error_chain(&error)));
         }
         views
     }
@@ -246,52 +261,54 @@ impl ExaminedLock<'_> {
 /// Returns the agents that report to etcd, and the hub's clients that hold a slot in `views`.
 async fn read_node_facts<'a>(
     store: &SlotStore,
-    views: impl Iterator<Item = &'a GroupView>,
-) -> Result<BTreeMap<String, NodeFacts>, String> {
+    views: impl Iterator<Item = &'a LockGroupView>,
+) -> Result<BTreeMap<String, DoctorNodeFacts>, String> {
     let (records, alive) = tokio::try_join!(store.node_records(), store.alive_nodes())
-        .map_err(|error| chain(&error))?;
+        .map_err(|error| format_error_chain(&error))?;
     let node = |(id, record): (String, NodeRecord)| {
         let alive = alive.contains(&id);
-        (id, NodeFacts { name: record.name, phase: record.phase, alive })
+        (id, DoctorNodeFacts { name: record.name, phase: record.phase, alive })
     };
     let mut nodes: BTreeMap<_, _> = records.into_iter().map(node).collect();
     for holder in
         views.flat_map(|view| &view.slots.holders).filter(|holder| holder.nonce == FLEET_LOCK_NONCE)
     {
-        let record = store.client_record(&holder.node).await.map_err(|error| chain(&error))?;
+        let record =
+            store.client_record(&holder.node).await.map_err(|error| format_error_chain(&error))?;
         nodes.insert(
             holder.node.clone(),
-            NodeFacts::from_hub_client(holder, record.as_ref(), clock::wall()),
+            DoctorNodeFacts::from_hub_client(holder, record.as_ref(), clock::wall_clock_now()),
         );
     }
     Ok(nodes)
 }
 
-fn strategy_kind(
+fn configured_strategy_kind(
     settings: &Result<Settings, config::ConfigErrors>,
-) -> Result<StrategyKind, String> {
+) -> Result<UpdateStrategyKind, String> {
     match settings {
         Ok(settings) => Ok(match settings.strategy {
-            Strategy::Off => StrategyKind::Off,
-            Strategy::Reboot => StrategyKind::Standalone,
-            Strategy::EtcdLock | Strategy::FleetLock => StrategyKind::Fleet,
+            Strategy::Off => UpdateStrategyKind::Off,
+            Strategy::Reboot => UpdateStrategyKind::Standalone,
+            Strategy::EtcdLock | Strategy::FleetLock => UpdateStrategyKind::Fleet,
         }),
-        Err(errors) => Err(chain(errors)),
+        Err(errors) => Err(format_error_chain(errors)),
     }
 }
 
 /// Queries the system bus for the agent's status, whether the clock is synchronised, and what a
 /// reboot would do to the workloads.
-async fn query_system_bus() -> (Result<StatusDoc, String>, Result<bool, String>, RebootOutlook) {
+async fn query_agent_clock_and_outlook()
+-> (Result<AgentStatusDoc, String>, Result<bool, String>, RebootOutlook) {
     let bus = match zbus::Connection::system().await {
         Ok(bus) => bus,
         Err(error) => {
-            let why = format!("the system bus cannot be used: {}", chain(&error));
+            let why = format!("the system bus cannot be used: {}", format_error_chain(&error));
             return (Err(why.clone()), Err(why), RebootOutlook::default());
         }
     };
     let clock = Systemd::new(bus.clone()).is_clock_synchronised().await;
-    let clock = clock.map_err(|error| chain(&error));
+    let clock = clock.map_err(|error| format_error_chain(&error));
     (fetch_agent_status(&bus).await, clock, fetch_reboot_outlook(&bus).await.unwrap_or_default())
 }
 
@@ -313,11 +330,12 @@ async fn packages_without_rollback() -> Option<Vec<String>> {
 
 /// Returns a message for each health check or command probe whose program cannot be run. The files
 /// are tested by the same rules as in the executor.
-fn unrunnable_checks(
+fn unrunnable_health_checks(
     root: &Path,
     settings: &Result<Settings, config::ConfigErrors>,
 ) -> Vec<String> {
-    let programs = scripts::find_scripts(root, &scripts::search_dirs("health.d")).into_iter();
+    let programs =
+        scripts::find_scripts(root, &scripts::script_search_dirs("health.d")).into_iter();
     let programs = programs.map(|found| (format!("check {}", found.name), found.program));
     let probes = settings.iter().flat_map(|settings| &settings.probes);
     let commands = probes.filter_map(|probe| match &probe.target {
@@ -325,7 +343,8 @@ fn unrunnable_checks(
             let program = Path::new(argv.first()?);
             Some((
                 format!("probe {}", probe.name),
-                trust::trusted_program(root, program).map_err(scripts::UnrunnableScript::from),
+                trust::resolve_trusted_program(root, program)
+                    .map_err(scripts::UnrunnableScriptReason::from),
             ))
         }
         ProbeKind::Http { .. } | ProbeKind::Tcp(_) => None,
@@ -335,20 +354,20 @@ fn unrunnable_checks(
         .collect()
 }
 
-async fn fetch_agent_status(bus: &zbus::Connection) -> Result<StatusDoc, String> {
-    let proxy = StatusProxy::new(bus).await.map_err(|error| chain(&error))?;
+async fn fetch_agent_status(bus: &zbus::Connection) -> Result<AgentStatusDoc, String> {
+    let proxy = StatusProxy::new(bus).await.map_err(|error| format_error_chain(&error))?;
     let response = proxy.status().await.map_err(|error| CliError::from(error).to_string())?;
     response.parse().map_err(|error| CliError::from(error).to_string())
 }
 
-fn agent_facts(status: StatusDoc) -> AgentFacts {
-    let now = clock::wall();
+fn agent_facts_from_status(status: AgentStatusDoc) -> DoctorAgentFacts {
+    let now = clock::wall_clock_now();
     let with_age = |verdict| AgedVerdict::new(verdict, now);
     let halts = status
         .locks
         .iter()
         .flat_map(|lock| lock.halts().map(|halt| (lock.group.clone(), halt.clone())));
-    AgentFacts {
+    DoctorAgentFacts {
         version: status.agent,
         never_rebooted: status.last_reboot.is_none(),
         verdicts: std::iter::once(status.verdict).chain(status.also).map(with_age).collect(),
@@ -362,11 +381,14 @@ mod tests {
 
     #[test]
     fn suggested_commands_repeat_the_connection_options() {
-        let access = EtcdAccess {
+        let access = EtcdConnectionSettings {
             ca_file: Some("/ca".into()),
             user: Some("alice".to_owned()),
             password_file: Some("/pw".into()),
-            ..EtcdAccess::insecure(&["https://192.0.2.1:2379".to_owned()], Duration::from_secs(1))
+            ..EtcdConnectionSettings::insecure(
+                &["https://192.0.2.1:2379".to_owned()],
+                Duration::from_secs(1),
+            )
         };
         assert_eq!(
             format_etcd_options(&access),

@@ -15,17 +15,19 @@ use lockkeeper_core::fleet::{
 use lockkeeper_host::clock;
 use serde::{Serialize, Serializer};
 
-use super::connection::{LockConnection, control_proxy, status_proxy};
+use super::connection::{LockConnection, agent_control_proxy, agent_status_proxy};
 use crate::{
-    args::LockTarget,
+    args::LockSelectorArgs,
     error::CliError,
     fleet,
     fleet_args::{ForecastEnd, NodeListArgs},
-    output::{OutputFormat, escape_json_for_terminal, format_for_terminal, print_raw, print_text},
+    output::{
+        OutputFormat, escape_json_for_terminal, format_for_terminal, print_text, print_unescaped,
+    },
 };
 
 /// Interval between polls of the fleet in `nodes --watch`.
-const WATCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const FLEET_WATCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serializes machines as a JSON object keyed by node id, keeping the requested sort order.
 struct MachinesById<'a>(&'a [(&'a String, &'a FleetMachine)]);
@@ -39,7 +41,7 @@ impl Serialize for MachinesById<'_> {
 pub async fn list_nodes(
     output: OutputFormat,
     listing: NodeListArgs,
-    target: LockTarget,
+    target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
     let connection = LockConnection::from_target(&target);
     let NodeListArgs { verdict, sort, long, watch } = listing;
@@ -59,28 +61,28 @@ pub async fn list_nodes(
                 escape_json_for_terminal(&serde_json::to_string_pretty(&MachinesById(&machines))?)
             }
             (OutputFormat::Text, _) if long => {
-                format_for_terminal(&fleet::format_nodes_long(&machines, clock::wall()))
+                format_for_terminal(&fleet::format_nodes_long(&machines, clock::wall_clock_now()))
             }
             (OutputFormat::Text, _) => format_for_terminal(&fleet::format_nodes(&machines)),
         })
     };
-    let mut shown = show(&connection.fleet().await?)?;
+    let mut shown = show(&connection.fetch_fleet().await?)?;
     if !watch {
-        return print_raw(&shown);
+        return print_unescaped(&shown);
     }
     let clear = if output == OutputFormat::Text && io::stdout().is_terminal() {
         "\x1b[H\x1b[2J"
     } else {
         ""
     };
-    print_raw(&format!("{clear}{shown}"))?;
+    print_unescaped(&format!("{clear}{shown}"))?;
     loop {
-        tokio::time::sleep(WATCH_POLL_INTERVAL).await;
+        tokio::time::sleep(FLEET_WATCH_POLL_INTERVAL).await;
         // Keep going after errors: agents and etcd members restart during the very updates that are
         // being watched.
-        match connection.fleet().await.and_then(|snapshot| show(&snapshot)) {
+        match connection.fetch_fleet().await.and_then(|snapshot| show(&snapshot)) {
             Ok(text) if text != shown => {
-                print_raw(&format!("{clear}{text}"))?;
+                print_unescaped(&format!("{clear}{text}"))?;
                 shown = text;
             }
             Err(error) if error.to_string() != shown => {
@@ -92,16 +94,16 @@ pub async fn list_nodes(
     }
 }
 
-pub async fn show_forecast(
+pub async fn show_fleet_forecast(
     until: ForecastEnd,
     output: OutputFormat,
-    target: LockTarget,
+    target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
-    let (now, zone) = (clock::wall(), config::system_zone(Path::new("/")).zone);
+    let (now, zone) = (clock::wall_clock_now(), config::system_time_zone(Path::new("/")).zone);
     let until = until
-        .resolve(now, &zone)
+        .resolve_timestamp(now, &zone)
         .ok_or_else(|| CliError::Failed("--until must be in the future".to_owned()))?;
-    let snapshot = LockConnection::from_target(&target).fleet().await?;
+    let snapshot = LockConnection::from_target(&target).fetch_fleet().await?;
     if let Some(group) = &target.group
         && !snapshot.groups.contains_key(group)
         && !snapshot.machines.values().any(|machine| machine.groups().contains(group))
@@ -110,18 +112,18 @@ pub async fn show_forecast(
             "no machine is in group {group:?}; see rebootctl nodes --long"
         )));
     }
-    let found = forecast::forecast(&snapshot, target.group.as_deref(), now, until);
+    let found = forecast::forecast_fleet_outages(&snapshot, target.group.as_deref(), now, until);
     output.print(&found, |found| fleet::format_forecast(found, &zone))
 }
 
 pub async fn print_metrics() -> Result<u8, CliError> {
-    print_raw(&status_proxy().await?.metrics().await?)
+    print_unescaped(&agent_status_proxy().await?.metrics().await?)
 }
 
 /// Has the agent send a test notification, so that the test runs as the same user and in the same
 /// sandbox as real ones.
-pub async fn test_notifications() -> Result<u8, CliError> {
-    let results = control_proxy().await?.notify_test().await?.parse()?;
+pub async fn send_test_notification() -> Result<u8, CliError> {
+    let results = agent_control_proxy().await?.notify_test().await?.parse()?;
     for result in &results {
         print_text(&format!("{result}\n"))?;
     }

@@ -3,28 +3,30 @@
 
 use std::{fmt::Write, time::Duration};
 
-use lockkeeper_api::agent::{LockDoc, StatusDoc};
+use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    lock::{change::AdminOp, halts::halts_lifted_by_resume, semaphore::Halt},
-    text::one_line,
+    lock::{change::SemaphoreAdminOp, halts::halts_lifted_by_resume, semaphore::GroupHalt},
+    text::sanitize_to_one_line,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::etcd::EtcdAccess;
+use lockkeeper_lock::etcd::EtcdConnectionSettings;
 
 use super::{
-    connection::{DEFAULT_GROUP, LockConnection, fetch_status, format_etcd_options},
-    lock::{admin_change, admin_identity},
+    connection::{
+        DEFAULT_LOCK_GROUP, LockConnection, fetch_local_agent_status, format_etcd_options,
+    },
+    lock::{admin_identity, build_admin_lock_change},
 };
-use crate::{args::LockTarget, error::CliError, output::print_text};
+use crate::{args::LockSelectorArgs, error::CliError, output::print_text};
 
 /// Halts the group given with `--group`, or else all groups of this machine.
-pub async fn halt(
+pub async fn halt_lock_groups(
     reason: String,
     duration: Option<Duration>,
-    target: LockTarget,
+    target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
-    let since = clock::wall();
+    let since = clock::wall_clock_now();
     let for_secs = duration.map(|duration| duration.as_secs().max(1));
     let ends = |secs: u64| {
         let secs = i64::try_from(secs).unwrap_or(i64::MAX);
@@ -35,19 +37,21 @@ pub async fn halt(
         .transpose()
         .map_err(|error| CliError::Failed(format!("the duration of --for is too long: {error}")))?;
     let halt =
-        Halt { reason: reason.clone(), by: admin_identity()?, since, release: None, expires };
+        GroupHalt { reason: reason.clone(), by: admin_identity()?, since, release: None, expires };
     let connection = LockConnection::from_target(&target);
     let groups = match &connection {
         LockConnection::Agent => {
-            let doc = fetch_status().await?;
+            let doc = fetch_local_agent_status().await?;
             ensure_change_reaches_fleet(&doc, "halt --reason \"…\"")?;
             target.group.clone().map_or(doc.groups, |group| vec![group])
         }
-        LockConnection::Store(_) => vec![resolve_endpoint_group(&connection, &target).await?],
+        LockConnection::Store(_) => vec![lock_group_for_endpoint(&connection, &target).await?],
     };
-    let op = AdminOp::Halt { halt: halt.clone(), for_secs };
+    let op = SemaphoreAdminOp::Halt { halt: halt.clone(), for_secs };
     let mut text = String::new();
-    for (group, before, after) in change_each_group(&connection, groups, op, reason).await? {
+    for (group, before, after) in
+        apply_op_to_each_lock_group(&connection, groups, op, reason).await?
+    {
         if after.halt.is_none() {
             return Err(CliError::Store(format!(
                 "group {group} is not halted: the lock server does not support halts (see docs/fleet-lock.md)"
@@ -68,16 +72,17 @@ pub async fn halt(
 
 /// Lifts a halt of the group given with `--group`, or else of this machine's groups. [`halts_lifted_by_resume`]
 /// selects the halt.
-pub async fn resume(reason: String, target: LockTarget) -> Result<u8, CliError> {
+pub async fn resume_lock_groups(reason: String, target: LockSelectorArgs) -> Result<u8, CliError> {
     let connection = LockConnection::from_target(&target);
     let (groups, untouched) = match (&connection, &target.group) {
         (LockConnection::Agent, Some(group)) => (vec![group.clone()], Vec::new()),
-        (LockConnection::Agent, None) => groups_to_resume(fetch_status().await?)?,
+        (LockConnection::Agent, None) => groups_to_resume(fetch_local_agent_status().await?)?,
         (LockConnection::Store(_), _) => {
-            (vec![resolve_endpoint_group(&connection, &target).await?], Vec::new())
+            (vec![lock_group_for_endpoint(&connection, &target).await?], Vec::new())
         }
     };
-    let changed = change_each_group(&connection, groups, AdminOp::Resume, reason).await?;
+    let changed =
+        apply_op_to_each_lock_group(&connection, groups, SemaphoreAdminOp::Resume, reason).await?;
     let mut text = String::new();
     for (group, before, after) in &changed {
         if before.halt.is_none() {
@@ -102,14 +107,14 @@ pub async fn resume(reason: String, target: LockTarget) -> Result<u8, CliError> 
 /// Returns the groups of this machine that `resume` changes, and the locks of its other groups. One
 /// halt is selected across all groups, so that `halt --group a` followed by `resume` does not lift
 /// a halt caused by a failure in group b.
-fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliError> {
+fn groups_to_resume(doc: AgentStatusDoc) -> Result<(Vec<String>, Vec<LockGroupDoc>), CliError> {
     if let [first, _, ..] = doc.locks.as_slice()
         && let Some(error) = &first.error
     {
         return Err(CliError::Store(format!("cannot read the halts: {}", error.text)));
     }
     let lifted =
-        halts_lifted_by_resume(&admin_identity()?, doc.locks.iter().flat_map(LockDoc::halts));
+        halts_lifted_by_resume(&admin_identity()?, doc.locks.iter().flat_map(LockGroupDoc::halts));
     if lifted.is_empty() {
         // With no local halt to lift, check that `resume` would reach the fleet. A local halt is
         // lifted regardless of the strategy.
@@ -122,21 +127,21 @@ fn groups_to_resume(doc: StatusDoc) -> Result<(Vec<String>, Vec<LockDoc>), CliEr
 }
 
 /// Formats a halt as `by WHO: REASON`, with its expiry time if it has one.
-fn format_halt(halt: &Halt) -> String {
+fn format_halt(halt: &GroupHalt) -> String {
     let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
-    one_line(&format!("by {}{until}: {}", halt.by, halt.reason))
+    sanitize_to_one_line(&format!("by {}{until}: {}", halt.by, halt.reason))
 }
 
 /// Applies `op` to each group, and returns each group's lock before and after. If it fails for one
 /// group, the error names the groups that were already changed.
-async fn change_each_group(
+async fn apply_op_to_each_lock_group(
     connection: &LockConnection,
     groups: Vec<String>,
-    op: AdminOp,
+    op: SemaphoreAdminOp,
     reason: String,
-) -> Result<Vec<(String, LockDoc, LockDoc)>, CliError> {
-    let change = admin_change(op, reason)?;
-    let mut done: Vec<(String, LockDoc, LockDoc)> = Vec::new();
+) -> Result<Vec<(String, LockGroupDoc, LockGroupDoc)>, CliError> {
+    let change = build_admin_lock_change(op, reason)?;
+    let mut done: Vec<(String, LockGroupDoc, LockGroupDoc)> = Vec::new();
     for group in groups {
         match connection.apply_change(Some(&group), &change).await {
             Ok((before, after)) => done.push((group, before, after)),
@@ -155,32 +160,33 @@ async fn change_each_group(
 
 /// Returns the group to change at `--endpoint`. Without `--group`, fails if the store has groups
 /// but none is called "default", because no machine would see the change.
-async fn resolve_endpoint_group(
+async fn lock_group_for_endpoint(
     connection: &LockConnection,
-    target: &LockTarget,
+    target: &LockSelectorArgs,
 ) -> Result<String, CliError> {
     if let Some(group) = &target.group {
         return Ok(group.clone());
     }
     let known: Vec<String> =
-        connection.locks(None).await?.into_iter().map(|lock| lock.group).collect();
-    if known.is_empty() || known.iter().any(|group| group == DEFAULT_GROUP) {
-        return Ok(DEFAULT_GROUP.to_owned());
+        connection.fetch_group_locks(None).await?.into_iter().map(|lock| lock.group).collect();
+    if known.is_empty() || known.iter().any(|group| group == DEFAULT_LOCK_GROUP) {
+        return Ok(DEFAULT_LOCK_GROUP.to_owned());
     }
     Err(CliError::Failed(format!(
-        "no machine at this endpoint is in group {DEFAULT_GROUP:?}; select a group: --group {}",
-        one_line(&known.join(", or --group "))
+        "no machine at this endpoint is in group {DEFAULT_LOCK_GROUP:?}; select a group: --group {}",
+        sanitize_to_one_line(&known.join(", or --group "))
     )))
 }
 
 /// Checks that a change made through the local agent reaches other machines. If it would not, fails
 /// and suggests a command that does, unless this is a standalone machine.
-fn ensure_change_reaches_fleet(doc: &StatusDoc, verb: &str) -> Result<(), CliError> {
+fn ensure_change_reaches_fleet(doc: &AgentStatusDoc, verb: &str) -> Result<(), CliError> {
     if !["off", "reboot"].contains(&doc.strategy.as_str()) {
         return Ok(());
     }
-    let settings = config::load(std::path::Path::new("/")).map(|loaded| loaded.settings).ok();
-    let etcd = settings.as_ref().map(|settings| EtcdAccess::from(&settings.etcd));
+    let settings =
+        config::load_config(std::path::Path::new("/")).map(|loaded| loaded.settings).ok();
+    let etcd = settings.as_ref().map(|settings| EtcdConnectionSettings::from(&settings.etcd));
     let etcd = etcd.filter(|etcd| !etcd.endpoints.is_empty());
     if etcd.is_none() && doc.strategy == "reboot" {
         return Ok(());

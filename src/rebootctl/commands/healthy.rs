@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::agent::StatusDoc;
+use lockkeeper_api::agent::AgentStatusDoc;
 use tokio::time::{Instant, sleep};
 
 use super::connection;
@@ -14,7 +14,7 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The machine's health, as implied by the agent's current phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PhaseHealth {
+enum HealthImpliedByPhase {
     /// The machine has not been changed, or has passed its health checks since.
     Healthy,
     /// The machine is being updated or rebooted, and has not passed its health checks yet.
@@ -25,7 +25,7 @@ enum PhaseHealth {
 
 /// Selects the boot whose health `rebootctl healthy` reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BootToCheck {
+pub(super) enum BootSelector {
     /// The current boot, even if a reboot has been requested.
     Current,
     /// The boot after the requested reboot, or the current boot if none has been requested.
@@ -34,23 +34,28 @@ pub(super) enum BootToCheck {
 
 /// Waits up to `limit` until the machine is healthy or has failed, and keeps retrying an
 /// unreachable agent meanwhile. If `limit` is zero, always reports on the current boot.
-pub(super) async fn wait_until_healthy(limit: Duration, boot: BootToCheck) -> Result<u8, CliError> {
+pub(super) async fn wait_until_healthy(
+    limit: Duration,
+    boot: BootSelector,
+) -> Result<u8, CliError> {
     let deadline = Instant::now() + limit;
-    let waits_for_requested_reboot = boot == BootToCheck::AfterRequestedReboot && !limit.is_zero();
+    let waits_for_requested_reboot = boot == BootSelector::AfterRequestedReboot && !limit.is_zero();
     loop {
         let is_last_attempt = Instant::now() >= deadline;
-        match connection::fetch_status().await {
+        match connection::fetch_local_agent_status().await {
             Ok(status) => match health_in_phase(&status.phase) {
-                PhaseHealth::Healthy
+                HealthImpliedByPhase::Healthy
                     if !(waits_for_requested_reboot && status.reboot_requested) =>
                 {
                     return print_text("healthy\n");
                 }
-                PhaseHealth::Failed => return Err(not_healthy_error(&status)),
-                PhaseHealth::Healthy | PhaseHealth::Pending if is_last_attempt => {
+                HealthImpliedByPhase::Failed => return Err(not_healthy_error(&status)),
+                HealthImpliedByPhase::Healthy | HealthImpliedByPhase::Pending
+                    if is_last_attempt =>
+                {
                     return Err(not_healthy_error(&status));
                 }
-                PhaseHealth::Healthy | PhaseHealth::Pending => {}
+                HealthImpliedByPhase::Healthy | HealthImpliedByPhase::Pending => {}
             },
             Err(error) if is_last_attempt => return Err(error),
             Err(_) => {}
@@ -59,16 +64,16 @@ pub(super) async fn wait_until_healthy(limit: Duration, boot: BootToCheck) -> Re
     }
 }
 
-fn not_healthy_error(status: &StatusDoc) -> CliError {
+fn not_healthy_error(status: &AgentStatusDoc) -> CliError {
     CliError::Failed(format!("{}: {}", status.phase, status.verdict.text)).on_one_line()
 }
 
-fn health_in_phase(phase: &str) -> PhaseHealth {
+fn health_in_phase(phase: &str) -> HealthImpliedByPhase {
     match phase {
         "steady" | "probing" | "queued" | "leaving" | "preflight" | "draining" | "recording"
-        | "releasing" => PhaseHealth::Healthy,
-        "failed" | "undoing" => PhaseHealth::Failed,
-        _ => PhaseHealth::Pending,
+        | "releasing" => HealthImpliedByPhase::Healthy,
+        "failed" | "undoing" => HealthImpliedByPhase::Failed,
+        _ => HealthImpliedByPhase::Pending,
     }
 }
 
@@ -80,10 +85,10 @@ mod tests {
     fn health_is_pending_until_a_change_is_verified() {
         let pending = ["applying", "deciding", "rebooting", "restoring", "verifying", "confirming"];
         for phase in pending.into_iter().chain(["unheard-of"]) {
-            assert_eq!(health_in_phase(phase), PhaseHealth::Pending, "{phase}");
+            assert_eq!(health_in_phase(phase), HealthImpliedByPhase::Pending, "{phase}");
         }
-        assert_eq!(health_in_phase("steady"), PhaseHealth::Healthy);
-        assert_eq!(health_in_phase("releasing"), PhaseHealth::Healthy);
-        assert_eq!(health_in_phase("failed"), PhaseHealth::Failed);
+        assert_eq!(health_in_phase("steady"), HealthImpliedByPhase::Healthy);
+        assert_eq!(health_in_phase("releasing"), HealthImpliedByPhase::Healthy);
+        assert_eq!(health_in_phase("failed"), HealthImpliedByPhase::Failed);
     }
 }

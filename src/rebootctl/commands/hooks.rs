@@ -19,7 +19,7 @@ use crate::{
 
 /// An entry of `rebootctl hooks`: a hook, or a misplaced file or directory in `hooks.d`.
 #[derive(Debug, Serialize)]
-pub struct HookEntry {
+pub struct HookListEntry {
     /// The hook point, such as `pre-lock`; empty for a misplaced entry.
     pub point: String,
     pub name: String,
@@ -35,25 +35,25 @@ pub struct HookEntry {
 
 /// The JSON document that `hooks --json` prints.
 #[derive(Debug, Serialize)]
-struct HooksOutput {
+struct HookListJson {
     schema: u32,
-    hooks: Vec<HookEntry>,
+    hooks: Vec<HookListEntry>,
 }
 
 /// Lists the hooks under `root`. Returns exit code 1 if a hook cannot be run.
 pub fn list_hooks(output: OutputFormat, root: &Path) -> Result<u8, CliError> {
-    let settings = config::load(root)?.settings;
+    let settings = config::load_config(root)?.settings;
     let hooks = find_hooks(root, &settings.hooks);
     let code = u8::from(hooks.iter().any(|hook| hook.problem.is_some()));
     if output == OutputFormat::Json {
-        print_json(&HooksOutput { schema: 1, hooks })?;
+        print_json(&HookListJson { schema: 1, hooks })?;
     } else {
         print_text(&format_hooks(&hooks))?;
     }
     Ok(code)
 }
 
-fn format_hooks(hooks: &[HookEntry]) -> String {
+fn format_hooks(hooks: &[HookListEntry]) -> String {
     if hooks.is_empty() {
         return "no hooks: to add one, put it into /etc/lockkeeper/hooks.d/POINT\n".to_owned();
     }
@@ -75,20 +75,22 @@ pub(crate) fn unrunnable_hooks(root: &Path, settings: Option<&Settings>) -> Vec<
     let settings = settings.map_or_else(|| Settings::default().hooks, |all| all.hooks.clone());
     let mandatory = find_hooks(root, &settings).into_iter().filter(|hook| !hook.advisory);
     mandatory
-        .filter_map(|HookEntry { file, problem, .. }| {
+        .filter_map(|HookListEntry { file, problem, .. }| {
             Some(format!("{file} cannot be run: {}", problem?))
         })
         .collect()
 }
 
-fn find_hooks(root: &Path, settings: &HookSettings) -> Vec<HookEntry> {
+fn find_hooks(root: &Path, settings: &HookSettings) -> Vec<HookListEntry> {
     let at_points = HookPoint::ALL.into_iter().flat_map(|point| {
         let point_name = point.name();
-        let found =
-            scripts::find_scripts(root, &scripts::search_dirs(&format!("hooks.d/{point_name}")));
+        let found = scripts::find_scripts(
+            root,
+            &scripts::script_search_dirs(&format!("hooks.d/{point_name}")),
+        );
         found.into_iter().map(move |ScriptEntry { name, path, program }| {
             let full = format!("{point_name}/{name}");
-            HookEntry {
+            HookListEntry {
                 point: point_name.to_owned(),
                 file: root.join(path).display().to_string(),
                 timeout_secs: settings.timeout_for(&full).as_secs(),
@@ -99,10 +101,11 @@ fn find_hooks(root: &Path, settings: &HookSettings) -> Vec<HookEntry> {
         })
     });
     // Entries of `hooks.d` that are not the directory of a hook point are never run.
-    let misplaced = scripts::find_scripts(root, &scripts::search_dirs("hooks.d")).into_iter();
+    let misplaced =
+        scripts::find_scripts(root, &scripts::script_search_dirs("hooks.d")).into_iter();
     let misplaced =
         misplaced.filter(|found| HookPoint::from_name(&found.name).is_none()).map(|found| {
-            HookEntry {
+            HookListEntry {
                 point: String::new(),
                 name: found.name,
                 file: root.join(found.path).display().to_string(),

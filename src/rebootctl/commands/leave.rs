@@ -8,38 +8,41 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_api::AGENT_NAME;
+use lockkeeper_api::AGENT_BUS_NAME;
 use lockkeeper_config::{
     self as config,
-    settings::{LOCK_FILE, LOCK_SCHEMA, LockSelection, Settings, Strategy},
+    settings::{LOCK_SELECTION_FILE, LOCK_SELECTION_SCHEMA, LockSelection, Settings, Strategy},
 };
 use lockkeeper_core::{
     cycle::{
-        adopt::state_origin,
-        identity::StateOrigin,
-        state::{SCHEMA, STATE_FILE_NAME, State},
+        adopt::determine_state_file_origin,
+        identity::StateFileOrigin,
+        state::{AGENT_STATE_FILE_NAME, AGENT_STATE_SCHEMA_VERSION, State},
     },
-    error::chain,
+    error::format_error_chain,
     fleet::missing::may_leave_fleet,
     time::BootId,
 };
 use lockkeeper_host::{boot::boot_id, foreground::TerminationSignals, node, state_file};
 use lockkeeper_lock::configured;
-use lockkeeper_systemd::{Systemd, jobs::JobOutcome};
+use lockkeeper_systemd::{Systemd, jobs::UnitJobOutcome};
 use zbus::{fdo::DBusProxy, names::BusName};
 
-use super::connection::control_proxy;
+use super::connection::agent_control_proxy;
 use crate::{error::CliError, output::print_text};
 
 const AGENT_UNIT: &str = "lockkeeperd.service";
 /// Time limit for the agent to stop or start.
-const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
+const AGENT_START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Removes this machine from the lock that is configured under `root`.
-pub async fn leave(root: &Path) -> Result<u8, CliError> {
-    let settings = config::load(root)?.settings;
+pub async fn run_leave_command(root: &Path) -> Result<u8, CliError> {
+    let settings = config::load_config(root)?.settings;
     let dir = root.join("var/lib/lockkeeper");
-    let used = state_file::read::<LockSelection>(&dir.join(LOCK_FILE), LOCK_SCHEMA);
+    let used = state_file::read_state_file::<LockSelection>(
+        &dir.join(LOCK_SELECTION_FILE),
+        LOCK_SELECTION_SCHEMA,
+    );
     let used = used.map_err(|error| CliError::from_error(&error))?;
     if used.is_some_and(|used| !used.is_same_lock(&settings.lock_selection())) {
         return Err(CliError::Failed(
@@ -51,27 +54,27 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
     if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
         return print_text("this machine does not share a lock with other machines\n");
     }
-    let id = node::id().map_err(|error| CliError::from_error(&error))?;
+    let id = node::read_own_node_id().map_err(|error| CliError::from_error(&error))?;
     // Do not stop an agent that has a cycle to finish. The phase can change until the agent has
     // exited, so it is checked again below.
-    let state = load_state_for_leaving(&dir, &id)?;
+    let state = load_agent_state_unless_busy(&dir, &id)?;
     let bus = match zbus::Connection::system().await {
         Ok(bus) if is_agent_running(&bus).await => bus,
-        Ok(_) | Err(_) => return leave_lock(&settings, &dir, &id).await,
+        Ok(_) | Err(_) => return remove_node_from_lock_store(&settings, &dir, &id).await,
     };
     let mut signals = TerminationSignals::catch().map_err(|error| CliError::from_error(&error))?;
     let stop_and_leave = Box::pin(async {
         // An agent that is started again must not continue a cycle whose slot was released here.
-        if is_beginning_cycle(state) {
-            control_proxy().await?.cancel().await?;
+        if holds_slot_for_cancellable_cycle(state) {
+            agent_control_proxy().await?.cancel().await?;
         }
         stop_agent(&bus).await?;
-        if is_beginning_cycle(load_state_for_leaving(&dir, &id)?) {
+        if holds_slot_for_cancellable_cycle(load_agent_state_unless_busy(&dir, &id)?) {
             return Err(CliError::Failed(
                 "a cycle has just begun: run `rebootctl leave` again".to_owned(),
             ));
         }
-        leave_lock(&settings, &dir, &id).await
+        remove_node_from_lock_store(&settings, &dir, &id).await
     });
     let left = tokio::select! {
         left = stop_and_leave => left,
@@ -93,34 +96,43 @@ pub async fn leave(root: &Path) -> Result<u8, CliError> {
 }
 
 /// Returns whether the machine holds a slot for a cycle that can still be cancelled.
-fn is_beginning_cycle(state: Option<State>) -> bool {
+fn holds_slot_for_cancellable_cycle(state: Option<State>) -> bool {
     state.is_some_and(|state| state.phase.into_cancelled().is_some())
 }
 
 /// Removes this machine's queue ticket, slot and node record from the lock store. The agent must
 /// not be running.
-async fn leave_lock(settings: &Settings, dir: &Path, id: &str) -> Result<u8, CliError> {
-    let Some(state) = load_state_for_leaving(dir, id)? else {
+async fn remove_node_from_lock_store(
+    settings: &Settings,
+    dir: &Path,
+    id: &str,
+) -> Result<u8, CliError> {
+    let Some(state) = load_agent_state_unless_busy(dir, id)? else {
         return print_text("this machine has never used the lock\n");
     };
-    let (store, groups) = (configured::store_from_settings(settings, dir), settings.lock_groups());
+    let (store, groups) =
+        (configured::lock_store_from_settings(settings, dir), settings.lock_groups());
     store.leave_queues(&groups, id, &state.nonce).await?;
-    store.release(&groups, id, &state.nonce, settings.lock.settle).await?;
+    store.release_slots(&groups, id, &state.nonce, settings.lock.settle).await?;
     store.deregister_node(id).await?;
     Ok(0)
 }
 
 /// Loads the agent's state, if there is one. Fails if an update or reboot is unfinished, because
 /// the machine must then keep its slot.
-fn load_state_for_leaving(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
-    let state = state_file::read::<State>(&dir.join(STATE_FILE_NAME), SCHEMA);
+fn load_agent_state_unless_busy(dir: &Path, id: &str) -> Result<Option<State>, CliError> {
+    let state = state_file::read_state_file::<State>(
+        &dir.join(AGENT_STATE_FILE_NAME),
+        AGENT_STATE_SCHEMA_VERSION,
+    );
     let state = state.map_err(|error| CliError::from_error(&error))?;
-    let fingerprint = node::fingerprint().map_err(|error| CliError::from_error(&error))?;
+    let fingerprint = node::machine_fingerprint().map_err(|error| CliError::from_error(&error))?;
     let boot = BootId(boot_id().map_err(|error| CliError::from_error(&error))?);
     // On a cloned machine whose agent has never started, the ticket and slot in the state file
     // belong to the original machine.
     let state = state.filter(|state| {
-        state_origin(state, &fingerprint, &boot) != Some(StateOrigin::AnotherMachine)
+        determine_state_file_origin(state, &fingerprint, &boot)
+            != Some(StateFileOrigin::AnotherMachine)
     });
     match &state {
         Some(State { phase, .. }) if !may_leave_fleet(phase) => Err(CliError::Failed(format!(
@@ -134,7 +146,7 @@ fn load_state_for_leaving(dir: &Path, id: &str) -> Result<Option<State>, CliErro
 
 async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
     Systemd::new(bus.clone())
-        .stop(AGENT_UNIT)
+        .request_unit_stop(AGENT_UNIT)
         .await
         .map_err(|error| CliError::from_error(&error))?;
     let ended = async {
@@ -147,19 +159,21 @@ async fn stop_agent(bus: &zbus::Connection) -> Result<(), CliError> {
             "{AGENT_UNIT} did not stop in time: stop it, then run `rebootctl leave` again"
         ))
     };
-    tokio::time::timeout(AGENT_TIMEOUT, ended).await.map_err(timed_out)
+    tokio::time::timeout(AGENT_START_STOP_TIMEOUT, ended).await.map_err(timed_out)
 }
 
 async fn start_agent(bus: &zbus::Connection) -> Result<(), String> {
-    let jobs = Systemd::new(bus.clone()).start(&[AGENT_UNIT.to_owned()], AGENT_TIMEOUT).await;
-    let mut results = jobs.map_err(|error| chain(&error))?.into_values();
+    let jobs = Systemd::new(bus.clone())
+        .start_units(&[AGENT_UNIT.to_owned()], AGENT_START_STOP_TIMEOUT)
+        .await;
+    let mut results = jobs.map_err(|error| format_error_chain(&error))?.into_values();
     results
-        .find(|result| *result != JobOutcome::Done)
+        .find(|result| *result != UnitJobOutcome::Done)
         .map_or(Ok(()), |result| Err(result.to_string()))
 }
 
 async fn is_agent_running(bus: &zbus::Connection) -> bool {
     let Ok(daemon) = DBusProxy::new(bus).await else { return false };
-    let Ok(name) = BusName::try_from(AGENT_NAME) else { return false };
+    let Ok(name) = BusName::try_from(AGENT_BUS_NAME) else { return false };
     daemon.name_has_owner(name).await.unwrap_or(false)
 }

@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use lockkeeper_config::{self as config, settings::Strategy};
-use lockkeeper_core::migrate::{ForeignLockProgram, LockMigrationPlan, plan_lock_migration};
+use lockkeeper_core::migrate::{ForeignLockProgram, LockImportPlan, plan_lock_import};
 use lockkeeper_host::node;
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use serde::Serialize;
 
@@ -26,33 +26,39 @@ struct LockMigrationOutput<'a> {
     schema: u32,
     dry_run: bool,
     #[serde(flatten)]
-    plan: &'a LockMigrationPlan,
+    plan: &'a LockImportPlan,
 }
 
 /// Runs a `rebootctl migrate` subcommand.
-pub async fn run(migration: &MigrateCommand) -> Result<u8, CliError> {
+pub async fn run_migrate_command(migration: &MigrateCommand) -> Result<u8, CliError> {
     match migration {
-        MigrateCommand::Locksmith(args) => migrate_lock(ForeignLockProgram::Locksmith, args).await,
-        MigrateCommand::Airlock(args) => migrate_lock(ForeignLockProgram::Airlock, args).await,
-        MigrateCommand::UnattendedUpgrades(args) => unattended::run(args).await,
+        MigrateCommand::Locksmith(args) => {
+            import_foreign_lock(ForeignLockProgram::Locksmith, args).await
+        }
+        MigrateCommand::Airlock(args) => {
+            import_foreign_lock(ForeignLockProgram::Airlock, args).await
+        }
+        MigrateCommand::UnattendedUpgrades(args) => {
+            unattended::migrate_unattended_upgrades(args).await
+        }
     }
 }
 
-async fn migrate_lock(
+async fn import_foreign_lock(
     source: ForeignLockProgram,
     args: &LockMigrationArgs,
 ) -> Result<u8, CliError> {
-    let store = configured_store(&args.config_root)?;
-    let access = connection::etcd_access(&args.endpoint, &args.credentials);
-    let values = migrate::read_foreign_keys(source, &access).await?;
-    let mut found = source.parse_semaphores(&values, |id| node_id_for_holder(source, id));
+    let store = open_configured_lock_store(&args.config_root)?;
+    let access = connection::build_etcd_access(&args.endpoint, &args.credentials);
+    let values = migrate::read_foreign_lock_etcd_keys(source, &access).await?;
+    let mut found = source.parse_semaphores(&values, |id| node_id_for_foreign_holder(source, id));
     if let Some(only) = &args.group {
         found.retain(|group, _| group == only);
     }
-    let local_groups = migrate::read_local_groups(&store, &found).await?;
-    let mut plan = plan_lock_migration(source, &found, &local_groups);
+    let local_groups = migrate::read_own_lock_groups(&store, &found).await?;
+    let mut plan = plan_lock_import(source, &found, &local_groups);
     if !args.dry_run {
-        migrate::apply_migration(&store, &mut plan, &lock::admin_identity()?).await?;
+        migrate::apply_lock_migration(&store, &mut plan, &lock::admin_identity()?).await?;
     }
     if args.json {
         print_json(&LockMigrationOutput { schema: 1, dry_run: args.dry_run, plan: &plan })?;
@@ -64,20 +70,20 @@ async fn migrate_lock(
 
 /// Opens the etcd lock store in this machine's configuration, even while the strategy is still
 /// "off".
-fn configured_store(root: &Path) -> Result<SlotStore, CliError> {
-    let settings = config::load(root)?.settings;
+fn open_configured_lock_store(root: &Path) -> Result<SlotStore, CliError> {
+    let settings = config::load_config(root)?.settings;
     if matches!(settings.strategy, Strategy::Reboot | Strategy::FleetLock) {
         let why = "this machine's lock is not in etcd: set strategy = \"etcd-lock\", or \"off\" until the lock is migrated";
         return Err(CliError::Failed(why.to_owned()));
     }
-    let access = EtcdAccess::from(&settings.etcd);
+    let access = EtcdConnectionSettings::from(&settings.etcd);
     Ok(SlotStore::Etcd(EtcdStore::new(&access, &settings.etcd.prefix)))
 }
 
 /// Maps a holder id of the other program to a lockkeeper node id. locksmith uses machine ids, from
 /// which node ids are derived. airlock's ids come from its clients, which send the same ids to our
 /// hub, so they need no mapping.
-fn node_id_for_holder(source: ForeignLockProgram, id: &str) -> Option<String> {
+fn node_id_for_foreign_holder(source: ForeignLockProgram, id: &str) -> Option<String> {
     match source {
         ForeignLockProgram::Locksmith => node::id_from_machine_id(id),
         ForeignLockProgram::Airlock => None,

@@ -18,10 +18,10 @@ mod unattended;
 
 use std::{io, path::Path};
 
-use lockkeeper_api::agent::AcceptRequest;
+use lockkeeper_api::agent::AcceptFailuresRequest;
 use lockkeeper_host::clock;
 
-use self::{agent::RebootTiming, healthy::BootToCheck};
+use self::{agent::RebootTiming, healthy::BootSelector};
 use super::{
     args::{Args, CliCommand},
     channel, config,
@@ -32,19 +32,23 @@ use super::{
 };
 
 /// Runs the subcommand in `args`, and returns its exit code.
-pub async fn run(args: Args) -> Result<u8, CliError> {
+pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
     match args.command {
         CliCommand::Status(args) => lock::show_status(args).await,
-        CliCommand::Explain { json } => agent::explain(OutputFormat::from_json_flag(json)).await,
+        CliCommand::Explain { json } => {
+            agent::show_agent_explanation(OutputFormat::from_json_flag(json)).await
+        }
         CliCommand::Healthy { wait, this_boot } => {
             let boot =
-                if this_boot { BootToCheck::Current } else { BootToCheck::AfterRequestedReboot };
+                if this_boot { BootSelector::Current } else { BootSelector::AfterRequestedReboot };
             healthy::wait_until_healthy(wait, boot).await
         }
-        CliCommand::Check { json } => agent::check(OutputFormat::from_json_flag(json)).await,
-        CliCommand::Watch => agent::watch().await,
+        CliCommand::Check { json } => {
+            agent::check_for_updates(OutputFormat::from_json_flag(json)).await
+        }
+        CliCommand::Watch => agent::watch_update_progress().await,
         CliCommand::Plan { changelog: None, json } => {
-            agent::plan(OutputFormat::from_json_flag(json)).await
+            agent::show_update_plan(OutputFormat::from_json_flag(json)).await
         }
         CliCommand::Plan { changelog: Some(package), json } => {
             agent::show_changelogs(&package, OutputFormat::from_json_flag(json)).await
@@ -59,50 +63,58 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
         CliCommand::Hooks { json, config_root } => {
             hooks::list_hooks(OutputFormat::from_json_flag(json), &config_root)
         }
-        CliCommand::Probe { name, config_root } => Ok(probe::run(&config_root, &name).await),
-        CliCommand::Apply => agent::apply().await,
-        CliCommand::Rollback(args) => rollback::rollback(args).await,
-        CliCommand::Reboot { now } => agent::reboot(RebootTiming::from_now_flag(now)).await,
-        CliCommand::Allow { name, json } => {
-            agent::allow(&name, OutputFormat::from_json_flag(json)).await
+        CliCommand::Probe { name, config_root } => {
+            Ok(probe::run_probe_command(&config_root, &name).await)
         }
-        CliCommand::Rehearse { now } => agent::rehearse(RebootTiming::from_now_flag(now)).await,
+        CliCommand::Apply => agent::request_update_installation().await,
+        CliCommand::Rollback(args) => rollback::run_rollback_command(args).await,
+        CliCommand::Reboot { now } => agent::request_reboot(RebootTiming::from_now_flag(now)).await,
+        CliCommand::Allow { name, json } => {
+            agent::allow_update_retry(&name, OutputFormat::from_json_flag(json)).await
+        }
+        CliCommand::Rehearse { now } => {
+            agent::request_rehearsal_reboot(RebootTiming::from_now_flag(now)).await
+        }
         CliCommand::Accept { names, reason, allow, json } => {
-            agent::accept(
-                AcceptRequest { names, why: reason, allow },
+            agent::accept_failed_machine_state(
+                AcceptFailuresRequest { names, why: reason, allow },
                 OutputFormat::from_json_flag(json),
             )
             .await
         }
         CliCommand::Run { reason, timeout, command } => {
-            run_locked::run(&command, reason, timeout).await
+            run_locked::run_command_under_lock(&command, reason, timeout).await
         }
-        CliCommand::Cancel => agent::cancel().await,
-        CliCommand::SendNeedReboot => agent::reboot(RebootTiming::InWindow).await,
+        CliCommand::Cancel => agent::cancel_reboot_or_rollback().await,
+        CliCommand::SendNeedReboot => agent::request_reboot(RebootTiming::InWindow).await,
         CliCommand::Lock { id, reason, expected, target } => {
-            lock::take_slot(id, reason, expected, target).await
+            lock::take_lock_slot(id, reason, expected, target).await
         }
-        CliCommand::Unlock { id, reason, target } => lock::unlock(id, reason, target).await,
-        CliCommand::SetMax { max, target } => lock::set_max(max, target).await,
-        CliCommand::Halt { reason, lasts, target } => halt::halt(reason, lasts, target).await,
-        CliCommand::Resume { reason, target } => halt::resume(reason, target).await,
+        CliCommand::Unlock { id, reason, target } => {
+            lock::release_lock_slots(id, reason, target).await
+        }
+        CliCommand::SetMax { max, target } => lock::set_max_lock_slots(max, target).await,
+        CliCommand::Halt { reason, lasts, target } => {
+            halt::halt_lock_groups(reason, lasts, target).await
+        }
+        CliCommand::Resume { reason, target } => halt::resume_lock_groups(reason, target).await,
         CliCommand::Queue { json, target } => {
-            lock::show_queue(OutputFormat::from_json_flag(json), target).await
+            lock::show_lock_queue(OutputFormat::from_json_flag(json), target).await
         }
         CliCommand::History { json, target } => {
-            lock::show_history(OutputFormat::from_json_flag(json), target).await
+            lock::show_lock_history(OutputFormat::from_json_flag(json), target).await
         }
         CliCommand::Nodes { json, listing, target } => {
             fleet::list_nodes(OutputFormat::from_json_flag(json), listing, target).await
         }
         CliCommand::Forecast { until, json, target } => {
-            fleet::show_forecast(until, OutputFormat::from_json_flag(json), target).await
+            fleet::show_fleet_forecast(until, OutputFormat::from_json_flag(json), target).await
         }
         CliCommand::Metrics => fleet::print_metrics().await,
-        CliCommand::Notify { .. } => fleet::test_notifications().await,
-        CliCommand::Leave => leave::leave(Path::new("/")).await,
+        CliCommand::Notify { .. } => fleet::send_test_notification().await,
+        CliCommand::Leave => leave::run_leave_command(Path::new("/")).await,
         CliCommand::Doctor { json, config_root, apt_config, target } => {
-            doctor::doctor(
+            doctor::run_doctor_command(
                 OutputFormat::from_json_flag(json),
                 &target,
                 &config_root,
@@ -110,24 +122,36 @@ pub async fn run(args: Args) -> Result<u8, CliError> {
             )
             .await
         }
-        CliCommand::Slots(args) => image_slots::run(&args, &mut io::stdout()).await,
-        CliCommand::Channel(args) => channel::run(args).await,
-        CliCommand::Balancer(args) => balancer::run(&args).await,
-        CliCommand::Migrate { from } => migrate::run(&from).await,
+        CliCommand::Slots(args) => {
+            image_slots::run_image_slots_command(&args, &mut io::stdout()).await
+        }
+        CliCommand::Channel(args) => channel::run_channel_command(args).await,
+        CliCommand::Balancer(args) => balancer::run_balancer_command(&args).await,
+        CliCommand::Migrate { from } => migrate::run_migrate_command(&from).await,
         CliCommand::Windows(args) => {
             // A node's position in the spread depends on the release, so show the earliest
             // position.
-            let context = windows::WindowsContext {
+            let context = windows::MaintenanceWindowsContext {
                 root: Path::new("/"),
-                now: clock::wall(),
+                now: clock::wall_clock_now(),
                 spread_position: 0.0,
             };
-            Ok(windows::run(&args, context, &mut io::stdout(), &mut io::stderr())?)
+            Ok(windows::show_maintenance_windows(
+                &args,
+                context,
+                &mut io::stdout(),
+                &mut io::stderr(),
+            )?)
         }
         CliCommand::Config(args) => {
-            let code = config::run(&args, Path::new("/"), &mut io::stdout(), &mut io::stderr())?;
+            let code = config::run_config_command(
+                &args,
+                Path::new("/"),
+                &mut io::stdout(),
+                &mut io::stderr(),
+            )?;
             if code == 0 && args.checks_installed_config() {
-                agent::print_config_notes().await?;
+                agent::print_agent_config_notes().await?;
             }
             Ok(code)
         }

@@ -3,15 +3,15 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use super::connection::control_proxy;
+use super::connection::agent_control_proxy;
 use crate::{
     error::CliError,
     output::{print_json, print_text},
     rollback::{RollbackArgs, format_rollback_preview},
 };
 
-pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
-    let control = control_proxy().await?;
+pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
+    let control = agent_control_proxy().await?;
     let preview = control.preview_rollback().await?.parse()?;
     if args.json {
         print_json(&preview)?;
@@ -27,7 +27,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
         return Ok(0);
     }
     if !args.yes {
-        ask_for_confirmation(args)?;
+        ask_to_confirm_rollback(args)?;
     }
     control.roll_back(plan.as_str(), args.now).await?;
     if args.json {
@@ -41,7 +41,7 @@ pub async fn rollback(args: RollbackArgs) -> Result<u8, CliError> {
     ))
 }
 
-fn ask_for_confirmation(args: RollbackArgs) -> Result<(), CliError> {
+fn ask_to_confirm_rollback(args: RollbackArgs) -> Result<(), CliError> {
     if args.json || !io::stdin().is_terminal() {
         return Err(CliError::Failed("nothing was changed: add --yes to roll back".to_owned()));
     }

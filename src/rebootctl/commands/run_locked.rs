@@ -7,10 +7,12 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_api::agent::{ControlProxy, TurnDoc};
-use lockkeeper_core::{cycle::command::CommandTurn, error::chain, text::one_line};
+use lockkeeper_api::agent::{CommandTurnDoc, ControlProxy};
+use lockkeeper_core::{
+    cycle::command::RunCommandProgress, error::format_error_chain, text::sanitize_to_one_line,
+};
 use lockkeeper_host::foreground::{self, TerminationSignals};
-use lockkeeper_systemd::{Systemd, login::scheduled_shutdown};
+use lockkeeper_systemd::{Systemd, login::read_scheduled_shutdown_file};
 use tokio::time::{sleep, timeout};
 
 use crate::{error::CliError, output::format_for_terminal};
@@ -19,20 +21,20 @@ use crate::{error::CliError, output::format_for_terminal};
 const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to delay exiting after a signal, so that the agent can be told that the command is not
 /// running.
-const END_TURN_TIMEOUT: Duration = Duration::from_secs(5);
+const EXIT_DELAY_AFTER_SIGNAL: Duration = Duration::from_secs(5);
 
 /// Runs `command` once this machine has a lock slot and is drained. Waits at most `limit` for that.
-pub async fn run(
+pub async fn run_command_under_lock(
     command: &[OsString],
     reason: Option<String>,
     limit: Option<Duration>,
 ) -> Result<u8, CliError> {
     let (program, args) =
-        command.split_first().ok_or_else(|| command_error("no command was given"))?;
+        command.split_first().ok_or_else(|| cli_failure("no command was given"))?;
     let mut signals = TerminationSignals::catch()
-        .map_err(|error| command_error(format!("cannot catch signals: {error}")))?;
+        .map_err(|error| cli_failure(format!("cannot catch signals: {error}")))?;
     let bus = zbus::Connection::system().await?;
-    let mut session = RunSession {
+    let mut session = LockedCommandSession {
         control: ControlProxy::new(&bus).await?,
         bus: &bus,
         last_message: String::new(),
@@ -41,33 +43,35 @@ pub async fn run(
     session.control.begin_turn(&reason.unwrap_or_else(|| program.display().to_string())).await?;
     let turn = tokio::select! {
         biased;
-        _ = signals.recv() => Err(command_error("interrupted")),
+        _ = signals.recv() => Err(cli_failure("interrupted")),
         turn = session.wait_for_turn() => turn,
-        () = sleep(limit.unwrap_or(Duration::MAX)) => Err(command_error("timed out")),
+        () = sleep(limit.unwrap_or(Duration::MAX)) => Err(cli_failure("timed out")),
     };
     if let Err(error) = turn {
         // If this call does not reach the agent, it notices that we have disconnected from the bus.
-        let _ = timeout(END_TURN_TIMEOUT, session.control.end_turn()).await;
+        let _ = timeout(EXIT_DELAY_AFTER_SIGNAL, session.control.end_turn()).await;
         return Err(error.with_note("the command was not run"));
     }
 
-    let scheduled = scheduled_shutdown();
-    let code = foreground::run(program, args, &mut signals).await.unwrap_or_else(|error| {
-        session.report_status(&format!("cannot run {}: {error}", program.display()));
-        if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
-    });
+    let scheduled = read_scheduled_shutdown_file();
+    let code = foreground::run_foreground_program(program, args, &mut signals)
+        .await
+        .unwrap_or_else(|error| {
+            session.print_status_if_changed(&format!("cannot run {}: {error}", program.display()));
+            if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
+        });
 
     let interrupted = async {
         signals.recv().await;
-        sleep(END_TURN_TIMEOUT).await;
+        sleep(EXIT_DELAY_AFTER_SIGNAL).await;
     };
     let finished = tokio::select! {
-        finished = session.finish(scheduled.as_deref()) => finished,
-        () = interrupted => Err(command_error("interrupted: `rebootctl explain` shows the machine's state")),
+        finished = session.finish_and_await_slot_release(scheduled.as_deref()) => finished,
+        () = interrupted => Err(cli_failure("interrupted: `rebootctl explain` shows the machine's state")),
     };
     match finished {
         Err(error) if code == 0 => return Err(error),
-        Err(error) => session.report_status(&error.to_string()),
+        Err(error) => session.print_status_if_changed(&error.to_string()),
         Ok(()) => {}
     }
     Ok(code)
@@ -75,22 +79,24 @@ pub async fn run(
 
 /// The D-Bus connection of one `rebootctl run`. The agent identifies its caller by the connection,
 /// so all calls must use the same one.
-struct RunSession<'a> {
+struct LockedCommandSession<'a> {
     bus: &'a zbus::Connection,
     control: ControlProxy<'a>,
     last_message: String,
 }
 
-impl RunSession<'_> {
+impl LockedCommandSession<'_> {
     async fn wait_for_turn(&mut self) -> Result<(), CliError> {
         loop {
             let doc = self.query_turn(false).await?;
             match doc.turn {
-                CommandTurn::Go => return Ok(()),
-                CommandTurn::Waiting | CommandTurn::Ending => {
-                    self.report_and_sleep(&doc.why.text).await;
+                RunCommandProgress::Go => return Ok(()),
+                RunCommandProgress::Waiting | RunCommandProgress::Ending => {
+                    self.print_status_and_sleep(&doc.why.text).await;
                 }
-                CommandTurn::Failed | CommandTurn::Over => return Err(command_error(doc.why.text)),
+                RunCommandProgress::Failed | RunCommandProgress::Over => {
+                    return Err(cli_failure(doc.why.text));
+                }
             }
         }
     }
@@ -98,20 +104,25 @@ impl RunSession<'_> {
     /// Tells the agent that the command has ended, and waits until the slot is released. A machine
     /// that is about to shut down still looks healthy, so in that case the slot is kept until after
     /// the next boot.
-    async fn finish(&mut self, scheduled_before: Option<&str>) -> Result<(), CliError> {
-        while scheduled_shutdown().is_some_and(|now| Some(now.as_str()) != scheduled_before) {
-            self.report_and_sleep("keeping the slot for the scheduled shutdown").await;
+    async fn finish_and_await_slot_release(
+        &mut self,
+        scheduled_before: Option<&str>,
+    ) -> Result<(), CliError> {
+        while read_scheduled_shutdown_file()
+            .is_some_and(|now| Some(now.as_str()) != scheduled_before)
+        {
+            self.print_status_and_sleep("keeping the slot for the scheduled shutdown").await;
         }
         let going_down =
             Systemd::new(self.bus.clone()).is_shutting_down().await.map_err(|error| {
-                command_error(format!(
+                cli_failure(format!(
                     "cannot tell whether the machine is going down: {}",
-                    chain(&error)
+                    format_error_chain(&error)
                 ))
                 .with_note("it keeps the slot until it has rebooted, or until `rebootctl cancel`")
             })?;
         if going_down {
-            self.report_status(
+            self.print_status_if_changed(
                 "the machine is going down, and keeps the slot until it is back and healthy",
             );
             return Ok(());
@@ -119,51 +130,53 @@ impl RunSession<'_> {
         let mut doc = self.query_turn(true).await?;
         loop {
             match doc.turn {
-                CommandTurn::Over => break,
-                CommandTurn::Failed => return Err(command_error(doc.why.text)),
-                CommandTurn::Waiting | CommandTurn::Go | CommandTurn::Ending => {
-                    self.report_and_sleep(&doc.why.text).await;
+                RunCommandProgress::Over => break,
+                RunCommandProgress::Failed => return Err(cli_failure(doc.why.text)),
+                RunCommandProgress::Waiting
+                | RunCommandProgress::Go
+                | RunCommandProgress::Ending => {
+                    self.print_status_and_sleep(&doc.why.text).await;
                 }
             }
             doc = self.query_turn(false).await?;
         }
-        self.report_status("the machine is back in service");
+        self.print_status_if_changed("the machine is back in service");
         Ok(())
     }
 
     /// Fetches the state of our turn; with `ended`, also reports that the command has ended.
     /// Retries until the agent responds, because the command may have restarted it.
-    async fn query_turn(&mut self, ended: bool) -> Result<TurnDoc, CliError> {
+    async fn query_turn(&mut self, ended: bool) -> Result<CommandTurnDoc, CliError> {
         loop {
             let response =
                 if ended { self.control.end_turn().await } else { self.control.turn().await };
             match response {
                 Ok(response) => return Ok(response.parse()?),
                 Err(error @ zbus::Error::MethodError(..)) => {
-                    self.report_and_sleep(&CliError::from(error).to_string()).await;
+                    self.print_status_and_sleep(&CliError::from(error).to_string()).await;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    async fn report_and_sleep(&mut self, why: &str) {
-        self.report_status(why);
+    async fn print_status_and_sleep(&mut self, why: &str) {
+        self.print_status_if_changed(why);
         sleep(AGENT_POLL_INTERVAL).await;
     }
 
     /// Prints a status line unless it repeats the previous one. Uses standard error, because
     /// standard output belongs to the command, and ignores write errors, because the terminal may
     /// be gone.
-    fn report_status(&mut self, text: &str) {
+    fn print_status_if_changed(&mut self, text: &str) {
         if self.last_message != text {
-            let line = one_line(&format_for_terminal(text));
+            let line = sanitize_to_one_line(&format_for_terminal(text));
             let _ = writeln!(io::stderr(), "rebootctl: {line}");
             text.clone_into(&mut self.last_message);
         }
     }
 }
 
-fn command_error(text: impl Into<String>) -> CliError {
+fn cli_failure(text: impl Into<String>) -> CliError {
     CliError::Failed(text.into())
 }

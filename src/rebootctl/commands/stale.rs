@@ -18,14 +18,14 @@ use crate::{
 };
 
 pub fn print_stale_unit_names() -> Result<u8, CliError> {
-    let scan = stale::scan_processes(Path::new("/proc"));
+    let scan = stale::scan_for_stale_processes(Path::new("/proc"));
     let scan = scan.map_err(|error| CliError::from_error(&error))?;
     let units: BTreeSet<String> = scan.stale.into_iter().filter_map(|found| found.unit).collect();
     print_text(&units.into_iter().map(|unit| unit + "\n").collect::<String>())
 }
 
 pub async fn show_stale_units(output: OutputFormat) -> Result<u8, CliError> {
-    let loaded = config::load(Path::new("/"));
+    let loaded = config::load_config(Path::new("/"));
     let settings = loaded.map_err(|errors| CliError::Config(errors.to_string()))?.settings;
     let rules = StaleRestartRules {
         // List stale services even if restarts are turned off, since the user asked for the list.
@@ -38,9 +38,9 @@ pub async fn show_stale_units(output: OutputFormat) -> Result<u8, CliError> {
         ignore: settings.workloads.ignore,
     };
     // Only root can read the record of restarted services, just as only root sees all processes.
-    let done = restarted::read(Path::new(RESTARTED_UNITS_PATH)).unwrap_or_default();
+    let done = restarted::read_restarted_units(Path::new(RESTARTED_UNITS_PATH)).unwrap_or_default();
     let systemd = Systemd::new(zbus::Connection::system().await?);
     let inspection = stale::check_stale_processes(&systemd, &rules, &done).await;
     let (report, _) = inspection.map_err(|error| CliError::from_error(&error))?;
-    output.print(&report, render::format_stale_report)
+    output.print(&report, render::format_stale_process_report)
 }

@@ -11,13 +11,15 @@ use std::{
 use lockkeeper_config::{self as config, settings::Strategy};
 use lockkeeper_core::{
     doctor::UnattendedUpgradesActivity,
-    error::chain,
-    migrate::unattended::{AptOptions, UnattendedTranslation, UnmigratedOption, translate},
+    error::format_error_chain,
+    migrate::unattended::{
+        AptOptions, UnattendedConfigTranslation, UnmigratedOption, translate_unattended_options,
+    },
 };
 use serde::Serialize;
 
 use crate::{
-    args::UnattendedArgs,
+    args::UnattendedMigrationArgs,
     error::CliError,
     migrate::unattended,
     output::{print_json, print_text},
@@ -26,7 +28,7 @@ use crate::{
 
 /// File name of the generated drop-in. The administrator's drop-ins with higher numbers override
 /// it.
-const DROP_IN_NAME: &str = "20-unattended-upgrades.toml";
+const MIGRATED_CONFIG_FILE_NAME: &str = "20-unattended-upgrades.toml";
 
 /// The result of the migration. `--json` prints it, and the text output is formatted from it.
 #[derive(Debug, Serialize)]
@@ -34,7 +36,7 @@ struct UnattendedMigrationOutput {
     schema: u32,
     dry_run: bool,
     /// The drop-in that is written, or would be in a dry run. `None` if nothing can be written.
-    drop_in: Option<DropIn>,
+    drop_in: Option<MigratedConfigFile>,
     /// The options of unattended-upgrades that were not migrated.
     left: Vec<UnmigratedOption>,
     /// The file that disables unattended-upgrades, if `--switch-over` was given and is possible.
@@ -49,30 +51,30 @@ struct UnattendedMigrationOutput {
 }
 
 #[derive(Debug, Serialize)]
-struct DropIn {
+struct MigratedConfigFile {
     file: PathBuf,
     toml: String,
 }
 
 /// Migrates the configuration of unattended-upgrades, and prints the result.
-pub async fn run(args: &UnattendedArgs) -> Result<u8, CliError> {
+pub async fn migrate_unattended_upgrades(args: &UnattendedMigrationArgs) -> Result<u8, CliError> {
     let options = unattended::read_apt_options(args.apt_config.as_deref()).await;
     let options = options.map_err(|error| CliError::from_error(&error))?;
     let document = if options.has_unattended_config() {
-        migrate_options(args, &options).await?
+        migrate_apt_options(args, &options).await?
     } else {
-        empty_output(args)
+        empty_migration_output(args)
     };
     if args.json {
         print_json(&document)?;
     } else {
-        print_text(&format_output(&document))?;
+        print_text(&format_unattended_migration(&document))?;
     }
     let blocked = document.left.iter().any(|left| left.blocks);
     Ok(u8::from(blocked || document.not_switched_over.is_some()))
 }
 
-fn empty_output(args: &UnattendedArgs) -> UnattendedMigrationOutput {
+fn empty_migration_output(args: &UnattendedMigrationArgs) -> UnattendedMigrationOutput {
     UnattendedMigrationOutput {
         schema: 1,
         dry_run: args.dry_run,
@@ -85,52 +87,53 @@ fn empty_output(args: &UnattendedArgs) -> UnattendedMigrationOutput {
     }
 }
 
-async fn migrate_options(
-    args: &UnattendedArgs,
+async fn migrate_apt_options(
+    args: &UnattendedMigrationArgs,
     options: &AptOptions,
 ) -> Result<UnattendedMigrationOutput, CliError> {
     let root = &args.config_root;
-    let services = config::load(root)?.settings.services;
-    let mut translation = translate(options);
-    skip_already_configured(&mut translation, root)?;
-    let activity = options.unattended_activity(unattended::detect_installation(root));
+    let services = config::load_config(root)?.settings.services;
+    let mut translation = translate_unattended_options(options);
+    drop_already_configured_settings(&mut translation, root)?;
+    let activity = options.unattended_activity(unattended::detect_unattended_upgrades(root));
     let mut document = UnattendedMigrationOutput {
         still_on: activity != UnattendedUpgradesActivity::Inactive,
-        ..empty_output(args)
+        ..empty_migration_output(args)
     };
     if translation.blockers().next().is_none() {
         let toml = translation.to_toml();
-        let loaded = config::load_with_drop_in(root, DROP_IN_NAME, &toml)?;
+        let loaded = config::load_config_with_drop_in(root, MIGRATED_CONFIG_FILE_NAME, &toml)?;
         document.is_strategy_off = loaded.settings.strategy == Strategy::Off;
-        let file = root.join("etc/lockkeeper/conf.d").join(DROP_IN_NAME);
-        if !is_drop_in_current(&file, &toml)? && !args.dry_run {
-            write_drop_in(&file, &toml)?;
+        let file = root.join("etc/lockkeeper/conf.d").join(MIGRATED_CONFIG_FILE_NAME);
+        if !is_migrated_config_current(&file, &toml)? && !args.dry_run {
+            write_migrated_config(&file, &toml)?;
         }
-        document.drop_in = Some(DropIn { file, toml });
+        document.drop_in = Some(MigratedConfigFile { file, toml });
     }
     document.left = translation.unmigrated;
-    for exemption in restart_exemptions::find(root, &services).found {
+    for exemption in restart_exemptions::find_restart_exemptions(root, &services).found {
         let (option, why) = (exemption.file, exemption.advice.to_owned());
         document.left.push(UnmigratedOption { option, why, blocks: false, key: None });
     }
     if args.switch_over {
-        switch_over(args, &mut document).await;
+        disable_unattended_if_replaced(args, &mut document).await;
     }
     Ok(document)
 }
 
 /// Drops the translated settings that the administrator has already set in `/etc/lockkeeper`, so
 /// that they are not overridden.
-fn skip_already_configured(
-    translation: &mut UnattendedTranslation,
+fn drop_already_configured_settings(
+    translation: &mut UnattendedConfigTranslation,
     root: &Path,
 ) -> Result<(), CliError> {
-    let loaded = config::load(root)?;
+    let loaded = config::load_config(root)?;
     let admin_config_dir = root.join("etc/lockkeeper");
     translation.defer_to_existing_settings(|key| {
         let key = if key == "window" { "window[0].start" } else { key };
-        let place = loaded.origin(key)?.location()?;
-        let is_generated = place.file.file_name().is_some_and(|name| name == DROP_IN_NAME);
+        let place = loaded.origin_of_key(key)?.location()?;
+        let is_generated =
+            place.file.file_name().is_some_and(|name| name == MIGRATED_CONFIG_FILE_NAME);
         (place.file.starts_with(&admin_config_dir) && !is_generated).then(|| place.to_string())
     });
     Ok(())
@@ -138,7 +141,7 @@ fn skip_already_configured(
 
 /// Returns whether the drop-in already exists with this content. Fails if it has other content,
 /// which may be an administrator's edit.
-fn is_drop_in_current(file: &Path, toml: &str) -> Result<bool, CliError> {
+fn is_migrated_config_current(file: &Path, toml: &str) -> Result<bool, CliError> {
     let why = match fs::read_to_string(file) {
         Ok(text) if text == toml => return Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -149,7 +152,7 @@ fn is_drop_in_current(file: &Path, toml: &str) -> Result<bool, CliError> {
     Err(CliError::Failed(format!("{} {why}", file.display())))
 }
 
-fn write_drop_in(file: &Path, toml: &str) -> Result<(), CliError> {
+fn write_migrated_config(file: &Path, toml: &str) -> Result<(), CliError> {
     let dir = file.parent().unwrap_or(Path::new("/"));
     let written =
         fs::create_dir_all(dir).and_then(|()| unattended::write_world_readable(file, toml));
@@ -158,7 +161,10 @@ fn write_drop_in(file: &Path, toml: &str) -> Result<(), CliError> {
 }
 
 /// Disables unattended-upgrades, but only if lockkeeper will install updates in its place.
-async fn switch_over(args: &UnattendedArgs, document: &mut UnattendedMigrationOutput) {
+async fn disable_unattended_if_replaced(
+    args: &UnattendedMigrationArgs,
+    document: &mut UnattendedMigrationOutput,
+) {
     let why = if document.drop_in.is_none() {
         "resolve the options above first".to_owned()
     } else if document.is_strategy_off {
@@ -166,25 +172,28 @@ async fn switch_over(args: &UnattendedArgs, document: &mut UnattendedMigrationOu
             /etc/lockkeeper/lockkeeper.toml, and run this again"
             .to_owned()
     } else if args.dry_run {
-        document.switched_over = Some(args.config_root.join(unattended::SWITCH_OVER_FILE));
+        document.switched_over =
+            Some(args.config_root.join(unattended::DISABLE_UNATTENDED_UPGRADES_FILE));
         return;
     } else {
-        match unattended::switch_over(&args.config_root, args.apt_config.as_deref()).await {
+        match unattended::disable_unattended_upgrades(&args.config_root, args.apt_config.as_deref())
+            .await
+        {
             Ok(file) => {
                 document.switched_over = Some(file);
                 document.still_on = false;
                 return;
             }
-            Err(error) => chain(&error),
+            Err(error) => format_error_chain(&error),
         }
     };
     document.not_switched_over = Some(why);
 }
 
-fn format_output(document: &UnattendedMigrationOutput) -> String {
+fn format_unattended_migration(document: &UnattendedMigrationOutput) -> String {
     let mut text = String::new();
     let would = if document.dry_run { "would be" } else { "is" };
-    if let Some(DropIn { file, toml }) = &document.drop_in {
+    if let Some(MigratedConfigFile { file, toml }) = &document.drop_in {
         let _ = writeln!(text, "{} {would} written:\n", file.display());
         for line in toml.lines() {
             let _ = writeln!(text, "    {line}");
@@ -207,7 +216,7 @@ fn format_output(document: &UnattendedMigrationOutput) -> String {
         return "nothing to migrate: unattended-upgrades is not configured here\n".to_owned();
     }
     text.push('\n');
-    text.push_str(&format_switch_over_status(document));
+    text.push_str(&format_unattended_upgrades_status(document));
     if !document.dry_run && document.drop_in.is_some() {
         text.push_str("Reload the agent to apply it: systemctl reload lockkeeperd\n");
     }
@@ -215,7 +224,7 @@ fn format_output(document: &UnattendedMigrationOutput) -> String {
 }
 
 /// Returns the sentences that say whether unattended-upgrades still runs after the migration.
-fn format_switch_over_status(document: &UnattendedMigrationOutput) -> String {
+fn format_unattended_upgrades_status(document: &UnattendedMigrationOutput) -> String {
     if let Some(file) = &document.switched_over {
         let file = file.display();
         return if document.dry_run {

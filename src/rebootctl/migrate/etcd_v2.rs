@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_http::{self as http, HttpClientOptions};
-use lockkeeper_lock::{StoreError, etcd::EtcdAccess};
+use lockkeeper_lock::{LockStoreError, etcd::EtcdConnectionSettings};
 use reqwest::{Client, StatusCode};
 use serde::Deserialize;
 
 /// The error code of etcd's v2 API for a key that does not exist.
-const KEY_NOT_FOUND: u32 = 100;
+const ETCD_V2_KEY_NOT_FOUND: u32 = 100;
 /// Limit on the size of a response; far more than the semaphores of any fleet need.
-const MAX_BODY_BYTES: usize = 16 << 20;
+const MAX_ETCD_V2_RESPONSE_BYTES: usize = 16 << 20;
 
 #[derive(Deserialize)]
 struct EtcdV2Response {
@@ -33,26 +33,27 @@ struct EtcdV2Error {
 }
 
 /// Reads all keys and values under `prefix` from the first endpoint that can be reached.
-pub(super) async fn read_prefix(
-    access: &EtcdAccess,
+pub(super) async fn read_etcd_v2_prefix(
+    access: &EtcdConnectionSettings,
     prefix: &str,
-) -> Result<BTreeMap<String, String>, StoreError> {
-    let mut last_error = StoreError::Unusable { message: "no endpoints were given".to_owned() };
+) -> Result<BTreeMap<String, String>, LockStoreError> {
+    let mut last_error = LockStoreError::Unusable { message: "no endpoints were given".to_owned() };
     for url in &access.endpoints {
-        match read_from_endpoint(access, url, prefix).await {
-            Err(error @ StoreError::Unreachable { .. }) => last_error = error,
+        match read_v2_prefix_from_endpoint(access, url, prefix).await {
+            Err(error @ LockStoreError::Unreachable { .. }) => last_error = error,
             outcome => return outcome,
         }
     }
     Err(last_error)
 }
 
-async fn read_from_endpoint(
-    access: &EtcdAccess,
+async fn read_v2_prefix_from_endpoint(
+    access: &EtcdConnectionSettings,
     url: &str,
     prefix: &str,
-) -> Result<BTreeMap<String, String>, StoreError> {
-    let unusable = |message: String| StoreError::Unusable { message: format!("{url}: {message}") };
+) -> Result<BTreeMap<String, String>, LockStoreError> {
+    let unusable =
+        |message: String| LockStoreError::Unusable { message: format!("{url}: {message}") };
     let base = url.trim_end_matches('/');
     // Request a quorum read, because this member's own copy may be out of date.
     let query = "recursive=true&quorum=true";
@@ -61,20 +62,20 @@ async fn read_from_endpoint(
     if let Some((user, password)) = access.credentials().map_err(|why| unusable(why.to_string()))? {
         request = request.basic_auth(user, Some(password));
     }
-    let unreachable = |error: reqwest::Error| StoreError::Unreachable {
+    let unreachable = |error: reqwest::Error| LockStoreError::Unreachable {
         message: format!("{url}: {}", http::describe_request_error(&error)),
     };
     let response = request.send().await.map_err(unreachable)?;
     let status = response.status();
-    let body = http::read_body(response, MAX_BODY_BYTES)
+    let body = http::read_size_limited_body(response, MAX_ETCD_V2_RESPONSE_BYTES)
         .await
         .map_err(|error| unusable(error.to_string()))?;
-    parse_response(status, &body).map_err(unusable)
+    parse_etcd_v2_response(status, &body).map_err(unusable)
 }
 
-fn build_http_client(access: &EtcdAccess, url: &str) -> Result<Client, String> {
+fn build_http_client(access: &EtcdConnectionSettings, url: &str) -> Result<Client, String> {
     access.validate_for_url(url).map_err(|why| why.to_string())?;
-    http::build_client(&HttpClientOptions {
+    http::build_single_server_client(&HttpClientOptions {
         ca_file: access.ca_file.as_deref(),
         identity: access.cert_file.as_deref().zip(access.key_file.as_deref()),
         timeout: access.timeout,
@@ -82,16 +83,19 @@ fn build_http_client(access: &EtcdAccess, url: &str) -> Result<Client, String> {
     .map_err(|error| error.to_string())
 }
 
-fn parse_response(status: StatusCode, body: &[u8]) -> Result<BTreeMap<String, String>, String> {
+fn parse_etcd_v2_response(
+    status: StatusCode,
+    body: &[u8],
+) -> Result<BTreeMap<String, String>, String> {
     if status.is_success() {
         let response: EtcdV2Response = serde_json::from_slice(body)
             .map_err(|error| format!("the response is not from etcd ({error})"))?;
         let mut values = BTreeMap::new();
-        collect_leaves(response.node, &mut values);
+        collect_etcd_v2_leaves(response.node, &mut values);
         return Ok(values);
     }
     match serde_json::from_slice(body) {
-        Ok(EtcdV2Error { error_code: KEY_NOT_FOUND, .. }) => Ok(BTreeMap::new()),
+        Ok(EtcdV2Error { error_code: ETCD_V2_KEY_NOT_FOUND, .. }) => Ok(BTreeMap::new()),
         Ok(EtcdV2Error { error_code, message }) => Err(format!("etcd returned an error: {message} ({error_code})")),
         Err(_) if status == StatusCode::NOT_FOUND => Err(
             "does not serve etcd's v2 API, in which locksmith keeps its lock: start that etcd with \
@@ -103,12 +107,12 @@ fn parse_response(status: StatusCode, body: &[u8]) -> Result<BTreeMap<String, St
 }
 
 /// Adds the keys and values of all leaves under `node` to `values`.
-fn collect_leaves(node: EtcdV2Node, values: &mut BTreeMap<String, String>) {
+fn collect_etcd_v2_leaves(node: EtcdV2Node, values: &mut BTreeMap<String, String>) {
     if let Some(value) = node.value {
         values.insert(node.key, value);
     }
     for child in node.nodes {
-        collect_leaves(child, values);
+        collect_etcd_v2_leaves(child, values);
     }
 }
 
@@ -130,11 +134,14 @@ mod tests {
             let (mut stream, _) = listener.accept().unwrap();
             let _ = stream.read(&mut [0; 4096]);
             let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n");
-            let _ = stream.write_all(&vec![b' '; 2 * MAX_BODY_BYTES]);
+            let _ = stream.write_all(&vec![b' '; 2 * MAX_ETCD_V2_RESPONSE_BYTES]);
         });
-        let error = read_prefix(&EtcdAccess::insecure(&[url], Duration::from_secs(60)), "a")
-            .await
-            .unwrap_err();
+        let error = read_etcd_v2_prefix(
+            &EtcdConnectionSettings::insecure(&[url], Duration::from_secs(60)),
+            "a",
+        )
+        .await
+        .unwrap_err();
         assert!(error.to_string().contains("too large"), "{error}");
     }
 }

@@ -5,32 +5,32 @@ use std::collections::BTreeMap;
 
 use lockkeeper_core::{
     lock::{
-        change::{AdminOp, SemaphoreChange},
-        history::HistoryAction,
-        semaphore::Holder,
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        history::LockHistoryAction,
+        semaphore::LockSlotHolder,
     },
     migrate::{
-        ForeignHolder, ForeignLockProgram, ForeignSemaphores, GroupMigration,
-        GroupMigrationChanges, LocalGroupState, LockMigrationPlan,
+        ForeignLockHolder, ForeignLockProgram, ForeignSemaphores, LockGroupBeforeImport,
+        LockImportGroupChanges, LockImportGroupOutcome, LockImportPlan,
     },
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{SlotStore, StoreError, fleetlock::wire};
+use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::wire};
 
 /// Reads the current state in lockkeeper's store of each valid group in `found`.
-pub async fn read_local_groups(
+pub async fn read_own_lock_groups(
     store: &SlotStore,
     found: &ForeignSemaphores,
-) -> Result<BTreeMap<String, LocalGroupState>, StoreError> {
-    let known = store.groups().await?;
+) -> Result<BTreeMap<String, LockGroupBeforeImport>, LockStoreError> {
+    let known = store.group_names().await?;
     let mut local_groups = BTreeMap::new();
     for group in found.iter().filter(|(_, theirs)| theirs.is_ok()).map(|(group, _)| group) {
-        let view = store.view(std::slice::from_ref(group)).await?.remove(group);
-        let history = store.history(group).await?;
-        let local = LocalGroupState {
+        let view = store.view_groups(std::slice::from_ref(group)).await?.remove(group);
+        let history = store.group_history(group).await?;
+        let local = LockGroupBeforeImport {
             exists: known.contains(group),
             view: view.unwrap_or_default(),
-            max_set_manually: history.iter().any(|entry| entry.action == HistoryAction::MaxSet),
+            max_set_manually: history.iter().any(|entry| entry.action == LockHistoryAction::MaxSet),
         };
         local_groups.insert(group.clone(), local);
     }
@@ -43,23 +43,23 @@ pub async fn read_local_groups(
 /// # Errors
 /// Fails if the store cannot be reached; some changes may have been made by then. It is safe to run
 /// again.
-pub async fn apply_migration(
+pub async fn apply_lock_migration(
     store: &SlotStore,
-    plan: &mut LockMigrationPlan,
+    plan: &mut LockImportPlan,
     by: &str,
-) -> Result<(), StoreError> {
+) -> Result<(), LockStoreError> {
     let source = plan.source;
     for (group, step) in &mut plan.groups {
-        let GroupMigration::Go(changes) = step else { continue };
-        for op in admin_operations(source, changes) {
-            let reason = migration_reason(source);
+        let LockImportGroupOutcome::Go(changes) = step else { continue };
+        for op in admin_ops_for_lock_import(source, changes) {
+            let reason = lock_import_reason_text(source);
             match store
-                .apply_change(group, &SemaphoreChange { op, by: by.to_owned(), reason })
+                .apply_semaphore_change(group, &SemaphoreChange { op, by: by.to_owned(), reason })
                 .await
             {
                 Ok(_) => {}
-                Err(StoreError::Refused(why)) => {
-                    *step = GroupMigration::Stopped(format!("{why}; run this again"));
+                Err(LockStoreError::Refused(why)) => {
+                    *step = LockImportGroupOutcome::Stopped(format!("{why}; run this again"));
                     break;
                 }
                 Err(error) => return Err(error),
@@ -69,26 +69,34 @@ pub async fn apply_migration(
     Ok(())
 }
 
-fn admin_operations(source: ForeignLockProgram, changes: &GroupMigrationChanges) -> Vec<AdminOp> {
-    let lock = |held: &ForeignHolder| AdminOp::Lock(imported_holder(source, held));
+fn admin_ops_for_lock_import(
+    source: ForeignLockProgram,
+    changes: &LockImportGroupChanges,
+) -> Vec<SemaphoreAdminOp> {
+    let lock = |held: &ForeignLockHolder| {
+        SemaphoreAdminOp::Lock(convert_foreign_lock_holder(source, held))
+    };
     let (first, later) = changes.take.split_at(changes.locks_before_max_change);
-    let max = changes.max.map(|(_, to)| AdminOp::SetMax(to));
+    let max = changes.max.map(|(_, to)| SemaphoreAdminOp::SetMax(to));
     first.iter().map(lock).chain(max).chain(later.iter().map(lock)).collect()
 }
 
 /// Builds the slot holder for an imported holder. An airlock client gets the slot as if our hub had
 /// granted it, so that it can release it there. A locksmith holder gets a manually locked slot.
-fn imported_holder(source: ForeignLockProgram, held: &ForeignHolder) -> Holder {
+fn convert_foreign_lock_holder(
+    source: ForeignLockProgram,
+    held: &ForeignLockHolder,
+) -> LockSlotHolder {
     let nonce = match source {
         ForeignLockProgram::Locksmith => "",
         ForeignLockProgram::Airlock => wire::FLEET_LOCK_NONCE,
     };
-    Holder {
+    LockSlotHolder {
         node: held.node.clone(),
         name: held.id.clone(),
         nonce: nonce.to_owned(),
-        since: clock::wall(),
-        reason: migration_reason(source),
+        since: clock::wall_clock_now(),
+        reason: lock_import_reason_text(source),
         release: None,
         boot_id: String::new(),
         expected_secs: 0,
@@ -96,6 +104,6 @@ fn imported_holder(source: ForeignLockProgram, held: &ForeignHolder) -> Holder {
     }
 }
 
-fn migration_reason(source: ForeignLockProgram) -> String {
+fn lock_import_reason_text(source: ForeignLockProgram) -> String {
     format!("held in {} when it was migrated", source.name())
 }

@@ -5,26 +5,30 @@ use std::collections::BTreeMap;
 
 use lockkeeper_core::migrate::ForeignLockProgram;
 use lockkeeper_lock::{
-    StoreError,
-    etcd::{EtcdAccess, foreign},
+    LockStoreError,
+    etcd::{EtcdConnectionSettings, foreign},
 };
 
 mod etcd_v2;
 mod import;
 pub mod unattended;
 
-pub use import::{apply_migration, read_local_groups};
+pub use import::{apply_lock_migration, read_own_lock_groups};
 
 /// Reads all etcd keys and values under the prefix of `source`. Finding none is not an error.
 ///
 /// # Errors
 /// Fails if etcd cannot be reached, or does not serve the API version that `source` uses.
-pub async fn read_foreign_keys(
+pub async fn read_foreign_lock_etcd_keys(
     source: ForeignLockProgram,
-    access: &EtcdAccess,
-) -> Result<BTreeMap<String, String>, StoreError> {
+    access: &EtcdConnectionSettings,
+) -> Result<BTreeMap<String, String>, LockStoreError> {
     match source {
-        ForeignLockProgram::Locksmith => etcd_v2::read_prefix(access, source.key_prefix()).await,
-        ForeignLockProgram::Airlock => foreign::read_prefix(access, source.key_prefix()).await,
+        ForeignLockProgram::Locksmith => {
+            etcd_v2::read_etcd_v2_prefix(access, source.key_prefix()).await
+        }
+        ForeignLockProgram::Airlock => {
+            foreign::read_etcd_keys_with_prefix(access, source.key_prefix()).await
+        }
     }
 }

@@ -9,19 +9,19 @@ use std::{
 
 use lockkeeper_core::{
     doctor::UnattendedUpgradesActivity,
-    migrate::unattended::{AptOptions, UnattendedInstallation},
+    migrate::unattended::{AptOptions, UnattendedUpgradesSetup},
 };
 use lockkeeper_host::{
     command::{CommandError, HostCommand},
     state_file,
 };
-use lockkeeper_systemd::unit_files::may_start;
+use lockkeeper_systemd::unit_files::can_unit_get_started;
 
 /// The apt configuration file that disables unattended-upgrades. Removing lockkeeper's package also
 /// removes this file, so that the machine is not left without any updates.
-pub const SWITCH_OVER_FILE: &str = "etc/apt/apt.conf.d/99lockkeeper";
+pub const DISABLE_UNATTENDED_UPGRADES_FILE: &str = "etc/apt/apt.conf.d/99lockkeeper";
 
-const SWITCH_OVER_CONTENT: &str = "\
+const DISABLE_UNATTENDED_UPGRADES_TEXT: &str = "\
 // Made by `rebootctl migrate unattended-upgrades --switch-over`: lockkeeper updates this machine.
 // Remove this file to enable unattended-upgrades again.
 APT::Periodic::Unattended-Upgrade \"0\";
@@ -30,8 +30,8 @@ Unattended-Upgrade::InstallOnShutdown \"false\";
 
 /// Why unattended-upgrades could not be disabled. Nothing has been changed in that case.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SwitchOverError {
-    /// The switch-over file cannot be written or removed.
+pub(crate) enum DisableUnattendedUpgradesError {
+    /// The apt configuration file that disables unattended-upgrades cannot be written or removed.
     #[error("cannot write {}", path.display())]
     File { path: PathBuf, source: io::Error },
     /// Running `apt-config` failed.
@@ -55,30 +55,30 @@ pub async fn read_apt_options(apt_config: Option<&Path>) -> Result<AptOptions, C
         Some(file) => dump.env("APT_CONFIG", file),
         None => dump,
     };
-    Ok(AptOptions::parse(&dump.output().await?))
+    Ok(AptOptions::parse_apt_config_dump(&dump.output().await?))
 }
 
 /// Returns which parts of unattended-upgrades are installed and enabled on the system at `root`.
 #[must_use]
-pub fn detect_installation(root: &Path) -> UnattendedInstallation {
-    UnattendedInstallation {
+pub fn detect_unattended_upgrades(root: &Path) -> UnattendedUpgradesSetup {
+    UnattendedUpgradesSetup {
         program: root.join("usr/bin/unattended-upgrade").exists(),
-        timer: may_start(root, "apt-daily-upgrade.timer")
-            && may_start(root, "apt-daily-upgrade.service"),
-        service: may_start(root, "unattended-upgrades.service"),
+        timer: can_unit_get_started(root, "apt-daily-upgrade.timer")
+            && can_unit_get_started(root, "apt-daily-upgrade.service"),
+        service: can_unit_get_started(root, "unattended-upgrades.service"),
     }
 }
 
 /// Disables unattended-upgrades on the system at `root`, and verifies with apt that this took
 /// effect. Returns the path of the file that disables it.
-pub(crate) async fn switch_over(
+pub(crate) async fn disable_unattended_upgrades(
     root: &Path,
     apt_config: Option<&Path>,
-) -> Result<PathBuf, SwitchOverError> {
-    let path = root.join(SWITCH_OVER_FILE);
-    let failed = |source| SwitchOverError::File { path: path.clone(), source };
-    write_world_readable(&path, SWITCH_OVER_CONTENT).map_err(failed)?;
-    let everything = UnattendedInstallation { program: true, timer: true, service: true };
+) -> Result<PathBuf, DisableUnattendedUpgradesError> {
+    let path = root.join(DISABLE_UNATTENDED_UPGRADES_FILE);
+    let failed = |source| DisableUnattendedUpgradesError::File { path: path.clone(), source };
+    write_world_readable(&path, DISABLE_UNATTENDED_UPGRADES_TEXT).map_err(failed)?;
+    let everything = UnattendedUpgradesSetup { program: true, timer: true, service: true };
     let reread = read_apt_options(apt_config).await;
     if reread.as_ref().is_ok_and(|options| {
         options.unattended_activity(everything) == UnattendedUpgradesActivity::Inactive
@@ -87,24 +87,24 @@ pub(crate) async fn switch_over(
     }
     fs::remove_file(&path).map_err(failed)?;
     reread?;
-    let by = possibly_overriding_files(root, &path);
-    Err(SwitchOverError::Overridden { path, by })
+    let by = possibly_overriding_apt_files(root, &path);
+    Err(DisableUnattendedUpgradesError::Overridden { path, by })
 }
 
 /// Returns whether `--switch-over` has disabled unattended-upgrades.
 #[must_use]
-pub(crate) fn is_switched_over(root: &Path) -> bool {
-    root.join(SWITCH_OVER_FILE).exists()
+pub(crate) fn has_disabled_unattended_upgrades(root: &Path) -> bool {
+    root.join(DISABLE_UNATTENDED_UPGRADES_FILE).exists()
 }
 
 /// Writes a file durably and makes it world-readable, regardless of the umask.
 pub fn write_world_readable(path: &Path, text: &str) -> io::Result<()> {
-    state_file::replace(path, text.as_bytes(), 0o644)?;
+    state_file::replace_file_atomically(path, text.as_bytes(), 0o644)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o644))
 }
 
 /// Returns the files that apt reads after `ours` and that mention unattended-upgrades.
-fn possibly_overriding_files(root: &Path, ours: &Path) -> Vec<PathBuf> {
+fn possibly_overriding_apt_files(root: &Path, ours: &Path) -> Vec<PathBuf> {
     let parts = ours.parent().and_then(|parts| fs::read_dir(parts).ok()).into_iter().flatten();
     let mut parts: Vec<PathBuf> = parts.filter_map(|entry| Some(entry.ok()?.path())).collect();
     parts.sort();

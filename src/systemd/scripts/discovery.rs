@@ -7,10 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_host::trust::{UntrustedFile, trusted_program};
+use lockkeeper_host::trust::{UntrustedFileError, resolve_trusted_program};
 
 /// File name suffixes of the backup copies that package managers and editors leave behind.
-const BACKUP_SUFFIXES: [&str; 12] = [
+const BACKUP_FILE_SUFFIXES: [&str; 12] = [
     "~",
     ".bak",
     ".orig",
@@ -27,7 +27,7 @@ const BACKUP_SUFFIXES: [&str; 12] = [
 
 /// Why an entry in a script directory must not be executed.
 #[derive(Debug, thiserror::Error)]
-pub enum UnrunnableScript {
+pub enum UnrunnableScriptReason {
     /// The entry is a placeholder for a directory that cannot be listed.
     #[error("the directory cannot be read: {0}")]
     UnreadableDir(io::Error),
@@ -36,7 +36,7 @@ pub enum UnrunnableScript {
     InvalidName,
     /// Root must not run the file.
     #[error(transparent)]
-    Untrusted(#[from] UntrustedFile),
+    Untrusted(#[from] UntrustedFileError),
 }
 
 /// A file found in a script directory.
@@ -47,7 +47,7 @@ pub struct ScriptEntry {
     pub path: PathBuf,
     /// The program to execute, or why it must not be executed. An error counts as a failure of the
     /// script, because an administrator put it there to be run.
-    pub program: Result<PathBuf, UnrunnableScript>,
+    pub program: Result<PathBuf, UnrunnableScriptReason>,
 }
 
 /// Returns the scripts in `dirs` under `root`, sorted by name. Later directories override earlier
@@ -65,16 +65,16 @@ pub fn find_scripts(root: &Path, dirs: &[PathBuf]) -> Vec<ScriptEntry> {
             Err(error) => unreadable.push(ScriptEntry {
                 name: dir.display().to_string(),
                 path: dir.clone(),
-                program: Err(UnrunnableScript::UnreadableDir(error)),
+                program: Err(UnrunnableScriptReason::UnreadableDir(error)),
             }),
         }
     }
-    found.retain(|_, path| !is_masked(&root.join(path)));
+    found.retain(|_, path| !is_script_masked(&root.join(path)));
     let found = found.into_iter().map(|(name, path)| ScriptEntry {
-        program: if is_valid_name(&name) {
-            trusted_program(root, &path).map_err(UnrunnableScript::from)
+        program: if is_valid_script_name(&name) {
+            resolve_trusted_program(root, &path).map_err(UnrunnableScriptReason::from)
         } else {
-            Err(UnrunnableScript::InvalidName)
+            Err(UnrunnableScriptReason::InvalidName)
         },
         path,
         name: name.escape_debug().to_string(),
@@ -92,24 +92,24 @@ fn list_script_names(dir: &Path) -> io::Result<Vec<String>> {
         entry.map(|entry| entry.file_name().to_string_lossy().into_owned())
     };
     let names = entries.map(name).collect::<io::Result<Vec<String>>>()?;
-    Ok(names.into_iter().filter(|name| !is_ignored_name(name)).collect())
+    Ok(names.into_iter().filter(|name| !is_ignored_script_name(name)).collect())
 }
 
 /// Returns whether a file is hidden, a backup copy or a README, and so not meant to be executed.
-fn is_ignored_name(name: &str) -> bool {
+fn is_ignored_script_name(name: &str) -> bool {
     name.starts_with('.')
         || name.contains(".dpkg-")
         || ["README", "README.md", "README.txt"].contains(&name)
-        || BACKUP_SUFFIXES.iter().any(|end| name.ends_with(end))
+        || BACKUP_FILE_SUFFIXES.iter().any(|end| name.ends_with(end))
 }
 
 /// Returns whether a script's name can be used as part of a unit name.
-fn is_valid_name(name: &str) -> bool {
+fn is_valid_script_name(name: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     name.len() <= 100 && name.bytes().all(good)
 }
 
-fn is_masked(path: &Path) -> bool {
+fn is_script_masked(path: &Path) -> bool {
     fs::read_link(path).is_ok_and(|target| target == Path::new("/dev/null"))
 }
 
@@ -119,18 +119,19 @@ mod tests {
 
     use super::*;
 
-    fn create_file(root: &Path, path: &str, mode: u32) {
+    fn create_fixture_file(root: &Path, path: &str, mode: u32) {
         let path = root.join(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    fn list_health_checks(root: &Path) -> Vec<(String, Result<String, String>)> {
+    fn list_health_check_scripts(root: &Path) -> Vec<(String, Result<String, String>)> {
         let prefix = format!("{}/", root.display());
         let short = |text: String| text.replace(&prefix, "");
-        let all =
-            find_scripts(root, &crate::scripts::search_dirs("health.d")).into_iter().map(|found| {
+        let all = find_scripts(root, &crate::scripts::script_search_dirs("health.d"))
+            .into_iter()
+            .map(|found| {
                 let program = found.program.map(|path| short(path.display().to_string()));
                 (found.name, program.map_err(|why| short(why.to_string())))
             });
@@ -141,7 +142,7 @@ mod tests {
     fn scripts_are_sorted_and_later_directories_override_earlier_ones() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
-        assert_eq!(list_health_checks(root), []);
+        assert_eq!(list_health_check_scripts(root), []);
         for path in [
             "usr/lib/lockkeeper/health.d/10-disk",
             "usr/lib/lockkeeper/health.d/20-shop.sh",
@@ -150,7 +151,7 @@ mod tests {
             "etc/lockkeeper/health.d/05-first",
             "run/lockkeeper/health.d/10-disk",
         ] {
-            create_file(root, path, 0o755);
+            create_fixture_file(root, path, 0o755);
         }
         symlink("/dev/null", root.join("etc/lockkeeper/health.d/30-old")).unwrap();
         let expected = [
@@ -159,7 +160,7 @@ mod tests {
             ("20-shop.sh", "etc/lockkeeper/health.d/20-shop.sh"),
         ];
         assert_eq!(
-            list_health_checks(root),
+            list_health_check_scripts(root),
             expected.map(|(name, at)| (name.to_owned(), Ok(at.to_owned())))
         );
     }
@@ -169,15 +170,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
         for name in ["a~", ".a", "a.dpkg-old", "a.dpkg-dist", "a.rpmnew", "a.swp", "README"] {
-            create_file(root, &format!("etc/lockkeeper/health.d/{name}"), 0o755);
+            create_fixture_file(root, &format!("etc/lockkeeper/health.d/{name}"), 0o755);
         }
-        assert_eq!(list_health_checks(root), []);
+        assert_eq!(list_health_check_scripts(root), []);
         for (name, mode) in [("a b", 0o755), ("open", 0o777), ("text", 0o644)] {
-            create_file(root, &format!("etc/lockkeeper/health.d/{name}"), mode);
+            create_fixture_file(root, &format!("etc/lockkeeper/health.d/{name}"), mode);
         }
         fs::create_dir(root.join("etc/lockkeeper/health.d/folder")).unwrap();
         symlink("/nowhere", root.join("etc/lockkeeper/health.d/gone")).unwrap();
-        let all = list_health_checks(root);
+        let all = list_health_check_scripts(root);
         let names: Vec<&str> = all.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names, ["a b", "folder", "gone", "open", "text"]);
         let errors: Vec<String> =
@@ -192,8 +193,8 @@ mod tests {
     #[test]
     fn unreadable_directory_is_a_failure() {
         let dir = tempfile::tempdir().unwrap();
-        create_file(dir.path(), "etc/lockkeeper/health.d", 0o644);
-        let [(name, Err(why))] = &list_health_checks(dir.path())[..] else { panic!() };
+        create_fixture_file(dir.path(), "etc/lockkeeper/health.d", 0o644);
+        let [(name, Err(why))] = &list_health_check_scripts(dir.path())[..] else { panic!() };
         assert!(name == "etc/lockkeeper/health.d" && why.contains("Not a directory"), "{why}");
     }
 }

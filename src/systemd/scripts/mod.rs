@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::text::{self, Precision};
-use tail::OutputTail;
+use lockkeeper_core::text::{self, DurationPrecision};
+use tail::OutputTailReader;
 use zbus::Connection;
 
 use crate::oneshot::{self, OneshotError, OneshotSpec};
@@ -21,20 +21,20 @@ use crate::oneshot::{self, OneshotError, OneshotSpec};
 mod discovery;
 mod tail;
 
-pub use discovery::{ScriptEntry, UnrunnableScript, find_scripts};
+pub use discovery::{ScriptEntry, UnrunnableScriptReason, find_scripts};
 
 /// The fixed environment of every script. Nothing is inherited from the caller.
-const BASE_ENVIRONMENT: [&str; 3] = [
+const BASE_SCRIPT_ENVIRONMENT: [&str; 3] = [
     "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/snap/bin",
     "HOME=/root",
     "LC_ALL=C.UTF-8",
 ];
 /// The exit status with which systemd reports that a program could not be executed.
-const EXIT_EXEC: i32 = 203;
+const EXIT_STATUS_EXEC_FAILED: i32 = 203;
 
 /// Returns the three directories of a script set, such as `health.d`, lowest precedence first.
 #[must_use]
-pub fn search_dirs(set: &str) -> [PathBuf; 3] {
+pub fn script_search_dirs(set: &str) -> [PathBuf; 3] {
     ["usr/lib/lockkeeper", "etc/lockkeeper", "run/lockkeeper"].map(|at| Path::new(at).join(set))
 }
 
@@ -46,7 +46,7 @@ pub struct ScriptSpec<'a> {
     pub unit: &'a str,
     /// The unit's `Description=`.
     pub description: &'a str,
-    /// The program to run, as returned by `trust::trusted_program`.
+    /// The program to run, as returned by `trust::resolve_trusted_program`.
     pub program: &'a Path,
     pub arguments: &'a [&'a str],
     /// Environment variables as `NAME=value`, in addition to the fixed ones.
@@ -90,7 +90,11 @@ impl fmt::Display for ScriptExit {
             Self::Status(status) => write!(f, "failed with exit status {status}"),
             Self::Signal(signal) => write!(f, "was ended by signal {signal}"),
             Self::TimedOut(limit) => {
-                write!(f, "took longer than {}", text::duration(*limit, Precision::Seconds))
+                write!(
+                    f,
+                    "took longer than {}",
+                    text::format_duration(*limit, DurationPrecision::Seconds)
+                )
             }
             Self::ExecFailed => f.write_str("cannot be executed"),
             Self::Stopped => f.write_str("was stopped"),
@@ -119,8 +123,10 @@ impl ScriptResult {
     /// Returns how the script failed, or `None` if it succeeded.
     #[must_use]
     pub fn failure(&self) -> Option<ScriptFailure> {
-        (self.exit != ScriptExit::Success)
-            .then(|| ScriptFailure { exit: self.exit, last_lines: tail::last_lines(&self.output) })
+        (self.exit != ScriptExit::Success).then(|| ScriptFailure {
+            exit: self.exit,
+            last_lines: tail::last_lines_excerpt(&self.output),
+        })
     }
 }
 
@@ -129,19 +135,25 @@ impl ScriptResult {
 ///
 /// Callers must not run the same unit name concurrently. If a run started by an earlier lockkeeper
 /// process is still going, waits for it and then runs the script again.
-pub async fn run(bus: &Connection, spec: &ScriptSpec<'_>) -> Result<ScriptResult, OneshotError> {
-    let input = oneshot::input_memfd(spec.input).map_err(OneshotError::io(spec.unit))?;
-    run_with_stdin_fd(bus, spec, input).await
+pub async fn run_script_in_unit(
+    bus: &Connection,
+    spec: &ScriptSpec<'_>,
+) -> Result<ScriptResult, OneshotError> {
+    let input =
+        oneshot::create_stdin_memfd(spec.input).map_err(OneshotError::wrap_io_error(spec.unit))?;
+    run_script_with_stdin_fd(bus, spec, input).await
 }
 
 /// Like [`run`], but takes an open file descriptor as the standard input.
-pub(crate) async fn run_with_stdin_fd(
+pub(crate) async fn run_script_with_stdin_fd(
     bus: &Connection,
     spec: &ScriptSpec<'_>,
     input: Option<OwnedFd>,
 ) -> Result<ScriptResult, OneshotError> {
-    let (tail, output) = OutputTail::start().map_err(OneshotError::io(spec.unit))?;
-    let environment: Vec<&str> = BASE_ENVIRONMENT.iter().chain(spec.environment).copied().collect();
+    let (tail, output) =
+        OutputTailReader::start().map_err(OneshotError::wrap_io_error(spec.unit))?;
+    let environment: Vec<&str> =
+        BASE_SCRIPT_ENVIRONMENT.iter().chain(spec.environment).copied().collect();
     let program = spec.program.to_string_lossy();
     let argv: Vec<&str> =
         std::iter::once(&*program).chain(spec.arguments.iter().copied()).collect();
@@ -153,11 +165,11 @@ pub(crate) async fn run_with_stdin_fd(
         limit: spec.limit,
         user: None,
     };
-    let result = oneshot::run_with_stdin_fd(bus, &unit, input, output).await?;
+    let result = oneshot::run_oneshot_with_stdin_fd(bus, &unit, input, output).await?;
     let exit = match (&*result.result, result.signal, result.status) {
         ("success", ..) => ScriptExit::Success,
         ("timeout", ..) => ScriptExit::TimedOut(spec.limit),
-        (_, None, EXIT_EXEC) => ScriptExit::ExecFailed,
+        (_, None, EXIT_STATUS_EXEC_FAILED) => ScriptExit::ExecFailed,
         ("exit-code", None, status) => ScriptExit::Status(status),
         (_, Some(signal), _) => ScriptExit::Signal(signal),
         _ => ScriptExit::Stopped,

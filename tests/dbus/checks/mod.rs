@@ -8,7 +8,7 @@ mod systemd;
 
 use std::{fs, future, net::TcpListener, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use lockkeeper_api::{EXECUTOR_NAME, error::is_unknown_method, executor::ExecutorProxy};
+use lockkeeper_api::{EXECUTOR_BUS_NAME, error::is_unknown_method, executor::ExecutorProxy};
 use lockkeeper_core::workloads::health::HealthReport;
 use lockkeeper_executor::{ExecutorContext, serve};
 use lockkeeper_host::trust;
@@ -58,7 +58,7 @@ impl TestMachine {
     }
 
     async fn run_script(&self, name: &str, input: &[u8], time_limit: Duration) -> ScriptResult {
-        let program = trust::trusted_program(self.root.path(), Path::new(name)).unwrap();
+        let program = trust::resolve_trusted_program(self.root.path(), Path::new(name)).unwrap();
         let unit = format!("lockkeeper-check-{}.service", name.replace('/', "-"));
         let order = ScriptSpec {
             unit: &unit,
@@ -69,7 +69,10 @@ impl TestMachine {
             input,
             limit: time_limit,
         };
-        timeout(STEP_TIMEOUT, scripts::run(&self.client, &order)).await.unwrap().unwrap()
+        timeout(STEP_TIMEOUT, scripts::run_script_in_unit(&self.client, &order))
+            .await
+            .unwrap()
+            .unwrap()
     }
 
     /// Calls the executor's `Verify` method and returns the failures that it reports.
@@ -78,15 +81,21 @@ impl TestMachine {
         let state = tempfile::tempdir().unwrap();
         let systemd = Systemd::new(connection.clone());
         let context = ExecutorContext::new(state.path(), systemd, Vec::new(), self.root.path())
-            .with_program(env!("CARGO_BIN_EXE_lockkeeper-executor").as_ref());
+            .with_executor_binary(env!("CARGO_BIN_EXE_lockkeeper-executor").as_ref());
         let user = rustix::process::getuid().as_raw();
         let serving = tokio::spawn(async move {
-            serve::serve(&connection, context, vec![user], GENEROUS_TIMEOUT, future::pending())
-                .await
+            serve::serve_dbus_until_idle(
+                &connection,
+                context,
+                vec![user],
+                GENEROUS_TIMEOUT,
+                future::pending(),
+            )
+            .await
         });
         let daemon = zbus::fdo::DBusProxy::new(&self.client).await.unwrap();
         let name_acquired = async {
-            while !daemon.name_has_owner(EXECUTOR_NAME.try_into().unwrap()).await.unwrap() {
+            while !daemon.name_has_owner(EXECUTOR_BUS_NAME.try_into().unwrap()).await.unwrap() {
                 tokio::task::yield_now().await;
             }
         };

@@ -9,18 +9,18 @@ mod fakes;
 use std::{collections::BTreeSet, future, os::fd::OwnedFd, path::Path, time::Duration};
 
 use fakes::{FakeLogind, FakeNetworkManager, RebootResponse};
-use lockkeeper_agent::network::is_metered;
+use lockkeeper_agent::network::is_connection_metered;
 use lockkeeper_api::{
-    EXECUTOR_NAME, EXECUTOR_PATH, Json,
+    EXECUTOR_BUS_NAME, EXECUTOR_OBJECT_PATH, Json,
     executor::{ExecutorProxy, RebootReport},
 };
 use lockkeeper_core::workloads::health::Evidence;
 use lockkeeper_executor::{
     ExecutorContext,
-    serve::{self, ServiceError},
+    serve::{self, DbusServiceError},
 };
 use lockkeeper_host::boot;
-use lockkeeper_systemd::{Systemd, jobs::JobOutcome, login::LogindRebootResponse};
+use lockkeeper_systemd::{Systemd, jobs::UnitJobOutcome, login::LogindRebootResponse};
 use support::bus::Bus;
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
@@ -32,7 +32,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 const NEVER_IDLE: Duration = Duration::from_secs(3600);
 
 struct RunningExecutor {
-    task: JoinHandle<Result<(), ServiceError>>,
+    task: JoinHandle<Result<(), DbusServiceError>>,
     state: TempDir,
 }
 
@@ -54,7 +54,7 @@ async fn start_executor(bus: &Bus, users: Vec<u32>, idle: Duration) -> RunningEx
     );
     let watcher = bus.connect().await;
     let task = tokio::spawn(async move {
-        serve::serve(&connection, context, users, idle, future::pending()).await
+        serve::serve_dbus_until_idle(&connection, context, users, idle, future::pending()).await
     });
     timeout(STEP_TIMEOUT, async {
         while !executor_name_has_owner(&watcher).await {
@@ -68,7 +68,7 @@ async fn start_executor(bus: &Bus, users: Vec<u32>, idle: Duration) -> RunningEx
 
 async fn executor_name_has_owner(bus: &Connection) -> bool {
     let daemon = zbus::fdo::DBusProxy::new(bus).await.unwrap();
-    daemon.name_has_owner(EXECUTOR_NAME.try_into().unwrap()).await.unwrap()
+    daemon.name_has_owner(EXECUTOR_BUS_NAME.try_into().unwrap()).await.unwrap()
 }
 
 fn current_uid() -> u32 {
@@ -103,7 +103,8 @@ async fn every_method_refuses_another_user() {
     let bus = Bus::start();
     let _served = start_executor(&bus, vec![current_uid() + 1], NEVER_IDLE).await;
     let client = bus.connect().await;
-    let executor = zbus::Proxy::new(&client, EXECUTOR_NAME, EXECUTOR_PATH, EXECUTOR_NAME);
+    let executor =
+        zbus::Proxy::new(&client, EXECUTOR_BUS_NAME, EXECUTOR_OBJECT_PATH, EXECUTOR_BUS_NAME);
     let executor = executor.await.unwrap();
     let xml = executor.introspect().await.unwrap();
     let is_lockkeeper_interface =
@@ -217,13 +218,13 @@ async fn executor_exits_when_the_bus_closes() {
     let served = start_executor(&bus, vec![current_uid()], NEVER_IDLE).await;
     drop(bus);
     let end = timeout(STEP_TIMEOUT, served.task).await.expect("the executor should exit").unwrap();
-    assert!(matches!(end, Err(ServiceError::Closed)), "{end:?}");
+    assert!(matches!(end, Err(DbusServiceError::Closed)), "{end:?}");
 }
 
 #[tokio::test]
 async fn the_call_that_activates_the_program_is_answered() {
     let program = Path::new(env!("CARGO_BIN_EXE_lockkeeper-executor"));
-    let bus = Bus::start_with(Some((EXECUTOR_NAME, program)));
+    let bus = Bus::start_with(Some((EXECUTOR_BUS_NAME, program)));
     let client = bus.connect().await;
     let executor = ExecutorProxy::new(&client).await.unwrap();
     let call = timeout(STEP_TIMEOUT, executor.reboot("now", false))
@@ -233,7 +234,8 @@ async fn the_call_that_activates_the_program_is_answered() {
     let expected = if current_uid() == 0 { "InvalidArgument" } else { "AccessDenied" };
     assert_eq!(name, format!("org.lockkeeper1.Error.{expected}"));
     // The activated executor supports introspection.
-    let object = zbus::Proxy::new(&client, EXECUTOR_NAME, EXECUTOR_PATH, EXECUTOR_NAME);
+    let object =
+        zbus::Proxy::new(&client, EXECUTOR_BUS_NAME, EXECUTOR_OBJECT_PATH, EXECUTOR_BUS_NAME);
     let text = object.await.unwrap().introspect().await.unwrap();
     for method in [
         "Check",
@@ -383,18 +385,18 @@ async fn jobs_are_awaited_even_when_they_end_before_systemd_answers() {
     let _manager = manager.serve(bus.connect().await).await;
     let systemd = Systemd::new(bus.connect().await);
     let names = ["good.service", "bad.service", "none.service"].map(str::to_owned);
-    let results = timeout(STEP_TIMEOUT, systemd.start(&names, STEP_TIMEOUT))
+    let results = timeout(STEP_TIMEOUT, systemd.start_units(&names, STEP_TIMEOUT))
         .await
         .expect("the jobs should finish")
         .unwrap();
-    assert_eq!(results["good.service"], JobOutcome::Done);
-    assert_eq!(results["bad.service"], JobOutcome::Failed("failed".to_owned()));
-    let JobOutcome::Refused(why) = &results["none.service"] else { panic!("{results:?}") };
+    assert_eq!(results["good.service"], UnitJobOutcome::Done);
+    assert_eq!(results["bad.service"], UnitJobOutcome::Failed("failed".to_owned()));
+    let UnitJobOutcome::Refused(why) = &results["none.service"] else { panic!("{results:?}") };
     assert!(why.contains("not found"), "{why}");
     assert_eq!(*reset.lock().unwrap(), names);
     // On a second call over the same connection, `Subscribe` fails with `AlreadySubscribed`.
-    let again = systemd.start(&names[..1], STEP_TIMEOUT).await.unwrap();
-    assert_eq!(again["good.service"], JobOutcome::Done);
+    let again = systemd.start_units(&names[..1], STEP_TIMEOUT).await.unwrap();
+    assert_eq!(again["good.service"], UnitJobOutcome::Done);
 }
 
 #[tokio::test]
@@ -403,9 +405,9 @@ async fn unfinished_job_is_reported_as_timed_out() {
     let _manager = fakes::FakeSystemd::default().serve(bus.connect().await).await;
     let systemd = Systemd::new(bus.connect().await);
     let names = ["slow.service", "good.service"].map(str::to_owned);
-    let results = systemd.start(&names, Duration::from_secs(3)).await.unwrap();
-    assert_eq!(results["slow.service"], JobOutcome::TimedOut);
-    assert_eq!(results["good.service"], JobOutcome::Done);
+    let results = systemd.start_units(&names, Duration::from_secs(3)).await.unwrap();
+    assert_eq!(results["slow.service"], UnitJobOutcome::TimedOut);
+    assert_eq!(results["good.service"], UnitJobOutcome::Done);
 }
 
 #[tokio::test]
@@ -413,9 +415,9 @@ async fn unknown_unit_is_skipped_but_missing_systemd_is_an_error() {
     let bus = Bus::start();
     let systemd = Systemd::new(bus.connect().await);
     let names = ["gone.service".to_owned()];
-    assert!(systemd.restart_facts(&names).await.is_err());
+    assert!(systemd.restart_facts_by_unit(&names).await.is_err());
     let _manager = fakes::FakeSystemd::default().serve(bus.connect().await).await;
-    assert!(systemd.restart_facts(&names).await.unwrap().is_empty());
+    assert!(systemd.restart_facts_by_unit(&names).await.unwrap().is_empty());
 }
 
 #[tokio::test]
@@ -427,7 +429,7 @@ async fn lingering_users_are_listed_except_root() {
         start_logind(&bus, FakeLogind { users, ..FakeLogind::new(RebootResponse::Accepted) }).await;
     let found = systemd.lingering_users().await.unwrap();
     let found: Vec<(&str, String)> =
-        found.iter().map(|u| (u.name.as_str(), u.manager_unit())).collect();
+        found.iter().map(|u| (u.name.as_str(), u.service_manager_unit_name())).collect();
     let expected = [("alice", "user@1000.service"), ("bob", "user@1001.service")];
     assert_eq!(found, expected.map(|(name, unit)| (name, unit.to_owned())));
 }
@@ -436,14 +438,14 @@ async fn lingering_users_are_listed_except_root() {
 async fn machines_without_a_service_are_listed_and_machined_is_optional() {
     let bus = Bus::start();
     let systemd = Systemd::new(bus.connect().await);
-    assert!(systemd.manually_started_machines().await.unwrap().is_empty());
+    assert!(systemd.manually_started_guests().await.unwrap().is_empty());
     let machines = fakes::FakeMachined(vec![
         ("db", "systemd-nspawn", "systemd-nspawn@db.service"),
         ("scratch", "systemd-nspawn", "machine-scratch.scope"),
         ("vm", "libvirt-qemu", "machine-qemu.scope"),
     ]);
     let _machines = machines.serve(bus.connect().await).await;
-    let found = systemd.manually_started_machines().await.unwrap();
+    let found = systemd.manually_started_guests().await.unwrap();
     assert_eq!(
         found.iter().map(|found| found.name.as_str()).collect::<Vec<_>>(),
         ["scratch", "vm"]
@@ -462,7 +464,7 @@ async fn allow_lifts_only_the_named_denial() {
         [("2.0.0", ["release 2.0.0"]), ("web:1", ["image web:1 (docker, 0123456789ab)"])]
     {
         let denials = executor.denied().await.unwrap().parse().unwrap();
-        let lift = denials.resolve_name(&BTreeSet::new(), name).unwrap();
+        let lift = denials.find_denials_to_lift(&BTreeSet::new(), name).unwrap();
         assert_eq!(lift.descriptions(), expected);
         executor.allow(Json::new(&lift).unwrap()).await.unwrap();
     }
@@ -474,14 +476,21 @@ async fn allow_lifts_only_the_named_denial() {
 #[tokio::test]
 async fn connection_is_metered_only_if_network_manager_reports_it() {
     let bus = Bus::start();
-    assert!(!is_metered(&bus.connect().await).await.unwrap(), "NetworkManager is not running");
+    assert!(
+        !is_connection_metered(&bus.connect().await).await.unwrap(),
+        "NetworkManager is not running"
+    );
     for (metered_state, expected) in [(0, false), (1, true), (2, false), (3, true), (4, false)] {
         let manager = FakeNetworkManager(Some(metered_state)).serve(bus.connect().await).await;
-        assert_eq!(is_metered(&bus.connect().await).await.unwrap(), expected, "{metered_state}");
+        assert_eq!(
+            is_connection_metered(&bus.connect().await).await.unwrap(),
+            expected,
+            "{metered_state}"
+        );
         manager.close().await.unwrap();
     }
     let _failing = FakeNetworkManager(None).serve(bus.connect().await).await;
-    let why = is_metered(&bus.connect().await).await.unwrap_err().to_string();
+    let why = is_connection_metered(&bus.connect().await).await.unwrap_err().to_string();
     assert!(why.contains("simulated failure"), "{why}");
 }
 

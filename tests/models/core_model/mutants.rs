@@ -6,13 +6,13 @@ use lockkeeper_core::{
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
         policy::Policy,
-        resume::resume,
-        state::{CycleOutcome, FailureCause, Phase, PhaseTask, PreparationTask, State},
+        resume::resume_from_stored_state,
+        state::{CycleOutcome, FailureCause, Phase, PhaseEffectStatus, PreparationTask, State},
         step::{Step, step},
     },
-    lock::semaphore::{GroupSemaphore, Holder, SemaphoreRefusal},
+    lock::semaphore::{GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
     time::{BootId, Now},
-    window::Schedule,
+    window::MaintenanceSchedule,
     workloads::health::Evidence,
 };
 use support::builders::{NIGHT, wall};
@@ -76,7 +76,7 @@ fn with_resume(resume: fn(State, &BootId, &Policy, Now) -> Step) -> Implementati
 fn redirect_step(mut result: Step, phase: Phase, effect: Effect) -> Step {
     let id = EffectId(result.state.next_effect);
     result.state.phase = phase;
-    result.state.task = PhaseTask::Running { id, tries: 0, since: None };
+    result.state.task = PhaseEffectStatus::Running { id, tries: 0, since: None };
     result.state.next_effect += 1;
     result.effects = vec![(id, effect)];
     result
@@ -123,7 +123,7 @@ fn detects_undrain_skipped_after_restart() {
         if let Phase::Returning { job, ended } = state.phase {
             state.phase = Phase::Releasing { job, ended };
         }
-        resume(state, boot, policy, now)
+        resume_from_stored_state(state, boot, policy, now)
     });
     assert_eq!(expect_violation(mutant, &scope_with_crash()), "web-0 is still drained");
 }
@@ -136,7 +136,7 @@ fn detects_restart_mistaken_for_reboot() {
             boot.clone_from(&other);
         }
         state.boot_id = other;
-        resume(state, boot, policy, now)
+        resume_from_stored_state(state, boot, policy, now)
     });
     let found = expect_violation(mutant, &scope_with_crash());
     assert!(found.starts_with("web-0 reboots in"), "{found}");
@@ -196,7 +196,8 @@ fn detects_failure_that_does_not_halt_the_group() {
             if !*halted {
                 let at = now.mono.plus(std::time::Duration::from_secs(30));
                 let since = wall(NIGHT);
-                result.state.task = PhaseTask::Later { at, tries: 0, error: String::new(), since };
+                result.state.task =
+                    PhaseEffectStatus::Later { at, tries: 0, error: String::new(), since };
                 result.effects.clear();
             }
             *halted = true;
@@ -234,7 +235,7 @@ fn detects_slot_released_after_rollback_before_the_group_is_halted() {
 fn detects_store_that_grants_more_than_max_slots() {
     fn admit_ignoring_max(
         slots: &GroupSemaphore,
-        claim: &Holder,
+        claim: &LockSlotHolder,
     ) -> Result<GroupSemaphore, SemaphoreRefusal> {
         let admitted = GroupSemaphore { max: u32::MAX, ..slots.clone() }.admit(claim, 0)?;
         Ok(GroupSemaphore { max: slots.max, ..admitted })
@@ -248,7 +249,7 @@ fn detects_store_that_grants_more_than_max_slots() {
 fn detects_store_that_grants_slots_in_a_halted_group() {
     fn admit_ignoring_halt(
         slots: &GroupSemaphore,
-        claim: &Holder,
+        claim: &LockSlotHolder,
     ) -> Result<GroupSemaphore, SemaphoreRefusal> {
         let admitted = GroupSemaphore { halt: None, ..slots.clone() }.admit(claim, 0)?;
         Ok(GroupSemaphore { halt: slots.halt.clone(), ..admitted })
@@ -285,7 +286,7 @@ fn detects_installation_dropped_after_restart() {
         if let Phase::Applying { job, .. } = state.phase {
             state.phase = Phase::Returning { job, ended: CycleOutcome::Aborted };
         }
-        resume(state, boot, policy, now)
+        resume_from_stored_state(state, boot, policy, now)
     });
     let found = expect_violation(mutant, &scope_with_crash());
     assert_eq!(found, "web-0: an apply is never cancelled: applying → returning");
@@ -298,7 +299,7 @@ fn detects_slot_release_skipped_after_restart() {
             state.phase = Phase::Steady;
             state.staged = None;
         }
-        resume(state, boot, policy, now)
+        resume_from_stored_state(state, boot, policy, now)
     });
     // The node is still published as draining, and the lock store still lists it as a holder.
     assert_eq!(expect_violation(mutant, &scope_with_crash()), "web-0 is stuck: steady");
@@ -335,7 +336,7 @@ fn detects_reboot_on_unknown_evidence() {
 #[test]
 fn detects_reboot_outside_the_window() {
     let mutant = with_step(|state, policy, now, event| {
-        let always = Policy { schedule: Schedule::default(), ..policy.clone() };
+        let always = Policy { schedule: MaintenanceSchedule::default(), ..policy.clone() };
         step(state, &always, now, event)
     });
     let found = expect_violation(mutant, &scope_with_policy_change());

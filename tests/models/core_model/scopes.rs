@@ -7,7 +7,7 @@ use lockkeeper_core::{
         policy::Policy,
         state::{RebootRequest, State},
     },
-    window::Schedule,
+    window::MaintenanceSchedule,
 };
 use support::builders::{NIGHT, idle_state, now, policy, rollback_request, staged_state};
 
@@ -93,7 +93,7 @@ fn policies(n: usize, scope: &SearchScope) -> [Policy; 3] {
     let nightly =
         Policy { verify_settle: Duration::ZERO, roll_back, at_boot, ..policy(&node_name(n)) };
     let off = Policy { may_act: false, ..nightly.clone() };
-    let always = Policy { schedule: Schedule::default(), ..nightly.clone() };
+    let always = Policy { schedule: MaintenanceSchedule::default(), ..nightly.clone() };
     [nightly, off, always]
 }
 

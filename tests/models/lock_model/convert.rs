@@ -3,8 +3,8 @@
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{
-    semaphore::{GroupSemaphore, Halt, Holder, Ticket as RealTicket},
-    turn::{GroupSnapshot, StoredTicket},
+    semaphore::{GroupHalt, GroupSemaphore, LockQueueTicket as RealTicket, LockSlotHolder},
+    turn::{StoredTicket, WaiterGroupSnapshot},
 };
 use support::{
     claims,
@@ -23,8 +23,8 @@ pub fn find_ticket<'a>(
 }
 
 /// Returns the claim of a process. The process number serves as the installation's nonce.
-pub fn claim(config: &ModelConfig, p: ProcessIndex) -> Holder {
-    Holder {
+pub fn claim(config: &ModelConfig, p: ProcessIndex) -> LockSlotHolder {
+    LockSlotHolder {
         name: p.to_string(),
         nonce: format!("n{p}"),
         reason: String::new(),
@@ -32,7 +32,7 @@ pub fn claim(config: &ModelConfig, p: ProcessIndex) -> Holder {
     }
 }
 
-pub fn group_snapshot(config: &ModelConfig, group: &Group, p: ProcessIndex) -> GroupSnapshot {
+pub fn group_snapshot(config: &ModelConfig, group: &Group, p: ProcessIndex) -> WaiterGroupSnapshot {
     let stored_ticket = |t: &Ticket| StoredTicket {
         ticket: RealTicket::from_claim(&claim(config, t.proc)),
         create_revision: t.create_revision,
@@ -43,7 +43,7 @@ pub fn group_snapshot(config: &ModelConfig, group: &Group, p: ProcessIndex) -> G
     let before = |t: &&Ticket| own.is_none_or(|own| t.create_revision < own.create_revision);
     let others = group.tickets.iter().filter(|t| config.node_id(t.proc) != config.node_id(p));
     let ahead = others.filter(before).max_by_key(|t| t.create_revision);
-    GroupSnapshot {
+    WaiterGroupSnapshot {
         slots: semaphore(config, group),
         revision: group.revision,
         settling: group.settling,
@@ -56,7 +56,7 @@ pub fn group_snapshot(config: &ModelConfig, group: &Group, p: ProcessIndex) -> G
 
 /// Returns the group's semaphore as it would be stored in etcd.
 fn semaphore(config: &ModelConfig, group: &Group) -> GroupSemaphore {
-    let halt = group.halted.then(|| Halt {
+    let halt = group.halted.then(|| GroupHalt {
         reason: String::new(),
         by: String::new(),
         since: Timestamp::UNIX_EPOCH,

@@ -5,8 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::lock::{
-    semaphore::Holder,
-    turn::{GroupSnapshot, QueueSnapshot, WaiterAction, WaiterParams, WatchTarget},
+    semaphore::LockSlotHolder,
+    turn::{
+        LockQueueSnapshot, LockWaiterAction, LockWaiterParams, LockWatchTarget, WaiterGroupSnapshot,
+    },
 };
 use support::trace;
 
@@ -28,7 +30,7 @@ pub enum WaiterState {
     /// The process has read this snapshot and is about to act on it.
     HasSnapshot(Vec<Group>),
     /// The process waits until one of the watched keys differs from this snapshot.
-    Watching(Vec<Group>, Vec<WatchTarget>),
+    Watching(Vec<Group>, Vec<LockWatchTarget>),
     /// The process believes that it holds a slot in each of its groups.
     Holding,
     /// The process is withdrawing its tickets, as after a cancelled attempt to acquire a slot.
@@ -214,10 +216,10 @@ impl World {
         config: &ModelConfig,
         proc: ProcessIndex,
         seen: &[Group],
-        watched: &[WatchTarget],
+        watched: &[LockWatchTarget],
     ) -> bool {
         watched.iter().any(|awaited| {
-            let WatchTarget::Ticket(name, node) = awaited else { return false };
+            let LockWatchTarget::Ticket(name, node) = awaited else { return false };
             let g = group_index(name);
             let ticket_revision = |group: &Group| {
                 let mut tickets = group.tickets.iter();
@@ -237,14 +239,14 @@ impl World {
         config: &'a ModelConfig,
         proc: ProcessIndex,
         seen: &'a [Group],
-        watched: &'a [WatchTarget],
+        watched: &'a [LockWatchTarget],
     ) -> impl Iterator<Item = (WatchedKey, usize)> + 'a {
         watched.iter().filter_map(move |awaited| {
             let (key, name) = match awaited {
-                WatchTarget::Slots(name) => (WatchedKey::Slots, name),
-                WatchTarget::Settle(name) => (WatchedKey::Settle, name),
-                WatchTarget::Halt(name) => (WatchedKey::Halt, name),
-                WatchTarget::Ticket(..) => return None,
+                LockWatchTarget::Slots(name) => (WatchedKey::Slots, name),
+                LockWatchTarget::Settle(name) => (WatchedKey::Settle, name),
+                LockWatchTarget::Halt(name) => (WatchedKey::Halt, name),
+                LockWatchTarget::Ticket(..) => return None,
             };
             let g = group_index(name);
             let (current, known) = (&self.store.groups[g], &seen[config.group_position(proc, g)]);
@@ -411,15 +413,15 @@ impl World {
     ) -> Result<(), String> {
         let claim = convert::claim(config, p);
         let snapshot = self.queue_snapshot(config, p, seen);
-        let step = snapshot.next_action(WaiterParams {
+        let step = snapshot.next_action(LockWaiterParams {
             claim: &claim,
             lease: etcd_lease_id(waiter.lease),
             quarantine: 0,
         });
         let step = mutate_decision(config.mutant, step, &snapshot, &claim);
         match step {
-            WaiterAction::Held(_) => return self.report_acquired(config, p),
-            WaiterAction::Refused(_) => {
+            LockWaiterAction::Held(_) => return self.report_acquired(config, p),
+            LockWaiterAction::Refused(_) => {
                 let write = self.leave_transaction(config, p);
                 let Transaction::Leave { ticket_revisions: changed, .. } = &write else {
                     return Ok(());
@@ -433,17 +435,19 @@ impl World {
                     if has_no_tickets { WaiterState::Refused } else { WaiterState::NeedsSnapshot },
                 );
             }
-            WaiterAction::Wait(on) => self.set_state(p, WaiterState::Watching(seen.to_vec(), on)),
-            WaiterAction::ReleasePartial => {
+            LockWaiterAction::Wait(on) => {
+                self.set_state(p, WaiterState::Watching(seen.to_vec(), on))
+            }
+            LockWaiterAction::ReleasePartial => {
                 self.release(config, p, delivery, false)?;
                 self.set_state(p, WaiterState::NeedsSnapshot);
             }
-            WaiterAction::Requeue => {
+            LockWaiterAction::Requeue => {
                 let write = self.leave_transaction(config, p);
                 self.send(config, write, delivery)?;
                 self.set_state(p, WaiterState::NeedsSnapshot);
             }
-            WaiterAction::JoinQueue if waiter.join_unconfirmed => {
+            LockWaiterAction::JoinQueue if waiter.join_unconfirmed => {
                 let own = &mut self.procs[usize::from(p)];
                 (own.join_unconfirmed, own.lease, own.state) =
                     (false, None, WaiterState::NeedsSnapshot);
@@ -451,13 +455,13 @@ impl World {
                     self.store.end_lease(lease);
                 }
             }
-            WaiterAction::JoinQueue => {
+            LockWaiterAction::JoinQueue => {
                 let lease = self.get_or_grant_lease(p);
                 let landed = self.send(config, Transaction::Join { proc: p, lease }, delivery)?;
                 self.procs[usize::from(p)].join_unconfirmed = landed.is_none();
                 self.handle_ticket_write_result(p, landed);
             }
-            WaiterAction::AdoptTickets => {
+            LockWaiterAction::AdoptTickets => {
                 let lease = self.get_or_grant_lease(p);
                 let each = config.groups(p).iter().zip(seen);
                 let changed = each.filter_map(|(g, group)| {
@@ -468,7 +472,7 @@ impl World {
                 let landed = self.send(config, write, delivery)?;
                 self.handle_ticket_write_result(p, landed);
             }
-            WaiterAction::TryAcquire(next) => {
+            LockWaiterAction::TryAcquire(next) => {
                 let names = next.keys().map(|name| name.parse::<usize>().unwrap());
                 let guards = names.map(|g| {
                     let position = config.group_position(p, g);
@@ -653,11 +657,14 @@ impl World {
         config: &ModelConfig,
         p: ProcessIndex,
         seen: &[Group],
-    ) -> QueueSnapshot {
+    ) -> LockQueueSnapshot {
         let each = config.groups(p).iter().zip(seen);
         let groups =
             each.map(|(g, group)| (g.to_string(), convert::group_snapshot(config, group, p)));
-        QueueSnapshot { revision: self.store.revision, groups: groups.collect::<BTreeMap<_, _>>() }
+        LockQueueSnapshot {
+            revision: self.store.revision,
+            groups: groups.collect::<BTreeMap<_, _>>(),
+        }
     }
 }
 
@@ -672,36 +679,38 @@ fn etcd_lease_id(lease: Option<u8>) -> Option<i64> {
 /// Replaces a waiter's correct decision with the wrong one that `mutant` would make.
 fn mutate_decision(
     mutant: Mutant,
-    step: WaiterAction,
-    snapshot: &QueueSnapshot,
-    claim: &Holder,
-) -> WaiterAction {
+    step: LockWaiterAction,
+    snapshot: &LockQueueSnapshot,
+    claim: &LockSlotHolder,
+) -> LockWaiterAction {
     let admitting = || {
         let each = snapshot.groups.iter();
         each.filter_map(|(name, g)| Some((name.clone(), g.slots.admit(claim, 0).ok()?)))
     };
     let free = || admitting().filter(|(name, _)| !snapshot.groups[name].settling);
     match (mutant, step) {
-        (Mutant::IgnoresQueueOrder, WaiterAction::Wait(_))
+        (Mutant::IgnoresQueueOrder, LockWaiterAction::Wait(_))
             if free().count() == snapshot.groups.len() =>
         {
-            WaiterAction::TryAcquire(free().collect())
+            LockWaiterAction::TryAcquire(free().collect())
         }
-        (Mutant::IgnoresSettle, WaiterAction::Wait(_))
+        (Mutant::IgnoresSettle, LockWaiterAction::Wait(_))
             if snapshot.groups.values().all(|g| g.ticket_ahead.is_none())
                 && admitting().count() == snapshot.groups.len() =>
         {
-            WaiterAction::TryAcquire(admitting().collect())
+            LockWaiterAction::TryAcquire(admitting().collect())
         }
-        (Mutant::GroupByGroup, WaiterAction::TryAcquire(all)) => {
-            WaiterAction::TryAcquire(all.into_iter().take(1).collect())
+        (Mutant::GroupByGroup, LockWaiterAction::TryAcquire(all)) => {
+            LockWaiterAction::TryAcquire(all.into_iter().take(1).collect())
         }
-        (Mutant::KeepsPartialSlots, WaiterAction::ReleasePartial) => {
-            let step =
-                QueueSnapshot { groups: groups_without_slot(snapshot, claim), ..snapshot.clone() };
+        (Mutant::KeepsPartialSlots, LockWaiterAction::ReleasePartial) => {
+            let step = LockQueueSnapshot {
+                groups: groups_without_slot(snapshot, claim),
+                ..snapshot.clone()
+            };
             let lease =
                 step.groups.values().find_map(|g| g.own_ticket.as_ref()).map(|own| own.lease);
-            step.next_action(WaiterParams { claim, lease, quarantine: 0 })
+            step.next_action(LockWaiterParams { claim, lease, quarantine: 0 })
         }
         (_, step) => step,
     }
@@ -709,9 +718,9 @@ fn mutate_decision(
 
 /// Returns the groups in which `claim` holds no slot yet.
 fn groups_without_slot(
-    snapshot: &QueueSnapshot,
-    claim: &Holder,
-) -> BTreeMap<String, GroupSnapshot> {
-    let lacks = |g: &GroupSnapshot| !g.slots.is_held_by(&claim.node, &claim.nonce);
+    snapshot: &LockQueueSnapshot,
+    claim: &LockSlotHolder,
+) -> BTreeMap<String, WaiterGroupSnapshot> {
+    let lacks = |g: &WaiterGroupSnapshot| !g.slots.is_held_by(&claim.node, &claim.nonce);
     snapshot.groups.iter().filter(|(_, g)| lacks(g)).map(|(n, g)| (n.clone(), g.clone())).collect()
 }

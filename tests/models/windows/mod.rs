@@ -21,7 +21,7 @@ use jiff::{
     civil::{Time, Weekday},
     tz::TimeZone,
 };
-use lockkeeper_core::window::{Freeze, Schedule, Window};
+use lockkeeper_core::window::{MaintenanceFreeze, MaintenanceSchedule, MaintenanceWindow};
 
 const DAILY: [Weekday; 7] = [
     Weekday::Monday,
@@ -53,13 +53,13 @@ fn time_of_day(text: &str) -> Time {
     text.parse().unwrap()
 }
 
-fn window(days: &[Weekday], start: &str, length: Duration, zone_name: &str) -> Window {
+fn window(days: &[Weekday], start: &str, length: Duration, zone_name: &str) -> MaintenanceWindow {
     let (days, start, zone) = (days.to_vec(), time_of_day(start), zone(zone_name));
-    Window { days, monthly: Vec::new(), start, length, end: None, zone }
+    MaintenanceWindow { days, monthly: Vec::new(), start, length, end: None, zone }
 }
 
-fn freeze(from: &str, to: &str, zone_name: &str) -> Freeze {
-    Freeze {
+fn freeze(from: &str, to: &str, zone_name: &str) -> MaintenanceFreeze {
+    MaintenanceFreeze {
         from: from.parse().unwrap(),
         to: to.parse().unwrap(),
         zone: zone(zone_name),
@@ -67,6 +67,6 @@ fn freeze(from: &str, to: &str, zone_name: &str) -> Freeze {
     }
 }
 
-fn schedule(windows: impl Into<Vec<Window>>) -> Schedule {
-    Schedule { windows: windows.into(), ..Schedule::default() }
+fn schedule(windows: impl Into<Vec<MaintenanceWindow>>) -> MaintenanceSchedule {
+    MaintenanceSchedule { windows: windows.into(), ..MaintenanceSchedule::default() }
 }

@@ -1,8 +1,11 @@
-//! A slow but obviously correct reference implementation of `Schedule`, which evaluates each minute
+//! A slow but obviously correct reference implementation of `MaintenanceSchedule`, which evaluates each minute
 //! of a few weeks separately.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
-use lockkeeper_core::window::{Freeze, Schedule, Window, WindowStatus, WindowWaitReason};
+use lockkeeper_core::window::{
+    MaintenanceFreeze, MaintenanceSchedule, MaintenanceWindow, MaintenanceWindowStatus,
+    WindowWaitReason,
+};
 
 /// The status of a schedule in each minute of a range that starts at `first`.
 pub struct MinuteOracle {
@@ -14,7 +17,7 @@ pub struct MinuteOracle {
 }
 
 impl MinuteOracle {
-    pub fn new(schedule: &Schedule, first: Timestamp, count: usize) -> Self {
+    pub fn new(schedule: &MaintenanceSchedule, first: Timestamp, count: usize) -> Self {
         let mut covered = vec![schedule.windows.is_empty(); count];
         let mut clocks: Vec<(TimeZone, Vec<DateTime>)> = Vec::new();
         for window in &schedule.windows {
@@ -32,11 +35,11 @@ impl MinuteOracle {
         Self { first, open: open.collect(), frozen }
     }
 
-    /// Returns the status that [`Schedule::at`] must report for minute `now`, or `None` if the
+    /// Returns the status that [`MaintenanceSchedule::at`] must report for minute `now`, or `None` if the
     /// oracle's range is too short to determine it.
     pub fn expected_status(
         &self,
-        schedule: &Schedule,
+        schedule: &MaintenanceSchedule,
         now: usize,
         spread_position: f64,
     ) -> Option<ExpectedStatus> {
@@ -94,7 +97,7 @@ impl MinuteOracle {
     /// minute outside every opening.
     fn next_start(
         &self,
-        schedule: &Schedule,
+        schedule: &MaintenanceSchedule,
         from: usize,
         spread_position: f64,
     ) -> Option<Timestamp> {
@@ -114,7 +117,7 @@ impl MinuteOracle {
     /// in the spread.
     fn earliest_start(
         &self,
-        schedule: &Schedule,
+        schedule: &MaintenanceSchedule,
         begin: usize,
         end: usize,
         spread_position: f64,
@@ -157,15 +160,15 @@ pub enum ExpectedStatus {
 impl ExpectedStatus {
     /// Converts the schedule's result for comparison with the oracle. Instants from `last` on are
     /// beyond the oracle's range and become `None`.
-    pub fn from_status(opening: &WindowStatus, last: Timestamp) -> Self {
+    pub fn from_status(opening: &MaintenanceWindowStatus, last: Timestamp) -> Self {
         let in_range = |instant: Option<Timestamp>| instant.filter(|instant| *instant < last);
         match opening {
-            WindowStatus::Open { closes } => Self::Open(in_range(*closes)),
-            WindowStatus::OpenButWaiting { closes, why, next } => {
+            MaintenanceWindowStatus::Open { closes } => Self::Open(in_range(*closes)),
+            MaintenanceWindowStatus::OpenButWaiting { closes, why, next } => {
                 Self::Waiting(in_range(*closes), *why, in_range(*next))
             }
-            WindowStatus::Closed { next } => Self::Closed(in_range(*next)),
-            WindowStatus::Frozen { next, .. } => Self::Frozen(in_range(*next)),
+            MaintenanceWindowStatus::Closed { next } => Self::Closed(in_range(*next)),
+            MaintenanceWindowStatus::Frozen { next, .. } => Self::Frozen(in_range(*next)),
         }
     }
 }
@@ -186,7 +189,7 @@ fn local_times(zone: &TimeZone, first: Timestamp, count: usize) -> Vec<DateTime>
 
 /// Marks the minutes that `window` covers. A window opens in the first minute in which the local
 /// time has reached its start on one of its days, and stays open for its length.
-fn mark_window(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
+fn mark_window(covered: &mut [bool], window: &MaintenanceWindow, shown: &[DateTime]) {
     let length = window.length.as_secs() as usize / 60;
     let mut latest = shown[0];
     for (minute, now) in shown.iter().enumerate() {
@@ -208,7 +211,7 @@ fn mark_window(covered: &mut [bool], window: &Window, shown: &[DateTime]) {
 
 /// Marks as frozen all minutes from the first to the last one whose local date is within the
 /// freeze.
-fn mark_freeze(frozen: &mut [bool], freeze: &Freeze, first: Timestamp) {
+fn mark_freeze(frozen: &mut [bool], freeze: &MaintenanceFreeze, first: Timestamp) {
     let has_date = |minute: &usize| {
         let date = freeze.zone.to_datetime(instant(first, *minute)).date();
         freeze.from <= date && date <= freeze.to

@@ -1,10 +1,12 @@
-//! Property tests: `Schedule` agrees with the minute-by-minute oracle, and gives consistent results
+//! Property tests: `MaintenanceSchedule` agrees with the minute-by-minute oracle, and gives consistent results
 //! for any instant.
 
 use std::time::Duration;
 
 use jiff::{Timestamp, civil::Time};
-use lockkeeper_core::window::{Freeze, Schedule, Window, WindowStatus};
+use lockkeeper_core::window::{
+    MaintenanceFreeze, MaintenanceSchedule, MaintenanceWindow, MaintenanceWindowStatus,
+};
 use proptest::{collection::vec, prelude::*};
 
 use super::{
@@ -41,7 +43,7 @@ const DAY: usize = 24 * 60;
 const MINUTES_BEFORE_CHANGE: usize = 9 * DAY;
 const MINUTES_AFTER_CHANGE: usize = 12 * DAY;
 
-fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<Window>> {
+fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<MaintenanceWindow>> {
     let days =
         prop_oneof![Just(DAILY.to_vec()), proptest::sample::subsequence(DAILY.to_vec(), 1..7),];
     // Prefer start times at night, when clock changes happen.
@@ -56,30 +58,40 @@ fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<Window>> {
     let zone_names =
         prop_oneof![4 => Just(zone_name), 1 => Just("UTC"), 1 => Just("Asia/Kathmandu")];
     let window = (days, start, length, zone_names).prop_map(|(days, start, length, zone_name)| {
-        Window { days, monthly: Vec::new(), start, length, end: None, zone: zone(zone_name) }
+        MaintenanceWindow {
+            days,
+            monthly: Vec::new(),
+            start,
+            length,
+            end: None,
+            zone: zone(zone_name),
+        }
     });
     vec(window, 0..4)
 }
 
-fn freezes(zone_name: &'static str, near: Timestamp) -> impl Strategy<Value = Vec<Freeze>> {
+fn freezes(
+    zone_name: &'static str,
+    near: Timestamp,
+) -> impl Strategy<Value = Vec<MaintenanceFreeze>> {
     let freeze = (-9_i64..20, 0_i64..6).prop_map(move |(first, length)| {
         let date = zone(zone_name).to_datetime(near).date();
         let from = date.saturating_add(jiff::Span::new().days(first));
         let to = from.saturating_add(jiff::Span::new().days(length));
-        Freeze { from, to, zone: zone(zone_name), reason: "frozen".to_owned() }
+        MaintenanceFreeze { from, to, zone: zone(zone_name), reason: "frozen".to_owned() }
     });
     vec(freeze, 0..3)
 }
 
 /// Generates a schedule and an instant near a clock change in its time zone.
-fn schedules_near_clock_changes() -> impl Strategy<Value = (Schedule, Timestamp)> {
+fn schedules_near_clock_changes() -> impl Strategy<Value = (MaintenanceSchedule, Timestamp)> {
     proptest::sample::select(CLOCK_CHANGES.to_vec()).prop_flat_map(|(zone_name, change)| {
         let near = utc(change);
         let spread = prop_oneof![Just(0_u64), 1_u64..180, Just(24 * 60)].prop_map(minutes);
         let min_remaining = prop_oneof![Just(0_u64), 1_u64..180].prop_map(minutes);
         (windows(zone_name), freezes(zone_name, near), spread, min_remaining).prop_map(
             move |(windows, freezes, spread, min_remaining)| {
-                (Schedule { windows, freezes, spread, min_remaining }, near)
+                (MaintenanceSchedule { windows, freezes, spread, min_remaining }, near)
             },
         )
     })
@@ -104,12 +116,12 @@ fn spread_positions() -> impl Strategy<Value = f64> {
     prop_oneof![Just(0.0), Just(0.25), Just(0.5), Just(0.875), Just(1.0)]
 }
 
-fn next_start(opening: &WindowStatus) -> Option<Timestamp> {
+fn next_start(opening: &MaintenanceWindowStatus) -> Option<Timestamp> {
     match opening {
-        WindowStatus::Open { .. } => None,
-        WindowStatus::OpenButWaiting { next, .. }
-        | WindowStatus::Closed { next }
-        | WindowStatus::Frozen { next, .. } => *next,
+        MaintenanceWindowStatus::Open { .. } => None,
+        MaintenanceWindowStatus::OpenButWaiting { next, .. }
+        | MaintenanceWindowStatus::Closed { next }
+        | MaintenanceWindowStatus::Frozen { next, .. } => *next,
     }
 }
 
@@ -129,7 +141,7 @@ proptest! {
         for minute in far.into_iter().chain(near_change) {
             let now = minutes.instant(minute);
             let found = schedule.status_at(now, place);
-            prop_assert_eq!(schedule.contains(now), minutes.open[minute], "contains {}", now);
+            prop_assert_eq!(schedule.allows_maintenance_at(now), minutes.open[minute], "contains {}", now);
             if let Some(expected) = minutes.expected_status(&schedule, minute, place) {
                 // If the next start is beyond the oracle's range, only the kind of status must
                 // match. Otherwise the results must be equal.
@@ -148,12 +160,12 @@ proptest! {
     fn openings_include_their_start_and_exclude_their_end((schedule, near) in schedules_near_clock_changes()) {
         for span in schedule.openings(near).take(6) {
             if let Some(opens) = span.opens {
-                prop_assert!(schedule.contains(opens));
-                prop_assert!(!schedule.contains(opens - Duration::from_nanos(1)));
+                prop_assert!(schedule.allows_maintenance_at(opens));
+                prop_assert!(!schedule.allows_maintenance_at(opens - Duration::from_nanos(1)));
             }
             if let Some(closes) = span.closes {
-                prop_assert!(!schedule.contains(closes));
-                prop_assert!(schedule.contains(closes - Duration::from_nanos(1)));
+                prop_assert!(!schedule.allows_maintenance_at(closes));
+                prop_assert!(schedule.allows_maintenance_at(closes - Duration::from_nanos(1)));
             }
         }
     }
@@ -167,9 +179,9 @@ proptest! {
         let now = Timestamp::from_second(near.as_second() + 60 * offset).unwrap();
         if let Some(next) = next_start(&schedule.status_at(now, place)) {
             prop_assert!(next > now);
-            prop_assert!(schedule.status_at(next, place).may_begin(), "{next}");
+            prop_assert!(schedule.status_at(next, place).may_begin_cycle(), "{next}");
             let before = next - Duration::from_nanos(1);
-            prop_assert!(before < now || !schedule.status_at(before, place).may_begin(), "{before}");
+            prop_assert!(before < now || !schedule.status_at(before, place).may_begin_cycle(), "{before}");
         }
     }
 
@@ -180,8 +192,8 @@ proptest! {
         place in 0.0..=1.0_f64,
     ) {
         let now = Timestamp::from_second(near.as_second() + 60 * offset).unwrap();
-        if let WindowStatus::Open { closes } = schedule.status_at(now, place) {
-            prop_assert!(schedule.contains(now));
+        if let MaintenanceWindowStatus::Open { closes } = schedule.status_at(now, place) {
+            prop_assert!(schedule.allows_maintenance_at(now));
             if let Some(closes) = closes {
                 let last = closes - schedule.min_remaining;
                 prop_assert!(now < closes && now <= last);
@@ -196,8 +208,8 @@ proptest! {
         place in any::<f64>(),
     ) {
         let opening = schedule.status_at(now, place);
-        let open = matches!(opening, WindowStatus::Open { .. } | WindowStatus::OpenButWaiting { .. });
-        prop_assert_eq!(open, schedule.contains(now));
+        let open = matches!(opening, MaintenanceWindowStatus::Open { .. } | MaintenanceWindowStatus::OpenButWaiting { .. });
+        prop_assert_eq!(open, schedule.allows_maintenance_at(now));
         prop_assert!(next_start(&opening).is_none_or(|next| next > now));
         prop_assert!(schedule.openings(now).take(3).count() <= 3);
     }
@@ -217,6 +229,6 @@ proptest! {
         schedule.spread = Duration::MAX;
         schedule.min_remaining = if extremes { Duration::ZERO } else { Duration::MAX };
         let opening = schedule.status_at(near, 1.0);
-        prop_assert!(extremes || !opening.may_begin() || schedule.windows.is_empty());
+        prop_assert!(extremes || !opening.may_begin_cycle() || schedule.windows.is_empty());
     }
 }

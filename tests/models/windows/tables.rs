@@ -2,16 +2,17 @@
 
 use jiff::{Timestamp, civil::Weekday};
 use lockkeeper_core::window::{
-    MonthlyWeekday, OpenPeriod, Schedule, Window, WindowStatus, WindowWaitReason,
+    MaintenanceOpening, MaintenanceSchedule, MaintenanceWindow, MaintenanceWindowStatus,
+    MonthlyWeekday, WindowWaitReason,
 };
 
 use super::{DAILY, freeze, hours, minutes, schedule, time_of_day, utc, window, zone};
 
 /// Returns the first `count` openings from `from` on, as formatted opening and closing times.
-fn openings(schedule: &Schedule, from: &str, count: usize) -> Vec<(String, String)> {
+fn openings(schedule: &MaintenanceSchedule, from: &str, count: usize) -> Vec<(String, String)> {
     let text = |instant: Option<Timestamp>| instant.unwrap().to_string();
     let spans = schedule.openings(utc(from)).take(count);
-    spans.map(|OpenPeriod { opens, closes }| (text(opens), text(closes))).collect()
+    spans.map(|MaintenanceOpening { opens, closes }| (text(opens), text(closes))).collect()
 }
 
 /// A test case for a daily window: time zone, start time, length in minutes, the instant to search
@@ -176,12 +177,18 @@ fn a_window_on_a_date_that_is_skipped_opens_when_the_clock_jumps_over_it() {
 #[test]
 fn windows_span_day_week_month_and_year_boundaries() {
     let sunday = schedule([window(&[Weekday::Sunday], "23:00", hours(4), "UTC")]);
-    assert!(sunday.contains(utc("2026-08-31T02:59:59Z")), "Sunday's window extends into Monday");
-    assert!(!sunday.contains(utc("2026-08-31T03:00:00Z")));
-    assert!(!sunday.contains(utc("2026-09-01T01:00:00Z")), "Sunday's window is closed on Tuesday");
+    assert!(
+        sunday.allows_maintenance_at(utc("2026-08-31T02:59:59Z")),
+        "Sunday's window extends into Monday"
+    );
+    assert!(!sunday.allows_maintenance_at(utc("2026-08-31T03:00:00Z")));
+    assert!(
+        !sunday.allows_maintenance_at(utc("2026-09-01T01:00:00Z")),
+        "Sunday's window is closed on Tuesday"
+    );
     let friday = schedule([window(&[Weekday::Friday], "22:00", hours(6), "UTC")]);
-    assert!(!friday.contains(utc("2026-11-20T01:00:00Z")), "the night before Friday");
-    assert!(friday.contains(utc("2026-11-21T01:00:00Z")), "the night after Friday");
+    assert!(!friday.allows_maintenance_at(utc("2026-11-20T01:00:00Z")), "the night before Friday");
+    assert!(friday.allows_maintenance_at(utc("2026-11-21T01:00:00Z")), "the night after Friday");
     assert_first_openings(&[
         (
             "UTC",
@@ -206,18 +213,18 @@ fn windows_span_day_week_month_and_year_boundaries() {
         ),
     ]);
     let long = schedule([window(&[Weekday::Thursday], "12:00", hours(7 * 24 - 1), "UTC")]);
-    assert!(long.contains(utc("2026-11-26T10:59:59Z")));
-    assert!(!long.contains(utc("2026-11-26T11:00:00Z")));
-    assert!(long.contains(utc("2026-11-26T12:00:00Z")));
+    assert!(long.allows_maintenance_at(utc("2026-11-26T10:59:59Z")));
+    assert!(!long.allows_maintenance_at(utc("2026-11-26T11:00:00Z")));
+    assert!(long.allows_maintenance_at(utc("2026-11-26T12:00:00Z")));
 }
 
 #[test]
 fn the_end_is_exclusive_to_the_nanosecond() {
     let schedule = schedule([window(&DAILY, "02:00", hours(4), "UTC")]);
-    assert!(!schedule.contains(utc("2026-11-20T01:59:59.999999999Z")));
-    assert!(schedule.contains(utc("2026-11-20T02:00:00Z")));
-    assert!(schedule.contains(utc("2026-11-20T05:59:59.999999999Z")));
-    assert!(!schedule.contains(utc("2026-11-20T06:00:00Z")));
+    assert!(!schedule.allows_maintenance_at(utc("2026-11-20T01:59:59.999999999Z")));
+    assert!(schedule.allows_maintenance_at(utc("2026-11-20T02:00:00Z")));
+    assert!(schedule.allows_maintenance_at(utc("2026-11-20T05:59:59.999999999Z")));
+    assert!(!schedule.allows_maintenance_at(utc("2026-11-20T06:00:00Z")));
 }
 
 #[test]
@@ -255,30 +262,32 @@ fn always_open_schedule_has_no_closing_time() {
     let always = schedule([window(&DAILY, "00:00", hours(24), "UTC")]);
     assert_eq!(
         always.status_at(utc("2026-11-20T12:00:00Z"), 1.0),
-        WindowStatus::Open { closes: None }
+        MaintenanceWindowStatus::Open { closes: None }
     );
     let week = schedule([window(&[Weekday::Monday], "09:00", hours(7 * 24), "UTC")]);
     assert_eq!(
         week.status_at(utc("2026-11-20T12:00:00Z"), 1.0),
-        WindowStatus::Open { closes: None }
+        MaintenanceWindowStatus::Open { closes: None }
     );
-    let none = Schedule { spread: hours(4), ..Schedule::default() };
+    let none = MaintenanceSchedule { spread: hours(4), ..MaintenanceSchedule::default() };
     assert_eq!(
         none.status_at(utc("2026-11-20T12:00:00Z"), 1.0),
-        WindowStatus::Open { closes: None }
+        MaintenanceWindowStatus::Open { closes: None }
     );
 }
 
 #[test]
 fn daily_24_hour_window_leaves_a_gap_on_a_25_hour_day() {
     let daily = schedule([window(&DAILY, "00:00", hours(24), "Europe/Berlin")]);
-    let WindowStatus::Open { closes } = daily.status_at(utc("2026-10-20T12:00:00Z"), 0.0) else {
+    let MaintenanceWindowStatus::Open { closes } =
+        daily.status_at(utc("2026-10-20T12:00:00Z"), 0.0)
+    else {
         panic!("closed in the middle of a day");
     };
     assert_eq!(closes, Some(utc("2026-10-25T22:00:00Z")));
     assert_eq!(
         daily.status_at(utc("2026-10-25T22:30:00Z"), 0.0),
-        WindowStatus::Closed { next: Some(utc("2026-10-25T23:00:00Z")) }
+        MaintenanceWindowStatus::Closed { next: Some(utc("2026-10-25T23:00:00Z")) }
     );
 }
 
@@ -288,40 +297,44 @@ fn a_freeze_closes_an_open_window_and_its_end_opens_one() {
     schedule.freezes = vec![freeze("2026-12-20", "2027-01-03", "Europe/Berlin")];
     let midnight = utc("2026-12-19T23:00:00Z");
     let now = utc("2026-12-19T22:00:00Z");
-    assert_eq!(schedule.status_at(now, 0.0), WindowStatus::Open { closes: Some(midnight) });
+    assert_eq!(
+        schedule.status_at(now, 0.0),
+        MaintenanceWindowStatus::Open { closes: Some(midnight) }
+    );
     let freeze_end = utc("2027-01-03T23:00:00Z");
-    let frozen = WindowStatus::Frozen {
+    let frozen = MaintenanceWindowStatus::Frozen {
         reason: "2026-12-20 to 2027-01-03".to_owned(),
         next: Some(freeze_end),
     };
     assert_eq!(schedule.status_at(midnight, 0.0), frozen);
-    assert!(!schedule.contains(utc("2026-12-25T22:00:00Z")));
+    assert!(!schedule.allows_maintenance_at(utc("2026-12-25T22:00:00Z")));
     assert_eq!(schedule.status_at(utc("2027-01-03T22:59:59Z"), 0.0), frozen);
     // The previous evening's window is still open, until 04:00.
     let closes = Some(utc("2027-01-04T03:00:00Z"));
-    assert_eq!(schedule.status_at(freeze_end, 0.0), WindowStatus::Open { closes });
+    assert_eq!(schedule.status_at(freeze_end, 0.0), MaintenanceWindowStatus::Open { closes });
 }
 
 #[test]
 fn freezes_use_their_own_time_zone_and_merge() {
-    let mut schedule = Schedule {
+    let mut schedule = MaintenanceSchedule {
         freezes: vec![
             freeze("2026-12-24", "2026-12-24", "Asia/Tokyo"),
             freeze("2026-12-25", "2026-12-26", "Asia/Tokyo"),
         ],
-        ..Schedule::default()
+        ..MaintenanceSchedule::default()
     };
     let open = schedule.status_at(utc("2026-12-23T14:59:59Z"), 0.0);
-    assert_eq!(open, WindowStatus::Open { closes: Some(utc("2026-12-23T15:00:00Z")) });
+    assert_eq!(open, MaintenanceWindowStatus::Open { closes: Some(utc("2026-12-23T15:00:00Z")) });
     let next = Some(utc("2026-12-26T15:00:00Z"));
     let reason = "2026-12-24 to 2026-12-24".to_owned();
     assert_eq!(
         schedule.status_at(utc("2026-12-23T15:00:00Z"), 0.0),
-        WindowStatus::Frozen { reason, next }
+        MaintenanceWindowStatus::Frozen { reason, next }
     );
     // The spread also delays the first start after a freeze.
     schedule.spread = hours(2);
-    let WindowStatus::Frozen { next, .. } = schedule.status_at(utc("2026-12-24T00:00:00Z"), 0.5)
+    let MaintenanceWindowStatus::Frozen { next, .. } =
+        schedule.status_at(utc("2026-12-24T00:00:00Z"), 0.5)
     else {
         panic!("not frozen on a frozen date");
     };
@@ -331,13 +344,16 @@ fn freezes_use_their_own_time_zone_and_merge() {
 #[test]
 fn freeze_covers_entire_dates_across_a_clock_change() {
     // 23:01 to midnight happens twice in St. John's, so the frozen date returns for an hour.
-    let once = Schedule {
+    let once = MaintenanceSchedule {
         freezes: vec![freeze("2010-11-06", "2010-11-06", "America/St_Johns")],
-        ..Schedule::default()
+        ..MaintenanceSchedule::default()
     };
-    assert!(!once.contains(utc("2010-11-07T02:30:30Z")), "shortly after the first midnight");
-    assert!(!once.contains(utc("2010-11-07T03:00:00Z")), "Saturday again");
-    assert!(once.contains(utc("2010-11-07T03:30:00Z")), "after the second midnight");
+    assert!(
+        !once.allows_maintenance_at(utc("2010-11-07T02:30:30Z")),
+        "shortly after the first midnight"
+    );
+    assert!(!once.allows_maintenance_at(utc("2010-11-07T03:00:00Z")), "Saturday again");
+    assert!(once.allows_maintenance_at(utc("2010-11-07T03:30:00Z")), "after the second midnight");
 }
 
 #[test]
@@ -347,17 +363,17 @@ fn each_node_begins_at_its_own_position_in_the_spread() {
     schedule.min_remaining = minutes(30);
     let now = utc("2026-11-20T02:00:00Z");
     let closes = Some(utc("2026-11-20T06:00:00Z"));
-    let wait = |next| WindowStatus::OpenButWaiting {
+    let wait = |next| MaintenanceWindowStatus::OpenButWaiting {
         closes,
         why: WindowWaitReason::Spread,
         next: Some(utc(next)),
     };
-    assert_eq!(schedule.status_at(now, 0.0), WindowStatus::Open { closes });
+    assert_eq!(schedule.status_at(now, 0.0), MaintenanceWindowStatus::Open { closes });
     assert_eq!(schedule.status_at(now, 0.25), wait("2026-11-20T02:15:00Z"));
     assert_eq!(schedule.status_at(now, 1.0), wait("2026-11-20T03:00:00Z"));
     assert_eq!(
         schedule.status_at(utc("2026-11-20T02:15:00Z"), 0.25),
-        WindowStatus::Open { closes }
+        MaintenanceWindowStatus::Open { closes }
     );
     // Positions outside 0 to 1 are clamped.
     assert_eq!(schedule.status_at(now, 7.0), schedule.status_at(now, 1.0));
@@ -367,7 +383,7 @@ fn each_node_begins_at_its_own_position_in_the_spread() {
     let next = Some(utc("2026-11-21T02:15:00Z"));
     assert_eq!(
         schedule.status_at(utc("2026-11-20T12:00:00Z"), 0.25),
-        WindowStatus::Closed { next }
+        MaintenanceWindowStatus::Closed { next }
     );
 }
 
@@ -376,11 +392,13 @@ fn spread_is_limited_so_that_min_remaining_is_left() {
     let mut schedule = schedule([window(&DAILY, "02:00", hours(2), "UTC")]);
     schedule.spread = hours(12);
     schedule.min_remaining = minutes(90);
-    let WindowStatus::Closed { next } = schedule.status_at(utc("2026-11-20T00:00:00Z"), 1.0) else {
+    let MaintenanceWindowStatus::Closed { next } =
+        schedule.status_at(utc("2026-11-20T00:00:00Z"), 1.0)
+    else {
         panic!("not closed before the window's start time");
     };
     assert_eq!(next, Some(utc("2026-11-20T02:30:00Z")));
-    assert!(schedule.status_at(utc("2026-11-20T02:30:00Z"), 1.0).may_begin());
+    assert!(schedule.status_at(utc("2026-11-20T02:30:00Z"), 1.0).may_begin_cycle());
 }
 
 #[test]
@@ -388,18 +406,21 @@ fn no_cycle_begins_with_less_than_min_remaining_left() {
     let mut schedule = schedule([window(&DAILY, "02:00", hours(1), "UTC")]);
     schedule.min_remaining = minutes(15);
     assert!(
-        schedule.status_at(utc("2026-11-20T02:45:00Z"), 0.0).may_begin(),
+        schedule.status_at(utc("2026-11-20T02:45:00Z"), 0.0).may_begin_cycle(),
         "exactly min_remaining is enough"
     );
     assert_eq!(
         schedule.status_at(utc("2026-11-20T02:45:00.000000001Z"), 0.0),
-        WindowStatus::OpenButWaiting {
+        MaintenanceWindowStatus::OpenButWaiting {
             closes: Some(utc("2026-11-20T03:00:00Z")),
             why: WindowWaitReason::TooShort,
             next: Some(utc("2026-11-21T02:00:00Z")),
         }
     );
-    assert!(schedule.contains(utc("2026-11-20T02:59:00Z")), "a running cycle may continue");
+    assert!(
+        schedule.allows_maintenance_at(utc("2026-11-20T02:59:00Z")),
+        "a running cycle may continue"
+    );
 }
 
 #[test]
@@ -408,17 +429,20 @@ fn opening_cut_too_short_by_a_freeze_is_skipped() {
     schedule.min_remaining = minutes(15);
     schedule.freezes = vec![freeze("2026-11-21", "2026-11-22", "UTC")];
     let next = Some(utc("2026-11-23T00:00:00Z"));
-    assert_eq!(schedule.status_at(utc("2026-11-20T12:00:00Z"), 0.0), WindowStatus::Closed { next });
+    assert_eq!(
+        schedule.status_at(utc("2026-11-20T12:00:00Z"), 0.0),
+        MaintenanceWindowStatus::Closed { next }
+    );
 }
 
 #[test]
 fn next_start_is_none_if_no_usable_opening_is_found() {
-    let frozen_for_years = Schedule {
+    let frozen_for_years = MaintenanceSchedule {
         windows: vec![window(&DAILY, "02:00", hours(1), "UTC")],
         freezes: vec![freeze("2026-01-01", "2099-12-31", "UTC")],
-        ..Schedule::default()
+        ..MaintenanceSchedule::default()
     };
-    let WindowStatus::Frozen { next, .. } =
+    let MaintenanceWindowStatus::Frozen { next, .. } =
         frozen_for_years.status_at(utc("2026-06-01T00:00:00Z"), 0.0)
     else {
         panic!("not frozen");
@@ -428,22 +452,31 @@ fn next_start_is_none_if_no_usable_opening_is_found() {
     too_short.min_remaining = minutes(15);
     assert_eq!(
         too_short.status_at(utc("2026-06-01T00:00:00Z"), 0.0),
-        WindowStatus::Closed { next: None }
+        MaintenanceWindowStatus::Closed { next: None }
     );
 }
 
 #[test]
 fn minimum_and_maximum_timestamps_are_handled() {
-    let always = Schedule::default();
-    assert_eq!(always.status_at(Timestamp::MIN, 0.0), WindowStatus::Open { closes: None });
-    assert_eq!(always.status_at(Timestamp::MAX, 0.0), WindowStatus::Open { closes: None });
+    let always = MaintenanceSchedule::default();
+    assert_eq!(
+        always.status_at(Timestamp::MIN, 0.0),
+        MaintenanceWindowStatus::Open { closes: None }
+    );
+    assert_eq!(
+        always.status_at(Timestamp::MAX, 0.0),
+        MaintenanceWindowStatus::Open { closes: None }
+    );
     for name in ["UTC", "Pacific/Kiritimati", "Pacific/Pago_Pago", "Europe/Berlin"] {
         let mut schedule = schedule([window(&DAILY, "00:00", hours(7 * 24), name)]);
         schedule.freezes = vec![
             freeze("-009999-01-01", "-009999-01-02", name),
             freeze("9999-12-31", "9999-12-31", name),
         ];
-        assert!(!schedule.contains(Timestamp::MIN), "{name}: frozen from the beginning");
+        assert!(
+            !schedule.allows_maintenance_at(Timestamp::MIN),
+            "{name}: frozen from the beginning"
+        );
         let _status = schedule.status_at(Timestamp::MAX, 1.0);
     }
 }
@@ -454,16 +487,23 @@ fn zone_at_prefers_the_zone_of_the_window_that_contains_the_instant() {
         window(&DAILY, "02:00", hours(1), "Europe/Berlin"),
         window(&DAILY, "12:00", hours(1), "America/New_York"),
     ]);
-    let zone_at = |instant| both.zone_at(utc(instant)).cloned();
+    let zone_at = |instant| both.display_time_zone_at(utc(instant)).cloned();
     assert_eq!(zone_at("2026-11-20T17:30:00Z"), Some(zone("America/New_York")));
     assert_eq!(zone_at("2026-11-20T01:30:00Z"), Some(zone("Europe/Berlin")));
     assert_eq!(zone_at("2026-11-20T08:00:00Z"), Some(zone("Europe/Berlin")));
-    assert_eq!(Schedule::default().zone_at(utc("2026-11-20T08:00:00Z")), None);
+    assert_eq!(
+        MaintenanceSchedule::default().display_time_zone_at(utc("2026-11-20T08:00:00Z")),
+        None
+    );
     assert_eq!(time_of_day("02:00"), both.windows[0].start);
 }
 
 /// Returns the opening and closing times of the next `count` openings of `window`, from `from` on.
-fn next_openings(window: Window, from: &str, count: usize) -> Vec<(Timestamp, Timestamp)> {
+fn next_openings(
+    window: MaintenanceWindow,
+    from: &str,
+    count: usize,
+) -> Vec<(Timestamp, Timestamp)> {
     let schedule = schedule([window]);
     let spans = schedule.openings(utc(from)).take(count);
     spans.map(|span| (span.opens.unwrap(), span.closes.unwrap())).collect()
@@ -472,7 +512,7 @@ fn next_openings(window: Window, from: &str, count: usize) -> Vec<(Timestamp, Ti
 #[test]
 fn a_window_may_open_once_a_month() {
     let mut window = window(&[], "02:00", hours(4), "UTC");
-    let opens = |window: &Window, from: &str| {
+    let opens = |window: &MaintenanceWindow, from: &str| {
         next_openings(window.clone(), from, 3)
             .iter()
             .map(|(opens, _)| opens.to_string())

@@ -8,7 +8,7 @@ use lockkeeper_core::{
         event::{AdminRequest, Event},
         state::{FailureCause, Phase},
     },
-    lock::semaphore::Holder,
+    lock::semaphore::LockSlotHolder,
 };
 use support::builders::{self, NIGHT, NOON};
 
@@ -46,7 +46,7 @@ impl World {
             Action::Crash(n) => return Ok(self.crash(setup, n)),
             Action::PowerCut(n) => {
                 let held = self.nodes[n].agent.state.phase.job_holding_slot().is_some();
-                let down = held && self.nodes[n].agent.state.phase.service_status() == "down";
+                let down = held && self.nodes[n].agent.state.phase.load_balancer_status() == "down";
                 self.machine_mut(n).down |= down;
                 self.boot_node(setup, n);
             }
@@ -312,8 +312,8 @@ impl World {
         self.machine_mut(n).reboot_pending |= *cause == FailureCause::Reboot;
     }
 
-    pub(super) fn claim(&self, n: usize) -> Holder {
-        Holder {
+    pub(super) fn claim(&self, n: usize) -> LockSlotHolder {
+        LockSlotHolder {
             node: node_name(n),
             name: node_name(n),
             nonce: self.nodes[n].agent.state.nonce.clone(),

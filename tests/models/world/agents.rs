@@ -8,7 +8,7 @@ use lockkeeper_core::{
         effect::Effect,
         event::Event,
         invariants,
-        state::{Phase, PhaseTask, State},
+        state::{Phase, PhaseEffectStatus, State},
         step::Step,
     },
     time::Now,
@@ -67,7 +67,7 @@ impl World {
         let finite = setup.finite;
         let node = self.node_mut(n);
         for (id, effect) in step.effects {
-            if is_preparation(&effect) || !step.state.may_check() {
+            if is_preparation(&effect) || !step.state.may_check_for_updates() {
                 node.abandon_downloads(setup);
             }
             let agent = &mut node.agent;
@@ -87,7 +87,7 @@ impl World {
         }
         node.agent.state = Rc::new(state);
         let agent = &node.agent;
-        if let PhaseTask::Running { id, .. } = agent.state.task
+        if let PhaseEffectStatus::Running { id, .. } = agent.state.task
             && !agent.in_flight.iter().any(|flight| flight.id == id)
         {
             return violation(format!(

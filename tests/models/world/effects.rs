@@ -2,7 +2,7 @@
 
 use lockkeeper_core::{
     cycle::{
-        blocker::{Blocker, BlockerKind},
+        blocker::{BlockerProbeResult, CycleBlockerKind},
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event, RecheckHint},
     },
@@ -122,7 +122,8 @@ impl World {
         let mut blockers = Vec::new();
         if node.machine.has_deleted_stage(&setup.releases, plan) {
             let reasons = vec!["not staged".to_owned()];
-            blockers.push(Blocker::new(BlockerKind::Plan, Evidence::Yes { reasons }));
+            blockers
+                .push(BlockerProbeResult::new(CycleBlockerKind::Plan, Evidence::Yes { reasons }));
         }
         EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
     }

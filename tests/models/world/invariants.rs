@@ -16,9 +16,9 @@ impl World {
             .map(|(n, _)| node_name(n))
             .collect();
         let broken = |broken: invariants::InvariantViolation| Violation(broken.to_string());
-        invariants::down_implies_holder(&self.slots, &down).map_err(broken)?;
+        invariants::every_down_node_holds_slot(&self.slots, &down).map_err(broken)?;
         if !self.max_below_holders {
-            invariants::at_most_max_down(&self.slots, &down).map_err(broken)?;
+            invariants::down_nodes_stay_within_limit(&self.slots, &down).map_err(broken)?;
         }
         for (n, node) in self.nodes.iter().enumerate() {
             let halted = matches!(node.agent.state.phase, Phase::Failed { halted: true, .. });

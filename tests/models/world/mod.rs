@@ -26,7 +26,7 @@ use lockkeeper_core::{
         state::State,
         step::Step,
     },
-    lock::semaphore::{GroupSemaphore, Holder, SemaphoreRefusal},
+    lock::semaphore::{GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
     time::{BootId, MonotonicTime, Now},
 };
 use support::builders::{NIGHT, now};
@@ -41,7 +41,7 @@ use crate::{
 pub struct Implementation {
     pub step: fn(&State, &Policy, Now, Event) -> Step,
     pub resume: fn(State, &BootId, &Policy, Now) -> Step,
-    pub admit: fn(&GroupSemaphore, &Holder) -> Result<GroupSemaphore, SemaphoreRefusal>,
+    pub admit: fn(&GroupSemaphore, &LockSlotHolder) -> Result<GroupSemaphore, SemaphoreRefusal>,
     /// Maps whether a node really holds a slot to the value that `Effect::LeaveQueue` reports.
     pub report_held: fn(bool) -> bool,
     /// A cycle step that needs the executor's lock cancels a running download instead of waiting
@@ -54,7 +54,7 @@ impl Implementation {
     pub fn production() -> Self {
         Self {
             step: lockkeeper_core::cycle::step::step,
-            resume: lockkeeper_core::cycle::resume::resume,
+            resume: lockkeeper_core::cycle::resume::resume_from_stored_state,
             admit: |slots, claim| slots.admit(claim, 0),
             report_held: |held| held,
             cancels_downloads: true,

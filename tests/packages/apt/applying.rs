@@ -3,19 +3,19 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::NoRollbackPolicy;
-use lockkeeper_core::cycle::progress::Progress;
+use lockkeeper_core::cycle::progress::UpdateTaskProgress;
 use lockkeeper_executor::packages::{
-    apply::{policy_blocker, verify_installed},
-    stage::stage,
-    transaction::run_transaction,
+    apply::{find_plan_blocker_in_settings, verify_plan_packages},
+    stage::stage_plan_packages,
+    transaction::run_and_record_package_transaction,
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
     ExpectedPlanState,
     apt::{
-        plans::{self, Direction, TransactionOutcome},
+        plans::{self, TransactionDirection, TransactionOutcome},
         progress, repository, transaction,
     },
 };
@@ -33,7 +33,7 @@ async fn a_staged_plan_installs_without_the_archive_or_package_lists() {
     let (archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
     assert_eq!(
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed)
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::Installed)
             .await
             .unwrap()
             .len(),
@@ -42,22 +42,28 @@ async fn a_staged_plan_installs_without_the_archive_or_package_lists() {
     archive.publish(&[Package::new("alpha", "1.2")]);
     system.apt(&["update"]);
     drop(archive);
-    for lists in [system.root().join("var/lib/apt/lists"), system.layout.lists_dir()] {
+    for lists in [system.root().join("var/lib/apt/lists"), system.layout.package_lists_dir()] {
         fs::remove_dir_all(lists).unwrap();
     }
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let versions = system.versions();
     let versions: Vec<_> = versions.iter().map(|(name, v)| format!("{name} {v}")).collect();
     assert_eq!(versions, ["alpha ii 1.1", "beta ii 1:1.1", "delta ii 0.1", "gamma ii 1.1"]);
     assert!(
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed)
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::Installed)
             .await
             .unwrap()
             .is_empty()
     );
     // Repeating a finished transaction returns the stored result and does nothing.
-    let again =
-        run_transaction(&system.layout, &plan.id, Direction::Apply, Duration::ZERO).await.unwrap();
+    let again = run_and_record_package_transaction(
+        &system.layout,
+        &plan.id,
+        TransactionDirection::Apply,
+        Duration::ZERO,
+    )
+    .await
+    .unwrap();
     assert_eq!(again, TransactionOutcome::Complete);
 }
 
@@ -75,7 +81,7 @@ async fn auto_marks_are_kept_and_new_dependencies_are_marked_auto() {
         Package::new("fresh", "1.0"),
     ]);
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(system.apt_mark(&["showauto"]), ["below", "fresh"]);
     assert_eq!(system.apt_mark(&["showmanual"]), ["top"]);
 }
@@ -94,8 +100,8 @@ async fn a_tampered_deb_is_refused_with_nothing_changed_and_restaging_repairs_it
     assert!(reason.contains("alpha_all.deb does not match the digest of version 1.1"), "{reason}");
     assert_eq!((system.versions(), system.read("var/lib/dpkg/status")), before);
 
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 }
 
 #[tokio::test]
@@ -114,7 +120,7 @@ async fn apt_refuses_a_deb_that_is_tampered_with_after_verification() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&deb, bytes).unwrap();
-    let outcome = transaction::install(&system.layout, ready).await.unwrap();
+    let outcome = transaction::install_prepared_plan(&system.layout, ready).await.unwrap();
     let TransactionOutcome::Refused { reason } = outcome else { panic!("{outcome:?}") };
     assert!(reason.contains("Hash Sum mismatch"), "{reason}");
     assert_eq!((system.versions(), system.read("var/lib/dpkg/status")), before);
@@ -127,7 +133,7 @@ async fn a_tampered_index_in_the_staging_directory_has_no_effect() {
     let dir = system.layout.plan_dir(&plan.id);
     fs::write(dir.join("Packages"), "Package: evil\n").unwrap();
     fs::write(dir.join("prefs"), "Package: *\nPin: release o=*\nPin-Priority: -1\n").unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 }
 
 #[tokio::test]
@@ -152,7 +158,7 @@ async fn a_failing_postinst_fails_the_plan_but_the_other_packages_are_installed(
     assert!(reason.contains("exit status 3"), "{reason}");
     assert_eq!(system.version("good"), "ii 1.1");
     let problems =
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed).await.unwrap();
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::Installed).await.unwrap();
     assert_eq!(problems, ["bad 1.1 is half-configured", "needs-bad 1.1 is unpacked"]);
 }
 
@@ -196,7 +202,7 @@ async fn an_already_broken_package_does_not_fail_a_fully_installed_plan() {
 
     archive.publish(&[Package::new("alpha", "1.1")]);
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(
         (system.version("alpha"), system.version("sick")),
         ("ii 1.1".into(), "iF 1.0".into())
@@ -211,7 +217,7 @@ async fn edited_conffiles_are_kept_without_a_prompt() {
     system.write("etc/conf", "edited");
     archive.publish(&[with_file("1.1")]);
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(system.read("etc/conf"), "edited");
     assert_eq!(system.read("etc/conf.dpkg-dist"), "1.1");
 }
@@ -236,7 +242,7 @@ async fn a_plan_still_applies_after_an_admin_installed_part_of_it() {
     system.apt(&["update"]);
     system.apt(&["install", "alpha"]);
     assert_eq!(system.version("alpha"), "ii 1.1");
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 }
 
 /// How often the transaction is repeated. The result must depend neither on apt's ordering nor on
@@ -297,8 +303,8 @@ async fn only_a_failing_package_and_its_dependants_stay_unconfigured_in_every_ru
         }
         assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone, "run {run}");
         assert_eq!(system.versions(), before, "run {run}");
-        for direction in [Direction::Apply, Direction::Rollback] {
-            plans::clear_result(&system.layout, &plan.id, direction).unwrap();
+        for direction in [TransactionDirection::Apply, TransactionDirection::Rollback] {
+            plans::clear_transaction_outcome(&system.layout, &plan.id, direction).unwrap();
         }
     }
 }
@@ -337,7 +343,7 @@ async fn a_plan_found_again_from_other_versions_is_refused_until_they_are_saved(
     assert_eq!(system.versions(), before);
 
     check_and_stage(&system).await;
-    assert_eq!(apply(&system, &again.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &again.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &again.id).await, RollbackReport::Undone);
     assert_eq!(system.versions(), before);
 }
@@ -348,9 +354,10 @@ async fn a_plan_in_progress_keeps_its_original_from_versions() {
     let first = check_and_stage(&system).await;
     let mut other = first.clone();
     other.packages[0].from = Some("1.05".to_owned());
-    plans::set_attempts(&system.layout, &first.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(&system.layout, &first.id, TransactionDirection::Apply, 1)
+        .unwrap();
     plans::store_plan(&system.layout, &other, "of the test", None).unwrap();
-    assert_eq!(plans::load(&system.layout, &first.id).unwrap(), first);
+    assert_eq!(plans::load_stored_plan(&system.layout, &first.id).unwrap(), first);
 }
 
 #[tokio::test]
@@ -367,7 +374,7 @@ async fn progress_is_reported_while_an_installation_runs() {
         wait_until("a script runs", || system.root().join("waiting").exists()).await;
         // apt may not have reported yet which package the script belongs to.
         let names_a_package =
-            |current: &Progress| names.iter().any(|name| current.step.contains(name));
+            |current: &UpdateTaskProgress| names.iter().any(|name| current.step.contains(name));
         wait_until("the progress names a package", || {
             read_progress().as_ref().is_some_and(names_a_package)
         })
@@ -377,7 +384,7 @@ async fn progress_is_reported_while_an_installation_runs() {
         current
     };
     let (report, halfway) = tokio::join!(apply(&system, &plan.id), watch);
-    assert_eq!(report, ApplyReport::Applied);
+    assert_eq!(report, InstallReport::Applied);
     let halfway = halfway.expect("progress");
     assert_eq!(halfway.doing, "installing");
     assert!((40..100).contains(&halfway.percent), "{halfway:?}");
@@ -390,7 +397,7 @@ async fn a_plan_selected_under_other_rules_may_finish_but_not_start() {
     let plan = check_and_stage(&system).await;
     let layout = &system.layout;
     let find_blocker = |choice| {
-        policy_blocker(layout, &plan.id, choice, None, clock::wall())
+        find_plan_blocker_in_settings(layout, &plan.id, choice, None, clock::wall_clock_now())
             .unwrap()
             .map(|why| why.to_string())
     };
@@ -401,13 +408,20 @@ async fn a_plan_selected_under_other_rules_may_finish_but_not_start() {
     assert!(why.contains("was not selected under the current configuration"), "{why}");
     fs::remove_file(layout.plan_dir(&plan.id).join("chosen.json")).unwrap();
     assert!(blocker_under("of the test").is_some(), "the plan's selection rules are unknown");
-    plans::set_attempts(layout, &plan.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(layout, &plan.id, TransactionDirection::Apply, 1).unwrap();
     assert_eq!(blocker_under("others"), None, "a plan in progress may finish");
     assert_eq!(find_blocker(None), None, "a plan in progress may finish");
     let refused = TransactionOutcome::Refused { reason: "apt is busy".to_owned() };
-    plans::set_result(layout, &plan.id, Direction::Apply, &refused).unwrap();
+    plans::store_transaction_outcome(layout, &plan.id, TransactionDirection::Apply, &refused)
+        .unwrap();
     assert!(blocker_under("others").is_some(), "a refused plan would start from scratch");
-    plans::set_result(layout, &plan.id, Direction::Apply, &TransactionOutcome::Complete).unwrap();
+    plans::store_transaction_outcome(
+        layout,
+        &plan.id,
+        TransactionDirection::Apply,
+        &TransactionOutcome::Complete,
+    )
+    .unwrap();
     assert_eq!(blocker_under("others"), None, "a finished plan is not blocked");
 }
 

@@ -3,8 +3,8 @@
 use std::fs;
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_api::executor::{ApplyReport, CheckReport};
-use lockkeeper_core::{cycle::verdict::VerdictCode, packages::choice::Origins};
+use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
+use lockkeeper_core::{cycle::verdict::VerdictCode, packages::choice::AllowedOrigins};
 use support::server::FileServer;
 
 use super::{
@@ -40,7 +40,7 @@ impl TwoSources {
         Self { system, distribution, vendor }
     }
 
-    async fn check(&self) -> CheckReport {
+    async fn check(&self) -> UpdateCheckReport {
         check(&self.system.layout).await.unwrap()
     }
 
@@ -51,7 +51,7 @@ impl TwoSources {
     }
 
     /// Asserts that only the vendor's source is reported as broken, and returns the warning's text.
-    fn vendor_warning<'a>(&self, report: &'a CheckReport) -> &'a str {
+    fn vendor_warning<'a>(&self, report: &'a UpdateCheckReport) -> &'a str {
         let [note] = &report.notes[..] else { panic!("{report:?}") };
         let file = self.system.root().join(VENDOR_LIST).display().to_string();
         assert!(note.has_code(VerdictCode::SourceSilent) && note.text.contains(&file), "{note:?}");
@@ -59,7 +59,7 @@ impl TwoSources {
     }
 }
 
-fn planned_changes(report: &CheckReport) -> Vec<String> {
+fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
     report.plan.as_ref().map(version_changes).unwrap_or_default()
 }
 
@@ -107,7 +107,7 @@ async fn a_source_that_breaks_is_reported_and_its_old_list_is_not_used() {
         assert!(!note.contains("secret"), "{note}");
     }
     let plan = check_and_stage(&lab.system).await;
-    assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&lab.system, &plan.id).await, InstallReport::Applied);
     assert_eq!([lab.system.version("base"), lab.system.version("own")], ["ii 1.1", "ii 1.0"]);
 }
 
@@ -115,12 +115,12 @@ async fn a_source_that_breaks_is_reported_and_its_old_list_is_not_used() {
 async fn a_source_that_never_worked_is_reported_at_once_for_any_origins_setting() {
     let lab = TwoSources::new();
     let patterns =
-        |origin: &str| Origins::Patterns(vec!["o=Lab".to_owned(), format!("o={origin}")]);
+        |origin: &str| AllowedOrigins::Patterns(vec!["o=Lab".to_owned(), format!("o={origin}")]);
     for (source, reason, origins) in [
-        ("deb file:/nowhere ./", "does not have a Release file", Origins::All),
+        ("deb file:/nowhere ./", "does not have a Release file", AllowedOrigins::All),
         ("deb http://127.0.0.1:1/d x main", "127.0.0.1", patterns("Vendor")),
         ("deb http://127.0.0.1:1/d /", "127.0.0.1", patterns("Other")),
-        ("deb unknown://127.0.0.1/d x main", "unknown://", Origins::All),
+        ("deb unknown://127.0.0.1/d x main", "unknown://", AllowedOrigins::All),
     ] {
         lab.system.write(VENDOR_LIST, source);
         let report = check_with(&lab.system.layout, |packages| packages.origins = origins).await;

@@ -1,12 +1,12 @@
 //! Tests a node that follows a canary when the archive keeps only the newest version of each
 //! package.
 
-use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_api::executor::InstallReport;
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, Settings};
-use lockkeeper_core::packages::{canary::SoakedVersions, choice::Origins, plan::Plan};
+use lockkeeper_core::packages::{canary::SoakedVersions, choice::AllowedOrigins, plan::Plan};
 use lockkeeper_executor::{
     UpdateSettings,
-    packages::{check::check, stage::stage},
+    packages::{check::check_for_package_updates, stage::stage_plan_packages},
 };
 
 use super::{
@@ -19,14 +19,14 @@ use super::{
 
 /// Returns the follower's plan when `versions` of `app` have finished soaking.
 async fn follower_plan(system: &System, versions: &[&str]) -> Option<Plan> {
-    follower_plan_with(system, Origins::All, versions, &[]).await
+    follower_plan_with(system, AllowedOrigins::All, versions, &[]).await
 }
 
 /// Returns the follower's plan when `versions` of `app` have finished soaking, and the versions in
 /// `soaking` are verified but still soaking.
 async fn follower_plan_with(
     system: &System,
-    origins: Origins,
+    origins: AllowedOrigins,
     versions: &[&str],
     soaking: &[&str],
 ) -> Option<Plan> {
@@ -47,7 +47,7 @@ async fn follower_plan_with(
         soaking_until: [("app:all".to_owned(), soaking)].into(),
         halted: None,
     };
-    check(&system.layout, &rules, Some(soaked), None).await.unwrap().plan
+    check_for_package_updates(&system.layout, &rules, Some(soaked), None).await.unwrap().plan
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn a_staged_version_that_the_archive_drops_stays_unless_withdrawn_held_or_
     let system = System::with(&archive, &["app"]);
     archive.publish(&[Package::new("app", "4.0")]);
     let staged = follower_plan(&system, &["4.0"]).await.unwrap();
-    stage(&system.layout, &staged.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(&system.layout, &staged.id, NoRollbackPolicy::Allow).await.unwrap();
 
     archive.delete_package("app");
     archive.publish(&[Package::new("app", "4.1")]);
@@ -72,8 +72,8 @@ async fn a_staged_version_that_the_archive_drops_stays_unless_withdrawn_held_or_
 
     // The agent stages a plan again after a check that did not offer it.
     assert_eq!(follower_plan(&system, &["4.0"]).await.as_ref(), Some(&staged));
-    stage(&system.layout, &staged.id, NoRollbackPolicy::Allow).await.unwrap();
-    assert_eq!(apply(&system, &staged.id).await, ApplyReport::Applied);
+    stage_plan_packages(&system.layout, &staged.id, NoRollbackPolicy::Allow).await.unwrap();
+    assert_eq!(apply(&system, &staged.id).await, InstallReport::Applied);
     assert_eq!(follower_plan(&system, &["4.0"]).await, None, "4.0 is already installed");
 }
 
@@ -82,7 +82,7 @@ async fn versions_that_the_archive_drops_during_their_soak_are_installed_one_by_
     let release = [("Origin", "Lab"), ("Label", "Lab-Security"), ("Suite", "stable")];
     let archive = Archive::with_release_fields(&release, &[Package::new("app", "1")]);
     let system = System::with(&archive, &["app"]);
-    let origins = |pattern: &str| Origins::Patterns(vec![pattern.to_owned()]);
+    let origins = |pattern: &str| AllowedOrigins::Patterns(vec![pattern.to_owned()]);
     let replace = |version| {
         archive.delete_package("app");
         archive.publish(&[Package::new("app", version)]);
@@ -105,8 +105,8 @@ async fn versions_that_the_archive_drops_during_their_soak_are_installed_one_by_
         .unwrap();
         assert_eq!(version_changes(&plan), [format!("app {soaked_count} {}", soaked_count + 1)]);
         assert!(plan.packages[0].origin.starts_with("Lab-Security"), "{plan:?}");
-        stage(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
-        assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
+        assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     }
 
     // The canary has rolled version 5 back, and 2 and 3 are installed: only the copy of 4 stays.

@@ -2,10 +2,10 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_api::executor::InstallReport;
 use lockkeeper_config::settings::NoRollbackPolicy;
-use lockkeeper_executor::packages::stage::stage;
-use lockkeeper_packages::apt::{apt_get::with_private_lists, plans};
+use lockkeeper_executor::packages::stage::stage_plan_packages;
+use lockkeeper_packages::apt::{apt_get::apt_command_with_private_lists, plans};
 
 use super::{
     apply,
@@ -31,10 +31,10 @@ async fn a_check_returns_exact_packages_with_digests_and_leaves_system_lists_alo
     assert_eq!((beta.size, beta.arch.as_str()), (fs::metadata(&deb).unwrap().len(), "amd64"));
     assert_eq!(beta.origin, "Lab:stable");
     assert_eq!(file_names(&system.root().join("var/lib/apt/lists")), before);
-    assert_eq!(plans::load(&system.layout, &plan.id).unwrap(), plan);
+    assert_eq!(plans::load_stored_plan(&system.layout, &plan.id).unwrap(), plan);
     let layout = &system.layout;
     assert!(!layout.apt_cache_path().exists(), "the cache must be removed after a check");
-    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert!(!layout.apt_cache_path().exists(), "the cache must be removed after staging");
 }
 
@@ -51,7 +51,7 @@ async fn a_held_package_is_not_in_the_plan_and_stays_held() {
     system.apt_mark(&["hold", "gamma"]);
     let plan = check_and_stage(&system).await;
     assert_eq!(version_changes(&plan), ["alpha 1.0 1.1", "beta 1:1.0 1:1.1", "delta  0.1"]);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(system.version("gamma"), "hi 1.0");
     assert_eq!(system.apt_mark(&["showhold"]), ["gamma"]);
 }
@@ -59,7 +59,10 @@ async fn a_held_package_is_not_in_the_plan_and_stays_held() {
 async fn expect_sources_error(system: &System) -> String {
     let error = check(&system.layout).await.unwrap_err();
     assert_eq!(error.kind(), "sources", "{error:?}");
-    assert!(!system.layout.plans_dir().exists(), "a plan was made from untrusted package lists");
+    assert!(
+        !system.layout.package_plans_dir().exists(),
+        "a plan was made from untrusted package lists"
+    );
     error.to_string()
 }
 
@@ -96,8 +99,11 @@ async fn the_download_rate_limit_is_passed_to_apt_as_dl_limit() {
     let system = System::with(&Archive::with(&[Package::new("alpha", "1.0")]), &["alpha"]);
     for (limit, expected) in [(None, false), (Some(2 << 20), true)] {
         let layout = system.layout.clone().with_download_limit(limit);
-        let config_dump =
-            with_private_lists(&layout, "apt-config").arg("dump").output().await.unwrap();
+        let config_dump = apt_command_with_private_lists(&layout, "apt-config")
+            .arg("dump")
+            .output()
+            .await
+            .unwrap();
         assert_eq!(
             config_dump.contains("Acquire::http::Dl-Limit \"2048\";"),
             expected,

@@ -4,9 +4,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-use lockkeeper_api::executor::CheckReport;
+use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::PackageSettings;
-use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_core::packages::choice::AllowedOrigins;
 use lockkeeper_packages::{
     apt::simulation::{self, Simulation},
     package_manager,
@@ -64,8 +64,9 @@ impl DebianHost {
         self.system.write("etc/apt.conf", &(text.join("\n") + "\n"));
     }
 
-    async fn check(&self) -> Result<CheckReport, String> {
-        let set_origins = |packages: &mut PackageSettings| packages.origins = Origins::Distribution;
+    async fn check(&self) -> Result<UpdateCheckReport, String> {
+        let set_origins =
+            |packages: &mut PackageSettings| packages.origins = AllowedOrigins::Distribution;
         check_with(&self.system.layout, set_origins).await.map_err(|error| error.to_string())
     }
 
@@ -133,14 +134,18 @@ async fn the_second_mirror_is_used_when_the_first_is_down() {
     host.replace_apt_option("Acquire::Retries", "Acquire::Retries \"3\";");
     host.assert_finds_update().await;
     let by_site = |packages: &mut PackageSettings| {
-        packages.origins = Origins::Patterns(vec!["site=localhost".to_owned()]);
+        packages.origins = AllowedOrigins::Patterns(vec!["site=localhost".to_owned()]);
     };
     let report = check_with(&host.system.layout, by_site).await.unwrap();
     let plan = report.plan.expect("a plan");
     let rollback_policy = lockkeeper_config::settings::NoRollbackPolicy::Allow;
-    lockkeeper_executor::packages::stage::stage(&host.system.layout, &plan.id, rollback_policy)
-        .await
-        .unwrap();
+    lockkeeper_executor::packages::stage::stage_plan_packages(
+        &host.system.layout,
+        &plan.id,
+        rollback_policy,
+    )
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -236,9 +241,9 @@ async fn a_kept_back_security_update_is_flagged_as_a_security_update() {
 async fn a_statoverride_for_a_deleted_user_is_reported_before_the_drain() {
     let host = DebianHost::new();
     let find_blocker = async || {
-        package_manager::detect(&host.system.layout)
+        package_manager::detect_package_manager(&host.system.layout)
             .unwrap()
-            .foreseeable_refusal()
+            .foreseeable_install_refusal()
             .await
             .map(|why| why.to_string())
     };
@@ -324,7 +329,8 @@ impl DebianHost {
         // Ignore the exit status: some setups have a broken source.
         let _ = self.system.command("apt-get").args(["-q", "update"]).output().unwrap();
         let upgrade = ["-o", "quiet=1", "-o", "APT::Get::Assume-No=false", "-s", "upgrade"];
-        simulation::parse(&run(self.system.command("apt-get").args(upgrade))).unwrap()
+        simulation::parse_apt_simulation(&run(self.system.command("apt-get").args(upgrade)))
+            .unwrap()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests that options in the administrator's apt configuration cannot weaken lockkeeper's
 //! guarantees.
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 
 use super::{
     apply, check, check_and_stage, roll_back, system::System, system_with_updates, version_changes,
@@ -42,7 +42,7 @@ async fn a_hold_is_respected_and_reported_despite_ignore_hold_and_quiet() {
     assert_eq!((kept.name.as_str(), kept.why.code.as_str()), ("gamma", "held"));
     let plan = check_and_stage(&system).await;
     assert_eq!(version_changes(&plan), ["alpha 1.0 1.1", "beta 1:1.0 1:1.1", "delta  0.1"]);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(system.version("gamma"), "hi 1.0");
 }
 
@@ -52,7 +52,7 @@ async fn a_rollback_removes_new_packages_even_if_apt_config_forbids_removals() {
     write_apt_config(&system, "APT::Get::Remove \"false\";\n");
     let before = system.versions();
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(system.versions(), before);
 }
@@ -63,6 +63,6 @@ async fn an_update_is_installed_despite_download_only_simulate_and_configure_pen
         let (_archive, system) = system_with_updates();
         write_apt_config(&system, &format!("{option}\nDPkg::ConfigurePending \"false\";\n"));
         let plan = check_and_stage(&system).await;
-        assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied, "{option}");
+        assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied, "{option}");
     }
 }

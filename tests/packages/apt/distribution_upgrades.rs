@@ -1,8 +1,8 @@
 //! Tests update checks at each step of a manual upgrade to the next Debian release.
 
 use jiff::Timestamp;
-use lockkeeper_api::executor::CheckReport;
-use lockkeeper_core::packages::choice::{KeepBackCode, Origins};
+use lockkeeper_api::executor::UpdateCheckReport;
+use lockkeeper_core::packages::choice::{AllowedOrigins, KeepBackCode};
 use lockkeeper_host::os_release;
 use lockkeeper_packages::apt::release_upgrade;
 
@@ -28,9 +28,9 @@ fn packages_at(version: &str) -> [Package; 3] {
 
 /// Returns the planned changes, and the reason given for the first package that is kept back
 /// because it belongs to a newer Debian release.
-async fn check_origins(system: &System, origins: Origins) -> (Vec<String>, String) {
+async fn check_origins(system: &System, origins: AllowedOrigins) -> (Vec<String>, String) {
     let report = check_with(&system.layout, |packages| packages.origins = origins).await.unwrap();
-    let CheckReport { plan, kept_back, .. } = report;
+    let UpdateCheckReport { plan, kept_back, .. } = report;
     let mut too_new =
         kept_back.into_iter().filter(|kept| kept.why.code == KeepBackCode::NewRelease);
     let text = too_new.next().map(|kept| kept.why.text).unwrap_or_default();
@@ -44,7 +44,7 @@ async fn nothing_of_the_next_release_is_planned_until_the_upgrade_is_done() {
     system.write("etc/os-release", BOOKWORM);
     old.publish(&[Package::new("base", "1.1")]);
     assert_eq!(
-        check_origins(&system, Origins::All).await.0,
+        check_origins(&system, AllowedOrigins::All).await.0,
         ["base 1.0 1.1"],
         "a normal update before the upgrade"
     );
@@ -57,7 +57,8 @@ async fn nothing_of_the_next_release_is_planned_until_the_upgrade_is_done() {
     system.add_source("security", &security);
     for os_release in [BOOKWORM, TRIXIE] {
         system.write("etc/os-release", os_release);
-        for origins in [Origins::All, Origins::Distribution, Origins::Security] {
+        for origins in [AllowedOrigins::All, AllowedOrigins::Distribution, AllowedOrigins::Security]
+        {
             let (planned, why) = check_origins(&system, origins.clone()).await;
             assert_eq!(planned, ["lib 1.0 1.1"], "{origins:?} {os_release}");
             assert!(why.contains("from bookworm to trixie"), "{why}");
@@ -67,18 +68,18 @@ async fn nothing_of_the_next_release_is_planned_until_the_upgrade_is_done() {
     // The new release is also reported for packages that a plain `upgrade` would skip, such as held
     // ones.
     system.apt_mark(&["hold", "base", "lib", "own"]);
-    let (planned, why) = check_origins(&system, Origins::All).await;
+    let (planned, why) = check_origins(&system, AllowedOrigins::All).await;
     assert!(planned.is_empty() && why.contains("trixie"), "{planned:?} {why}");
     system.apt_mark(&["unhold", "base", "lib", "own"]);
 
     // A partial upgrade does not count as finished.
     system.apt(&["update"]);
     system.apt(&["install", "base"]);
-    assert_eq!(check_origins(&system, Origins::All).await.0, ["lib 1.0 1.1"]);
+    assert_eq!(check_origins(&system, AllowedOrigins::All).await.0, ["lib 1.0 1.1"]);
     system.apt(&["dist-upgrade"]);
-    assert_eq!(check_origins(&system, Origins::All).await, (Vec::new(), String::new()));
+    assert_eq!(check_origins(&system, AllowedOrigins::All).await, (Vec::new(), String::new()));
     new.publish(&[Package::new("own", "2.1")]);
-    assert_eq!(check_origins(&system, Origins::Distribution).await.0, ["own 2.0 2.1"]);
+    assert_eq!(check_origins(&system, AllowedOrigins::Distribution).await.0, ["own 2.0 2.1"]);
 }
 
 #[tokio::test]
@@ -90,24 +91,24 @@ async fn confirming_the_upgrade_allows_the_remaining_packages_of_the_new_release
     system.write("etc/apt/sources.list", "");
     system.add_source("new", &new);
     // This is the first check, so no earlier release has been recorded.
-    let (planned, why) = check_origins(&system, Origins::All).await;
+    let (planned, why) = check_origins(&system, AllowedOrigins::All).await;
     assert!(planned.is_empty() && why.contains("no longer bookworm"), "{planned:?} {why}");
     let layout = &system.layout;
     let confirm_upgrade = || {
-        let mut state = release_upgrade::load_state(layout).unwrap().unwrap();
-        let result = state.confirm(
+        let mut state = release_upgrade::load_distribution_upgrade_state(layout).unwrap().unwrap();
+        let result = state.confirm_distribution_upgrade(
             "trixie",
             "anna",
             Timestamp::UNIX_EPOCH,
             &os_release::read_distribution(layout),
         );
-        release_upgrade::store_state(layout, &state).unwrap();
+        release_upgrade::store_distribution_upgrade_state(layout, &state).unwrap();
         result
     };
     assert!(confirm_upgrade().unwrap_err().to_string().contains("still runs bookworm"));
     system.write("etc/os-release", TRIXIE);
     assert_eq!(confirm_upgrade(), Ok(true));
-    let (planned, why) = check_origins(&system, Origins::Distribution).await;
+    let (planned, why) = check_origins(&system, AllowedOrigins::Distribution).await;
     assert_eq!(planned, ["base 1.0 2.0", "lib 1.0 2.0", "own 1.0 2.0"]);
     assert_eq!((why, confirm_upgrade()), (String::new(), Ok(false)));
 }

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use lockkeeper_api::executor::CheckReport;
+use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::PackageSettings;
-use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_core::packages::choice::AllowedOrigins;
 
 use super::{
     archive::{Archive, Package},
@@ -20,7 +20,10 @@ fn release_fields(origin: &str) -> [(&str, &str); 3] {
 /// Runs a check that allows only Debian's archive, while a vendor's archive has `duplicate`, a
 /// different file with the same version. `vendor_first` sets the order of the sources. Returns the
 /// report and Debian's package index.
-async fn check_with_duplicate(duplicate: &Package, vendor_first: bool) -> (CheckReport, String) {
+async fn check_with_duplicate(
+    duplicate: &Package,
+    vendor_first: bool,
+) -> (UpdateCheckReport, String) {
     let debian =
         Archive::with_release_fields(&release_fields("Debian"), &[Package::new("own", "1.0")]);
     let system = System::with(&debian, &["own"]);
@@ -33,7 +36,7 @@ async fn check_with_duplicate(duplicate: &Package, vendor_first: bool) -> (Check
         system.write("etc/apt/sources.list", &(vendor.source_line() + &debian.source_line()));
     }
     let set_origins = |packages: &mut PackageSettings| {
-        packages.origins = Origins::Patterns(vec!["o=Debian".to_owned()]);
+        packages.origins = AllowedOrigins::Patterns(vec!["o=Debian".to_owned()]);
     };
     let report = check_with(&system.layout, set_origins).await.unwrap();
     (report, fs::read_to_string(debian.path().join("Packages")).unwrap())

@@ -8,7 +8,7 @@ use lockkeeper_core::{
     workloads::health::Evidence,
 };
 use lockkeeper_executor::reboot::evidence::reboot_evidence;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     archive::{Archive, Package},
@@ -87,7 +87,7 @@ fn versions_are_ordered_as_dpkg_orders_them() {
                 let compare = ["--compare-versions", a, relation, b];
                 Command::new("dpkg").args(compare).status().unwrap().success()
             };
-            let order = deb_version::compare(a, b);
+            let order = deb_version::compare_deb_versions(a, b);
             assert_eq!(order == Ordering::Less, dpkg_agrees("lt"), "{a} {b}");
             assert_eq!(order == Ordering::Equal, dpkg_agrees("eq"), "{a} {b}");
         }
@@ -96,10 +96,10 @@ fn versions_are_ordered_as_dpkg_orders_them() {
 
 #[test]
 fn the_layout_of_the_running_system_uses_the_standard_paths() {
-    let layout = Layout::system(Path::new("/var/lib/lockkeeper-executor"));
+    let layout = SystemPathLayout::for_running_system(Path::new("/var/lib/lockkeeper-executor"));
     let id = PlanId::parse(&"a".repeat(64)).unwrap();
-    assert_eq!(layout.lists_dir(), Path::new("/var/lib/lockkeeper-executor/lists"));
-    assert_eq!(layout.plan_dir(&id), layout.plans_dir().join("a".repeat(64)));
-    assert_eq!(layout.system_path("/run/reboot-required"), Path::new("/run/reboot-required"));
+    assert_eq!(layout.package_lists_dir(), Path::new("/var/lib/lockkeeper-executor/lists"));
+    assert_eq!(layout.plan_dir(&id), layout.package_plans_dir().join("a".repeat(64)));
+    assert_eq!(layout.path_under_root("/run/reboot-required"), Path::new("/run/reboot-required"));
     assert!(layout.is_running_system());
 }

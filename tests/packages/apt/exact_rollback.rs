@@ -13,12 +13,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_packages::{
     apt::{
-        exact::changed_since_installation,
-        plans::{self, Direction},
+        exact::etc_paths_changed_since_install,
+        plans::{self, TransactionDirection},
         repository,
     },
     durable,
@@ -60,7 +60,7 @@ fn read_file_tree(system: &System) -> FileTree {
         } else if metadata.is_symlink() {
             path.read_link().unwrap().display().to_string()
         } else if metadata.len() > 10_000 {
-            durable::digest(path).unwrap().0
+            durable::file_sha256_and_size(path).unwrap().0
         } else {
             format!("{} links, {}", metadata.nlink(), fs::read(path).unwrap().escape_ascii())
         };
@@ -194,7 +194,7 @@ async fn local_file_changes_survive_a_rollback_and_the_next_update() {
     );
 
     let plan = stage_update(&archive, &system, &[web_package("3")]).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(["etc/web/edited", "etc/web/plain"].map(|path| system.read(path)), ["mine", "3"]);
     assert!(!in_root("etc/web/deleted").exists() && in_root("etc/web/linked").is_symlink());
 }
@@ -235,7 +235,7 @@ async fn changes_made_by_maintainer_scripts_are_rolled_back() {
     // later.
     system.write("var/lib/dpkg/diversions", "");
     let before = read_file_tree(&system);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_differences(&system, &before, &[]);
     for (path, content) in [
@@ -255,7 +255,7 @@ async fn changes_made_after_the_update_survive_the_rollback_and_are_reported() {
     let (archive, system) = system_with(&[web_package("1")]);
     let plan =
         stage_update(&archive, &system, &[web_package("2").conffile("etc/web/new", "2")]).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     for path in ["etc/web/edited", "etc/web/new", "etc/created", "usr/lib/web/patched"] {
         system.write(path, "mine");
     }
@@ -268,7 +268,7 @@ async fn changes_made_after_the_update_survive_the_rollback_and_are_reported() {
     system.apt(&["update"]);
     system.apt(&["install", "later"]);
     let in_etc = ["/etc/created", "/etc/web/deleted", "/etc/web/edited", "/etc/web/new"];
-    assert_eq!(changed_since_installation(&system.layout, &plan.id).unwrap(), in_etc);
+    assert_eq!(etc_paths_changed_since_install(&system.layout, &plan.id).unwrap(), in_etc);
 
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     for path in ["etc/web/edited", "etc/web/new", "etc/created", "usr/lib/web/patched"] {
@@ -294,7 +294,7 @@ async fn a_rollback_keeps_later_edits_in_new_directories_and_files_taken_over_si
     ]);
     let new = app("2").file("opt/app/conf/site", b"2").script("postinst", &regenerate("new"));
     let plan = stage_update(&archive, &system, &[new]).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     system.write("opt/app/conf/site", "mine");
     let later = Package::new("later", "1").field("Replaces", "app").file("usr/bin/tool", b"later");
     archive.publish(&[later.script("postinst", &regenerate("new later"))]);
@@ -327,7 +327,7 @@ async fn a_directory_replaced_by_a_symlink_is_restored_unless_its_data_has_moved
     let plan =
         stage_update(&archive, &system, &[Package::new("app", "2").script("postinst", postinst)])
             .await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     let paths =
         ["usr/share/app/js/lib", "usr/share/js/lib", "var/lib/app/data", "var/lib/app/shipped"];
@@ -350,7 +350,7 @@ async fn new_accounts_stay_only_if_they_own_files_and_data_is_not_touched() {
     let new = Package::new("db", "2").file("var/lib/db/shipped", b"2").script("postinst", postinst);
     let plan = stage_update(&archive, &system, &[new]).await;
     let before = read_file_tree(&system);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     system.write("etc/passwd", &(system.read("etc/passwd") + "later:x:903:0::/:\n"));
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_differences(
@@ -376,7 +376,7 @@ async fn a_rollback_does_not_write_through_a_symlink_that_replaced_a_directory()
     system.write("victim/settings", "untouched");
     let new = Package::new("db", "2").script("postinst", "echo new > /etc/db/main/settings");
     let plan = stage_update(&archive, &system, &[new]).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     fs::remove_dir_all(system.root().join("etc/db/main")).unwrap();
     symlink("../../victim", system.root().join("etc/db/main")).unwrap();
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
@@ -394,7 +394,7 @@ async fn after_a_power_cut_later_changes_are_distinguished_from_the_updates_own(
     for (is_later, differences) in
         [(false, &[][..]), (true, &["etc/created", "etc/sudoers.d/guest"][..])]
     {
-        assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+        assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
         // The power failed before the result was recorded.
         fs::remove_file(directory.join("back/state/after.json")).unwrap();
         let created = system.root().join("etc/created");
@@ -405,8 +405,8 @@ async fn after_a_power_cut_later_changes_are_distinguished_from_the_updates_own(
         fs::remove_file(system.root().join("etc/sudoers.d/guest")).unwrap();
         assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
         assert_differences(&system, &before, differences);
-        for direction in [Direction::Apply, Direction::Rollback] {
-            plans::clear_result(&system.layout, &plan.id, direction).unwrap();
+        for direction in [TransactionDirection::Apply, TransactionDirection::Rollback] {
+            plans::clear_transaction_outcome(&system.layout, &plan.id, direction).unwrap();
         }
     }
 }
@@ -430,7 +430,7 @@ async fn a_damaged_copy_is_never_restored_and_fails_the_rollback() {
     system.write("etc/settings", "the old settings");
     let new = Package::new("db", "2").script("postinst", "echo new > /etc/settings");
     let plan = stage_update(&archive, &system, &[new]).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let data = system.layout.rollback_dir(&plan.id).join("state/before.data");
     let mut bytes = fs::read(&data).unwrap();
     let offset = bytes.windows(16).position(|window| window == b"the old settings").unwrap();
@@ -462,7 +462,7 @@ async fn a_rollback_skips_only_an_unsaved_package_and_its_dependencies() {
         &[lost, package("library", "2"), package("unrelated", "2")],
     )
     .await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let report = roll_back(&system, &plan.id).await;
     let RollbackReport::Failed { reason } = report else { panic!("{report:?}") };
     assert!(
@@ -479,7 +479,7 @@ async fn a_version_that_refuses_the_rollback_keeps_its_configuration() {
     let db = |version: &str| Package::new("db", version).conffile("etc/db", version);
     let (archive, system) = system_with(&[db("1").script("preinst", "[ $1 != upgrade ]")]);
     let plan = stage_update(&archive, &system, &[db("2")]).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let before = read_file_tree(&system);
     assert!(matches!(roll_back(&system, &plan.id).await, RollbackReport::Failed { .. }));
     assert_differences(&system, &before, &[]);
@@ -500,12 +500,12 @@ async fn a_plan_that_version_0_1_has_staged_is_installed_and_rolled_back() {
     let RestoreMethod::Repacked { package } = &mut saved.packages[0].method else {
         panic!("{saved:?}")
     };
-    (package.sha256, package.size) = durable::digest(&repacked).unwrap();
+    (package.sha256, package.size) = durable::file_sha256_and_size(&repacked).unwrap();
     fs::rename(repacked, repository::deb_path(&back, package)).unwrap();
     plans::set_rollback_plan(&system.layout, &plan.id, &saved).unwrap();
 
     let status = system.read("var/lib/dpkg/status");
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(
         system.read("var/lib/dpkg/status"),

@@ -3,8 +3,8 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
-use lockkeeper_packages::apt::plans::{self, Direction};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_packages::apt::plans::{self, TransactionDirection};
 
 use super::{
     apply,
@@ -87,7 +87,8 @@ async fn etckeeper_errors_are_quoted_and_etc_is_left_without_uncommitted_changes
     let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("etckeeper detected uncommitted changes in /etc prior to"), "{reason}");
     assert!(reason.contains("Manually commit and restart"), "{reason}");
-    plans::clear_result(&system.layout, &plan.id, Direction::Apply).unwrap();
+    plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Apply)
+        .unwrap();
 
     // dpkg is killed midway, so apt runs twice. Then a postinst fails, and the plan is rolled back.
     keeper.run("commit");
@@ -107,7 +108,7 @@ async fn scripts_and_hooks_can_print_and_failures_quote_their_output() {
     let system = System::with(&archive, &["loud"]);
     set_dpkg_hooks(&system, "echo before", "echo after");
     archive.publish(&[Package::new("loud", "1.1").script("preinst", "echo migrating || exit 1")]);
-    assert_eq!(apply(&system, &check_and_stage(&system).await.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &check_and_stage(&system).await.id).await, InstallReport::Applied);
 
     archive.publish(&[Package::new("loud", "1.2").script("preinst", "echo no licence; exit 1")]);
     let report = format!("{:?}", apply(&system, &check_and_stage(&system).await.id).await);
@@ -147,7 +148,7 @@ async fn hooks_remount_a_read_only_usr_for_install_repair_and_rollback() {
 
     archive.publish(&[app("1.1")]);
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     usr.assert_read_only("after a successful update");
 
     // dpkg is killed, the interrupted package is repaired, and then a postinst fails.

@@ -7,11 +7,11 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_api::executor::InstallReport;
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_executor::packages::transaction::run_transaction;
+use lockkeeper_executor::packages::transaction::run_and_record_package_transaction;
 use lockkeeper_packages::apt::{
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
     repository,
 };
 
@@ -44,7 +44,8 @@ async fn an_unpack_interrupted_by_a_power_cut_is_finished_offline_at_the_second_
     drop(archive);
 
     // Simulate the first attempt: dpkg is killed and leaves its journal dirty.
-    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+        .unwrap();
     let dir = system.layout.plan_dir(&plan.id);
     let debs = plan.packages.iter().map(|package| repository::deb_path(&dir, package));
     let mut dpkg = spawn_quietly(system.dpkg().arg("--unpack").args(debs));
@@ -56,7 +57,7 @@ async fn an_unpack_interrupted_by_a_power_cut_is_finished_offline_at_the_second_
     let states = system.versions();
     assert!(states["many"].starts_with("iHR"), "{states:?}");
 
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(
         (system.version("many"), system.version("alpha")),
         ("ii 1.1".into(), "ii 1.1".into())
@@ -72,12 +73,12 @@ async fn a_dpkg_killed_during_the_transaction_is_repaired_in_the_same_attempt() 
     archive.publish(&[package_with_many_files("1.1")]);
     let plan = check_and_stage(&system).await;
     let report = apply_and_kill_dpkg(&system, &plan.id).await;
-    assert_eq!(report, ApplyReport::Applied);
+    assert_eq!(report, InstallReport::Applied);
     assert_eq!(system.version("many"), "ii 1.1");
 }
 
 /// Applies a plan that contains the package `many`, and kills dpkg while it unpacks that package.
-pub async fn apply_and_kill_dpkg(system: &System, plan: &PlanId) -> ApplyReport {
+pub async fn apply_and_kill_dpkg(system: &System, plan: &PlanId) -> InstallReport {
     let half_way = system.root().join("usr/share/many/100.dpkg-new");
     let kill = async {
         wait_until("dpkg unpacks", || half_way.exists()).await;
@@ -135,8 +136,9 @@ async fn a_plan_is_refused_while_another_package_manager_runs_and_the_refusal_na
 
     fs::write(system.root().join("go"), "go\n").unwrap();
     assert!(dpkg.wait().unwrap().success());
-    plans::clear_result(&system.layout, &plan.id, Direction::Apply).unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Apply)
+        .unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 }
 
 #[tokio::test]
@@ -145,8 +147,14 @@ async fn a_plan_waits_for_another_package_manager_that_exits_in_time() {
     let plan = check_and_stage(&system).await;
     let mut dpkg = spawn_blocked_dpkg(&system).await;
     let go = system.root().join("go");
-    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
-    let transaction = run_transaction(&system.layout, &plan.id, Direction::Apply, WAIT_TIMEOUT);
+    plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+        .unwrap();
+    let transaction = run_and_record_package_transaction(
+        &system.layout,
+        &plan.id,
+        TransactionDirection::Apply,
+        WAIT_TIMEOUT,
+    );
     let daily = system.root().join("var/lib/apt/daily_lock");
     let end = async {
         wait_until("the transaction waits", || daily.exists()).await;
@@ -177,7 +185,13 @@ async fn an_unprivileged_user_who_holds_the_daily_lock_is_not_waited_for() {
     // The child inherits the only descriptor of the lock, and ends when its input is closed.
     let mut user =
         Command::new("cat").uid(65534).stdin(Stdio::piped()).stderr(lock).spawn().unwrap();
-    let outcome = run_transaction(&system.layout, &plan.id, Direction::Apply, WAIT_TIMEOUT).await;
+    let outcome = run_and_record_package_transaction(
+        &system.layout,
+        &plan.id,
+        TransactionDirection::Apply,
+        WAIT_TIMEOUT,
+    )
+    .await;
     user.wait().unwrap();
     assert_eq!(outcome.unwrap(), TransactionOutcome::Complete);
 }
@@ -186,7 +200,8 @@ async fn an_unprivileged_user_who_holds_the_daily_lock_is_not_waited_for() {
 async fn a_second_attempt_that_cannot_proceed_is_a_failure_not_a_refusal() {
     let (_archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
-    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+        .unwrap();
     fs::remove_dir_all(system.layout.plan_dir(&plan.id).join("debs")).unwrap();
     let reason = failure_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("cannot be read"), "{reason}");
@@ -197,7 +212,8 @@ async fn a_package_left_half_installed_at_the_new_version_is_unpacked_again() {
     let (archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
     drop(archive);
-    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+        .unwrap();
     // In the state written below, apt sees 1.1 and has nothing to upgrade, but dpkg refuses to
     // configure the package.
     let path = "var/lib/dpkg/status";
@@ -214,7 +230,7 @@ async fn a_package_left_half_installed_at_the_new_version_is_unpacked_again() {
     system.write(path, &status.join("\n\n"));
     assert_eq!(system.version("alpha"), "iHR1.1");
 
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert_eq!(system.read("usr/share/alpha/version"), "1.1");
 }
@@ -243,7 +259,7 @@ async fn a_dpkg_that_outlives_its_apt_get_is_waited_for() {
         tokio::task::spawn_blocking(move || fs::write(fifo, "go\n")).await.unwrap().unwrap();
     };
     let (report, ()) = tokio::join!(apply(&system, &plan.id), kill);
-    assert_eq!(report, ApplyReport::Applied);
+    assert_eq!(report, InstallReport::Applied);
     assert_eq!(
         (system.version("alpha"), system.version("beta")),
         ("ii 1.1".into(), "ii 1.1".into())

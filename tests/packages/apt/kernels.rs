@@ -2,9 +2,9 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_api::executor::InstallReport;
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::{cycle::confirm::confirm, packages::old_kernels};
+use lockkeeper_executor::{cycle::confirm::delete_confirmed_plan_files, packages::old_kernels};
 use lockkeeper_packages::{self as packages, kernel_history::KernelHistory, package_manager};
 
 use super::{
@@ -64,7 +64,7 @@ fn package_names_for(abis: &[u32]) -> Vec<String> {
 }
 
 async fn remove_old_kernels(system: &System) -> Result<(), packages::PackageError> {
-    package_manager::detect(&system.layout)?.remove_old_kernels(LOCK_TIMEOUT).await
+    package_manager::detect_package_manager(&system.layout)?.remove_old_kernels(LOCK_TIMEOUT).await
 }
 
 async fn planned_removals(system: &System, plan: &Plan) -> Vec<String> {
@@ -85,7 +85,7 @@ async fn exactly_the_kernels_listed_for_a_plan_are_removed_once_it_is_confirmed(
     archive.publish(&kernel_packages(3));
     let plan = check_and_stage(&system).await;
     assert_eq!(planned_removals(&system, &plan).await, package_names_for(&[1]));
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 
     // All kernels stay as long as the update can be rolled back.
     assert!(
@@ -95,7 +95,7 @@ async fn exactly_the_kernels_listed_for_a_plan_are_removed_once_it_is_confirmed(
     assert!(old_kernels::confirm_running_kernel(layout).unwrap());
     remove_old_kernels(&system).await.unwrap();
     assert_eq!(installed_kernel_packages(&system), package_names_for(&[1, 2, 3]));
-    confirm(layout, &plan.id).unwrap();
+    delete_confirmed_plan_files(layout, &plan.id).unwrap();
     remove_old_kernels(&system).await.unwrap();
     assert_eq!(installed_kernel_packages(&system), package_names_for(&[2, 3]));
     assert_eq!(system.version("leftover"), "ii 1");
@@ -132,9 +132,9 @@ async fn an_interrupted_kernel_removal_is_resumed() {
     let broken = system.versions().into_values().any(|status| !status.starts_with("ii"));
     assert!(broken, "{:?}", system.versions());
     fs::remove_file::<PathBuf>(system.root().join("cut")).unwrap();
-    old_kernels::resume_removal(layout, LOCK_TIMEOUT).await.unwrap();
+    old_kernels::resume_kernel_removal(layout, LOCK_TIMEOUT).await.unwrap();
     assert_eq!(installed_kernel_packages(&system), package_names_for(&[3, 4]));
     assert!(package_manager::package_db_status(layout).await.unwrap().broken.is_empty());
     // Resuming a second time has nothing left to do.
-    old_kernels::resume_removal(layout, LOCK_TIMEOUT).await.unwrap();
+    old_kernels::resume_kernel_removal(layout, LOCK_TIMEOUT).await.unwrap();
 }

@@ -36,13 +36,17 @@ mod variants;
 use std::{fs, path::Path, time::Duration};
 
 use archive::{Archive, Package};
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{PackageChange, Plan, PlanId};
-use lockkeeper_executor::packages::{apply::apply_report, undo::rollback_report};
-use lockkeeper_executor::packages::{stage::stage, transaction::run_transaction};
+use lockkeeper_executor::packages::{
+    apply::install_outcome_to_report, undo::rollback_outcome_to_report,
+};
+use lockkeeper_executor::packages::{
+    stage::stage_plan_packages, transaction::run_and_record_package_transaction,
+};
 use lockkeeper_host::clock;
-use lockkeeper_packages::apt::plans::{self, Direction, TransactionOutcome};
+use lockkeeper_packages::apt::plans::{self, TransactionDirection, TransactionOutcome};
 use system::System;
 
 use crate::checking::{check, check_with};
@@ -51,9 +55,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until `condition` holds, and fails the test after `WAIT_TIMEOUT`.
 async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = clock::since_boot() + WAIT_TIMEOUT;
+    let deadline = clock::time_since_boot() + WAIT_TIMEOUT;
     while !condition() {
-        assert!(clock::since_boot() < deadline, "timed out waiting until {description}");
+        assert!(clock::time_since_boot() < deadline, "timed out waiting until {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -64,37 +68,41 @@ async fn check_for_plan(system: &System) -> Plan {
 
 async fn check_and_stage(system: &System) -> Plan {
     let plan = check_for_plan(system).await;
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     plan
 }
 
 /// Counts an attempt and installs the plan, as the executor and its transient unit do.
-async fn apply(system: &System, id: &PlanId) -> ApplyReport {
-    apply_report(run_attempt(system, id, Direction::Apply).await)
+async fn apply(system: &System, id: &PlanId) -> InstallReport {
+    install_outcome_to_report(run_attempt(system, id, TransactionDirection::Apply).await)
 }
 
 /// Counts an attempt and rolls the plan back, as the executor and its transient unit do.
 async fn roll_back(system: &System, id: &PlanId) -> RollbackReport {
-    rollback_report(run_attempt(system, id, Direction::Rollback).await)
+    rollback_outcome_to_report(run_attempt(system, id, TransactionDirection::Rollback).await)
 }
 
-async fn run_attempt(system: &System, id: &PlanId, direction: Direction) -> TransactionOutcome {
+async fn run_attempt(
+    system: &System,
+    id: &PlanId,
+    direction: TransactionDirection,
+) -> TransactionOutcome {
     let layout = &system.layout;
-    let before = plans::attempts(layout, id, direction).unwrap();
-    plans::set_attempts(layout, id, direction, before + 1).unwrap();
-    run_transaction(layout, id, direction, Duration::from_secs(1)).await.unwrap()
+    let before = plans::load_transaction_attempts(layout, id, direction).unwrap();
+    plans::store_transaction_attempts(layout, id, direction, before + 1).unwrap();
+    run_and_record_package_transaction(layout, id, direction, Duration::from_secs(1)).await.unwrap()
 }
 
-fn refusal_reason(report: ApplyReport) -> String {
+fn refusal_reason(report: InstallReport) -> String {
     match report {
-        ApplyReport::Refused { reason } => reason,
+        InstallReport::Refused { reason } => reason,
         other => panic!("{other:?}"),
     }
 }
 
-fn failure_reason(report: ApplyReport) -> String {
+fn failure_reason(report: InstallReport) -> String {
     match report {
-        ApplyReport::Failed { reason, .. } => reason,
+        InstallReport::Failed { reason, .. } => reason,
         other => panic!("{other:?}"),
     }
 }

@@ -2,9 +2,9 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper_api::executor::{PackageDetails, PackageRollback, PlanDetails};
+use lockkeeper_api::executor::{PackageDetails, PackageRollbackMethod, StagedPlanDetails};
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_executor::packages::describe::{changelogs, describe};
+use lockkeeper_executor::packages::describe::{describe_staged_plan, read_plan_changelogs};
 use lockkeeper_packages::apt::AptError;
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
     system_with_updates,
 };
 
-fn find_package<'a>(details: &'a PlanDetails, name: &str) -> &'a PackageDetails {
+fn find_package<'a>(details: &'a StagedPlanDetails, name: &str) -> &'a PackageDetails {
     details.packages.iter().find(|package| package.name == name).unwrap()
 }
 
@@ -31,7 +31,7 @@ async fn plan_details_give_each_packages_reason_and_rollback_method() {
         Package::new("gamma", "1.2").field("Recommends", "delta"),
     ]);
     let plan = check_and_stage(&system).await;
-    let details = describe(&system.layout, &plan.id).await.unwrap();
+    let details = describe_staged_plan(&system.layout, &plan.id).await.unwrap();
     assert_eq!(details.id, plan.id);
     let names = |found: Vec<&String>| found.into_iter().cloned().collect::<Vec<_>>();
     assert_eq!(
@@ -39,10 +39,16 @@ async fn plan_details_give_each_packages_reason_and_rollback_method() {
         names(plan.packages.iter().map(|p| &p.name).collect())
     );
     let delta = find_package(&details, "delta");
-    assert_eq!((delta.why.as_str(), &delta.rollback), ("needed", &Some(PackageRollback::Remove)));
+    assert_eq!(
+        (delta.why.as_str(), &delta.rollback),
+        ("needed", &Some(PackageRollbackMethod::Remove))
+    );
     assert_eq!(delta.needed_by, ["beta", "gamma"]);
     let alpha = find_package(&details, "alpha");
-    assert_eq!((alpha.why.as_str(), &alpha.rollback), ("update", &Some(PackageRollback::Repacked)));
+    assert_eq!(
+        (alpha.why.as_str(), &alpha.rollback),
+        ("update", &Some(PackageRollbackMethod::Repacked))
+    );
     assert!(alpha.needed_by.is_empty() && !alpha.asks_for_reboot);
     assert!(find_package(&details, "libc6").asks_for_reboot);
     let kernel = find_package(&details, "linux-image-6.1.0-9-lab");
@@ -53,20 +59,25 @@ async fn plan_details_give_each_packages_reason_and_rollback_method() {
 #[tokio::test]
 async fn a_package_that_cannot_be_rolled_back_is_listed_with_the_reason() {
     let (_archive, system) = system_with_unsavable_package();
-    let details = describe(&system.layout, &check_and_stage(&system).await.id).await.unwrap();
-    let Some(PackageRollback::Missing { why }) = &find_package(&details, "alpha").rollback else {
+    let details =
+        describe_staged_plan(&system.layout, &check_and_stage(&system).await.id).await.unwrap();
+    let Some(PackageRollbackMethod::Missing { why }) = &find_package(&details, "alpha").rollback
+    else {
         panic!("{details:?}")
     };
     assert_eq!(details.without_rollback, [format!("alpha 1.0: {why}")]);
-    assert_eq!(find_package(&details, "beta").rollback, Some(PackageRollback::Repacked));
+    assert_eq!(find_package(&details, "beta").rollback, Some(PackageRollbackMethod::Repacked));
 }
 
 #[tokio::test]
 async fn describing_an_unknown_plan_is_an_error() {
     let (_archive, system) = system_with_updates();
     let unknown = PlanId::parse(&"0".repeat(64)).unwrap();
-    assert!(matches!(describe(&system.layout, &unknown).await, Err(AptError::NoPlan(_))));
-    let found = changelogs(&system.layout, &unknown, "").await;
+    assert!(matches!(
+        describe_staged_plan(&system.layout, &unknown).await,
+        Err(AptError::NoPlan(_))
+    ));
+    let found = read_plan_changelogs(&system.layout, &unknown, "").await;
     assert!(matches!(found, Err(AptError::NoPlan(_))));
 }
 
@@ -102,7 +113,7 @@ async fn a_changelog_is_read_from_the_staged_deb_and_stops_at_the_installed_vers
     let staged = check_and_stage(&system).await;
     // Remove the source: reading changelogs must not need the archive.
     system.write("etc/apt/sources.list", "");
-    let all = changelogs(&system.layout, &staged.id, "").await.unwrap();
+    let all = read_plan_changelogs(&system.layout, &staged.id, "").await.unwrap();
     assert_eq!(all.iter().map(|entry| entry.name.as_str()).collect::<Vec<_>>(), ["alpha", "beta"]);
     let text = all[0].text.as_deref().unwrap();
     assert!(text.contains("Newest") && text.contains("a hole"), "{text}");
@@ -113,6 +124,6 @@ async fn a_changelog_is_read_from_the_staged_deb_and_stops_at_the_installed_vers
         (&None, &None),
         "a missing changelog is not an error"
     );
-    assert_eq!(changelogs(&system.layout, &staged.id, "beta").await.unwrap().len(), 1);
-    assert!(changelogs(&system.layout, &staged.id, "gamma").await.unwrap().is_empty());
+    assert_eq!(read_plan_changelogs(&system.layout, &staged.id, "beta").await.unwrap().len(), 1);
+    assert!(read_plan_changelogs(&system.layout, &staged.id, "gamma").await.unwrap().is_empty());
 }

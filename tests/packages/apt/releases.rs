@@ -6,25 +6,25 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_api::executor::{ApplyReport, CheckReport};
+use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
 use lockkeeper_config::settings::{ChannelSettings, NoRollbackPolicy, PackageSettings, Settings};
 use lockkeeper_core::{
     channel::{
         archive,
         listing::{RecallAction, ReleaseOffer},
-        release::{self, Release, ReleaseSet},
-        release_state::ChannelReport,
+        release::{self, Release, ReleaseSystemSet},
+        release_state::ChannelCheckReport,
         rollout::Rollout,
     },
     packages::{
-        choice::{KeepBackCode, Origins},
+        choice::{AllowedOrigins, KeepBackCode},
         plan::{Plan, SystemImage},
     },
 };
 use lockkeeper_executor::{
     UpdateSettings,
     channel::{self, ChannelDirs},
-    packages::{apply as verb, check, describe::describe, stage::stage},
+    packages::{apply as verb, check, describe::describe_staged_plan, stage::stage_plan_packages},
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::{self as managers, plans};
@@ -51,10 +51,10 @@ struct ChannelFixture {
 }
 
 /// Returns a release's package set for the host's distribution and architecture.
-async fn host_package_set(packages: Vec<release::ReleasePackage>) -> ReleaseSet {
+async fn host_package_set(packages: Vec<release::ReleasePackage>) -> ReleaseSystemSet {
     let (distribution, arch) = managers::distribution_and_arch().await.unwrap();
     let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
-    ReleaseSet { distribution: id, codename, arch, archives, packages, image: None }
+    ReleaseSystemSet { distribution: id, codename, arch, archives, packages, image: None }
 }
 
 impl ChannelFixture {
@@ -69,7 +69,7 @@ impl ChannelFixture {
         let names = ["stable".to_owned()];
         let channel_dir = dir.path().join("channel");
         let lifetimes = SignatureLifetimes::default();
-        ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, clock::wall())
+        ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, clock::wall_clock_now())
             .await
             .unwrap();
         Self { dir, archive, node }
@@ -95,28 +95,31 @@ impl ChannelFixture {
         &self,
         version: &str,
         packages: Vec<release::ReleasePackage>,
-        archives: Vec<archive::Archive>,
+        archives: Vec<archive::AptArchive>,
     ) {
-        self.publish_set(version, ReleaseSet { archives, ..host_package_set(packages).await })
-            .await;
+        self.publish_set(
+            version,
+            ReleaseSystemSet { archives, ..host_package_set(packages).await },
+        )
+        .await;
     }
 
-    async fn publish_set(&self, version: &str, set: ReleaseSet) {
+    async fn publish_set(&self, version: &str, set: ReleaseSystemSet) {
         let version = Version::parse(version).unwrap();
         let release = Release::new(version.clone(), Timestamp::UNIX_EPOCH, vec![set]);
         let mut publisher = self.publisher();
         publisher.put_release(&release).unwrap();
-        publisher.commit(clock::wall()).await.unwrap();
+        publisher.commit(clock::wall_clock_now()).await.unwrap();
         self.edit_offers(|offers| offers.push(ReleaseOffer::new(version, Rollout::ALL_NODES)))
             .await;
     }
 
     async fn edit_offers(&self, change: impl FnOnce(&mut Vec<ReleaseOffer>)) {
         let mut publisher = self.publisher();
-        let mut listing = publisher.listing("stable").unwrap();
+        let mut listing = publisher.channel_listing("stable").unwrap();
         change(&mut listing.releases);
         publisher.put_listing(&listing).unwrap();
-        publisher.commit(clock::wall()).await.unwrap();
+        publisher.commit(clock::wall_clock_now()).await.unwrap();
     }
 
     /// Returns a package's release entry, with the digest and size from the archive's index.
@@ -147,7 +150,7 @@ impl ChannelFixture {
     }
 
     /// Checks for updates as the executor's `Check` method does.
-    async fn check(&self) -> (CheckReport, ChannelReport) {
+    async fn check(&self) -> (UpdateCheckReport, ChannelCheckReport) {
         let followed = ChannelSettings {
             name: "stable".to_owned(),
             urls: Vec::new(),
@@ -156,7 +159,8 @@ impl ChannelFixture {
             pacer: None,
             within: None,
         };
-        let packages = PackageSettings { origins: Origins::All, ..Settings::default().packages };
+        let packages =
+            PackageSettings { origins: AllowedOrigins::All, ..Settings::default().packages };
         let rules = UpdateSettings {
             packages,
             canary_group: None,
@@ -176,18 +180,20 @@ impl ChannelFixture {
         .await
         .unwrap();
         following.save_allowed_release(&places).unwrap();
-        let report = check::check(layout, &rules, None, Some(&mut following)).await.unwrap();
+        let report = check::check_for_package_updates(layout, &rules, None, Some(&mut following))
+            .await
+            .unwrap();
         let release = following.into_report(&places, report.plan.as_ref()).unwrap();
         (report, release)
     }
 
     async fn stage_and_apply(&self, plan: &Plan) {
-        stage(&self.node.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-        assert_eq!(apply(&self.node, &plan.id).await, ApplyReport::Applied);
+        stage_plan_packages(&self.node.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+        assert_eq!(apply(&self.node, &plan.id).await, InstallReport::Applied);
     }
 
     /// Checks for updates, installs the plan, and returns the channel report of a second check.
-    async fn update(&self) -> ChannelReport {
+    async fn update(&self) -> ChannelCheckReport {
         let plan = self.check().await.0.plan.expect("a plan");
         self.stage_and_apply(&plan).await;
         let (report, release) = self.check().await;
@@ -200,12 +206,12 @@ impl ChannelFixture {
     }
 }
 
-fn current_release(report: &ChannelReport) -> Option<String> {
+fn current_release(report: &ChannelCheckReport) -> Option<String> {
     report.current.as_ref().map(ToString::to_string)
 }
 
 /// Formats each package that the release keeps back as `name version: reason`.
-fn kept_back_by_release(report: &CheckReport) -> Vec<String> {
+fn kept_back_by_release(report: &UpdateCheckReport) -> Vec<String> {
     let by_release = report.kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Release);
     by_release.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect()
 }
@@ -357,12 +363,12 @@ async fn expired_channel_metadata_blocks_all_installs() {
     fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
     let plan = fixture.check().await.0.plan.unwrap();
     let layout = &fixture.node.layout;
-    let plan_release = describe(layout, &plan.id).await.unwrap().release;
+    let plan_release = describe_staged_plan(layout, &plan.id).await.unwrap().release;
     assert_eq!(plan_release, Some(Version::new(1, 0, 0)));
-    let expiry = plans::release_source(layout, &plan.id).unwrap().unwrap().until;
+    let expiry = plans::load_plan_channel_release(layout, &plan.id).unwrap().unwrap().until;
     let places = fixture.places();
     let find_blocker = |now| {
-        verb::policy_blocker(layout, &plan.id, Some(RULES_ID), Some(&places), now)
+        verb::find_plan_blocker_in_settings(layout, &plan.id, Some(RULES_ID), Some(&places), now)
             .unwrap()
             .map(|why| why.to_string())
     };
@@ -370,8 +376,8 @@ async fn expired_channel_metadata_blocks_all_installs() {
     let blocker = find_blocker(expiry).unwrap();
     assert!(blocker.starts_with("the channel metadata for release 1.0.0 expired at "), "{blocker}");
     // Metadata is valid for two weeks, so metadata signed three weeks ago has expired.
-    let long_ago = clock::wall() - Duration::from_secs(21 * 24 * 3600);
-    fixture.publisher().refresh(long_ago).await.unwrap();
+    let long_ago = clock::wall_clock_now() - Duration::from_secs(21 * 24 * 3600);
+    fixture.publisher().refresh_signatures(long_ago).await.unwrap();
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
     let problem = release.problem.unwrap();
@@ -384,16 +390,16 @@ async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
     let plan = fixture.check().await.0.plan.unwrap();
-    channel::deny_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
+    channel::deny_rolled_back_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
     let expected = "1.0.0 failed on this node (run `rebootctl allow 1.0.0` to try it again)";
     assert_eq!(release.held, [expected]);
-    let denials = fixture.places().load_history().unwrap().denials();
+    let denials = fixture.places().load_release_history().unwrap().denied_releases_with_plans();
     assert_eq!(denials, [(Version::new(1, 0, 0), [plan.id.clone()].into())].into());
     fixture.places().allow_release(&Version::new(1, 0, 0)).unwrap();
     assert_eq!(fixture.check().await.0.plan.map(|again| again.id), Some(plan.id.clone()));
-    channel::deny_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
+    channel::deny_rolled_back_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
     fixture.publish_release("1.0.1", &[("alpha", "1.2")]).await;
     assert_eq!(version_changes(&fixture.check().await.0.plan.unwrap()), ["alpha 1.0 1.2"]);
 }
@@ -418,8 +424,9 @@ async fn a_release_recalled_before_the_next_check_is_downgraded_even_if_partly_i
         fixture.publish_packages(version, packages).await;
         let plan = fixture.check().await.0.plan.unwrap();
         fixture.stage_and_apply(&plan).await;
-        channel::confirm_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
-        let memory = fixture.places().load_history().unwrap();
+        channel::record_plan_release_installed(&fixture.places(), &fixture.node.layout, &plan.id)
+            .unwrap();
+        let memory = fixture.places().load_release_history().unwrap();
         let text = |version: &Option<Version>| version.as_ref().map(ToString::to_string);
         let found = (text(&memory.current), text(&memory.partial));
         assert_eq!((found.0.as_deref(), found.1.as_deref()), expected);
@@ -433,7 +440,7 @@ async fn a_release_recalled_before_the_next_check_is_downgraded_even_if_partly_i
         let plan = fixture.check().await.0.plan.unwrap();
         assert_eq!(version_changes(&plan), ["alpha 1.2 1.1"]);
         assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
-        assert_eq!(fixture.places().load_history().unwrap().partial, None);
+        assert_eq!(fixture.places().load_release_history().unwrap().partial, None);
     }
 }
 
@@ -456,7 +463,7 @@ async fn a_release_can_add_an_archive_for_versions_that_other_archives_have_drop
 
     // Use the IP address, because the minimal test system cannot resolve `localhost`.
     let line = format!("deb http://127.0.0.1:{} ./", server.url.port().unwrap());
-    let archives = vec![archive::Archive::parse(&line).unwrap()];
+    let archives = vec![archive::AptArchive::parse_sources_line(&line).unwrap()];
     fixture.publish_with_archives("1.0.1", vec![wanted], archives).await;
     assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.1"));
     assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
@@ -475,9 +482,15 @@ async fn a_plan_does_not_start_if_its_release_is_recalled_or_it_has_no_release()
     let plan = fixture.check().await.0.plan.unwrap();
     let (layout, places) = (&fixture.node.layout, fixture.places());
     let find_blocker = || {
-        verb::policy_blocker(layout, &plan.id, Some(RULES_ID), Some(&places), clock::wall())
-            .unwrap()
-            .map(|why| why.to_string())
+        verb::find_plan_blocker_in_settings(
+            layout,
+            &plan.id,
+            Some(RULES_ID),
+            Some(&places),
+            clock::wall_clock_now(),
+        )
+        .unwrap()
+        .map(|why| why.to_string())
     };
     assert_eq!(find_blocker(), None);
     fixture.edit_offers(|offers| offers[0].recalled = Some("eats disks".to_owned())).await;
@@ -523,7 +536,7 @@ async fn a_release_without_anything_for_this_system_does_not_count_as_installed(
     publisher
         .put_release(&Release::new(version.clone(), Timestamp::UNIX_EPOCH, Vec::new()))
         .unwrap();
-    publisher.commit(clock::wall()).await.unwrap();
+    publisher.commit(clock::wall_clock_now()).await.unwrap();
     fixture.edit_offers(|offers| offers.push(ReleaseOffer::new(version, Rollout::ALL_NODES))).await;
     let (report, release) = fixture.check().await;
     assert_eq!((report.plan, current_release(&release)), (None, None));
@@ -538,7 +551,7 @@ async fn a_node_without_image_slots_installs_only_the_packages_of_a_release() {
     fixture
         .publish_set(
             "1.0.0",
-            ReleaseSet { image: image.clone(), ..host_package_set(Vec::new()).await },
+            ReleaseSystemSet { image: image.clone(), ..host_package_set(Vec::new()).await },
         )
         .await;
     let (report, release) = fixture.check().await;
@@ -547,7 +560,9 @@ async fn a_node_without_image_slots_installs_only_the_packages_of_a_release() {
     assert_eq!(release.held, [expected]);
     assert_eq!(release.current, None);
     let packages = vec![fixture.archive_package("alpha", "1.1")];
-    fixture.publish_set("2.0.0", ReleaseSet { image, ..host_package_set(packages).await }).await;
+    fixture
+        .publish_set("2.0.0", ReleaseSystemSet { image, ..host_package_set(packages).await })
+        .await;
     let (report, _) = fixture.check().await;
     let plan = report.plan.unwrap();
     assert!(plan.image.is_none() && plan.packages[0].to == "1.1");
@@ -559,7 +574,7 @@ async fn a_release_for_a_cpu_variant_is_installed_only_where_apt_uses_that_varia
     let fast = Package::new("alpha", "2.0").arch("amd64").field("Architecture-Variant", "amd64v3");
     fixture.archive.publish(&[fast]);
     let set = host_package_set(vec![fixture.archive_package("alpha", "2.0")]).await;
-    fixture.publish_set("1.0.0", ReleaseSet { arch: "amd64v3".to_owned(), ..set }).await;
+    fixture.publish_set("1.0.0", ReleaseSystemSet { arch: "amd64v3".to_owned(), ..set }).await;
     assert_eq!(fixture.check().await.0.plan, None);
     enable_variant(&fixture.node);
     if preferred_build() == "amd64v3" {

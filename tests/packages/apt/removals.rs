@@ -1,10 +1,10 @@
 //! Tests `packages.removals = "allow"`: which packages an update may remove, and how a rollback
 //! restores them.
 
-use lockkeeper_api::executor::{ApplyReport, CheckReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport, UpdateCheckReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, RemovalPolicy};
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::packages::stage::stage;
+use lockkeeper_executor::packages::stage::stage_plan_packages;
 use lockkeeper_packages::apt::{plans, repository};
 
 use super::{
@@ -22,7 +22,7 @@ fn allow_removals(packages: &mut PackageSettings) {
 async fn check_with_removals(
     system: &System,
     change: impl FnOnce(&mut PackageSettings),
-) -> CheckReport {
+) -> UpdateCheckReport {
     let both = |packages: &mut PackageSettings| {
         allow_removals(packages);
         change(packages);
@@ -30,19 +30,19 @@ async fn check_with_removals(
     check_with(&system.layout, both).await.unwrap()
 }
 
-fn planned_removals(report: &CheckReport) -> Vec<String> {
+fn planned_removals(report: &UpdateCheckReport) -> Vec<String> {
     let plan = report.plan.iter();
     plan.flat_map(|plan| &plan.removes).map(ToString::to_string).collect()
 }
 
-fn kept_back_lines(report: &CheckReport) -> Vec<String> {
+fn kept_back_lines(report: &UpdateCheckReport) -> Vec<String> {
     let kept = report.kept_back.iter();
     kept.map(|p| format!("{} {}: {}: {}", p.name, p.version, p.why.code, p.why.text)).collect()
 }
 
 async fn stage_with_removals(system: &System) -> Plan {
     let plan = check_with_removals(system, |_| {}).await.plan.expect("a plan");
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     plan
 }
 
@@ -84,8 +84,8 @@ async fn a_package_removed_by_an_update_is_restored_with_its_auto_mark() {
     // The installation and the rollback must need only the staged files.
     archive.delete_package("libnew");
     archive.delete_package("libold");
-    std::fs::remove_dir_all(system.layout.lists_dir()).unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    std::fs::remove_dir_all(system.layout.package_lists_dir()).unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let (versions, auto, file, conffile) = package_state(&system);
     let versions: Vec<_> = versions.iter().map(|(name, v)| format!("{name} {v}")).collect();
     assert_eq!(versions, ["libnew ii 2", "libold rc 1", "web ii 2"]);
@@ -160,7 +160,7 @@ async fn removals_are_part_of_the_plan_id() {
     let file = system.layout.plan_dir(&plan.id).join("plan.json");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("\"libold\"", "\"libodd\"")).unwrap();
-    assert!(plans::load(&system.layout, &plan.id).is_err());
+    assert!(plans::load_stored_plan(&system.layout, &plan.id).is_err());
 }
 
 #[tokio::test]

@@ -4,14 +4,14 @@
 use std::{fs, process::Command, time::Duration};
 
 use lockkeeper_api::{
-    executor::{ApplyReport, RollbackReport},
+    executor::{InstallReport, RollbackReport},
     rollback::RollbackPreview,
 };
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::{choice::KeepBackCode, plan::Plan};
 use lockkeeper_executor::{
-    cycle::confirm::confirm_and_keep_rollback,
-    packages::{rollback, stage::stage},
+    cycle::confirm::confirm_plan_and_keep_rollback,
+    packages::{rollback, stage::stage_plan_packages},
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
@@ -33,13 +33,15 @@ pub const ROLLBACK_RETENTION: Duration = Duration::from_secs(3600);
 /// Stages, installs and confirms the available updates.
 async fn install_and_confirm(system: &System) -> Plan {
     let plan = check_and_stage(system).await;
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
-    confirm_and_keep_rollback(&system.layout, &plan.id, ROLLBACK_RETENTION).unwrap();
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
+    confirm_plan_and_keep_rollback(&system.layout, &plan.id, ROLLBACK_RETENTION).unwrap();
     plan
 }
 
 async fn preview_rollback(system: &System) -> RollbackPreview {
-    rollback::preview(&system.layout, ROLLBACK_RETENTION, clock::wall()).await.unwrap()
+    rollback::preview_kept_rollback(&system.layout, ROLLBACK_RETENTION, clock::wall_clock_now())
+        .await
+        .unwrap()
 }
 
 async fn assert_refused(system: &System, expected: &str) {
@@ -53,7 +55,8 @@ async fn a_confirmed_update_is_rolled_back_and_its_versions_are_denied_until_all
     let (layout, before) = (&system.layout, system.versions());
     let plan = install_and_confirm(&system).await;
     assert!(
-        !plans::is_in_use(layout, &plan.id) && !layout.plan_dir(&plan.id).join("debs").exists()
+        !plans::is_plan_in_use(layout, &plan.id)
+            && !layout.plan_dir(&plan.id).join("debs").exists()
     );
     archive.publish(&[Package::new("gamma", "1.2")]);
     check_and_stage(&system).await;
@@ -65,15 +68,16 @@ async fn a_confirmed_update_is_rolled_back_and_its_versions_are_denied_until_all
         shown.packages.iter().map(|p| (&*p.name, p.from.as_deref(), p.to.as_deref())).collect();
     assert_eq!(versions[0], ("alpha", Some("1.1"), Some("1.0")));
     assert_eq!(versions[2], ("delta", Some("0.1"), None));
-    confirm_and_keep_rollback(layout, &plan.id, ROLLBACK_RETENTION).unwrap();
+    confirm_plan_and_keep_rollback(layout, &plan.id, ROLLBACK_RETENTION).unwrap();
     assert_eq!(preview_rollback(&system).await, shown, "a repeated confirmation changes nothing");
 
-    let denied = faulty::load_faulty_versions(layout).unwrap().with_rollback(&plan, clock::wall());
+    let denied =
+        faulty::load_faulty_versions(layout).unwrap().with_rollback(&plan, clock::wall_clock_now());
     faulty::store_faulty_versions(layout, &denied).unwrap();
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(system.versions(), before);
-    assert!(plans::is_in_use(layout, &plan.id), "the health check still reads the plan");
-    confirm_and_keep_rollback(layout, &plan.id, ROLLBACK_RETENTION).unwrap();
+    assert!(plans::is_plan_in_use(layout, &plan.id), "the health check still reads the plan");
+    confirm_plan_and_keep_rollback(layout, &plan.id, ROLLBACK_RETENTION).unwrap();
     assert!(!layout.rollback_dir(&plan.id).exists());
     assert_refused(&system, "no update is kept").await;
 
@@ -130,15 +134,17 @@ async fn only_the_last_update_is_kept_and_only_until_it_expires() {
     archive.publish(&[Package::new("lockkeeper", "0.2.1")]);
     let second = install_and_confirm(&system).await;
     assert!(!layout.rollback_dir(&first.id).exists());
-    rollback::delete_expired_rollback(layout, ROLLBACK_RETENTION, clock::wall()).unwrap();
+    rollback::delete_expired_rollback(layout, ROLLBACK_RETENTION, clock::wall_clock_now()).unwrap();
     let shown = preview_rollback(&system).await;
     assert_eq!((shown.plan.as_ref(), shown.refused), (Some(&second.id), None));
 
     let until = shown.until.unwrap();
-    let late = rollback::preview(layout, ROLLBACK_RETENTION, until).await.unwrap();
+    let late = rollback::preview_kept_rollback(layout, ROLLBACK_RETENTION, until).await.unwrap();
     assert!(late.refused.unwrap().contains("older than packages.keep_rollback"));
     rollback::delete_expired_rollback(layout, ROLLBACK_RETENTION, until).unwrap();
-    assert!(!layout.rollback_dir(&second.id).exists() && !plans::is_in_use(layout, &second.id));
+    assert!(
+        !layout.rollback_dir(&second.id).exists() && !plans::is_plan_in_use(layout, &second.id)
+    );
 }
 
 #[tokio::test]
@@ -146,19 +152,19 @@ async fn the_files_that_a_rollback_replaced_outlive_their_plan() {
     let (archive, system) = system_with_updates();
     let layout = &system.layout;
     let plan = check_and_stage(&system).await;
-    let replaced = layout.plan_dir(&plan.id).join(plans::REPLACED);
+    let replaced = layout.plan_dir(&plan.id).join(plans::REPLACED_ETC_FILES_DIR);
     fs::create_dir_all(&replaced).unwrap();
     fs::write(replaced.join("alpha.conf"), "edited").unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
-    confirm_and_keep_rollback(layout, &plan.id, Duration::ZERO).unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
+    confirm_plan_and_keep_rollback(layout, &plan.id, Duration::ZERO).unwrap();
     assert!(!layout.rollback_dir(&plan.id).exists(), "a retention of 0 keeps no rollback");
 
     archive.publish(&[Package::new("gamma", "1.2")]);
     let next = check_and_stage(&system).await;
-    stage(layout, &next.id, NoRollbackPolicy::Allow).await.unwrap();
-    assert_eq!(file_names(&layout.plan_dir(&plan.id)), [plans::REPLACED]);
+    stage_plan_packages(layout, &next.id, NoRollbackPolicy::Allow).await.unwrap();
+    assert_eq!(file_names(&layout.plan_dir(&plan.id)), [plans::REPLACED_ETC_FILES_DIR]);
     assert_eq!(file_names(&replaced), ["alpha.conf"]);
-    assert!(!plans::is_in_use(layout, &plan.id) && !plans::exists(layout, &plan.id));
+    assert!(!plans::is_plan_in_use(layout, &plan.id) && !plans::is_plan_stored(layout, &plan.id));
 }
 
 /// Unmounts its directory when dropped.

@@ -7,11 +7,11 @@ use std::{
     process::Command,
 };
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_executor::packages::stage::stage;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_executor::packages::stage::stage_plan_packages;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{apt::plans, rollback_plan::RestoreMethod};
 
 use super::{
@@ -24,7 +24,7 @@ use super::{
 
 /// Returns the rollback method of each package in a plan, such as `alpha repacked` or `delta
 /// remove`.
-fn rollback_methods(layout: &Layout, id: &PlanId) -> Vec<String> {
+fn rollback_methods(layout: &SystemPathLayout, id: &PlanId) -> Vec<String> {
     let back = plans::load_rollback_plan(layout, id).unwrap().unwrap();
     let method_name = |method: &RestoreMethod| match method {
         RestoreMethod::Remove { .. } => "remove",
@@ -54,8 +54,8 @@ async fn a_rollback_restores_the_exact_previous_packages_without_the_archive() {
     for name in ["alpha", "beta", "gamma"] {
         archive.delete_package(name);
     }
-    fs::remove_dir_all(system.layout.lists_dir()).unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    fs::remove_dir_all(system.layout.package_lists_dir()).unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_ne!(package_state(&system), before);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(package_state(&system), before);
@@ -102,7 +102,7 @@ async fn rolling_back_a_plan_that_was_never_applied_changes_nothing() {
 async fn a_hold_set_after_the_update_does_not_block_the_rollback() {
     let (_archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     system.apt_mark(&["hold", "alpha"]);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(system.version("alpha"), "hi 1.0", "the hold stays");
@@ -123,8 +123,8 @@ async fn a_damaged_saved_package_blocks_the_rollback_until_restaging_repairs_it(
     assert!(reason.contains("alpha_all.deb does not match the digest of version 1.0"), "{reason}");
     assert_eq!(package_state(&system), before);
 
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(package_state(&system), before);
 }
@@ -144,9 +144,9 @@ pub fn system_with_unsavable_package() -> (Archive, System) {
 async fn a_rollback_is_refused_if_every_package_must_stay_with_an_unsaved_one() {
     let (_archive, system) = system_with_unsavable_package();
     let plan = check_for_plan(&system).await;
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert_eq!(rollback_methods(&system.layout, &plan.id), ["alpha missing", "beta repacked"]);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let before = package_state(&system);
     let report = roll_back(&system, &plan.id).await;
     let RollbackReport::Impossible { reason } = report else { panic!("{report:?}") };
@@ -158,7 +158,8 @@ async fn a_rollback_is_refused_if_every_package_must_stay_with_an_unsaved_one() 
 async fn a_plan_without_a_rollback_is_not_staged_if_the_policy_requires_one() {
     let (archive, system) = system_with_unsavable_package();
     let plan = check_for_plan(&system).await;
-    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap_err();
+    let error =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap_err();
     assert_eq!(error.kind(), "no-way-back");
     let text = error.to_string();
     assert!(text.starts_with("cannot roll back alpha 1.0: "), "{text}");
@@ -166,14 +167,15 @@ async fn a_plan_without_a_rollback_is_not_staged_if_the_policy_requires_one() {
     assert_eq!(file_names(&system.layout.plan_dir(&plan.id)), ["chosen.json", "plan.json"]);
 
     // A plan that was staged under `Allow` is unstaged once the policy is `Refuse`.
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap_err();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    let error =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap_err();
     assert_eq!(error.kind(), "no-way-back");
     assert!(!plans::is_staged(&system.layout, &plan.id));
 
     run(system.dpkg().arg("--install").arg(archive.path().join("alpha_1.0_all.deb")));
     let again = super::check_for_plan(&system).await;
-    stage(&system.layout, &again.id, NoRollbackPolicy::Refuse).await.unwrap();
+    stage_plan_packages(&system.layout, &again.id, NoRollbackPolicy::Refuse).await.unwrap();
     assert_eq!(rollback_methods(&system.layout, &again.id), ["alpha repacked", "beta repacked"]);
 }
 
@@ -186,7 +188,7 @@ async fn a_rollback_restores_the_previous_architecture_of_a_package() {
     let before = package_state(&system);
     let plan = check_and_stage(&system).await;
     assert_eq!(rollback_methods(&system.layout, &plan.id), ["alpha repacked", "beta repacked"]);
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(package_state(&system), before);
     let arch = run(system.dpkg().args(["-s", "alpha", "beta"]));
@@ -198,7 +200,7 @@ async fn staging_a_newer_plan_keeps_the_rollback_of_an_unconfirmed_plan() {
     let (archive, system) = system_with_updates();
     let before = package_state(&system);
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     archive.publish(&[Package::new("alpha", "1.2")]);
     let newer = check_and_stage(&system).await;
     assert_ne!(newer.id, plan.id);
@@ -206,7 +208,8 @@ async fn staging_a_newer_plan_keeps_the_rollback_of_an_unconfirmed_plan() {
     assert_eq!(package_state(&system), before);
 
     // Once the plan is confirmed, the next staging removes it.
-    lockkeeper_executor::cycle::confirm::confirm(&system.layout, &plan.id).unwrap();
+    lockkeeper_executor::cycle::confirm::delete_confirmed_plan_files(&system.layout, &plan.id)
+        .unwrap();
     check_and_stage(&system).await;
     assert!(!system.layout.plan_dir(&plan.id).exists());
 }
@@ -229,9 +232,9 @@ async fn only_root_can_read_saved_packages_including_those_saved_by_version_0_1(
     // lockkeeper 0.1 left the saved packages world-readable.
     fs::set_permissions(&saved, fs::Permissions::from_mode(0o755)).unwrap();
     assert!(user_can_read());
-    plans::protect_saved_packages(&system.layout).unwrap();
+    plans::make_saved_packages_root_only(&system.layout).unwrap();
     assert!(!user_can_read());
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
 }
 
@@ -249,7 +252,7 @@ async fn a_rollback_runs_no_purge_script_whatever_apt_or_an_earlier_version_asks
     saved.packages[1].method = RestoreMethod::Remove { purge: true };
     plans::set_rollback_plan(&system.layout, &plan.id, &saved).unwrap();
 
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(system.read("database"), "older than the update");
     assert_eq!([system.version("alpha"), system.version("tools")], ["ii 1.0", ""]);

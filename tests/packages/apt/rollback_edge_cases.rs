@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::packages::undo::rollback_report;
+use lockkeeper_executor::packages::undo::rollback_outcome_to_report;
 use lockkeeper_packages::apt::{
-    plans::{self, Direction},
+    plans::{self, TransactionDirection},
     repository,
 };
 
@@ -57,7 +57,7 @@ async fn interdependent_new_packages_and_upgrades_are_rolled_back_together() {
         ],
     )
     .await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(package_state(&system), before);
     assert_eq!(system.read("prerm"), "upgrade\n", "beta must be replaced only once");
@@ -67,7 +67,7 @@ async fn interdependent_new_packages_and_upgrades_are_rolled_back_together() {
 async fn a_later_package_that_depends_on_the_update_blocks_the_rollback() {
     let (archive, system) = system_with_updates();
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     archive.publish(&[
         Package::new("own", "1.0").field("Depends", "alpha (>= 1.1)"),
         Package::new("other", "1.0").field("Depends", "delta"),
@@ -86,7 +86,8 @@ async fn a_later_package_that_depends_on_the_update_blocks_the_rollback() {
         system.apt(&["remove", package]);
         // The executor retries a refused rollback from scratch.
         assert!(!plans::has_rollback_started(&system.layout, &plan.id).unwrap());
-        plans::clear_result(&system.layout, &plan.id, Direction::Rollback).unwrap();
+        plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Rollback)
+            .unwrap();
     }
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
 }
@@ -108,7 +109,7 @@ async fn a_file_that_moved_to_another_package_moves_back() {
                 .field(relation, &replaces);
             let after = [needs(Package::new(from, "1.1")), taking];
             let (_archive, system, plan, before) = stage_update(&before, &after).await;
-            assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+            assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
             let case = format!("{from} {to} {relation} {new}");
             assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone, "{case}");
             assert_eq!(package_state(&system), before, "{case}");
@@ -131,7 +132,7 @@ async fn a_new_package_is_removed_even_if_its_maintainer_scripts_fail() {
         )
         .await;
         let report = apply(&system, &plan.id).await;
-        assert_eq!(report == ApplyReport::Applied, script != "postinst", "{report:?}");
+        assert_eq!(report == InstallReport::Applied, script != "postinst", "{report:?}");
         assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone, "{script}");
         assert!(!system.root().join("usr/share/fresh").exists(), "{script}");
         assert!(!system.root().join("etc/fresh").exists(), "{script}");
@@ -147,7 +148,7 @@ async fn a_refused_downgrade_fails_the_rollback_and_keeps_the_installed_scripts(
         &[Package::new("alpha", "1.1").script("prerm", "true"), Package::new("beta", "1.1")],
     )
     .await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let report = roll_back(&system, &plan.id).await;
     let RollbackReport::Failed { reason } = report else { panic!("{report:?}") };
     assert!(
@@ -193,7 +194,8 @@ async fn an_update_interrupted_while_unpacking_is_rolled_back_without_being_fini
     )
     .await;
     for interrupted in ["many", "fresh"] {
-        plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+        plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+            .unwrap();
         let dir = system.layout.plan_dir(&plan.id);
         let debs = plan.packages.iter().map(|package| repository::deb_path(&dir, package));
         let debs = debs.filter(|deb| !deb.ends_with("many_all.deb") || interrupted == "many");
@@ -213,9 +215,11 @@ async fn an_update_interrupted_while_unpacking_is_rolled_back_without_being_fini
         assert!(!system.root().join("configured").exists());
         // The rollback has finished, so the plan's results may be cleared.
         assert!(plans::has_rollback_started(&system.layout, &plan.id).unwrap());
-        assert!(!plans::is_under_way(&system.layout, &plan.id).unwrap());
-        plans::clear_result(&system.layout, &plan.id, Direction::Rollback).unwrap();
-        plans::clear_result(&system.layout, &plan.id, Direction::Apply).unwrap();
+        assert!(!plans::is_transaction_under_way(&system.layout, &plan.id).unwrap());
+        plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Rollback)
+            .unwrap();
+        plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Apply)
+            .unwrap();
     }
 }
 
@@ -231,7 +235,7 @@ async fn an_interrupted_rollback_is_finished_and_preserves_holds() {
         &[package_with_many_files("1.1"), Package::new("alpha", "1.1")],
     )
     .await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     system.apt_mark(&["hold", "many"]);
     let half_way = system.root().join("usr/share/many/100.dpkg-new");
     let kill = async {
@@ -242,10 +246,12 @@ async fn an_interrupted_rollback_is_finished_and_preserves_holds() {
     tokio::select! {
         biased;
         () = kill => {}
-        outcome = run_attempt(&system, &plan.id, Direction::Rollback) => panic!("{outcome:?}"),
+        outcome = run_attempt(&system, &plan.id, TransactionDirection::Rollback) => panic!("{outcome:?}"),
     }
     wait_until("the interrupted apt exits", || is_dpkg_unlocked(&system)).await;
-    let report = rollback_report(run_attempt(&system, &plan.id, Direction::Rollback).await);
+    let report = rollback_outcome_to_report(
+        run_attempt(&system, &plan.id, TransactionDirection::Rollback).await,
+    );
     assert_eq!(report, RollbackReport::Undone);
     before.0.iter_mut().filter(|(name, _)| name == "many").for_each(|p| p.1 = "hi 1.0".into());
     assert_eq!(package_state(&system), before);
@@ -277,8 +283,8 @@ async fn a_rollback_interrupted_at_any_point_still_restores_the_previous_package
     let log_length = || fs::metadata(&log).map_or(0, |meta| meta.len());
     let reset = || {
         let _ = fs::remove_file(&log);
-        for way in [Direction::Apply, Direction::Rollback] {
-            plans::clear_result(layout, id, way).unwrap();
+        for way in [TransactionDirection::Apply, TransactionDirection::Rollback] {
+            plans::clear_transaction_outcome(layout, id, way).unwrap();
         }
     };
     failure_reason(apply(&system, id).await);
@@ -297,11 +303,13 @@ async fn a_rollback_interrupted_at_any_point_still_restores_the_previous_package
         tokio::select! {
             biased;
             () = reached => cuts += 1,
-            outcome = run_attempt(&system, id, Direction::Rollback) => panic!("{outcome:?} before {cut}"),
+            outcome = run_attempt(&system, id, TransactionDirection::Rollback) => panic!("{outcome:?} before {cut}"),
         }
         kill_apt_and_dpkg(&system);
         wait_until("dpkg's lock is free", || is_dpkg_unlocked(&system)).await;
-        let report = rollback_report(run_attempt(&system, id, Direction::Rollback).await);
+        let report = rollback_outcome_to_report(
+            run_attempt(&system, id, TransactionDirection::Rollback).await,
+        );
         assert_eq!(report, RollbackReport::Undone, "{cut}");
         assert_eq!(package_state(&system), before, "{cut}");
         assert_eq!(system.read("etc/beta"), "1.0", "{cut}");
@@ -355,7 +363,7 @@ async fn a_multiarch_library_is_rolled_back_for_both_architectures() {
     let bad = |package: Package| package.script("prerm", "exit 1");
     archive.publish(&[bad(lib("1.1", "amd64")), bad(lib("1.1", "i386"))]);
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     system.apt_mark(&["hold", "lib:i386"]);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     for arch in ["amd64", "i386"] {
@@ -383,7 +391,7 @@ async fn a_rollback_removes_a_new_kernel_unless_it_is_running() {
         ],
     )
     .await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     for name in [part("image"), part("modules"), part("main-modules-zfs"), "zfs-lab".into()] {
         before.0.push((name.clone(), "ii 7".into()));
@@ -409,7 +417,7 @@ async fn a_rollback_tolerates_only_packages_that_were_broken_before_the_update()
     let plan = check_and_stage(&system).await;
     let before = package_state(&system);
     assert_eq!(system.version("sick"), "iF 1.0");
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     let sicker = Package::new("sicker", "1.0").script("postinst", "exit 1").build(dir.path());
     assert!(!system.dpkg().arg("-i").arg(sicker).output().unwrap().status.success());
     let report = roll_back(&system, &plan.id).await;
@@ -417,7 +425,8 @@ async fn a_rollback_tolerates_only_packages_that_were_broken_before_the_update()
     assert!(reason.starts_with("sicker 1.0 is half-configured ("), "{reason}");
 
     run(system.dpkg().args(["--purge", "sicker"]));
-    plans::clear_result(&system.layout, &plan.id, Direction::Rollback).unwrap();
+    plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Rollback)
+        .unwrap();
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(package_state(&system), before);
     assert_eq!(system.version("sick"), "iF 1.0");

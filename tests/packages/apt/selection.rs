@@ -1,10 +1,10 @@
 //! Tests which updates a check selects, and the reasons it gives for keeping the others back.
 
-use lockkeeper_api::executor::CheckReport;
+use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::{NewDependencyPolicy, PackageSettings, PhasedUpdatePolicy};
 use lockkeeper_core::packages::{
-    canary::{CanaryRecord, SoakTracker, SoakedVersions},
-    choice::{KeptBack, Origins},
+    canary::{CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions},
+    choice::{AllowedOrigins, KeptBackPackage},
 };
 use lockkeeper_executor::{UpdateSettings, packages::check};
 
@@ -17,15 +17,15 @@ use super::{
 };
 
 /// Formats each kept-back package as `name installed-version available-version reason-code`.
-fn kept_back_lines(report: &CheckReport) -> Vec<String> {
-    let line = |kept: &KeptBack| {
+fn kept_back_lines(report: &UpdateCheckReport) -> Vec<String> {
+    let line = |kept: &KeptBackPackage| {
         let installed = kept.installed.as_deref().unwrap_or_default();
         format!("{} {installed} {} {}", kept.name, kept.version, kept.why.code)
     };
     report.kept_back.iter().map(line).collect()
 }
 
-fn planned_changes(report: &CheckReport) -> Vec<String> {
+fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
     report.plan.as_ref().map(version_changes).unwrap_or_default()
 }
 
@@ -42,7 +42,10 @@ fn simulate_apt_upgrade(system: &System) -> Vec<String> {
     text.lines().filter_map(line).collect()
 }
 
-async fn check_report(system: &System, change: impl FnOnce(&mut PackageSettings)) -> CheckReport {
+async fn check_report(
+    system: &System,
+    change: impl FnOnce(&mut PackageSettings),
+) -> UpdateCheckReport {
     check_with(&system.layout, change).await.unwrap()
 }
 
@@ -80,7 +83,7 @@ impl DebianSystem {
         Self { system, archives: [release, security, foreign] }
     }
 
-    async fn check_origins(&self, origins: Origins) -> CheckReport {
+    async fn check_origins(&self, origins: AllowedOrigins) -> UpdateCheckReport {
         check_report(&self.system, |packages| packages.origins = origins).await
     }
 }
@@ -88,7 +91,7 @@ impl DebianSystem {
 #[tokio::test]
 async fn packages_come_only_from_allowed_origins() {
     let debian = DebianSystem::new();
-    let report = debian.check_origins(Origins::Distribution).await;
+    let report = debian.check_origins(AllowedOrigins::Distribution).await;
     assert_eq!(planned_changes(&report), ["base 1.0 1.1", "lib 1.0 1.2"]);
     assert_eq!(kept_back_lines(&report), ["own 1.0 2.0 origin"]);
     let text = &report.kept_back[0].why.text;
@@ -97,7 +100,7 @@ async fn packages_come_only_from_allowed_origins() {
         "it comes from o=Vendor,n=bookworm,l=Vendor, which packages.origins leaves out"
     );
 
-    let report = debian.check_origins(Origins::Security).await;
+    let report = debian.check_origins(AllowedOrigins::Security).await;
     assert_eq!(
         planned_changes(&report),
         ["lib 1.0 1.1"],
@@ -105,11 +108,11 @@ async fn packages_come_only_from_allowed_origins() {
     );
     assert_eq!(kept_back_lines(&report), ["base 1.0 1.1 origin", "own 1.0 2.0 origin"]);
 
-    let report = debian.check_origins(Origins::All).await;
+    let report = debian.check_origins(AllowedOrigins::All).await;
     assert_eq!(planned_changes(&report), ["base 1.0 1.1", "lib 1.0 9.0", "own 1.0 2.0"]);
     assert_eq!(kept_back_lines(&report), Vec::<String>::new());
 
-    let vendor = Origins::Patterns(vec!["o=Vendor,n=${codename}".to_owned()]);
+    let vendor = AllowedOrigins::Patterns(vec!["o=Vendor,n=${codename}".to_owned()]);
     let report = debian.check_origins(vendor).await;
     assert_eq!(planned_changes(&report), ["lib 1.0 9.0", "own 1.0 2.0"]);
     assert_eq!(kept_back_lines(&report), ["base 1.0 1.1 origin"]);
@@ -119,7 +122,8 @@ async fn packages_come_only_from_allowed_origins() {
 async fn an_unknown_distribution_is_an_error_instead_of_a_guess() {
     let debian = DebianSystem::new();
     debian.system.write("etc/os-release", "ID=other\nVERSION_CODENAME=one\n");
-    let set_origins = |packages: &mut PackageSettings| packages.origins = Origins::Distribution;
+    let set_origins =
+        |packages: &mut PackageSettings| packages.origins = AllowedOrigins::Distribution;
     let error = check_with(&debian.system.layout, set_origins).await.unwrap_err().to_string();
     assert!(error.contains("\"other\"") && error.contains("packages.origins"), "{error}");
 }
@@ -131,7 +135,7 @@ async fn a_pin_chooses_among_allowed_origins_but_cannot_allow_others() {
                Package: base\nPin: version 1.0\nPin-Priority: 1001\n";
     for file in ["etc/apt/preferences", "etc/apt/preferences.d/own"] {
         debian.system.write(file, pin);
-        let report = debian.check_origins(Origins::Distribution).await;
+        let report = debian.check_origins(AllowedOrigins::Distribution).await;
         assert_eq!(planned_changes(&report), ["lib 1.0 1.2"], "{file}");
         assert_eq!(
             kept_back_lines(&report),
@@ -149,12 +153,12 @@ async fn a_package_is_never_downgraded_even_if_a_pin_demands_it() {
     debian.system.apt(&["install", "lib=9.0"]);
     let pin = "Package: lib\nPin: version 1.1\nPin-Priority: 1001\n";
     debian.system.write("etc/apt/preferences", pin);
-    let report = debian.check_origins(Origins::All).await;
+    let report = debian.check_origins(AllowedOrigins::All).await;
     assert_eq!(planned_changes(&report), ["base 1.0 1.1", "own 1.0 2.0"]);
     assert_eq!(kept_back_lines(&report), ["lib 9.0 1.1 downgrade"]);
     // A newer version is not installed either, because the pin is meant to keep it out.
     debian.archives[2].publish(&[Package::new("lib", "10.0")]);
-    let report = debian.check_origins(Origins::All).await;
+    let report = debian.check_origins(AllowedOrigins::All).await;
     assert_eq!(planned_changes(&report), ["base 1.0 1.1", "own 1.0 2.0"]);
     assert_eq!(kept_back_lines(&report), ["lib 9.0 10.0 downgrade"]);
 }
@@ -252,7 +256,7 @@ async fn deny_and_allow_lists_keep_back_packages_and_their_dependants() {
     let (_archive, system) = system_with_conflicts();
     let report = check_report(&system, |packages| packages.deny = vec!["li*".to_owned()]).await;
     assert_eq!(planned_changes(&report), Vec::<String>::new());
-    let line_for = |report: &CheckReport, name: &str| {
+    let line_for = |report: &UpdateCheckReport, name: &str| {
         let kept = kept_back_lines(report).into_iter().find(|line| line.starts_with(name));
         kept.unwrap_or_default()
     };
@@ -355,12 +359,16 @@ async fn an_update_is_not_blamed_for_a_removal_that_another_update_needs() {
 #[tokio::test]
 async fn exactly_the_versions_selected_by_the_rules_are_installed() {
     let debian = DebianSystem::new();
-    let report = debian.check_origins(Origins::Security).await;
+    let report = debian.check_origins(AllowedOrigins::Security).await;
     let id = report.plan.unwrap().id;
     let rollback_policy = lockkeeper_config::settings::NoRollbackPolicy::Allow;
-    lockkeeper_executor::packages::stage::stage(&debian.system.layout, &id, rollback_policy)
-        .await
-        .unwrap();
+    lockkeeper_executor::packages::stage::stage_plan_packages(
+        &debian.system.layout,
+        &id,
+        rollback_policy,
+    )
+    .await
+    .unwrap();
     apply(&debian.system, &id).await;
     let version = |name: &str| debian.system.version(name);
     assert_eq!([version("base"), version("lib"), version("own")], ["ii 1.0", "ii 1.1", "ii 1.0"]);
@@ -373,7 +381,7 @@ async fn exactly_the_versions_selected_by_the_rules_are_installed() {
 async fn a_follower_plans_only_versions_that_the_canary_has_verified() {
     let debian = DebianSystem::new();
     let packages = PackageSettings {
-        origins: Origins::All,
+        origins: AllowedOrigins::All,
         ..lockkeeper_config::settings::Settings::default().packages
     };
     let follow = Some("canary".to_owned());
@@ -386,10 +394,14 @@ async fn a_follower_plans_only_versions_that_the_canary_has_verified() {
         download: lockkeeper_config::settings::Settings::default().download,
     };
     let layout = &debian.system.layout;
-    let error = check::check(layout, &rules, None, None).await.unwrap_err().to_string();
+    let error =
+        check::check_for_package_updates(layout, &rules, None, None).await.unwrap_err().to_string();
     assert!(error.contains("the versions verified by group canary are not known"), "{error}");
 
-    let report = check::check(layout, &rules, Some(SoakedVersions::default()), None).await.unwrap();
+    let report =
+        check::check_for_package_updates(layout, &rules, Some(SoakedVersions::default()), None)
+            .await
+            .unwrap();
     assert_eq!(planned_changes(&report), Vec::<String>::new());
     assert_eq!(
         kept_back_lines(&report),
@@ -398,11 +410,13 @@ async fn a_follower_plans_only_versions_that_the_canary_has_verified() {
 
     let packages = [("lib:all", "1.2"), ("own:all", "1.5")];
     let packages = packages.map(|(package, version)| (package.to_owned(), version.to_owned()));
-    let verified = CanaryRecord { packages: packages.into(), ..CanaryRecord::new("c") };
-    let mut soaking = SoakTracker::new("canary");
-    soaking.observe_records([&verified], jiff::Timestamp::UNIX_EPOCH);
+    let verified =
+        CanaryVerifiedVersions { packages: packages.into(), ..CanaryVerifiedVersions::new("c") };
+    let mut soaking = CanarySoakTracker::new("canary");
+    soaking.observe_canary_versions([&verified], jiff::Timestamp::UNIX_EPOCH);
     let soaked = soaking.soaked_versions(std::time::Duration::ZERO, jiff::Timestamp::UNIX_EPOCH);
-    let report = check::check(layout, &rules, Some(soaked), None).await.unwrap();
+    let report =
+        check::check_for_package_updates(layout, &rules, Some(soaked), None).await.unwrap();
     assert_eq!(
         planned_changes(&report),
         ["lib 1.0 1.2"],
@@ -425,8 +439,9 @@ async fn a_multiarch_package_is_reported_per_architecture() {
     archive.publish(&both("2"));
     let report = check_report(&system, |_| {}).await;
     assert_eq!(planned_changes(&report), ["libfoo 1 2", "libfoo 1 2"]);
-    let kept = |report: &CheckReport| -> Vec<String> {
-        let line = |kept: &KeptBack| format!("{}:{} {}", kept.name, kept.arch, kept.why.code);
+    let kept = |report: &UpdateCheckReport| -> Vec<String> {
+        let line =
+            |kept: &KeptBackPackage| format!("{}:{} {}", kept.name, kept.arch, kept.why.code);
         report.kept_back.iter().map(line).collect()
     };
     let report = check_report(&system, |packages| packages.deny = vec!["libfoo".to_owned()]).await;

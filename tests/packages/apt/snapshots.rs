@@ -8,24 +8,24 @@ use std::{
     process::Command,
 };
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, SnapshotBackend};
 use lockkeeper_core::{
     packages::plan::{Plan, PlanId},
     workloads::health::Evidence,
 };
 use lockkeeper_executor::{
-    cycle::confirm::{confirm, confirm_and_keep_rollback},
+    cycle::confirm::{confirm_plan_and_keep_rollback, delete_confirmed_plan_files},
     packages::{
-        apply::verify_installed,
-        stage::{prepare_snapshot, stage},
+        apply::verify_plan_packages,
+        stage::{prepare_snapshot, stage_plan_packages},
     },
     reboot::evidence::reboot_evidence,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError, durable,
-    plans::{self, Direction},
+    plans::{self, TransactionDirection},
     snapshot,
 };
 
@@ -75,7 +75,7 @@ impl BtrfsNode {
 
     async fn stage_with_snapshot(&self, plan: &Plan) -> Result<(), PackageError> {
         let layout = &self.system.layout;
-        stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+        stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
         prepare_snapshot(layout, &plan.id, SnapshotBackend::Btrfs).await
     }
 
@@ -107,7 +107,7 @@ fn read_file_tree(root: &Path) -> BTreeMap<PathBuf, String> {
         let content = if meta.is_symlink() {
             fs::read_link(&path).unwrap().display().to_string()
         } else if meta.is_file() {
-            durable::digest(&path).unwrap().0
+            durable::file_sha256_and_size(&path).unwrap().0
         } else {
             pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
             String::new()
@@ -132,7 +132,7 @@ async fn a_snapshot_rollback_boots_the_exact_previous_root_and_keeps_lockkeeper_
     let versions = system.versions();
     let plan = node.check_and_stage().await;
     assert!(!is_rollback_reboot_pending(system).await);
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     let before = read_file_tree(&node.snapshot_path(&plan.id));
     system.write("etc/since", "written since");
     system.write("var/lib/lockkeeper/state.json", "the agent's");
@@ -146,7 +146,7 @@ async fn a_snapshot_rollback_boots_the_exact_previous_root_and_keeps_lockkeeper_
     assert_eq!(system.version("alpha"), "ii 1.1");
     assert!(is_rollback_reboot_pending(system).await);
     let problems =
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack)
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack)
             .await
             .unwrap();
     assert_eq!(problems.len(), 1, "{problems:?}");
@@ -160,7 +160,7 @@ async fn a_snapshot_rollback_boots_the_exact_previous_root_and_keeps_lockkeeper_
     assert_eq!(system.read("var/lib/lockkeeper/state.json"), "the agent's");
     assert!(!is_rollback_reboot_pending(system).await);
     let problems =
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack)
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack)
             .await
             .unwrap();
     assert!(problems.is_empty(), "{problems:?}");
@@ -194,7 +194,7 @@ async fn an_interrupted_snapshot_rollback_is_finished_and_never_reversed() {
     let node = btrfs_node();
     let BtrfsNode { disk, system, .. } = &node;
     let plan = node.check_and_stage().await;
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     // Simulate an interruption while the snapshot was being copied.
     let before = node.snapshot_path(&plan.id);
     let aside = before.with_file_name("aside");
@@ -208,7 +208,13 @@ async fn an_interrupted_snapshot_rollback_is_finished_and_never_reversed() {
     for _ in 0..2 {
         let result = system.layout.plan_dir(&plan.id).join("back-result.json");
         fs::remove_file(result).unwrap();
-        plans::set_attempts(&system.layout, &plan.id, Direction::Rollback, 1).unwrap();
+        plans::store_transaction_attempts(
+            &system.layout,
+            &plan.id,
+            TransactionDirection::Rollback,
+            1,
+        )
+        .unwrap();
         assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
         assert!(!disk.top_level().join("@/usr/lib/alpha-new").exists());
         disk.simulate_boot();
@@ -221,10 +227,10 @@ async fn a_retried_transaction_keeps_the_snapshot_of_its_first_attempt() {
     let node = btrfs_node();
     let plan = node.check_and_stage().await;
     let layout = &node.system.layout;
-    assert_eq!(apply(&node.system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&node.system, &plan.id).await, InstallReport::Applied);
     fs::remove_file(layout.plan_dir(&plan.id).join("result.json")).unwrap();
     let before = read_file_tree(&node.snapshot_path(&plan.id));
-    assert_eq!(apply(&node.system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&node.system, &plan.id).await, InstallReport::Applied);
     assert_eq!(read_file_tree(&node.snapshot_path(&plan.id)), before);
     assert!(!before.contains_key(Path::new("usr/lib/alpha-new")));
 }
@@ -234,17 +240,17 @@ async fn a_snapshot_is_kept_until_its_plan_is_confirmed_and_a_newer_one_is_taken
     let node = btrfs_node();
     let BtrfsNode { system, archive, .. } = &node;
     let first = node.check_and_stage().await;
-    assert_eq!(apply(system, &first.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &first.id).await, InstallReport::Applied);
     archive.publish(&[Package::new("alpha", "1.2")]);
     let second = node.check_and_stage().await;
-    assert_eq!(apply(system, &second.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &second.id).await, InstallReport::Applied);
     assert!(node.snapshot_path(&first.id).exists(), "the first plan is not confirmed yet");
-    confirm(&system.layout, &first.id).unwrap();
-    confirm(&system.layout, &second.id).unwrap();
+    delete_confirmed_plan_files(&system.layout, &first.id).unwrap();
+    delete_confirmed_plan_files(&system.layout, &second.id).unwrap();
     assert!(node.snapshot_path(&second.id).exists());
     archive.publish(&[Package::new("alpha", "1.3")]);
     let third = node.check_and_stage().await;
-    assert_eq!(apply(system, &third.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &third.id).await, InstallReport::Applied);
     assert_eq!(file_names(&node.disk.top_level().join(".lockkeeper")), [third.id.as_str()]);
 }
 
@@ -253,8 +259,8 @@ async fn a_confirmed_plan_is_rolled_back_by_its_packages_and_later_data_stays() 
     let node = btrfs_node();
     let system = &node.system;
     let plan = node.check_and_stage().await;
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
-    confirm_and_keep_rollback(&system.layout, &plan.id, ROLLBACK_RETENTION).unwrap();
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
+    confirm_plan_and_keep_rollback(&system.layout, &plan.id, ROLLBACK_RETENTION).unwrap();
     system.write("var/lib/orders", "of the night");
     assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
     assert!(!is_rollback_reboot_pending(system).await);
@@ -269,16 +275,16 @@ async fn a_rolled_back_plan_can_be_retried_with_a_fresh_snapshot() {
     let node = btrfs_node();
     let BtrfsNode { disk, system, .. } = &node;
     let plan = node.check_and_stage().await;
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
     node.archive.publish(&[Package::new("alpha", "1.2")]);
     let early = node.snapshot_blocker().await;
     assert!(early.contains("the machine has to reboot first"), "{early}");
     disk.simulate_boot();
-    confirm(&system.layout, &plan.id).unwrap();
+    delete_confirmed_plan_files(&system.layout, &plan.id).unwrap();
     system.write("etc/admin", "since");
     node.stage_with_snapshot(&plan).await.unwrap();
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     assert_eq!(
         fs::read_to_string(node.snapshot_path(&plan.id).join("etc/admin")).unwrap(),
         "since"
@@ -294,7 +300,7 @@ async fn a_rollback_uses_the_saved_packages_if_the_snapshot_is_missing() {
     let node = btrfs_node();
     let BtrfsNode { system, .. } = &node;
     let plan = node.check_and_stage().await;
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     run(Command::new("btrfs").args(["subvolume", "delete"]).arg(node.snapshot_path(&plan.id)));
     assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(system.version("alpha"), "ii 1.0");
@@ -307,7 +313,7 @@ async fn a_plan_that_updates_the_boot_loader_takes_no_snapshot() {
         btrfs_node_with(256, &[Package::new("grub-pc", "1.0"), Package::new("alpha", "1.0")]);
     node.archive.publish(&[Package::new("grub-pc", "1.1")]);
     let plan = node.check_and_stage().await;
-    assert_eq!(apply(&node.system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&node.system, &plan.id).await, InstallReport::Applied);
     assert!(!node.snapshot_path(&plan.id).exists());
     assert_eq!(roll_back(&node.system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(node.system.version("grub-pc"), "ii 1.0");
@@ -330,7 +336,7 @@ async fn a_nested_subvolume_blocks_a_snapshot_unless_empty_and_is_restored_as_a_
 
     fs::remove_file(machines.join("one")).unwrap();
     let plan = node.check_and_stage().await;
-    assert_eq!(apply(system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(system, &plan.id).await, RollbackReport::Undone);
     disk.simulate_boot();
     let mode = fs::metadata(&machines).unwrap().permissions().mode();
@@ -338,10 +344,10 @@ async fn a_nested_subvolume_blocks_a_snapshot_unless_empty_and_is_restored_as_a_
     fs::write(machines.join("two"), "").unwrap();
 
     // Taking the next snapshot deletes the replaced root, including its nested subvolumes.
-    confirm(&system.layout, &plan.id).unwrap();
+    delete_confirmed_plan_files(&system.layout, &plan.id).unwrap();
     node.archive.publish(&[Package::new("alpha", "1.2")]);
     let next = node.check_and_stage().await;
-    assert_eq!(apply(system, &next.id).await, ApplyReport::Applied);
+    assert_eq!(apply(system, &next.id).await, InstallReport::Applied);
     assert_eq!(file_names(&disk.top_level().join(".lockkeeper")), [next.id.as_str()]);
 }
 
@@ -415,8 +421,9 @@ async fn a_btrfs_snapshot_is_rejected_on_another_file_system() {
     let archive = Archive::with(&[Package::new("alpha", "1.0")]);
     let system = System::with(&archive, &["alpha"]);
     run(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(system.root().join("run")));
-    let error =
-        snapshot::check_snapshot_support(&system.layout, SnapshotBackend::Btrfs).await.unwrap_err();
+    let error = snapshot::require_snapshottable_root(&system.layout, SnapshotBackend::Btrfs)
+        .await
+        .unwrap_err();
     run(Command::new("umount").arg(system.root().join("run")));
     let text = error.to_string();
     assert!(text.contains("does not say where the root file system comes from"), "{text}");
@@ -429,7 +436,7 @@ async fn a_kernel_update_takes_no_lvm_snapshot_because_it_would_not_restore_the_
     node.archive.publish(&[Package::new(kernel, "1.1")]);
     let plan = check_for_plan(&node.system).await;
     let layout = &node.system.layout;
-    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     prepare_snapshot(layout, &plan.id, SnapshotBackend::LvmThin).await.unwrap();
     assert!(plans::is_staged(layout, &plan.id));
     assert!(plans::arranged_snapshot(layout, &plan.id).unwrap().is_none());
@@ -438,9 +445,13 @@ async fn a_kernel_update_takes_no_lvm_snapshot_because_it_would_not_restore_the_
 #[tokio::test]
 async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_layout() {
     let (_disk, dir) = Disk::new(128);
-    let layout = Layout::rooted(&dir.path().join("state"), &dir.path().join("root"), Path::new(""));
-    let check = async |layout: &Layout| {
-        snapshot::check_snapshot_support(layout, SnapshotBackend::LvmThin)
+    let layout = SystemPathLayout::for_root_dir(
+        &dir.path().join("state"),
+        &dir.path().join("root"),
+        Path::new(""),
+    );
+    let check = async |layout: &SystemPathLayout| {
+        snapshot::require_snapshottable_root(layout, SnapshotBackend::LvmThin)
             .await
             .unwrap_err()
             .to_string()
@@ -450,7 +461,7 @@ async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_lay
 
     let (_disk, dir) = Disk::new_ext4(32);
     let root = dir.path().join("root");
-    let layout = Layout::rooted(&dir.path().join("state"), &root, Path::new(""));
+    let layout = SystemPathLayout::for_root_dir(&dir.path().join("state"), &root, Path::new(""));
     let tmpfs = |mount_point: &str| {
         run(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(root.join(mount_point)));
     };

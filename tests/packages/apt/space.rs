@@ -7,15 +7,15 @@ use std::{
     process::Command,
 };
 
-use lockkeeper_api::executor::{ApplyReport, CheckReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport, UpdateCheckReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::packages::stage::stage;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_executor::packages::stage::stage_plan_packages;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     apt::{
         AptError,
-        plans::{self, Direction, TransactionOutcome},
+        plans::{self, TransactionDirection, TransactionOutcome},
         repository,
     },
     rollback_plan::RestoreMethod,
@@ -58,16 +58,16 @@ fn sized_package(name: &str, version: &str, bytes: usize) -> Package {
 }
 
 /// Formats each kept-back package as `name: reason-code`.
-fn kept_back_lines(report: &CheckReport) -> Vec<String> {
+fn kept_back_lines(report: &UpdateCheckReport) -> Vec<String> {
     report.kept_back.iter().map(|kept| format!("{}: {}", kept.name, kept.why.code)).collect()
 }
 
-fn kept_back_reason(report: &CheckReport, name: &str) -> String {
+fn kept_back_reason(report: &UpdateCheckReport, name: &str) -> String {
     let kept = report.kept_back.iter().find(|kept| kept.name == name);
     kept.unwrap_or_else(|| panic!("{report:?}")).why.text.clone()
 }
 
-fn planned_changes(report: &CheckReport) -> Vec<String> {
+fn planned_changes(report: &UpdateCheckReport) -> Vec<String> {
     report.plan.iter().flat_map(version_changes).collect()
 }
 
@@ -117,10 +117,10 @@ async fn a_full_boot_partition_keeps_back_only_the_kernel() {
     assert!(meta.contains("has no room for it"), "{meta}");
     // A check gives the same result once the plan is staged, and the plan installs.
     let plan = report.plan.clone().unwrap();
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     let again = check(&system.layout).await.unwrap();
     assert_eq!((again.plan, again.kept_back), (report.plan, report.kept_back));
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
 
     // A package that regenerates the initramfs needs space for a second copy in `/boot`.
     let ramdisk = Package::new("udev", "1.2").script("postinst", "# update-initramfs -u");
@@ -197,7 +197,7 @@ async fn when_space_is_short_security_updates_come_first_and_then_the_smallest()
     // The file system fills up between the check and staging.
     fs::write(tmpfs.0.path().join("other"), vec![b'x'; 6 << 20]).unwrap();
     let plan = report.plan.unwrap();
-    let error = stage(&layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error = stage_plan_packages(&layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     let AptError::Space { shortage, remedies } = &error else { panic!("{error:?}") };
     let bytes = plan.download_bytes();
     assert_eq!((shortage.mount.as_path(), shortage.need), (tmpfs.0.path(), bytes + bytes / 10));
@@ -212,7 +212,7 @@ async fn when_space_is_short_security_updates_come_first_and_then_the_smallest()
 }
 
 /// Returns whether every package of a plan can be rolled back.
-fn has_complete_rollback(layout: &Layout, plan: &Plan) -> bool {
+fn has_complete_rollback(layout: &SystemPathLayout, plan: &Plan) -> bool {
     plans::load_rollback_plan(layout, &plan.id).unwrap().unwrap().unsaved_packages().is_empty()
 }
 
@@ -236,7 +236,7 @@ async fn packages_are_not_saved_for_rollback_without_enough_space() {
     let plan = check(layout).await.unwrap().plan.unwrap();
 
     leave_free(2 << 20);
-    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     let back = plans::load_rollback_plan(layout, &plan.id).unwrap().unwrap();
     let RestoreMethod::Missing { why, .. } = &back.packages[0].method else { panic!("{back:?}") };
     assert_eq!(*why, format!("{} has no room for it", tmpfs.0.path().display()));
@@ -256,9 +256,9 @@ async fn packages_are_not_saved_for_rollback_without_enough_space() {
 
     fs::remove_file(&fill).unwrap();
     repository::clear_stage_and_rollback(layout, &plan.id).unwrap();
-    stage(layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
+    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
     assert!(has_complete_rollback(layout, &plan));
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!(system.version("alpha"), "ii 1.0");
 }
@@ -296,7 +296,9 @@ async fn the_result_is_recorded_even_if_the_installation_fills_the_disk() {
     let plan = super::check_and_stage(&system).await;
     let reason = super::failure_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("No space left on device"), "{reason}");
-    let recorded = plans::result(&system.layout, &plan.id, Direction::Apply).unwrap();
+    let recorded =
+        plans::load_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Apply)
+            .unwrap();
     assert_eq!(recorded, Some(TransactionOutcome::Failed { reason }));
 }
 

@@ -3,17 +3,17 @@
 
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
-use lockkeeper_api::executor::ApplyReport;
+use lockkeeper_api::executor::InstallReport;
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_executor::{
-    cycle::confirm::confirm,
-    packages::{stage::stage, transaction::run_transaction},
+    cycle::confirm::delete_confirmed_plan_files,
+    packages::{stage::stage_plan_packages, transaction::run_and_record_package_transaction},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::apt::{
     AptError,
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
     repository,
 };
 
@@ -27,7 +27,8 @@ async fn an_archive_that_lost_a_file_fails_staging_and_leaves_nothing() {
     let (archive, system) = system_with_updates();
     let plan = check_for_plan(&system).await;
     archive.delete_package("beta");
-    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert_eq!(error.kind(), "apt");
     assert!(error.to_string().contains("beta_1-1.1_amd64.deb"), "{error}");
     assert_eq!(file_names(&system.layout.plan_dir(&plan.id)), ["chosen.json", "plan.json"]);
@@ -45,7 +46,8 @@ async fn an_archive_that_swapped_a_file_fails_staging_and_leaves_nothing() {
     let deb = archive.path().join("alpha_1.1_all.deb");
     let bytes = fs::read(&deb).unwrap();
     fs::write(&deb, bytes.iter().map(|byte| byte ^ 1).collect::<Vec<_>>()).unwrap();
-    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(error.to_string().contains("Hash Sum mismatch"), "{error}");
     assert_eq!(file_names(&system.layout.plan_dir(&plan.id)), ["chosen.json", "plan.json"]);
 }
@@ -54,18 +56,20 @@ async fn an_archive_that_swapped_a_file_fails_staging_and_leaves_nothing() {
 async fn a_plan_that_is_unknown_or_edited_is_not_staged() {
     let (_archive, system) = system_with_updates();
     let unknown = PlanId::parse(&"0".repeat(64)).unwrap();
-    let error = stage(&system.layout, &unknown, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error =
+        stage_plan_packages(&system.layout, &unknown, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(matches!(error, AptError::NoPlan(_)), "{error:?}");
 
     let plan = check_for_plan(&system).await;
     let path = system.layout.plan_dir(&plan.id).join("plan.json");
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("\"1.1\"", "\"9.9\"")).unwrap();
-    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(matches!(error, AptError::Damaged { .. }), "{error:?}");
 }
 
-fn stored_plan_ids(layout: &Layout) -> Vec<String> {
+fn stored_plan_ids(layout: &SystemPathLayout) -> Vec<String> {
     let mut ids: Vec<String> =
         plans::list_package_plans(layout).unwrap().into_iter().map(String::from).collect();
     ids.sort();
@@ -81,7 +85,7 @@ async fn staging_removes_older_plans_but_not_one_that_is_being_applied() {
     let second = check_and_stage(&system).await;
     assert_eq!(stored_plan_ids(layout), [second.id.as_str()]);
 
-    plans::set_attempts(layout, &second.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(layout, &second.id, TransactionDirection::Apply, 1).unwrap();
     archive.publish(&[Package::new("alpha", "1.3")]);
     let third = check_and_stage(&system).await;
     let mut both = [second.id.to_string(), third.id.to_string()];
@@ -91,10 +95,17 @@ async fn staging_removes_older_plans_but_not_one_that_is_being_applied() {
 
     // Once its transaction has finished and is confirmed, the next staging removes the second plan.
     assert_eq!(
-        run_transaction(layout, &second.id, Direction::Apply, Duration::ZERO).await.unwrap(),
+        run_and_record_package_transaction(
+            layout,
+            &second.id,
+            TransactionDirection::Apply,
+            Duration::ZERO
+        )
+        .await
+        .unwrap(),
         TransactionOutcome::Complete
     );
-    confirm(layout, &second.id).unwrap();
+    delete_confirmed_plan_files(layout, &second.id).unwrap();
     let fourth = check_and_stage(&system).await;
     assert_eq!(stored_plan_ids(layout), [fourth.id.as_str()]);
 }
@@ -107,20 +118,20 @@ async fn staging_is_idempotent_and_leaves_a_plan_in_progress_alone() {
     let deb = repository::deb_path(&layout.plan_dir(&plan.id), &plan.packages[0]);
     let inode = |path: &Path| fs::metadata(path).unwrap().ino();
     let before = inode(&deb);
-    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert_eq!(inode(&deb), before, "an intact staged package was downloaded again");
 
-    plans::set_attempts(layout, &plan.id, Direction::Apply, 1).unwrap();
-    stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    plans::store_transaction_attempts(layout, &plan.id, TransactionDirection::Apply, 1).unwrap();
+    stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     assert_eq!(
-        plans::attempts(layout, &plan.id, Direction::Apply).unwrap(),
+        plans::load_transaction_attempts(layout, &plan.id, TransactionDirection::Apply).unwrap(),
         1,
         "staging reset the attempt count"
     );
     fs::remove_file(&deb).unwrap();
-    let error = stage(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error = stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(matches!(error, AptError::Busy(_)), "{error:?}");
-    assert!(matches!(confirm(layout, &plan.id), Err(AptError::Busy(_))));
+    assert!(matches!(delete_confirmed_plan_files(layout, &plan.id), Err(AptError::Busy(_))));
 }
 
 #[tokio::test]
@@ -128,15 +139,22 @@ async fn confirming_a_plan_leaves_only_its_log_and_metadata() {
     let (_archive, system) = system_with_updates();
     let layout = &system.layout;
     let plan = check_and_stage(&system).await;
-    assert_eq!(apply(&system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
     for _ in 0..2 {
-        confirm(layout, &plan.id).unwrap();
+        delete_confirmed_plan_files(layout, &plan.id).unwrap();
         let record = ["apply.log", "attempts.json", "chosen.json", "plan.json", "result.json"];
         assert_eq!(file_names(&layout.plan_dir(&plan.id)), record);
     }
     assert_eq!(
-        run_transaction(layout, &plan.id, Direction::Apply, Duration::ZERO).await.unwrap(),
+        run_and_record_package_transaction(
+            layout,
+            &plan.id,
+            TransactionDirection::Apply,
+            Duration::ZERO
+        )
+        .await
+        .unwrap(),
         TransactionOutcome::Complete
     );
-    confirm(layout, &PlanId::parse(&"1".repeat(64)).unwrap()).unwrap();
+    delete_confirmed_plan_files(layout, &PlanId::parse(&"1".repeat(64)).unwrap()).unwrap();
 }

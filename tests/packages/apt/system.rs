@@ -8,14 +8,14 @@ use std::{
     process::Command,
 };
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use tempfile::TempDir;
 
 use super::archive::{Archive, readable_temp_dir, run};
 
 pub struct System {
     dir: TempDir,
-    pub layout: Layout,
+    pub layout: SystemPathLayout,
 }
 
 impl System {
@@ -30,7 +30,7 @@ impl System {
         let (root, state) = (dir.path().join("root"), dir.path().join("state"));
         fs::create_dir_all(&state).unwrap();
         create_skeleton(&root);
-        let layout = Layout::rooted(&state, &root, &write_apt_conf(&root));
+        let layout = SystemPathLayout::for_root_dir(&state, &root, &write_apt_conf(&root));
         fs::write(root.join("etc/apt/sources.list"), archive.source_line()).unwrap();
         fs::write(root.join("etc/apt/trusted.gpg.d/lab.gpg"), archive.public_key()).unwrap();
         Self { dir, layout }
@@ -61,8 +61,8 @@ impl System {
     }
 
     /// Returns a layout for this system that keeps the executor's state in the directory `state`.
-    pub fn layout_with_state_dir(&self, state: &Path) -> Layout {
-        Layout::rooted(state, &self.root(), &self.root().join("etc/apt.conf"))
+    pub fn layout_with_state_dir(&self, state: &Path) -> SystemPathLayout {
+        SystemPathLayout::for_root_dir(state, &self.root(), &self.root().join("etc/apt.conf"))
     }
 
     pub fn root(&self) -> PathBuf {

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use lockkeeper_api::executor::CheckReport;
+use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::PackageSettings;
-use lockkeeper_core::packages::choice::Origins;
+use lockkeeper_core::packages::choice::AllowedOrigins;
 
 use super::{
     archive::{Archive, Package},
@@ -53,7 +53,7 @@ impl UbuntuSystem {
         Self { system, _release: release, updates, security }
     }
 
-    async fn check_origins(&self, origins: Origins) -> CheckReport {
+    async fn check_origins(&self, origins: AllowedOrigins) -> UpdateCheckReport {
         let set_origins = |packages: &mut PackageSettings| packages.origins = origins;
         check_with(&self.system.layout, set_origins).await.unwrap()
     }
@@ -68,8 +68,8 @@ async fn a_security_update_is_planned_even_if_another_archive_has_the_same_file(
     // The patterns that `rebootctl migrate unattended-upgrades` writes for Ubuntu's default
     // settings.
     let migrated = ["o=${distro_id},a=${codename}", "o=${distro_id},a=${codename}-security"];
-    let migrated = Origins::Patterns(migrated.map(str::to_owned).into());
-    for origins in [Origins::Security, migrated.clone()] {
+    let migrated = AllowedOrigins::Patterns(migrated.map(str::to_owned).into());
+    for origins in [AllowedOrigins::Security, migrated.clone()] {
         let report = ubuntu.check_origins(origins.clone()).await;
         let plan = report.plan.unwrap_or_else(|| panic!("{origins:?}: {:?}", report.kept_back));
         assert_eq!(version_changes(&plan), ["fixed 1.0 1.1"], "{origins:?}");

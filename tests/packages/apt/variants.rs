@@ -4,9 +4,9 @@
 
 use std::{fs, process::Command};
 
-use lockkeeper_api::executor::{ApplyReport, RollbackReport};
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{PackageSettings, Settings};
-use lockkeeper_core::packages::{canary::SoakedVersions, choice::Origins, deb_version};
+use lockkeeper_core::packages::{canary::SoakedVersions, choice::AllowedOrigins, deb_version};
 use lockkeeper_executor::{UpdateSettings, packages};
 use lockkeeper_packages::package_manager;
 use tempfile::TempDir;
@@ -23,7 +23,7 @@ use super::{
 pub fn preferred_build() -> &'static str {
     let version = run(Command::new("apt-get").arg("--version"));
     let version = version.split_whitespace().nth(1).unwrap();
-    if deb_version::compare(version, "3.1").is_ge() { "amd64v3" } else { "amd64" }
+    if deb_version::compare_deb_versions(version, "3.1").is_ge() { "amd64v3" } else { "amd64" }
 }
 
 pub fn enable_variant(system: &System) {
@@ -109,7 +109,7 @@ async fn an_update_installs_the_variant_and_a_rollback_restores_the_previous_bui
         lab.publish(&["fast", "plain"], "1:2.0");
         let plan = check_and_stage(&lab.system).await;
         assert_eq!(version_changes(&plan), ["fast 1:1.0 1:2.0", "plain 1:1.0 1:2.0"]);
-        assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
+        assert_eq!(apply(&lab.system, &plan.id).await, InstallReport::Applied);
         assert_eq!(lab.installed_builds(), [format!("1:2.0 {build}"), format!("1:2.0 {build}")]);
         assert_eq!(check(&lab.system.layout).await.unwrap().plan, None);
         assert_eq!(roll_back(&lab.system, &plan.id).await, RollbackReport::Undone);
@@ -128,7 +128,7 @@ async fn another_build_of_the_installed_version_is_neither_planned_nor_kept_back
     lab.publish(&["fast"], "1:2.0");
     let plan = check_and_stage(&lab.system).await;
     assert_eq!(version_changes(&plan), ["fast 1:1.0 1:2.0"]);
-    assert_eq!(apply(&lab.system, &plan.id).await, ApplyReport::Applied);
+    assert_eq!(apply(&lab.system, &plan.id).await, InstallReport::Applied);
     assert_eq!(lab.installed_builds()[1], "1:1.0 amd64");
 }
 
@@ -138,21 +138,30 @@ async fn a_follower_plans_a_version_that_its_canary_installed_as_a_variant_build
         (VariantFixture::new("amd64 amd64v3"), VariantFixture::new("amd64 amd64v3"));
     canary.publish(&["fast"], "1:2.0");
     let plan = check_and_stage(&canary.system).await;
-    assert_eq!(apply(&canary.system, &plan.id).await, ApplyReport::Applied);
-    let verified =
-        package_manager::detect(&canary.system.layout).unwrap().installed_versions().await.unwrap();
+    assert_eq!(apply(&canary.system, &plan.id).await, InstallReport::Applied);
+    let verified = package_manager::detect_package_manager(&canary.system.layout)
+        .unwrap()
+        .installed_versions()
+        .await
+        .unwrap();
     let allowed = verified.into_iter().map(|(package, version)| (package, [version].into()));
     let soaked = SoakedVersions { allowed: allowed.collect(), ..SoakedVersions::default() };
     follower.publish(&["fast", "plain"], "1:2.0");
     let defaults = Settings::default();
     let rules = UpdateSettings {
-        packages: PackageSettings { origins: Origins::All, ..defaults.packages },
+        packages: PackageSettings { origins: AllowedOrigins::All, ..defaults.packages },
         canary_group: Some("canary".to_owned()),
         selection_fingerprint: "of the test".to_owned(),
         containers: defaults.containers,
         channel: None,
         download: defaults.download,
     };
-    let report = packages::check::check(&follower.system.layout, &rules, Some(soaked), None).await;
+    let report = packages::check::check_for_package_updates(
+        &follower.system.layout,
+        &rules,
+        Some(soaked),
+        None,
+    )
+    .await;
     assert_eq!(version_changes(&report.unwrap().plan.unwrap()), ["fast 1:1.0 1:2.0"]);
 }

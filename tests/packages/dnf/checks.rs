@@ -4,7 +4,7 @@
 use lockkeeper_config::settings::{NewDependencyPolicy, RemovalPolicy};
 use lockkeeper_core::packages::{
     canary::SoakedVersions,
-    choice::{KeptBack, Origins},
+    choice::{AllowedOrigins, KeptBackPackage},
 };
 use lockkeeper_executor::{
     UpdateSettings, packages::check as verb, reboot::evidence::reboot_evidence,
@@ -20,7 +20,7 @@ use super::{
 };
 
 /// Formats each kept-back package as `name version: reason-code`.
-fn kept_back_lines(kept_back: &[KeptBack]) -> Vec<String> {
+fn kept_back_lines(kept_back: &[KeptBackPackage]) -> Vec<String> {
     kept_back
         .iter()
         .map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.code))
@@ -65,7 +65,7 @@ async fn a_check_proposes_exact_packages_and_says_why_the_rest_is_kept_back() {
     let plan = report.plan.unwrap();
     assert_eq!(version_changes(&plan), ["alpha 1-1 > 2-1", "beta 1-1 > 1:2-1", "fresh - > 1-1"]);
     let file = std::fs::read(repository.path().join("beta-2-1.noarch.rpm")).unwrap();
-    let digest = lockkeeper_core::digest::hex(&Sha256::digest(&file));
+    let digest = lockkeeper_core::digest::encode_hex(&Sha256::digest(&file));
     let beta = &plan.packages[1];
     assert_eq!((&beta.sha256, beta.size), (&digest, file.len() as u64));
     assert_eq!((beta.arch.as_str(), beta.origin.as_str()), ("noarch", "lab"));
@@ -101,14 +101,15 @@ async fn selection_rules_exclude_packages_and_keep_back_their_dependants() {
     assert_eq!(plan, "beta 1-1 > 1:2-1, excl 1-1 > 2-1, lock 1-1 > 2-1");
     assert_eq!(kept, "alpha 2-1: needs, brk 2-1: unmet, fresh 1-1: new, new 2-1: new");
     let (plan, kept) =
-        check_summary(|p| p.origins = Origins::Patterns(vec!["o=other".into()])).await;
+        check_summary(|p| p.origins = AllowedOrigins::Patterns(vec!["o=other".into()])).await;
     assert_eq!(plan, "");
     assert!(kept.contains("alpha 2-1: origin") && kept.contains("beta 1:2-1: origin"), "{kept}");
-    let (plan, _) = check_summary(|p| p.origins = Origins::Patterns(vec!["o=la*".into()])).await;
+    let (plan, _) =
+        check_summary(|p| p.origins = AllowedOrigins::Patterns(vec!["o=la*".into()])).await;
     assert!(plan.contains("alpha 1-1 > 2-1"), "{plan}");
 
     let error =
-        check_with(&system.layout, |p| p.origins = Origins::Distribution).await.unwrap_err();
+        check_with(&system.layout, |p| p.origins = AllowedOrigins::Distribution).await.unwrap_err();
     assert!(error.to_string().contains("packages.origins"), "{error}");
     let error =
         check_with(&system.layout, |p| p.removals = RemovalPolicy::Allow).await.unwrap_err();
@@ -121,7 +122,7 @@ async fn security_origins_select_only_packages_named_in_an_advisory() {
     let system = initial_system(&repository);
     repository.publish(&packages_with_updates());
     let security =
-        |p: &mut lockkeeper_config::settings::PackageSettings| p.origins = Origins::Security;
+        |p: &mut lockkeeper_config::settings::PackageSettings| p.origins = AllowedOrigins::Security;
     let report = check_with(&system.layout, security).await.unwrap();
     assert_eq!(report.plan, None);
     assert!(kept_back_lines(&report.kept_back).contains(&"lock 2-1: origin".to_owned()));
@@ -138,7 +139,7 @@ async fn a_follower_plans_only_versions_that_its_canary_has_verified() {
     let system = initial_system(&repository);
     repository.publish(&packages_with_updates());
     let packages = lockkeeper_config::settings::PackageSettings {
-        origins: Origins::All,
+        origins: AllowedOrigins::All,
         ..lockkeeper_config::settings::Settings::default().packages
     };
     let rules = UpdateSettings {
@@ -151,10 +152,11 @@ async fn a_follower_plans_only_versions_that_its_canary_has_verified() {
     };
     let mut soaked = SoakedVersions::default();
     soaked.allowed.insert("lock:noarch".to_owned(), ["2-1".to_owned()].into());
-    let report = verb::check(&system.layout, &rules, Some(soaked), None).await.unwrap();
+    let report =
+        verb::check_for_package_updates(&system.layout, &rules, Some(soaked), None).await.unwrap();
     assert_eq!(version_changes(&report.plan.unwrap()), ["lock 1-1 > 2-1"]);
     assert!(kept_back_lines(&report.kept_back).contains(&"beta 1:2-1: canary".to_owned()));
-    assert!(verb::check(&system.layout, &rules, None, None).await.is_err());
+    assert!(verb::check_for_package_updates(&system.layout, &rules, None, None).await.is_err());
 }
 
 #[tokio::test]

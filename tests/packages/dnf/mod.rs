@@ -18,8 +18,10 @@ use std::{
 
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{Plan, PlanId};
-use lockkeeper_executor::packages::{stage::stage, transaction::run_transaction};
-use lockkeeper_packages::plans::{self, Direction, TransactionOutcome};
+use lockkeeper_executor::packages::{
+    stage::stage_plan_packages, transaction::run_and_record_package_transaction,
+};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 use system::System;
 use tempfile::TempDir;
 
@@ -41,24 +43,28 @@ fn readable_temp_dir() -> TempDir {
 
 async fn check_and_stage(system: &System) -> Plan {
     let plan = check(&system.layout).await.unwrap().plan.expect("a plan");
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     plan
 }
 
 async fn apply(system: &System, id: &PlanId) -> TransactionOutcome {
-    run_attempt(system, id, Direction::Apply).await
+    run_attempt(system, id, TransactionDirection::Apply).await
 }
 
 async fn roll_back(system: &System, id: &PlanId) -> TransactionOutcome {
-    run_attempt(system, id, Direction::Rollback).await
+    run_attempt(system, id, TransactionDirection::Rollback).await
 }
 
 /// Counts an attempt and runs the transaction, as the executor and its transient unit do.
-async fn run_attempt(system: &System, id: &PlanId, direction: Direction) -> TransactionOutcome {
+async fn run_attempt(
+    system: &System,
+    id: &PlanId,
+    direction: TransactionDirection,
+) -> TransactionOutcome {
     let layout = &system.layout;
-    let before = plans::attempts(layout, id, direction).unwrap();
-    plans::set_attempts(layout, id, direction, before + 1).unwrap();
-    run_transaction(layout, id, direction, Duration::from_secs(1)).await.unwrap()
+    let before = plans::load_transaction_attempts(layout, id, direction).unwrap();
+    plans::store_transaction_attempts(layout, id, direction, before + 1).unwrap();
+    run_and_record_package_transaction(layout, id, direction, Duration::from_secs(1)).await.unwrap()
 }
 
 fn name_set<const N: usize>(names: [&str; N]) -> BTreeSet<String> {

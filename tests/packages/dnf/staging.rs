@@ -2,14 +2,14 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper_api::executor::PackageRollback;
+use lockkeeper_api::executor::PackageRollbackMethod;
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_executor::{
-    cycle::confirm::confirm_and_keep_rollback,
+    cycle::confirm::confirm_plan_and_keep_rollback,
     packages::{
-        describe::{changelogs, describe},
+        describe::{describe_staged_plan, read_plan_changelogs},
         rollback,
-        stage::stage,
+        stage::stage_plan_packages,
     },
 };
 use lockkeeper_host::clock;
@@ -37,20 +37,22 @@ async fn a_staged_plan_can_be_described_and_its_files_are_deleted_on_confirmatio
         Package::new("fresh", "1").tag("Provides: engine"),
     ]);
     let plan = check_and_stage(&system).await;
-    let details = describe(&system.layout, &plan.id).await.unwrap();
+    let details = describe_staged_plan(&system.layout, &plan.id).await.unwrap();
     let rollback_methods: Vec<_> =
         details.packages.iter().map(|p| p.rollback.clone().unwrap()).collect();
-    assert_eq!(rollback_methods, [PackageRollback::Archive, PackageRollback::Remove]);
+    assert_eq!(rollback_methods, [PackageRollbackMethod::Archive, PackageRollbackMethod::Remove]);
     assert_eq!(details.packages[1].needed_by, ["alpha"]);
     assert!(details.without_rollback.is_empty());
-    let logs = changelogs(&system.layout, &plan.id, "alpha").await.unwrap();
+    let logs = read_plan_changelogs(&system.layout, &plan.id, "alpha").await.unwrap();
     let text = logs[0].text.clone().unwrap();
     assert!(text.contains("- fixed") && !text.contains("- begun"), "{text}");
 
     assert_eq!(apply(&system, &plan.id).await, TransactionOutcome::Complete);
     let keep = Duration::from_secs(3600);
-    confirm_and_keep_rollback(&system.layout, &plan.id, keep).unwrap();
-    let preview = rollback::preview(&system.layout, keep, clock::wall()).await.unwrap();
+    confirm_plan_and_keep_rollback(&system.layout, &plan.id, keep).unwrap();
+    let preview = rollback::preview_kept_rollback(&system.layout, keep, clock::wall_clock_now())
+        .await
+        .unwrap();
     assert!(
         preview.refused.unwrap().contains("only apt")
             && !system.layout.rollback_dir(&plan.id).exists()
@@ -71,7 +73,7 @@ async fn a_package_that_no_trusted_key_has_signed_is_not_staged() {
         let text = format!("[stranger]\nname=stranger\nbaseurl={address}\ngpgcheck=0\n");
         system.write("etc/yum.repos.d/stranger.repo", &text);
         let plan = check(&system.layout).await.unwrap().plan.unwrap();
-        let staged = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await;
+        let staged = stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await;
         let error = staged.unwrap_err().to_string();
         assert!(error.contains("alpha.noarch.rpm has no valid signature"), "{error}");
         assert!(!plans::is_staged(&system.layout, &plan.id));
@@ -90,7 +92,7 @@ async fn a_repository_that_swapped_a_file_fails_staging_and_leaves_nothing() {
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     fs::write(&file, bytes).unwrap();
-    let staged = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await;
+    let staged = stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await;
     assert!(
         matches!(staged, Err(PackageError::Failed { operation: "downloading", .. })),
         "{staged:?}"
@@ -110,13 +112,14 @@ async fn rpms_that_a_server_lists_but_lacks_are_reported_and_the_rest_is_staged(
     fs::rename(file("alpha-2-1.noarch.rpm"), file("elsewhere")).unwrap();
     fs::remove_file(file("beta-1-1.noarch.rpm")).unwrap();
     let plan = check(&system.layout).await.unwrap().plan.unwrap();
-    let error = stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
+    let error =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap_err();
     assert!(error.to_string().contains("alpha-2-1.noarch"), "{error}");
     assert!(!system.layout.plan_dir(&plan.id).join("rpms").exists());
 
     fs::rename(file("elsewhere"), file("alpha-2-1.noarch.rpm")).unwrap();
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-    let missing = describe(&system.layout, &plan.id).await.unwrap().without_rollback;
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    let missing = describe_staged_plan(&system.layout, &plan.id).await.unwrap().without_rollback;
     assert_eq!(missing.len(), 1, "{missing:?}");
     assert!(missing[0].starts_with("beta 1-1: ") && missing[0].contains("404"), "{missing:?}");
     drop(server);
@@ -135,11 +138,12 @@ async fn the_rollback_policy_decides_if_no_repository_has_the_previous_version()
     let system = System::with(&repository, &["alpha"]);
     repository.publish(&[Package::new("alpha", "2")]);
     let plan = check(&system.layout).await.unwrap().plan.unwrap();
-    let refused = stage(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap_err();
+    let refused =
+        stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap_err();
     assert!(refused.to_string().contains("alpha 1-1: no repository has it"), "{refused}");
     assert!(!plans::is_staged(&system.layout, &plan.id));
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-    let details = describe(&system.layout, &plan.id).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
+    let details = describe_staged_plan(&system.layout, &plan.id).await.unwrap();
     assert_eq!(details.without_rollback, ["alpha 1-1: no repository has it any more"]);
 }
 
@@ -165,12 +169,12 @@ async fn a_previous_version_is_taken_from_dnfs_cache_only_if_the_cached_rpm_matc
     // rollback.
     fs::copy(&alpha, &beta).unwrap();
     let plan = check_and_stage(&system).await;
-    let missing = describe(&system.layout, &plan.id).await.unwrap().without_rollback;
+    let missing = describe_staged_plan(&system.layout, &plan.id).await.unwrap().without_rollback;
     assert_eq!(missing, ["beta 1-1: no repository has it any more"]);
 
     fs::write(&beta, good).unwrap();
     plans::unmark_staged(&system.layout, &plan.id).unwrap();
-    stage(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
+    stage_plan_packages(&system.layout, &plan.id, NoRollbackPolicy::Refuse).await.unwrap();
     drop((server, repository));
     fs::remove_dir_all(system.root().join("var/cache/dnf")).unwrap();
     assert_eq!(apply(&system, &plan.id).await, TransactionOutcome::Complete);

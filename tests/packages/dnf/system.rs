@@ -8,14 +8,14 @@ use std::{
     process::Command,
 };
 
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use tempfile::TempDir;
 
 use super::{readable_temp_dir, repository::Repository, run};
 
 pub struct System {
     dir: TempDir,
-    pub layout: Layout,
+    pub layout: SystemPathLayout,
 }
 
 impl System {
@@ -29,7 +29,10 @@ impl System {
         let dir = readable_temp_dir();
         let (root, state) = (dir.path().join("root"), dir.path().join("state"));
         fs::create_dir(&state).unwrap();
-        let system = Self { layout: Layout::rooted(&state, &root, &root.join("nowhere")), dir };
+        let system = Self {
+            layout: SystemPathLayout::for_root_dir(&state, &root, &root.join("nowhere")),
+            dir,
+        };
         system.write("etc/os-release", "ID=fedora\n");
         system.write(
             "etc/dnf/dnf.conf",

@@ -9,11 +9,11 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::packages::apply::verify_installed;
+use lockkeeper_executor::packages::apply::verify_plan_packages;
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
     ExpectedPlanState,
-    plans::{self, Direction, TransactionOutcome},
+    plans::{self, TransactionDirection, TransactionOutcome},
     progress,
 };
 
@@ -74,7 +74,7 @@ async fn a_staged_plan_installs_and_rolls_back_without_the_repository() {
         assert!(after.contains(reason), "{after:?}");
     }
     assert!(
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed)
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::Installed)
             .await
             .unwrap()
             .is_empty()
@@ -86,13 +86,13 @@ async fn a_staged_plan_installs_and_rolls_back_without_the_repository() {
         assert!(system.install_reasons().contains(reason), "{:?}", system.install_reasons());
     }
     assert!(
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack)
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::InstalledOrRolledBack)
             .await
             .unwrap()
             .is_empty()
     );
     assert!(
-        !verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed)
+        !verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::Installed)
             .await
             .unwrap()
             .is_empty()
@@ -105,8 +105,8 @@ async fn a_tampered_rpm_of_the_same_size_is_refused_for_install_and_rollback() {
     let before = system.packages();
     let plan = check_and_stage(&system).await;
     for (dir, direction) in [
-        (system.layout.plan_dir(&plan.id), Direction::Apply),
-        (system.layout.rollback_dir(&plan.id), Direction::Rollback),
+        (system.layout.plan_dir(&plan.id), TransactionDirection::Apply),
+        (system.layout.rollback_dir(&plan.id), TransactionDirection::Rollback),
     ] {
         let file = dir.join("rpms/alpha.noarch.rpm");
         let good = fs::read(&file).unwrap();
@@ -114,8 +114,8 @@ async fn a_tampered_rpm_of_the_same_size_is_refused_for_install_and_rollback() {
         *bad.last_mut().unwrap() ^= 1;
         fs::write(&file, bad).unwrap();
         let outcome = match direction {
-            Direction::Apply => apply(&system, &plan.id).await,
-            Direction::Rollback => roll_back(&system, &plan.id).await,
+            TransactionDirection::Apply => apply(&system, &plan.id).await,
+            TransactionDirection::Rollback => roll_back(&system, &plan.id).await,
         };
         let reason = refusal_reason(outcome);
         assert!(
@@ -220,10 +220,10 @@ fn system_with_blocking_update() -> (Repository, System) {
 /// Waits until rpm lists both versions of alpha, which means that the transaction has reached the
 /// blocking scriptlet.
 async fn wait_for_blocked_scriptlet(system: &System) {
-    let deadline = clock::since_boot() + Duration::from_secs(60);
+    let deadline = clock::time_since_boot() + Duration::from_secs(60);
     let both = name_set(["alpha-1-1", "alpha-2-1"]);
     while !system.packages().is_superset(&both) {
-        assert!(clock::since_boot() < deadline, "{:?}", system.packages());
+        assert!(clock::time_since_boot() < deadline, "{:?}", system.packages());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -244,13 +244,14 @@ async fn a_transaction_interrupted_by_a_power_cut_is_finished_offline_at_the_sec
     drop(repository);
 
     // Simulate a power cut during the first attempt.
-    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+    plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+        .unwrap();
     let mut dnf = spawn_transaction(&system, &plan);
     wait_for_blocked_scriptlet(&system).await;
     dnf.kill().unwrap();
     dnf.wait().unwrap();
     let problems =
-        verify_installed(&system.layout, &plan.id, ExpectedPlanState::Installed).await.unwrap();
+        verify_plan_packages(&system.layout, &plan.id, ExpectedPlanState::Installed).await.unwrap();
     assert!(problems.contains(&"alpha is installed twice: 1-1, 2-1".to_owned()), "{problems:?}");
 
     fs::remove_file(system.root().join("hold")).unwrap();
@@ -287,7 +288,8 @@ async fn an_interrupted_transaction_is_rolled_back_to_the_previous_packages() {
     let (_repository, system) = system_with_blocking_update();
     let before = system.packages();
     let plan = check_and_stage(&system).await;
-    plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 2).unwrap();
+    plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 2)
+        .unwrap();
     let kill = async {
         wait_for_blocked_scriptlet(&system).await;
         fs::remove_file(system.root().join("hold")).unwrap();
@@ -311,12 +313,13 @@ async fn a_plan_interrupted_at_any_point_can_be_fully_finished_or_rolled_back() 
     let old: Vec<&str> = old.iter().map(String::as_str).collect();
     let newer = many("2").map(|package| package.tag("Requires: fresh"));
     repository.add(&newer.chain([Package::new("fresh", "1")]).collect::<Vec<_>>());
-    let (mut half_way, deadline) = (0, clock::since_boot() + Duration::from_secs(300));
+    let (mut half_way, deadline) = (0, clock::time_since_boot() + Duration::from_secs(300));
     for cut in 0..PACKAGES {
         let system = System::with(&repository, &old);
         let before = system.packages();
         let plan = check_and_stage(&system).await;
-        plans::set_attempts(&system.layout, &plan.id, Direction::Apply, 1).unwrap();
+        plans::store_transaction_attempts(&system.layout, &plan.id, TransactionDirection::Apply, 1)
+            .unwrap();
         // Kill dnf four times while it installs new versions, and four times while it erases old
         // ones.
         let while_installing = cut % 4 < 2;
@@ -324,7 +327,7 @@ async fn a_plan_interrupted_at_any_point_can_be_fully_finished_or_rolled_back() 
         let file = system.root().join(file);
         let mut dnf = spawn_transaction(&system, &plan);
         while file.exists() != while_installing {
-            assert!(clock::since_boot() < deadline, "{}", file.display());
+            assert!(clock::time_since_boot() < deadline, "{}", file.display());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         dnf.kill().unwrap();
@@ -378,10 +381,10 @@ async fn a_plan_is_refused_while_another_dnf_runs_and_the_refusal_names_it() {
     let mut dnf = system.command("dnf");
     let dnf = dnf.args(["-q", "-y", "--refresh", "install", "slow"]);
     let mut dnf = dnf.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let deadline = clock::since_boot() + Duration::from_secs(60);
+    let deadline = clock::time_since_boot() + Duration::from_secs(60);
     while !system.packages().contains("slow-1-1") {
         assert!(
-            clock::since_boot() < deadline,
+            clock::time_since_boot() < deadline,
             "timed out waiting for dnf to install the package slow"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -390,7 +393,8 @@ async fn a_plan_is_refused_while_another_dnf_runs_and_the_refusal_names_it() {
     assert!(reason.starts_with("dnf (pid ") && reason.contains("/.rpm.lock"), "{reason}");
     fs::remove_file(system.root().join("hold")).unwrap();
     assert!(dnf.wait().unwrap().success());
-    plans::clear_result(&system.layout, &plan.id, Direction::Apply).unwrap();
+    plans::clear_transaction_outcome(&system.layout, &plan.id, TransactionDirection::Apply)
+        .unwrap();
     assert_eq!(apply(&system, &plan.id).await, TransactionOutcome::Complete);
 }
 

@@ -95,9 +95,11 @@ fn configuration_examples_are_valid() {
                 _ => "agent",
             };
             let error = match owner {
-                "hub" => config::hub::load(&file).err().map(|errors| errors.to_string()),
+                "hub" => {
+                    config::hub::load_hub_settings(&file).err().map(|errors| errors.to_string())
+                }
                 "another" => block.text.parse::<toml::Table>().err().map(|error| error.to_string()),
-                _ => config::load_file(&file).err().map(|errors| errors.to_string()),
+                _ => config::load_single_config_file(&file).err().map(|errors| errors.to_string()),
             };
             problems.extend(error.map(|error| format!("{}:{}: {error}", page.name(), block.line)));
             seen.insert((owner, page.name()));

@@ -11,7 +11,7 @@ use std::{
 
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{etcd::Cluster, wait::eventually};
 
@@ -70,10 +70,10 @@ impl Bench {
 
     /// Publishes a node record with the given service state, as an agent does.
     async fn publish(&self, node: &str, service: &str) {
-        let access = EtcdAccess {
+        let access = EtcdConnectionSettings {
             endpoints: self.cluster.endpoints(),
             timeout: Duration::from_secs(2),
-            ..EtcdAccess::default()
+            ..EtcdConnectionSettings::default()
         };
         let store = SlotStore::Etcd(EtcdStore::new(&access, "/lockkeeper/v1"));
         let record = NodeRecord {
@@ -86,7 +86,7 @@ impl Bench {
             address: None,
         };
         eventually("the record is published", || async {
-            store.publish_record(node, &record).await.ok()
+            store.publish_node_record(node, &record).await.ok()
         })
         .await;
     }

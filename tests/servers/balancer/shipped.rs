@@ -5,9 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_config::confd::{TemplateResource, load};
-use lockkeeper_core::template::TemplateKeys;
-use lockkeeper_rebootctl::confd::{ResourceSyncOutcome, sync_resource};
+use lockkeeper_config::confd::{TemplateResource, load_template_resources};
+use lockkeeper_core::template::TemplateEtcdKeys;
+use lockkeeper_rebootctl::confd::{ConfdSyncOutcome, sync_confd_resource};
 
 /// A copy of the shipped resources that writes to a temporary directory, and logs reloads instead
 /// of performing them.
@@ -39,7 +39,7 @@ impl Bench {
             }
         }
         fs::write(dir.path().join("haproxy.cfg"), HAPROXY_CONFIG).unwrap();
-        let (resources, bad) = load(dir.path(), None).unwrap();
+        let (resources, bad) = load_template_resources(dir.path(), None).unwrap();
         assert!(bad.is_empty(), "{bad:?}");
         Self { dir, resources }
     }
@@ -68,7 +68,7 @@ impl Bench {
 const HAPROXY_CONFIG: &str = "defaults\n    mode http\n    timeout connect 1s\n    timeout client 1s\n    \
     timeout server 1s\nfrontend all\n    bind 127.0.0.1:8080\n    default_backend web\n";
 
-fn keys(services: [&str; 3]) -> TemplateKeys {
+fn keys(services: [&str; 3]) -> TemplateEtcdKeys {
     let node = |(index, service): (usize, &str)| {
         let address = ["192.0.2.1", "[2001:db8::2]", "127.0.0.1"][index];
         let node = ["ab01", "cd23", "ef45"][index];
@@ -87,16 +87,20 @@ async fn nginx_gets_the_in_service_nodes_and_never_an_empty_list() {
     let bench = Bench::new();
     let nginx = bench.resource("nginx");
     let one_draining = keys(["in-service", "in-service", "draining"]);
-    assert_eq!(sync_resource(nginx, &one_draining).await.unwrap(), ResourceSyncOutcome::Updated);
+    assert_eq!(sync_confd_resource(nginx, &one_draining).await.unwrap(), ConfdSyncOutcome::Updated);
     let rendered = bench.rendered("nginx");
     let expected = "upstream web {\n    server 192.0.2.1:8080; # web-1\n    \
         server [2001:db8::2]:8080; # web-2\n    # web-3 is left out (draining)\n}\n";
     assert!(rendered.ends_with(expected), "{rendered}");
-    assert_eq!(sync_resource(nginx, &one_draining).await.unwrap(), ResourceSyncOutcome::Unchanged);
+    assert_eq!(
+        sync_confd_resource(nginx, &one_draining).await.unwrap(),
+        ConfdSyncOutcome::Unchanged
+    );
     assert_eq!(bench.reloads(), ["nginx.service"]);
 
-    let error = sync_resource(nginx, &keys(["down", "draining", "draining"])).await.unwrap_err();
-    let message = lockkeeper_core::error::chain(&error);
+    let error =
+        sync_confd_resource(nginx, &keys(["down", "draining", "draining"])).await.unwrap_err();
+    let message = lockkeeper_core::error::format_error_chain(&error);
     assert!(
         message.contains("check_cmd failed") && message.contains("no servers are inside"),
         "{message}"
@@ -109,14 +113,14 @@ async fn nginx_gets_the_in_service_nodes_and_never_an_empty_list() {
 async fn haproxy_gets_the_in_service_nodes_and_never_an_empty_list() {
     let bench = Bench::new();
     let haproxy = bench.resource("haproxy");
-    sync_resource(haproxy, &keys(["down", "in-service", "in-service"])).await.unwrap();
+    sync_confd_resource(haproxy, &keys(["down", "in-service", "in-service"])).await.unwrap();
     let rendered = bench.rendered("haproxy");
     let expected = "backend web\n    # web-1 is left out (down)\n    \
         server cd23 [2001:db8::2]:8080 check # web-2\n    server ef45 127.0.0.1:8080 check # web-3\n";
     assert!(rendered.ends_with(expected), "{rendered}");
     assert_eq!(bench.reloads(), ["haproxy.service"]);
-    let error = sync_resource(haproxy, &keys(["down"; 3])).await.unwrap_err();
-    let message = lockkeeper_core::error::chain(&error);
+    let error = sync_confd_resource(haproxy, &keys(["down"; 3])).await.unwrap_err();
+    let message = lockkeeper_core::error::format_error_chain(&error);
     assert!(message.contains(": no machine is in service"), "{message}");
     assert_eq!((bench.rendered("haproxy"), bench.reloads().len()), (rendered, 1));
 }
@@ -127,7 +131,7 @@ async fn a_node_without_a_published_address_is_left_out() {
     let nodes = [("/service/ab01", "in-service"), ("/service/cd23", "in-service")];
     let addresses = [("/address/ab01", "192.0.2.1")];
     let keys = nodes.into_iter().chain(addresses).map(|(k, v)| (k.to_owned(), v.to_owned()));
-    sync_resource(bench.resource("nginx"), &keys.collect()).await.unwrap();
+    sync_confd_resource(bench.resource("nginx"), &keys.collect()).await.unwrap();
     let rendered = bench.rendered("nginx");
     assert!(rendered.contains("server 192.0.2.1:8080; # ab01"), "{rendered}");
     assert!(rendered.contains("# cd23 is left out"), "{rendered}");

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::template::{Template, TemplateKeys, TemplateValue};
+use lockkeeper_core::template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
 
 const KEYS: &[(&str, &str)] = &[
     ("/address/a", "192.0.2.1"),
@@ -16,12 +16,13 @@ const KEYS: &[(&str, &str)] = &[
     ("/tree/two", "2"),
 ];
 
-fn keys() -> TemplateKeys {
+fn keys() -> TemplateEtcdKeys {
     KEYS.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
 fn render(template: &str) -> Result<String, String> {
-    let rendered = Template::parse(template).and_then(|t| t.render(&TemplateValue::Nil, &keys()));
+    let rendered =
+        ConfdTemplate::parse(template).and_then(|t| t.render(&TemplateValue::Nil, &keys()));
     rendered.map_err(|error| error.to_string())
 }
 
@@ -142,8 +143,8 @@ fn invalid_templates_and_missing_values_are_errors_with_a_line_number() {
 fn check_cmd_receives_the_staged_file_as_src() {
     let src = BTreeMap::from([("src".to_owned(), "/etc/x/.new".to_owned())]);
     let render_command = |text: &str| {
-        let template = Template::parse(text).unwrap();
-        template.render(&TemplateValue::Map(src.clone()), &TemplateKeys::default())
+        let template = ConfdTemplate::parse(text).unwrap();
+        template.render(&TemplateValue::Map(src.clone()), &TemplateEtcdKeys::default())
     };
     assert_eq!(render_command("nginx -t -c {{.src}}").unwrap(), "nginx -t -c /etc/x/.new");
     assert_eq!(render_command("x {{ .src }} {{$.src}}").unwrap(), "x /etc/x/.new /etc/x/.new");

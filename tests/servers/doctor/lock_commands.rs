@@ -3,10 +3,10 @@
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    fleet::record::NodeReport,
+    fleet::record::NodeUpdateStatus,
     lock::{
-        change::{AdminOp, SemaphoreChange},
-        semaphore::Halt,
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        semaphore::GroupHalt,
     },
 };
 use support::{etcd::Cluster, wait::eventually};
@@ -50,9 +50,10 @@ impl Node {
 async fn halt_for_failed_update(cluster: &Cluster, group: &str, by: &str, reason: &str) {
     let (by, reason) = (by.to_owned(), reason.to_owned());
     let (since, release) = (Timestamp::UNIX_EPOCH, Some("plan".to_owned()));
-    let halt = Halt { reason: reason.clone(), by: by.clone(), since, release, expires: None };
-    let change = SemaphoreChange { op: AdminOp::Halt { halt, for_secs: None }, by, reason };
-    store(cluster).apply_change(group, &change).await.unwrap();
+    let halt = GroupHalt { reason: reason.clone(), by: by.clone(), since, release, expires: None };
+    let change =
+        SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs: None }, by, reason };
+    store(cluster).apply_semaphore_change(group, &change).await.unwrap();
 }
 
 async fn list_halts(cluster: &Cluster) -> Vec<String> {
@@ -108,8 +109,9 @@ async fn lock_and_unlock_find_a_machine_by_its_name_in_any_group() {
     let node = Node::join(&cluster).await;
     let id = "0123456789abcdef0123456789abcdef";
     let mut web = record("web-2", "steady");
-    web.report =
-        Some(NodeReport { groups: vec!["web".to_owned()], ..NodeReport::default() }.into());
+    web.report = Some(
+        NodeUpdateStatus { groups: vec!["web".to_owned()], ..NodeUpdateStatus::default() }.into(),
+    );
     let _web = publish_live_node(&cluster, id, &web).await;
     for target in ["web-2", id] {
         node.run_ok(&format!("lock {target}")).await;
@@ -136,10 +138,13 @@ async fn text_from_the_store_cannot_inject_control_characters_or_lines() {
     claim.reason = TEXT.to_owned();
     let _agent = publish_live_node(&cluster, TEXT, &record(TEXT, TEXT)).await;
     let groups = ["db".to_owned()];
-    store(&cluster).acquire(&groups, &claim, |_| {}).await.unwrap();
+    store(&cluster).acquire_slots(&groups, &claim, |_| {}).await.unwrap();
     let mut waiter = holder("waiter", TEXT, "n");
     waiter.reason = TEXT.to_owned();
-    store(&cluster).poll("db", &waiter, std::time::Duration::from_secs(600)).await.unwrap();
+    store(&cluster)
+        .poll_for_slot("db", &waiter, std::time::Duration::from_secs(600))
+        .await
+        .unwrap();
     halt_for_failed_update(&cluster, "db", TEXT, TEXT).await;
     let check = |command: &str, text: &str| {
         assert!(text.contains("odd"), "{command}: {text}");

@@ -7,12 +7,12 @@ use std::{path::Path, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    semaphore::{Halt, Holder},
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::{GroupHalt, LockSlotHolder},
 };
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use serde_json::Value;
 use support::{bus::Bus, claims, etcd::Cluster, hub, wait::eventually};
@@ -92,13 +92,13 @@ async fn wait_for_exact_findings(endpoints: &[String], codes: &[&str]) -> Doctor
 
 fn store(cluster: &Cluster) -> SlotStore {
     SlotStore::Etcd(EtcdStore::new(
-        &EtcdAccess::insecure(&cluster.endpoints(), Duration::from_secs(5)),
+        &EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(5)),
         PREFIX,
     ))
 }
 
-fn holder(node: &str, name: &str, nonce: &str) -> Holder {
-    Holder { name: name.to_owned(), nonce: nonce.to_owned(), ..claims::holder(node) }
+fn holder(node: &str, name: &str, nonce: &str) -> LockSlotHolder {
+    LockSlotHolder { name: name.to_owned(), nonce: nonce.to_owned(), ..claims::holder(node) }
 }
 
 fn record(name: &str, phase: &str) -> NodeRecord {
@@ -117,7 +117,7 @@ fn record(name: &str, phase: &str) -> NodeRecord {
 /// returned store is dropped.
 async fn publish_live_node(cluster: &Cluster, node: &str, record: &NodeRecord) -> SlotStore {
     let agent = store(cluster);
-    agent.publish_record(node, record).await.unwrap();
+    agent.publish_node_record(node, record).await.unwrap();
     eventually(&format!("{node} has a heartbeat"), || async {
         agent.alive_nodes().await.unwrap().contains(node).then_some(())
     })
@@ -132,9 +132,9 @@ async fn publish_dead_node(cluster: &Cluster, node: &str, record: &NodeRecord) {
     cluster.client().await.delete(key, None).await.unwrap();
 }
 
-async fn acquire_slot(cluster: &Cluster, claim: &Holder) {
+async fn acquire_slot(cluster: &Cluster, claim: &LockSlotHolder) {
     let groups = ["default".to_owned()];
-    store(cluster).acquire(&groups, claim, |_| {}).await.unwrap();
+    store(cluster).acquire_slots(&groups, claim, |_| {}).await.unwrap();
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn a_lost_quorum_is_reported_and_the_suggested_recovery_works() {
     cluster.restart_alone(0).await;
     let report = wait_for_finding(&cluster.endpoints()[..1], "one-member").await;
     assert_eq!(report.exit_code, 0, "{:?}", report.findings());
-    let views = agent.view(&["default".to_owned()]).await.unwrap();
+    let views = agent.view_groups(&["default".to_owned()]).await.unwrap();
     assert!(views["default"].slots.is_held_by("a", "n"), "the slot is still held");
 }
 
@@ -349,17 +349,20 @@ async fn a_rebooting_holder_is_not_reported_as_dead() {
 async fn a_hub_client_is_reported_as_dead_only_when_overdue() {
     let cluster = Cluster::start(1).await;
     let client = hub::client(&hub::serve(store(&cluster), hub::NO_DELAY_POLICY).await);
-    client.acquire(&["default".to_owned()], &holder("a", "web-1", "n"), |_| {}).await.unwrap();
+    client
+        .acquire_slots(&["default".to_owned()], &holder("a", "web-1", "n"), |_| {})
+        .await
+        .unwrap();
     let report = doctor(&cluster.endpoints()).await;
     assert_eq!(
         (report.exit_code, report.codes()),
         (0, vec!["one-member", "etcd-well", "lock-well"])
     );
-    client.publish_record("a", &record("web-1", "failed")).await.unwrap();
+    client.publish_node_record("a", &record("web-1", "failed")).await.unwrap();
     doctor(&cluster.endpoints()).await.finding("holder-failed");
     // This FleetLock client has no agent, and acquired its slot in 1970.
     let late = holder("b", "web-2", lockkeeper_lock::fleetlock::wire::FLEET_LOCK_NONCE);
-    store(&cluster).acquire(&["db".to_owned()], &late, |_| {}).await.unwrap();
+    store(&cluster).acquire_slots(&["db".to_owned()], &late, |_| {}).await.unwrap();
     assert!(doctor(&cluster.endpoints()).await.finding("holder-ghost").0.starts_with("web-2 (b)"));
 }
 
@@ -375,11 +378,11 @@ async fn a_machine_with_a_new_id_is_recognised_by_its_name() {
     assert!(text.contains("web-1 (old)") && text.contains("now has the id new"), "{text}");
     assert!(commands[0].starts_with("rebootctl unlock old "), "{commands:?}");
     let change = SemaphoreChange {
-        op: AdminOp::Unlock("old".to_owned()),
+        op: SemaphoreAdminOp::Unlock("old".to_owned()),
         by: "an admin".to_owned(),
         reason: String::new(),
     };
-    store(&cluster).apply_change("default", &change).await.unwrap();
+    store(&cluster).apply_semaphore_change("default", &change).await.unwrap();
     let report = doctor(&cluster.endpoints()).await;
     let (_, commands) = report.finding("node-replaced");
     let keys: Vec<&str> = commands
@@ -402,15 +405,21 @@ async fn halts_manual_locks_and_unreadable_locks_are_reported_for_every_group() 
     let store = store(&cluster);
     let change =
         |op| SemaphoreChange { op, by: "an admin".to_owned(), reason: "because".to_owned() };
-    let halt = Halt {
+    let halt = GroupHalt {
         reason: "web.service failed".to_owned(),
         by: "web-1".to_owned(),
         since: Timestamp::UNIX_EPOCH,
         release: Some("p".to_owned()),
         expires: None,
     };
-    store.apply_change("web", &change(AdminOp::Halt { halt, for_secs: None })).await.unwrap();
-    store.apply_change("db", &change(AdminOp::Lock(holder("b", "db-1", "")))).await.unwrap();
+    store
+        .apply_semaphore_change("web", &change(SemaphoreAdminOp::Halt { halt, for_secs: None }))
+        .await
+        .unwrap();
+    store
+        .apply_semaphore_change("db", &change(SemaphoreAdminOp::Lock(holder("b", "db-1", ""))))
+        .await
+        .unwrap();
     let newer = r#"{"schema":2,"max":1,"holders":[]}"#;
     let key = format!("{PREFIX}/groups/odd/slots");
     cluster.client().await.put(key, newer, None).await.unwrap();

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::lock::semaphore::{Holder, SemaphoreRefusal};
-use lockkeeper_lock::{SlotStore, StoreError};
+use lockkeeper_core::lock::semaphore::{LockSlotHolder, SemaphoreRefusal};
+use lockkeeper_lock::{LockStoreError, SlotStore};
 use support::{
     claims,
     etcd::Cluster,
@@ -24,18 +24,22 @@ fn groups() -> Vec<String> {
 }
 
 /// Returns the claim of the clone `name`, which has the shared id and its own nonce.
-fn claim(name: &str) -> Holder {
-    Holder { name: name.to_owned(), nonce: format!("nonce-of-{name}"), ..claims::holder(SHARED_ID) }
+fn claim(name: &str) -> LockSlotHolder {
+    LockSlotHolder {
+        name: name.to_owned(),
+        nonce: format!("nonce-of-{name}"),
+        ..claims::holder(SHARED_ID)
+    }
 }
 
-async fn acquire(agent: &SlotStore, name: &str) -> Result<i64, StoreError> {
+async fn acquire(agent: &SlotStore, name: &str) -> Result<i64, LockStoreError> {
     let (groups, claim) = (groups(), claim(name));
-    within("acquire returns", agent.acquire(&groups, &claim, |_| ())).await
+    within("acquire returns", agent.acquire_slots(&groups, &claim, |_| ())).await
 }
 
 async fn release(agent: &SlotStore, name: &str) {
     let nonce = claim(name).nonce;
-    agent.release(&groups(), SHARED_ID, &nonce, Duration::ZERO).await.unwrap();
+    agent.release_slots(&groups(), SHARED_ID, &nonce, Duration::ZERO).await.unwrap();
 }
 
 /// Asserts that the second clone gets the slot only after the first has released it, whatever
@@ -46,14 +50,14 @@ async fn assert_clones_exclude_each_other(backend: SlotStore) {
     acquire(&first, "web-a").await.unwrap();
     acquire(&first, "web-a").await.expect("a repeated request is not treated as a duplicate");
     let refused = acquire(&second, "web-b").await.unwrap_err();
-    let StoreError::Refused(SemaphoreRefusal::DuplicateNode { node, name }) = refused else {
+    let LockStoreError::Refused(SemaphoreRefusal::DuplicateNode { node, name }) = refused else {
         panic!("{refused}")
     };
     assert_eq!((node.as_str(), name.as_str()), (SHARED_ID, "web-a"));
     // Clean up as an agent does after a refusal.
     second.leave_queues(&groups(), SHARED_ID, &claim("web-b").nonce).await.unwrap();
     release(&second, "web-b").await;
-    let held = backend.view(&groups()).await.unwrap().remove("g").unwrap().slots;
+    let held = backend.view_groups(&groups()).await.unwrap().remove("g").unwrap().slots;
     assert_eq!(
         held.holder(SHARED_ID).map(|h| h.name.as_str()),
         Some("web-a"),
@@ -67,9 +71,11 @@ async fn assert_clones_exclude_each_other(backend: SlotStore) {
 #[tokio::test]
 async fn clones_never_share_a_slot_on_the_embedded_store() {
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), NO_DELAY_POLICY.ticket_ttl)
-            .unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        NO_DELAY_POLICY.ticket_ttl,
+    )
+    .unwrap();
     assert_clones_exclude_each_other(SlotStore::Local(database)).await;
 }
 
@@ -82,9 +88,11 @@ async fn clones_never_share_a_slot_on_etcd() {
 #[tokio::test]
 async fn a_client_without_a_nonce_is_identified_by_its_id_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), NO_DELAY_POLICY.ticket_ttl)
-            .unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        NO_DELAY_POLICY.ticket_ttl,
+    )
+    .unwrap();
     let url = serve(SlotStore::Local(database), NO_DELAY_POLICY).await;
     let agent = client(&url);
     // Simulate an agent that was upgraded while it held the slot.

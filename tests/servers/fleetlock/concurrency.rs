@@ -8,10 +8,10 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::lock::change::{AdminOp, SemaphoreChange};
+use lockkeeper_core::lock::change::{SemaphoreAdminOp, SemaphoreChange};
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
     claims,
@@ -28,7 +28,7 @@ const MAX_HOLDERS: u32 = 3;
 
 pub fn etcd_store(endpoints: &[String]) -> SlotStore {
     SlotStore::Etcd(EtcdStore::new(
-        &EtcdAccess::insecure(endpoints, Duration::from_secs(5)),
+        &EtcdConnectionSettings::insecure(endpoints, Duration::from_secs(5)),
         "/lockkeeper/v1",
     ))
 }
@@ -36,9 +36,9 @@ pub fn etcd_store(endpoints: &[String]) -> SlotStore {
 /// Runs `CLIENTS` concurrent clients, spread over `urls`. Each polls until it gets a slot, and then
 /// releases it.
 async fn run_concurrent_clients(store: &SlotStore, urls: &[String]) {
-    let op = AdminOp::SetMax(MAX_HOLDERS);
+    let op = SemaphoreAdminOp::SetMax(MAX_HOLDERS);
     let change = SemaphoreChange { op, by: "an admin".to_owned(), reason: String::new() };
-    store.apply_change("g", &change).await.unwrap();
+    store.apply_semaphore_change("g", &change).await.unwrap();
     let (holding, polls) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
@@ -73,9 +73,9 @@ async fn run_concurrent_clients(store: &SlotStore, urls: &[String]) {
     }
     within("every client has held a slot", clients.join_all()).await;
     assert!(polls.load(Ordering::SeqCst) > CLIENTS, "at least one client had to wait");
-    let view = store.view(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
+    let view = store.view_groups(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     assert_eq!((view.slots.holders.len(), view.queue.len()), (0, 0));
-    let locked = store.history("g").await.unwrap();
+    let locked = store.group_history("g").await.unwrap();
     let locked = locked.iter().filter(|entry| entry.action.name() == "locked").count();
     assert_eq!(locked, CLIENTS, "each client was admitted once");
 }
@@ -94,9 +94,11 @@ async fn a_hundred_clients_of_two_hubs_on_etcd_never_exceed_max() {
 #[tokio::test]
 async fn a_hundred_clients_of_a_hub_on_the_embedded_store_never_exceed_max() {
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), NO_DELAY_POLICY.ticket_ttl)
-            .unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        NO_DELAY_POLICY.ticket_ttl,
+    )
+    .unwrap();
     let store = SlotStore::Local(database);
     let url = serve(store.clone(), NO_DELAY_POLICY).await;
     run_concurrent_clients(&store, &[url]).await;
@@ -148,16 +150,18 @@ async fn slots_and_queue_survive_a_hub_restart() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s.redb");
     let store = SlotStore::Local(
-        lockkeeper_hub::database::open(&path, NO_DELAY_POLICY.ticket_ttl).unwrap(),
+        lockkeeper_hub::database::open_embedded_lock_store(&path, NO_DELAY_POLICY.ticket_ttl)
+            .unwrap(),
     );
     for (id, status) in [("a", 200), ("b", 423), ("c", 423)] {
         assert_eq!(poll(&store, id).await, status);
     }
     drop(store);
     let store = SlotStore::Local(
-        lockkeeper_hub::database::open(&path, NO_DELAY_POLICY.ticket_ttl).unwrap(),
+        lockkeeper_hub::database::open_embedded_lock_store(&path, NO_DELAY_POLICY.ticket_ttl)
+            .unwrap(),
     );
-    let view = store.view(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
+    let view = store.view_groups(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     let waiting: Vec<_> = view.queue.iter().map(|ticket| ticket.node.as_str()).collect();
     assert_eq!(waiting, ["b", "c"]);
     assert!(store.end_polled_claim("g", "a", "fleet-lock", Duration::ZERO).await.unwrap());
@@ -169,15 +173,15 @@ async fn slots_and_queue_survive_a_hub_restart() {
 /// Polls the store directly, and returns the equivalent HTTP status. A server's connections would
 /// keep the database open.
 async fn poll(store: &SlotStore, id: &str) -> u16 {
-    use lockkeeper_core::lock::semaphore::Holder;
+    use lockkeeper_core::lock::semaphore::LockSlotHolder;
     use lockkeeper_lock::poll::PollOutcome;
-    let claim = Holder {
+    let claim = LockSlotHolder {
         name: id.to_owned(),
         nonce: "fleet-lock".to_owned(),
         reason: "fleet-lock".to_owned(),
         ..claims::holder(id)
     };
-    match store.poll("g", &claim, NO_DELAY_POLICY.ticket_ttl).await.unwrap() {
+    match store.poll_for_slot("g", &claim, NO_DELAY_POLICY.ticket_ttl).await.unwrap() {
         PollOutcome::Granted(_) => 200,
         PollOutcome::Waiting { .. } => 423,
     }

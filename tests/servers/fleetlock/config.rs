@@ -2,13 +2,13 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_config::hub::{self, HubSettings, HubStoreKind};
+use lockkeeper_config::hub::{self, HubLockStoreKind, HubSettings};
 
 fn load(text: &str) -> Result<HubSettings, Vec<String>> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hub.toml");
     std::fs::write(&path, text).unwrap();
-    hub::load(&path).map_err(|errors| {
+    hub::load_hub_settings(&path).map_err(|errors| {
         let path_prefix = format!("{}:", path.display());
         errors
             .to_string()
@@ -26,7 +26,10 @@ fn shipped_config() -> String {
 
 #[test]
 fn a_missing_file_and_the_shipped_file_yield_the_defaults() {
-    assert_eq!(hub::load(Path::new("/nowhere/hub.toml")).unwrap(), HubSettings::default());
+    assert_eq!(
+        hub::load_hub_settings(Path::new("/nowhere/hub.toml")).unwrap(),
+        HubSettings::default()
+    );
     assert_eq!(load(&shipped_config()).unwrap(), HubSettings::default());
     assert!(HubSettings::default().listen.ip().is_loopback());
     // Zincati polls every 300 s, plus up to 10% jitter.
@@ -44,7 +47,7 @@ fn every_commented_out_setting_in_the_shipped_file_is_valid() {
     let text = text.join("\n").replace("store = \"etcd\"", "store = \"embedded\"");
     let hub = load(&text).unwrap();
     let built_in = HubSettings::default();
-    assert_eq!(hub.store, HubStoreKind::Embedded);
+    assert_eq!(hub.store, HubLockStoreKind::Embedded);
     assert_eq!((&hub.notify, hub.expected), (&built_in.notify, built_in.expected));
     assert_eq!(hub.groups, [("default".to_owned(), 1)].into());
     assert!(hub.token_file.is_some() && hub.tls.unwrap().client_ca_file.is_some());
@@ -61,7 +64,7 @@ fn every_commented_out_setting_in_the_shipped_file_is_valid() {
 fn the_manual_documents_every_key() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/fleet-lock.md");
     let manual = std::fs::read_to_string(path).unwrap();
-    for key in hub::KEYS {
+    for key in hub::HUB_KEYS_WITHOUT_NOTIFY {
         assert!(manual.contains(&format!("`{key}")), "{key}");
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    semaphore::{GroupView, Halt},
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::{GroupHalt, LockGroupView},
 };
-use lockkeeper_lock::{SlotStore, StoreError, fleetlock::FleetLockStore};
+use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::FleetLockStore};
 use support::{
     etcd::Cluster,
     hub::{NO_DELAY_POLICY, client, client_settings, serve},
@@ -30,7 +30,7 @@ fn groups() -> Vec<String> {
 }
 
 fn halt(by: &str, for_secs: Option<u64>) -> SemaphoreChange {
-    let halt = Halt {
+    let halt = GroupHalt {
         reason: "web.service does not start".to_owned(),
         by: by.to_owned(),
         since: Timestamp::UNIX_EPOCH,
@@ -39,22 +39,24 @@ fn halt(by: &str, for_secs: Option<u64>) -> SemaphoreChange {
         expires: for_secs.map(|_| Timestamp::MAX),
     };
     let reason = halt.reason.clone();
-    SemaphoreChange { op: AdminOp::Halt { halt, for_secs }, by: by.to_owned(), reason }
+    SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs }, by: by.to_owned(), reason }
 }
 
-fn change(op: AdminOp) -> SemaphoreChange {
+fn change(op: SemaphoreAdminOp) -> SemaphoreChange {
     SemaphoreChange { op, by: "an admin on web-b".to_owned(), reason: "fixed".to_owned() }
 }
 
-async fn view_group(agent: &SlotStore) -> GroupView {
-    agent.view(&groups()).await.unwrap().remove("g").unwrap()
+async fn view_group(agent: &SlotStore) -> LockGroupView {
+    agent.view_groups(&groups()).await.unwrap().remove("g").unwrap()
 }
 
 fn database() -> (TempDir, SlotStore) {
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), NO_DELAY_POLICY.ticket_ttl)
-            .unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        NO_DELAY_POLICY.ticket_ttl,
+    )
+    .unwrap();
     (dir, SlotStore::Local(database))
 }
 
@@ -75,10 +77,10 @@ async fn any_machine_can_halt_inspect_and_resume_the_group() {
     assert_eq!(message, "the group is halted by web-a: web.service does not start");
     assert_eq!(view_group(&other).await.slots.halt.unwrap().by, "web-a");
     assert_eq!(lock(&url, "b", "another-group").await.status, 200);
-    let after = other.apply_change("g", &change(AdminOp::Resume)).await.unwrap();
+    let after = other.apply_semaphore_change("g", &change(SemaphoreAdminOp::Resume)).await.unwrap();
     assert_eq!(after.slots.halt, None);
     assert_eq!(lock(&url, "b", "g").await.status, 200);
-    let history = other.history("g").await.unwrap();
+    let history = other.group_history("g").await.unwrap();
     let actions: Vec<_> = history.iter().map(|entry| entry.action.name()).collect();
     assert_eq!(actions, ["locked", "halted", "unlocked", "resumed", "locked"]);
 }
@@ -89,7 +91,7 @@ async fn unsupported_queries_are_errors_instead_of_empty_results() {
         ReplayServer::start([NOT_FOUND_RESPONSE.to_owned(), NOT_FOUND_RESPONSE.to_owned()]).await;
     let agent = client(&server.url);
     for (error, expected) in [
-        (agent.history("g").await.unwrap_err(), "FleetLock cannot tell"),
+        (agent.group_history("g").await.unwrap_err(), "FleetLock cannot tell"),
         (agent.node_records().await.unwrap_err(), "FleetLock cannot list"),
     ] {
         assert!(error.to_string().contains(expected), "{error}");
@@ -100,7 +102,7 @@ async fn unsupported_queries_are_errors_instead_of_empty_results() {
 async fn a_timed_halt_expires_by_the_hubs_clock() {
     let (_dir, store) = database();
     let url = serve(store, NO_DELAY_POLICY).await;
-    client(&url).apply_change("g", &halt("an admin", Some(1))).await.unwrap();
+    client(&url).apply_semaphore_change("g", &halt("an admin", Some(1))).await.unwrap();
     assert_eq!(lock(&url, "a", "g").await.kind(), "failed_lock_halted");
     eventually("the halt expires", || async {
         (lock(&url, "a", "g").await.status == 200).then_some(())
@@ -114,9 +116,9 @@ async fn a_halt_through_the_hub_also_applies_to_direct_etcd_agents() {
     let native = etcd_store(&cluster.endpoints());
     let url = serve(etcd_store(&cluster.endpoints()), NO_DELAY_POLICY).await;
     let agent = client(&url);
-    agent.apply_change("g", &halt("an admin", None)).await.unwrap();
+    agent.apply_semaphore_change("g", &halt("an admin", None)).await.unwrap();
     assert!(view_group(&native).await.slots.halt.is_some());
-    native.apply_change("g", &change(AdminOp::Resume)).await.unwrap();
+    native.apply_semaphore_change("g", &change(SemaphoreAdminOp::Resume)).await.unwrap();
     assert_eq!(view_group(&agent).await.slots.halt, None);
 }
 
@@ -126,13 +128,17 @@ async fn a_client_may_unlock_hub_slots_but_not_change_max() {
     let url = serve(store.clone(), NO_DELAY_POLICY).await;
     let agent = client(&url);
     assert_eq!(lock(&url, "a", "g").await.status, 200);
-    agent.apply_change("g", &change(AdminOp::Unlock("a".to_owned()))).await.unwrap();
+    agent
+        .apply_semaphore_change("g", &change(SemaphoreAdminOp::Unlock("a".to_owned())))
+        .await
+        .unwrap();
     assert!(view_group(&agent).await.slots.holders.is_empty());
-    let error = agent.apply_change("g", &change(AdminOp::SetMax(9))).await.unwrap_err();
-    assert!(matches!(error, StoreError::Unusable { .. }), "{error}");
+    let error =
+        agent.apply_semaphore_change("g", &change(SemaphoreAdminOp::SetMax(9))).await.unwrap_err();
+    assert!(matches!(error, LockStoreError::Unusable { .. }), "{error}");
     let request_body = serde_json::json!({
         "client_params": { "id": "a", "group": "g" },
-        "change": change(AdminOp::SetMax(9)),
+        "change": change(SemaphoreAdminOp::SetMax(9)),
     });
     let response =
         send_once(&url, &request("POST", "/v1/group", PROTOCOL_HEADER, &request_body.to_string()))
@@ -146,7 +152,7 @@ async fn an_unreachable_hub_is_an_error_instead_of_a_cached_view() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
-    let error = client(&url).view(&groups()).await.unwrap_err();
+    let error = client(&url).view_groups(&groups()).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{url}: connection refused"));
 }
 
@@ -168,17 +174,17 @@ async fn without_halt_support_a_failed_machine_keeps_its_slot_until_resumed() {
     };
     agent().halt_after_failure("g", &halt("web-a", None)).await.unwrap();
     // Use a new store for each call, because the agent restarts with each reboot.
-    let release = async || agent().release(&groups(), "a", "n", Duration::ZERO).await;
+    let release = async || agent().release_slots(&groups(), "a", "n", Duration::ZERO).await;
     let error = release().await.unwrap_err();
     assert!(
-        matches!(error, StoreError::Unreachable { .. }),
+        matches!(error, LockStoreError::Unreachable { .. }),
         "the error must be retryable: {error}"
     );
     let error = error.to_string();
     assert!(error.contains("web.service does not start"), "{error}");
     assert!(error.contains("until you run `rebootctl resume` on it"), "{error}");
     assert_eq!(view_group(&agent()).await.slots.halt.unwrap().by, "web-a");
-    agent().apply_change("g", &change(AdminOp::Resume)).await.unwrap();
+    agent().apply_semaphore_change("g", &change(SemaphoreAdminOp::Resume)).await.unwrap();
     release().await.unwrap();
     let requests = server.requests();
     let is_release = |text: &&String| text.starts_with("POST /base/v1/steady-state ");
@@ -200,9 +206,9 @@ async fn a_retained_slot_becomes_a_halt_once_the_server_supports_halts() {
     let (_dir, store) = database();
     let url = serve(store, NO_DELAY_POLICY).await;
     assert_eq!(lock(&url, "a", "g").await.status, 200);
-    agent(&url).release(&groups(), "a", "n", Duration::ZERO).await.unwrap();
+    agent(&url).release_slots(&groups(), "a", "n", Duration::ZERO).await.unwrap();
     assert_eq!(lock(&url, "b", "g").await.kind(), "failed_lock_halted");
-    client(&url).apply_change("g", &change(AdminOp::Resume)).await.unwrap();
+    client(&url).apply_semaphore_change("g", &change(SemaphoreAdminOp::Resume)).await.unwrap();
     assert_eq!(lock(&url, "b", "g").await.status, 200, "the group is not halted again");
 }
 
@@ -214,15 +220,15 @@ async fn a_manual_halt_on_a_third_party_server_fails_with_a_workaround() {
         let dir = tempfile::tempdir().unwrap();
         let agent = FleetLockStore::new(&client_settings(&server.url)).with_state_dir(dir.path());
         let agent = SlotStore::FleetLock(agent);
-        let error = agent.apply_change("g", &halt("an admin", None)).await.unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }), "{error}");
+        let error = agent.apply_semaphore_change("g", &halt("an admin", None)).await.unwrap_err();
+        assert!(matches!(error, LockStoreError::Unusable { .. }), "{error}");
         let workaround = format!(
             r#"curl -H 'fleet-lock-protocol: true' -d '{{"client_params":{{"id":"by-hand","group":"g"}}}}' {}/v1/pre-reboot"#,
             server.url
         );
         assert!(error.to_string().contains(&workaround), "{error}");
         assert!(
-            agent.apply_change("g", &change(AdminOp::Resume)).await.is_err(),
+            agent.apply_semaphore_change("g", &change(SemaphoreAdminOp::Resume)).await.is_err(),
             "nothing to resume"
         );
         assert_eq!(

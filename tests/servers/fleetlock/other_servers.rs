@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::lock::semaphore::{GroupView, Holder};
+use lockkeeper_core::lock::semaphore::{LockGroupView, LockSlotHolder};
 use lockkeeper_lock::{
-    SlotStore, StoreError,
+    LockStoreError, SlotStore,
     fleetlock::{FleetLockServer, FleetLockStore},
     local::LocalStore,
 };
@@ -98,8 +98,8 @@ fn groups() -> Vec<String> {
     vec!["web".to_owned()]
 }
 
-fn claim() -> Holder {
-    Holder {
+fn claim() -> LockSlotHolder {
+    LockSlotHolder {
         name: "web-2".to_owned(),
         nonce: "n".to_owned(),
         ..claims::holder("69d27b356a94476da859461d3a3bc6fd")
@@ -108,22 +108,24 @@ fn claim() -> Holder {
 
 /// Acquires a slot. Returns the result and the updates reported while waiting, each a holder's name
 /// or an error message.
-async fn acquire(store: &SlotStore) -> (Result<i64, StoreError>, Vec<String>) {
+async fn acquire(store: &SlotStore) -> (Result<i64, LockStoreError>, Vec<String>) {
     let updates = Mutex::new(Vec::new());
-    let on_update = |update: Result<lockkeeper_core::lock::semaphore::GroupViews, StoreError>| {
-        let name = |view: GroupView| view.slots.holders.first().map(|h| h.name.clone());
-        let text = match update {
-            Ok(mut views) => name(views.remove("web").unwrap()).unwrap_or_default(),
-            Err(error) => error.to_string(),
+    let on_update =
+        |update: Result<lockkeeper_core::lock::semaphore::GroupViews, LockStoreError>| {
+            let name = |view: LockGroupView| view.slots.holders.first().map(|h| h.name.clone());
+            let text = match update {
+                Ok(mut views) => name(views.remove("web").unwrap()).unwrap_or_default(),
+                Err(error) => error.to_string(),
+            };
+            updates.lock().unwrap().push(text);
         };
-        updates.lock().unwrap().push(text);
-    };
-    let token = within("acquire returns", store.acquire(&groups(), &claim(), on_update)).await;
+    let token =
+        within("acquire returns", store.acquire_slots(&groups(), &claim(), on_update)).await;
     (token, updates.into_inner().unwrap())
 }
 
-async fn release(store: &SlotStore) -> Result<(), StoreError> {
-    store.release(&groups(), &claim().node, "n", Duration::ZERO).await
+async fn release(store: &SlotStore) -> Result<(), LockStoreError> {
+    store.release_slots(&groups(), &claim().node, "n", Duration::ZERO).await
 }
 
 #[tokio::test]
@@ -162,7 +164,7 @@ async fn an_unknown_group_in_airlock_ends_the_wait_with_an_error() {
     let server = ReplayServer::start([airlock_response("400 Bad Request", AIRLOCK_GROUP)]).await;
     let (token, _) = acquire(&client(&server.url)).await;
     let error = token.unwrap_err();
-    assert!(matches!(error, StoreError::Unusable { .. }));
+    assert!(matches!(error, LockStoreError::Unusable { .. }));
     let url = &server.url;
     assert_eq!(error.to_string(), format!("{url}: 400 unknown_group: unknown group web"));
 }
@@ -174,7 +176,7 @@ async fn a_release_that_loses_a_race_in_airlock_is_retryable() {
     let store = client(&server.url);
     let error = release(&store).await.unwrap_err();
     assert!(
-        matches!(error, StoreError::Unreachable { .. }),
+        matches!(error, LockStoreError::Unreachable { .. }),
         "the error must be retryable: {error}"
     );
     release(&store).await.unwrap();
@@ -226,16 +228,18 @@ async fn third_party_servers_are_sent_the_zincati_id() {
 #[tokio::test]
 async fn the_hub_is_sent_the_agents_id_and_release_frees_both_ids() {
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), NO_DELAY_POLICY.ticket_ttl)
-            .unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        NO_DELAY_POLICY.ticket_ttl,
+    )
+    .unwrap();
     let url = serve(SlotStore::Local(database), NO_DELAY_POLICY).await;
     let store =
         FleetLockStore::new(&client_settings(&url)).with_third_party_id("zincatis".to_owned());
     let store = SlotStore::FleetLock(store);
     acquire(&store).await.0.unwrap();
     let holders = async || {
-        let view = store.view(&groups()).await.unwrap().remove("web").unwrap();
+        let view = store.view_groups(&groups()).await.unwrap().remove("web").unwrap();
         view.slots.holders.into_iter().map(|holder| holder.node).collect::<Vec<_>>()
     };
     assert_eq!(holders().await, [claim().node]);
@@ -261,7 +265,7 @@ async fn a_non_fleetlock_server_is_reported_with_its_response() {
     ] {
         let server = ReplayServer::start([response.to_owned()]).await;
         let error = acquire(&client(&server.url)).await.0.unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }));
+        assert!(matches!(error, LockStoreError::Unusable { .. }));
         assert_eq!(error.to_string(), format!("{}: {expected}", server.url));
     }
 }
@@ -277,7 +281,7 @@ async fn a_bad_gateway_and_a_refused_connection_are_retryable() {
     let url = format!("http://{}", gone.local_addr().unwrap());
     drop(gone);
     let error = release(&client(&url)).await.unwrap_err();
-    assert!(matches!(error, StoreError::Unreachable { .. }));
+    assert!(matches!(error, LockStoreError::Unreachable { .. }));
     assert_eq!(error.to_string(), format!("{url}: connection refused"));
 }
 

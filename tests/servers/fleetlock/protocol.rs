@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    semaphore::{Halt, Holder},
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::{GroupHalt, LockSlotHolder},
 };
-use lockkeeper_hub::{QueuePolicy, ServerLimits};
+use lockkeeper_hub::{QueueTimingPolicy, ServerLimits};
 use lockkeeper_lock::SlotStore;
 use support::{
     claims,
@@ -26,21 +26,23 @@ use super::wire::{
 /// URL.
 async fn start_hub() -> (TempDir, SlotStore, String) {
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), NO_DELAY_POLICY.ticket_ttl)
-            .unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        NO_DELAY_POLICY.ticket_ttl,
+    )
+    .unwrap();
     let store = SlotStore::Local(database);
     let url = serve(store.clone(), NO_DELAY_POLICY).await;
     (dir, store, url)
 }
 
-async fn apply_admin_op(store: &SlotStore, op: AdminOp) {
+async fn apply_admin_op(store: &SlotStore, op: SemaphoreAdminOp) {
     let change = SemaphoreChange { op, by: "an admin".to_owned(), reason: String::new() };
-    store.apply_change("g", &change).await.unwrap();
+    store.apply_semaphore_change("g", &change).await.unwrap();
 }
 
 async fn holders(store: &SlotStore) -> Vec<String> {
-    let view = store.view(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
+    let view = store.view_groups(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     view.slots.holders.into_iter().map(|holder| holder.node).collect()
 }
 
@@ -79,49 +81,52 @@ async fn unlocking_another_clients_slot_succeeds_and_changes_nothing() {
 #[tokio::test]
 async fn a_halted_group_reports_who_halted_it_and_why() {
     let (_dir, store, url) = start_hub().await;
-    let halt = Halt {
+    let halt = GroupHalt {
         reason: "web.service does not start".to_owned(),
         by: "web-1".to_owned(),
         since: jiff::Timestamp::UNIX_EPOCH,
         release: None,
         expires: None,
     };
-    apply_admin_op(&store, AdminOp::Halt { halt, for_secs: None }).await;
+    apply_admin_op(&store, SemaphoreAdminOp::Halt { halt, for_secs: None }).await;
     let halted = lock(&url, "a", "g").await;
     assert_eq!(halted.status, 423);
     let message = "the group is halted by web-1: web.service does not start";
     assert_eq!(halted.problem(), ("failed_lock_halted".to_owned(), message.to_owned()));
-    apply_admin_op(&store, AdminOp::Resume).await;
+    apply_admin_op(&store, SemaphoreAdminOp::Resume).await;
     assert_eq!(lock(&url, "a", "g").await.status, 200);
 }
 
 #[tokio::test]
 async fn a_client_can_neither_use_nor_release_a_manual_lock_on_its_id() {
     let (_dir, store, url) = start_hub().await;
-    let by_hand = Holder {
+    let by_hand = LockSlotHolder {
         name: "a".to_owned(),
         nonce: String::new(),
         reason: "new disk".to_owned(),
         ..claims::holder("a")
     };
-    apply_admin_op(&store, AdminOp::SetMax(2)).await;
-    apply_admin_op(&store, AdminOp::Lock(by_hand)).await;
+    apply_admin_op(&store, SemaphoreAdminOp::SetMax(2)).await;
+    apply_admin_op(&store, SemaphoreAdminOp::Lock(by_hand)).await;
     let (kind, value) = lock(&url, "a", "g").await.problem();
     assert_eq!(kind, "failed_lock_queued");
     assert_eq!(value, "an administrator has taken a slot for this id: new disk");
     assert_eq!(unlock(&url, "a", "g").await.status, 200);
     assert_eq!(holders(&store).await, ["a"], "the client cannot release a manual lock");
-    apply_admin_op(&store, AdminOp::Unlock("a".to_owned())).await;
+    apply_admin_op(&store, SemaphoreAdminOp::Unlock("a".to_owned())).await;
     assert_eq!(lock(&url, "a", "g").await.status, 200);
 }
 
 #[tokio::test]
 async fn a_client_that_polls_once_a_day_does_not_block_a_free_slot() {
     let (day, second) = (Duration::from_secs(24 * 3600), Duration::from_secs(1));
-    let rules = QueuePolicy { ticket_ttl: day, retry_after: second, ..NO_DELAY_POLICY };
+    let rules = QueueTimingPolicy { ticket_ttl: day, retry_after: second, ..NO_DELAY_POLICY };
     let dir = tempfile::tempdir().unwrap();
-    let database =
-        lockkeeper_hub::database::open(&dir.path().join("s.redb"), rules.ticket_ttl).unwrap();
+    let database = lockkeeper_hub::database::open_embedded_lock_store(
+        &dir.path().join("s.redb"),
+        rules.ticket_ttl,
+    )
+    .unwrap();
     let url = serve(SlotStore::Local(database), rules).await;
     assert_eq!(lock(&url, "m0", "g").await.status, 200);
     for nightly in ["m1", "m2"] {
@@ -216,7 +221,7 @@ async fn invalid_requests_are_rejected_and_take_no_slot() {
         send_once(&url, &request_to("GET", "/v1/pre-reboot")).await.header("allow"),
         Some("POST")
     );
-    assert!(store.groups().await.unwrap().is_empty(), "no client holds a slot or is queued");
+    assert!(store.group_names().await.unwrap().is_empty(), "no client holds a slot or is queued");
 }
 
 #[tokio::test]
@@ -247,7 +252,7 @@ async fn an_oversized_body_is_rejected_without_being_read() {
     stream.write_all(&vec![b' '; 0x5000]).await.unwrap();
     let response = wire::read_response(&mut stream).await;
     assert_eq!((response.status, response.kind().as_str()), (413, "body_too_large"));
-    assert!(store.groups().await.unwrap().is_empty());
+    assert!(store.group_names().await.unwrap().is_empty());
     let padded = format!("{}{}", body("a", "g"), " ".repeat(15_000));
     assert_eq!(
         send_once(&url, &request("POST", "/v1/pre-reboot", PROTOCOL_HEADER, &padded)).await.status,
@@ -332,8 +337,10 @@ async fn the_health_endpoint_reflects_the_store() {
 #[tokio::test]
 async fn a_waiting_client_receives_retry_after() {
     let (_dir, store, _url) = start_hub().await;
-    let rules =
-        lockkeeper_hub::QueuePolicy { retry_after: Duration::from_secs(7), ..NO_DELAY_POLICY };
+    let rules = lockkeeper_hub::QueueTimingPolicy {
+        retry_after: Duration::from_secs(7),
+        ..NO_DELAY_POLICY
+    };
     let url = serve(store, rules).await;
     lock(&url, "a", "g").await;
     assert_eq!(lock(&url, "b", "g").await.header("retry-after"), Some("7"));
@@ -342,7 +349,7 @@ async fn a_waiting_client_receives_retry_after() {
 #[tokio::test]
 async fn unlocking_the_slot_of_a_direct_etcd_agent_is_a_conflict() {
     let (_dir, store, url) = start_hub().await;
-    store.acquire(&["g".to_owned()], &claims::holder("a"), |_| ()).await.unwrap();
+    store.acquire_slots(&["g".to_owned()], &claims::holder("a"), |_| ()).await.unwrap();
     let refused = unlock(&url, "a", "g").await;
     assert_eq!(refused.status, 409);
     assert!(refused.problem().1.contains("rebootctl unlock"));

@@ -8,7 +8,7 @@ use std::{
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
 use lockkeeper_hub::{ListenerSecrets, ServerLimits};
 use lockkeeper_lock::{
-    SlotStore, StoreError,
+    LockStoreError, SlotStore,
     fleetlock::{FleetLockServer, FleetLockStore},
 };
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -60,7 +60,8 @@ impl SecretsDir {
     async fn start_hub(&self, hub: HubSettings) -> String {
         let path = self.0.path().join("s.redb");
         let store = SlotStore::Local(
-            lockkeeper_hub::database::open(&path, NO_DELAY_POLICY.ticket_ttl).unwrap(),
+            lockkeeper_hub::database::open_embedded_lock_store(&path, NO_DELAY_POLICY.ticket_ttl)
+                .unwrap(),
         );
         serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await
     }
@@ -79,9 +80,9 @@ impl CertificateAuthority {
     }
 }
 
-async fn release(server: &FleetLockServer) -> Result<(), StoreError> {
+async fn release(server: &FleetLockServer) -> Result<(), LockStoreError> {
     let store = SlotStore::FleetLock(FleetLockStore::new(server));
-    store.release(&["g".to_owned()], "a", "n", Duration::ZERO).await
+    store.release_slots(&["g".to_owned()], "a", "n", Duration::ZERO).await
 }
 
 #[tokio::test]
@@ -117,7 +118,7 @@ async fn with_tokens_configured_only_clients_with_a_valid_token_are_served() {
     release(&server).await.unwrap();
     std::fs::write(&client_token_file, "an-old-one-that-is-void").unwrap();
     let error = release(&server).await.unwrap_err();
-    assert!(matches!(error, StoreError::Unusable { .. }));
+    assert!(matches!(error, LockStoreError::Unusable { .. }));
     assert!(
         error.to_string().contains("401 unauthorized: this server requires a token"),
         "{error}"
@@ -165,7 +166,7 @@ async fn with_a_client_ca_only_its_certificates_are_accepted() {
     release(&with_identity(Some(ours.client.clone()))).await.unwrap();
     for untrusted in [None, Some(other.client.clone())] {
         let error = release(&with_identity(untrusted)).await.unwrap_err();
-        assert!(matches!(error, StoreError::Unreachable { .. }), "{error}");
+        assert!(matches!(error, LockStoreError::Unreachable { .. }), "{error}");
     }
     let mixed = Some((ours.client.0.clone(), other.client.1.clone()));
     assert!(
@@ -190,11 +191,11 @@ async fn removing_a_client_ca_closes_its_open_connections() {
     };
     let connected = SlotStore::FleetLock(FleetLockStore::new(&client_of(&ours)));
     let groups = ["g".to_owned()];
-    connected.view(&groups).await.unwrap();
+    connected.view_groups(&groups).await.unwrap();
     std::fs::copy(&other.ca_file, &clients).unwrap();
     hub.reload();
     eventually("the hub has reloaded", || async { release(&client_of(&other)).await.ok() }).await;
-    connected.view(&groups).await.unwrap_err();
+    connected.view_groups(&groups).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -207,7 +208,7 @@ async fn the_client_rereads_renewed_files_after_a_failure() {
     let ca_file = secrets.write("ca", &std::fs::read_to_string(&other.ca_file).unwrap());
     let server = FleetLockServer { ca_file: Some(ca_file.clone()), ..client_settings(&url) };
     let store = SlotStore::FleetLock(FleetLockStore::new(&server));
-    let release = async || store.release(&["g".to_owned()], "a", "n", Duration::ZERO).await;
+    let release = async || store.release_slots(&["g".to_owned()], "a", "n", Duration::ZERO).await;
     release().await.unwrap_err();
     std::fs::copy(&ours.ca_file, &ca_file).unwrap();
     release().await.unwrap();
@@ -232,9 +233,11 @@ fn errors_about_unusable_secrets_name_the_file() {
         (tls(&cert_file, &ours.client.1, None), &cert_file),
         (tls(&cert_file, &key_file, Some(&junk)), &junk),
     ] {
-        let error =
-            ListenerSecrets::load(&HubSettings { tls: Some(tls), ..HubSettings::default() })
-                .unwrap_err();
+        let error = ListenerSecrets::load_for_fleetlock(&HubSettings {
+            tls: Some(tls),
+            ..HubSettings::default()
+        })
+        .unwrap_err();
         assert!(error.to_string().contains(&file.display().to_string()), "{error}");
     }
 }

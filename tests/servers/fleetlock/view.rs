@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use lockkeeper_core::fleet::{metrics, record::NodeReport};
+use lockkeeper_core::fleet::{metrics, record::NodeUpdateStatus};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     fleetlock::{FleetLockServer, FleetLockStore},
@@ -42,11 +42,11 @@ async fn get(hub: &RunningHub, path: &str) -> HttpResponse {
 }
 
 fn record(name: &str) -> NodeRecord {
-    let report = NodeReport {
+    let report = NodeUpdateStatus {
         verdict: name.into(),
         reboot: vec![name.into()],
         groups: vec!["web".into()],
-        ..NodeReport::default()
+        ..NodeUpdateStatus::default()
     };
     NodeRecord {
         name: name.into(),
@@ -86,9 +86,9 @@ async fn a_viewer_token_is_read_only() {
         let head = format!("{PROTOCOL_HEADER}Authorization: {authorization}\r\n");
         send_once(url, &request(method, path, &head, &body("a", "web"))).await.status
     };
-    agent.publish_record("a", &record("web-1")).await.unwrap();
+    agent.publish_node_record("a", &record("web-1")).await.unwrap();
     assert_eq!(status(&hub.1, "POST", "/v1/pre-reboot", "Bearer token-of-the-lock").await, 200);
-    let before = agent.fleet().await.unwrap();
+    let before = agent.read_fleet().await.unwrap();
     assert_eq!((before.machines.len(), before.holders().len()), (1, 1));
 
     for viewer in ["Bearer token-of-a-viewer", "Basic eDp0b2tlbi1vZi1hLXZpZXdlcg=="] {
@@ -104,7 +104,7 @@ async fn a_viewer_token_is_read_only() {
             }
         }
     }
-    assert_eq!(agent.fleet().await.unwrap(), before);
+    assert_eq!(agent.read_fleet().await.unwrap(), before);
 
     write_setting_file(dir.path(), "view.token_file", "token-of-the-lock");
     let output =
@@ -121,14 +121,14 @@ async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
     let config = write_config(dir.path(), VIEW_CONFIG);
     let hub = start_hub(&config);
     let agent = client(&hub.1);
-    agent.publish_record(HOSTILE_TEXT, &record(HOSTILE_TEXT)).await.unwrap();
+    agent.publish_node_record(HOSTILE_TEXT, &record(HOSTILE_TEXT)).await.unwrap();
     for n in 1..=201 {
-        agent.publish_record(&n.to_string(), &record(&format!("web-{n}"))).await.unwrap();
+        agent.publish_node_record(&n.to_string(), &record(&format!("web-{n}"))).await.unwrap();
     }
     agent.deregister_node("201").await.unwrap();
     lock(&hub.1, HOSTILE_TEXT, "web").await;
     assert!(
-        agent.fleet().await.unwrap_err().to_string().contains("auth.token_file"),
+        agent.read_fleet().await.unwrap_err().to_string().contains("auth.token_file"),
         "a hub without authentication does not expose records"
     );
     drop(hub);

@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::Duration}
 
 use jiff::Timestamp;
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    semaphore::{GroupView, GroupViews, Halt, Holder},
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::{GroupHalt, GroupViews, LockGroupView, LockSlotHolder},
 };
 use lockkeeper_lock::{
-    FencingToken, NodeRecord, SlotStore, StoreError,
-    etcd::{EtcdAccess, EtcdStore},
+    FencingToken, LockStoreError, NodeRecord, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire::FLEET_LOCK_NONCE,
     local::LocalStore,
 };
@@ -74,17 +74,17 @@ impl LockClient {
 
     pub async fn acquire(
         &self,
-        claim: &Holder,
-        on_update: impl Fn(Result<GroupViews, StoreError>),
-    ) -> Result<FencingToken, StoreError> {
-        self.store.acquire(&self.groups, claim, on_update).await
+        claim: &LockSlotHolder,
+        on_update: impl Fn(Result<GroupViews, LockStoreError>),
+    ) -> Result<FencingToken, LockStoreError> {
+        self.store.acquire_slots(&self.groups, claim, on_update).await
     }
 
     pub async fn leave_queues(
         &self,
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
+    ) -> Result<Option<FencingToken>, LockStoreError> {
         self.store.leave_queues(&self.groups, node, nonce).await
     }
 
@@ -92,7 +92,7 @@ impl LockClient {
         &self,
         node: &str,
         nonce: &str,
-    ) -> Result<Option<FencingToken>, StoreError> {
+    ) -> Result<Option<FencingToken>, LockStoreError> {
         let via_hub = self.backend.is_some() && nonce == format!("nonce-{node}");
         self.direct_store()
             .held_token(&self.groups, node, if via_hub { FLEET_LOCK_NONCE } else { nonce })
@@ -108,39 +108,42 @@ impl LockClient {
         node: &str,
         nonce: &str,
         settle: Duration,
-    ) -> Result<(), StoreError> {
-        self.store.release(&self.groups, node, nonce, settle).await
+    ) -> Result<(), LockStoreError> {
+        self.store.release_slots(&self.groups, node, nonce, settle).await
     }
 
     /// Returns the state of the client's first group.
-    pub async fn view(&self) -> Result<GroupView, StoreError> {
-        let mut views = self.direct_store().view(&self.groups).await?;
+    pub async fn view(&self) -> Result<LockGroupView, LockStoreError> {
+        let mut views = self.direct_store().view_groups(&self.groups).await?;
         Ok(views.remove(&self.groups[0]).expect("the requested group has a view"))
     }
 
     /// Applies an admin operation to the client's first group.
-    pub async fn apply_admin_op(&self, op: &AdminOp) -> Result<GroupView, StoreError> {
+    pub async fn apply_admin_op(
+        &self,
+        op: &SemaphoreAdminOp,
+    ) -> Result<LockGroupView, LockStoreError> {
         let (op, by) = (op.clone(), "an admin on host-x".to_owned());
         let change = SemaphoreChange { op, by, reason: "because".to_owned() };
-        self.direct_store().apply_change(&self.groups[0], &change).await
+        self.direct_store().apply_semaphore_change(&self.groups[0], &change).await
     }
 
-    pub async fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), StoreError> {
-        self.store.publish_record(node, record).await.map(drop)
+    pub async fn publish(&self, node: &str, record: &NodeRecord) -> Result<(), LockStoreError> {
+        self.store.publish_node_record(node, record).await.map(drop)
     }
 
-    pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, StoreError> {
+    pub async fn nodes(&self) -> Result<BTreeMap<String, NodeRecord>, LockStoreError> {
         self.store.node_records().await
     }
 }
 
 /// Returns a lock client for the etcd at `endpoints`, without TLS or credentials.
 pub fn etcd_store(endpoints: &[String]) -> LockClient {
-    etcd_store_with(&EtcdAccess::insecure(endpoints, Duration::from_secs(2)))
+    etcd_store_with(&EtcdConnectionSettings::insecure(endpoints, Duration::from_secs(2)))
 }
 
 /// Returns a lock client that connects to etcd with `access`.
-pub fn etcd_store_with(access: &EtcdAccess) -> LockClient {
+pub fn etcd_store_with(access: &EtcdConnectionSettings) -> LockClient {
     let store = EtcdStore::new(access, PREFIX);
     LockClient::new(SlotStore::Etcd(store.with_ticket_ttl(TICKET_TTL)))
 }
@@ -167,8 +170,11 @@ impl Bench {
 
     pub fn database() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let store =
-            lockkeeper_hub::database::open(&dir.path().join("slots.redb"), TICKET_TTL).unwrap();
+        let store = lockkeeper_hub::database::open_embedded_lock_store(
+            &dir.path().join("slots.redb"),
+            TICKET_TTL,
+        )
+        .unwrap();
         Self::Database(dir, store)
     }
 
@@ -218,31 +224,31 @@ async fn revision(cluster: &Cluster) -> String {
     response.header().unwrap().revision().to_string()
 }
 
-pub fn claim(node: &str) -> Holder {
+pub fn claim(node: &str) -> LockSlotHolder {
     claims::holder(node)
 }
 
 /// Returns an operation that halts a group without a time limit.
-pub fn halt() -> AdminOp {
-    let halt = Halt {
+pub fn halt() -> SemaphoreAdminOp {
+    let halt = GroupHalt {
         reason: "web.service does not start".to_owned(),
         by: "host-x".to_owned(),
         since: Timestamp::UNIX_EPOCH,
         release: None,
         expires: None,
     };
-    AdminOp::Halt { halt, for_secs: None }
+    SemaphoreAdminOp::Halt { halt, for_secs: None }
 }
 
 /// An `acquire` call running in a background task.
 pub struct Waiter {
     pub node: String,
-    pub task: JoinHandle<Result<FencingToken, StoreError>>,
-    updates: mpsc::UnboundedReceiver<Result<GroupView, StoreError>>,
+    pub task: JoinHandle<Result<FencingToken, LockStoreError>>,
+    updates: mpsc::UnboundedReceiver<Result<LockGroupView, LockStoreError>>,
 }
 
 /// Starts acquiring a slot in a background task.
-pub fn spawn_acquire(store: LockClient, claim: Holder) -> Waiter {
+pub fn spawn_acquire(store: LockClient, claim: LockSlotHolder) -> Waiter {
     let (sender, updates) = mpsc::unbounded_channel();
     let node = claim.node.clone();
     let task = tokio::spawn(async move {
@@ -275,7 +281,7 @@ impl Waiter {
     }
 
     /// Waits until `acquire` fails, and returns the error.
-    pub async fn wait_for_error(self) -> StoreError {
+    pub async fn wait_for_error(self) -> LockStoreError {
         within(&format!("{} is refused", self.node), self.task).await.unwrap().unwrap_err()
     }
 
@@ -284,7 +290,7 @@ impl Waiter {
     pub async fn wait_for_update<T>(
         &mut self,
         description: &str,
-        matcher: impl Fn(&Result<GroupView, StoreError>) -> Option<T>,
+        matcher: impl Fn(&Result<LockGroupView, LockStoreError>) -> Option<T>,
     ) -> T {
         let listen = async {
             loop {

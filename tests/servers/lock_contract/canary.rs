@@ -2,23 +2,23 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper_core::packages::canary::CanaryRecord;
+use lockkeeper_core::packages::canary::CanaryVerifiedVersions;
 use lockkeeper_lock::{
-    SlotStore, StoreError,
-    etcd::{EtcdAccess, EtcdStore},
+    LockStoreError, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
     local::LocalStore,
 };
 use support::etcd::Cluster;
 
 use super::bench::PREFIX;
 
-fn verified(name: &str, version: &str) -> CanaryRecord {
+fn verified(name: &str, version: &str) -> CanaryVerifiedVersions {
     let packages = BTreeMap::from([("bash:amd64".to_owned(), version.to_owned())]);
-    CanaryRecord { packages, ..CanaryRecord::new(name) }
+    CanaryVerifiedVersions { packages, ..CanaryVerifiedVersions::new(name) }
 }
 
 fn store(etcd: &Cluster) -> SlotStore {
-    let access = EtcdAccess::insecure(&etcd.endpoints(), Duration::from_secs(5));
+    let access = EtcdConnectionSettings::insecure(&etcd.endpoints(), Duration::from_secs(5));
     SlotStore::Etcd(EtcdStore::new(&access, PREFIX))
 }
 
@@ -26,13 +26,13 @@ fn store(etcd: &Cluster) -> SlotStore {
 async fn verified_packages_are_read_per_group_and_the_latest_report_wins() {
     let etcd = Cluster::start(1).await;
     let store = store(&etcd);
-    assert_eq!(store.verified_packages("canary").await.unwrap(), []);
+    assert_eq!(store.canary_records("canary").await.unwrap(), []);
     for (group, node, version) in
         [("canary", "a", "1"), ("canary", "b", "1"), ("canary-2", "c", "9"), ("canary", "a", "2")]
     {
-        store.publish_verified(group, node, &verified(node, version)).await.unwrap();
+        store.publish_canary_record(group, node, &verified(node, version)).await.unwrap();
     }
-    let found = store.verified_packages("canary").await.unwrap();
+    let found = store.canary_records("canary").await.unwrap();
     assert_eq!(found, [verified("a", "2"), verified("b", "1")]);
 }
 
@@ -40,14 +40,14 @@ async fn verified_packages_are_read_per_group_and_the_latest_report_wins() {
 async fn an_unreadable_canary_report_is_an_error() {
     let etcd = Cluster::start(1).await;
     let store = store(&etcd);
-    store.publish_verified("canary", "a", &verified("a", "1")).await.unwrap();
+    store.publish_canary_record("canary", "a", &verified("a", "1")).await.unwrap();
     for (value, expected) in
         [("{}", "not a valid lockkeeper value"), (r#"{"schema":2}"#, "a newer")]
     {
         let key = format!("{PREFIX}/groups/canary/verified/b");
         etcd.client().await.put(key, value, None).await.unwrap();
-        let error = store.verified_packages("canary").await.unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
+        let error = store.canary_records("canary").await.unwrap_err();
+        assert!(matches!(error, LockStoreError::Unusable { .. }), "{error:?}");
         assert!(error.to_string().contains(expected), "{error}");
     }
 }
@@ -56,6 +56,6 @@ async fn an_unreadable_canary_report_is_an_error() {
 async fn the_local_store_does_not_support_canaries() {
     let dir = tempfile::tempdir().unwrap();
     let store = SlotStore::Local(LocalStore::new(dir.path().join("slots.json")));
-    let error = store.verified_packages("canary").await.unwrap_err();
+    let error = store.canary_records("canary").await.unwrap_err();
     assert!(error.to_string().contains("etcd-lock"), "{error}");
 }

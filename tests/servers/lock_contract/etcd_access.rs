@@ -2,10 +2,10 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper_core::{lock::change::AdminOp, workloads::health::Evidence};
+use lockkeeper_core::{lock::change::SemaphoreAdminOp, workloads::health::Evidence};
 use lockkeeper_lock::{
-    SlotStore, StoreError,
-    etcd::{EtcdAccess, EtcdStore},
+    LockStoreError, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{etcd::Cluster, wait::within};
 use tokio::{io::AsyncReadExt as _, net::TcpListener};
@@ -24,7 +24,7 @@ const REQUIRE_BOTH: AuthOptions =
     AuthOptions { certificate: true, user: true, short_tokens: false };
 
 /// Asserts that a node can acquire, release and view a slot with `access`.
-async fn assert_access_granted(access: &EtcdAccess) {
+async fn assert_access_granted(access: &EtcdConnectionSettings) {
     let store = etcd_store_with(access);
     within("a slot", store.acquire(&claim("a"), |_| {})).await.unwrap();
     store.release("a", "nonce-a", Duration::ZERO).await.unwrap();
@@ -32,11 +32,14 @@ async fn assert_access_granted(access: &EtcdAccess) {
 }
 
 /// Asserts that both `view` and `acquire` fail permanently, with an error that contains `expected`.
-async fn assert_access_denied(access: &EtcdAccess, expected: &str) {
+async fn assert_access_denied(access: &EtcdConnectionSettings, expected: &str) {
     let view_error = within("view returns", etcd_store_with(access).view()).await.unwrap_err();
     let acquire_error = spawn_acquire(etcd_store_with(access), claim("a")).wait_for_error().await;
     for error in [view_error, acquire_error] {
-        assert!(matches!(error, StoreError::Unusable { .. }), "expected {expected}, got {error:?}");
+        assert!(
+            matches!(error, LockStoreError::Unusable { .. }),
+            "expected {expected}, got {error:?}"
+        );
         assert!(error.to_string().contains(expected), "expected {expected}, got {error}");
     }
 }
@@ -56,7 +59,7 @@ async fn a_client_certificate_suffices_when_etcd_has_no_users() {
 #[tokio::test]
 async fn a_certificates_common_name_is_used_as_the_user() {
     let etcd = TlsEtcd::start(1, REQUIRE_BOTH).await;
-    let bare = EtcdAccess { user: None, password_file: None, ..etcd.access() };
+    let bare = EtcdConnectionSettings { user: None, password_file: None, ..etcd.access() };
     assert_access_granted(&with_certificates(
         bare.clone(),
         &etcd.ca.issue("agent", &[], VALID_YEAR),
@@ -80,7 +83,7 @@ async fn an_invalid_server_certificate_is_reported() {
 
     let etcd = TlsEtcd::start(1, AuthOptions::default()).await;
     let other_ca = CertificateAuthority::new();
-    let access = EtcdAccess { ca_file: Some(other_ca.cert_file()), ..etcd.access() };
+    let access = EtcdConnectionSettings { ca_file: Some(other_ca.cert_file()), ..etcd.access() };
     assert_access_denied(&access, "its certificate is not signed by the CA given").await;
 }
 
@@ -88,7 +91,7 @@ async fn an_invalid_server_certificate_is_reported() {
 async fn an_invalid_client_certificate_is_reported() {
     let etcd = TlsEtcd::start(1, REQUIRE_CERTIFICATE).await;
     let good = etcd.access();
-    let none = EtcdAccess { cert_file: None, key_file: None, ..good.clone() };
+    let none = EtcdConnectionSettings { cert_file: None, key_file: None, ..good.clone() };
     assert_access_denied(&none, "client certificate").await;
     let old = with_certificates(good.clone(), &etcd.ca.issue("old", &[], EXPIRED_YEAR));
     assert_access_denied(&old, "client certificate").await;
@@ -102,7 +105,7 @@ async fn a_missing_user_wrong_password_or_missing_role_is_reported() {
     let etcd = TlsEtcd::start(1, REQUIRE_USER).await;
     let good = etcd.access();
     assert_access_granted(&good).await;
-    let anonymous = EtcdAccess { user: None, password_file: None, ..good.clone() };
+    let anonymous = EtcdConnectionSettings { user: None, password_file: None, ..good.clone() };
     assert_access_denied(&anonymous, "user name is empty (etcd wants a user").await;
     let wrong = etcd.ca.path("wrong");
     fs::write(&wrong, "not-the-password\n").unwrap();
@@ -129,7 +132,7 @@ async fn each_role_has_only_the_permissions_it_needs() {
     assert_access_granted(&user("admin")).await;
     let viewer = etcd_store_with(&user("viewer"));
     assert_eq!(viewer.view().await.unwrap().slots.holders, []);
-    let lock = viewer.apply_admin_op(&AdminOp::Lock(claim("a"))).await.unwrap_err();
+    let lock = viewer.apply_admin_op(&SemaphoreAdminOp::Lock(claim("a"))).await.unwrap_err();
     assert!(lock.to_string().contains("permission denied"), "{lock}");
 
     // No role grants access to keys that merely start with the same characters as the prefix.
@@ -152,59 +155,62 @@ async fn invalid_credential_files_and_settings_are_reported() {
         Some(text.clone())
     };
     let gone = Some(PathBuf::from("/nonexistent/file"));
-    let good = EtcdAccess {
+    let good = EtcdConnectionSettings {
         ca_file: Some(ca.cert_file()),
-        ..EtcdAccess::insecure(&["https://127.0.0.1:1".to_owned()], Duration::from_secs(5))
+        ..EtcdConnectionSettings::insecure(
+            &["https://127.0.0.1:1".to_owned()],
+            Duration::from_secs(5),
+        )
     };
     let good = with_certificates(good, &certificates);
-    let view_error = async |access: EtcdAccess| {
+    let view_error = async |access: EtcdConnectionSettings| {
         let error = etcd_store_with(&access).view().await.unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
+        assert!(matches!(error, LockStoreError::Unusable { .. }), "{error:?}");
         error.to_string().replace(ca.path("").to_str().unwrap(), "/")
     };
     let cases = [
         (
-            EtcdAccess { ca_file: gone.clone(), ..good.clone() },
+            EtcdConnectionSettings { ca_file: gone.clone(), ..good.clone() },
             "CA file /nonexistent/file: no such file",
         ),
         (
-            EtcdAccess { key_file: gone.clone(), ..good.clone() },
+            EtcdConnectionSettings { key_file: gone.clone(), ..good.clone() },
             "key file /nonexistent/file: no such file",
         ),
         (
-            EtcdAccess { cert_file: Some(certificates.key.clone()), ..good.clone() },
+            EtcdConnectionSettings { cert_file: Some(certificates.key.clone()), ..good.clone() },
             "client certificate /agent-4096.key: no certificate in it (PEM)",
         ),
         (
-            EtcdAccess { key_file: Some(certificates.cert.clone()), ..good.clone() },
+            EtcdConnectionSettings { key_file: Some(certificates.cert.clone()), ..good.clone() },
             "key file /agent-4096.crt: no private key in it (PEM, not encrypted)",
         ),
         (
-            EtcdAccess { key_file: Some(other.key.clone()), ..good.clone() },
+            EtcdConnectionSettings { key_file: Some(other.key.clone()), ..good.clone() },
             "client certificate /agent-4096.crt and key /other-4096.key do not go together",
         ),
         (
-            EtcdAccess { ca_file: Some(PathBuf::from("/")), ..good.clone() },
+            EtcdConnectionSettings { ca_file: Some(PathBuf::from("/")), ..good.clone() },
             "CA file /: cannot be read (Is a directory",
         ),
         (
-            EtcdAccess { ca_file: None, ..good.clone() },
+            EtcdConnectionSettings { ca_file: None, ..good.clone() },
             "https://127.0.0.1:1: https needs the certificate of the CA",
         ),
         (
-            EtcdAccess { key_file: None, ..good.clone() },
+            EtcdConnectionSettings { key_file: None, ..good.clone() },
             "a client certificate and its key go together",
         ),
         (
-            EtcdAccess { user: Some("agent".into()), ..good.clone() },
+            EtcdConnectionSettings { user: Some("agent".into()), ..good.clone() },
             "a user and a password file go together",
         ),
         (
-            EtcdAccess { endpoints: vec!["http://127.0.0.1:1".into()], ..good.clone() },
+            EtcdConnectionSettings { endpoints: vec!["http://127.0.0.1:1".into()], ..good.clone() },
             "certificates are of no use with http endpoints",
         ),
         (
-            EtcdAccess {
+            EtcdConnectionSettings {
                 endpoints: vec!["https://127.0.0.1:1".into(), "http://127.0.0.1:1".into()],
                 ..good.clone()
             },
@@ -223,7 +229,8 @@ async fn invalid_credential_files_and_settings_are_reported() {
             "CA file /text: a certificate in it is bad",
         ),
     ] {
-        let message = view_error(EtcdAccess { ca_file: text(content), ..good.clone() }).await;
+        let message =
+            view_error(EtcdConnectionSettings { ca_file: text(content), ..good.clone() }).await;
         assert!(message.starts_with(expected), "expected {expected}, got {message}");
     }
     for content in ["", "\n", "two\nlines\n"] {
@@ -249,9 +256,9 @@ async fn an_aborted_tls_handshake_is_reported_for_both_eof_and_reset() {
                 }
             }
         });
-        let access = EtcdAccess { endpoints: vec![endpoint.clone()], ..etcd.access() };
+        let access = EtcdConnectionSettings { endpoints: vec![endpoint.clone()], ..etcd.access() };
         let error = within("view returns", etcd_store_with(&access).view()).await.unwrap_err();
-        assert!(matches!(error, StoreError::Unreachable { .. }), "{error:?}");
+        assert!(matches!(error, LockStoreError::Unreachable { .. }), "{error:?}");
         let cause = if reads { "tls handshake eof" } else { "connection reset by peer" };
         assert_eq!(error.to_string(), format!("{endpoint}: {cause} (does it speak TLS?)"));
     }
@@ -262,11 +269,12 @@ async fn confusing_http_and_https_is_reported() {
     let plain = Cluster::start(1).await;
     let etcd = TlsEtcd::start(1, AuthOptions::default()).await;
     let https = |urls: Vec<String>| urls[0].replace("http://", "https://");
-    let access = EtcdAccess { endpoints: vec![https(plain.endpoints())], ..etcd.access() };
+    let access =
+        EtcdConnectionSettings { endpoints: vec![https(plain.endpoints())], ..etcd.access() };
     let error = within("view returns", etcd_store_with(&access).view()).await.unwrap_err();
     assert!(error.to_string().contains("does it speak TLS?"), "{error}");
     let http = etcd.cluster.endpoints()[0].replace("https://", "http://");
-    let access = EtcdAccess::insecure(&[http], Duration::from_secs(5));
+    let access = EtcdConnectionSettings::insecure(&[http], Duration::from_secs(5));
     assert_access_denied(&access, "it speaks TLS: write https://").await;
 }
 
@@ -277,7 +285,7 @@ async fn wait_until_reachable(store: &LockClient) {
         loop {
             match store.view().await {
                 Ok(_) => return,
-                Err(StoreError::Unreachable { .. }) => tokio::task::yield_now().await,
+                Err(LockStoreError::Unreachable { .. }) => tokio::task::yield_now().await,
                 Err(error) => panic!("{error:?}"),
             }
         }
@@ -370,7 +378,7 @@ async fn authentication_can_be_enabled_while_a_client_is_connected() {
 #[tokio::test]
 async fn requests_fail_over_to_other_members() {
     let mut etcd = TlsEtcd::start(3, REQUIRE_BOTH).await;
-    let access = EtcdAccess { timeout: Duration::from_secs(10), ..etcd.access() };
+    let access = EtcdConnectionSettings { timeout: Duration::from_secs(10), ..etcd.access() };
     let first = etcd.cluster.leader().await;
     let mut reordered = access.clone();
     reordered.endpoints.swap(0, first);
@@ -379,7 +387,7 @@ async fn requests_fail_over_to_other_members() {
     etcd.cluster.kill(first);
     etcd.cluster.leader().await;
     wait_until_reachable(&store).await;
-    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
 
     // A member that accepts the connection but never responds has not received the request, so even
     // a write can fail over.
@@ -390,7 +398,8 @@ async fn requests_fail_over_to_other_members() {
     etcd.cluster.freeze(frozen);
     let mut reordered = access;
     reordered.endpoints.swap(0, frozen);
-    let view = etcd_store_with(&reordered).apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
+    let view =
+        etcd_store_with(&reordered).apply_admin_op(&SemaphoreAdminOp::SetMax(3)).await.unwrap();
     assert_eq!(view.slots.max, 3);
 }
 

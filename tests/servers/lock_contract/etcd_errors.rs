@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::lock::change::AdminOp;
-use lockkeeper_lock::{NodeRecord, StoreError};
+use lockkeeper_core::lock::change::SemaphoreAdminOp;
+use lockkeeper_lock::{LockStoreError, NodeRecord};
 use support::{
     etcd::Cluster,
     wait::{eventually, within},
@@ -39,7 +39,7 @@ fn store_at(url: &str) -> LockClient {
     etcd_store(&[url.to_owned()])
 }
 
-async fn acquire_error(store: LockClient) -> StoreError {
+async fn acquire_error(store: LockClient) -> LockStoreError {
     spawn_acquire(store, claim("a")).wait_for_error().await
 }
 
@@ -53,7 +53,7 @@ async fn a_server_that_is_not_etcd_is_unusable() {
         let url = start_mock_server(text).await;
         for error in [store_at(&url).view().await.unwrap_err(), acquire_error(store_at(&url)).await]
         {
-            assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
+            assert!(matches!(error, LockStoreError::Unusable { .. }), "{error:?}");
             let message = error.to_string();
             assert!(message.starts_with(&format!("{url}: the server is not etcd")), "{message}");
         }
@@ -64,7 +64,7 @@ async fn a_server_that_is_not_etcd_is_unusable() {
 async fn invalid_endpoints_are_unusable() {
     for url in ["ftp://192.0.2.1", "http://not a host", "https://192.0.2.1:2379"] {
         let error = etcd_store(&[url.to_owned()]).view().await.unwrap_err();
-        assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
+        assert!(matches!(error, LockStoreError::Unusable { .. }), "{error:?}");
         assert!(error.to_string().starts_with(url), "{error}");
     }
     let none = etcd_store(&[]).view().await.unwrap_err();
@@ -75,7 +75,7 @@ async fn invalid_endpoints_are_unusable() {
 async fn a_refused_connection_is_unreachable_with_a_short_message() {
     let url = closed_port_url().await;
     let error = store_at(&url).view().await.unwrap_err();
-    assert!(matches!(error, StoreError::Unreachable { .. }));
+    assert!(matches!(error, LockStoreError::Unreachable { .. }));
     assert_eq!(error.to_string(), format!("{url}: connection refused"));
     let mut waiter = spawn_acquire(store_at(&url), claim("a"));
     for _ in 0..2 {
@@ -94,7 +94,7 @@ async fn an_unresponsive_server_is_unreachable() {
     let error = within("the request times out", store_at(&url).view()).await.unwrap_err();
     assert_eq!(error.to_string(), format!("{url}: no answer within 2s"));
     let both = etcd_store(&[url, start_mock_server("no").await]).view().await.unwrap_err();
-    assert!(matches!(both, StoreError::Unreachable { .. }), "one endpoint may still recover");
+    assert!(matches!(both, LockStoreError::Unreachable { .. }), "one endpoint may still recover");
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn dead_and_non_etcd_endpoints_are_skipped() {
     let store = etcd_store(&endpoints);
     let token = within("a slot", store.acquire(&claim("a"), |_| {})).await.unwrap();
     assert!(token > 0);
-    store.apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::SetMax(3)).await.unwrap();
     store.release("a", "nonce-a", Duration::ZERO).await.unwrap();
     assert_eq!(store.view().await.unwrap().slots.holders, []);
 }
@@ -123,13 +123,13 @@ async fn an_unreadable_value_is_never_overwritten() {
         let errors = [
             store.view().await.unwrap_err(),
             store.held_token("a", "nonce-a").await.unwrap_err(),
-            store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap_err(),
+            store.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap_err(),
             store.apply_admin_op(&halt()).await.unwrap_err(),
             release,
             acquire_error(store.clone()).await,
         ];
         for error in errors {
-            assert!(matches!(error, StoreError::Unusable { .. }), "{error:?}");
+            assert!(matches!(error, LockStoreError::Unusable { .. }), "{error:?}");
             assert!(error.to_string().starts_with(&format!("{key}: ")), "{error}");
         }
         let kept = client.get(key.clone(), None).await.unwrap();

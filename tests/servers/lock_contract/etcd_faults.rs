@@ -11,12 +11,12 @@ use std::{
 
 use etcd_client::CompactionOptions;
 use lockkeeper_core::lock::{
-    change::AdminOp,
-    semaphore::{GroupSemaphore, GroupView},
+    change::SemaphoreAdminOp,
+    semaphore::{GroupSemaphore, LockGroupView},
 };
 use lockkeeper_lock::{
-    NodeRecord, SlotStore, StoreError,
-    etcd::{EtcdAccess, EtcdStore},
+    LockStoreError, NodeRecord, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
     etcd::Cluster,
@@ -57,9 +57,9 @@ async fn release(store: &LockClient, node: &str) {
     .await;
 }
 
-fn unreachable_message(update: &Result<GroupView, StoreError>) -> Option<String> {
+fn unreachable_message(update: &Result<LockGroupView, LockStoreError>) -> Option<String> {
     match update {
-        Err(StoreError::Unreachable { message: what }) => Some(what.clone()),
+        Err(LockStoreError::Unreachable { message: what }) => Some(what.clone()),
         _ => None,
     }
 }
@@ -103,7 +103,7 @@ impl Fleet {
 #[tokio::test]
 async fn slots_are_granted_in_order_while_members_are_killed() {
     let mut cluster = Cluster::start(3).await;
-    etcd_store(&cluster.endpoints()).apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
+    etcd_store(&cluster.endpoints()).apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
     let (nodes, rounds) = (10, 12);
     let fleet = Fleet::start(&cluster.endpoints(), nodes, rounds, 2);
     for kill in 0..4 {
@@ -134,9 +134,9 @@ async fn acquire_reports_a_lost_quorum_and_continues_when_it_returns() {
     let message = waiter.wait_for_update("the quorum is lost", unreachable_message).await;
     assert!(message.contains("http://127."), "{message}");
     waiter.wait_for_update("the quorum is still lost", unreachable_message).await;
-    assert!(matches!(store.view().await, Err(StoreError::Unreachable { .. })));
+    assert!(matches!(store.view().await, Err(LockStoreError::Unreachable { .. })));
     let failed = store.release("x", "nonce-x", Duration::ZERO).await;
-    assert!(matches!(failed, Err(StoreError::Unreachable { .. })));
+    assert!(matches!(failed, Err(LockStoreError::Unreachable { .. })));
     cluster.restart(leader);
     release(&store, "x").await;
     waiter.wait_for_token().await;
@@ -316,8 +316,10 @@ async fn a_ticket_delayed_until_after_its_waiter_was_served_has_no_effect() {
     let mut endpoints = vec![proxy.url()];
     endpoints.extend(cluster.endpoints());
     // Use a TTL long enough that the lease would not have expired when the delayed ticket arrives.
-    let long_ttl_store =
-        EtcdStore::new(&EtcdAccess::insecure(&endpoints, Duration::from_secs(1)), PREFIX);
+    let long_ttl_store = EtcdStore::new(
+        &EtcdConnectionSettings::insecure(&endpoints, Duration::from_secs(1)),
+        PREFIX,
+    );
     let long_ttl_store = long_ttl_store.with_ticket_ttl(Duration::from_secs(600));
     spawn_acquire(LockClient::new(SlotStore::Etcd(long_ttl_store)), claim("a"))
         .wait_for_token()
@@ -360,7 +362,7 @@ async fn a_delayed_record_does_not_replace_a_newer_one() {
         address: None,
     };
     let delayed = lock.publish("a", &record("draining", "draining")).await;
-    assert!(matches!(delayed, Err(StoreError::Unreachable { .. })));
+    assert!(matches!(delayed, Err(LockStoreError::Unreachable { .. })));
     let newest = record("steady", "in-service");
     lock.publish("a", &newest).await.unwrap();
     let before = handled_txn_count(cluster).await;
@@ -447,7 +449,7 @@ async fn cost_per_hand_off(nodes: u16) -> (f64, f64) {
     let Bench::Etcd(cluster) = &bench else { panic!() };
     // Use a long TTL, because lease renewals would make the counts depend on timing.
     let store = || {
-        let access = EtcdAccess::insecure(&cluster.endpoints(), Duration::from_secs(5));
+        let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(5));
         let store = EtcdStore::new(&access, PREFIX);
         LockClient::new(SlotStore::Etcd(store.with_ticket_ttl(Duration::from_secs(600))))
     };
@@ -493,7 +495,7 @@ async fn a_holder_removed_by_editing_the_etcd_value_can_acquire_again() {
 #[tokio::test]
 async fn a_node_notices_when_etcd_has_lost_its_record() {
     let cluster = Cluster::start(1).await;
-    let access = EtcdAccess::insecure(&cluster.endpoints(), Duration::from_secs(2));
+    let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(2));
     let store = EtcdStore::new(&access, PREFIX).with_heartbeat_ttl(Duration::from_secs(2));
     let store = SlotStore::Etcd(store);
     let record = NodeRecord {
@@ -505,7 +507,7 @@ async fn a_node_notices_when_etcd_has_lost_its_record() {
         report: None,
         address: None,
     };
-    store.publish_record("a", &record).await.unwrap();
+    store.publish_node_record("a", &record).await.unwrap();
     let client = cluster.client().await;
     let lease = eventually("the node is alive", || {
         let mut client = client.clone();
@@ -519,5 +521,5 @@ async fn a_node_notices_when_etcd_has_lost_its_record() {
     let all = etcd_client::DeleteOptions::new().with_prefix();
     client.clone().delete(PREFIX, Some(all)).await.unwrap();
     client.clone().lease_revoke(lease).await.unwrap();
-    within("the node notices the lost record", store.wait_until_record_stale()).await;
+    within("the node notices the lost record", store.wait_until_node_record_stale()).await;
 }

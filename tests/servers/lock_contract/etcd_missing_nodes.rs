@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::{fleet::missing::Silence, lock::history::HistoryAction};
+use lockkeeper_core::{fleet::missing::MachineSilence, lock::history::LockHistoryAction};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
 };
 use support::{
     etcd::Cluster,
@@ -21,7 +21,7 @@ const SHORT_TTL: Duration = Duration::from_secs(2);
 /// Returns a separate client with a short heartbeat TTL. Dropping it simulates a machine that
 /// disappears.
 fn machine(cluster: &Cluster) -> LockClient {
-    let access = EtcdAccess::insecure(&cluster.endpoints(), Duration::from_secs(5));
+    let access = EtcdConnectionSettings::insecure(&cluster.endpoints(), Duration::from_secs(5));
     LockClient::new(SlotStore::Etcd(EtcdStore::new(&access, PREFIX).with_heartbeat_ttl(SHORT_TTL)))
 }
 
@@ -44,7 +44,7 @@ async fn value(cluster: &Cluster, key: &str) -> Option<String> {
 }
 
 /// Waits until `node` has been missing for at least a second, and returns its missing-node entry.
-async fn wait_until_missing(store: &LockClient, node: &str) -> Silence {
+async fn wait_until_missing(store: &LockClient, node: &str) -> MachineSilence {
     eventually("the node is reported missing", || async {
         let missed = store.store.scan_missing_nodes(SHORT_TTL).await.unwrap()?;
         missed.machines().get(node).copied().filter(|silence| silence.secs > 0)
@@ -117,9 +117,9 @@ async fn a_slot_is_freed_only_if_its_holder_is_still_missing() {
     let silence = wait_until_missing(&b, "a").await;
     assert!(b.store.free_missing_node_slots(&b.groups, "a", &silence, why).await.unwrap());
     within("b acquires the freed slot", b.acquire(&claim("b"), |_| {})).await.unwrap();
-    let history = b.store.history("default").await.unwrap();
+    let history = b.store.group_history("default").await.unwrap();
     let freed =
-        history.iter().find(|entry| entry.action == HistoryAction::UnlockedByForce).unwrap();
+        history.iter().find(|entry| entry.action == LockHistoryAction::UnlockedByForce).unwrap();
     assert_eq!((&*freed.node, &*freed.by, &*freed.reason), ("a", "host-b", "terminated"));
 }
 

@@ -26,7 +26,7 @@ async fn a_long_history_and_a_large_fleet_are_read_completely() {
     // About 5 MB of history and 5 MB of node records.
     let text = "x".repeat(1000);
     let entry = |at| format!(r#"{{"at":"{at}","what":"locked","by":"{text}"}}"#);
-    let (now, old) = (entry(clock::wall()), entry(Timestamp::UNIX_EPOCH));
+    let (now, old) = (entry(clock::wall_clock_now()), entry(Timestamp::UNIX_EPOCH));
     let record = format!(r#"{{"name":"n","phase":"steady","text":"{text}","service":"down"}}"#);
     let entries =
         (0..5000).map(|i| (format!("{PREFIX}/groups/default/history/{i:020}"), now.clone()));
@@ -35,7 +35,7 @@ async fn a_long_history_and_a_large_fleet_are_read_completely() {
     // lease.
     let expired = [(format!("{PREFIX}/groups/default/history/0"), old)];
     put_all(&bench, entries.chain(records).chain(expired)).await;
-    assert_eq!(store.store.history("default").await.unwrap().len(), 5000);
+    assert_eq!(store.store.group_history("default").await.unwrap().len(), 5000);
     let nodes = store.nodes().await.unwrap();
     assert_eq!((nodes.len(), nodes.contains_key("04999")), (5000, true));
 }
@@ -48,9 +48,9 @@ async fn more_groups_than_fit_in_one_transaction_are_read() {
     let slots = r#"{"schema":1,"max":3,"holders":[]}"#;
     put_all(&bench, (0..70).map(|i| (format!("{PREFIX}/groups/g{i}/slots"), slots.to_owned())))
         .await;
-    let groups = store.store.groups().await.unwrap();
+    let groups = store.store.group_names().await.unwrap();
     assert_eq!(groups.len(), 71);
-    let views = store.store.view(&groups).await.unwrap();
+    let views = store.store.view_groups(&groups).await.unwrap();
     assert_eq!(views.len(), 71);
     assert_eq!(views["g69"].slots.max, 3);
     assert!(views["default"].slots.halt.is_some());

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use lockkeeper_core::{
-    lock::quorum::{EtcdCluster as ClusterStatus, LeadershipHandover},
+    lock::quorum::{EtcdCluster as ClusterStatus, EtcdLeadershipHandover},
     workloads::health::Evidence,
 };
 use lockkeeper_lock::SlotStore;
@@ -21,7 +21,7 @@ fn store(cluster: &Cluster) -> SlotStore {
 }
 
 async fn cluster_status(store: &SlotStore, local_addrs: &[IpAddr]) -> ClusterStatus {
-    store.cluster_status(local_addrs).await.unwrap().unwrap()
+    store.etcd_cluster_status(local_addrs).await.unwrap().unwrap()
 }
 
 async fn risk_reasons(store: &SlotStore, local_addrs: &[IpAddr]) -> Vec<String> {
@@ -71,15 +71,15 @@ async fn a_dead_member_blocks_reboots_until_it_returns() {
 async fn a_machine_without_a_member_is_unaffected() {
     let mut cluster = Cluster::start(3).await;
     let store = store(&cluster);
-    assert!(store.has_local_member(&[cluster.address(1)]).await.unwrap());
+    assert!(store.has_local_etcd_member(&[cluster.address(1)]).await.unwrap());
     cluster.kill(2);
     cluster.wait_until_ready().await;
-    assert!(!store.has_local_member(&non_member_addrs()).await.unwrap());
+    assert!(!store.has_local_etcd_member(&non_member_addrs()).await.unwrap());
     assert_eq!(store.quorum_risk(&non_member_addrs()).await, Evidence::No);
     store.check_voters_healthy(&non_member_addrs()).await.unwrap();
     assert_eq!(
-        store.transfer_leadership(&non_member_addrs()).await.unwrap(),
-        LeadershipHandover::default()
+        store.transfer_etcd_leadership(&non_member_addrs()).await.unwrap(),
+        EtcdLeadershipHandover::default()
     );
 }
 
@@ -89,9 +89,9 @@ async fn members_that_advertise_localhost_are_identified_by_their_endpoint() {
         Cluster::start_with(2, &["--advertise-client-urls", "http://localhost:2379"]).await;
     let store = store(&cluster);
     wait_until_healthy(&cluster, &store).await;
-    assert!(!store.has_local_member(&non_member_addrs()).await.unwrap());
+    assert!(!store.has_local_etcd_member(&non_member_addrs()).await.unwrap());
     let leader = cluster.leader().await;
-    let handover = store.transfer_leadership(&[cluster.address(leader)]).await.unwrap();
+    let handover = store.transfer_etcd_leadership(&[cluster.address(leader)]).await.unwrap();
     assert_eq!(handover.new_leader, Some(format!("m{}", 1 - leader)));
     assert_eq!(cluster.leader().await, 1 - leader);
 }
@@ -115,7 +115,7 @@ async fn without_a_quorum_the_survivor_still_lists_the_other_members() {
     cluster.kill(2);
     let found = eventually("the survivor sees no leader", || async {
         store
-            .cluster_status(&local_addrs)
+            .etcd_cluster_status(&local_addrs)
             .await
             .ok()
             .flatten()
@@ -129,7 +129,7 @@ async fn without_a_quorum_the_survivor_still_lists_the_other_members() {
         message.contains("m1 is unhealthy") && message.contains("m2 is unhealthy"),
         "{message}"
     );
-    assert!(matches!(found.quorum_risk(), Evidence::Yes { .. }));
+    assert!(matches!(found.quorum_risk_if_rebooted(), Evidence::Yes { .. }));
     cluster.restart(1);
     cluster.restart(2);
     wait_until_healthy(&cluster, &store).await;
@@ -143,14 +143,14 @@ async fn an_unreachable_cluster_fails_every_quorum_check() {
     assert!(matches!(store.quorum_risk(&local_addrs).await, Evidence::Unknown { .. }));
     assert!(
         store
-            .has_local_member(&local_addrs)
+            .has_local_etcd_member(&local_addrs)
             .await
             .unwrap_err()
             .to_string()
             .contains("connection refused")
     );
     assert!(store.check_voters_healthy(&local_addrs).await.is_err());
-    assert!(store.transfer_leadership(&local_addrs).await.is_err());
+    assert!(store.transfer_etcd_leadership(&local_addrs).await.is_err());
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn clusters_of_one_or_two_members_allow_a_reboot_with_a_warning() {
         let (store, local_addrs) = (store(&cluster), [cluster.address(0)]);
         wait_until_healthy(&cluster, &store).await;
         assert_eq!(store.quorum_risk(&local_addrs).await, Evidence::No);
-        let warning = store.transfer_leadership(&local_addrs).await.unwrap().warning.unwrap();
+        let warning = store.transfer_etcd_leadership(&local_addrs).await.unwrap().warning.unwrap();
         assert!(
             warning.starts_with(&format!("etcd has {size} voting member(s), 1 of")),
             "{warning}"
@@ -189,12 +189,13 @@ async fn the_leader_transfers_leadership_to_another_member() {
         wait_until_healthy(&cluster, &store).await;
         let leader = cluster.leader().await;
         let local_addrs = [cluster.address(leader)];
-        let successor = store.transfer_leadership(&local_addrs).await.unwrap().new_leader.unwrap();
+        let successor =
+            store.transfer_etcd_leadership(&local_addrs).await.unwrap().new_leader.unwrap();
         let now = cluster.leader().await;
         assert_ne!(now, leader);
         assert_eq!(successor, format!("m{now}"));
         // A follower has nothing to hand over.
-        assert_eq!(store.transfer_leadership(&local_addrs).await.unwrap().new_leader, None);
+        assert_eq!(store.transfer_etcd_leadership(&local_addrs).await.unwrap().new_leader, None);
         assert_eq!(cluster.leader().await, now);
     }
 }
@@ -207,7 +208,7 @@ async fn the_leader_does_not_hand_over_to_a_dead_member() {
     let leader = cluster.leader().await;
     let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(dead);
-    let handover = store.transfer_leadership(&[cluster.address(leader)]).await.unwrap();
+    let handover = store.transfer_etcd_leadership(&[cluster.address(leader)]).await.unwrap();
     assert_eq!(handover.new_leader, Some(format!("m{alive}")));
     assert_eq!(cluster.leader().await, alive);
 }
@@ -224,9 +225,9 @@ async fn a_learner_neither_counts_for_the_quorum_nor_becomes_leader() {
     })
     .await;
     assert_eq!((status.members.len(), status.voters().count(), status.quorum_size()), (2, 1, 1));
-    assert_eq!(store.transfer_leadership(&local_addrs).await.unwrap().new_leader, None);
+    assert_eq!(store.transfer_etcd_leadership(&local_addrs).await.unwrap().new_leader, None);
     let learner_addrs = [cluster.address(learner)];
-    assert!(store.has_local_member(&learner_addrs).await.unwrap());
+    assert!(store.has_local_etcd_member(&learner_addrs).await.unwrap());
     assert_eq!(store.quorum_risk(&learner_addrs).await, Evidence::No);
     cluster.kill(learner);
     store.check_voters_healthy(&local_addrs).await.unwrap();

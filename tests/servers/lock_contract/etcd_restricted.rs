@@ -2,7 +2,7 @@
 //! call must not make a member count as unhealthy.
 
 use lockkeeper_core::{
-    lock::quorum::{EtcdCluster, LeadershipHandover, RaftLeader},
+    lock::quorum::{EtcdCluster, EtcdLeadershipHandover, RaftLeader},
     workloads::health::Evidence,
 };
 use lockkeeper_lock::SlotStore;
@@ -22,7 +22,7 @@ async fn wait_until_healthy(etcd: &RestrictedEtcd, store: &SlotStore) {
 }
 
 async fn cluster_status(store: &SlotStore, etcd: &RestrictedEtcd) -> EtcdCluster {
-    store.cluster_status(&[etcd.cluster.address(0)]).await.unwrap().unwrap()
+    store.etcd_cluster_status(&[etcd.cluster.address(0)]).await.unwrap().unwrap()
 }
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn a_machine_with_a_member_may_reboot_on_every_release() {
         wait_until_healthy(&etcd, &store).await;
         for index in 0..3 {
             let local_addrs = [etcd.cluster.address(index)];
-            assert!(store.has_local_member(&local_addrs).await.unwrap(), "{release:?}");
+            assert!(store.has_local_etcd_member(&local_addrs).await.unwrap(), "{release:?}");
             assert_eq!(store.quorum_risk(&local_addrs).await, Evidence::No, "{release:?}");
             store
                 .check_voters_healthy(&local_addrs)
@@ -41,12 +41,16 @@ async fn a_machine_with_a_member_may_reboot_on_every_release() {
                 .unwrap_or_else(|why| panic!("{release:?}: {why}"));
         }
         let leader = etcd.cluster.leader().await;
-        let handover = store.transfer_leadership(&[etcd.cluster.address(leader)]).await;
+        let handover = store.transfer_etcd_leadership(&[etcd.cluster.address(leader)]).await;
         if release == EtcdRelease::StatusAllowed {
             let why = handover.unwrap_err().to_string();
             assert!(why.contains("allows only the root user to transfer leadership"), "{why}");
         } else {
-            assert_eq!(handover.unwrap(), LeadershipHandover::default(), "the leader is unknown");
+            assert_eq!(
+                handover.unwrap(),
+                EtcdLeadershipHandover::default(),
+                "the leader is unknown"
+            );
         }
     }
 }
@@ -76,7 +80,7 @@ async fn a_machine_without_a_member_is_unaffected_even_without_a_member_list() {
     etcd.kill(2);
     etcd.cluster.wait_until_ready().await;
     let local_addrs = ["192.0.2.1".parse().unwrap()];
-    assert!(!store.has_local_member(&local_addrs).await.unwrap());
+    assert!(!store.has_local_etcd_member(&local_addrs).await.unwrap());
     assert_eq!(store.quorum_risk(&local_addrs).await, Evidence::No);
 }
 
@@ -90,7 +94,7 @@ async fn members_missing_from_the_endpoints_are_not_assumed_healthy() {
     // addresses.
     for index in [0, 1] {
         let local_addrs = [etcd.cluster.address(index)];
-        assert!(store.has_local_member(&local_addrs).await.unwrap());
+        assert!(store.has_local_etcd_member(&local_addrs).await.unwrap());
         let risk = store.quorum_risk(&local_addrs).await;
         let Evidence::Unknown { why } = risk else { panic!("{risk:?}") };
         assert!(why.ends_with("add all members to etcd.endpoints"), "{why}");
@@ -120,7 +124,7 @@ async fn a_lost_quorum_is_detected_without_a_login() {
         etcd.kill(2);
         let status = eventually("the survivor sees no leader", || async {
             store
-                .cluster_status(&[etcd.cluster.address(0)])
+                .etcd_cluster_status(&[etcd.cluster.address(0)])
                 .await
                 .ok()?
                 .filter(EtcdCluster::has_lost_quorum)

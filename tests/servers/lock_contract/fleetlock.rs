@@ -4,10 +4,10 @@
 use std::{future::Future as _, pin::pin, task::Poll, time::Duration};
 
 use lockkeeper_core::lock::{
-    change::AdminOp,
-    semaphore::{GroupView, Holder, SemaphoreRefusal},
+    change::SemaphoreAdminOp,
+    semaphore::{LockGroupView, LockSlotHolder, SemaphoreRefusal},
 };
-use lockkeeper_lock::{NodeRecord, SlotStore, StoreError, fleetlock::wire::FLEET_LOCK_NONCE};
+use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore, fleetlock::wire::FLEET_LOCK_NONCE};
 use support::{
     hub::{self, NO_DELAY_POLICY},
     wait::within,
@@ -23,7 +23,7 @@ fn backend(bench: &Bench) -> &Bench {
     }
 }
 
-async fn acquire(store: &LockClient, claim: &Holder) -> Result<i64, StoreError> {
+async fn acquire(store: &LockClient, claim: &LockSlotHolder) -> Result<i64, LockStoreError> {
     within("acquire returns", store.acquire(claim, |_| {})).await
 }
 
@@ -35,11 +35,11 @@ fn nodes<'a>(ids: impl IntoIterator<Item = &'a String>) -> Vec<&'a str> {
     ids.into_iter().map(String::as_str).collect()
 }
 
-fn holders(view: &GroupView) -> Vec<&str> {
+fn holders(view: &LockGroupView) -> Vec<&str> {
     nodes(view.slots.holders.iter().map(|h| &h.node))
 }
 
-fn waiters(view: &GroupView) -> Vec<&str> {
+fn waiters(view: &LockGroupView) -> Vec<&str> {
     nodes(view.queue.iter().map(|t| &t.node))
 }
 
@@ -47,7 +47,7 @@ pub async fn an_id_used_by_a_direct_agent_is_refused(bench: Bench) {
     let agents = backend(&bench).store();
     acquire(&agents, &claim("a")).await.unwrap();
     let refused = acquire(&bench.store(), &claim("a")).await;
-    let Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { name, .. })) = refused else {
+    let Err(LockStoreError::Refused(SemaphoreRefusal::DuplicateNode { name, .. })) = refused else {
         panic!("{refused:?}")
     };
     assert!(name.contains("host-a"), "{name}");
@@ -59,7 +59,10 @@ pub async fn an_id_used_by_a_direct_agent_is_refused(bench: Bench) {
     );
     let waiting = enqueue(backend(&bench), "b").await;
     let refused = acquire(&bench.store(), &claim("b")).await;
-    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))));
+    assert!(matches!(
+        refused,
+        Err(LockStoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))
+    ));
     release(&bench.store(), "b").await;
     release(&agents, "a").await;
     waiting.wait_for_token().await;
@@ -160,21 +163,21 @@ pub async fn operations_that_fleetlock_lacks_return_errors(bench: Bench) {
     let Bench::Hub(_, url) = &bench else { panic!("no hub") };
     let client = hub::client(url);
     let groups = ["default".to_owned(), "more".to_owned()];
-    let unusable = |error: StoreError| match error {
-        StoreError::Unusable { message: what } => what,
+    let unusable = |error: LockStoreError| match error {
+        LockStoreError::Unusable { message: what } => what,
         error => panic!("{error:?}"),
     };
     let held = client.held_token(&groups[..1], "a", "nonce-a").await.unwrap_err();
     assert_eq!(unusable(held), format!("{url}: FleetLock cannot tell who holds a slot"));
-    let both = client.acquire(&groups, &claim("a"), |_| {}).await.unwrap_err();
+    let both = client.acquire_slots(&groups, &claim("a"), |_| {}).await.unwrap_err();
     assert!(unusable(both).contains("several groups at once"));
-    assert!(client.release(&groups, "a", "nonce-a", Duration::ZERO).await.is_err());
+    assert!(client.release_slots(&groups, "a", "nonce-a", Duration::ZERO).await.is_err());
     let lock = LockClient::new(client.clone());
-    unusable(lock.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap_err());
+    unusable(lock.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap_err());
     // The hub extends FleetLock with halt, resume and group queries.
-    for (change, halts) in [(super::bench::halt(), true), (AdminOp::Resume, false)] {
+    for (change, halts) in [(super::bench::halt(), true), (SemaphoreAdminOp::Resume, false)] {
         lock.apply_admin_op(&change).await.unwrap();
-        let views = client.view(&groups[..1]).await.unwrap();
+        let views = client.view_groups(&groups[..1]).await.unwrap();
         assert_eq!(views["default"].slots.halt.is_some(), halts);
     }
     let record = NodeRecord {
@@ -186,7 +189,7 @@ pub async fn operations_that_fleetlock_lacks_return_errors(bench: Bench) {
         report: None,
         address: None,
     };
-    client.publish_record("a", &record).await.unwrap();
+    client.publish_node_record("a", &record).await.unwrap();
     assert!(matches!(&client, SlotStore::FleetLock(_)));
     unusable(client.node_records().await.unwrap_err());
 }

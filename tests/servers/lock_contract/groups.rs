@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use lockkeeper_core::lock::{
-    change::AdminOp,
-    history::HistoryAction,
-    semaphore::{GroupView, Halt, Holder},
+    change::SemaphoreAdminOp,
+    history::LockHistoryAction,
+    semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
 };
-use lockkeeper_lock::StoreError;
+use lockkeeper_lock::LockStoreError;
 use support::wait::{eventually, within};
 
 use super::bench::{Bench, LockClient, claim, halt, spawn_acquire};
 
-async fn view(lock: &LockClient, group: &str) -> GroupView {
-    let mut views = lock.store.view(&[group.to_owned()]).await.unwrap();
+async fn view(lock: &LockClient, group: &str) -> LockGroupView {
+    let mut views = lock.store.view_groups(&[group.to_owned()]).await.unwrap();
     views.remove(group).unwrap()
 }
 
@@ -37,11 +37,11 @@ async fn release(lock: &LockClient, node: &str) {
     lock.release(node, &format!("nonce-{node}"), Duration::ZERO).await.unwrap();
 }
 
-fn halt_for(secs: u64) -> AdminOp {
-    let AdminOp::Halt { halt, .. } = halt() else { panic!("not a halt") };
+fn halt_for(secs: u64) -> SemaphoreAdminOp {
+    let SemaphoreAdminOp::Halt { halt, .. } = halt() else { panic!("not a halt") };
     let duration = jiff::SignedDuration::from_secs(i64::try_from(secs).unwrap());
-    let expires = Some(lockkeeper_host::clock::wall().checked_add(duration).unwrap());
-    AdminOp::Halt { halt: Halt { expires, ..halt }, for_secs: Some(secs) }
+    let expires = Some(lockkeeper_host::clock::wall_clock_now().checked_add(duration).unwrap());
+    SemaphoreAdminOp::Halt { halt: GroupHalt { expires, ..halt }, for_secs: Some(secs) }
 }
 
 pub async fn a_node_in_several_groups_gets_all_slots_at_once_or_none(bench: Bench) {
@@ -94,7 +94,7 @@ pub async fn a_partial_holder_releases_its_slots_before_it_waits(bench: Bench) {
     let (rack, db) = (bench.store().in_groups(&["rack"]), bench.store().in_groups(&["db"]));
     let both = bench.store().in_groups(&["db", "rack"]);
     acquire(&both, "a").await;
-    db.apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    db.apply_admin_op(&SemaphoreAdminOp::Unlock("a".into())).await.unwrap();
     assert_eq!(
         both.held_token("a", "nonce-a").await.unwrap(),
         None,
@@ -109,7 +109,7 @@ pub async fn a_partial_holder_releases_its_slots_before_it_waits(bench: Bench) {
     assert!(again.is_waiting());
     release(&db, "x").await;
     again.wait_for_token().await;
-    db.apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    db.apply_admin_op(&SemaphoreAdminOp::Unlock("a".into())).await.unwrap();
     assert!(
         both.leave_queues("a", "nonce-a").await.unwrap().is_some(),
         "leaving reports the remaining slot"
@@ -145,11 +145,16 @@ pub async fn a_timed_halt_expires(bench: Bench) {
     .await;
     let again = lock.apply_admin_op(&halt_for(3600)).await.unwrap().slots.halt;
     let again = again.expect("an expired halt does not prevent a new one");
-    let other = Halt { reason: "another".to_owned(), ..again.clone() };
-    assert!(lock.apply_admin_op(&AdminOp::EndHalt(other)).await.unwrap().slots.halt.is_some());
-    assert_eq!(lock.apply_admin_op(&AdminOp::EndHalt(again)).await.unwrap().slots.halt, None);
+    let other = GroupHalt { reason: "another".to_owned(), ..again.clone() };
+    assert!(
+        lock.apply_admin_op(&SemaphoreAdminOp::EndHalt(other)).await.unwrap().slots.halt.is_some()
+    );
+    assert_eq!(
+        lock.apply_admin_op(&SemaphoreAdminOp::EndHalt(again)).await.unwrap().slots.halt,
+        None
+    );
     lock.apply_admin_op(&halt_for(3600)).await.unwrap();
-    let halted = lock.apply_admin_op(&AdminOp::Resume).await.unwrap();
+    let halted = lock.apply_admin_op(&SemaphoreAdminOp::Resume).await.unwrap();
     assert_eq!(halted.slots.halt, None);
     acquire(&lock, "a").await;
 }
@@ -166,7 +171,7 @@ pub async fn a_timed_halt_blocks_a_node_that_is_already_queued(bench: Bench) {
     let halted = lock.view().await.unwrap().slots;
     assert!(halted.halt.is_some() && halted.holders.is_empty(), "{halted:?}");
     assert!(head.is_waiting() && next.is_waiting());
-    lock.apply_admin_op(&AdminOp::Resume).await.unwrap();
+    lock.apply_admin_op(&SemaphoreAdminOp::Resume).await.unwrap();
     head.wait_for_token().await;
     release(&lock, "a").await;
     next.wait_for_token().await;
@@ -175,38 +180,42 @@ pub async fn a_timed_halt_blocks_a_node_that_is_already_queued(bench: Bench) {
 pub async fn the_history_lists_changes_in_order(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "a").await;
-    lock.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
-    lock.apply_admin_op(&AdminOp::Lock(Holder { nonce: String::new(), ..claim("b") }))
-        .await
-        .unwrap();
-    lock.apply_admin_op(&AdminOp::Unlock("b".into())).await.unwrap();
+    lock.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
+    lock.apply_admin_op(&SemaphoreAdminOp::Lock(LockSlotHolder {
+        nonce: String::new(),
+        ..claim("b")
+    }))
+    .await
+    .unwrap();
+    lock.apply_admin_op(&SemaphoreAdminOp::Unlock("b".into())).await.unwrap();
     lock.apply_admin_op(&halt()).await.unwrap();
-    lock.apply_admin_op(&AdminOp::Resume).await.unwrap();
+    lock.apply_admin_op(&SemaphoreAdminOp::Resume).await.unwrap();
     release(&lock, "a").await;
     release(&lock, "a").await;
-    let history = lock.store.history("default").await.unwrap();
+    let history = lock.store.group_history("default").await.unwrap();
     let actual: Vec<_> =
         history.iter().map(|e| (e.action, e.node.as_str(), e.by.as_str())).collect();
     let admin = "an admin on host-x";
     let expected = [
-        (HistoryAction::Locked, "a", "host-a"),
-        (HistoryAction::MaxSet, "", admin),
-        (HistoryAction::LockedByHand, "b", admin),
-        (HistoryAction::UnlockedByForce, "b", admin),
-        (HistoryAction::Halted, "", admin),
-        (HistoryAction::Resumed, "", admin),
-        (HistoryAction::Unlocked, "a", "host-a"),
+        (LockHistoryAction::Locked, "a", "host-a"),
+        (LockHistoryAction::MaxSet, "", admin),
+        (LockHistoryAction::LockedByHand, "b", admin),
+        (LockHistoryAction::UnlockedByForce, "b", admin),
+        (LockHistoryAction::Halted, "", admin),
+        (LockHistoryAction::Resumed, "", admin),
+        (LockHistoryAction::Unlocked, "a", "host-a"),
     ];
     assert_eq!(actual, expected);
     assert_eq!(history[3].name, "host-b");
     assert!(history[1..6].iter().all(|entry| entry.reason == "because"));
-    assert_eq!(lock.store.history("other").await.unwrap(), []);
+    assert_eq!(lock.store.group_history("other").await.unwrap(), []);
 }
 
 pub async fn the_overdue_mark_is_set_once_and_only_on_the_matching_holder(bench: Bench) {
     let lock = bench.store();
     acquire(&lock, "a").await;
-    let overdue = |nonce: &str| AdminOp::MarkOverdue { node: "a".into(), nonce: nonce.into() };
+    let overdue =
+        |nonce: &str| SemaphoreAdminOp::MarkOverdue { node: "a".into(), nonce: nonce.into() };
     let marker = bench.write_marker().await;
     lock.apply_admin_op(&overdue("of another run")).await.unwrap();
     assert_eq!(bench.write_marker().await, marker);
@@ -215,9 +224,13 @@ pub async fn the_overdue_mark_is_set_once_and_only_on_the_matching_holder(bench:
     let marker = bench.write_marker().await;
     lock.apply_admin_op(&overdue("nonce-a")).await.unwrap();
     assert_eq!(bench.write_marker().await, marker);
-    let refused =
-        lock.apply_admin_op(&AdminOp::Lock(Holder { nonce: String::new(), ..claim("b") })).await;
-    assert!(matches!(refused, Err(StoreError::Refused(_))), "an overdue holder still counts");
+    let refused = lock
+        .apply_admin_op(&SemaphoreAdminOp::Lock(LockSlotHolder {
+            nonce: String::new(),
+            ..claim("b")
+        }))
+        .await;
+    assert!(matches!(refused, Err(LockStoreError::Refused(_))), "an overdue holder still counts");
     release(&lock, "a").await;
     acquire(&lock, "a").await;
     assert!(
@@ -228,8 +241,8 @@ pub async fn the_overdue_mark_is_set_once_and_only_on_the_matching_holder(bench:
 
 pub async fn every_used_group_is_listed(bench: Bench) {
     let lock = bench.store();
-    assert_eq!(lock.store.groups().await.unwrap(), [""; 0]);
+    assert_eq!(lock.store.group_names().await.unwrap(), [""; 0]);
     acquire(&lock.clone().in_groups(&["db", "rack"]), "a").await;
-    lock.apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
-    assert_eq!(lock.store.groups().await.unwrap(), ["db", "default", "rack"]);
+    lock.apply_admin_op(&SemaphoreAdminOp::SetMax(3)).await.unwrap();
+    assert_eq!(lock.store.group_names().await.unwrap(), ["db", "default", "rack"]);
 }

@@ -2,8 +2,8 @@
 
 use jiff::SignedDuration;
 use lockkeeper_core::lock::{
-    change::{AdminOp, SemaphoreChange},
-    semaphore::Halt,
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::GroupHalt,
 };
 use lockkeeper_host::clock;
 use serde_json::Value;
@@ -19,11 +19,11 @@ const ADMIN: &str = "an admin on laptop";
 const HOUR: u64 = 3600;
 
 fn halt(by: &str, reason: &str, release: Option<&str>, for_secs: Option<u64>) -> SemaphoreChange {
-    let (by, reason, since) = (by.to_owned(), reason.to_owned(), clock::wall());
+    let (by, reason, since) = (by.to_owned(), reason.to_owned(), clock::wall_clock_now());
     let expires = for_secs.map(|secs| since + SignedDuration::from_secs(secs.cast_signed()));
     let release = release.map(str::to_owned);
-    let halt = Halt { reason: reason.clone(), by: by.clone(), since, release, expires };
-    SemaphoreChange { op: AdminOp::Halt { halt, for_secs }, by, reason }
+    let halt = GroupHalt { reason: reason.clone(), by: by.clone(), since, release, expires };
+    SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs }, by, reason }
 }
 
 fn failure(machine: &str) -> SemaphoreChange {
@@ -39,7 +39,7 @@ fn sale(for_secs: Option<u64>) -> SemaphoreChange {
 }
 
 fn resume(by: &str) -> SemaphoreChange {
-    SemaphoreChange { op: AdminOp::Resume, by: by.to_owned(), reason: String::new() }
+    SemaphoreChange { op: SemaphoreAdminOp::Resume, by: by.to_owned(), reason: String::new() }
 }
 
 /// Applies `changes` to a new group through the bench's own protocol, and returns a client of that
@@ -51,7 +51,7 @@ async fn group_with_changes(
 ) -> LockClient {
     let lock = bench.store().in_groups(&[&format!("case-{number}")]);
     for change in changes {
-        lock.store.apply_change(&lock.groups[0], change).await.unwrap();
+        lock.store.apply_semaphore_change(&lock.groups[0], change).await.unwrap();
     }
     lock
 }
@@ -111,7 +111,7 @@ pub async fn each_time_limit_ends_only_its_own_halt(bench: Bench) {
                     update.as_ref().ok()?.slots.halt.clone()
                 })
                 .await;
-            lock.store.apply_change(&lock.groups[0], &resume(ADMIN)).await.unwrap();
+            lock.store.apply_semaphore_change(&lock.groups[0], &resume(ADMIN)).await.unwrap();
         }
         waiter.wait_for_token().await;
     }
@@ -124,7 +124,11 @@ async fn a_resume_whose_reply_is_lost_lifts_one_halt() {
     let lock = group_with_changes(&bench, 0, &[failure("web-1"), deploy(None)]).await;
     let proxy =
         Proxy::with_fault(cluster.address(0), r#""what":"resumed""#, Fault::LoseReplies).await;
-    etcd_store(&[proxy.url()]).store.apply_change(&lock.groups[0], &resume(SCRIPT)).await.unwrap();
+    etcd_store(&[proxy.url()])
+        .store
+        .apply_semaphore_change(&lock.groups[0], &resume(SCRIPT))
+        .await
+        .unwrap();
     assert!(proxy.has_fault_fired());
     assert_eq!(halt_reasons(&lock).await, ["web-1"]);
 }

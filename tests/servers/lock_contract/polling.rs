@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::lock::semaphore::{GroupView, Holder, SemaphoreRefusal};
-use lockkeeper_lock::{StoreError, poll::PollOutcome};
+use lockkeeper_core::lock::semaphore::{LockGroupView, LockSlotHolder, SemaphoreRefusal};
+use lockkeeper_lock::{LockStoreError, poll::PollOutcome};
 use support::{
     proxy::{Fault, Proxy},
     wait::{eventually, within},
@@ -14,7 +14,7 @@ use super::bench::{Bench, LockClient, claim, enqueue, etcd_store, spawn_acquire}
 const MINUTE: Duration = Duration::from_secs(60);
 
 async fn poll(lock: &LockClient, node: &str, ttl: Duration) -> PollOutcome {
-    lock.store.poll("default", &claim(node), ttl).await.unwrap()
+    lock.store.poll_for_slot("default", &claim(node), ttl).await.unwrap()
 }
 
 /// Polls for `node`, which must not be admitted, and returns the number of waiters ahead of it.
@@ -30,7 +30,7 @@ async fn end_claim(lock: &LockClient, node: &str) -> bool {
     lock.store.end_polled_claim("default", node, &nonce, Duration::ZERO).await.unwrap()
 }
 
-fn holders(view: &GroupView) -> Vec<&str> {
+fn holders(view: &LockGroupView) -> Vec<&str> {
     view.slots.holders.iter().map(|h| h.node.as_str()).collect()
 }
 
@@ -91,9 +91,12 @@ pub async fn pollers_and_waiters_share_one_queue(bench: Bench) {
     assert!(matches!(poll(&lock, "p1", MINUTE).await, PollOutcome::Granted(_)));
     end_claim(&lock, "p1").await;
     waiter.wait_for_token().await;
-    let foreign = Holder { nonce: "other".into(), ..claim("w") };
-    let refused = lock.store.poll("default", &foreign, MINUTE).await;
-    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))));
+    let foreign = LockSlotHolder { nonce: "other".into(), ..claim("w") };
+    let refused = lock.store.poll_for_slot("default", &foreign, MINUTE).await;
+    assert!(matches!(
+        refused,
+        Err(LockStoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))
+    ));
     lock.release("w", "nonce-w", Duration::ZERO).await.unwrap();
     assert!(matches!(poll(&lock, "p2", MINUTE).await, PollOutcome::Granted(_)));
 }
@@ -158,6 +161,10 @@ async fn an_admission_whose_reply_is_lost_is_recovered_by_the_same_poll() {
     };
     assert!(proxy.has_fault_fired());
     assert_eq!(bench.store().held_token("a", "nonce-a").await.unwrap(), Some(token));
-    assert_eq!(bench.store().store.history("default").await.unwrap().len(), 1, "admitted once");
+    assert_eq!(
+        bench.store().store.group_history("default").await.unwrap().len(),
+        1,
+        "admitted once"
+    );
     assert!(end_claim(&lock, "a").await);
 }

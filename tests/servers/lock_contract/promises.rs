@@ -13,10 +13,10 @@ use std::{
 };
 
 use lockkeeper_core::lock::{
-    change::AdminOp,
-    semaphore::{GroupView, Holder, SemaphoreRefusal},
+    change::SemaphoreAdminOp,
+    semaphore::{LockGroupView, LockSlotHolder, SemaphoreRefusal},
 };
-use lockkeeper_lock::{NodeRecord, StoreError};
+use lockkeeper_lock::{LockStoreError, NodeRecord};
 use support::wait::within;
 use tokio::sync::Barrier;
 
@@ -24,7 +24,7 @@ use super::bench::{Bench, LockClient, Waiter, claim, enqueue, halt};
 
 const NO_SETTLE_TIME: Duration = Duration::ZERO;
 
-async fn acquire(store: &LockClient, claim: &Holder) -> Result<i64, StoreError> {
+async fn acquire(store: &LockClient, claim: &LockSlotHolder) -> Result<i64, LockStoreError> {
     within("acquire returns", store.acquire(claim, |_| {})).await
 }
 
@@ -32,16 +32,16 @@ async fn release(store: &LockClient, node: &str) {
     store.release(node, &format!("nonce-{node}"), NO_SETTLE_TIME).await.unwrap();
 }
 
-fn holders(view: &GroupView) -> Vec<&str> {
+fn holders(view: &LockGroupView) -> Vec<&str> {
     view.slots.holders.iter().map(|h| h.node.as_str()).collect()
 }
 
-fn waiters(view: &GroupView) -> Vec<&str> {
+fn waiters(view: &LockGroupView) -> Vec<&str> {
     view.queue.iter().map(|t| t.node.as_str()).collect()
 }
 
 pub async fn holders_never_exceed_max(bench: Bench) {
-    bench.store().apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
+    bench.store().apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
     let holding = Arc::new(AtomicUsize::new(0));
     let pair = Arc::new(Barrier::new(2));
     let mut tasks = tokio::task::JoinSet::new();
@@ -91,7 +91,7 @@ pub async fn first_come_first_served(bench: Bench) {
 pub async fn acquiring_again_returns_the_same_token(bench: Bench) {
     let store = bench.store();
     assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), None);
-    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
     let token = acquire(&store, &claim("a")).await.unwrap();
     acquire(&store, &claim("b")).await.unwrap();
     store.apply_admin_op(&halt()).await.unwrap();
@@ -104,17 +104,20 @@ pub async fn acquiring_again_returns_the_same_token(bench: Bench) {
 
 pub async fn a_second_machine_with_the_same_node_id_is_refused(bench: Bench) {
     let store = bench.store();
-    let clone = Holder { nonce: "other".into(), name: "host-clone".into(), ..claim("a") };
+    let clone = LockSlotHolder { nonce: "other".into(), name: "host-clone".into(), ..claim("a") };
     acquire(&store, &claim("a")).await.unwrap();
     let refused = acquire(&bench.store(), &clone).await;
-    let Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { name, .. })) = refused else {
+    let Err(LockStoreError::Refused(SemaphoreRefusal::DuplicateNode { name, .. })) = refused else {
         panic!("{refused:?}")
     };
     assert_eq!(name, "host-a");
     let b = enqueue(&bench, "b").await;
-    let clone = Holder { nonce: "other".into(), ..claim("b") };
+    let clone = LockSlotHolder { nonce: "other".into(), ..claim("b") };
     let refused = acquire(&bench.store(), &clone).await;
-    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))));
+    assert!(matches!(
+        refused,
+        Err(LockStoreError::Refused(SemaphoreRefusal::DuplicateNode { .. }))
+    ));
     let view = store.view().await.unwrap();
     assert_eq!((holders(&view), waiters(&view)), (vec!["a"], vec!["b"]));
     release(&store, "a").await;
@@ -146,7 +149,7 @@ pub async fn a_halted_group_admits_no_node_until_resumed(bench: Bench) {
     let second = enqueue(&bench, "a").await;
     store.apply_admin_op(&halt()).await.unwrap();
     release(&store, "x").await;
-    let free_but_halted = |update: &Result<GroupView, _>| match update {
+    let free_but_halted = |update: &Result<LockGroupView, _>| match update {
         Ok(view) if view.slots.holders.is_empty() => view.slots.halt.clone(),
         _ => None,
     };
@@ -154,7 +157,7 @@ pub async fn a_halted_group_admits_no_node_until_resumed(bench: Bench) {
     assert_eq!(halt.reason, "web.service does not start");
     assert!(first.is_waiting() && second.is_waiting());
     assert_eq!(holders(&store.view().await.unwrap()), [""; 0]);
-    assert_eq!(store.apply_admin_op(&AdminOp::Resume).await.unwrap().slots.halt, None);
+    assert_eq!(store.apply_admin_op(&SemaphoreAdminOp::Resume).await.unwrap().slots.halt, None);
     first.wait_for_token().await;
     assert!(second.is_waiting());
     release(&store, "b").await;
@@ -165,19 +168,19 @@ pub async fn raising_max_admits_the_next_waiter_immediately(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("x")).await.unwrap();
     let next = enqueue(&bench, "a").await;
-    let refused = store.apply_admin_op(&AdminOp::SetMax(0)).await;
-    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::InvalidMax))));
-    assert_eq!(store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap().slots.max, 2);
+    let refused = store.apply_admin_op(&SemaphoreAdminOp::SetMax(0)).await;
+    assert!(matches!(refused, Err(LockStoreError::Refused(SemaphoreRefusal::InvalidMax))));
+    assert_eq!(store.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap().slots.max, 2);
     next.wait_for_token().await;
     assert_eq!(holders(&store.view().await.unwrap()), ["a", "x"]);
 }
 
 pub async fn lowering_max_keeps_the_holders_and_admits_no_new_node(bench: Bench) {
     let store = bench.store();
-    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
     acquire(&store, &claim("x")).await.unwrap();
     acquire(&store, &claim("y")).await.unwrap();
-    let lowered = store.apply_admin_op(&AdminOp::SetMax(1)).await.unwrap();
+    let lowered = store.apply_admin_op(&SemaphoreAdminOp::SetMax(1)).await.unwrap();
     assert_eq!(holders(&lowered), ["x", "y"]);
     let mut next = enqueue(&bench, "a").await;
     release(&store, "x").await;
@@ -194,7 +197,7 @@ pub async fn releasing_after_a_forced_unlock_succeeds(bench: Bench) {
     let store = bench.store();
     acquire(&store, &claim("a")).await.unwrap();
     let next = enqueue(&bench, "b").await;
-    bench.store().apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    bench.store().apply_admin_op(&SemaphoreAdminOp::Unlock("a".into())).await.unwrap();
     next.wait_for_token().await;
     assert_eq!(store.held_token("a", "nonce-a").await.unwrap(), None);
     let marker = bench.write_marker().await;
@@ -205,28 +208,28 @@ pub async fn releasing_after_a_forced_unlock_succeeds(bench: Bench) {
 
 pub async fn a_node_waits_for_a_manual_lock_on_its_id(bench: Bench) {
     let store = bench.store();
-    store.apply_admin_op(&AdminOp::SetMax(2)).await.unwrap();
-    let by_hand = Holder { nonce: String::new(), reason: "new disk".into(), ..claim("a") };
-    store.apply_admin_op(&AdminOp::Lock(by_hand.clone())).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::SetMax(2)).await.unwrap();
+    let by_hand = LockSlotHolder { nonce: String::new(), reason: "new disk".into(), ..claim("a") };
+    store.apply_admin_op(&SemaphoreAdminOp::Lock(by_hand.clone())).await.unwrap();
     let waiter = enqueue(&bench, "a").await;
     release(&store, "a").await;
     assert!(waiter.is_waiting(), "the agent cannot release what an admin locked");
-    store.apply_admin_op(&AdminOp::Unlock("a".into())).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::Unlock("a".into())).await.unwrap();
     waiter.wait_for_token().await;
-    let refused = store.apply_admin_op(&AdminOp::Lock(by_hand)).await;
-    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::AlreadyHeld { .. }))));
+    let refused = store.apply_admin_op(&SemaphoreAdminOp::Lock(by_hand)).await;
+    assert!(matches!(refused, Err(LockStoreError::Refused(SemaphoreRefusal::AlreadyHeld { .. }))));
     acquire(&store, &claim("b")).await.unwrap();
-    let third = Holder { nonce: String::new(), ..claim("c") };
-    let refused = store.apply_admin_op(&AdminOp::Lock(third)).await;
-    assert!(matches!(refused, Err(StoreError::Refused(SemaphoreRefusal::Full { max: 2 }))));
+    let third = LockSlotHolder { nonce: String::new(), ..claim("c") };
+    let refused = store.apply_admin_op(&SemaphoreAdminOp::Lock(third)).await;
+    assert!(matches!(refused, Err(LockStoreError::Refused(SemaphoreRefusal::Full { max: 2 }))));
 }
 
 pub async fn a_redundant_admin_change_writes_nothing(bench: Bench) {
     let store = bench.store();
-    store.apply_admin_op(&AdminOp::SetMax(3)).await.unwrap();
+    store.apply_admin_op(&SemaphoreAdminOp::SetMax(3)).await.unwrap();
     store.apply_admin_op(&halt()).await.unwrap();
     let marker = bench.write_marker().await;
-    for op in [AdminOp::SetMax(3), halt(), AdminOp::Unlock("nobody".into())] {
+    for op in [SemaphoreAdminOp::SetMax(3), halt(), SemaphoreAdminOp::Unlock("nobody".into())] {
         store.apply_admin_op(&op).await.unwrap();
     }
     assert_eq!(bench.write_marker().await, marker);
@@ -275,7 +278,7 @@ pub async fn a_cancelled_acquire_keeps_no_slot_after_leaving(bench: Bench) {
 
 /// Polls an `acquire` future up to `polls` times, then drops it. Returns whether it had succeeded
 /// by then.
-async fn cancel_acquire_after(store: &LockClient, claim: &Holder, polls: usize) -> bool {
+async fn cancel_acquire_after(store: &LockClient, claim: &LockSlotHolder, polls: usize) -> bool {
     let mut acquire = pin!(store.acquire(claim, |_| {}));
     let mut remaining = polls;
     let limited = std::future::poll_fn(|cx| {

@@ -11,16 +11,16 @@ use std::time::Duration;
 use crate::tls_etcd::{CertificateAuthority, VALID_YEAR};
 use lockkeeper_core::{
     lock::{
-        change::{AdminOp, SemaphoreChange},
-        history::HistoryAction,
-        semaphore::{GroupView, Holder},
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        history::LockHistoryAction,
+        semaphore::{LockGroupView, LockSlotHolder},
     },
-    migrate::{ForeignLockProgram, plan_lock_migration},
+    migrate::{ForeignLockProgram, plan_lock_import},
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{
     SlotStore,
-    etcd::{EtcdAccess, EtcdStore},
+    etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire,
 };
 use lockkeeper_rebootctl::migrate;
@@ -88,18 +88,22 @@ impl Fleet {
     }
 
     fn store(&self) -> SlotStore {
-        let access = EtcdAccess::insecure(&self.etcd.endpoints(), Duration::from_secs(5));
+        let access =
+            EtcdConnectionSettings::insecure(&self.etcd.endpoints(), Duration::from_secs(5));
         SlotStore::Etcd(EtcdStore::new(&access, PREFIX))
     }
 
-    async fn view(&self, group: &str) -> GroupView {
-        self.store().view(&[group.to_owned()]).await.unwrap().remove(group).unwrap()
+    async fn view(&self, group: &str) -> LockGroupView {
+        self.store().view_groups(&[group.to_owned()]).await.unwrap().remove(group).unwrap()
     }
 
     async fn set_max(&self, group: &str, max: u32) {
-        let change =
-            SemaphoreChange { op: AdminOp::SetMax(max), by: "alice".into(), reason: String::new() };
-        self.store().apply_change(group, &change).await.unwrap();
+        let change = SemaphoreChange {
+            op: SemaphoreAdminOp::SetMax(max),
+            by: "alice".into(),
+            reason: String::new(),
+        };
+        self.store().apply_semaphore_change(group, &change).await.unwrap();
     }
 }
 
@@ -134,8 +138,8 @@ async fn request(method: &str, url: &str, head: &str, body: &str) -> String {
     response
 }
 
-fn holder(node: &str) -> Holder {
-    Holder {
+fn holder(node: &str) -> LockSlotHolder {
+    LockSlotHolder {
         name: node.to_owned(),
         nonce: String::new(),
         reason: String::new(),
@@ -176,11 +180,15 @@ async fn a_locksmith_lock_is_previewed_then_migrated_and_a_rerun_changes_nothing
         assert_eq!(holder.name, machine);
         assert_eq!(holder.reason, "held in locksmith when it was migrated");
     }
-    let history = fleet.store().history("default").await.unwrap();
+    let history = fleet.store().group_history("default").await.unwrap();
     let actions: Vec<_> = history.iter().map(|entry| entry.action).collect();
     assert_eq!(
         actions,
-        [HistoryAction::LockedByHand, HistoryAction::MaxSet, HistoryAction::LockedByHand]
+        [
+            LockHistoryAction::LockedByHand,
+            LockHistoryAction::MaxSet,
+            LockHistoryAction::LockedByHand
+        ]
     );
 
     let (code, again) = fleet.migrate(&["locksmith"]).await;
@@ -223,7 +231,7 @@ async fn invalid_groups_are_skipped_and_the_others_migrated() {
     let why = groups["my+group"]["refused"].as_str().unwrap();
     assert!(why.contains("is not a valid group name in lockkeeper"), "{why}");
     assert_eq!(groups["web"]["go"]["take"][0]["id"], MACHINES[0]);
-    assert_eq!(fleet.store().groups().await.unwrap(), ["web"]);
+    assert_eq!(fleet.store().group_names().await.unwrap(), ["web"]);
 }
 
 #[tokio::test]
@@ -247,23 +255,26 @@ async fn a_concurrent_lock_stops_the_migration_halfway_and_is_reported() {
     let fleet = Fleet::new(&[]).await;
     fleet.set_max("default", 2).await;
     fleet.put_airlock("default", r#"{"total_slots":2,"holders":["ab","cd"]}"#).await;
-    let access = EtcdAccess::insecure(&fleet.etcd.endpoints(), Duration::from_secs(5));
+    let access = EtcdConnectionSettings::insecure(&fleet.etcd.endpoints(), Duration::from_secs(5));
     let found = ForeignLockProgram::Airlock.parse_semaphores(
-        &migrate::read_foreign_keys(ForeignLockProgram::Airlock, &access).await.unwrap(),
+        &migrate::read_foreign_lock_etcd_keys(ForeignLockProgram::Airlock, &access).await.unwrap(),
         |_| None,
     );
     let store = fleet.store();
-    let mut plan = plan_lock_migration(
+    let mut plan = plan_lock_import(
         ForeignLockProgram::Airlock,
         &found,
-        &migrate::read_local_groups(&store, &found).await.unwrap(),
+        &migrate::read_own_lock_groups(&store, &found).await.unwrap(),
     );
     let competitor = holder("xy");
-    let change =
-        SemaphoreChange { op: AdminOp::Lock(competitor), by: "bob".into(), reason: String::new() };
-    store.apply_change("default", &change).await.unwrap();
+    let change = SemaphoreChange {
+        op: SemaphoreAdminOp::Lock(competitor),
+        by: "bob".into(),
+        reason: String::new(),
+    };
+    store.apply_semaphore_change("default", &change).await.unwrap();
 
-    migrate::apply_migration(&store, &mut plan, "alice").await.unwrap();
+    migrate::apply_lock_migration(&store, &mut plan, "alice").await.unwrap();
     assert!(plan.is_incomplete());
     let summary = plan.to_string();
     assert!(summary.starts_with("default: stopped halfway: "), "{summary}");
@@ -282,7 +293,7 @@ async fn a_single_group_can_be_migrated() {
     fleet.put_locksmith("groups/web/semaphore", &locksmith_semaphore(2, &[])).await;
     let output = fleet.migrate(&["locksmith", "--group", "web"]).await;
     assert_eq!(output, (0, "web (new):\n  max 1 -> 2\n".to_owned()));
-    assert_eq!(fleet.store().groups().await.unwrap(), ["web"]);
+    assert_eq!(fleet.store().group_names().await.unwrap(), ["web"]);
 }
 
 #[tokio::test]
@@ -342,19 +353,24 @@ async fn the_v2_api_is_read_with_client_certificates() {
     };
     let etcd = Cluster::start_restricted(1, member_options).await;
     put_locksmith(&etcd.admin_urls()[0], "semaphore", &locksmith_semaphore(1, &[])).await;
-    let anonymous = EtcdAccess {
+    let anonymous = EtcdConnectionSettings {
         ca_file: Some(ca.cert_file()),
-        ..EtcdAccess::insecure(&etcd.endpoints(), Duration::from_secs(5))
+        ..EtcdConnectionSettings::insecure(&etcd.endpoints(), Duration::from_secs(5))
     };
     let certificates = ca.issue("alice", &[], VALID_YEAR);
     let authenticated = crate::tls_etcd::with_certificates(anonymous.clone(), &certificates);
     let values =
-        migrate::read_foreign_keys(ForeignLockProgram::Locksmith, &authenticated).await.unwrap();
+        migrate::read_foreign_lock_etcd_keys(ForeignLockProgram::Locksmith, &authenticated)
+            .await
+            .unwrap();
     assert_eq!(values.into_values().collect::<Vec<_>>(), [locksmith_semaphore(1, &[])]);
-    migrate::read_foreign_keys(ForeignLockProgram::Locksmith, &anonymous).await.unwrap_err();
-    let without_ca = EtcdAccess { ca_file: None, ..anonymous };
-    let error =
-        migrate::read_foreign_keys(ForeignLockProgram::Locksmith, &without_ca).await.unwrap_err();
+    migrate::read_foreign_lock_etcd_keys(ForeignLockProgram::Locksmith, &anonymous)
+        .await
+        .unwrap_err();
+    let without_ca = EtcdConnectionSettings { ca_file: None, ..anonymous };
+    let error = migrate::read_foreign_lock_etcd_keys(ForeignLockProgram::Locksmith, &without_ca)
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains("give --cacert"), "{error}");
 }
 

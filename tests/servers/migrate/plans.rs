@@ -4,32 +4,34 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    lock::semaphore::{GroupSemaphore, GroupView, Halt, Holder},
-    migrate::{ForeignLockProgram, GroupMigration, LocalGroupState, plan_lock_migration},
+    lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder},
+    migrate::{
+        ForeignLockProgram, LockGroupBeforeImport, LockImportGroupOutcome, plan_lock_import,
+    },
 };
 use support::claims;
 
 const DEFAULT_SEMAPHORE_KEY: &str = "/coreos.com/updateengine/rebootlock/semaphore";
 
-fn holder(node: &str) -> Holder {
-    Holder { name: node.to_owned(), nonce: "n".to_owned(), ..claims::holder(node) }
+fn holder(node: &str) -> LockSlotHolder {
+    LockSlotHolder { name: node.to_owned(), nonce: "n".to_owned(), ..claims::holder(node) }
 }
 
-fn existing_group(max: u32, holders: &[&str], max_set: bool) -> LocalGroupState {
+fn existing_group(max: u32, holders: &[&str], max_set: bool) -> LockGroupBeforeImport {
     let holders = holders.iter().map(|node| holder(node)).collect();
     let slots = GroupSemaphore { max, holders, ..GroupSemaphore::default() };
-    LocalGroupState {
+    LockGroupBeforeImport {
         exists: true,
-        view: GroupView { slots, ..GroupView::default() },
+        view: LockGroupView { slots, ..LockGroupView::default() },
         max_set_manually: max_set,
     }
 }
 
-fn halted_group() -> LocalGroupState {
+fn halted_group() -> LockGroupBeforeImport {
     let mut existing = existing_group(1, &[], false);
     let since = Timestamp::UNIX_EPOCH;
     let (reason, by) = ("bad release".into(), "web-1".into());
-    existing.view.slots.halt = Some(Halt { reason, by, since, release: None, expires: None });
+    existing.view.slots.halt = Some(GroupHalt { reason, by, since, release: None, expires: None });
     existing
 }
 
@@ -39,12 +41,12 @@ fn plan_group(
     source: ForeignLockProgram,
     key: &str,
     value: &str,
-    existing: LocalGroupState,
+    existing: LockGroupBeforeImport,
 ) -> (bool, String) {
     let values = BTreeMap::from([(key.to_owned(), value.to_owned())]);
     let found = source.parse_semaphores(&values, |id| (id == "M").then(|| "ours".to_owned()));
     let group = found.keys().next().unwrap().clone();
-    let plan = plan_lock_migration(source, &found, &BTreeMap::from([(group, existing)]));
+    let plan = plan_lock_import(source, &found, &BTreeMap::from([(group, existing)]));
     (plan.is_incomplete(), plan.to_string())
 }
 
@@ -69,7 +71,7 @@ fn invalid_semaphore_values_are_refused() {
             ForeignLockProgram::Locksmith,
             DEFAULT_SEMAPHORE_KEY,
             value,
-            LocalGroupState::default(),
+            LockGroupBeforeImport::default(),
         );
         assert!(refused && text.contains(why), "{value}: {text}");
         assert!(text.contains("nothing is changed"), "{text}");
@@ -108,7 +110,7 @@ fn keys_that_map_to_no_valid_group_are_refused() {
         ),
     ] {
         let value = r#"{"semaphore":1,"max":1,"holders":[]}"#;
-        let (refused, text) = plan_group(source, &key, value, LocalGroupState::default());
+        let (refused, text) = plan_group(source, &key, value, LockGroupBeforeImport::default());
         assert!(refused && text.contains(why), "{key}: {text}");
     }
 }
@@ -118,7 +120,7 @@ fn the_plan_depends_on_the_existing_group() {
     let two = r#"{"semaphore":1,"max":3,"holders":["M","b"]}"#;
     for (existing, refused, expected) in [
         (
-            LocalGroupState::default(),
+            LockGroupBeforeImport::default(),
             false,
             "default (new):\n  max 1 -> 3\n  lock ours (machine M)\n  lock b\n",
         ),
@@ -158,8 +160,8 @@ fn two_semaphores_for_one_group_are_refused() {
         (named.to_owned(), value),
     ]);
     let found = ForeignLockProgram::Locksmith.parse_semaphores(&values, |_| None);
-    let plan = plan_lock_migration(ForeignLockProgram::Locksmith, &found, &BTreeMap::new());
-    let GroupMigration::Refused(why) = &plan.groups["default"] else { panic!("{plan}") };
+    let plan = plan_lock_import(ForeignLockProgram::Locksmith, &found, &BTreeMap::new());
+    let LockImportGroupOutcome::Refused(why) = &plan.groups["default"] else { panic!("{plan}") };
     assert_eq!(why, "two semaphores would become the group \"default\"");
 }
 
@@ -169,7 +171,7 @@ fn slots_that_fit_are_taken_before_max_is_raised() {
     let key = "com.coreos.airlock/groups/default/v1/semaphore".to_owned();
     let found =
         ForeignLockProgram::Airlock.parse_semaphores(&BTreeMap::from([(key, value)]), |_| None);
-    let none = plan_lock_migration(ForeignLockProgram::Airlock, &found, &BTreeMap::new());
-    let GroupMigration::Go(changes) = &none.groups["default"] else { panic!("{none}") };
+    let none = plan_lock_import(ForeignLockProgram::Airlock, &found, &BTreeMap::new());
+    let LockImportGroupOutcome::Go(changes) = &none.groups["default"] else { panic!("{none}") };
     assert_eq!((changes.take.len(), changes.locks_before_max_change), (2, 1));
 }

@@ -6,7 +6,9 @@ use std::{fs, path::PathBuf, process::Output};
 use lockkeeper_config::settings::{
     BatteryPolicy, LoggedInUsersPolicy, MeteredPolicy, OldKernelPolicy, Settings, Strategy,
 };
-use lockkeeper_core::packages::choice::{ArchiveRelease, Candidate, Distribution, SelectionRules};
+use lockkeeper_core::packages::choice::{
+    AptArchiveIdentity, CandidatePackage, LinuxDistribution, PackageSelectionRules,
+};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -110,7 +112,7 @@ impl Machine {
     }
 
     fn settings(&self) -> Settings {
-        lockkeeper_config::load(self.0.path()).unwrap().settings
+        lockkeeper_config::load_config(self.0.path()).unwrap().settings
     }
 
     /// Returns the value of an option as `apt-config shell` prints it.
@@ -128,8 +130,8 @@ fn unmigrated_options(document: &Value) -> Vec<&str> {
 }
 
 /// Returns the Release metadata of an apt archive.
-fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> ArchiveRelease {
-    ArchiveRelease {
+fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> AptArchiveIdentity {
+    AptArchiveIdentity {
         origin: origin.into(),
         label: label.into(),
         suite: suite.into(),
@@ -142,7 +144,7 @@ fn archive(origin: &str, suite: &str, codename: &str, label: &str) -> ArchiveRel
 
 /// Returns sample archives for `release`, each with whether unattended-upgrades installs from it by
 /// default.
-fn archives(release: &str) -> Vec<(ArchiveRelease, bool)> {
+fn archives(release: &str) -> Vec<(AptArchiveIdentity, bool)> {
     let debian = |name: &str| {
         let official = |suffix: &str, label| {
             archive("Debian", &format!("stable{suffix}"), &format!("{name}{suffix}"), label)
@@ -188,12 +190,15 @@ fn default_configurations_migrate_to_the_same_archives_on_every_release() {
         let toml = machine.drop_in().unwrap();
         let settings = machine.settings();
         assert_eq!(settings.strategy, Strategy::Off, "automatic reboots were not enabled");
-        let rules =
-            SelectionRules::new(&settings.packages.origins, Distribution::parse(os)).unwrap();
+        let rules = PackageSelectionRules::new(
+            &settings.packages.origins,
+            LinuxDistribution::parse_os_release(os),
+        )
+        .unwrap();
         for (archive, taken) in archives(release) {
             let releases = std::slice::from_ref(&archive);
             let package =
-                Candidate { name: "a", arch: "all", version: "1", is_new: false, releases };
+                CandidatePackage { name: "a", arch: "all", version: "1", is_new: false, releases };
             assert_eq!(rules.keep_back_reason(package).is_none(), taken, "{release}: {archive:?}");
         }
         assert_eq!(machine.migrate(&[]).0, 0, "a rerun accepts the existing drop-in");

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 
 use lockkeeper_channel::{ChannelErrorKind, client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_host::clock;
-use lockkeeper_publish::{ChannelPublisher, KeyRole, SignatureLifetimes};
+use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes, SigningKeyRole};
 use serde_json::json;
 use support::server::HttpFault;
 
@@ -31,25 +31,25 @@ async fn replayed_older_metadata_is_rejected() {
 #[tokio::test]
 async fn expired_metadata_is_rejected() {
     let lab = ChannelFixture::new().await;
-    let now = clock::wall();
-    lab.publisher().refresh(now - 30 * DAY).await.unwrap();
+    let now = clock::wall_clock_now();
+    lab.publisher().refresh_signatures(now - 30 * DAY).await.unwrap();
     let message = lab.assert_rejected(ChannelErrorKind::Expired).await;
     assert!(
         message.contains("Timestamp metadata is expired") || message.contains("timestamp"),
         "{message}"
     );
-    lab.publisher().refresh(now).await.unwrap();
+    lab.publisher().refresh_signatures(now).await.unwrap();
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0"]);
     // The signature on the releases also expires, and `refresh` can renew it only if the release
     // key is present.
     lab.publisher().commit(now - 400 * DAY).await.unwrap();
     let (key, away) = (lab.key_path("release"), lab.key_path("release").with_extension("away"));
     fs::rename(&key, &away).unwrap();
-    let message = lab.publisher().refresh(now).await.unwrap_err().to_string();
+    let message = lab.publisher().refresh_signatures(now).await.unwrap_err().to_string();
     assert!(message.contains("the signature on the releases expired at"), "{message}");
     lab.assert_rejected(ChannelErrorKind::Expired).await;
     fs::rename(&away, &key).unwrap();
-    lab.publisher().refresh(now).await.unwrap();
+    lab.publisher().refresh_signatures(now).await.unwrap();
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0"]);
 }
 
@@ -194,7 +194,7 @@ async fn key_rotation_revokes_the_old_key_and_resets_version_numbers() {
     let text = fs::read(&snapshot).unwrap();
     forge_metadata(&stolen, &[&new], |signed| {
         use sha2::Digest as _;
-        let digest = lockkeeper_core::digest::hex(&sha2::Sha256::digest(&text));
+        let digest = lockkeeper_core::digest::encode_hex(&sha2::Sha256::digest(&text));
         signed["meta"]["snapshot.json"]["length"] = json!(text.len());
         signed["meta"]["snapshot.json"]["hashes"]["sha256"] = json!(digest);
     });
@@ -317,7 +317,7 @@ async fn correctly_signed_but_invalid_documents_are_rejected() {
     let other = serde_json::to_vec(&super::lab::sample_release(&"9.9.9".parse().unwrap())).unwrap();
     replace_target(&lab, "release-1.0.0.json", &other);
     let channel = lab.open().await.unwrap();
-    let refused = channel.release(&"1.0.0".parse().unwrap()).await.unwrap_err();
+    let refused = channel.fetch_release(&"1.0.0".parse().unwrap()).await.unwrap_err();
     assert_eq!(refused.kind, ChannelErrorKind::InvalidDocument, "{refused}");
 }
 
@@ -325,7 +325,7 @@ async fn correctly_signed_but_invalid_documents_are_rejected() {
 /// mistake.
 fn replace_target(lab: &ChannelFixture, name: &str, text: &[u8]) {
     use sha2::Digest as _;
-    let digest = |text: &[u8]| lockkeeper_core::digest::hex(&sha2::Sha256::digest(text));
+    let digest = |text: &[u8]| lockkeeper_core::digest::encode_hex(&sha2::Sha256::digest(text));
     fs::write(
         lab.channel_dir().join("public/targets").join(format!("{}.{name}", digest(text))),
         text,
@@ -372,7 +372,7 @@ async fn target_names_cannot_escape_their_directory() {
     let inside = lab.dir.path().join("inside");
     fs::create_dir(&inside).unwrap();
     for name in ["../root.json", "/etc/passwd", "a/../../b", "%2e%2e/x", "", "."] {
-        let refused = channel.save_file(name, &inside.join("file")).await.unwrap_err();
+        let refused = channel.save_target_file(name, &inside.join("file")).await.unwrap_err();
         assert!(
             matches!(refused.kind, ChannelErrorKind::Missing | ChannelErrorKind::UnsafeName),
             "{name}: {refused}"
@@ -387,12 +387,13 @@ async fn directory_transport_rejects_symlinks_and_fifos() {
     let client =
         ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("second"));
     let public = lab.channel_dir().join("public");
-    client.open(DirectoryTransport::new(&public)).await.unwrap();
+    client.fetch_and_verify_metadata(DirectoryTransport::new(&public)).await.unwrap();
     let timestamp = lab.metadata_path("timestamp.json");
     let elsewhere = lab.dir.path().join("elsewhere");
     fs::rename(&timestamp, &elsewhere).unwrap();
     std::os::unix::fs::symlink(&elsewhere, &timestamp).unwrap();
-    let refused = client.open(DirectoryTransport::new(&public)).await.unwrap_err();
+    let refused =
+        client.fetch_and_verify_metadata(DirectoryTransport::new(&public)).await.unwrap_err();
     assert_eq!(refused.kind, ChannelErrorKind::Unreachable, "{refused}");
     fs::remove_file(&timestamp).unwrap();
     rustix::fs::mknodat(
@@ -403,11 +404,12 @@ async fn directory_transport_rejects_symlinks_and_fifos() {
         0,
     )
     .unwrap();
-    let refused = client.open(DirectoryTransport::new(&public)).await.unwrap_err();
+    let refused =
+        client.fetch_and_verify_metadata(DirectoryTransport::new(&public)).await.unwrap_err();
     assert_eq!(refused.kind, ChannelErrorKind::Unreachable, "{refused}");
     fs::remove_file(&timestamp).unwrap();
     fs::rename(&elsewhere, &timestamp).unwrap();
-    client.open(DirectoryTransport::new(&public)).await.unwrap();
+    client.fetch_and_verify_metadata(DirectoryTransport::new(&public)).await.unwrap();
 }
 
 #[tokio::test]
@@ -425,20 +427,20 @@ async fn creation_rejects_an_existing_channel_and_an_impossible_threshold() {
 #[tokio::test]
 async fn nodes_follow_key_rotations() {
     let lab = ChannelFixture::with_roots(2, 2).await;
-    let now = clock::wall();
+    let now = clock::wall_clock_now();
     for (number, replace) in [
         (2, vec![]),
-        (3, vec![KeyRole::Online]),
-        (4, vec![KeyRole::Release]),
-        (5, vec![KeyRole::Root]),
-        (6, vec![KeyRole::Root, KeyRole::Online, KeyRole::Release]),
+        (3, vec![SigningKeyRole::Online]),
+        (4, vec![SigningKeyRole::Release]),
+        (5, vec![SigningKeyRole::Root]),
+        (6, vec![SigningKeyRole::Root, SigningKeyRole::Online, SigningKeyRole::Release]),
     ] {
         let before =
             ["root-1", "release", "online"].map(|key| fs::read(lab.key_path(key)).unwrap());
-        assert_eq!(lab.publisher().renew_root(&replace, &[], now).await.unwrap(), number);
+        assert_eq!(lab.publisher().renew_root_metadata(&replace, &[], now).await.unwrap(), number);
         assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0"]);
         let after = ["root-1", "release", "online"].map(|key| fs::read(lab.key_path(key)).unwrap());
-        let roles = [KeyRole::Root, KeyRole::Release, KeyRole::Online];
+        let roles = [SigningKeyRole::Root, SigningKeyRole::Release, SigningKeyRole::Online];
         for (at, role) in roles.into_iter().enumerate() {
             assert_eq!(before[at] != after[at], replace.contains(&role), "{number} {role:?}");
         }
@@ -447,23 +449,28 @@ async fn nodes_follow_key_rotations() {
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0", "2.0.0"]);
     // A new node that trusts only the first root follows the chain of rotations to the latest root.
     let late = ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("late"));
-    late.open(lab.remote()).await.unwrap();
+    late.fetch_and_verify_metadata(lab.remote()).await.unwrap();
     // A root key that is kept outside the key directory must be passed by its path.
     let away = lab.dir.path().join("away.pem");
     fs::rename(lab.key_path("root-2"), &away).unwrap();
-    let message = lab.publisher().renew_root(&[], &[], now).await.unwrap_err().to_string();
+    let message = lab.publisher().renew_root_metadata(&[], &[], now).await.unwrap_err().to_string();
     assert_eq!(
         message,
         "2 root keys must sign, but only 1 could be found: pass the others with --key FILE"
     );
-    lab.publisher().renew_root(&[], &[away], now).await.unwrap();
+    lab.publisher().renew_root_metadata(&[], &[away], now).await.unwrap();
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0", "2.0.0"]);
 }
 
 /// Tries to create a channel in `dir` and returns the error message. `roots` is the number of root
 /// keys and their threshold.
 async fn creation_error(dir: &std::path::Path, roots: (usize, u64)) -> String {
-    let creation =
-        ChannelPublisher::create(dir, &[], roots, SignatureLifetimes::default(), clock::wall());
+    let creation = ChannelPublisher::create(
+        dir,
+        &[],
+        roots,
+        SignatureLifetimes::default(),
+        clock::wall_clock_now(),
+    );
     creation.await.unwrap_err().to_string()
 }

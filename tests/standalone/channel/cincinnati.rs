@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lockkeeper_channel::{check::check_channel, client::ChannelClient};
+use lockkeeper_channel::{check::fetch_channel_and_choose_release, client::ChannelClient};
 use lockkeeper_core::{
-    channel::{choose::ChannelNode, pacing::PacerResponse},
-    error::chain,
+    channel::{choose::ChannelNodeFacts, pacing::PacerResponse},
+    error::format_error_chain,
 };
-use lockkeeper_download::graph::{GraphQuery, query_graph};
+use lockkeeper_download::graph::{CincinnatiGraphQuery, query_cincinnati_graph};
 use lockkeeper_host::clock;
 use semver::Version;
 use support::server::{FileServer, HttpFault};
@@ -21,11 +21,15 @@ const GRAPH: &str = r#"{
 }"#;
 
 async fn query_pacer(server: &FileServer, current: &Version) -> Result<PacerResponse, String> {
-    let query =
-        GraphQuery { channel: "stable", node: "0123", arch: "x86_64", current: Some(current) };
-    query_graph(&server.url.join("v1/graph").unwrap(), None, query)
+    let query = CincinnatiGraphQuery {
+        channel: "stable",
+        node: "0123",
+        arch: "x86_64",
+        current: Some(current),
+    };
+    query_cincinnati_graph(&server.url.join("v1/graph").unwrap(), None, query)
         .await
-        .map_err(|error| chain(&error))
+        .map_err(|error| format_error_chain(&error))
 }
 
 /// Checks the channel for a node that runs `current`, limited by a pacer's response. Returns the
@@ -35,7 +39,7 @@ pub async fn paced_target(
     current: &Version,
     paced: PacerResponse,
 ) -> (Option<String>, Vec<String>) {
-    let node = ChannelNode {
+    let node = ChannelNodeFacts {
         id: "0123".to_owned(),
         current: Some(current.clone()),
         partial: None,
@@ -46,7 +50,15 @@ pub async fn paced_target(
     };
     let client =
         ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("paced"));
-    let check = check_channel(&client, lab.remote(), "stable", &node, clock::wall()).await.unwrap();
+    let check = fetch_channel_and_choose_release(
+        &client,
+        lab.remote(),
+        "stable",
+        &node,
+        clock::wall_clock_now(),
+    )
+    .await
+    .unwrap();
     (check.report.target.map(|version| version.to_string()), check.report.held)
 }
 

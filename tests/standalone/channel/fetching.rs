@@ -37,7 +37,7 @@ async fn failed_download_leaves_no_file_behind() {
     let channel = lab.open().await.unwrap();
     let path = lab.dir.path().join("release");
     let name = "release-1.0.0.json";
-    channel.save_file(name, &path).await.unwrap();
+    channel.save_target_file(name, &path).await.unwrap();
     let original = fs::read(&path).unwrap();
     fs::remove_file(&path).unwrap();
     let mut flipped = original.clone();
@@ -58,12 +58,12 @@ async fn failed_download_leaves_no_file_behind() {
     ] {
         lab.server.clear_faults();
         lab.server.inject_fault(name, fault);
-        let refused = channel.save_file(name, &path).await.unwrap_err();
+        let refused = channel.save_target_file(name, &path).await.unwrap_err();
         assert_eq!(refused.kind, reason, "{refused}");
         assert!(!path.exists());
     }
     lab.server.clear_faults();
-    channel.save_file(name, &path).await.unwrap();
+    channel.save_target_file(name, &path).await.unwrap();
     assert_eq!(fs::read(&path).unwrap(), original);
 }
 
@@ -91,7 +91,7 @@ async fn interrupted_download_resumes_at_its_offset_on_the_next_mirror() {
         .unwrap();
         let store = tempfile::tempdir().unwrap();
         let client = ChannelClient::new(&lab.dir.path().join("root.json"), store.path());
-        let channel = client.open(remote).await.unwrap();
+        let channel = client.fetch_and_verify_metadata(remote).await.unwrap();
         lab.server.inject_fault(name, HttpFault::CutOnce(100));
         mirror.clear_faults();
         let wrong = matches!(fault, Some(HttpFault::WrongRange));
@@ -99,7 +99,7 @@ async fn interrupted_download_resumes_at_its_offset_on_the_next_mirror() {
             mirror.inject_fault(name, fault);
         }
         let path = store.path().join("release");
-        let saved = channel.save_file(name, &path).await;
+        let saved = channel.save_target_file(name, &path).await;
         let last_request = mirror.requests().pop().unwrap_or_default();
         assert_eq!(last_request.ends_with("from 100"), resumes, "{last_request}");
         if wrong {
@@ -125,10 +125,10 @@ async fn unavailable_mirror_is_skipped() {
             .unwrap();
     let client =
         ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join("store"));
-    let channel = client.open(remote).await.unwrap();
-    assert_eq!(channel.listing("stable").await.unwrap().releases.len(), 1);
+    let channel = client.fetch_and_verify_metadata(remote).await.unwrap();
+    assert_eq!(channel.fetch_listing("stable").await.unwrap().releases.len(), 1);
     let request_count = lab.server.requests().len();
-    channel.release(&"1.0.0".parse().unwrap()).await.unwrap();
+    channel.fetch_release(&"1.0.0".parse().unwrap()).await.unwrap();
     assert_eq!(
         lab.server.requests().len(),
         request_count,
@@ -150,7 +150,7 @@ async fn redirect_from_https_to_http_is_rejected() {
             DOWNLOAD_OPTIONS,
         )
         .unwrap();
-        client.open(remote)
+        client.fetch_and_verify_metadata(remote)
     };
     open().await.unwrap();
     let plain = lab.server.url.join("metadata/timestamp.json").unwrap();
@@ -161,7 +161,7 @@ async fn redirect_from_https_to_http_is_rejected() {
     // Without the CA file, the server's self-signed certificate is not trusted.
     let remote =
         MirrorTransport::new(std::slice::from_ref(&secure.url), None, DOWNLOAD_OPTIONS).unwrap();
-    let refused = client.open(remote).await.unwrap_err();
+    let refused = client.fetch_and_verify_metadata(remote).await.unwrap_err();
     assert_eq!(refused.kind, ChannelErrorKind::Unreachable, "{refused}");
 }
 

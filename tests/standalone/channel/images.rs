@@ -10,7 +10,9 @@ use std::{
 
 use lockkeeper_channel::ChannelErrorKind;
 use lockkeeper_chunks::wire;
-use lockkeeper_core::{channel::index::ChunkIndex, images::SlotName, packages::plan::SystemImage};
+use lockkeeper_core::{
+    channel::index::ChunkIndex, images::ImageSlotName, packages::plan::SystemImage,
+};
 use lockkeeper_download::{chunks, remote::MirrorTransport};
 use lockkeeper_host::clock;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
@@ -44,22 +46,22 @@ impl ImageFixture {
         let file = lab.dir.path().join("image.erofs");
         fs::write(&file, &contents).unwrap();
         let mut publisher = lab.publisher();
-        let image = publisher.put_image(&file, "12.9").unwrap();
-        publisher.commit(clock::wall()).await.unwrap();
+        let image = publisher.put_system_image(&file, "12.9").unwrap();
+        publisher.commit(clock::wall_clock_now()).await.unwrap();
         let channel = lab.open().await.unwrap();
-        let index = channel.index(&image).await.unwrap();
-        let data_path = channel.data_path(&image).unwrap();
+        let index = channel.fetch_chunk_index(&image).await.unwrap();
+        let data_path = channel.chunk_data_path(&image).unwrap();
         fs::create_dir_all(lab.dir.path().join("root/.slots")).unwrap();
         let storage = SlotStorage::at_root(&lab.dir.path().join("root"));
         Self { lab, storage, image, index, data_path, contents }
     }
 
     fn incoming(&self) -> IncomingImage<'_> {
-        IncomingImage::new(&self.storage, SlotName::A, &self.image, &self.index).unwrap()
+        IncomingImage::new(&self.storage, ImageSlotName::A, &self.image, &self.index).unwrap()
     }
 
     fn partial_image_path(&self) -> PathBuf {
-        self.storage.staging_dir(SlotName::A).join("image.erofs")
+        self.storage.staging_dir(ImageSlotName::A).join("image.erofs")
     }
 
     fn is_image_complete(&self) -> bool {
@@ -69,17 +71,17 @@ impl ImageFixture {
     /// Stages the image as the agent and the executor do, and returns the number of bytes
     /// downloaded.
     async fn stage(&self, remote: &MirrorTransport) -> Result<u64, String> {
-        let file = self.incoming().begin().map_err(|error| error.to_string())?;
+        let file = self.incoming().begin_or_resume_download().map_err(|error| error.to_string())?;
         let missing_ranges =
             self.incoming().missing_chunks(&file).map_err(|error| error.to_string())?;
         let (receiver, start) = io::pipe().unwrap();
-        let mut sender = wire::pipe_sender(start.into()).unwrap();
+        let mut sender = wire::chunk_pipe_sender(start.into()).unwrap();
         let (place, image, index) = (self.storage.clone(), self.image.clone(), self.index.clone());
         let receive_task = tokio::task::spawn_blocking(move || {
-            let incoming = IncomingImage::new(&place, SlotName::A, &image, &index).unwrap();
-            incoming.receive(&file, receiver).map(drop)
+            let incoming = IncomingImage::new(&place, ImageSlotName::A, &image, &index).unwrap();
+            incoming.receive_and_verify_chunks(&file, receiver).map(drop)
         });
-        let sent = chunks::download_chunks(
+        let sent = chunks::download_image_chunks(
             remote,
             &self.data_path,
             &self.index,
@@ -117,10 +119,10 @@ async fn interrupted_image_download_resumes() {
     let machine = ImageFixture::new(random_bytes(8, 3 << 20)).await;
     let total = machine.index.data_file_size();
     let incoming = machine.incoming();
-    let file = incoming.begin().unwrap();
+    let file = incoming.begin_or_resume_download().unwrap();
     let missing_ranges = incoming.missing_chunks(&file).unwrap();
     let mut stream = Vec::new();
-    chunks::download_chunks(
+    chunks::download_image_chunks(
         &machine.lab.remote(),
         &machine.data_path,
         &machine.index,
@@ -129,7 +131,7 @@ async fn interrupted_image_download_resumes() {
     )
     .await
     .unwrap();
-    let cut = incoming.receive(&file, &stream[..stream.len() / 2]).unwrap_err();
+    let cut = incoming.receive_and_verify_chunks(&file, &stream[..stream.len() / 2]).unwrap_err();
     assert!(error_chain(&cut).contains("chunks ended early"), "{}", error_chain(&cut));
     drop(file);
     // Simulate a power loss that left one page of zeros in otherwise correct data.
@@ -145,8 +147,9 @@ async fn chunks_present_in_another_image_slot_are_not_downloaded() {
     let old = random_bytes(9, 3 << 20);
     let new = [&old[..1 << 20], &random_bytes(10, 100_000), &old[1 << 20..]].concat();
     let machine = ImageFixture::new(new).await;
-    fs::create_dir_all(machine.storage.current_dir(SlotName::B)).unwrap();
-    fs::write(machine.storage.current_dir(SlotName::B).join("image.erofs"), &old).unwrap();
+    fs::create_dir_all(machine.storage.published_contents_dir(ImageSlotName::B)).unwrap();
+    fs::write(machine.storage.published_contents_dir(ImageSlotName::B).join("image.erofs"), &old)
+        .unwrap();
     let downloaded = machine.stage(&machine.lab.remote()).await.unwrap();
     assert!(machine.is_image_complete());
     assert!(downloaded < 300_000, "downloaded {downloaded} bytes, but only 100000 are new");
@@ -195,7 +198,7 @@ async fn assembled_image_with_the_wrong_digest_is_discarded() {
     let message = machine.stage(&machine.lab.remote()).await.unwrap_err();
     assert!(message.contains("the assembled image has the SHA-256"), "{message}");
     assert!(
-        !machine.storage.staging_dir(SlotName::A).exists(),
+        !machine.storage.staging_dir(ImageSlotName::A).exists(),
         "the partial image must be removed"
     );
 }
@@ -204,12 +207,12 @@ async fn assembled_image_with_the_wrong_digest_is_discarded() {
 async fn size_mismatch_is_rejected_before_anything_is_written() {
     let machine = ImageFixture::new(random_bytes(13, 1 << 20)).await;
     let larger = SystemImage { size: machine.image.size + 1, ..machine.image.clone() };
-    let message =
-        IncomingImage::new(&machine.storage, SlotName::A, &larger, &machine.index).unwrap_err();
+    let message = IncomingImage::new(&machine.storage, ImageSlotName::A, &larger, &machine.index)
+        .unwrap_err();
     assert!(message.to_string().contains("the chunk index describes 1048576 bytes"), "{message}");
-    let refused = machine.lab.open().await.unwrap().index(&larger).await.unwrap_err();
+    let refused = machine.lab.open().await.unwrap().fetch_chunk_index(&larger).await.unwrap_err();
     assert_eq!(refused.kind, ChannelErrorKind::InvalidDocument, "{refused}");
-    assert!(!machine.storage.staging_dir(SlotName::A).exists());
+    assert!(!machine.storage.staging_dir(ImageSlotName::A).exists());
 }
 
 #[tokio::test]
@@ -276,8 +279,8 @@ async fn existing_image_is_reused_and_copied_to_mirrors() {
     let machine = ImageFixture::new(random_bytes(15, 1 << 20)).await;
     let file = machine.lab.dir.path().join("image.erofs");
     let mut publisher = machine.lab.publisher();
-    assert_eq!(publisher.put_image(&file, "12.9").unwrap(), machine.image);
-    publisher.commit(clock::wall()).await.unwrap();
+    assert_eq!(publisher.put_system_image(&file, "12.9").unwrap(), machine.image);
+    publisher.commit(clock::wall_clock_now()).await.unwrap();
     let copy = machine.lab.dir.path().join("copy");
     let root = machine.lab.dir.path().join("root.json");
     let remote = machine.lab.remote();

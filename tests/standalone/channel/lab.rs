@@ -16,7 +16,7 @@ use lockkeeper_channel::{
 };
 use lockkeeper_core::channel::{
     listing::ReleaseOffer,
-    release::{Release, ReleasePackage, ReleaseSet},
+    release::{Release, ReleasePackage, ReleaseSystemSet},
     rollout::Rollout,
 };
 use lockkeeper_download::remote::{DownloadOptions, MirrorTransport};
@@ -55,7 +55,7 @@ impl ChannelFixture {
             &names,
             (roots, threshold),
             lifetimes,
-            clock::wall(),
+            clock::wall_clock_now(),
         );
         creation.await.unwrap();
         let trusted_root = dir.path().join("root.json");
@@ -89,10 +89,10 @@ impl ChannelFixture {
         let mut publisher = self.publisher();
         let version = Version::parse(version).unwrap();
         publisher.put_release(&sample_release(&version)).unwrap();
-        let mut listing = publisher.listing("stable").unwrap();
+        let mut listing = publisher.channel_listing("stable").unwrap();
         listing.releases.push(ReleaseOffer::new(version, Rollout::ALL_NODES));
         publisher.put_listing(&listing).unwrap();
-        publisher.commit(clock::wall()).await.unwrap();
+        publisher.commit(clock::wall_clock_now()).await.unwrap();
     }
 
     pub fn remote(&self) -> MirrorTransport {
@@ -101,12 +101,12 @@ impl ChannelFixture {
     }
 
     pub async fn open(&self) -> Result<VerifiedChannel, ChannelError> {
-        self.client.open(self.remote()).await
+        self.client.fetch_and_verify_metadata(self.remote()).await
     }
 
     /// Verifies the channel as the node does, and returns the versions listed in `stable`.
     pub async fn offered_versions(&self) -> Result<Vec<String>, ChannelError> {
-        let listing = self.open().await?.listing("stable").await?;
+        let listing = self.open().await?.fetch_listing("stable").await?;
         Ok(listing.releases.iter().map(|offer| offer.version.to_string()).collect())
     }
 
@@ -142,7 +142,7 @@ pub fn sample_release(version: &Version) -> Release {
         sha256: "ab".repeat(32),
         size: 1000,
     };
-    let set = ReleaseSet {
+    let set = ReleaseSystemSet {
         distribution: "debian".to_owned(),
         codename: "bookworm".to_owned(),
         arch: "amd64".to_owned(),
@@ -174,10 +174,10 @@ pub fn load_key_pair(path: &Path) -> Ed25519KeyPair {
 pub fn public_key_entry(pair: &Ed25519KeyPair) -> (String, Value) {
     let key = serde_json::json!({
         "keytype": "ed25519", "scheme": "ed25519",
-        "keyval": { "public": lockkeeper_core::digest::hex(pair.public_key().as_ref()) },
+        "keyval": { "public": lockkeeper_core::digest::encode_hex(pair.public_key().as_ref()) },
     });
     let key: tough::schema::key::Key = serde_json::from_value(key).unwrap();
-    let id = lockkeeper_core::digest::hex(&key.key_id().unwrap());
+    let id = lockkeeper_core::digest::encode_hex(&key.key_id().unwrap());
     (id, serde_json::to_value(key).unwrap())
 }
 
@@ -191,7 +191,7 @@ pub fn forge_metadata(path: &Path, keys: &[&Ed25519KeyPair], change: impl FnOnce
         serde_json::Serializer::with_formatter(&mut bytes, CanonicalFormatter::new());
     document["signed"].serialize(&mut canonical).unwrap();
     let signature = |pair: &&Ed25519KeyPair| {
-        let signature_hex = lockkeeper_core::digest::hex(pair.sign(&bytes).as_ref());
+        let signature_hex = lockkeeper_core::digest::encode_hex(pair.sign(&bytes).as_ref());
         serde_json::json!({ "keyid": public_key_entry(pair).0, "sig": signature_hex })
     };
     document["signatures"] = keys.iter().map(signature).collect();

@@ -7,15 +7,15 @@ use lockkeeper_config::settings::{ChannelSettings, PacingServer};
 use lockkeeper_core::{
     channel::{
         omaha::{
-            progress::UpdateProgress,
+            progress::OmahaUpdateProgress,
             response::{OmahaOffer, OmahaResponse},
-            timing::UpdateCheckTiming,
+            timing::OmahaCheckTiming,
         },
         pacing::PacerResponse,
     },
     cycle::state::FailureCause,
 };
-use lockkeeper_download::omaha::{OmahaClient, OmahaServer, UpdateDemand};
+use lockkeeper_download::omaha::{NodeUpdateDemand, OmahaClient, OmahaServer};
 use semver::Version;
 use tempfile::TempDir;
 
@@ -48,8 +48,8 @@ impl OmahaFixture {
             .check_for_update(
                 &self.server,
                 Some(&version(current)),
-                UpdateDemand::Wanted,
-                UpdateCheckTiming::Now,
+                NodeUpdateDemand::Wanted,
+                OmahaCheckTiming::Now,
             )
             .await
             .map_err(|error| error.to_string())
@@ -62,7 +62,7 @@ impl OmahaFixture {
         (paced.versions.iter().map(ToString::to_string).collect(), paced.why.unwrap_or_default())
     }
 
-    async fn report_progress(&self, news: &[UpdateProgress]) {
+    async fn report_progress(&self, news: &[OmahaUpdateProgress]) {
         for news in news {
             self.client.report_progress(&self.server, *news).await.unwrap();
         }
@@ -133,7 +133,9 @@ async fn update_completes_despite_repeated_checks_on_the_way() {
         ["1.1.0"],
         "a granted update must be offered again"
     );
-    fixture.report_progress(&[UpdateProgress::DownloadStarted, UpdateProgress::Downloaded]).await;
+    fixture
+        .report_progress(&[OmahaUpdateProgress::DownloadStarted, OmahaUpdateProgress::Downloaded])
+        .await;
     assert_eq!(fixture.node_status(), UpdateStatus::Downloaded);
     // The node checks again while it waits for its window. A new client simulates a restart of the
     // agent.
@@ -146,20 +148,20 @@ async fn update_completes_despite_repeated_checks_on_the_way() {
         .check_for_update(
             &fixture.server,
             Some(&version("1.0.0")),
-            UpdateDemand::Wanted,
-            UpdateCheckTiming::Now,
+            NodeUpdateDemand::Wanted,
+            OmahaCheckTiming::Now,
         )
         .await
         .unwrap();
     assert_eq!(paced.versions, [version("1.1.0")].into());
-    fixture.report_progress(&[UpdateProgress::Installed]).await;
-    fixture.client.report_healthy(&fixture.server, Some(&version("1.0.0"))).await.unwrap();
+    fixture.report_progress(&[OmahaUpdateProgress::Installed]).await;
+    fixture.client.report_update_success(&fixture.server, Some(&version("1.0.0"))).await.unwrap();
     assert_eq!(
         fixture.node_status(),
         UpdateStatus::Installed,
         "the release is not completely installed yet"
     );
-    fixture.client.report_healthy(&fixture.server, Some(&version("1.1.0"))).await.unwrap();
+    fixture.client.report_update_success(&fixture.server, Some(&version("1.1.0"))).await.unwrap();
     assert_eq!(fixture.node_status(), UpdateStatus::Complete);
     assert_eq!(fixture.omaha.take_events(), ["13/1/0", "14/1/0", "800/1/0", "3/2/0"]);
     assert_eq!(fixture.allowed_versions("1.1.0").await, (vec![], String::new()));
@@ -176,14 +178,14 @@ async fn lost_completion_event_is_resent_with_the_next_check() {
     let fixture = OmahaFixture::new().await;
     fixture.omaha.offer("1.1.0");
     fixture.allowed_versions("1.0.0").await;
-    fixture.report_progress(&[UpdateProgress::DownloadStarted]).await;
+    fixture.report_progress(&[OmahaUpdateProgress::DownloadStarted]).await;
     fixture.omaha.with_state(|fleet| {
         fleet.response_override = Some(("503 Later", "X: y".to_owned(), vec![]));
     });
     let current = Some(version("1.1.0"));
     let message = fixture
         .client
-        .report_healthy(&fixture.server, current.as_ref())
+        .report_update_success(&fixture.server, current.as_ref())
         .await
         .unwrap_err()
         .to_string();
@@ -213,8 +215,8 @@ async fn held_back_node_reports_the_reason_and_proceeds_after_another_finishes()
         .check_for_update(
             &fixture.server,
             Some(&current),
-            UpdateDemand::Wanted,
-            UpdateCheckTiming::Now,
+            NodeUpdateDemand::Wanted,
+            OmahaCheckTiming::Now,
         )
         .await
         .unwrap();
@@ -224,9 +226,9 @@ async fn held_back_node_reports_the_reason_and_proceeds_after_another_finishes()
     );
     fixture
         .report_progress(&[
-            UpdateProgress::DownloadStarted,
-            UpdateProgress::Failed(FailureCause::Health),
-            UpdateProgress::RolledBack,
+            OmahaUpdateProgress::DownloadStarted,
+            OmahaUpdateProgress::Failed(FailureCause::Health),
+            OmahaUpdateProgress::RolledBack,
         ])
         .await;
     assert_eq!(fixture.omaha.take_events(), ["13/1/0", "3/0/1", "3/0/44"]);
@@ -234,8 +236,8 @@ async fn held_back_node_reports_the_reason_and_proceeds_after_another_finishes()
         .check_for_update(
             &fixture.server,
             Some(&current),
-            UpdateDemand::Wanted,
-            UpdateCheckTiming::Now,
+            NodeUpdateDemand::Wanted,
+            OmahaCheckTiming::Now,
         )
         .await
         .unwrap();
@@ -255,7 +257,11 @@ async fn offer_that_the_node_does_not_take_is_reported_as_failed() {
     // The node has no target: the channel lacks the offered release, or the node's configuration
     // excludes it.
     for _ in 0..2 {
-        fixture.client.report_channel_check(&fixture.server, Some(&current), None).await.unwrap();
+        fixture
+            .client
+            .report_offer_if_abandoned(&fixture.server, Some(&current), None)
+            .await
+            .unwrap();
     }
     assert_eq!(fixture.omaha.take_events(), ["3/0/1"], "the failure must be reported only once");
     assert_eq!(
@@ -264,9 +270,9 @@ async fn offer_that_the_node_does_not_take_is_reported_as_failed() {
         "the server must be free to update another node"
     );
     assert_eq!(fixture.allowed_versions("1.0.0").await.0, ["1.1.0"]);
-    fixture.report_progress(&[UpdateProgress::DownloadStarted]).await;
+    fixture.report_progress(&[OmahaUpdateProgress::DownloadStarted]).await;
     // The release is recalled after its download has started.
-    fixture.client.report_channel_check(&fixture.server, Some(&current), None).await.unwrap();
+    fixture.client.report_offer_if_abandoned(&fixture.server, Some(&current), None).await.unwrap();
     assert_eq!(fixture.omaha.take_events(), ["13/1/0", "3/0/1"]);
     assert_eq!(
         fixture.allowed_versions("1.0.0").await.0,
@@ -327,7 +333,7 @@ async fn invalid_server_response_does_not_permit_an_update() {
     let unknown_app = server_settings(&fixture.omaha, "{00000000-0000-0000-0000-000000000000}");
     let message = fixture
         .client
-        .check_for_update(&unknown_app, None, UpdateDemand::Wanted, UpdateCheckTiming::Now)
+        .check_for_update(&unknown_app, None, NodeUpdateDemand::Wanted, OmahaCheckTiming::Now)
         .await
         .unwrap_err()
         .to_string();
@@ -364,11 +370,11 @@ async fn update_check_waits_for_the_window_and_an_accepted_offer_outlasts_it() {
     let check = async |when| {
         fixture
             .client
-            .check_for_update(&fixture.server, Some(&current), UpdateDemand::Wanted, when)
+            .check_for_update(&fixture.server, Some(&current), NodeUpdateDemand::Wanted, when)
             .await
             .unwrap()
     };
-    let paced = check(UpdateCheckTiming::Later(None)).await;
+    let paced = check(OmahaCheckTiming::Later(None)).await;
     assert_eq!(
         paced.why.as_deref(),
         Some("the server is queried only when this node may start an update")
@@ -379,10 +385,12 @@ async fn update_check_waits_for_the_window_and_an_accepted_offer_outlasts_it() {
         UpdateStatus::Unknown,
         "the server must not grant an update hours before the window"
     );
-    assert_eq!(check(UpdateCheckTiming::Now).await.versions, [version("1.1.0")].into());
-    fixture.report_progress(&[UpdateProgress::DownloadStarted, UpdateProgress::Downloaded]).await;
+    assert_eq!(check(OmahaCheckTiming::Now).await.versions, [version("1.1.0")].into());
+    fixture
+        .report_progress(&[OmahaUpdateProgress::DownloadStarted, OmahaUpdateProgress::Downloaded])
+        .await;
     // The window closes before the node gets a slot. The offer must remain valid.
-    assert_eq!(check(UpdateCheckTiming::Later(None)).await.versions, [version("1.1.0")].into());
+    assert_eq!(check(OmahaCheckTiming::Later(None)).await.versions, [version("1.1.0")].into());
     fixture.omaha.assert_no_violations();
 }
 
@@ -395,8 +403,8 @@ async fn node_that_wants_no_update_only_sends_a_ping() {
         .check_for_update(
             &fixture.server,
             Some(&version("1.0.0")),
-            UpdateDemand::NotWanted,
-            UpdateCheckTiming::Now,
+            NodeUpdateDemand::NotWanted,
+            OmahaCheckTiming::Now,
         )
         .await
         .unwrap();

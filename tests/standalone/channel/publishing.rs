@@ -4,7 +4,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use lockkeeper_config::settings::ChannelSettings;
-use lockkeeper_core::channel::choose::ChannelNode;
+use lockkeeper_core::channel::choose::ChannelNodeFacts;
 use lockkeeper_download::fetch::fetch_channel;
 use lockkeeper_host::clock;
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
@@ -86,23 +86,23 @@ async fn outdated_copy_cannot_overwrite_the_published_channel() {
 #[tokio::test]
 async fn refresh_renews_the_release_signature_if_the_release_key_is_present() {
     let dir = tempfile::tempdir().unwrap();
-    let now = clock::wall();
+    let now = clock::wall_clock_now();
     let names = ["stable".to_owned()];
     let open = || ChannelPublisher::open(dir.path(), SignatureLifetimes::default()).unwrap();
     let long_ago = now - 100 * DAY;
     ChannelPublisher::create(dir.path(), &names, (1, 1), SignatureLifetimes::default(), long_ago)
         .await
         .unwrap();
-    assert_eq!(open().refresh(now).await.unwrap(), now + 180 * DAY);
-    let valid_until = open().refresh(now + 60 * DAY).await.unwrap();
+    assert_eq!(open().refresh_signatures(now).await.unwrap(), now + 180 * DAY);
+    let valid_until = open().refresh_signatures(now + 60 * DAY).await.unwrap();
     assert_eq!(
         valid_until.as_second(),
         (now + 180 * DAY).as_second(),
         "the signature must not be renewed before half of its lifetime has passed"
     );
     fs::remove_file(dir.path().join("keys/release.pem")).unwrap();
-    assert_eq!(open().refresh(now + 170 * DAY).await.unwrap(), valid_until);
-    let message = open().refresh(now + 190 * DAY).await.unwrap_err().to_string();
+    assert_eq!(open().refresh_signatures(now + 170 * DAY).await.unwrap(), valid_until);
+    let message = open().refresh_signatures(now + 190 * DAY).await.unwrap_err().to_string();
     assert!(message.contains("keys/release.pem is needed"), "{message}");
 }
 
@@ -122,7 +122,7 @@ async fn outdated_mirror_does_not_hide_a_current_one() {
         pacer: None,
         within: None,
     };
-    let node = ChannelNode::from_state(
+    let node = ChannelNodeFacts::from_release_state(
         &lockkeeper_core::channel::release_state::NodeReleaseState::default(),
         "0123".into(),
         None,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use lockkeeper_core::channel::{
-    choose::{ChannelNode, choose_release},
+    choose::{ChannelNodeFacts, choose_release},
     listing::ChannelListing,
 };
 use lockkeeper_host::clock;
@@ -30,7 +30,7 @@ async fn next_release(dir: &Path, channel: &str, current: Option<&str>) -> Optio
     let listings = shown["channels"].as_array().unwrap();
     let listing = listings.iter().find(|listing| listing["channel"] == channel).unwrap();
     let listing = ChannelListing::parse(listing.to_string().as_bytes(), channel).unwrap();
-    let node = ChannelNode {
+    let node = ChannelNodeFacts {
         id: "0123".to_owned(),
         current: current.map(|version| Version::parse(version).unwrap()),
         partial: None,
@@ -39,7 +39,9 @@ async fn next_release(dir: &Path, channel: &str, current: Option<&str>) -> Optio
         denied: BTreeSet::new(),
         pacing: None,
     };
-    choose_release(&listing, &node, clock::wall()).target.map(|offer| offer.version.to_string())
+    choose_release(&listing, &node, clock::wall_clock_now())
+        .target
+        .map(|offer| offer.version.to_string())
 }
 
 #[tokio::test]

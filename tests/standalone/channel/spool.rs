@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
-    check::{ChannelCheck, check_channel},
+    check::{ChannelCheckResult, fetch_channel_and_choose_release},
     client::ChannelClient,
     directory::DirectoryTransport,
 };
-use lockkeeper_core::channel::choose::ChannelNode;
-use lockkeeper_download::{remote::MirrorTransport, spool::Spool};
+use lockkeeper_core::channel::choose::ChannelNodeFacts;
+use lockkeeper_download::{remote::MirrorTransport, spool::SpoolingTransport};
 use lockkeeper_host::clock;
 use semver::Version;
 use support::server::{FileServer, HttpFault};
@@ -18,8 +18,8 @@ use tough::Transport;
 
 use super::lab::{ChannelFixture, DOWNLOAD_OPTIONS};
 
-fn node_running(current: &str) -> ChannelNode {
-    ChannelNode {
+fn node_running(current: &str) -> ChannelNodeFacts {
+    ChannelNodeFacts {
         id: "0123".to_owned(),
         current: Version::parse(current).ok(),
         partial: None,
@@ -38,12 +38,19 @@ async fn check_with_store<T>(
     lab: &ChannelFixture,
     transport: T,
     store: &str,
-) -> Result<ChannelCheck, ChannelError>
+) -> Result<ChannelCheckResult, ChannelError>
 where
     T: Transport + Send + Sync + 'static,
 {
     let client = ChannelClient::new(&lab.dir.path().join("root.json"), &lab.dir.path().join(store));
-    check_channel(&client, transport, "stable", &node_running("0.9.0"), clock::wall()).await
+    fetch_channel_and_choose_release(
+        &client,
+        transport,
+        "stable",
+        &node_running("0.9.0"),
+        clock::wall_clock_now(),
+    )
+    .await
 }
 
 /// Checks the channel as the agent does: over the network, with its own metadata store, saving the
@@ -51,19 +58,19 @@ where
 async fn check_as_agent(
     lab: &ChannelFixture,
     remote: MirrorTransport,
-) -> Result<ChannelCheck, ChannelError> {
-    let spool = Spool::new(&spool_dir(lab), remote);
+) -> Result<ChannelCheckResult, ChannelError> {
+    let spool = SpoolingTransport::new(&spool_dir(lab), remote);
     let check = check_with_store(lab, spool.clone(), "of-the-agent").await?;
     spool.save_and_prune().unwrap();
     Ok(check)
 }
 
 /// Checks the channel as the executor does: from the spool, with its own metadata store.
-async fn check_as_executor(lab: &ChannelFixture) -> Result<ChannelCheck, ChannelError> {
+async fn check_as_executor(lab: &ChannelFixture) -> Result<ChannelCheckResult, ChannelError> {
     check_with_store(lab, DirectoryTransport::new(&spool_dir(lab)), "of-the-executor").await
 }
 
-fn target_version(check: &ChannelCheck) -> String {
+fn target_version(check: &ChannelCheckResult) -> String {
     check.report.target.as_ref().map(ToString::to_string).unwrap_or_default()
 }
 

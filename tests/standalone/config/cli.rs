@@ -4,7 +4,7 @@ use clap::Args;
 use jiff::Timestamp;
 use lockkeeper_rebootctl::{
     config::{self as config_command, ConfigArgs},
-    windows::{self, WindowsArgs, WindowsContext},
+    windows::{self, MaintenanceWindowsArgs, MaintenanceWindowsContext},
 };
 use serde_json::{Value, json};
 
@@ -33,16 +33,18 @@ impl CliOutput {
 fn run_config(machine: &TestRoot, line: &str) -> CliOutput {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let args: ConfigArgs = parse_args(line).unwrap();
-    let code = config_command::run(&args, machine.0.path(), &mut out, &mut err).unwrap();
+    let code =
+        config_command::run_config_command(&args, machine.0.path(), &mut out, &mut err).unwrap();
     collect_output(machine, code, &out, &err)
 }
 
 fn run_windows(machine: &TestRoot, line: &str, spread_fraction: f64) -> CliOutput {
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let args: WindowsArgs = parse_args(line).unwrap();
+    let args: MaintenanceWindowsArgs = parse_args(line).unwrap();
     let now: Timestamp = "2026-11-20T12:00:00Z".parse().unwrap();
-    let here = WindowsContext { root: machine.0.path(), now, spread_position: spread_fraction };
-    let code = windows::run(&args, here, &mut out, &mut err).unwrap();
+    let here =
+        MaintenanceWindowsContext { root: machine.0.path(), now, spread_position: spread_fraction };
+    let code = windows::show_maintenance_windows(&args, here, &mut out, &mut err).unwrap();
     collect_output(machine, code, &out, &err)
 }
 
@@ -262,7 +264,7 @@ no other opening in the next 400 days
 #[test]
 fn timestamp_without_utc_offset_is_rejected() {
     for bad in ["2026-11-20T12:00:00", "tomorrow", "2026-11-20"] {
-        let error = parse_args::<WindowsArgs>(&format!("--at {bad}")).unwrap_err();
+        let error = parse_args::<MaintenanceWindowsArgs>(&format!("--at {bad}")).unwrap_err();
         assert_eq!(error.exit_code(), 2);
         assert!(error.to_string().contains("with its UTC offset"), "{error}");
     }

@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use lockkeeper_config::{self as config, LoadedConfig, PRECEDENCE, known_keys, settings::Settings};
-use lockkeeper_core::window::SEARCH_HORIZON;
+use lockkeeper_config::{
+    self as config, CONFIG_SOURCE_PRECEDENCE, LoadedConfig, known_keys, settings::Settings,
+};
+use lockkeeper_core::window::SCHEDULE_SEARCH_HORIZON;
 
 use super::TestRoot;
 
@@ -16,7 +18,7 @@ fn read_repo_file(path: &str) -> String {
 }
 
 fn load_shipped_config() -> LoadedConfig {
-    config::load_file(&repo_path("units/lockkeeper.toml")).unwrap()
+    config::load_single_config_file(&repo_path("units/lockkeeper.toml")).unwrap()
 }
 
 #[test]
@@ -55,7 +57,7 @@ fn examples_in_the_shipped_file_are_valid() {
         if is_toml { bare } else { line }
     });
     let machine = TestRoot::new(&[("example.toml", &example.collect::<Vec<_>>().join("\n"))]);
-    let loaded = config::load_file(&machine.path("example.toml")).unwrap();
+    let loaded = config::load_single_config_file(&machine.path("example.toml")).unwrap();
     assert_eq!(loaded.settings.schedule.windows.len(), 1);
     assert_eq!(loaded.settings.schedule.freezes.len(), 1);
     assert_eq!(loaded.settings.probes.len(), 3);
@@ -89,7 +91,7 @@ fn manual_documents_exactly_the_known_keys_with_their_defaults() {
 fn manual_lists_the_files_in_order_of_precedence() {
     let manual = read_repo_file("docs/configuration.md");
     let mut from = 0;
-    for (index, layer) in PRECEDENCE.iter().enumerate() {
+    for (index, layer) in CONFIG_SOURCE_PRECEDENCE.iter().enumerate() {
         let line = format!("{}. ", index + 1);
         let found = manual[from..].find(&line).and_then(|at| {
             let start = from + at + line.len();
@@ -101,6 +103,6 @@ fn manual_lists_the_files_in_order_of_precedence() {
 
 #[test]
 fn schedule_manual_states_the_search_horizon() {
-    let days = SEARCH_HORIZON.as_secs() / 86_400;
+    let days = SCHEDULE_SEARCH_HORIZON.as_secs() / 86_400;
     assert!(read_repo_file("docs/schedules.md").contains(&format!("{days} days")));
 }

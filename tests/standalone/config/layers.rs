@@ -208,10 +208,10 @@ fn file_without_read_permission_is_an_error_except_for_root() {
 fn load_file_ignores_other_files_and_fails_if_the_file_is_missing() {
     let machine =
         TestRoot::new(&[("my.toml", &group_config("mine")), (ETC_CONFIG, &group_config("etc"))]);
-    let loaded = config::load_file(&machine.path("my.toml")).unwrap();
+    let loaded = config::load_single_config_file(&machine.path("my.toml")).unwrap();
     assert_eq!(loaded.settings.lock.groups, ["mine"]);
     assert_eq!(loaded.files, [machine.path("my.toml")]);
-    let missing = config::load_file(&machine.path("other.toml")).unwrap_err();
+    let missing = config::load_single_config_file(&machine.path("other.toml")).unwrap_err();
     assert_eq!(missing.0[0].kind, ConfigErrorKind::Unreadable);
 }
 

@@ -45,12 +45,12 @@ impl TestRoot {
     }
 
     fn load(&self) -> Result<LoadedConfig, ConfigErrors> {
-        config::load(self.0.path())
+        config::load_config(self.0.path())
     }
 
     /// Returns the origin of `key`, with the temporary root directory removed from the path.
     fn origin(&self, loaded: &LoadedConfig, key: &str) -> String {
-        self.strip_root(&loaded.origin(key).unwrap().to_string())
+        self.strip_root(&loaded.origin_of_key(key).unwrap().to_string())
     }
 
     fn strip_root(&self, text: &str) -> String {

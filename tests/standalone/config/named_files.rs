@@ -7,7 +7,7 @@ use std::{
 };
 
 use lockkeeper_host::accounts::UnixCredentials;
-use lockkeeper_named_files::agent_problems;
+use lockkeeper_named_files::find_agent_file_problems;
 
 use super::{ETC_CONFIG, TestRoot};
 
@@ -27,7 +27,8 @@ fn root_with_file(config: &str, content: &str, mode: u32) -> TestRoot {
 
 fn file_problems(machine: &TestRoot) -> String {
     let agent = UnixCredentials { uid: 65534, gid: 65534, groups: vec![EXTRA_GROUP] };
-    machine.strip_root(&agent_problems(&machine.load().unwrap(), &agent).unwrap().join("\n"))
+    machine
+        .strip_root(&find_agent_file_problems(&machine.load().unwrap(), &agent).unwrap().join("\n"))
 }
 
 #[test]

@@ -4,9 +4,9 @@ use std::{path::Path, time::Duration};
 
 use jiff::civil::{Weekday, date, time};
 use lockkeeper_config::{
-    self as config, LoadedConfig, Origin, duration,
-    probes::{Probe, ProbeTarget},
-    rate::Rate,
+    self as config, LoadedConfig, ValueOrigin, duration,
+    probes::{HealthProbe, ProbeTarget},
+    rate::DownloadRate,
     settings::{
         ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
         NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, PhasedUpdatePolicy,
@@ -15,9 +15,9 @@ use lockkeeper_config::{
 };
 use lockkeeper_core::{
     fleet::missing::MissingMachinePolicy,
-    packages::choice::Origins,
+    packages::choice::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
-    text::{self, Precision},
+    text::{self, DurationPrecision},
     window::MonthlyWeekday,
 };
 use proptest::prelude::*;
@@ -118,7 +118,7 @@ fn every_key_sets_its_settings_field() {
     assert_eq!(settings.blockers.notice, secs(15));
     assert_eq!(settings.blockers.units, ["backup-*.service"]);
     assert_eq!(settings.blockers.battery, BatteryPolicy::Wait);
-    assert_eq!(settings.download.limit.map(Rate::bytes_per_second), Some(1_250_000));
+    assert_eq!(settings.download.limit.map(DownloadRate::bytes_per_second), Some(1_250_000));
     assert_eq!(settings.download.on_metered, MeteredPolicy::Wait);
     let alerts = settings.blockers.alerts.as_ref().unwrap();
     assert_eq!(alerts.url, "https://monitoring.example.com/prometheus");
@@ -136,7 +136,7 @@ fn every_key_sets_its_settings_field() {
     assert_eq!(settings.schedule.spread, secs(11 * 60));
     assert_eq!(settings.schedule.min_remaining, secs(12 * 60));
     let patterns = vec!["o=Docker,a=${codename}".to_owned()];
-    assert_eq!(settings.packages.origins, Origins::Patterns(patterns));
+    assert_eq!(settings.packages.origins, AllowedOrigins::Patterns(patterns));
     assert_eq!(settings.packages.allow, ["lib*"]);
     assert_eq!(settings.packages.deny, ["libx"]);
     assert_eq!(settings.packages.new_dependencies, NewDependencyPolicy::Refuse);
@@ -161,7 +161,7 @@ fn every_key_sets_its_settings_field() {
     assert_eq!(settings.workloads.users, ["alice", "ci-*"]);
     assert_eq!(settings.workloads.start_anyway, ["report"]);
     assert_eq!(settings.containers.pull, ["registry.example.com/*"]);
-    assert_eq!(settings.containers.pull_patterns(), ["registry.example.com/*", "web:*"]);
+    assert_eq!(settings.containers.image_globs_to_pull(), ["registry.example.com/*", "web:*"]);
     assert_eq!(settings.slots.deadline, secs(90));
     assert_eq!(settings.slots.carry, ["/etc/ssh/*"]);
     assert_eq!(settings.slots.share, ["/srv", "/var", "/data/db"]);
@@ -234,7 +234,7 @@ fn informal_spellings_of_values_are_accepted() {
     assert_eq!(settings.etcd.endpoints, ["http://192.0.2.1:2379"]);
     assert_eq!(
         settings.packages.origins,
-        Origins::Patterns(vec!["o=Docker,a=${codename}".to_owned()])
+        AllowedOrigins::Patterns(vec!["o=Docker,a=${codename}".to_owned()])
     );
     assert_eq!(settings.workloads.ignore, ["a.service"]);
 }
@@ -323,7 +323,7 @@ fn time_zone_defaults_to_the_system_zone_and_reports_its_source() {
     assert_eq!((name.as_str(), hours), ("UTC", 0));
     assert!(origin.starts_with("UTC (/etc/localtime cannot be used: "), "{origin}");
 
-    let system = config::system_zone(&machine.path("nowhere"));
+    let system = config::system_time_zone(&machine.path("nowhere"));
     assert_eq!(system.origin, "UTC (there is no /etc/localtime)");
 }
 
@@ -334,8 +334,8 @@ fn origins_name_file_and_line_of_each_key() {
     let loaded = machine.load().unwrap();
     assert_eq!(machine.origin(&loaded, "strategy"), "/etc/lockkeeper/lockkeeper.toml:2");
     assert_eq!(machine.origin(&loaded, "check.first"), "/etc/lockkeeper/lockkeeper.toml:5");
-    assert_eq!(loaded.origin("check.interval"), Some(&Origin::BuiltIn));
-    assert_eq!(loaded.origin("check.nothing"), None);
+    assert_eq!(loaded.origin_of_key("check.interval"), Some(&ValueOrigin::BuiltIn));
+    assert_eq!(loaded.origin_of_key("check.nothing"), None);
 }
 
 #[test]
@@ -352,11 +352,14 @@ fn durations_are_parsed_and_formatted_consistently() {
         ("60s", 60_000, "1m"),
     ];
     for (text, millis, shown) in rows {
-        let parsed = duration::parse(text).unwrap();
+        let parsed = duration::parse_duration(text).unwrap();
         assert_eq!(parsed, Duration::from_millis(millis), "{text}");
-        assert_eq!(text::duration(parsed, Precision::Exact), shown);
+        assert_eq!(text::format_duration(parsed, DurationPrecision::Exact), shown);
     }
-    assert_eq!(text::duration(Duration::from_secs(93_784), Precision::TwoUnits), "1d 2h");
+    assert_eq!(
+        text::format_duration(Duration::from_secs(93_784), DurationPrecision::TwoUnits),
+        "1d 2h"
+    );
     for bad in [
         "",
         " ",
@@ -374,7 +377,7 @@ fn durations_are_parsed_and_formatted_consistently() {
         "99999999999999999999d",
         "18446744073709551615d",
     ] {
-        assert!(duration::parse(bad).is_err(), "{bad:?}");
+        assert!(duration::parse_duration(bad).is_err(), "{bad:?}");
     }
 }
 
@@ -382,13 +385,13 @@ proptest! {
     #[test]
     fn formatted_durations_round_trip(millis in any::<u64>()) {
         let duration = Duration::from_millis(millis);
-        prop_assert_eq!(duration::parse(&text::duration(duration, Precision::Exact)), Ok(duration));
+        prop_assert_eq!(duration::parse_duration(&text::format_duration(duration, DurationPrecision::Exact)), Ok(duration));
     }
 
     #[test]
     fn no_text_makes_the_duration_parser_panic(text in "[0-9dhms -é]{0,24}|\\PC{0,12}") {
-        if let Ok(duration) = duration::parse(&text) {
-            prop_assert_eq!(duration::parse(&text::duration(duration, Precision::Exact)), Ok(duration));
+        if let Ok(duration) = duration::parse_duration(&text) {
+            prop_assert_eq!(duration::parse_duration(&text::format_duration(duration, DurationPrecision::Exact)), Ok(duration));
         }
     }
 }
@@ -422,7 +425,7 @@ fn probes_are_parsed_with_their_target_and_defaults() {
         ("db-1", ProbeTarget::Tcp("db.example.com:5432".to_owned()), 5),
         ("queue", ProbeTarget::Command(argv), 5),
     ];
-    let expected = expected.map(|(name, target, timeout)| Probe {
+    let expected = expected.map(|(name, target, timeout)| HealthProbe {
         name: name.to_owned(),
         target,
         timeout: Duration::from_secs(timeout),

@@ -5,16 +5,18 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use lockkeeper_core::{
     cycle::{
-        adopt::{StartupFacts, adopt_state, joins_queue, renew_nonce},
+        adopt::{
+            AgentStartupFacts, adopt_state, renew_slot_request_nonce, starts_new_slot_request,
+        },
         effect::Effect,
-        explain::explain,
-        identity::{Fingerprint, StateOrigin},
-        resume::resume,
+        explain::explain_agent_state,
+        identity::{MachineFingerprint, StateFileOrigin},
+        resume::resume_from_stored_state,
         state::{Phase, State},
     },
-    lock::semaphore::Holder,
+    lock::semaphore::LockSlotHolder,
 };
-use lockkeeper_host::hardware::mac_addresses;
+use lockkeeper_host::hardware::stable_mac_addresses;
 use support::{
     builders::{NOON, boot, idle_state, job, now},
     claims,
@@ -28,8 +30,8 @@ fn word_set(words: &str) -> BTreeSet<String> {
     words.split_whitespace().map(str::to_owned).collect()
 }
 
-fn new_fingerprint(node: &str, hardware: &str, name: &str, addresses: &str) -> Fingerprint {
-    Fingerprint {
+fn new_fingerprint(node: &str, hardware: &str, name: &str, addresses: &str) -> MachineFingerprint {
+    MachineFingerprint {
         node: node.into(),
         hardware: word_set(hardware),
         name: name.into(),
@@ -38,12 +40,16 @@ fn new_fingerprint(node: &str, hardware: &str, name: &str, addresses: &str) -> F
 }
 
 /// Returns the fingerprint of the original machine, from which the clones are copied.
-fn template_fingerprint() -> Fingerprint {
+fn template_fingerprint() -> MachineFingerprint {
     new_fingerprint("id", "mac-1", "web-1", "ip-1")
 }
 
-fn startup_facts(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> StartupFacts {
-    StartupFacts {
+fn startup_facts(
+    fingerprint: MachineFingerprint,
+    in_boot: u32,
+    wall_secs: i64,
+) -> AgentStartupFacts {
+    AgentStartupFacts {
         fingerprint,
         boot: boot(in_boot),
         random: format!("random of boot {in_boot}"),
@@ -54,10 +60,10 @@ fn startup_facts(fingerprint: Fingerprint, in_boot: u32, wall_secs: i64) -> Star
 }
 
 /// Returns every situation of the transition table, as stored by the machine `writer`.
-fn situations_stored_by(writer: &Fingerprint) -> Vec<Situation> {
+fn situations_stored_by(writer: &MachineFingerprint) -> Vec<Situation> {
     let mut rows = situations::all_situations();
     for row in &mut rows {
-        renew_nonce(&mut row.state, TEMPLATE_NONCE.to_owned(), writer.clone());
+        renew_slot_request_nonce(&mut row.state, TEMPLATE_NONCE.to_owned(), writer.clone());
     }
     rows
 }
@@ -68,7 +74,7 @@ fn is_in_queue(state: &State) -> bool {
 
 #[test]
 fn clone_is_detected_by_hardware_or_else_by_a_new_name_and_address() {
-    use StateOrigin::{AnotherMachine, ThisMachine, Unproven};
+    use StateFileOrigin::{AnotherMachine, ThisMachine, Unproven};
     for (case, hardware_before, current, expected) in [
         ("a reboot", "a", new_fingerprint("id", "a", "web-1", "ip-1"), ThisMachine),
         ("renamed and moved", "a", new_fingerprint("id", "a", "web-9", "ip-9"), ThisMachine),
@@ -105,13 +111,14 @@ fn clone_is_detected_by_hardware_or_else_by_a_new_name_and_address() {
         ("no hardware, a clone", "", new_fingerprint("id", "", "web-2", "ip-2"), AnotherMachine),
     ] {
         let recorded = new_fingerprint("id", hardware_before, "web-1", "ip-1");
-        assert_eq!(recorded.origin(&current), expected, "{case}");
+        assert_eq!(recorded.same_machine_or_clone(&current), expected, "{case}");
     }
 }
 
 #[test]
 fn clone_inherits_neither_the_cycle_nor_the_slot_in_any_phase() {
-    let template_holder = Holder { nonce: TEMPLATE_NONCE.to_owned(), ..claims::holder("id") };
+    let template_holder =
+        LockSlotHolder { nonce: TEMPLATE_NONCE.to_owned(), ..claims::holder("id") };
     for clone in [
         new_fingerprint("id", "mac-2", "web-2", "ip-2"),
         new_fingerprint("new", "mac-2", "web-2", "ip-2"),
@@ -121,19 +128,23 @@ fn clone_inherits_neither_the_cycle_nor_the_slot_in_any_phase() {
         {
             let state = adopt_state(
                 Some(copied.clone()),
-                &StartupFacts { now, ..startup_facts(clone.clone(), 2, 0) },
+                &AgentStartupFacts { now, ..startup_facts(clone.clone(), 2, 0) },
             );
-            let step = resume(state, &boot(2), &policy, now);
+            let step = resume_from_stored_state(state, &boot(2), &policy, now);
             let state = &step.state;
             assert!(matches!(state.phase, Phase::Steady | Phase::Probing { .. }), "{name}");
             let harmless = |effect: &Effect| matches!(effect, Effect::Check | Effect::Probe);
             assert!(step.effects.iter().all(|(_, effect)| harmless(effect)), "{name}");
             assert_ne!(state.nonce, TEMPLATE_NONCE, "{name}");
-            assert_eq!(state.identity.as_ref().unwrap().nonce_of(&template_holder), None, "{name}");
+            assert_eq!(
+                state.identity.as_ref().unwrap().nonce_matching_holder(&template_holder),
+                None,
+                "{name}"
+            );
             assert_eq!((state.outage, &state.request), (None, &None), "{name}");
             assert_eq!(state.denied, copied.denied, "{name}");
             assert_eq!(state.staged.is_some(), copied.phase.name() == "applying", "{name}");
-            let also = explain(state, &policy, now).also;
+            let also = explain_agent_state(state, &policy, now).also;
             let reported = also.iter().any(|verdict| verdict.code == "cycle-abandoned");
             assert_eq!(reported, copied.phase.job_holding_slot().is_some(), "{name}");
         }
@@ -172,12 +183,13 @@ fn original_machine_keeps_its_cycle_and_nonce_in_any_phase() {
 #[test]
 fn machine_of_unproven_identity_continues_its_cycle_but_queues_with_a_new_nonce() {
     let no_hardware = new_fingerprint("id", "", "web-1", "ip-1");
-    let template_holder = Holder { nonce: TEMPLATE_NONCE.to_owned(), ..claims::holder("id") };
+    let template_holder =
+        LockSlotHolder { nonce: TEMPLATE_NONCE.to_owned(), ..claims::holder("id") };
     for Situation { name, state: stored, .. } in situations_stored_by(&no_hardware) {
         let state = adopt_state(Some(stored.clone()), &startup_facts(no_hardware.clone(), 2, NOON));
         assert_eq!(state.phase, stored.phase, "{name}");
         assert_eq!(state.nonce != TEMPLATE_NONCE, is_in_queue(&stored), "{name}");
-        let forgotten = state.identity.unwrap().nonce_of(&template_holder).is_none();
+        let forgotten = state.identity.unwrap().nonce_matching_holder(&template_holder).is_none();
         assert_eq!(forgotten, is_in_queue(&stored), "{name}");
     }
 }
@@ -186,10 +198,12 @@ fn machine_of_unproven_identity_continues_its_cycle_but_queues_with_a_new_nonce(
 fn identical_clones_queue_with_different_nonces_and_recognise_only_their_own_slots() {
     let steady = idle_state(now(NOON, 0));
     let queued = State { phase: Phase::Queued { job: job(None) }, ..steady.clone() };
-    assert!(joins_queue(&steady, &queued) && !joins_queue(&queued, &queued));
+    assert!(
+        starts_new_slot_request(&steady, &queued) && !starts_new_slot_request(&queued, &queued)
+    );
     let mut state = queued;
-    renew_nonce(&mut state, "first".to_owned(), template_fingerprint());
-    renew_nonce(&mut state, "second".to_owned(), template_fingerprint());
+    renew_slot_request_nonce(&mut state, "first".to_owned(), template_fingerprint());
+    renew_slot_request_nonce(&mut state, "second".to_owned(), template_fingerprint());
     assert_eq!(state.nonce, "second");
     let identity = state.identity.unwrap();
     for (nonce, boot_id, own) in [
@@ -201,8 +215,8 @@ fn identical_clones_queue_with_different_nonces_and_recognise_only_their_own_slo
         (&steady.nonce, "a boot", false),
     ] {
         let holder =
-            Holder { nonce: nonce.into(), boot_id: boot_id.into(), ..claims::holder("id") };
-        assert_eq!(identity.nonce_of(&holder).is_some(), own, "{nonce}, {boot_id}");
+            LockSlotHolder { nonce: nonce.into(), boot_id: boot_id.into(), ..claims::holder("id") };
+        assert_eq!(identity.nonce_matching_holder(&holder).is_some(), own, "{nonce}, {boot_id}");
     }
 }
 
@@ -210,11 +224,11 @@ fn identical_clones_queue_with_different_nonces_and_recognise_only_their_own_slo
 fn only_the_provisioning_reboot_is_not_reported_as_an_outage() {
     let first = || startup_facts(template_fingerprint(), 1, NOON);
     let installed = adopt_state(None, &first());
-    let cloud = adopt_state(None, &StartupFacts { cloud_instance: true, ..first() });
+    let cloud = adopt_state(None, &AgentStartupFacts { cloud_instance: true, ..first() });
     let other = startup_facts(new_fingerprint("id", "mac-0", "web-0", "ip-0"), 9, NOON - 86_400);
     let clone = adopt_state(Some(adopt_state(None, &other)), &first());
     let mut after_a_cycle = cloud.clone();
-    renew_nonce(&mut after_a_cycle, "nonce".to_owned(), template_fingerprint());
+    renew_slot_request_nonce(&mut after_a_cycle, "nonce".to_owned(), template_fingerprint());
     let rebooted = |state: &State, in_boot, minutes: i64| {
         let state = adopt_state(
             Some(state.clone()),
@@ -272,7 +286,7 @@ fn fingerprint_uses_only_persistent_mac_addresses() {
         {
             write(name, text);
         }
-        assert_eq!(mac_addresses(dir.path(), container), word_set(expected), "{case}");
+        assert_eq!(stable_mac_addresses(dir.path(), container), word_set(expected), "{case}");
     }
-    assert_eq!(mac_addresses(Path::new("/nonexistent"), None), word_set(""));
+    assert_eq!(stable_mac_addresses(Path::new("/nonexistent"), None), word_set(""));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::cycle::{
     event::{AdminRequest, EffectOutcome, Event},
-    state::{CycleOutcome, FailureCause, Phase, PhaseTask, PreparationTask},
+    state::{CycleOutcome, FailureCause, Phase, PhaseEffectStatus, PreparationTask},
 };
 
 use super::{events, situations};
@@ -100,11 +100,11 @@ fn preparation_task_index(task: &PreparationTask) -> usize {
     }
 }
 
-fn task_index(task: &PhaseTask) -> usize {
+fn task_index(task: &PhaseEffectStatus) -> usize {
     match task {
-        PhaseTask::Due => 0,
-        PhaseTask::Running { .. } => 1,
-        PhaseTask::Later { .. } => 2,
+        PhaseEffectStatus::Due => 0,
+        PhaseEffectStatus::Running { .. } => 1,
+        PhaseEffectStatus::Later { .. } => 2,
     }
 }
 

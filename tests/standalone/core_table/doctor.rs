@@ -10,22 +10,23 @@ use std::{
 use lockkeeper_core::{
     cycle::verdict::{ConcernLevel, VerdictCode},
     doctor::{
-        AgentFacts, DoctorFacts, DoctorFinding, MachineFacts, OtherUpdaters, RestartExemptions,
-        Severity, StoreFacts, StrategyKind, diagnose, has_trouble,
+        DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
+        FindingSeverity, ForeignRestartExemptions, OtherUpdaters, UpdateStrategyKind,
+        diagnose_machine_and_lock_store, has_trouble,
     },
     lock::{
         quorum::{
-            EtcdAlarm, EtcdCluster, EtcdMember, MemberLocation, MemberStatus, MemberStatusError,
-            QueriedEndpoint, RaftLeader,
+            EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus,
+            EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
         },
-        semaphore::{GroupSemaphore, GroupView},
+        semaphore::{GroupSemaphore, LockGroupView},
     },
 };
 
 const MIB: u64 = 1 << 20;
 
-fn healthy_member(id: u64, place: MemberLocation) -> EtcdMember {
-    let status = MemberStatus {
+fn healthy_member(id: u64, place: EtcdMemberLocation) -> EtcdMember {
+    let status = EtcdMemberStatus {
         version: "3.5.16".to_owned(),
         leader: RaftLeader::Member(1),
         raft_index: Some(100),
@@ -41,14 +42,14 @@ fn healthy_member(id: u64, place: MemberLocation) -> EtcdMember {
         peer_urls: vec![format!("http://192.0.2.{id}:2380")],
         learner: false,
         location: place,
-        status: Ok(MemberStatus { leader: RaftLeader::Member(0xa1), ..status }),
+        status: Ok(EtcdMemberStatus { leader: RaftLeader::Member(0xa1), ..status }),
     }
 }
 
 /// Returns a healthy cluster of `size` members. The first member is the leader and runs on this
 /// machine.
 fn healthy_cluster(size: u64) -> EtcdCluster {
-    let place = |id| if id == 1 { MemberLocation::Local } else { MemberLocation::Remote };
+    let place = |id| if id == 1 { EtcdMemberLocation::Local } else { EtcdMemberLocation::Remote };
     EtcdCluster {
         members: (1..=size).map(|id| healthy_member(id, place(id))).collect(),
         ..EtcdCluster::default()
@@ -66,14 +67,14 @@ fn with_member(
 
 fn with_unresponsive_member(cluster: EtcdCluster, id: usize) -> EtcdCluster {
     with_member(cluster, id, |member| {
-        member.status = Err(MemberStatusError::no_response("connection refused"));
+        member.status = Err(EtcdMemberStatusError::no_response("connection refused"));
     })
 }
 
 fn with_member_status(
     cluster: EtcdCluster,
     id: usize,
-    change: impl Fn(&mut MemberStatus),
+    change: impl Fn(&mut EtcdMemberStatus),
 ) -> EtcdCluster {
     with_member(cluster, id, |member| change(member.status.as_mut().unwrap()))
 }
@@ -86,9 +87,9 @@ fn cluster_with_alarm(kind: &str) -> EtcdCluster {
 }
 
 /// Returns the facts of a fleet machine that is healthy, apart from any problems in `agent`.
-pub fn healthy_machine(agent: AgentFacts) -> MachineFacts {
-    MachineFacts {
-        mode: Ok(StrategyKind::Fleet),
+pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
+    DoctorMachineFacts {
+        mode: Ok(UpdateStrategyKind::Fleet),
         agent: Ok(agent),
         clock_synchronised: Ok(true),
         other_updaters: Ok(OtherUpdaters::default()),
@@ -102,16 +103,17 @@ pub fn healthy_machine(agent: AgentFacts) -> MachineFacts {
         kernel_origin_excluded: None,
         without_rollback: Vec::new(),
         workloads_at_risk: Vec::new(),
-        restart_exemptions: RestartExemptions::default(),
+        restart_exemptions: ForeignRestartExemptions::default(),
     }
 }
 
 fn facts_with_cluster(cluster: Result<EtcdCluster, String>) -> DoctorFacts {
-    let view = GroupView { slots: GroupSemaphore::default(), queue: Vec::new(), settling: false };
-    let agent = AgentFacts { version: "0.1.0".to_owned(), ..AgentFacts::default() };
+    let view =
+        LockGroupView { slots: GroupSemaphore::default(), queue: Vec::new(), settling: false };
+    let agent = DoctorAgentFacts { version: "0.1.0".to_owned(), ..DoctorAgentFacts::default() };
     DoctorFacts {
         machine: Some(healthy_machine(agent)),
-        store: Some(StoreFacts {
+        store: Some(DoctorLockStoreFacts {
             etcdctl: "etcdctl --endpoints=http://192.0.2.1:2379".to_owned(),
             rebootctl_options: String::new(),
             prefix: "/lockkeeper/v1".to_owned(),
@@ -124,8 +126,9 @@ fn facts_with_cluster(cluster: Result<EtcdCluster, String>) -> DoctorFacts {
 
 /// Returns the findings for `cluster`, without those of severity `Ok` and without `member-here`.
 fn problem_findings(cluster: EtcdCluster) -> Vec<DoctorFinding> {
-    let mut findings = diagnose(&facts_with_cluster(Ok(cluster)));
-    findings.retain(|finding| finding.severity != Severity::Ok && finding.code != "member-here");
+    let mut findings = diagnose_machine_and_lock_store(&facts_with_cluster(Ok(cluster)));
+    findings
+        .retain(|finding| finding.severity != FindingSeverity::Ok && finding.code != "member-here");
     findings
 }
 
@@ -135,7 +138,7 @@ fn finding_codes(findings: &[DoctorFinding]) -> Vec<&str> {
 
 #[test]
 fn healthy_cluster_is_reported_as_healthy() {
-    let findings = diagnose(&facts_with_cluster(Ok(healthy_cluster(3))));
+    let findings = diagnose_machine_and_lock_store(&facts_with_cluster(Ok(healthy_cluster(3))));
     assert_eq!(finding_codes(&findings), ["member-here", "etcd-well", "lock-well", "machine-well"]);
     assert!(!has_trouble(&findings));
     assert!(findings[0].text.contains("m1 runs on this machine"));
@@ -147,11 +150,11 @@ fn healthy_cluster_is_reported_as_healthy() {
 
 #[test]
 fn each_etcd_problem_has_a_finding() {
-    use Severity::{Note, Trouble, Warning};
+    use FindingSeverity::{Note, Trouble, Warning};
     let endpoint = |answer: Result<u64, &str>| {
         let answer = answer.map_err(str::to_owned);
         EtcdCluster {
-            endpoints: vec![QueriedEndpoint {
+            endpoints: vec![QueriedEtcdEndpoint {
                 url: "http://192.0.2.9:2379".to_owned(),
                 member_id: answer,
             }],
@@ -161,12 +164,12 @@ fn each_etcd_problem_has_a_finding() {
     let unnamed = |member: &mut EtcdMember| member.name = String::new();
     let learner = |member: &mut EtcdMember| member.learner = true;
     let lost = |member: &mut EtcdMember| {
-        member.location = MemberLocation::Unknown("no such host".to_owned());
+        member.location = EtcdMemberLocation::Unknown("no such host".to_owned());
     };
     let mut lost_place =
-        with_member(healthy_cluster(3), 1, |m| m.location = MemberLocation::Remote);
+        with_member(healthy_cluster(3), 1, |m| m.location = EtcdMemberLocation::Remote);
     lost_place = with_member(lost_place, 2, lost);
-    let table: Vec<(EtcdCluster, &str, Severity, &str)> = vec![
+    let table: Vec<(EtcdCluster, &str, FindingSeverity, &str)> = vec![
         (
             with_unresponsive_member(healthy_cluster(3), 2),
             "member-silent",
@@ -230,7 +233,7 @@ fn each_etcd_problem_has_a_finding() {
         (healthy_cluster(4), "even-voters", Note, "tolerate no more failures than 3"),
         (lost_place, "place-unknown", Warning, "where etcd member m2 runs: no such host"),
         (
-            with_member(healthy_cluster(3), 2, |m| m.location = MemberLocation::Local),
+            with_member(healthy_cluster(3), 2, |m| m.location = EtcdMemberLocation::Local),
             "members-crowded",
             Trouble,
             "2 of etcd's 3 voting members run on this machine",
@@ -321,7 +324,9 @@ fn missing_permission_to_query_the_leader_is_not_trouble() {
             (s.leader, s.raft_index, s.version) = (RaftLeader::Hidden, None, String::new());
         })
     };
-    let findings = diagnose(&facts_with_cluster(Ok((1..=3).fold(healthy_cluster(3), hidden))));
+    let findings = diagnose_machine_and_lock_store(&facts_with_cluster(Ok(
+        (1..=3).fold(healthy_cluster(3), hidden)
+    )));
     assert!(!has_trouble(&findings), "{findings:?}");
     assert!(finding_codes(&findings).contains(&"members-half-seen"), "{findings:?}");
     assert!(finding_codes(&findings).contains(&"etcd-well"), "{findings:?}");
@@ -335,7 +340,7 @@ fn no_destructive_command_is_suggested_while_a_quorum_may_exist() {
     let refusing = |mut c: EtcdCluster, ids: &[usize]| {
         for id in ids {
             c = with_member(c, *id, |m| {
-                m.status = Err(MemberStatusError::inconclusive("our certificate is refused"));
+                m.status = Err(EtcdMemberStatusError::inconclusive("our certificate is refused"));
             });
         }
         c
@@ -369,8 +374,9 @@ fn member_removal_is_not_suggested_without_a_member_list() {
 
 #[test]
 fn unreachable_etcd_is_trouble() {
-    let findings =
-        diagnose(&facts_with_cluster(Err("http://192.0.2.1:2379: connection refused".to_owned())));
+    let findings = diagnose_machine_and_lock_store(&facts_with_cluster(Err(
+        "http://192.0.2.1:2379: connection refused".to_owned(),
+    )));
     assert_eq!(finding_codes(&findings), ["etcd-unreachable", "machine-well"]);
     assert!(has_trouble(&findings));
 }
@@ -379,12 +385,18 @@ fn unreachable_etcd_is_trouble() {
 fn remote_diagnosis_has_no_findings_about_the_local_machine() {
     let from_elsewhere =
         DoctorFacts { machine: None, ..facts_with_cluster(Ok(healthy_cluster(3))) };
-    assert_eq!(finding_codes(&diagnose(&from_elsewhere)), ["etcd-well", "lock-well"]);
+    assert_eq!(
+        finding_codes(&diagnose_machine_and_lock_store(&from_elsewhere)),
+        ["etcd-well", "lock-well"]
+    );
     let lost = with_member(healthy_cluster(3), 1, |m| {
-        m.location = MemberLocation::Unknown("no such host".to_owned());
+        m.location = EtcdMemberLocation::Unknown("no such host".to_owned());
     });
     let from_elsewhere = DoctorFacts { machine: None, ..facts_with_cluster(Ok(lost)) };
-    assert_eq!(finding_codes(&diagnose(&from_elsewhere)), ["etcd-well", "lock-well"]);
+    assert_eq!(
+        finding_codes(&diagnose_machine_and_lock_store(&from_elsewhere)),
+        ["etcd-well", "lock-well"]
+    );
 }
 
 /// Source text of the calls that create a finding. The finding's code follows as a string literal.

@@ -3,12 +3,12 @@
 
 use lockkeeper_core::{
     cycle::{
-        command::CommandEvent,
+        command::RunCommandEvent,
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event, RecheckHint},
-        state::Acceptance,
+        state::FailureAcceptance,
     },
-    lock::semaphore::{GroupSemaphore, GroupView},
+    lock::semaphore::{GroupSemaphore, LockGroupView},
     packages::{plan::Plan, unfinished::UnfinishedPackages},
     workloads::health::{Evidence, HealthReport, StartingWorkload},
 };
@@ -42,7 +42,8 @@ fn broken_packages() -> UnfinishedPackages {
 
 /// Returns the events that do not complete the running effect, with their column names.
 pub fn external_events() -> Vec<(&'static str, Event)> {
-    let view = GroupView { slots: GroupSemaphore::default(), queue: Vec::new(), settling: false };
+    let view =
+        LockGroupView { slots: GroupSemaphore::default(), queue: Vec::new(), settling: false };
     vec![
         ("tick", Event::Tick),
         ("policy changed", Event::PolicyChanged),
@@ -54,7 +55,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("ask cancel", Event::Admin(AdminRequest::Cancel)),
         ("ask apply", Event::Admin(AdminRequest::Apply)),
         ("ask rehearsal", Event::Admin(AdminRequest::Rehearse { now: true })),
-        ("ask command", Event::Command(CommandEvent::Requested(manual::sample_command()))),
+        ("ask command", Event::Command(RunCommandEvent::Requested(manual::sample_command()))),
         ("ask rollback", Event::RollBack(rollback_request(plan(2).id, false))),
         ("allow", Event::Allow(plan(0).id)),
         ("accept", Event::Accept(acceptance(false))),
@@ -64,9 +65,9 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
     ]
 }
 
-fn acceptance(allow: bool) -> Acceptance {
+fn acceptance(allow: bool) -> FailureAcceptance {
     let what = vec!["web.service is failed".to_owned()];
-    Acceptance {
+    FailureAcceptance {
         by: "alice".to_owned(),
         why: String::new(),
         at: wall(NIGHT),

@@ -1,7 +1,7 @@
 //! The most important transitions, written out explicitly so that regenerating the golden file
 //! cannot change them.
 
-use lockkeeper_core::cycle::{resume::resume, step::step};
+use lockkeeper_core::cycle::{resume::resume_from_stored_state, step::step};
 use support::builders::{boot, effect_names};
 
 use super::{
@@ -273,7 +273,7 @@ fn key_events_lead_to_the_expected_phase_and_effects() {
 fn key_restarts_lead_to_the_expected_phase_and_effects() {
     for (name, n, phase, effects) in EXPECTED_RESTARTS {
         let row = find_situation(name);
-        let result = resume(row.state, &boot(*n), &row.policy, row.now);
+        let result = resume_from_stored_state(row.state, &boot(*n), &row.policy, row.now);
         assert_eq!(
             (result.state.phase.name(), effect_names(&result).as_slice()),
             (*phase, *effects),

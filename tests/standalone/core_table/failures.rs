@@ -7,14 +7,14 @@ use lockkeeper_api::executor::{RollbackReply, RollbackReport};
 use lockkeeper_core::{
     cycle::{
         event::EffectOutcome,
-        explain::explain,
+        explain::explain_agent_state,
         failure_reason,
-        resume::resume,
-        state::{Phase, PhaseTask, State},
+        resume::resume_from_stored_state,
+        state::{Phase, PhaseEffectStatus, State},
         step::step,
         verdict::{Verdict, VerdictCode},
     },
-    packages::stalled::{ScriptProcess, ScriptSample, ScriptWatch},
+    packages::stalled::{MaintainerScriptProcess, MaintainerScriptSample, MaintainerScriptWatch},
     time::Now,
     workloads::health::{Evidence, HealthReport},
 };
@@ -32,7 +32,7 @@ fn after_verify_timeout(state: &State) -> Now {
 }
 
 fn complete_effect(state: &State, outcome: EffectOutcome) -> State {
-    let PhaseTask::Running { id, .. } = state.task else {
+    let PhaseEffectStatus::Running { id, .. } = state.task else {
         panic!("no effect is running: {state:?}")
     };
     step(state, &policy("web-1"), after_verify_timeout(state), done(id, outcome)).state
@@ -67,7 +67,7 @@ fn fail_update_and_rollback(
     let restoring = if reboots {
         let evidence = Evidence::Yes { reasons: vec!["kernel".to_owned()] };
         let rebooting = complete_effect(&deciding, EffectOutcome::RebootEvidenceRead(evidence));
-        resume(rebooting, &boot(2), &policy("web-1"), now(NIGHT, 0)).state
+        resume_from_stored_state(rebooting, &boot(2), &policy("web-1"), now(NIGHT, 0)).state
     } else {
         complete_effect(&deciding, EffectOutcome::RebootEvidenceRead(Evidence::No))
     };
@@ -154,7 +154,9 @@ fn installation_errors_are_shortened() {
 
 #[test]
 fn quoted_output_is_the_error_of_the_failed_program() {
-    let quote = |output: &str| failure_reason::quote_error(&output.lines().collect::<Vec<_>>());
+    let quote = |output: &str| {
+        failure_reason::extract_error_from_output(&output.lines().collect::<Vec<_>>())
+    };
     assert_eq!(quote(include_str!("../../fixtures/apt/debian-12/nginx-journal.txt")), NGINX_ERROR);
     assert_eq!(
         quote("start\nSyntax error in line 3\na\nb\nc\nd\nd"),
@@ -183,14 +185,20 @@ fn random_text_never_exceeds_the_length_limits() {
         let mut dice = SeededRng::new(seed);
         let mut text = || (0..dice.below(600)).map(|_| *dice.pick(&words)).collect::<String>();
         let (first, second) = (text(), text());
-        let quote = failure_reason::quote_error(&first.lines().collect::<Vec<_>>());
+        let quote = failure_reason::extract_error_from_output(&first.lines().collect::<Vec<_>>());
         assert!(quote.len() <= 240 && !quote.contains(char::is_control), "seed {seed}: {quote:?}");
         let sentences: Vec<String> = first.lines().map(str::to_owned).collect();
-        assert!(failure_reason::join_sentences(&sentences, 100).len() <= 100, "seed {seed}");
-        assert!(failure_reason::join_reasons(&first, "then", &second).len() <= 500, "seed {seed}");
-        let limited = failure_reason::limit_length(&first);
         assert!(
-            limited.len() <= 500 && failure_reason::limit_length(&limited) == limited,
+            failure_reason::join_sentences_within_limit(&sentences, 100).len() <= 100,
+            "seed {seed}"
+        );
+        assert!(
+            failure_reason::join_failure_reasons(&first, "then", &second).len() <= 500,
+            "seed {seed}"
+        );
+        let limited = failure_reason::shorten_failure_reason(&first);
+        assert!(
+            limited.len() <= 500 && failure_reason::shorten_failure_reason(&limited) == limited,
             "seed {seed}"
         );
     }
@@ -204,7 +212,8 @@ fn rollback_notes_are_shown_for_a_week() {
         EffectOutcome::RolledBack { notes: Some("the user redis stays".to_owned()) },
     );
     let shown = |days: i64| {
-        let also = explain(&state, &policy("web-1"), now(NIGHT + days * 86_400, 0)).also;
+        let also =
+            explain_agent_state(&state, &policy("web-1"), now(NIGHT + days * 86_400, 0)).also;
         also.iter().any(|note| {
             note.has_code(VerdictCode::RollbackNotes) && note.text == "the user redis stays"
         })
@@ -230,9 +239,9 @@ fn rollback_response_is_compatible_between_old_and_new_versions() {
 
 /// Samples a package's maintainer script once a minute, applying `change` before each sample.
 /// Returns the minute of the first verdict, and that verdict.
-fn first_stall_verdict(change: fn(&mut ScriptSample, u32)) -> Option<(u32, Verdict)> {
-    let process = |pid, program: &str| ScriptProcess { pid, program: program.to_owned() };
-    let mut script = ScriptSample {
+fn first_stall_verdict(change: fn(&mut MaintainerScriptSample, u32)) -> Option<(u32, Verdict)> {
+    let process = |pid, program: &str| MaintainerScriptProcess { pid, program: program.to_owned() };
+    let mut script = MaintainerScriptSample {
         package: "db".to_owned(),
         name: "postinst".to_owned(),
         processes: vec![
@@ -248,8 +257,8 @@ fn first_stall_verdict(change: fn(&mut ScriptSample, u32)) -> Option<(u32, Verdi
     (0..120).find_map(|minute| {
         change(&mut script, minute);
         let at = now(NIGHT, u64::from(minute) * 60_000);
-        watch = Some(ScriptWatch::with_sample(watch.take(), script.clone(), at));
-        Some((minute, watch.as_ref()?.verdict(Duration::from_secs(600), at)?))
+        watch = Some(MaintainerScriptWatch::with_sample(watch.take(), script.clone(), at));
+        Some((minute, watch.as_ref()?.stall_verdict(Duration::from_secs(600), at)?))
     })
 }
 
@@ -268,7 +277,7 @@ fn idle_script_is_reported_at_the_timeout_and_a_busy_script_much_later() {
     })
     .unwrap();
     assert!(minute == 10 && polling.text.contains("`kill 40 41`"), "{polling:?}");
-    let busy: [fn(&mut ScriptSample, u32); 3] = [
+    let busy: [fn(&mut MaintainerScriptSample, u32); 3] = [
         |script, _| script.cpu_millis += 30_000,
         |script, _| script.disk_bytes += 1 << 19,
         |script, _| script.log_bytes += 1,

@@ -4,8 +4,8 @@
 use std::{fmt::Write, fs, path::PathBuf};
 
 use lockkeeper_core::cycle::{
-    resume::resume,
-    state::{Phase, PhaseTask, PreparationTask, State},
+    resume::resume_from_stored_state,
+    state::{Phase, PhaseEffectStatus, PreparationTask, State},
     step::{Step, step},
 };
 use support::builders::{boot, is_preparation};
@@ -51,7 +51,13 @@ fn render_table() -> String {
             (name, describe_result(&row, &step(&row.state, &row.policy, row.now, event)))
         });
         let restarts = [("restart", boot(1)), ("reboot", boot(2))].map(|(name, boot)| {
-            (name, describe_result(&row, &resume(row.state.clone(), &boot, &row.policy, row.now)))
+            (
+                name,
+                describe_result(
+                    &row,
+                    &resume_from_stored_state(row.state.clone(), &boot, &row.policy, row.now),
+                ),
+            )
         });
         for (names, result) in group_by_result(results.chain(restarts)) {
             for line in wrap_names(&names) {
@@ -142,10 +148,10 @@ fn describe_phase(phase: &Phase) -> String {
 
 fn describe_task(row: &Situation, state: &State) -> String {
     match &state.task {
-        PhaseTask::Due => String::new(),
-        PhaseTask::Running { id, tries: 0, .. } => format!("awaits {}", id.0),
-        PhaseTask::Running { id, tries, .. } => format!("awaits {} (failed {tries})", id.0),
-        PhaseTask::Later { at, tries, error, .. } => {
+        PhaseEffectStatus::Due => String::new(),
+        PhaseEffectStatus::Running { id, tries: 0, .. } => format!("awaits {}", id.0),
+        PhaseEffectStatus::Running { id, tries, .. } => format!("awaits {} (failed {tries})", id.0),
+        PhaseEffectStatus::Later { at, tries, error, .. } => {
             let secs = at.since(row.now.mono).as_secs_f64();
             let error =
                 if error.contains("unexpected result") { "unexpected result" } else { error };

@@ -4,8 +4,8 @@ use lockkeeper_core::cycle::{
     effect::{Effect, EffectId},
     event::Event,
     invariants::check_step_invariants,
-    resume::resume,
-    state::{Phase, PhaseTask, State},
+    resume::resume_from_stored_state,
+    state::{Phase, PhaseEffectStatus, State},
     step::{Step, next_wakeup, step},
 };
 use support::builders::{boot, completes_running_effect, is_preparation};
@@ -27,7 +27,8 @@ fn for_each_step(check: impl Fn(&Situation, &str, &Event, &Step)) {
 fn for_each_restart(check: impl Fn(&Situation, &str, u32, &Step)) {
     for row in situations::all_situations() {
         for n in [1, 2] {
-            let result = resume(row.state.clone(), &boot(n), &row.policy, row.now);
+            let result =
+                resume_from_stored_state(row.state.clone(), &boot(n), &row.policy, row.now);
             check(&row, &format!("{} × restart in boot {n}", row.name), n, &result);
         }
     }
@@ -100,7 +101,9 @@ fn assert_effects_are_tracked(before: &State, result: &Step, name: &str) {
     assert!(effects_of_kind(true).len() <= 1, "{name}: more than one preparation effect");
     match (effects_of_kind(false).as_slice(), &result.state.task) {
         ([], _) => {}
-        ([(id, _)], PhaseTask::Running { id: awaited, .. }) => assert_eq!(id, awaited, "{name}"),
+        ([(id, _)], PhaseEffectStatus::Running { id: awaited, .. }) => {
+            assert_eq!(id, awaited, "{name}")
+        }
         (effects, task) => panic!("{name}: {effects:?} with {task:?}"),
     }
 }
@@ -116,7 +119,7 @@ fn every_active_phase_waits_for_an_effect_or_a_timer() {
     let check = |row: &Situation, name: &str, result: &Step| {
         // The `running` phase has no effect: the caller of `rebootctl run` ends it.
         let idle = matches!(result.state.phase, Phase::Steady | Phase::Running { .. });
-        assert!(idle || result.state.task != PhaseTask::Due, "{name}");
+        assert!(idle || result.state.task != PhaseEffectStatus::Due, "{name}");
         let wakeup = next_wakeup(&result.state, row.now);
         assert!(wakeup > row.now.mono, "{name}: an immediate wakeup would cause a busy loop");
         assert!(
@@ -133,7 +136,7 @@ fn every_active_phase_waits_for_an_effect_or_a_timer() {
 fn without_counters(step: &Step) -> (State, Vec<&'static str>) {
     let mut state = step.state.clone();
     state.next_effect = 0;
-    if let PhaseTask::Running { id, .. } = &mut state.task {
+    if let PhaseEffectStatus::Running { id, .. } = &mut state.task {
         *id = EffectId(0);
     }
     match &mut state.phase {
@@ -149,7 +152,7 @@ fn without_counters(step: &Step) -> (State, Vec<&'static str>) {
 #[test]
 fn restart_is_idempotent() {
     for_each_restart(|row, name, n, once| {
-        let twice = resume(once.state.clone(), &boot(n), &row.policy, row.now);
+        let twice = resume_from_stored_state(once.state.clone(), &boot(n), &row.policy, row.now);
         if let (Phase::Rebooting { .. }, Phase::Failed { .. }) =
             (&once.state.phase, &twice.state.phase)
         {

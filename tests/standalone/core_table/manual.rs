@@ -2,23 +2,23 @@
 
 use lockkeeper_core::{
     cycle::{
-        command::{Command, CommandCaller, CommandEvent, CommandTurn},
+        command::{Command, RunCommandCallerId, RunCommandEvent, RunCommandProgress},
         event::{AdminRequest, EffectOutcome, Event},
-        explain::explain,
+        explain::explain_agent_state,
         invariants::check_step_invariants,
-        resume::resume,
-        state::{PhaseTask, State},
+        resume::resume_from_stored_state,
+        state::{PhaseEffectStatus, State},
         step::step,
     },
-    lock::semaphore::{GroupView, Holder},
+    lock::semaphore::{LockGroupView, LockSlotHolder},
     workloads::health::Evidence,
 };
 use support::builders::{
     NOON, boot, completes_running_effect, done, idle_state, now, policy, staged_state, wall,
 };
 
-pub fn own_caller() -> CommandCaller {
-    CommandCaller("bus:1.7".to_owned())
+pub fn own_caller() -> RunCommandCallerId {
+    RunCommandCallerId("bus:1.7".to_owned())
 }
 
 pub fn sample_command() -> Command {
@@ -36,7 +36,7 @@ fn handle_event(state: &State, event: Event) -> State {
 }
 
 fn complete_effect(state: &State, outcome: EffectOutcome) -> State {
-    let PhaseTask::Running { id, .. } = state.task else {
+    let PhaseEffectStatus::Running { id, .. } = state.task else {
         panic!("no effect is running: {state:?}")
     };
     handle_event(state, done(id, outcome))
@@ -59,23 +59,23 @@ fn advance_to_phase(phase: &str) -> State {
     .into_iter();
     let mut state = handle_event(
         &staged_state(now(NOON, 0)),
-        Event::Command(CommandEvent::Requested(sample_command())),
+        Event::Command(RunCommandEvent::Requested(sample_command())),
     );
     while state.phase.name() != phase {
-        assert_eq!(state.command_turn(&own_caller()), CommandTurn::Waiting);
+        assert_eq!(state.run_command_progress(&own_caller()), RunCommandProgress::Waiting);
         state = complete_effect(&state, outcomes.next().unwrap());
     }
     state
 }
 
 fn restart_agent(state: State, in_boot: u32) -> State {
-    resume(state, &boot(in_boot), &policy("web-1"), now(NOON, 1000)).state
+    resume_from_stored_state(state, &boot(in_boot), &policy("web-1"), now(NOON, 1000)).state
 }
 
 #[test]
 fn only_the_caller_runs_and_ends_its_command_and_nothing_is_installed() {
-    let other = CommandCaller("bus:1.8".to_owned());
-    let second = Event::Command(CommandEvent::Requested(Command {
+    let other = RunCommandCallerId("bus:1.8".to_owned());
+    let second = Event::Command(RunCommandEvent::Requested(Command {
         caller: other.clone(),
         ..sample_command()
     }));
@@ -86,19 +86,19 @@ fn only_the_caller_runs_and_ends_its_command_and_nothing_is_installed() {
     let mut state = restart_agent(advance_to_phase("running"), 1);
     for event in [
         second,
-        Event::Command(CommandEvent::Ended(other.clone())),
+        Event::Command(RunCommandEvent::Ended(other.clone())),
         Event::Admin(AdminRequest::Cancel),
     ] {
         state = handle_event(&state, event);
         assert_eq!(
-            (state.command_turn(&own_caller()), state.command_turn(&other)),
-            (CommandTurn::Go, CommandTurn::Over)
+            (state.run_command_progress(&own_caller()), state.run_command_progress(&other)),
+            (RunCommandProgress::Go, RunCommandProgress::Over)
         );
     }
-    let state = handle_event(&state, Event::Command(CommandEvent::Ended(own_caller())));
+    let state = handle_event(&state, Event::Command(RunCommandEvent::Ended(own_caller())));
     assert_eq!(
-        (state.phase.name(), state.command_turn(&own_caller())),
-        ("restoring", CommandTurn::Ending)
+        (state.phase.name(), state.run_command_progress(&own_caller())),
+        ("restoring", RunCommandProgress::Ending)
     );
     assert_eq!(state.phase.job_holding_slot().unwrap().plan, None);
 }
@@ -114,11 +114,11 @@ fn command_aborted_before_it_runs_is_cleaned_up() {
         for state in [
             handle_event(
                 &advance_to_phase(phase),
-                Event::Command(CommandEvent::Ended(own_caller())),
+                Event::Command(RunCommandEvent::Ended(own_caller())),
             ),
             handle_event(
                 &advance_to_phase(phase),
-                Event::Command(CommandEvent::Disconnected(own_caller())),
+                Event::Command(RunCommandEvent::Disconnected(own_caller())),
             ),
             handle_event(&advance_to_phase(phase), Event::Admin(AdminRequest::Cancel)),
             restart_agent(advance_to_phase(phase), 2),
@@ -138,19 +138,22 @@ fn slot_is_kept_after_the_caller_disconnects_until_a_cancel_or_reboot() {
     let lost = restart_agent(
         handle_event(
             &advance_to_phase("running"),
-            Event::Command(CommandEvent::Disconnected(own_caller())),
+            Event::Command(RunCommandEvent::Disconnected(own_caller())),
         ),
         1,
     );
-    assert_eq!(explain(&lost, &policy("web-1"), now(NOON, 1000)).verdict.code, "command-lost");
+    assert_eq!(
+        explain_agent_state(&lost, &policy("web-1"), now(NOON, 1000)).verdict.code,
+        "command-lost"
+    );
     assert_eq!(handle_event(&lost, Event::Admin(AdminRequest::Cancel)).phase.name(), "restoring");
     assert_eq!(restart_agent(lost, 2).phase.name(), "restoring");
 }
 
 #[test]
 fn reboot_without_a_slot_is_reported_for_a_week_unless_locked_manually() {
-    let mut locked = GroupView::default();
-    locked.slots.holders.push(Holder {
+    let mut locked = LockGroupView::default();
+    locked.slots.holders.push(LockSlotHolder {
         node: policy("web-1").node,
         name: "web-1".to_owned(),
         nonce: String::new(),
@@ -162,7 +165,7 @@ fn reboot_without_a_slot_is_reported_for_a_week_unless_locked_manually() {
         overdue: false,
     });
     assert!(locked.slots.holders[0].is_manual());
-    let (free, steady) = (GroupView::default(), idle_state(now(NOON, 0)));
+    let (free, steady) = (LockGroupView::default(), idle_state(now(NOON, 0)));
     for (name, state, in_boot, lock_views, days, reported) in [
         ("a bare reboot", &steady, 2, vec![&free], 6, true),
         ("in the queue", &advance_to_phase("queued"), 2, vec![&free], 0, true),
@@ -180,7 +183,8 @@ fn reboot_without_a_slot_is_reported_for_a_week_unless_locked_manually() {
                 Event::Store(Ok([("default".to_owned(), view.clone())].into())),
             );
         }
-        let also = explain(&state, &policy("web-1"), now(NOON + days * 86_400, 1000)).also;
+        let also =
+            explain_agent_state(&state, &policy("web-1"), now(NOON + days * 86_400, 1000)).also;
         assert_eq!(also.iter().any(|also| also.code == "down-without-slot"), reported, "{name}");
     }
 }

@@ -3,17 +3,17 @@
 
 use lockkeeper_core::{
     cycle::{
-        blocker::Blocker,
+        blocker::BlockerProbeResult,
         effect::EffectId,
         event::{EffectOutcome, Event, RecheckHint},
-        explain::explain,
+        explain::explain_agent_state,
         gate,
         policy::Policy,
-        resume::resume,
-        state::{FailureCause, Job, Phase, PhaseTask, PreparationTask, State},
+        resume::resume_from_stored_state,
+        state::{FailureCause, Job, Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
     },
-    packages::unfinished::{BrokenPackages, UnfinishedPackages},
+    packages::unfinished::{BrokenPackagePolicy, UnfinishedPackages},
     workloads::health::Evidence,
 };
 use support::builders::{
@@ -21,7 +21,7 @@ use support::builders::{
     staged_state, with_running_effect,
 };
 
-fn probed(blockers: Vec<Blocker>) -> EffectOutcome {
+fn probed(blockers: Vec<BlockerProbeResult>) -> EffectOutcome {
     EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
 }
 
@@ -29,9 +29,9 @@ fn probed(blockers: Vec<Blocker>) -> EffectOutcome {
 /// verdict code.
 fn probe_with_packages(state: &State, job: Job, packages: &UnfinishedPackages) -> (String, String) {
     let probing = with_running_effect(state.clone(), Phase::Probing { job });
-    let outcome = probed(packages.blockers(BrokenPackages::Block).to_vec());
+    let outcome = probed(packages.blockers(BrokenPackagePolicy::Block).to_vec());
     let after = step(&probing, &policy("web-1"), now(NIGHT, 1000), done(EffectId(7), outcome));
-    let verdict = explain(&after.state, &policy("web-1"), now(NIGHT, 1000)).verdict;
+    let verdict = explain_agent_state(&after.state, &policy("web-1"), now(NIGHT, 1000)).verdict;
     (after.state.phase.name().to_owned(), verdict.code)
 }
 
@@ -74,7 +74,8 @@ fn simulate_reboot(mut state: State, n: u32, reasons: &[&str], mono: u64) -> Sta
     let (job, requests) = (job(None), 1);
     state = with_running_effect(state, Phase::Rebooting { job, boot: boot(n), reasons, requests });
     state.boot_id = boot(n);
-    let after = resume(state, &boot(n + 1), &policy("web-1"), now(NIGHT, mono)).state;
+    let after =
+        resume_from_stored_state(state, &boot(n + 1), &policy("web-1"), now(NIGHT, mono)).state;
     State { phase: Phase::Steady, ..after }
 }
 
@@ -91,7 +92,7 @@ fn check_triggers_reboot(state: &mut State, reasons: &[&str], mono: u64) -> bool
         again: RecheckHint::default(),
     };
     let after = step(state, &policy("web-1"), now(NIGHT, mono), done(EffectId(7), checked)).state;
-    *state = State { phase: Phase::Steady, task: PhaseTask::Due, ..after.clone() };
+    *state = State { phase: Phase::Steady, task: PhaseEffectStatus::Due, ..after.clone() };
     after.phase.name() == "probing"
 }
 
@@ -112,7 +113,7 @@ fn new_reboot_reason_after_every_boot_causes_at_most_three_reboots() {
             "{n}"
         );
     }
-    let why = explain(&state, &policy("web-1"), now(NIGHT, 2 * HOUR)).verdict;
+    let why = explain_agent_state(&state, &policy("web-1"), now(NIGHT, 2 * HOUR)).verdict;
     assert_eq!(why.code, "reboot-limit", "{}", why.text);
     // The reboot count survives serialization, and a state from the previous release, which lacks
     // these fields, still loads.
@@ -131,7 +132,7 @@ fn remaining_reason_causes_no_reboot_but_a_returning_reason_does() {
     assert!(!check_triggers_reboot(&mut state, &["driver"], day));
     state.preparation.last_ok = Some(now(NIGHT, day).wall);
     assert_eq!(
-        explain(&state, &policy("web-1"), now(NIGHT, day)).verdict.text,
+        explain_agent_state(&state, &policy("web-1"), now(NIGHT, day)).verdict.text,
         "nothing to install"
     );
     // The reboot cleared the libc6 reason, so its return counts as a new reason.
@@ -182,10 +183,10 @@ fn half_installed_packages_get_one_repair_attempt() {
     let event = done(id, EffectOutcome::RebootEvidenceRead(Evidence::No));
     let after = step(&deciding.state, &policy, at, event).state;
     assert_eq!(after.phase.name(), "restoring");
-    let steady = State { phase: Phase::Steady, task: PhaseTask::Due, ..after };
+    let steady = State { phase: Phase::Steady, task: PhaseEffectStatus::Due, ..after };
     let again = step(&steady, &policy, at, broken(&["lab-a 2 is unpacked"])).state;
     assert_eq!(again.phase.name(), "steady");
-    assert_eq!(explain(&again, &policy, at).verdict.code, "packages-broken");
+    assert_eq!(explain_agent_state(&again, &policy, at).verdict.code, "packages-broken");
     let other = step(&again, &policy, at, broken(&["lab-b 1 is half-configured"])).state;
     assert_eq!(other.phase.name(), "probing");
     // An installation at boot must wait for the repair. A normal update repairs the packages

@@ -4,8 +4,8 @@ use lockkeeper_core::{
     cycle::{
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event},
-        explain::explain,
-        state::{CycleOutcome, Phase, PhaseTask, PreparationTask},
+        explain::explain_agent_state,
+        state::{CycleOutcome, Phase, PhaseEffectStatus, PreparationTask},
         step::step,
         verdict::VerdictCode,
     },
@@ -26,10 +26,12 @@ fn retrying_verdict_dates_from_the_first_failure() {
     for secs in [0_u32, 600, 1200] {
         let at = now(NIGHT + i64::from(secs), u64::from(secs) * 1000);
         state = step(&state, &policy, at, Event::Tick).state;
-        let PhaseTask::Running { id, .. } = state.task else { panic!("no retry: {state:?}") };
+        let PhaseEffectStatus::Running { id, .. } = state.task else {
+            panic!("no retry: {state:?}")
+        };
         let failed = done(id, EffectOutcome::Failed("etcd is gone".to_owned()));
         state = step(&state, &policy, at, failed).state;
-        let also = explain(&state, &policy, at).also;
+        let also = explain_agent_state(&state, &policy, at).also;
         let retrying = also.iter().find(|verdict| verdict.has_code(VerdictCode::Retrying)).unwrap();
         assert_eq!(retrying.since, Some(wall(NIGHT)), "after {secs} s");
     }

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
-        blocker::{Blocker, BlockerKind},
+        blocker::{BlockerProbeResult, CycleBlockerKind},
         effect::Effect,
         event::{AdminRequest, EffectOutcome, Event},
-        explain::explain,
+        explain::explain_agent_state,
         gate,
         invariants::check_step_invariants,
         policy::Policy,
-        resume::resume,
+        resume::resume_from_stored_state,
         rollback::RollbackRequest,
-        state::{CycleOutcome, Phase, PhaseTask, State},
+        state::{CycleOutcome, Phase, PhaseEffectStatus, State},
         step::{Step, step},
     },
     time::Now,
@@ -41,18 +41,18 @@ fn handle_event(state: &State, event: Event) -> Step {
 }
 
 fn complete_effect(state: &State, outcome: EffectOutcome) -> Step {
-    let PhaseTask::Running { id, .. } = state.task else {
+    let PhaseEffectStatus::Running { id, .. } = state.task else {
         panic!("no effect is running: {state:?}")
     };
     handle_event(state, done(id, outcome))
 }
 
-fn probed(blockers: Vec<Blocker>) -> EffectOutcome {
+fn probed(blockers: Vec<BlockerProbeResult>) -> EffectOutcome {
     EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
 }
 
-fn blocker(kind: BlockerKind, reason: &str) -> Blocker {
-    Blocker::new(kind, Evidence::Yes { reasons: vec![reason.to_owned()] })
+fn blocker(kind: CycleBlockerKind, reason: &str) -> BlockerProbeResult {
+    BlockerProbeResult::new(kind, Evidence::Yes { reasons: vec![reason.to_owned()] })
 }
 
 fn rollback_event(now: bool) -> Event {
@@ -88,7 +88,7 @@ pub fn advance_to_phase(phase: &str) -> State {
 }
 
 fn explanation_text(state: &State) -> String {
-    let explanation = explain(state, &quick_policy(), noon());
+    let explanation = explain_agent_state(state, &quick_policy(), noon());
     let all = explanation.also.iter().chain([&explanation.verdict]);
     all.map(|verdict| format!("{}: {}", verdict.code, verdict.text)).collect::<Vec<_>>().join("\n")
 }
@@ -137,7 +137,7 @@ fn rollback_waits_for_the_window_and_is_refused_if_it_would_expire_first() {
 
 #[test]
 fn refused_rollback_is_reported_and_not_retried() {
-    let refusal = || probed(vec![blocker(BlockerKind::Rollback, "web is at 3")]);
+    let refusal = || probed(vec![blocker(CycleBlockerKind::Rollback, "web is at 3")]);
     for (phase, outcome, next) in [
         ("probing", refusal(), "steady"),
         ("preflight", refusal(), "releasing"),
@@ -156,8 +156,8 @@ fn refused_rollback_is_reported_and_not_retried() {
         );
     }
     let busy = vec![
-        blocker(BlockerKind::PackagesAtWork, "apt"),
-        blocker(BlockerKind::Rollback, "web is unpacked"),
+        blocker(CycleBlockerKind::PackagesAtWork, "apt"),
+        blocker(CycleBlockerKind::Rollback, "web is unpacked"),
     ];
     assert!(
         gate::pending_rollback(&complete_effect(&advance_to_phase("probing"), probed(busy)).state)
@@ -169,7 +169,9 @@ fn refused_rollback_is_reported_and_not_retried() {
 fn failed_rollback_halts_the_group() {
     let unhealthy =
         HealthReport { failing: vec!["web is failed".to_owned()], ..HealthReport::default() };
-    let rebooted = resume(advance_to_phase("undoing"), &boot(2), &quick_policy(), noon()).state;
+    let rebooted =
+        resume_from_stored_state(advance_to_phase("undoing"), &boot(2), &quick_policy(), noon())
+            .state;
     for (state, outcome) in [
         (advance_to_phase("undoing"), EffectOutcome::RollbackFailed("dpkg failed".to_owned())),
         (rebooted, EffectOutcome::RollbackImpossible("apt is busy".to_owned())),

@@ -8,12 +8,13 @@ use lockkeeper_core::{
         effect::EffectId,
         policy::Policy,
         state::{
-            CycleOutcome, DeniedPlan, FailedCycle, FailureCause, HoldOff, Job, JobPurpose, Phase,
-            PhaseTask, PreparationTask, RebootRequest, RollbackResult, StagedPlan, State,
+            CycleOutcome, CycleStartDelay, DeniedPlan, FailedCycle, FailureCause, Job, JobPurpose,
+            Phase, PhaseEffectStatus, PreparationTask, RebootRequest, RollbackResult, StagedPlan,
+            State,
         },
         verdict::{Verdict, VerdictCode},
     },
-    lock::semaphore::{GroupSemaphore, GroupView},
+    lock::semaphore::{GroupSemaphore, LockGroupView},
     packages::plan::PlanId,
     reboot::rate_limit::{CompletedReboot, RebootHistory},
     time::{MonotonicTime, Now},
@@ -65,7 +66,10 @@ fn in_phase(phase: Phase) -> State {
 
 /// Returns a state in `phase` whose effect has already failed `tries` times.
 fn in_phase_after_failures(tries: u32, phase: Phase) -> State {
-    State { task: PhaseTask::Running { id: EffectId(7), tries, since: None }, ..in_phase(phase) }
+    State {
+        task: PhaseEffectStatus::Running { id: EffectId(7), tries, since: None },
+        ..in_phase(phase)
+    }
 }
 
 /// Returns a state in `phase` whose effect is postponed until the monotonic time `at`.
@@ -73,7 +77,7 @@ fn postponed_until(at: u64, phase: Phase) -> State {
     let at = MonotonicTime(at);
     let since = phase_entry_time().wall;
     State {
-        task: PhaseTask::Later { at, tries: 0, error: String::new(), since },
+        task: PhaseEffectStatus::Later { at, tries: 0, error: String::new(), since },
         ..in_phase(phase)
     }
 }
@@ -164,7 +168,8 @@ fn failed(cause: FailureCause, halted: bool, healthy_since: Option<u64>) -> Phas
 
 /// Changes `state` so that the group is no longer halted and a newer plan is staged.
 fn with_resumed_group(mut state: State) -> State {
-    let view = GroupView { slots: GroupSemaphore::default(), queue: Vec::new(), settling: false };
+    let view =
+        LockGroupView { slots: GroupSemaphore::default(), queue: Vec::new(), settling: false };
     state.store.view = Some([("default".to_owned(), view)].into());
     state.staged = Some(StagedPlan {
         plan: plan(1),
@@ -196,14 +201,14 @@ fn with_running_check(mut state: State) -> State {
 }
 
 /// Returns the phase's task for rows in which effect id 7 belongs to a check or to staging.
-fn phase_task() -> PhaseTask {
-    PhaseTask::Running { id: EffectId(6), tries: 0, since: None }
+fn phase_task() -> PhaseEffectStatus {
+    PhaseEffectStatus::Running { id: EffectId(6), tries: 0, since: None }
 }
 
-fn hold_off(until: u64) -> Option<HoldOff> {
+fn hold_off(until: u64) -> Option<CycleStartDelay> {
     let why = Verdict::new(VerdictCode::Inhibited, "shutdown is inhibited: backup")
-        .since(phase_entry_time().wall);
-    Some(HoldOff { until: MonotonicTime(until), why })
+        .with_start_time(phase_entry_time().wall);
+    Some(CycleStartDelay { until: MonotonicTime(until), why })
 }
 
 /// Returns every row of the transition table, in the order of the cycle.
@@ -260,7 +265,8 @@ fn preparation_rows() -> Vec<Situation> {
     let mut broken = with_running_check(idle_state(phase_entry_time()));
     broken.preparation.failures = 3;
     broken.preparation.problem = Some(
-        Verdict::new(VerdictCode::CheckFailed, "no route to host").since(phase_entry_time().wall),
+        Verdict::new(VerdictCode::CheckFailed, "no route to host")
+            .with_start_time(phase_entry_time().wall),
     );
     let mut leaving = State { task: phase_task(), ..in_phase(Phase::Leaving) };
     leaving.preparation.task = staging.preparation.task.clone();
@@ -385,7 +391,7 @@ fn slot_held_rows() -> Vec<Situation> {
         immediate: true,
         ..reboot_only_job()
     };
-    let lost = State { task: PhaseTask::Due, ..in_phase(Phase::Running { job }) };
+    let lost = State { task: PhaseEffectStatus::Due, ..in_phase(Phase::Running { job }) };
     vec![
         row("preflight", in_phase(Phase::Preflight { job: update_job() })),
         row_outside_window(

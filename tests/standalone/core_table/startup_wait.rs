@@ -4,8 +4,8 @@
 use lockkeeper_core::{
     cycle::{
         event::{EffectOutcome, Event},
-        explain::explain,
-        state::{FailureCause, Phase, PhaseTask, State},
+        explain::explain_agent_state,
+        state::{FailureCause, Phase, PhaseEffectStatus, State},
         step::{Step, step},
     },
     workloads::health::{Evidence, HealthReport, StartingWorkload},
@@ -33,14 +33,14 @@ fn verified_outcome(failing: &[&str], awaited: Vec<StartingWorkload>) -> EffectO
 fn complete_effect_at(state: &State, secs: u64, outcome: EffectOutcome) -> Step {
     let at = now(NIGHT + i64::try_from(secs).unwrap(), secs * 1000);
     let started = step(state, &policy("web-1"), at, Event::Tick).state;
-    let PhaseTask::Running { id, .. } = started.task else {
+    let PhaseEffectStatus::Running { id, .. } = started.task else {
         panic!("no effect is running: {started:?}")
     };
     step(&started, &policy("web-1"), at, done(id, outcome))
 }
 
 fn verdict_code(state: &State) -> String {
-    explain(state, &policy("web-1"), now(NIGHT, 0)).verdict.code
+    explain_agent_state(state, &policy("web-1"), now(NIGHT, 0)).verdict.code
 }
 
 fn verifying_state() -> State {
@@ -66,7 +66,7 @@ fn verify_timeout_pauses_while_a_workload_is_starting() {
             ("verifying", "still-starting")
         );
     }
-    let verdict = explain(&state, &policy("web-1"), now(NIGHT, 0)).verdict;
+    let verdict = explain_agent_state(&state, &policy("web-1"), now(NIGHT, 0)).verdict;
     assert!(
         verdict.text.contains("db.service is activating") && verdict.since == Some(wall(NIGHT))
     );

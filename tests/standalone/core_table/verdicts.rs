@@ -11,20 +11,25 @@ use std::{
 use lockkeeper_core::{
     cycle::{
         event::Event,
-        explain::{Explanation, explain},
+        explain::{AgentExplanation, explain_agent_state},
         invariants::every_wait_has_a_reason,
         policy::Policy,
-        resume::resume,
-        state::{FailureCause, HoldOff, Job, Phase, PhaseTask, PreparationTask, State},
+        resume::resume_from_stored_state,
+        state::{
+            CycleStartDelay, FailureCause, Job, Phase, PhaseEffectStatus, PreparationTask, State,
+        },
         step::step,
         verdict::{ConcernLevel, Verdict, VerdictCode},
     },
-    doctor::{AgedVerdict, AgentFacts, DoctorFacts, DoctorFinding, diagnose, has_trouble},
-    lock::semaphore::{GroupSemaphore, GroupView, Halt, Holder},
-    packages::choice::{KeepBackCode, KeepBackReason, KeptBack},
+    doctor::{
+        AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, diagnose_machine_and_lock_store,
+        has_trouble,
+    },
+    lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder},
+    packages::choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
     reboot::rate_limit::CompletedReboot,
     time::{MonotonicTime, Now},
-    window::{Freeze, Schedule},
+    window::{MaintenanceFreeze, MaintenanceSchedule},
     workloads::health::{Evidence, StartingWorkload},
 };
 use support::{
@@ -50,7 +55,7 @@ struct VerdictCase {
     /// Text that the verdict's message must contain.
     expected_text: &'static str,
     state: State,
-    schedule: Schedule,
+    schedule: MaintenanceSchedule,
     act: bool,
     now: Now,
 }
@@ -74,7 +79,7 @@ fn with_starting_unit(mut case: VerdictCase) -> VerdictCase {
     case
 }
 
-fn queued_state(view: Option<GroupView>) -> State {
+fn queued_state(view: Option<LockGroupView>) -> State {
     let mut state = with_running_effect(
         staged_state(time_in_window()),
         Phase::Queued { job: job(Some(plan(0).id)) },
@@ -84,8 +89,8 @@ fn queued_state(view: Option<GroupView>) -> State {
     state
 }
 
-fn holder(name: &str) -> Holder {
-    Holder {
+fn holder(name: &str) -> LockSlotHolder {
+    LockSlotHolder {
         name: name.to_owned(),
         nonce: "other".to_owned(),
         since: wall(NIGHT),
@@ -94,12 +99,12 @@ fn holder(name: &str) -> Holder {
     }
 }
 
-fn group_view(slots: GroupSemaphore, settling: bool) -> Option<GroupView> {
-    Some(GroupView { slots, queue: Vec::new(), settling })
+fn group_view(slots: GroupSemaphore, settling: bool) -> Option<LockGroupView> {
+    Some(LockGroupView { slots, queue: Vec::new(), settling })
 }
 
-fn kept_back_release_upgrade() -> KeptBack {
-    KeptBack {
+fn kept_back_release_upgrade() -> KeptBackPackage {
+    KeptBackPackage {
         name: "base-files".to_owned(),
         arch: "amd64".to_owned(),
         installed: Some("12.4".to_owned()),
@@ -131,25 +136,26 @@ fn idle_cases() -> Vec<VerdictCase> {
     }
     let mut failing = checked.clone();
     failing.preparation.problem =
-        Some(Verdict::new(VerdictCode::CheckFailed, "no route").since(wall(NIGHT)));
+        Some(Verdict::new(VerdictCode::CheckFailed, "no route").with_start_time(wall(NIGHT)));
     let mut denying = checked.clone();
     denying.preparation.offered = Some(plan(0).id);
     denying.denied = denied_plans(plan(0).id);
     let mut broken = checked.clone();
     let text = "lab-a 2 is half-configured";
-    broken.unfinished = Some(Verdict::new(VerdictCode::PackagesBroken, text).since(wall(NIGHT)));
+    broken.unfinished =
+        Some(Verdict::new(VerdictCode::PackagesBroken, text).with_start_time(wall(NIGHT)));
     let mut upgraded = checked.clone();
     upgraded.preparation.kept_back = vec![kept_back_release_upgrade()];
     let mut full = checked.clone();
     let why = KeepBackReason::new(KeepBackCode::Space, "/boot has no room for it");
-    full.preparation.kept_back = vec![KeptBack { why, ..kept_back_release_upgrade() }];
+    full.preparation.kept_back = vec![KeptBackPackage { why, ..kept_back_release_upgrade() }];
     let mut behind = checked.clone();
     let why = KeepBackReason::new(KeepBackCode::Canary, "no node of canary has verified 13.8");
-    behind.preparation.kept_back = vec![KeptBack { why, ..kept_back_release_upgrade() }];
+    behind.preparation.kept_back = vec![KeptBackPackage { why, ..kept_back_release_upgrade() }];
     let mut security_kept_back = checked.clone();
     let why = KeepBackReason::new(KeepBackCode::Removes, "it would have php7 removed");
     security_kept_back.preparation.kept_back =
-        vec![KeptBack { why, security: true, ..kept_back_release_upgrade() }];
+        vec![KeptBackPackage { why, security: true, ..kept_back_release_upgrade() }];
     security_kept_back.preparation.security_kept_back_since = Some(wall(NIGHT));
     vec![
         case("security-waits", "php7", security_kept_back),
@@ -170,18 +176,19 @@ fn idle_cases() -> Vec<VerdictCase> {
 
 fn waiting_cases() -> Vec<VerdictCase> {
     let at = |secs| now(NIGHT + secs, 10_000_000);
-    let freeze = Freeze {
+    let freeze = MaintenanceFreeze {
         from: jiff::civil::date(2026, 3, 4),
         to: jiff::civil::date(2026, 3, 5),
         zone: jiff::tz::TimeZone::UTC,
         reason: "year end".to_owned(),
     };
-    let frozen = Schedule { freezes: vec![freeze], ..nightly_schedule() };
-    let spread = Schedule { spread: Duration::from_secs(4 * 3600), ..nightly_schedule() };
+    let frozen = MaintenanceSchedule { freezes: vec![freeze], ..nightly_schedule() };
+    let spread =
+        MaintenanceSchedule { spread: Duration::from_secs(4 * 3600), ..nightly_schedule() };
     let mut held_off = staged_state(time_in_window());
-    let why =
-        Verdict::new(VerdictCode::Inhibited, "shutdown is inhibited: backup").since(wall(NIGHT));
-    held_off.hold_off = Some(HoldOff { until: MonotonicTime(10_000_001), why });
+    let why = Verdict::new(VerdictCode::Inhibited, "shutdown is inhibited: backup")
+        .with_start_time(wall(NIGHT));
+    held_off.hold_off = Some(CycleStartDelay { until: MonotonicTime(10_000_001), why });
     let rebooted = |count| {
         let mut state = idle_state(time_in_window());
         state.reboot_needed = Evidence::Yes { reasons: vec!["driver-7".to_owned()] };
@@ -220,7 +227,7 @@ fn waiting_cases() -> Vec<VerdictCase> {
 
 fn queue_cases() -> Vec<VerdictCase> {
     let taken = GroupSemaphore { holders: vec![holder("web-2")], ..GroupSemaphore::default() };
-    let halt = Halt {
+    let halt = GroupHalt {
         reason: "nginx did not start".to_owned(),
         by: "web-3".to_owned(),
         since: wall(NIGHT),
@@ -319,7 +326,7 @@ fn each_wait_has_the_expected_verdict_code_and_message() {
             schedule: case.schedule,
             ..policy("web-1")
         };
-        let verdict = explain(&case.state, &policy, case.now).verdict;
+        let verdict = explain_agent_state(&case.state, &policy, case.now).verdict;
         assert_eq!(verdict.code, case.code, "{}", verdict.text);
         assert!(verdict.text.contains(case.expected_text), "{}: {:?}", case.code, verdict.text);
     }
@@ -328,7 +335,7 @@ fn each_wait_has_the_expected_verdict_code_and_message() {
 #[test]
 fn secondary_problems_are_reported_with_the_main_verdict() {
     let codes = |state: &State| -> Vec<String> {
-        let also = explain(state, &policy("web-1"), time_in_window()).also;
+        let also = explain_agent_state(state, &policy("web-1"), time_in_window()).also;
         also.into_iter().map(|verdict| verdict.code).collect()
     };
     let mut unknown = idle_state(time_in_window());
@@ -352,7 +359,7 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
             ended: lockkeeper_core::cycle::state::CycleOutcome::Done,
         },
     );
-    retrying.task = PhaseTask::Later {
+    retrying.task = PhaseEffectStatus::Later {
         at: MonotonicTime(10_001_000),
         tries: 3,
         error: "etcd is gone".to_owned(),
@@ -360,7 +367,7 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
     };
     retrying.store.error = Some(("refused".to_owned(), wall(NIGHT)));
     assert_eq!(codes(&retrying), ["lock-store-unreachable", "retrying"]);
-    let why = explain(&retrying, &policy("web-1"), time_in_window()).verdict.text;
+    let why = explain_agent_state(&retrying, &policy("web-1"), time_in_window()).verdict.text;
     assert_eq!(why, "cannot release the slot yet: etcd is gone");
 }
 
@@ -371,7 +378,7 @@ fn every_state_in_the_table_has_a_documented_verdict() {
                  policy: &lockkeeper_core::cycle::policy::Policy,
                  now,
                  name: &str| {
-        let explanation = explain(state, policy, now);
+        let explanation = explain_agent_state(state, policy, now);
         assert_eq!(every_wait_has_a_reason(&explanation.verdict), Ok(()), "{name}");
         for verdict in explanation.also.iter().chain([&explanation.verdict]) {
             assert!(listed.contains_key(&verdict.code), "{name}: {verdict:?} is not in the manual");
@@ -383,7 +390,8 @@ fn every_state_in_the_table_has_a_documented_verdict() {
             check(&after, &row.policy, row.now, &format!("{} × {name}", row.name));
         }
         for n in [1, 2] {
-            let after = resume(row.state.clone(), &boot(n), &row.policy, row.now).state;
+            let after =
+                resume_from_stored_state(row.state.clone(), &boot(n), &row.policy, row.now).state;
             check(&after, &row.policy, row.now, &format!("{} × boot {n}", row.name));
         }
     }
@@ -421,11 +429,12 @@ const ORDINARY_VERDICT_CODES: &str = "not-checked up-to-date rules-changed check
 
 /// Returns the findings of `doctor` for an otherwise healthy machine whose agent reports
 /// `explanation`.
-fn doctor_findings(explanation: Explanation, at: Now) -> Vec<DoctorFinding> {
+fn doctor_findings(explanation: AgentExplanation, at: Now) -> Vec<DoctorFinding> {
     let all = std::iter::once(explanation.verdict).chain(explanation.also);
     let explained = all.map(|verdict| AgedVerdict::new(verdict, at.wall)).collect();
-    let machine = healthy_machine(AgentFacts { verdicts: explained, ..AgentFacts::default() });
-    diagnose(&DoctorFacts { machine: Some(machine), store: None })
+    let machine =
+        healthy_machine(DoctorAgentFacts { verdicts: explained, ..DoctorAgentFacts::default() });
+    diagnose_machine_and_lock_store(&DoctorFacts { machine: Some(machine), store: None })
 }
 
 #[test]
@@ -435,8 +444,8 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
     let hold_off_cases =
         VerdictCode::ALL.iter().filter(|word| word.concern() != ConcernLevel::None).map(|word| {
             let mut state = staged_state(time_in_window());
-            let why = Verdict::new(*word, "it is so").since(wall(NIGHT));
-            state.hold_off = Some(HoldOff { until: MonotonicTime(10_000_001), why });
+            let why = Verdict::new(*word, "it is so").with_start_time(wall(NIGHT));
+            state.hold_off = Some(CycleStartDelay { until: MonotonicTime(10_000_001), why });
             case(word.code(), "it is so", state)
         });
     for case in all_cases().into_iter().chain(hold_off_cases) {
@@ -446,7 +455,7 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
             continue;
         }
         let policy = Policy { may_act: case.act, schedule: case.schedule, ..policy("web-1") };
-        let explanation = explain(&case.state, &policy, case.now);
+        let explanation = explain_agent_state(&case.state, &policy, case.now);
         let why = explanation.verdict.clone();
         assert_eq!(why.code, case.code);
         let later = Now { wall: wall(NIGHT + 3 * 86_400), ..case.now };
@@ -461,12 +470,12 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
 #[test]
 fn last_blocker_is_reported_outside_the_window_while_work_is_pending() {
     let mut state = staged_state(time_in_window());
-    let why =
-        Verdict::new(VerdictCode::ProbeUnknown, "Prometheus does not answer").since(wall(NIGHT));
-    state.hold_off = Some(HoldOff { until: MonotonicTime(10_000_000), why });
+    let why = Verdict::new(VerdictCode::ProbeUnknown, "Prometheus does not answer")
+        .with_start_time(wall(NIGHT));
+    state.hold_off = Some(CycleStartDelay { until: MonotonicTime(10_000_000), why });
     let noon = now(NOON, 20_000_000);
     let policy = Policy { schedule: nightly_schedule(), ..policy("web-1") };
-    let explanation = explain(&state, &policy, noon);
+    let explanation = explain_agent_state(&state, &policy, noon);
     assert_eq!(explanation.verdict.code, "window-closed");
     let also = &explanation.also[0];
     assert_eq!(also.code, "probe-unknown");
@@ -476,5 +485,5 @@ fn last_blocker_is_reported_outside_the_window_while_work_is_pending() {
     state.staged = None;
     let after = step(&state, &policy, noon, Event::Tick).state;
     assert_eq!(after.hold_off, None);
-    assert_eq!(explain(&after, &policy, noon).also, []);
+    assert_eq!(explain_agent_state(&after, &policy, noon).also, []);
 }

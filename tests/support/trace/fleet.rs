@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::lock::semaphore::{GroupSemaphore, Holder};
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockSlotHolder};
 
 use super::{Change, Intent};
 
@@ -70,7 +70,10 @@ impl Group {
 
     /// Returns the holders that were not present in `before`. A different nonce counts as a new
     /// holder.
-    pub fn new_holders_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Holder> {
+    pub fn new_holders_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = &'a LockSlotHolder> {
         self.slots.holders.iter().filter(|h| !before.slots.is_held_by(&h.node, &h.nonce))
     }
 }

@@ -14,4 +14,4 @@ pub mod response;
 pub mod timing;
 pub mod tracking;
 
-pub(crate) const PROTOCOL_VERSION: &str = "3.0";
+pub(crate) const OMAHA_PROTOCOL_VERSION: &str = "3.0";

@@ -7,7 +7,7 @@ use crate::cycle::state::{CycleOutcome, FailureCause, Job, Phase, PreparationTas
 
 /// A step in an update's progress that is reported to an Omaha server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpdateProgress {
+pub enum OmahaUpdateProgress {
     DownloadStarted,
     DownloadFailed,
     /// The update is downloaded and verified.
@@ -26,7 +26,7 @@ pub enum UpdateProgress {
     Abandoned,
 }
 
-impl UpdateProgress {
+impl OmahaUpdateProgress {
     /// Returns the Omaha event type, result and error code for this progress.
     #[must_use]
     pub const fn event_codes(self) -> (OmahaEventType, OmahaEventResult, Option<OmahaErrorCode>) {
@@ -58,37 +58,37 @@ impl UpdateProgress {
 
 /// Returns the update progress between two agent states, in the order in which to report it.
 #[must_use]
-pub fn progress_between(old: &State, new: &State) -> Vec<UpdateProgress> {
-    [download_progress(old, new), cycle_progress(&old.phase, &new.phase)]
+pub fn omaha_progress_between_states(old: &State, new: &State) -> Vec<OmahaUpdateProgress> {
+    [download_progress(old, new), omaha_progress_between_phases(&old.phase, &new.phase)]
         .into_iter()
         .flatten()
         .collect()
 }
 
-fn download_progress(old: &State, new: &State) -> Option<UpdateProgress> {
+fn download_progress(old: &State, new: &State) -> Option<OmahaUpdateProgress> {
     match (&old.preparation.task, &new.preparation.task) {
         (PreparationTask::Staging { plan, .. }, PreparationTask::Staging { plan: same, .. })
             if plan.id == same.id =>
         {
             None
         }
-        (_, PreparationTask::Staging { .. }) => Some(UpdateProgress::DownloadStarted),
+        (_, PreparationTask::Staging { .. }) => Some(OmahaUpdateProgress::DownloadStarted),
         (PreparationTask::Staging { plan, .. }, _) => {
             let is_staged = new.staged.as_ref().is_some_and(|staged| staged.plan.id == plan.id);
             if is_staged {
-                Some(UpdateProgress::Downloaded)
+                Some(OmahaUpdateProgress::Downloaded)
             } else {
                 // A download that an agent restart interrupted is not a failure: it simply starts
                 // again.
                 (new.preparation.failures > old.preparation.failures)
-                    .then_some(UpdateProgress::DownloadFailed)
+                    .then_some(OmahaUpdateProgress::DownloadFailed)
             }
         }
         _ => None,
     }
 }
 
-fn cycle_progress(old: &Phase, new: &Phase) -> Option<UpdateProgress> {
+fn omaha_progress_between_phases(old: &Phase, new: &Phase) -> Option<OmahaUpdateProgress> {
     let installs_plan =
         |phase: &Phase| phase.job().is_some_and(|job| job.plan.is_some() && !job.is_rollback());
     if old.name() == new.name() || !installs_plan(old) {
@@ -97,20 +97,20 @@ fn cycle_progress(old: &Phase, new: &Phase) -> Option<UpdateProgress> {
     let is_before_rollback = |job: &Job| job.rollback_result.is_none();
     match (old, new) {
         (_, Phase::Failed { job, cause, .. }) if is_before_rollback(job) => {
-            Some(UpdateProgress::Failed(*cause))
+            Some(OmahaUpdateProgress::Failed(*cause))
         }
-        (Phase::Undoing { .. }, Phase::Deciding { .. }) => Some(UpdateProgress::RolledBack),
+        (Phase::Undoing { .. }, Phase::Deciding { .. }) => Some(OmahaUpdateProgress::RolledBack),
         (Phase::Deciding { .. }, Phase::Rebooting { job, .. } | Phase::Restoring { job })
             if is_before_rollback(job) =>
         {
-            Some(UpdateProgress::Installed)
+            Some(OmahaUpdateProgress::Installed)
         }
         // The node rebooted to install the update, but nothing was changed.
-        (Phase::Applying { .. }, Phase::Restoring { .. }) => Some(UpdateProgress::Deferred),
+        (Phase::Applying { .. }, Phase::Restoring { .. }) => Some(OmahaUpdateProgress::Deferred),
         (Phase::Returning { .. }, Phase::Releasing { .. }) => None,
         (_, Phase::Returning { ended, .. } | Phase::Releasing { ended, .. }) => match ended {
-            CycleOutcome::Done => Some(UpdateProgress::Healthy),
-            CycleOutcome::Aborted => Some(UpdateProgress::Deferred),
+            CycleOutcome::Done => Some(OmahaUpdateProgress::Healthy),
+            CycleOutcome::Aborted => Some(OmahaUpdateProgress::Deferred),
             CycleOutcome::RolledBack => None,
         },
         _ => None,
@@ -133,8 +133,8 @@ pub struct OmahaEvent {
 impl OmahaEvent {
     /// Creates an event that tells the server that no update is in progress on this node.
     #[must_use]
-    pub fn abandoned(current: Option<&Version>) -> Self {
-        let (kind, outcome, code) = UpdateProgress::Abandoned.event_codes();
+    pub fn update_abandoned(current: Option<&Version>) -> Self {
+        let (kind, outcome, code) = OmahaUpdateProgress::Abandoned.event_codes();
         Self { kind, outcome, code, previous: current.cloned(), next: None }
     }
 }
@@ -153,27 +153,30 @@ mod tests {
         time::{BootId, MonotonicTime, Now},
     };
 
-    fn state() -> State {
+    fn sample_agent_state() -> State {
         let now = Now { wall: Timestamp::UNIX_EPOCH, mono: MonotonicTime(0) };
         State::new("n".to_owned(), BootId("b".to_owned()), now)
     }
 
-    fn plan() -> Plan {
-        let change = testing::change("tool", "amd64", None, "1");
+    fn sample_plan() -> Plan {
+        let change = testing::sample_package_change("tool", "amd64", None, "1");
         Plan::new(vec![change]).unwrap()
     }
 
-    fn staging() -> State {
-        let task =
-            PreparationTask::Staging { id: EffectId(1), plan: plan(), choice: String::new() };
-        let mut state = state();
+    fn sample_staging_state() -> State {
+        let task = PreparationTask::Staging {
+            id: EffectId(1),
+            plan: sample_plan(),
+            choice: String::new(),
+        };
+        let mut state = sample_agent_state();
         state.preparation.task = task;
         state
     }
 
-    fn job() -> Job {
+    fn sample_update_job() -> Job {
         Job {
-            plan: Some(plan().id),
+            plan: Some(sample_plan().id),
             reason: String::new(),
             always_reboot: false,
             immediate: false,
@@ -186,30 +189,45 @@ mod tests {
         let reason = String::new();
         let undone =
             RollbackResult { cause: FailureCause::Health, reason, complete: true, halted: true };
-        Job { rollback_result: Some(undone), ..job() }
+        Job { rollback_result: Some(undone), ..sample_update_job() }
     }
 
-    fn rebooting(job: Job) -> Phase {
+    fn sample_rebooting_phase(job: Job) -> Phase {
         Phase::Rebooting { job, boot: BootId("b".to_owned()), reasons: Vec::new(), requests: 0 }
     }
 
-    fn failed(job: Job, cause: FailureCause) -> Phase {
+    fn sample_failed_phase(job: Job, cause: FailureCause) -> Phase {
         Phase::Failed { job, cause, reason: String::new(), halted: false, healthy_since: None }
     }
 
     #[test]
     fn download_reports_its_start_and_one_result() {
-        assert_eq!(progress_between(&state(), &staging()), [UpdateProgress::DownloadStarted]);
-        assert_eq!(progress_between(&staging(), &staging()), []);
-        let mut staged = state();
-        staged.staged =
-            Some(StagedPlan { plan: plan(), at: Timestamp::UNIX_EPOCH, choice: String::new() });
-        assert_eq!(progress_between(&staging(), &staged), [UpdateProgress::Downloaded]);
-        let mut failed = state();
-        failed.preparation.failures = 1;
-        assert_eq!(progress_between(&staging(), &failed), [UpdateProgress::DownloadFailed]);
         assert_eq!(
-            progress_between(&staging(), &state()),
+            omaha_progress_between_states(&sample_agent_state(), &sample_staging_state()),
+            [OmahaUpdateProgress::DownloadStarted]
+        );
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &sample_staging_state()),
+            []
+        );
+        let mut staged = sample_agent_state();
+        staged.staged = Some(StagedPlan {
+            plan: sample_plan(),
+            at: Timestamp::UNIX_EPOCH,
+            choice: String::new(),
+        });
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &staged),
+            [OmahaUpdateProgress::Downloaded]
+        );
+        let mut failed = sample_agent_state();
+        failed.preparation.failures = 1;
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &failed),
+            [OmahaUpdateProgress::DownloadFailed]
+        );
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &sample_agent_state()),
             [],
             "an agent restart is not a failed download"
         );
@@ -217,8 +235,9 @@ mod tests {
 
     #[test]
     fn each_cycle_transition_is_reported_once() {
-        let applying = Phase::Applying { job: job(), attempts: 1 };
-        let verifying = Phase::Verifying { job: job(), healthy_since: None, failing: Vec::new() };
+        let applying = Phase::Applying { job: sample_update_job(), attempts: 1 };
+        let verifying =
+            Phase::Verifying { job: sample_update_job(), healthy_since: None, failing: Vec::new() };
         let undoing = |job| Phase::Undoing {
             job,
             cause: FailureCause::Health,
@@ -230,38 +249,66 @@ mod tests {
         let returning = |job, ended| Phase::Returning { job, ended };
         let gave_back = CycleOutcome::Aborted;
         for (old, new, expected) in [
-            (applying.clone(), deciding(job()), None),
-            (deciding(job()), rebooting(job()), Some(UpdateProgress::Installed)),
-            (deciding(job()), Phase::Restoring { job: job() }, Some(UpdateProgress::Installed)),
-            (rebooting(job()), Phase::Restoring { job: job() }, None),
+            (applying.clone(), deciding(sample_update_job()), None),
             (
-                Phase::Confirming { job: job() },
-                returning(job(), CycleOutcome::Done),
-                Some(UpdateProgress::Healthy),
+                deciding(sample_update_job()),
+                sample_rebooting_phase(sample_update_job()),
+                Some(OmahaUpdateProgress::Installed),
             ),
             (
-                returning(job(), CycleOutcome::Done),
-                Phase::Releasing { job: job(), ended: CycleOutcome::Done },
+                deciding(sample_update_job()),
+                Phase::Restoring { job: sample_update_job() },
+                Some(OmahaUpdateProgress::Installed),
+            ),
+            (
+                sample_rebooting_phase(sample_update_job()),
+                Phase::Restoring { job: sample_update_job() },
+                None,
+            ),
+            (
+                Phase::Confirming { job: sample_update_job() },
+                returning(sample_update_job(), CycleOutcome::Done),
+                Some(OmahaUpdateProgress::Healthy),
+            ),
+            (
+                returning(sample_update_job(), CycleOutcome::Done),
+                Phase::Releasing { job: sample_update_job(), ended: CycleOutcome::Done },
                 None,
             ),
             (
                 applying.clone(),
-                failed(job(), FailureCause::Apply),
-                Some(UpdateProgress::Failed(FailureCause::Apply)),
+                sample_failed_phase(sample_update_job(), FailureCause::Apply),
+                Some(OmahaUpdateProgress::Failed(FailureCause::Apply)),
             ),
             (
                 verifying,
-                failed(job(), FailureCause::Health),
-                Some(UpdateProgress::Failed(FailureCause::Health)),
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                Some(OmahaUpdateProgress::Failed(FailureCause::Health)),
             ),
-            (failed(job(), FailureCause::Health), failed(job(), FailureCause::Health), None),
-            (failed(job(), FailureCause::Health), undoing(job()), None),
-            (undoing(job()), deciding(rolled_back_job()), Some(UpdateProgress::RolledBack)),
-            (undoing(job()), failed(rolled_back_job(), FailureCause::Health), None),
+            (
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                None,
+            ),
+            (
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                undoing(sample_update_job()),
+                None,
+            ),
+            (
+                undoing(sample_update_job()),
+                deciding(rolled_back_job()),
+                Some(OmahaUpdateProgress::RolledBack),
+            ),
+            (
+                undoing(sample_update_job()),
+                sample_failed_phase(rolled_back_job(), FailureCause::Health),
+                None,
+            ),
             (deciding(rolled_back_job()), Phase::Restoring { job: rolled_back_job() }, None),
             (
                 Phase::Confirming { job: rolled_back_job() },
-                failed(rolled_back_job(), FailureCause::Health),
+                sample_failed_phase(rolled_back_job(), FailureCause::Health),
                 None,
             ),
             (
@@ -270,26 +317,42 @@ mod tests {
                 None,
             ),
             (
-                Phase::Preflight { job: job() },
-                Phase::Releasing { job: job(), ended: gave_back },
-                Some(UpdateProgress::Deferred),
+                Phase::Preflight { job: sample_update_job() },
+                Phase::Releasing { job: sample_update_job(), ended: gave_back },
+                Some(OmahaUpdateProgress::Deferred),
             ),
             (
-                Phase::Draining { job: job() },
-                returning(job(), gave_back),
-                Some(UpdateProgress::Deferred),
+                Phase::Draining { job: sample_update_job() },
+                returning(sample_update_job(), gave_back),
+                Some(OmahaUpdateProgress::Deferred),
             ),
-            (returning(job(), gave_back), Phase::Releasing { job: job(), ended: gave_back }, None),
+            (
+                returning(sample_update_job(), gave_back),
+                Phase::Releasing { job: sample_update_job(), ended: gave_back },
+                None,
+            ),
             (
                 applying,
-                Phase::Restoring { job: Job { plan: None, ..job() } },
-                Some(UpdateProgress::Deferred),
+                Phase::Restoring { job: Job { plan: None, ..sample_update_job() } },
+                Some(OmahaUpdateProgress::Deferred),
             ),
         ] {
-            assert_eq!(cycle_progress(&old, &new), expected, "{} → {}", old.name(), new.name());
+            assert_eq!(
+                omaha_progress_between_phases(&old, &new),
+                expected,
+                "{} → {}",
+                old.name(),
+                new.name()
+            );
         }
         // A reboot without a plan is not reported as an update.
-        let reboot = || Job { plan: None, ..job() };
-        assert_eq!(cycle_progress(&Phase::Deciding { job: reboot() }, &rebooting(reboot())), None);
+        let reboot = || Job { plan: None, ..sample_update_job() };
+        assert_eq!(
+            omaha_progress_between_phases(
+                &Phase::Deciding { job: reboot() },
+                &sample_rebooting_phase(reboot())
+            ),
+            None
+        );
     }
 }

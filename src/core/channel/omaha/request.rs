@@ -3,12 +3,12 @@
 use quick_xml::escape::escape;
 use semver::Version;
 
-use super::{PROTOCOL_VERSION, progress::OmahaEvent};
+use super::{OMAHA_PROTOCOL_VERSION, progress::OmahaEvent};
 
 /// The client name and version, which the Omaha server shows to its operators.
-const CLIENT_VERSION: &str = concat!("lockkeeper-", env!("CARGO_PKG_VERSION"));
+const OMAHA_CLIENT_VERSION: &str = concat!("lockkeeper-", env!("CARGO_PKG_VERSION"));
 /// The version reported by a node that has not run a release yet.
-const NO_RELEASE_VERSION: &str = "0.0.0";
+const VERSION_BEFORE_FIRST_RELEASE: &str = "0.0.0";
 
 /// One request to an Omaha server. Its string fields are not validated.
 #[derive(Clone, Copy, Debug)]
@@ -60,8 +60,9 @@ impl OmahaRequest<'_> {
     #[must_use]
     pub fn to_xml(&self) -> String {
         let Self { node, events, .. } = self;
-        let version =
-            self.version.map_or_else(|| NO_RELEASE_VERSION.to_owned(), ToString::to_string);
+        let version = self
+            .version
+            .map_or_else(|| VERSION_BEFORE_FIRST_RELEASE.to_owned(), ToString::to_string);
         let (request, session, user) =
             (format_guid(self.id), format_guid(node.session), format_guid(node.id));
         let sp = format!("{version}_{}", node.arch);
@@ -80,9 +81,9 @@ impl OmahaRequest<'_> {
             ("machineid", node.id),
             ("machinealias", node.name),
             ("lang", "en"),
-            ("board", board_name(node.arch)),
+            ("board", omaha_board_for_arch(node.arch)),
         ];
-        let mut inner: String = events.iter().map(event_element).collect();
+        let mut inner: String = events.iter().map(omaha_event_xml).collect();
         if self.purpose != RequestPurpose::EventsOnly {
             inner += &xml_element("ping", &[("active", "1")], "");
         }
@@ -90,9 +91,9 @@ impl OmahaRequest<'_> {
             inner += &xml_element("updatecheck", &[], "");
         }
         let root = [
-            ("protocol", PROTOCOL_VERSION),
-            ("version", CLIENT_VERSION),
-            ("updaterversion", CLIENT_VERSION),
+            ("protocol", OMAHA_PROTOCOL_VERSION),
+            ("version", OMAHA_CLIENT_VERSION),
+            ("updaterversion", OMAHA_CLIENT_VERSION),
             ("installsource", "scheduler"),
             ("ismachine", "1"),
             ("requestid", &request),
@@ -107,12 +108,14 @@ impl OmahaRequest<'_> {
     }
 }
 
-fn event_element(event: &OmahaEvent) -> String {
+fn omaha_event_xml(event: &OmahaEvent) -> String {
     let number = |number: u16| number.to_string();
     let (kind, outcome) = (number(event.kind as u16), number(event.outcome as u16));
     let code = number(event.code.map_or(0, |code| code as u16));
-    let previous =
-        event.previous.as_ref().map_or_else(|| NO_RELEASE_VERSION.to_owned(), ToString::to_string);
+    let previous = event
+        .previous
+        .as_ref()
+        .map_or_else(|| VERSION_BEFORE_FIRST_RELEASE.to_owned(), ToString::to_string);
     let mut attributes = vec![
         ("eventtype", kind.as_str()),
         ("eventresult", &outcome),
@@ -141,7 +144,7 @@ fn format_guid(hex: &str) -> String {
 }
 
 /// Returns the `board` attribute from which Nebraska determines the architecture.
-fn board_name(arch: &str) -> &str {
+fn omaha_board_for_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64-usr",
         "aarch64" => "arm64-usr",
@@ -152,9 +155,9 @@ fn board_name(arch: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::channel::omaha::progress::UpdateProgress;
+    use crate::channel::omaha::progress::OmahaUpdateProgress;
 
-    const NODE: OmahaNode<'_> = OmahaNode {
+    const SAMPLE_OMAHA_NODE: OmahaNode<'_> = OmahaNode {
         id: "00112233445566778899aabbccddeeff",
         name: "web \"1\" & <co>",
         boot_id: "a0b1c2d3-0000-4000-8000-000000000001",
@@ -167,7 +170,7 @@ mod tests {
     fn update_check_names_the_node_and_its_release() {
         let version = Version::new(1, 2, 3);
         let request = OmahaRequest {
-            node: NODE,
+            node: SAMPLE_OMAHA_NODE,
             app: "{e96281a6-d1af-4bde-9a0a-97b76e56dc57}",
             track: "stable",
             version: Some(&version),
@@ -177,8 +180,8 @@ mod tests {
         };
         let text = request.to_xml();
         let expected = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<request protocol=\"3.0\" version=\"{CLIENT_VERSION}\" \
-             updaterversion=\"{CLIENT_VERSION}\" installsource=\"scheduler\" ismachine=\"1\" \
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<request protocol=\"3.0\" version=\"{OMAHA_CLIENT_VERSION}\" \
+             updaterversion=\"{OMAHA_CLIENT_VERSION}\" installsource=\"scheduler\" ismachine=\"1\" \
              requestid=\"{{01234567-89ab-cdef-0123-456789abcdef}}\" \
              sessionid=\"{{ffeeddcc-bbaa-9988-7766-554433221100}}\" \
              userid=\"{{00112233-4455-6677-8899-aabbccddeeff}}\">\
@@ -196,11 +199,11 @@ mod tests {
 
     #[test]
     fn event_request_has_no_ping_or_update_check() {
-        let (kind, outcome, code) = UpdateProgress::RolledBack.event_codes();
+        let (kind, outcome, code) = OmahaUpdateProgress::RolledBack.event_codes();
         let event =
             OmahaEvent { kind, outcome, code, previous: None, next: Some(Version::new(1, 0, 0)) };
         let request = OmahaRequest {
-            node: NODE,
+            node: SAMPLE_OMAHA_NODE,
             app: "app",
             track: "stable",
             version: None,

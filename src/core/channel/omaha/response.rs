@@ -6,8 +6,8 @@ use quick_xml::{
 };
 use semver::Version;
 
-use super::PROTOCOL_VERSION;
-use crate::text::{Replacement, sanitized_prefix};
+use super::OMAHA_PROTOCOL_VERSION;
+use crate::text::{ControlCharReplacement, sanitized_prefix};
 
 /// The maximum nesting depth of XML elements. The Omaha protocol needs seven levels.
 const MAX_XML_DEPTH: usize = 16;
@@ -100,7 +100,7 @@ pub enum OmahaResponseError {
 }
 
 /// The application statuses with which Nebraska holds a node back, and their explanations.
-const HOLD_STATUSES: [(&str, &str); 4] = [
+const OMAHA_HOLD_STATUSES: [(&str, &str); 4] = [
     ("error-maxUpdatesPerPeriodLimitReached", "the limit of updates per period is reached"),
     ("error-maxConcurrentUpdatesLimitReached", "the limit of concurrent updates is reached"),
     ("error-maxTimedOutUpdatesLimitReached", "too many updates of other nodes have timed out"),
@@ -108,7 +108,7 @@ const HOLD_STATUSES: [(&str, &str); 4] = [
 ];
 
 /// The application statuses that report an error, and their explanations.
-const ERROR_STATUSES: [(&str, &str); 8] = [
+const OMAHA_ERROR_STATUSES: [(&str, &str); 8] = [
     ("error-unknownApplication", "the server does not know the application"),
     ("error-unknownApplicationOrGroup", "the server does not know the application or its track"),
     ("error-invalidAppId", "the server rejects the application id as invalid"),
@@ -176,10 +176,10 @@ impl OmahaResponse {
         if self.status == IN_PROGRESS_STATUS {
             return Ok(OmahaOffer::InProgress);
         }
-        if let Some(why) = explain_status(&HOLD_STATUSES) {
+        if let Some(why) = explain_status(&OMAHA_HOLD_STATUSES) {
             return Ok(OmahaOffer::NoUpdate(Some(why)));
         }
-        if let Some(why) = explain_status(&ERROR_STATUSES) {
+        if let Some(why) = explain_status(&OMAHA_ERROR_STATUSES) {
             return Err(OmahaResponseError::KnownError {
                 status: self.status.clone(),
                 meaning: why,
@@ -224,7 +224,7 @@ impl OmahaResponseParser {
         match path.as_slice() {
             ["response"] => {
                 let protocol = value("protocol")?;
-                if protocol != PROTOCOL_VERSION {
+                if protocol != OMAHA_PROTOCOL_VERSION {
                     return Err(OmahaResponseError::Protocol(protocol));
                 }
             }
@@ -245,7 +245,7 @@ impl OmahaResponseParser {
             }
             ["response", "app", rest @ ..] if self.in_own_app => {
                 if let Some(ours) = &mut self.own_app {
-                    handle_app_child(ours, rest, value)?;
+                    handle_omaha_app_child_element(ours, rest, value)?;
                 }
             }
             _ => {}
@@ -255,7 +255,7 @@ impl OmahaResponseParser {
 }
 
 /// Handles an element inside the configured application's `app` element.
-fn handle_app_child(
+fn handle_omaha_app_child_element(
     response: &mut OmahaResponse,
     path: &[&str],
     value: impl Fn(&str) -> Result<String, OmahaResponseError>,
@@ -300,37 +300,41 @@ fn quote_untrusted(text: &str) -> String {
 
 /// Wraps an XML parser error. The message is sanitized, because it may quote the server.
 fn xml_error(error: &dyn std::fmt::Display) -> OmahaResponseError {
-    OmahaResponseError::NotXml(sanitized_prefix(&error.to_string(), Replacement::Space, 200))
+    OmahaResponseError::NotXml(sanitized_prefix(
+        &error.to_string(),
+        ControlCharReplacement::Space,
+        200,
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const APP: &str = "e96281a6-d1af-4bde-9a0a-97b76e56dc57";
+    const SAMPLE_OMAHA_APP_ID: &str = "e96281a6-d1af-4bde-9a0a-97b76e56dc57";
 
     /// Builds a response whose `app` element has the given status and content.
-    fn response_xml(status: &str, inside: &str) -> String {
+    fn sample_omaha_response_xml(status: &str, inside: &str) -> String {
         format!(
             "<?xml version=\"1.0\"?><response protocol=\"3.0\" server=\"s\"><daystart elapsed_seconds=\"7\"/>\
              <app appid=\"{{{}}}\" status=\"{status}\">{inside}</app></response>",
-            APP.to_ascii_uppercase()
+            SAMPLE_OMAHA_APP_ID.to_ascii_uppercase()
         )
     }
 
-    fn offer(text: &str) -> Result<OmahaOffer, OmahaResponseError> {
-        OmahaResponse::parse(text.as_bytes(), APP)?.offer()
+    fn parse_omaha_offer(text: &str) -> Result<OmahaOffer, OmahaResponseError> {
+        OmahaResponse::parse(text.as_bytes(), SAMPLE_OMAHA_APP_ID)?.offer()
     }
 
     #[test]
     fn offered_version_is_extracted_and_other_elements_are_ignored() {
-        let text = response_xml(
+        let text = sample_omaha_response_xml(
             "ok",
             "<ping status=\"ok\"/><event status=\"ok\"/><updatecheck status=\"ok\" PollInterval=\"900\">\
              <urls><url codebase=\"http://x.example.com/\"/></urls><manifest version=\"1.1.0\"><packages>\
              <package name=\"a&amp;b\" size=\"1\"/></packages></manifest></updatecheck>",
         );
-        let found = OmahaResponse::parse(text.as_bytes(), APP).unwrap();
+        let found = OmahaResponse::parse(text.as_bytes(), SAMPLE_OMAHA_APP_ID).unwrap();
         assert_eq!(
             (found.acknowledged_events, found.check.as_ref().unwrap().poll_seconds),
             (1, Some(900))
@@ -341,18 +345,27 @@ mod tests {
     #[test]
     fn hold_statuses_are_explained_and_are_not_errors() {
         let internal = "<updatecheck status=\"error-internal\"/>";
-        for (word, why) in HOLD_STATUSES {
-            assert_eq!(offer(&response_xml(word, internal)), Ok(OmahaOffer::NoUpdate(Some(why))));
+        for (word, why) in OMAHA_HOLD_STATUSES {
+            assert_eq!(
+                parse_omaha_offer(&sample_omaha_response_xml(word, internal)),
+                Ok(OmahaOffer::NoUpdate(Some(why)))
+            );
         }
-        assert_eq!(offer(&response_xml(IN_PROGRESS_STATUS, internal)), Ok(OmahaOffer::InProgress));
-        let nothing = response_xml("ok", "<updatecheck status=\"noupdate\"/>");
-        assert_eq!(offer(&nothing), Ok(OmahaOffer::NoUpdate(None)));
+        assert_eq!(
+            parse_omaha_offer(&sample_omaha_response_xml(IN_PROGRESS_STATUS, internal)),
+            Ok(OmahaOffer::InProgress)
+        );
+        let nothing = sample_omaha_response_xml("ok", "<updatecheck status=\"noupdate\"/>");
+        assert_eq!(parse_omaha_offer(&nothing), Ok(OmahaOffer::NoUpdate(None)));
     }
 
     #[test]
     fn invalid_responses_are_rejected() {
         let ok = |inside: &str| {
-            response_xml("ok", &format!("<updatecheck status=\"ok\">{inside}</updatecheck>"))
+            sample_omaha_response_xml(
+                "ok",
+                &format!("<updatecheck status=\"ok\">{inside}</updatecheck>"),
+            )
         };
         let one = "<manifest version=\"1.1.0\"/>";
         let bomb = format!(
@@ -379,19 +392,22 @@ mod tests {
             (&ok("<manifest version=\"newest\"/>"), "invalid version \"newest\""),
             (&ok("<manifest version=\"\u{1b}[2J\"/>"), "invalid version (empty or unprintable)"),
             (&ok(&one.repeat(2)), "more than one update"),
-            (&response_xml("ok", ""), "no update check result"),
-            (&response_xml("ok", "<updatecheck/>"), "update check status (empty or unprintable)"),
+            (&sample_omaha_response_xml("ok", ""), "no update check result"),
             (
-                &response_xml("ok", "<updatecheck status=\"error-osnotsupported\"/>"),
+                &sample_omaha_response_xml("ok", "<updatecheck/>"),
+                "update check status (empty or unprintable)",
+            ),
+            (
+                &sample_omaha_response_xml("ok", "<updatecheck status=\"error-osnotsupported\"/>"),
                 "\"error-osnotsupported\"",
             ),
-            (&response_xml("error-noPackageFound", ""), "no release in this track"),
-            (&response_xml("error-else", ""), "application status \"error-else\""),
-            (&response_xml("", ""), "application status (empty or unprintable)"),
+            (&sample_omaha_response_xml("error-noPackageFound", ""), "no release in this track"),
+            (&sample_omaha_response_xml("error-else", ""), "application status \"error-else\""),
+            (&sample_omaha_response_xml("", ""), "application status (empty or unprintable)"),
             (&"<a>".repeat(40), "not an Omaha response"),
             (&format!("<response protocol=\"3.0\">{}", "<a>".repeat(40)), "nested too deeply"),
         ] {
-            let message = offer(text).unwrap_err().to_string();
+            let message = parse_omaha_offer(text).unwrap_err().to_string();
             assert!(message.contains(why), "{text}: {message}");
         }
     }

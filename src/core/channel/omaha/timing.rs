@@ -7,29 +7,29 @@
 
 use jiff::Timestamp;
 
-use crate::window::{Schedule, WindowStatus};
+use crate::window::{MaintenanceSchedule, MaintenanceWindowStatus};
 
 /// Whether a node may ask an Omaha server for an update now, or must wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpdateCheckTiming {
+pub enum OmahaCheckTiming {
     /// The node may start an update now.
     Now,
     /// The node may not start an update until the given time, if that time is known.
     Later(Option<Timestamp>),
 }
 
-impl UpdateCheckTiming {
+impl OmahaCheckTiming {
     /// Derives the timing from the node's maintenance windows. `schedule` is `None` if the node
     /// installs no updates.
     #[must_use]
-    pub fn from_schedule(schedule: Option<&Schedule>, now: Timestamp) -> Self {
+    pub fn from_schedule(schedule: Option<&MaintenanceSchedule>, now: Timestamp) -> Self {
         let Some(schedule) = schedule else { return Self::Later(None) };
         // The node's offset in a window's spread depends on the update, which is not known yet.
         match schedule.status_at(now, 0.0) {
-            WindowStatus::Open { .. } => Self::Now,
-            WindowStatus::OpenButWaiting { next, .. }
-            | WindowStatus::Closed { next }
-            | WindowStatus::Frozen { next, .. } => Self::Later(next),
+            MaintenanceWindowStatus::Open { .. } => Self::Now,
+            MaintenanceWindowStatus::OpenButWaiting { next, .. }
+            | MaintenanceWindowStatus::Closed { next }
+            | MaintenanceWindowStatus::Frozen { next, .. } => Self::Later(next),
         }
     }
 
@@ -48,23 +48,24 @@ mod tests {
     use jiff::{civil::date, tz::TimeZone};
 
     use super::*;
-    use crate::window::Freeze;
+    use crate::window::MaintenanceFreeze;
 
     #[test]
     fn update_check_waits_until_the_node_may_update() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let (from, to) = (date(2026, 12, 20), date(2026, 12, 31));
-        let freeze = Freeze { from, to, zone: TimeZone::UTC, reason: "holidays".into() };
-        let schedule = Schedule { freezes: vec![freeze], ..Schedule::default() };
+        let freeze = MaintenanceFreeze { from, to, zone: TimeZone::UTC, reason: "holidays".into() };
+        let schedule =
+            MaintenanceSchedule { freezes: vec![freeze], ..MaintenanceSchedule::default() };
         let (frozen, free) = (at("2026-12-24T18:00:00Z"), at("2027-01-01T00:00:00Z"));
         assert_eq!(
-            UpdateCheckTiming::from_schedule(Some(&schedule), frozen),
-            UpdateCheckTiming::Later(Some(free))
+            OmahaCheckTiming::from_schedule(Some(&schedule), frozen),
+            OmahaCheckTiming::Later(Some(free))
         );
-        assert_eq!(UpdateCheckTiming::from_schedule(Some(&schedule), free), UpdateCheckTiming::Now);
+        assert_eq!(OmahaCheckTiming::from_schedule(Some(&schedule), free), OmahaCheckTiming::Now);
         assert_eq!(
-            UpdateCheckTiming::from_schedule(None, free),
-            UpdateCheckTiming::Later(None),
+            OmahaCheckTiming::from_schedule(None, free),
+            OmahaCheckTiming::Later(None),
             "the node installs no updates"
         );
     }

@@ -7,31 +7,31 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    progress::{OmahaEvent, UpdateProgress},
+    progress::{OmahaEvent, OmahaUpdateProgress},
     response::OmahaOffer,
 };
 
-/// The schema version of [`TrackedOffer`].
-pub const SCHEMA: u32 = 1;
+/// The schema version of [`TrackedOmahaOffer`].
+pub const TRACKED_OFFER_SCHEMA_VERSION: u32 = 1;
 
 /// An Omaha server's update offer and the node's progress with it. Stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrackedOffer {
-    /// The format version, always [`SCHEMA`].
+pub struct TrackedOmahaOffer {
+    /// The format version, always [`TRACKED_OFFER_SCHEMA_VERSION`].
     pub schema: u32,
     /// The server, application and track that the offer came from.
     #[serde(rename = "with")]
-    pub source: OfferSource,
+    pub source: OmahaOfferSource,
     /// The release that the node ran when the offer was made.
     pub from: Option<Version>,
     /// The release that the server offered.
     pub to: Version,
-    pub stage: OfferStage,
+    pub stage: OmahaOfferProgress,
 }
 
 /// The Omaha server, application and track that an offer comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OfferSource {
+pub struct OmahaOfferSource {
     /// The Omaha server's URL.
     pub server: String,
     /// The Omaha application id.
@@ -43,7 +43,7 @@ pub struct OfferSource {
 /// How far a node has got with an update that an Omaha server offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum OfferStage {
+pub enum OmahaOfferProgress {
     /// The server has offered the update, and the node has not started it.
     Offered,
     /// The node has reported the update as deferred.
@@ -56,45 +56,60 @@ pub enum OfferStage {
     Ended,
 }
 
-impl TrackedOffer {
+impl TrackedOmahaOffer {
     /// Starts tracking an offer that the server has just made.
     #[must_use]
-    pub const fn new(source: OfferSource, from: Option<Version>, to: Version) -> Self {
-        Self { schema: SCHEMA, source, from, to, stage: OfferStage::Offered }
+    pub const fn new(source: OmahaOfferSource, from: Option<Version>, to: Version) -> Self {
+        Self {
+            schema: TRACKED_OFFER_SCHEMA_VERSION,
+            source,
+            from,
+            to,
+            stage: OmahaOfferProgress::Offered,
+        }
     }
 
     /// Returns whether the offered update has neither failed nor finished.
     #[must_use]
     pub const fn is_open(&self) -> bool {
-        matches!(self.stage, OfferStage::Offered | OfferStage::Deferred | OfferStage::Begun)
+        matches!(
+            self.stage,
+            OmahaOfferProgress::Offered | OmahaOfferProgress::Deferred | OmahaOfferProgress::Begun
+        )
     }
 
     /// Advances the offer's stage, and returns the event to report to the server, if any.
-    pub fn record_progress(&mut self, progress: UpdateProgress) -> Option<OmahaEvent> {
+    pub fn record_progress(&mut self, progress: OmahaUpdateProgress) -> Option<OmahaEvent> {
         let next = match (self.stage, progress) {
-            (OfferStage::Ended, _) => return None,
-            (OfferStage::Failed, UpdateProgress::RolledBack) => OfferStage::Ended,
-            (OfferStage::Failed, _) => return None,
+            (OmahaOfferProgress::Ended, _) => return None,
+            (OmahaOfferProgress::Failed, OmahaUpdateProgress::RolledBack) => {
+                OmahaOfferProgress::Ended
+            }
+            (OmahaOfferProgress::Failed, _) => return None,
             // While the offer is deferred, any other progress belongs to a different release.
-            (OfferStage::Deferred, progress) if !matches!(progress, UpdateProgress::Healthy) => {
+            (OmahaOfferProgress::Deferred, progress)
+                if !matches!(progress, OmahaUpdateProgress::Healthy) =>
+            {
                 return None;
             }
-            (OfferStage::Offered, UpdateProgress::Deferred) => OfferStage::Deferred,
-            (stage, UpdateProgress::Deferred) => stage,
-            (_, UpdateProgress::Failed(_)) => OfferStage::Failed,
+            (OmahaOfferProgress::Offered, OmahaUpdateProgress::Deferred) => {
+                OmahaOfferProgress::Deferred
+            }
+            (stage, OmahaUpdateProgress::Deferred) => stage,
+            (_, OmahaUpdateProgress::Failed(_)) => OmahaOfferProgress::Failed,
             (
                 _,
-                UpdateProgress::DownloadFailed
-                | UpdateProgress::RolledBack
-                | UpdateProgress::Abandoned
-                | UpdateProgress::Healthy,
-            ) => OfferStage::Ended,
+                OmahaUpdateProgress::DownloadFailed
+                | OmahaUpdateProgress::RolledBack
+                | OmahaUpdateProgress::Abandoned
+                | OmahaUpdateProgress::Healthy,
+            ) => OmahaOfferProgress::Ended,
             (
                 _,
-                UpdateProgress::DownloadStarted
-                | UpdateProgress::Downloaded
-                | UpdateProgress::Installed,
-            ) => OfferStage::Begun,
+                OmahaUpdateProgress::DownloadStarted
+                | OmahaUpdateProgress::Downloaded
+                | OmahaUpdateProgress::Installed,
+            ) => OmahaOfferProgress::Begun,
         };
         self.stage = next;
         let (kind, outcome, code) = progress.event_codes();
@@ -108,18 +123,22 @@ impl TrackedOffer {
         &mut self,
         current: Option<&Version>,
         target: Option<&Version>,
-    ) -> Option<UpdateProgress> {
+    ) -> Option<OmahaUpdateProgress> {
         let to = Some(&self.to);
         match self.stage {
-            OfferStage::Deferred if target == to => {
-                self.stage = OfferStage::Offered;
+            OmahaOfferProgress::Deferred if target == to => {
+                self.stage = OmahaOfferProgress::Offered;
                 None
             }
             _ if current == to || target == to => None,
             // Report an error: with a deferral (event 3/9), the server would keep counting the node
             // as updating.
-            OfferStage::Offered | OfferStage::Begun => Some(UpdateProgress::Abandoned),
-            OfferStage::Deferred | OfferStage::Failed | OfferStage::Ended => None,
+            OmahaOfferProgress::Offered | OmahaOfferProgress::Begun => {
+                Some(OmahaUpdateProgress::Abandoned)
+            }
+            OmahaOfferProgress::Deferred
+            | OmahaOfferProgress::Failed
+            | OmahaOfferProgress::Ended => None,
         }
     }
 
@@ -133,13 +152,13 @@ impl TrackedOffer {
 
 /// The actions that follow from an Omaha server's offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OfferDecision {
+pub struct OmahaOfferDecision {
     /// The releases that the node may install next.
     pub versions: BTreeSet<Version>,
     /// An explanation for administrators of why only these releases, or none, are allowed.
     pub why: Option<String>,
     /// A new offer that must be stored.
-    pub new_offer: Option<TrackedOffer>,
+    pub new_offer: Option<TrackedOmahaOffer>,
     /// An event to send to the server in response.
     pub event: Option<OmahaEvent>,
 }
@@ -147,32 +166,36 @@ pub struct OfferDecision {
 /// Decides how to act on a server's offer, given the stored offer from that server and the running
 /// release `current`.
 #[must_use]
-pub fn decide_on_offer(
+pub fn decide_on_omaha_offer(
     offer: OmahaOffer,
-    tracked: Option<&TrackedOffer>,
-    source: &OfferSource,
+    tracked: Option<&TrackedOmahaOffer>,
+    source: &OmahaOfferSource,
     current: Option<&Version>,
-) -> OfferDecision {
+) -> OmahaOfferDecision {
     let open = tracked.filter(|course| course.is_open()).map(|course| &course.to);
-    let none = OfferDecision { versions: BTreeSet::new(), why: None, new_offer: None, event: None };
+    let none =
+        OmahaOfferDecision { versions: BTreeSet::new(), why: None, new_offer: None, event: None };
     match (offer, open) {
         (OmahaOffer::Release(version), open) => {
             let is_new = current < Some(&version) && open != Some(&version);
-            let new_offer = || TrackedOffer::new(source.clone(), current.cloned(), version.clone());
+            let new_offer =
+                || TrackedOmahaOffer::new(source.clone(), current.cloned(), version.clone());
             let new_offer = is_new.then(new_offer);
             let why = Some(format!("the server offers {version}"));
-            OfferDecision { versions: [version].into(), why, new_offer, ..none }
+            OmahaOfferDecision { versions: [version].into(), why, new_offer, ..none }
         }
         (OmahaOffer::InProgress, Some(version)) => {
             let why = Some(format!("the server offered {version} earlier"));
-            OfferDecision { versions: [version.clone()].into(), why, ..none }
+            OmahaOfferDecision { versions: [version.clone()].into(), why, ..none }
         }
         (OmahaOffer::InProgress, None) => {
             let why = "the server considered an update to be in progress on this node, and was notified that none is";
-            let event = Some(OmahaEvent::abandoned(current));
-            OfferDecision { why: Some(why.to_owned()), event, ..none }
+            let event = Some(OmahaEvent::update_abandoned(current));
+            OmahaOfferDecision { why: Some(why.to_owned()), event, ..none }
         }
-        (OmahaOffer::NoUpdate(why), _) => OfferDecision { why: why.map(str::to_owned), ..none },
+        (OmahaOffer::NoUpdate(why), _) => {
+            OmahaOfferDecision { why: why.map(str::to_owned), ..none }
+        }
     }
 }
 
@@ -184,15 +207,15 @@ mod tests {
         cycle::state::FailureCause,
     };
 
-    fn tracked_offer() -> TrackedOffer {
+    fn sample_tracked_offer() -> TrackedOmahaOffer {
         let [server, app, track] = ["http://x.example.com/", "app", "stable"].map(str::to_owned);
         let [one, two] = [1, 2].map(|major| Version::new(major, 0, 0));
-        TrackedOffer::new(OfferSource { server, app, track }, Some(one), two)
+        TrackedOmahaOffer::new(OmahaOfferSource { server, app, track }, Some(one), two)
     }
 
-    fn reported_events(
-        tracked: &mut TrackedOffer,
-        news: &[UpdateProgress],
+    fn omaha_events_for_progress(
+        tracked: &mut TrackedOmahaOffer,
+        news: &[OmahaUpdateProgress],
     ) -> Vec<(OmahaEventType, OmahaEventResult, Option<OmahaErrorCode>)> {
         let events = news.iter().filter_map(|news| tracked.record_progress(*news));
         events.map(|event| (event.kind, event.outcome, event.code)).collect()
@@ -200,15 +223,15 @@ mod tests {
 
     #[test]
     fn update_is_reported_from_download_to_completion_only() {
-        let mut tracked = tracked_offer();
+        let mut tracked = sample_tracked_offer();
         let news = [
-            UpdateProgress::DownloadStarted,
-            UpdateProgress::Downloaded,
-            UpdateProgress::Installed,
-            UpdateProgress::Healthy,
-            UpdateProgress::Healthy,
+            OmahaUpdateProgress::DownloadStarted,
+            OmahaUpdateProgress::Downloaded,
+            OmahaUpdateProgress::Installed,
+            OmahaUpdateProgress::Healthy,
+            OmahaUpdateProgress::Healthy,
         ];
-        let events = reported_events(&mut tracked, &news);
+        let events = omaha_events_for_progress(&mut tracked, &news);
         assert_eq!(
             events,
             [
@@ -220,7 +243,7 @@ mod tests {
         );
         assert!(!tracked.is_open());
         assert_eq!(
-            reported_events(&mut tracked, &[UpdateProgress::DownloadStarted]),
+            omaha_events_for_progress(&mut tracked, &[OmahaUpdateProgress::DownloadStarted]),
             [],
             "later progress belongs to another update"
         );
@@ -228,21 +251,21 @@ mod tests {
 
     #[test]
     fn only_the_rollback_is_reported_after_a_failure() {
-        let mut tracked = tracked_offer();
-        let failed = UpdateProgress::Failed(FailureCause::Health);
-        let events = reported_events(
+        let mut tracked = sample_tracked_offer();
+        let failed = OmahaUpdateProgress::Failed(FailureCause::Health);
+        let events = omaha_events_for_progress(
             &mut tracked,
             &[
-                UpdateProgress::DownloadStarted,
+                OmahaUpdateProgress::DownloadStarted,
                 failed,
                 failed,
-                UpdateProgress::Deferred,
-                UpdateProgress::RolledBack,
+                OmahaUpdateProgress::Deferred,
+                OmahaUpdateProgress::RolledBack,
             ],
         );
         let error = |code| (OmahaEventType::Update, OmahaEventResult::Error, Some(code));
         assert_eq!(events[1..], [error(OmahaErrorCode::Other), error(OmahaErrorCode::RolledBack)]);
-        assert_eq!(tracked.stage, OfferStage::Ended);
+        assert_eq!(tracked.stage, OmahaOfferProgress::Ended);
     }
 
     #[test]
@@ -250,7 +273,7 @@ mod tests {
         let [one, two, three] = [1, 2, 3].map(|major| Version::new(major, 0, 0));
         let error = (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Other));
         for begun in [false, true] {
-            let mut tracked = tracked_offer();
+            let mut tracked = sample_tracked_offer();
             assert_eq!(tracked.reconcile_with_channel(Some(&one), Some(&two)), None);
             assert_eq!(
                 tracked.reconcile_with_channel(Some(&two), None),
@@ -258,17 +281,17 @@ mod tests {
                 "the offered release is running"
             );
             if begun {
-                tracked.record_progress(UpdateProgress::DownloadStarted).unwrap();
+                tracked.record_progress(OmahaUpdateProgress::DownloadStarted).unwrap();
             }
             let news = tracked.reconcile_with_channel(Some(&one), Some(&three)).unwrap();
-            assert_eq!(reported_events(&mut tracked, &[news]), [error]);
+            assert_eq!(omaha_events_for_progress(&mut tracked, &[news]), [error]);
             assert_eq!(
                 tracked.reconcile_with_channel(Some(&one), None),
                 None,
                 "the abandonment was already reported"
             );
             assert_eq!(
-                reported_events(&mut tracked, &[UpdateProgress::DownloadStarted]),
+                omaha_events_for_progress(&mut tracked, &[OmahaUpdateProgress::DownloadStarted]),
                 [],
                 "this progress belongs to another release"
             );
@@ -282,48 +305,58 @@ mod tests {
     #[test]
     fn deferred_offer_reopens_when_it_is_the_target_again() {
         let [one, two] = [1, 2].map(|major| Version::new(major, 0, 0));
-        let mut tracked = tracked_offer();
+        let mut tracked = sample_tracked_offer();
         assert_eq!(
-            reported_events(&mut tracked, &[UpdateProgress::Deferred, UpdateProgress::Deferred]),
+            omaha_events_for_progress(
+                &mut tracked,
+                &[OmahaUpdateProgress::Deferred, OmahaUpdateProgress::Deferred]
+            ),
             [(OmahaEventType::Update, OmahaEventResult::Deferred, None)]
         );
         assert_eq!(tracked.reconcile_with_channel(Some(&one), Some(&two)), None);
-        assert_eq!(tracked.stage, OfferStage::Offered);
+        assert_eq!(tracked.stage, OmahaOfferProgress::Offered);
     }
 
     #[test]
     fn offer_is_tracked_and_continued_until_it_ends() {
-        let source = tracked_offer().source;
+        let source = sample_tracked_offer().source;
         let [one, two, three] = [1, 2, 3].map(|major| Version::new(major, 0, 0));
         let offer = |version: &Version| OmahaOffer::Release(version.clone());
-        let found = decide_on_offer(offer(&two), None, &source, Some(&one));
+        let found = decide_on_omaha_offer(offer(&two), None, &source, Some(&one));
         assert_eq!(
             (found.versions.first(), &found.new_offer),
-            (Some(&two), &Some(tracked_offer()))
+            (Some(&two), &Some(sample_tracked_offer()))
         );
         // During the update, the server repeats its offer and then offers a different release.
-        let mut begun = tracked_offer();
-        begun.record_progress(UpdateProgress::DownloadStarted).unwrap();
-        assert_eq!(decide_on_offer(offer(&two), Some(&begun), &source, Some(&one)).new_offer, None);
-        let other = decide_on_offer(offer(&three), Some(&begun), &source, Some(&one));
+        let mut begun = sample_tracked_offer();
+        begun.record_progress(OmahaUpdateProgress::DownloadStarted).unwrap();
+        assert_eq!(
+            decide_on_omaha_offer(offer(&two), Some(&begun), &source, Some(&one)).new_offer,
+            None
+        );
+        let other = decide_on_omaha_offer(offer(&three), Some(&begun), &source, Some(&one));
         assert_eq!(other.new_offer.unwrap().to, three);
         // The server is waiting for the result of its earlier offer.
-        let continued = decide_on_offer(OmahaOffer::InProgress, Some(&begun), &source, Some(&one));
+        let continued =
+            decide_on_omaha_offer(OmahaOffer::InProgress, Some(&begun), &source, Some(&one));
         assert_eq!((continued.versions.first(), continued.event), (Some(&two), None));
-        begun.record_progress(UpdateProgress::Failed(FailureCause::Apply)).unwrap();
-        let stuck = decide_on_offer(OmahaOffer::InProgress, Some(&begun), &source, Some(&one));
+        begun.record_progress(OmahaUpdateProgress::Failed(FailureCause::Apply)).unwrap();
+        let stuck =
+            decide_on_omaha_offer(OmahaOffer::InProgress, Some(&begun), &source, Some(&one));
         assert_eq!(
             (stuck.versions.first(), stuck.event),
-            (None, Some(OmahaEvent::abandoned(Some(&one))))
+            (None, Some(OmahaEvent::update_abandoned(Some(&one))))
         );
         // A failed release that is offered again is tracked as a new offer.
         assert!(
-            decide_on_offer(offer(&two), Some(&begun), &source, Some(&one)).new_offer.is_some()
+            decide_on_omaha_offer(offer(&two), Some(&begun), &source, Some(&one))
+                .new_offer
+                .is_some()
         );
         // An offer of the running release or an older one is not an update.
-        assert_eq!(decide_on_offer(offer(&one), None, &source, Some(&two)).new_offer, None);
+        assert_eq!(decide_on_omaha_offer(offer(&one), None, &source, Some(&two)).new_offer, None);
         let held =
-            decide_on_offer(OmahaOffer::NoUpdate(Some("because")), None, &source, Some(&one));
+            decide_on_omaha_offer(OmahaOffer::NoUpdate(Some("because")), None, &source, Some(&one));
         assert_eq!((held.versions.len(), held.why.as_deref()), (0, Some("because")));
     }
 }

@@ -7,18 +7,23 @@ use crate::workloads::{
     unit::testing::{running_service, to_strings},
 };
 
-fn record(containers: &[crate::workloads::record::Container]) -> WorkloadRecord {
+fn sample_workload_record(containers: &[crate::workloads::record::Container]) -> WorkloadRecord {
     WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), containers)
 }
 
-fn web(edit: impl FnOnce(&mut RecordedContainer)) -> WorkloadRecord {
-    let mut record = record(&[running_container("web")]);
+fn workload_record_with_web_container(edit: impl FnOnce(&mut RecordedContainer)) -> WorkloadRecord {
+    let mut record = sample_workload_record(&[running_container("web")]);
     edit(&mut record.containers[0]);
     record
 }
 
-fn obstacle_for_unit(command: &str, ends: &[&str], never: &[&str]) -> Option<RecreateObstacle> {
-    let record = web(|web| web.unit = Some("web.service".to_owned()));
+fn recreate_obstacle_for_unit(
+    command: &str,
+    ends: &[&str],
+    never: &[&str],
+) -> Option<ContainerRecreateObstacle> {
+    let record =
+        workload_record_with_web_container(|web| web.unit = Some("web.service".to_owned()));
     let starts = vec![command.split(' ').map(str::to_owned).collect()];
     let ends = ends.iter().map(|end| end.split(' ').map(str::to_owned).collect()).collect();
     let unit = crate::workloads::record::SystemdUnit {
@@ -31,7 +36,8 @@ fn obstacle_for_unit(command: &str, ends: &[&str], never: &[&str]) -> Option<Rec
 
 #[test]
 fn unit_that_pulls_before_each_start_is_an_obstacle() {
-    let record = web(|web| web.unit = Some("web.service".to_owned()));
+    let record =
+        workload_record_with_web_container(|web| web.unit = Some("web.service".to_owned()));
     let unit = |before: &[&str]| crate::workloads::record::SystemdUnit {
         exec_start: vec![to_strings(&["docker", "run", "--rm", "--name", "web", "x"])],
         exec_start_pre: vec![to_strings(before)],
@@ -50,8 +56,14 @@ fn unit_that_pulls_before_each_start_is_an_obstacle() {
 
 #[test]
 fn unit_that_recreates_its_container_is_no_obstacle() {
-    assert_eq!(obstacle_for_unit("docker run --rm --name web x", &[], &["db.service"]), None);
-    assert_eq!(obstacle_for_unit("docker run --name web x", &["docker rm web"], &[]), None);
+    assert_eq!(
+        recreate_obstacle_for_unit("docker run --rm --name web x", &[], &["db.service"]),
+        None
+    );
+    assert_eq!(
+        recreate_obstacle_for_unit("docker run --name web x", &["docker rm web"], &[]),
+        None
+    );
 }
 
 #[test]
@@ -74,8 +86,9 @@ fn unit_that_keeps_the_old_container_or_prevents_rollback_is_an_obstacle() {
         ),
     ];
     for (command, never, why, follows) in cases {
-        let expected = RecreateObstacle { why: why.to_owned(), follows_reference: follows };
-        assert_eq!(obstacle_for_unit(command, &[], never), Some(expected), "{command}");
+        let expected =
+            ContainerRecreateObstacle { why: why.to_owned(), follows_reference: follows };
+        assert_eq!(recreate_obstacle_for_unit(command, &[], never), Some(expected), "{command}");
     }
 }
 
@@ -86,25 +99,26 @@ fn unowned_unhealthy_or_shared_containers_are_not_recreated() {
         find_recreate_obstacle(&record.containers[0], &record, None, &[])
             .map(|obstacle| obstacle.why)
     };
-    assert_eq!(why(web(|web| web.compose = compose())), None);
-    let nobody = why(web(|_| ())).unwrap();
+    assert_eq!(why(workload_record_with_web_container(|web| web.compose = compose())), None);
+    let nobody = why(workload_record_with_web_container(|_| ())).unwrap();
     assert_eq!(nobody, "it belongs to no unit or Compose project");
-    let podman = why(web(|web| {
+    let podman = why(workload_record_with_web_container(|web| {
         web.compose = compose();
-        web.engine = Engine::Podman;
+        web.engine = ContainerEngine::Podman;
     }));
     assert_eq!(podman.unwrap(), "Compose projects can be recreated only with Docker");
-    let unhealthy = why(web(|web| {
+    let unhealthy = why(workload_record_with_web_container(|web| {
         web.compose = compose();
         web.unhealthy = true;
     }));
     assert_eq!(unhealthy.unwrap(), "it is already unhealthy");
-    let unchecked = why(web(|web| {
+    let unchecked = why(workload_record_with_web_container(|web| {
         web.compose = compose();
         web.restore = RestoreMode::No;
     }));
     assert_eq!(unchecked.unwrap(), "its health is not checked (restore=no)");
-    let mut joined = record(&[running_container("web"), running_container("sidecar")]);
+    let mut joined =
+        sample_workload_record(&[running_container("web"), running_container("sidecar")]);
     let at = |name: &str| joined.containers.iter().position(|c| c.name == name).unwrap();
     let (web_index, sidecar_index) = (at("web"), at("sidecar"));
     joined.containers[web_index].compose = compose();
@@ -113,9 +127,9 @@ fn unowned_unhealthy_or_shared_containers_are_not_recreated() {
     assert_eq!(found.why, "sidecar shares its namespaces or volumes");
 }
 
-fn change(reference: &str, containers: &[&str]) -> ContainerImageChange {
+fn sample_container_image_change(reference: &str, containers: &[&str]) -> ContainerImageChange {
     ContainerImageChange {
-        engine: Engine::Docker,
+        engine: ContainerEngine::Docker,
         reference: reference.to_owned(),
         old: "0".repeat(64),
         new: "1".repeat(64),
@@ -123,7 +137,7 @@ fn change(reference: &str, containers: &[&str]) -> ContainerImageChange {
             .iter()
             .map(|name| ContainerToRecreate {
                 name: (*name).to_owned(),
-                recreator: Recreator::Unit(String::new()),
+                recreator: ContainerRecreateMethod::Unit(String::new()),
             })
             .collect(),
         step: ImageChangeStep::Planned,
@@ -138,8 +152,11 @@ fn dependencies_are_recreated_first() {
     };
     let all =
         [needs("a", Some("b:service_started:false")), needs("b", Some("")), needs("c", Some("a"))];
-    let changes = vec![change("x:1", &["c", "a"]), change("y:1", &["b"])];
-    let ordered = sort_by_dependencies(&record(&all), changes);
+    let changes = vec![
+        sample_container_image_change("x:1", &["c", "a"]),
+        sample_container_image_change("y:1", &["b"]),
+    ];
+    let ordered = sort_image_changes_by_dependency(&sample_workload_record(&all), changes);
     let names: Vec<_> = ordered
         .iter()
         .map(|c| {
@@ -155,35 +172,45 @@ fn dependencies_are_recreated_first() {
 
 #[test]
 fn failed_image_is_denied_but_a_later_image_is_not() {
-    let mut journal =
-        RecreateJournal { changes: vec![change("x:1", &["a"])], ..RecreateJournal::default() };
+    let mut journal = ContainerUpdateJournal {
+        changes: vec![sample_container_image_change("x:1", &["a"])],
+        ..ContainerUpdateJournal::default()
+    };
     journal.begin_rollback(0, None);
     assert_eq!(journal.pending_rollbacks(), journal.changes);
     let stuck = "x:1 (docker) cannot be rolled back from 111111111111 to 000000000000";
-    assert!(journal.failure_messages(CycleState::Failed) == [stuck] && journal.denied.is_empty());
+    assert!(
+        journal.failure_messages(RecreateCycleStatus::Failed) == [stuck]
+            && journal.denied.is_empty()
+    );
     journal.changes[0].step = ImageChangeStep::RollbackEnded { why: None, abandon_reason: None };
-    assert!(journal.failure_messages(CycleState::Running).is_empty());
+    assert!(journal.failure_messages(RecreateCycleStatus::Running).is_empty());
     journal.begin_rollback(0, Some("it is gone".to_owned()));
     journal.begin_rollback(0, Some("again".to_owned()));
     let mut given_up = journal.clone();
     given_up.abandon_rollback(0, "the old image is gone".to_owned());
     let message = "x:1 (docker): the new image 111111111111 failed (again); not rolled back, because the old image is gone";
     assert_eq!(
-        (given_up.failure_messages(CycleState::Running), given_up.pending_rollbacks()),
+        (given_up.failure_messages(RecreateCycleStatus::Running), given_up.pending_rollbacks()),
         (vec![message.to_owned()], vec![])
     );
     journal.changes[0].step =
         ImageChangeStep::RollbackEnded { why: Some("again".to_owned()), abandon_reason: None };
-    let denied =
-        |id: &str| journal.denial_reason(Engine::Docker, "docker.io/library/x:1", &id.repeat(64));
+    let denied = |id: &str| {
+        journal.image_denial_reason(
+            ContainerEngine::Docker,
+            "docker.io/library/x:1",
+            &id.repeat(64),
+        )
+    };
     assert_eq!((denied("1"), denied("2")), (Some("it is gone"), None));
     let message =
         "x:1 (docker): the new image 111111111111 failed (again); rolled back to 000000000000";
-    assert_eq!(journal.failure_messages(CycleState::Running), [message]);
-    assert!(journal.failure_messages(CycleState::Failed).is_empty());
+    assert_eq!(journal.failure_messages(RecreateCycleStatus::Running), [message]);
+    assert!(journal.failure_messages(RecreateCycleStatus::Failed).is_empty());
     assert!(
         journal.finish_cycle()
-            && journal.failure_messages(CycleState::Running).is_empty()
+            && journal.failure_messages(RecreateCycleStatus::Running).is_empty()
             && journal.denied.len() == 1
     );
     assert!(!journal.finish_cycle());
@@ -192,15 +219,17 @@ fn failed_image_is_denied_but_a_later_image_is_not() {
 #[test]
 fn only_the_last_pull_of_each_reference_is_kept() {
     let pulled = |id: &str| PulledImage {
-        engine: Engine::Docker,
+        engine: ContainerEngine::Docker,
         reference: "x:1".to_owned(),
         id: id.to_owned(),
         previous_id: "0".to_owned(),
         digest: None,
     };
-    let mut journal = RecreateJournal::default();
+    let mut journal = ContainerUpdateJournal::default();
     journal.record_pull(pulled("1"));
     journal.record_pull(pulled("2"));
-    assert_eq!(journal.last_pull(Engine::Docker, "x:1").map(|p| p.id.as_str()), Some("2"));
-    assert!(journal.last_pull(Engine::Podman, "x:1").is_none() && journal.pulled.len() == 1);
+    assert_eq!(journal.last_pull(ContainerEngine::Docker, "x:1").map(|p| p.id.as_str()), Some("2"));
+    assert!(
+        journal.last_pull(ContainerEngine::Podman, "x:1").is_none() && journal.pulled.len() == 1
+    );
 }

@@ -3,20 +3,22 @@
 
 use super::StateMachine;
 use crate::cycle::{
-    command::{Command, CommandCaller, CommandEvent},
+    command::{Command, RunCommandCallerId, RunCommandEvent},
     state::{Job, Phase},
 };
 
 impl StateMachine<'_> {
-    pub(super) fn handle_command_event(&mut self, event: CommandEvent) {
+    pub(super) fn handle_run_command_event(&mut self, event: RunCommandEvent) {
         match event {
-            CommandEvent::Requested(command) => self.handle_command_request(command),
-            CommandEvent::Ended(caller) => self.handle_caller_exit(&caller, true),
-            CommandEvent::Disconnected(caller) => self.handle_caller_exit(&caller, false),
+            RunCommandEvent::Requested(command) => self.handle_run_command_request(command),
+            RunCommandEvent::Ended(caller) => self.handle_run_command_caller_exit(&caller, true),
+            RunCommandEvent::Disconnected(caller) => {
+                self.handle_run_command_caller_exit(&caller, false)
+            }
         }
     }
 
-    fn handle_command_request(&mut self, command: Command) {
+    fn handle_run_command_request(&mut self, command: Command) {
         if !self.policy.may_act {
             self.ignore_event(
                 "strategy is \"off\", so lockkeeper takes no slot for this machine: set another \
@@ -38,12 +40,12 @@ impl StateMachine<'_> {
 
     /// Handles a `rebootctl run` caller that has finished or disconnected. `ended` is true if its
     /// command is known not to be running.
-    fn handle_caller_exit(&mut self, caller: &CommandCaller, ended: bool) {
+    fn handle_run_command_caller_exit(&mut self, caller: &RunCommandCallerId, ended: bool) {
         if self.state.command.take_if(|command| command.caller == *caller).is_none() {
             return;
         }
         match self.state.phase.clone() {
-            Phase::Running { job } if ended => self.finish_command(job),
+            Phase::Running { job } if ended => self.finish_run_command(job),
             phase => {
                 if let Some(next) = phase.into_cancelled() {
                     self.enter_phase(next);
@@ -54,15 +56,15 @@ impl StateMachine<'_> {
 
     /// Treats a command whose caller disconnected as finished, after `rebootctl cancel`. Returns
     /// whether there was such a command.
-    pub(super) fn end_lost_command(&mut self) -> bool {
+    pub(super) fn end_disconnected_run_command(&mut self) -> bool {
         let (Phase::Running { job }, None) = (&self.state.phase, &self.state.command) else {
             return false;
         };
-        self.finish_command(job.clone());
+        self.finish_run_command(job.clone());
         true
     }
 
-    fn finish_command(&mut self, job: Job) {
+    fn finish_run_command(&mut self, job: Job) {
         // Check for updates soon: the command may have installed the staged packages, or made a
         // reboot necessary.
         self.state.preparation.next_check = self.now.mono;

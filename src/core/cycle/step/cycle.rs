@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use super::{
-    BLOCKED_RETRY_DELAY, EffectOutcome, MAX_BACKOFF, Phase, StateMachine, Verdict, VerdictCode,
+    BLOCKER_REPROBE_DELAY, EffectOutcome, MAX_CYCLE_BACKOFF, Phase, StateMachine, Verdict,
+    VerdictCode,
 };
 use crate::{
     cycle::{
-        blocker::{self, Blocker},
+        blocker::{self, BlockerProbeResult},
         failure_reason, gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
         state::{
@@ -31,12 +32,12 @@ impl StateMachine<'_> {
             Phase::Steady | Phase::Running { .. } => {
                 self.ignore_event("no effect is running in this phase");
             }
-            Phase::Probing { job } => self.handle_probe_outcome(job, outcome),
-            Phase::Queued { job } => self.handle_acquire_outcome(job, outcome),
+            Phase::Probing { job } => self.handle_blocker_probe_outcome(job, outcome),
+            Phase::Queued { job } => self.handle_slot_acquire_outcome(job, outcome),
             Phase::Leaving => self.handle_leave_queue_outcome(outcome),
             Phase::Preflight { job } => self.handle_preflight_outcome(job, outcome),
             Phase::Draining { job } => self.handle_drain_outcome(job, outcome),
-            Phase::Recording { job } => self.handle_record_outcome(job, outcome),
+            Phase::Recording { job } => self.handle_record_workloads_outcome(job, outcome),
             Phase::Applying { job, attempts: orders } => {
                 self.handle_apply_outcome(job, orders, outcome);
             }
@@ -44,13 +45,15 @@ impl StateMachine<'_> {
             Phase::Rebooting { job, requests, .. } => {
                 self.handle_reboot_outcome(job, requests, outcome);
             }
-            Phase::Restoring { job } => self.handle_restore_outcome(job, outcome),
+            Phase::Restoring { job } => self.handle_restore_workloads_outcome(job, outcome),
             Phase::Verifying { job, healthy_since, .. } => {
-                self.handle_verify_outcome(job, healthy_since, outcome);
+                self.handle_verify_health_outcome(job, healthy_since, outcome);
             }
-            Phase::Confirming { job } => self.handle_confirm_outcome(job, outcome),
+            Phase::Confirming { job } => self.handle_confirm_update_outcome(job, outcome),
             Phase::Returning { job, ended } => self.handle_undrain_outcome(job, ended, outcome),
-            Phase::Releasing { job, ended } => self.handle_release_outcome(&job, ended, outcome),
+            Phase::Releasing { job, ended } => {
+                self.handle_slot_release_outcome(&job, ended, outcome)
+            }
             Phase::Undoing { job, attempts: orders, .. } => {
                 self.handle_rollback_outcome(job, orders, outcome);
             }
@@ -60,8 +63,8 @@ impl StateMachine<'_> {
         }
     }
 
-    fn handle_probe_outcome(&mut self, job: Job, outcome: EffectOutcome) {
-        self.drop_refused_work(&job, &outcome);
+    fn handle_blocker_probe_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+        self.drop_refused_plan_or_rollback(&job, &outcome);
         // etcd's quorum matters only once the slot is held. Until then, another node may be down
         // for its own update.
         let outcome = match outcome {
@@ -70,7 +73,7 @@ impl StateMachine<'_> {
             }
             other => other,
         };
-        match check_probe_outcome(&job, outcome) {
+        match ensure_probe_found_no_blocker(&job, outcome) {
             Ok(()) => {
                 // The blocker has cleared. Keep the hold-off after an aborted cycle, whose cause
                 // only shows once the node is drained.
@@ -80,13 +83,13 @@ impl StateMachine<'_> {
                 self.enter_phase(Phase::Queued { job });
             }
             Err(why) => {
-                self.hold_off(BLOCKED_RETRY_DELAY, why);
+                self.delay_next_cycle(BLOCKER_REPROBE_DELAY, why);
                 self.enter_phase(Phase::Steady);
             }
         }
     }
 
-    fn handle_acquire_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+    fn handle_slot_acquire_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
             EffectOutcome::SlotGranted => {
                 // Recompute the job: a newer plan may have been staged while the node was queued.
@@ -95,8 +98,8 @@ impl StateMachine<'_> {
                 self.enter_phase(Phase::Preflight { job });
             }
             EffectOutcome::Failed(error) => {
-                self.hold_off(
-                    BLOCKED_RETRY_DELAY,
+                self.delay_next_cycle(
+                    BLOCKER_REPROBE_DELAY,
                     Verdict::new(VerdictCode::LockStoreUnusable, error),
                 );
                 self.enter_phase(Phase::Leaving);
@@ -118,8 +121,8 @@ impl StateMachine<'_> {
     }
 
     fn handle_preflight_outcome(&mut self, job: Job, outcome: EffectOutcome) {
-        self.drop_refused_work(&job, &outcome);
-        let probe_result = check_probe_outcome(&job, outcome);
+        self.drop_refused_plan_or_rollback(&job, &outcome);
+        let probe_result = ensure_probe_found_no_blocker(&job, outcome);
         // A refusal by the gate needs no hold-off: `explain` evaluates the gate itself, so the
         // verdict disappears as soon as it no longer applies.
         if probe_result.is_ok()
@@ -128,7 +131,7 @@ impl StateMachine<'_> {
             return self.enter_phase(Phase::Draining { job });
         }
         if let Err(why) = probe_result {
-            self.hold_off(BLOCKED_RETRY_DELAY, why);
+            self.delay_next_cycle(BLOCKER_REPROBE_DELAY, why);
         }
         // The node was never drained, so skip `Returning`.
         self.enter_phase(Phase::Releasing { job, ended: CycleOutcome::Aborted });
@@ -139,7 +142,7 @@ impl StateMachine<'_> {
             // A recovery cycle keeps the workload record from before the failure: a new record
             // would omit the workloads that are down.
             EffectOutcome::Drained if job.recovers_from.is_some() => {
-                self.handle_record_outcome(job, EffectOutcome::Recorded);
+                self.handle_record_workloads_outcome(job, EffectOutcome::Recorded);
             }
             EffectOutcome::Drained => self.enter_phase(Phase::Recording { job }),
             EffectOutcome::HookFailed(why) => {
@@ -149,9 +152,9 @@ impl StateMachine<'_> {
         }
     }
 
-    fn handle_record_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+    fn handle_record_workloads_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            EffectOutcome::Recorded if job.caller().is_some() => {
+            EffectOutcome::Recorded if job.run_command_caller().is_some() => {
                 self.enter_phase(Phase::Running { job });
             }
             EffectOutcome::Recorded if job.is_rollback() => self.begin_rollback(job),
@@ -171,7 +174,7 @@ impl StateMachine<'_> {
         match rate_limit.and_then(|()| gate::may_reboot(self.policy, self.now, &job)) {
             Ok(()) => {
                 let boot = self.state.boot_id.clone();
-                let reason = if job.is_image() {
+                let reason = if job.is_system_image_update() {
                     "another system to be tried"
                 } else {
                     "updates to be installed while it boots"
@@ -186,7 +189,7 @@ impl StateMachine<'_> {
     /// Aborts the cycle after the installation was refused without changes, for example because the
     /// staged files are damaged or apt is busy. The plan will be staged again.
     pub(super) fn abort_and_restage(&mut self, job: Job, reason: String) {
-        self.record_refusal(&job, &reason);
+        self.record_update_refusal(&job, &reason);
         self.discard_staged_plan();
         self.abort_cycle(job, Verdict::new(VerdictCode::ApplyRefused, reason));
     }
@@ -194,7 +197,7 @@ impl StateMachine<'_> {
     /// Handles an installation during boot that was refused. No package changed, but the node has
     /// rebooted, so its workloads must still be restored and verified.
     fn handle_refused_boot_install(&mut self, job: Job, reason: String) {
-        self.record_refusal(&job, &reason);
+        self.record_update_refusal(&job, &reason);
         self.discard_staged_plan();
         self.back_off_after_abort(Verdict::new(VerdictCode::ApplyRefused, reason));
         let job = Job { purpose: JobPurpose::Update, plan: None, at_boot: false, ..job };
@@ -204,31 +207,35 @@ impl StateMachine<'_> {
     /// Drops a plan or rollback that the executor would refuse, so that it does not hold up other
     /// pending work such as a reboot. Refusals often persist until an administrator acts, so the
     /// delay before staging again grows with the age of the refusal.
-    fn drop_refused_work(&mut self, job: &Job, outcome: &EffectOutcome) {
+    fn drop_refused_plan_or_rollback(&mut self, job: &Job, outcome: &EffectOutcome) {
         let EffectOutcome::Probed { blockers, .. } = outcome else { return };
         if let Some(reasons) = blocker::rollback_refusal(blockers) {
-            return self.refuse_rollback(job, reasons.join("; "));
+            return self.record_rollback_refusal(job, reasons.join("; "));
         }
-        let Some(reasons) = blockers.iter().find_map(Blocker::plan_refusal) else { return };
+        let Some(reasons) = blockers.iter().find_map(BlockerProbeResult::plan_refusal) else {
+            return;
+        };
         let why = reasons.join("; ");
-        self.record_refusal(job, &why);
+        self.record_update_refusal(job, &why);
         self.discard_staged_plan();
         let since = self.state.refused.as_ref().map_or(self.now.wall, |refused| refused.since);
         let refusal_age =
             Duration::try_from(self.now.wall.duration_since(since)).unwrap_or_default();
-        let pause = refusal_age.clamp(BLOCKED_RETRY_DELAY, MAX_BACKOFF);
+        let pause = refusal_age.clamp(BLOCKER_REPROBE_DELAY, MAX_CYCLE_BACKOFF);
         self.state.preparation.next_check = self.now.mono.plus(pause);
     }
 
     /// Records why and since when the job's update has been refused. The staged plan may be
     /// discarded next, which would otherwise leave no trace of the pending update.
-    fn record_refusal(&mut self, job: &Job, why: &str) {
+    fn record_update_refusal(&mut self, job: &Job, why: &str) {
         let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) else { return };
         let staged = self.state.staged.as_ref().filter(|staged| staged.plan.id == *plan);
         let before = self.state.refused.take();
         let since = before.as_ref().map_or(self.now.wall, |before| before.since);
         let packages = match staged {
-            Some(staged) => staged.plan.kept_back(&KeepBackReason::new(KeepBackCode::Refused, why)),
+            Some(staged) => staged
+                .plan
+                .all_packages_as_kept_back(&KeepBackReason::new(KeepBackCode::Refused, why)),
             None => before.map(|before| before.packages).unwrap_or_default(),
         };
         self.state.refused = Some(RefusedUpdate { why: why.to_owned(), since, packages });
@@ -238,7 +245,7 @@ impl StateMachine<'_> {
     /// check soon.
     fn discard_staged_plan(&mut self) {
         self.state.staged = None;
-        self.state.preparation.next_check = self.now.mono.plus(BLOCKED_RETRY_DELAY);
+        self.state.preparation.next_check = self.now.mono.plus(BLOCKER_REPROBE_DELAY);
     }
 
     fn handle_apply_outcome(&mut self, job: Job, attempts: u32, outcome: EffectOutcome) {
@@ -305,7 +312,7 @@ impl StateMachine<'_> {
     /// was attempted yet, and no reboot is outstanding. An unconfirmed image is rolled back even if
     /// the policy disables rollbacks.
     pub(super) fn can_roll_back(&self, job: &Job, cause: FailureCause) -> bool {
-        (self.policy.roll_back || job.is_image())
+        (self.policy.roll_back || job.is_system_image_update())
             && job.plan.is_some()
             && job.rollback_result.is_none()
             && cause != FailureCause::Reboot
@@ -315,7 +322,7 @@ impl StateMachine<'_> {
         match outcome {
             EffectOutcome::RolledBack { notes } => {
                 self.state.rollback_notes = notes.map(|text| {
-                    Verdict::new(VerdictCode::RollbackNotes, text).since(self.now.wall)
+                    Verdict::new(VerdictCode::RollbackNotes, text).with_start_time(self.now.wall)
                 });
                 self.state.reboots.reset_after_update();
                 if let Some((job, ..)) = self.record_rollback_result(true) {
@@ -325,15 +332,15 @@ impl StateMachine<'_> {
             // Only a refusal of the first attempt proves that the machine is unchanged and has not
             // rebooted.
             EffectOutcome::RollbackImpossible(why) if job.is_rollback() && attempts <= 1 => {
-                self.refuse_rollback(&job, why);
+                self.record_rollback_refusal(&job, why);
                 self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
             }
             EffectOutcome::RollbackImpossible(why) => {
                 self.fail_rollback(&format!("no rollback is possible: {why}"));
             }
             EffectOutcome::RollbackFailed(why) => self.fail_rollback(&why),
-            EffectOutcome::StillStarting(awaited) => self.postpone_for_startup(awaited),
-            EffectOutcome::Verified(report) if self.is_waiting_for_startup() => {
+            EffectOutcome::StillStarting(awaited) => self.postpone_for_starting_workloads(awaited),
+            EffectOutcome::Verified(report) if self.is_waiting_for_workload_startup() => {
                 self.continue_startup_wait(report.awaited);
             }
             EffectOutcome::Failed(error) if attempts >= MAX_ROLLBACK_ATTEMPTS => {
@@ -369,7 +376,7 @@ impl StateMachine<'_> {
 
     fn fail_rollback(&mut self, why: &str) {
         if let Some((job, cause, reason, halted)) = self.record_rollback_result(false) {
-            let reason = failure_reason::join_reasons(&reason, "not rolled back", why);
+            let reason = failure_reason::join_failure_reasons(&reason, "not rolled back", why);
             self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
         }
     }
@@ -404,7 +411,12 @@ impl StateMachine<'_> {
         }
     }
 
-    fn handle_release_outcome(&mut self, job: &Job, ended: CycleOutcome, outcome: EffectOutcome) {
+    fn handle_slot_release_outcome(
+        &mut self,
+        job: &Job,
+        ended: CycleOutcome,
+        outcome: EffectOutcome,
+    ) {
         match outcome {
             EffectOutcome::Released => {
                 // Discard the lock store snapshot, which still shows this node as a slot holder.
@@ -446,19 +458,24 @@ impl StateMachine<'_> {
 
     /// Handles `rebootctl cancel`: drops the administrator's pending requests, and aborts a cycle
     /// that has not changed anything yet.
-    pub(super) fn cancel(&mut self) {
+    pub(super) fn cancel_requests_and_cycle(&mut self) {
         let cancelled = |text| Verdict::new(VerdictCode::CalledOff, text);
         if let Some(next) = self.state.phase.clone().into_cancelled() {
-            self.hold_off(
+            self.delay_next_cycle(
                 DELAY_AFTER_CANCEL,
                 cancelled("cancelled by an administrator; no update starts for an hour"),
             );
             self.enter_phase(next);
-        } else if self.state.phase.job_holding_slot().is_some() && !self.end_lost_command() {
+        } else if self.state.phase.job_holding_slot().is_some()
+            && !self.end_disconnected_run_command()
+        {
             return self.ignore_event("the cycle has progressed too far to be cancelled");
         } else if self.state.command.is_some() {
             // The waiting `rebootctl run` reads this verdict to learn why its request ended.
-            self.hold_off(BLOCKED_RETRY_DELAY, cancelled("cancelled by an administrator"));
+            self.delay_next_cycle(
+                BLOCKER_REPROBE_DELAY,
+                cancelled("cancelled by an administrator"),
+            );
         }
         self.state.request = None;
         self.state.immediate_apply_since = None;
@@ -471,14 +488,14 @@ impl StateMachine<'_> {
     pub(super) fn abort_cycle(&mut self, job: Job, why: Verdict) {
         // A `rebootctl run` command is not retried; its caller receives the verdict instead.
         self.state.command = None;
-        self.record_refusal(&job, &why.text);
+        self.record_update_refusal(&job, &why.text);
         self.back_off_after_abort(why);
         self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
     }
 
     fn retry_or_abort(&mut self, job: Job, code: VerdictCode, outcome: EffectOutcome) {
         match outcome {
-            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+            EffectOutcome::Failed(error) if self.effect_failure_count() < MAX_EFFECT_ATTEMPTS => {
                 self.retry_effect(error);
             }
             EffectOutcome::Failed(error) => self.abort_cycle(job, Verdict::new(code, error)),
@@ -498,7 +515,7 @@ impl StateMachine<'_> {
                 // Store this in the job, so that an unpublished halt is still due after a reboot.
                 undone.halted &= job.halting == HaltPolicy::Always;
                 (
-                    failure_reason::join_reasons(
+                    failure_reason::join_failure_reasons(
                         &undone.reason,
                         "failed after the rollback",
                         &reason,
@@ -516,8 +533,10 @@ impl StateMachine<'_> {
         // For a requested rollback, the executor denies the package versions instead.
         if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) {
             self.state.refused = None;
-            let denied =
-                DeniedPlan { reason: failure_reason::limit_length(reason), at: self.now.wall };
+            let denied = DeniedPlan {
+                reason: failure_reason::shorten_failure_reason(reason),
+                at: self.now.wall,
+            };
             self.state.denied.insert(plan.clone(), denied);
         }
     }
@@ -532,11 +551,11 @@ impl StateMachine<'_> {
     }
 }
 
-fn check_probe_outcome(job: &Job, outcome: EffectOutcome) -> Result<(), Verdict> {
+fn ensure_probe_found_no_blocker(job: &Job, outcome: EffectOutcome) -> Result<(), Verdict> {
     match outcome {
         EffectOutcome::Probed { inhibitors, quorum, blockers } => {
             gate::check_inhibitors_and_quorum(&inhibitors, &quorum)?;
-            blocker::check_blockers(job, &blockers)
+            blocker::ensure_job_not_blocked(job, &blockers)
         }
         EffectOutcome::HookFailed(why) => Err(Verdict::new(VerdictCode::HookFailed, why)),
         EffectOutcome::Failed(why) => Err(Verdict::new(VerdictCode::ProbeUnknown, why)),

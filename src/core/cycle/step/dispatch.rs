@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::{Effect, Phase, PhaseTask, StateMachine};
+use super::{Effect, Phase, PhaseEffectStatus, StateMachine};
 use crate::{
     cycle::{
         gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
     },
-    lock::semaphore::Halt,
+    lock::semaphore::GroupHalt,
 };
 
 impl StateMachine<'_> {
@@ -45,14 +45,14 @@ impl StateMachine<'_> {
             | Phase::Returning { .. }
             | Phase::Releasing { .. }
             | Phase::Undoing { .. } => {}
-            Phase::Failed { .. } => self.start_recovery(),
+            Phase::Failed { .. } => self.start_recovery_update(),
         }
     }
 
     fn start_cycle_if_allowed(&mut self) {
         let now = self.now.mono;
         if let Some(job) = gate::pending_job(&self.state, self.policy) {
-            if gate::may_begin(&self.state, self.policy, self.now, &job).is_ok() {
+            if gate::may_begin_cycle(&self.state, self.policy, self.now, &job).is_ok() {
                 self.enter_phase(Phase::Probing { job });
             }
         } else {
@@ -71,19 +71,22 @@ impl StateMachine<'_> {
         }
         if let Some(effect) = self.next_phase_effect() {
             let id = self.issue_effect(effect);
-            self.state.task = PhaseTask::Running { id, tries, since };
+            self.state.task = PhaseEffectStatus::Running { id, tries, since };
         }
     }
 
     fn next_phase_effect(&mut self) -> Option<Effect> {
         let now = self.now;
-        if self.is_waiting_for_startup() {
+        if self.is_waiting_for_workload_startup() {
             return Some(Effect::Verify(
                 self.state.phase.job_holding_slot().and_then(|job| job.plan.clone()),
             ));
         }
-        let repairs =
-            self.state.phase.job().is_some_and(|job| gate::needs_repair_step(&self.state, job));
+        let repairs = self
+            .state
+            .phase
+            .job()
+            .is_some_and(|job| gate::needs_package_repair_step(&self.state, job));
         match &mut self.state.phase {
             Phase::Steady | Phase::Running { .. } => None,
             Phase::Probing { .. } => Some(Effect::Probe),
@@ -118,7 +121,7 @@ impl StateMachine<'_> {
             Phase::Confirming { job } => Some(Effect::Confirm(job.plan.clone())),
             Phase::Returning { .. } => Some(Effect::Undrain),
             Phase::Releasing { .. } => Some(Effect::Release),
-            Phase::Failed { job, reason, halted: false, .. } => Some(Effect::Halt(Halt {
+            Phase::Failed { job, reason, halted: false, .. } => Some(Effect::Halt(GroupHalt {
                 reason: reason.clone(),
                 by: self.policy.name.clone(),
                 since: now.wall,

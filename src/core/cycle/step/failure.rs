@@ -1,18 +1,18 @@
 //! The transitions for a failed node: deciding whether the update caused the failure, recovering
 //! with a newer update, and `rebootctl accept`.
 
-use super::{StateMachine, failed_phase};
+use super::{StateMachine, phase_from_failed_cycle};
 use crate::{
     cycle::{
         failure_reason, gate,
-        state::{Acceptance, FailedCycle, FailureCause, HaltPolicy, Job, Phase},
+        state::{FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
     },
     workloads::health::HealthReport,
 };
 
 /// The most bytes of a failure reason that may be spent on the evidence that links the failure to
 /// the update.
-const MAX_UPDATE_LINK_BYTES: usize = 180;
+const MAX_UPDATE_EVIDENCE_BYTES: usize = 180;
 const UPDATE_NOT_THE_CAUSE: &str = ". It also fails after a reboot with the previous packages, so the update is not the cause: it does not survive a reboot";
 
 impl StateMachine<'_> {
@@ -84,7 +84,7 @@ impl StateMachine<'_> {
 
     /// Handles `rebootctl accept`: an administrator accepts the node despite its failures, and the
     /// cycle goes on to confirm.
-    pub(super) fn accept_failures(&mut self, accepted: Acceptance) {
+    pub(super) fn accept_failures(&mut self, accepted: FailureAcceptance) {
         let mut job = match self.state.phase.clone() {
             Phase::Failed { cause: FailureCause::Reboot, .. } => {
                 return self.ignore_event(
@@ -118,14 +118,14 @@ impl StateMachine<'_> {
 
     /// Starts installing a newer update on a failed node once an administrator has resumed the
     /// group. The node skips the queue, because it still holds its lock slot and is out of service.
-    pub(super) fn start_recovery(&mut self) {
+    pub(super) fn start_recovery_update(&mut self) {
         let Phase::Failed { job, cause, reason, .. } = &self.state.phase else { return };
-        if !self.state.may_check() || !gate::is_resumed(&self.state) {
+        if !self.state.may_check_for_updates() || !gate::is_no_group_halted(&self.state) {
             return;
         }
         let next = gate::recovery_job(&self.state, self.policy, job);
         let may_begin =
-            |next: &Job| gate::may_begin(&self.state, self.policy, self.now, next).is_ok();
+            |next: &Job| gate::may_begin_cycle(&self.state, self.policy, self.now, next).is_ok();
         if let Some(next) = next.filter(may_begin) {
             let failed = Job { recovers_from: None, ..job.clone() };
             let failure = FailedCycle { job: failed, cause: *cause, reason: reason.clone() };
@@ -138,14 +138,18 @@ impl StateMachine<'_> {
 /// Builds the reason for a failed health verification: the first failures, their links to the
 /// update, the command that shows the first unit's log, and the `conclusion`.
 fn health_failure_reason(report: &HealthReport, conclusion: &str) -> String {
-    let ties = (!report.suspect_packages.is_empty())
-        .then(|| failure_reason::join_sentences(&report.suspect_packages, MAX_UPDATE_LINK_BYTES));
+    let ties = (!report.suspect_packages.is_empty()).then(|| {
+        failure_reason::join_sentences_within_limit(
+            &report.suspect_packages,
+            MAX_UPDATE_EVIDENCE_BYTES,
+        )
+    });
     let log = report.missing_units().next().map(|unit| format!("log: journalctl -u {unit}"));
     let end =
         ties.iter().chain(&log).flat_map(|clause| ["; ", clause]).collect::<String>() + conclusion;
-    failure_reason::join_sentences(
+    failure_reason::join_sentences_within_limit(
         &report.failing,
-        failure_reason::MAX_BYTES.saturating_sub(end.len()),
+        failure_reason::MAX_FAILURE_REASON_BYTES.saturating_sub(end.len()),
     ) + &end
 }
 
@@ -156,7 +160,7 @@ pub(crate) fn restore_failure_if_recovery_interrupted(phase: Phase) -> Phase {
         Phase::Preflight { job: Job { recovers_from: Some(failure), .. } }
         | Phase::Draining { job: Job { recovers_from: Some(failure), .. } }
         | Phase::Recording { job: Job { recovers_from: Some(failure), .. } } => {
-            failed_phase(*failure)
+            phase_from_failed_cycle(*failure)
         }
         phase => phase,
     }

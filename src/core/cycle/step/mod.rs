@@ -18,19 +18,19 @@ use super::{
     event::{AdminRequest, EffectOutcome, Event},
     gate,
     policy::Policy,
-    startup_wait::StartupWait,
+    startup_wait::WorkloadStartupWait,
     state::{
-        CycleOutcome, FailedCycle, HoldOff, Job, Phase, PhaseTask, PreparationTask, RebootRequest,
-        State,
+        CycleOutcome, CycleStartDelay, FailedCycle, Job, Phase, PhaseEffectStatus, PreparationTask,
+        RebootRequest, State,
     },
     verdict::{Verdict, VerdictCode},
 };
-use crate::time::{MonotonicTime, Now, backoff};
+use crate::time::{MonotonicTime, Now, exponential_backoff_delay};
 
 /// How long to wait before probing again after a blocker was found.
-const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(30);
+const BLOCKER_REPROBE_DELAY: Duration = Duration::from_secs(30);
 /// The longest back-off after repeatedly aborted cycles or refused plans.
-const MAX_BACKOFF: Duration = Duration::from_secs(3600);
+const MAX_CYCLE_BACKOFF: Duration = Duration::from_secs(3600);
 /// The count of aborted cycles saturates here, because the back-off has reached its maximum.
 const MAX_COUNTED_ABORTS: u32 = 8;
 
@@ -50,7 +50,7 @@ pub struct Step {
 pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let mut machine = StateMachine::new(state.clone(), policy, now);
     machine.handle_event(event);
-    machine.advance();
+    machine.advance_without_event();
     machine.into_step()
 }
 
@@ -60,10 +60,10 @@ pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
 pub fn next_wakeup(state: &State, now: Now) -> MonotonicTime {
     // Maintenance windows follow the wall clock, which may jump, so wake up at least once a minute.
     let mut next = now.mono.plus(Duration::from_secs(60));
-    if let PhaseTask::Later { at, .. } = state.task {
+    if let PhaseEffectStatus::Later { at, .. } = state.task {
         next = next.min(at);
     }
-    if state.preparation.task == PreparationTask::Idle && state.may_check() {
+    if state.preparation.task == PreparationTask::Idle && state.may_check_for_updates() {
         next = next.min(state.preparation.next_check);
     }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
@@ -93,12 +93,11 @@ impl<'a> StateMachine<'a> {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Tick => {}
-            Event::PolicyChanged => self.reschedule_check_for_new_policy(),
+            Event::PolicyChanged => self.reschedule_update_check_for_policy(),
             Event::Store(Ok(view)) => {
-                self.state.outage = self
-                    .state
-                    .outage
-                    .and_then(|outage| outage.confirm_against_lock(&view, &self.policy.node));
+                self.state.outage = self.state.outage.and_then(|outage| {
+                    outage.confirm_unless_manually_locked(&view, &self.policy.node)
+                });
                 self.state.store.view = Some(view);
                 self.state.store.at = Some(self.now.wall);
                 self.state.store.error = None;
@@ -121,9 +120,9 @@ impl<'a> StateMachine<'a> {
             }
             Event::RollBack(request) => self.request_rollback(request),
             Event::Accept(accepted) => self.accept_failures(accepted),
-            Event::Command(command_event) => self.handle_command_event(command_event),
-            Event::Packages(scan) => self.handle_package_scan(&scan),
-            Event::Done { id, outcome } => self.handle_outcome(id, outcome),
+            Event::Command(command_event) => self.handle_run_command_event(command_event),
+            Event::Packages(scan) => self.handle_unfinished_package_scan(&scan),
+            Event::Done { id, outcome } => self.handle_effect_outcome(id, outcome),
         }
     }
 
@@ -161,7 +160,7 @@ impl<'a> StateMachine<'a> {
                 self.ignore_event("a cycle is in progress: request the rehearsal again when it has ended");
             }
             AdminRequest::Rehearse { now } => self.request_reboot(now, true),
-            AdminRequest::Cancel => self.cancel(),
+            AdminRequest::Cancel => self.cancel_requests_and_cycle(),
         }
     }
 
@@ -171,14 +170,14 @@ impl<'a> StateMachine<'a> {
         self.state.aborted_cycles = 0;
     }
 
-    fn handle_outcome(&mut self, id: EffectId, outcome: EffectOutcome) {
+    fn handle_effect_outcome(&mut self, id: EffectId, outcome: EffectOutcome) {
         let preparation_id = match &self.state.preparation.task {
             PreparationTask::Checking { id } | PreparationTask::Staging { id, .. } => Some(*id),
             PreparationTask::Idle => None,
         };
         if preparation_id == Some(id) {
-            self.handle_preparation_outcome(outcome);
-        } else if matches!(self.state.task, PhaseTask::Running { id: running, .. } if running == id)
+            self.handle_check_or_staging_outcome(outcome);
+        } else if matches!(self.state.task, PhaseEffectStatus::Running { id: running, .. } if running == id)
         {
             self.handle_phase_outcome(outcome);
         } else {
@@ -187,14 +186,14 @@ impl<'a> StateMachine<'a> {
     }
 
     /// Makes the transitions that need no event, and issues the effects that are due.
-    pub(crate) fn advance(&mut self) {
-        self.start_check_if_due();
+    pub(crate) fn advance_without_event(&mut self) {
+        self.start_update_check_if_due();
         self.reevaluate_pending_work();
-        if let PhaseTask::Later { at, tries, since, .. } = self.state.task
+        if let PhaseEffectStatus::Later { at, tries, since, .. } = self.state.task
             && at <= self.now.mono
         {
             self.issue_phase_effect(tries, (tries > 0).then_some(since));
-        } else if self.state.task == PhaseTask::Due {
+        } else if self.state.task == PhaseEffectStatus::Due {
             self.issue_phase_effect(0, None);
         }
     }
@@ -213,53 +212,56 @@ impl<'a> StateMachine<'a> {
     fn enter_phase(&mut self, phase: Phase) {
         let mut phase = restore_failure_if_recovery_aborted(phase);
         if let Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } = &mut phase {
-            *reason = super::failure_reason::limit_length(reason);
+            *reason = super::failure_reason::shorten_failure_reason(reason);
         }
         if phase.job_holding_slot().is_some() {
             self.state.preparation.task = PreparationTask::Idle;
         }
         self.state.phase = phase;
         self.state.entered = self.now;
-        self.state.startup_wait = StartupWait::default();
-        self.state.task = PhaseTask::Due;
+        self.state.startup_wait = WorkloadStartupWait::default();
+        self.state.task = PhaseEffectStatus::Due;
     }
 
     /// Schedules the current phase's effect to run again after `delay`. `error` is the failure that
     /// caused the retry, or empty for a routine poll.
     fn reschedule_effect(&mut self, delay: Duration, error: String) {
         let (tries, since) = match &self.state.task {
-            PhaseTask::Running { tries, since, .. } => (*tries, since.unwrap_or(self.now.wall)),
-            PhaseTask::Later { tries, since, .. } => (*tries, *since),
-            PhaseTask::Due => (0, self.now.wall),
+            PhaseEffectStatus::Running { tries, since, .. } => {
+                (*tries, since.unwrap_or(self.now.wall))
+            }
+            PhaseEffectStatus::Later { tries, since, .. } => (*tries, *since),
+            PhaseEffectStatus::Due => (0, self.now.wall),
         };
         let tries = if error.is_empty() { 0 } else { tries.saturating_add(1) };
-        self.state.task = PhaseTask::Later { at: self.now.mono.plus(delay), tries, error, since };
+        self.state.task =
+            PhaseEffectStatus::Later { at: self.now.mono.plus(delay), tries, error, since };
     }
 
     /// Returns how often the current effect has failed, including the failure just reported.
-    fn failure_count(&self) -> u32 {
+    fn effect_failure_count(&self) -> u32 {
         match self.state.task {
-            PhaseTask::Running { tries, .. } | PhaseTask::Later { tries, .. } => {
+            PhaseEffectStatus::Running { tries, .. } | PhaseEffectStatus::Later { tries, .. } => {
                 tries.saturating_add(1)
             }
-            PhaseTask::Due => 1,
+            PhaseEffectStatus::Due => 1,
         }
     }
 
     /// Schedules a retry of the current phase's effect with exponential back-off.
     fn retry_effect(&mut self, error: String) {
-        self.reschedule_effect(backoff(self.failure_count()), error);
+        self.reschedule_effect(exponential_backoff_delay(self.effect_failure_count()), error);
     }
 
     /// Delays the next cycle by `delay`. If the previous attempt ended with the same verdict code,
     /// the verdict keeps its original start time.
-    fn hold_off(&mut self, delay: Duration, why: Verdict) {
+    fn delay_next_cycle(&mut self, delay: Duration, why: Verdict) {
         let since = match &self.state.hold_off {
             Some(old) if old.why.code == why.code => old.why.since,
             _ => None,
         };
-        let why = why.since(since.unwrap_or(self.now.wall));
-        self.state.hold_off = Some(HoldOff { until: self.now.mono.plus(delay), why });
+        let why = why.with_start_time(since.unwrap_or(self.now.wall));
+        self.state.hold_off = Some(CycleStartDelay { until: self.now.mono.plus(delay), why });
     }
 
     /// Delays the next cycle after the node was drained for nothing, doubling the delay each time.
@@ -268,18 +270,18 @@ impl<'a> StateMachine<'a> {
     /// time.
     fn back_off_after_abort(&mut self, why: Verdict) {
         let aborts = self.state.aborted_cycles.saturating_add(1).min(MAX_COUNTED_ABORTS);
-        let delay = BLOCKED_RETRY_DELAY.saturating_mul(1 << (aborts - 1)).min(MAX_BACKOFF);
+        let delay = BLOCKER_REPROBE_DELAY.saturating_mul(1 << (aborts - 1)).min(MAX_CYCLE_BACKOFF);
         self.state.aborted_cycles = aborts;
         if aborts == 1 {
-            return self.hold_off(delay, why);
+            return self.delay_next_cycle(delay, why);
         }
         let text = format!(
             "{}; the machine was drained again, but the cycle could not complete: retrying after {}, or run \
                 `rebootctl check` to retry sooner",
             why.text,
-            crate::text::duration(delay, crate::text::Precision::OneUnit)
+            crate::text::format_duration(delay, crate::text::DurationPrecision::OneUnit)
         );
-        self.hold_off(delay, Verdict { text, ..why });
+        self.delay_next_cycle(delay, Verdict { text, ..why });
     }
 
     /// Clears the back-off for a manual check. The pause after an administrator cancelled a cycle
@@ -312,12 +314,12 @@ pub(crate) fn restore_failure_if_recovery_aborted(phase: Phase) -> Phase {
         | Phase::Releasing {
             job: Job { recovers_from: Some(failure), .. },
             ended: CycleOutcome::Aborted,
-        } => failed_phase(*failure),
+        } => phase_from_failed_cycle(*failure),
         phase => phase,
     }
 }
 
-pub(crate) fn failed_phase(failure: FailedCycle) -> Phase {
+pub(crate) fn phase_from_failed_cycle(failure: FailedCycle) -> Phase {
     let FailedCycle { job, cause, reason } = failure;
     Phase::Failed { job, cause, reason, halted: true, healthy_since: None }
 }

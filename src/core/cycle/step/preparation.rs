@@ -13,28 +13,28 @@ use crate::{
         state::StagedPlan,
         verdict::{Verdict, VerdictCode},
     },
-    packages::{choice::KeptBack, plan::Plan, unfinished::UnfinishedPackages},
+    packages::{choice::KeptBackPackage, plan::Plan, unfinished::UnfinishedPackages},
     reboot::rate_limit::already_rebooted_for,
     workloads::health::Evidence,
 };
 
 /// The delay before retrying after the first failed check. It doubles with each further failure.
-const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(20);
+const FIRST_UPDATE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(20);
 /// The longest delay before retrying a failed check.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(4 * 3600);
+const MAX_UPDATE_CHECK_RETRY_DELAY: Duration = Duration::from_secs(4 * 3600);
 /// The delay before retrying a failed check is also capped at this many check intervals.
-const MAX_RETRY_INTERVALS: u32 = 6;
+const MAX_RETRY_DELAY_IN_CHECK_INTERVALS: u32 = 6;
 
 /// How long to wait before testing a metered connection again.
 const METERED_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 impl StateMachine<'_> {
     /// Starts an update check if one is due and allowed.
-    pub(super) fn start_check_if_due(&mut self) {
+    pub(super) fn start_update_check_if_due(&mut self) {
         let idle = self.state.preparation.task == PreparationTask::Idle;
         let due =
             self.state.preparation.requested || self.state.preparation.next_check <= self.now.mono;
-        if idle && due && self.state.may_check() {
+        if idle && due && self.state.may_check_for_updates() {
             let id = self.issue_effect(Effect::Check);
             self.state.preparation.requested = false;
             self.state.preparation.checks += 1;
@@ -45,7 +45,7 @@ impl StateMachine<'_> {
 
     /// Brings the next update check forward if the new policy's interval is shorter. If the staged
     /// plan was selected under different rules, requests a check immediately.
-    pub(super) fn reschedule_check_for_new_policy(&mut self) {
+    pub(super) fn reschedule_update_check_for_policy(&mut self) {
         let refused = self.state.refused.is_some();
         if self
             .state
@@ -58,7 +58,7 @@ impl StateMachine<'_> {
         let policy = self.policy;
         let checked = self.state.preparation.last_ok.is_some();
         let base = if checked { policy.check_interval } else { policy.first_check_delay };
-        let delay = Policy::with_jitter(
+        let delay = Policy::jittered_duration(
             base,
             policy.check_spread,
             &policy.node,
@@ -68,30 +68,31 @@ impl StateMachine<'_> {
         self.state.preparation.next_check = self.state.preparation.next_check.min(latest);
     }
 
-    pub(super) fn handle_preparation_outcome(&mut self, outcome: EffectOutcome) {
+    pub(super) fn handle_check_or_staging_outcome(&mut self, outcome: EffectOutcome) {
         match (self.state.preparation.task.clone(), outcome) {
             (
                 PreparationTask::Checking { .. },
                 EffectOutcome::Checked { plan, kept_back, reboot, choice, again },
             ) => {
-                let security_kept_back = kept_back.iter().any(KeptBack::is_blocked_security_update);
+                let security_kept_back =
+                    kept_back.iter().any(KeptBackPackage::is_blocked_security_update);
                 let since =
                     self.state.preparation.security_kept_back_since.unwrap_or(self.now.wall);
                 self.state.preparation.security_kept_back_since =
                     security_kept_back.then_some(since);
                 self.state.preparation.kept_back = kept_back;
                 self.state.preparation.recheck_hint = again;
-                self.handle_check_result(plan, reboot, choice);
+                self.handle_update_check_result(plan, reboot, choice);
             }
             (PreparationTask::Checking { .. }, EffectOutcome::Failed(error)) => {
-                self.fail_preparation(
+                self.fail_update_preparation(
                     VerdictCode::CheckFailed,
                     &format!("the check failed: {error}"),
                 );
             }
             (PreparationTask::Staging { plan, choice, .. }, EffectOutcome::Staged) => {
                 self.state.staged = Some(StagedPlan { plan, at: self.now.wall, choice });
-                self.finish_preparation();
+                self.finish_update_preparation();
             }
             (
                 PreparationTask::Checking { .. } | PreparationTask::Staging { .. },
@@ -101,7 +102,7 @@ impl StateMachine<'_> {
             }
             (PreparationTask::Staging { plan, .. }, EffectOutcome::Failed(error)) => {
                 let text = format!("staging {} failed: {error}", plan.id.short());
-                self.fail_preparation(VerdictCode::StageFailed, &text);
+                self.fail_update_preparation(VerdictCode::StageFailed, &text);
             }
             (_, outcome) => {
                 // The outcome does not belong to the running effect. Treat it as a failed check.
@@ -109,7 +110,7 @@ impl StateMachine<'_> {
                     "unexpected result of a check or staging: {}",
                     outcome.name()
                 ));
-                self.fail_preparation(
+                self.fail_update_preparation(
                     VerdictCode::CheckFailed,
                     "the check returned an unexpected result",
                 );
@@ -117,17 +118,18 @@ impl StateMachine<'_> {
         }
     }
 
-    pub(super) fn handle_package_scan(&mut self, scan: &UnfinishedPackages) {
+    pub(super) fn handle_unfinished_package_scan(&mut self, scan: &UnfinishedPackages) {
         if let Some(installed) = &scan.installed {
             self.state.reboots.observe_installed_packages(installed);
         }
         self.state.repairs.observe_packages(scan);
         let since = self.state.unfinished.as_ref().and_then(|before| before.since);
         let since = since.unwrap_or(self.now.wall);
-        self.state.unfinished = scan.verdict().map(|verdict| verdict.since(since));
+        self.state.unfinished =
+            scan.half_installed_verdict().map(|verdict| verdict.with_start_time(since));
     }
 
-    fn handle_check_result(&mut self, plan: Option<Plan>, reboot: Evidence, choice: String) {
+    fn handle_update_check_result(&mut self, plan: Option<Plan>, reboot: Evidence, choice: String) {
         self.state.preparation.last_ok = Some(self.now.wall);
         self.state.preparation.offered = plan.as_ref().map(|plan| plan.id.clone());
         match &reboot {
@@ -144,12 +146,12 @@ impl StateMachine<'_> {
         match plan {
             Some(plan) if self.state.denied.contains_key(&plan.id) => {
                 self.state.staged = None;
-                self.finish_preparation();
+                self.finish_update_preparation();
             }
             Some(plan) => match &mut self.state.staged {
                 Some(staged) if staged.plan.id == plan.id => {
                     staged.choice = choice;
-                    self.finish_preparation();
+                    self.finish_update_preparation();
                 }
                 _ => {
                     let id = self.issue_effect(Effect::Stage(plan.id.clone()));
@@ -159,12 +161,12 @@ impl StateMachine<'_> {
             None => {
                 self.state.staged = None;
                 self.state.refused = None;
-                self.finish_preparation();
+                self.finish_update_preparation();
             }
         }
     }
 
-    fn finish_preparation(&mut self) {
+    fn finish_update_preparation(&mut self) {
         self.state.preparation.problem = None;
         self.state.preparation.task = PreparationTask::Idle;
         let RecheckHint { wait, at, fetch_failed: unseen } = self.state.preparation.recheck_hint;
@@ -172,7 +174,7 @@ impl StateMachine<'_> {
             self.count_preparation_failure()
         } else {
             self.state.preparation.failures = 0;
-            Policy::with_jitter(
+            Policy::jittered_duration(
                 wait.unwrap_or(self.policy.check_interval),
                 self.policy.check_spread,
                 &self.policy.node,
@@ -195,7 +197,7 @@ impl StateMachine<'_> {
         self.state.preparation.next_check = self.now.mono.plus(delay);
     }
 
-    fn fail_preparation(&mut self, code: VerdictCode, text: &str) {
+    fn fail_update_preparation(&mut self, code: VerdictCode, text: &str) {
         self.record_preparation_problem(Verdict::new(code, text));
         let delay = self.count_preparation_failure();
         self.state.preparation.next_check = self.now.mono.plus(delay);
@@ -211,7 +213,7 @@ impl StateMachine<'_> {
             .filter(|problem| problem.code == verdict.code)
             .and_then(|problem| problem.since)
             .unwrap_or(self.now.wall);
-        preparation.problem = Some(verdict.since(since));
+        preparation.problem = Some(verdict.with_start_time(since));
         preparation.task = PreparationTask::Idle;
     }
 
@@ -220,7 +222,9 @@ impl StateMachine<'_> {
         let before = self.state.preparation.failures;
         self.state.preparation.failures = before.saturating_add(1);
         let interval = self.policy.check_interval.max(Duration::from_secs(1));
-        let doubled = INITIAL_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(before));
-        doubled.min(MAX_RETRY_DELAY).min(interval.saturating_mul(MAX_RETRY_INTERVALS))
+        let doubled = FIRST_UPDATE_CHECK_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(before));
+        doubled
+            .min(MAX_UPDATE_CHECK_RETRY_DELAY)
+            .min(interval.saturating_mul(MAX_RETRY_DELAY_IN_CHECK_INTERVALS))
     }
 }

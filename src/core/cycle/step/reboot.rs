@@ -2,7 +2,7 @@
 //! allowed, and what happens when the reboot request is accepted, refused or lost.
 
 use super::{
-    BLOCKED_RETRY_DELAY, EffectOutcome, Phase, StateMachine, Verdict, VerdictCode,
+    BLOCKER_REPROBE_DELAY, EffectOutcome, Phase, StateMachine, Verdict, VerdictCode,
     cycle::MAX_EFFECT_ATTEMPTS,
 };
 use crate::{
@@ -19,7 +19,7 @@ impl StateMachine<'_> {
     pub(super) fn handle_reboot_evidence(&mut self, job: Job, outcome: EffectOutcome) {
         let evidence = match outcome {
             EffectOutcome::RebootEvidenceRead(evidence) => evidence,
-            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+            EffectOutcome::Failed(error) if self.effect_failure_count() < MAX_EFFECT_ATTEMPTS => {
                 return self.retry_effect(error);
             }
             EffectOutcome::Failed(why) => Evidence::Unknown { why },
@@ -48,7 +48,7 @@ impl StateMachine<'_> {
                 self.enter_phase(Phase::Rebooting { job, boot, reasons, requests: 0 });
             }
             Err(why) => {
-                self.hold_off(BLOCKED_RETRY_DELAY, why);
+                self.delay_next_cycle(BLOCKER_REPROBE_DELAY, why);
                 self.enter_phase(Phase::Restoring { job });
             }
         }
@@ -64,8 +64,8 @@ impl StateMachine<'_> {
             EffectOutcome::RebootAccepted => {
                 self.reschedule_effect(self.policy.reboot_timeout, String::new());
             }
-            EffectOutcome::StillStarting(awaited) => self.postpone_for_startup(awaited),
-            EffectOutcome::Verified(report) if self.is_waiting_for_startup() => {
+            EffectOutcome::StillStarting(awaited) => self.postpone_for_starting_workloads(awaited),
+            EffectOutcome::Verified(report) if self.is_waiting_for_workload_startup() => {
                 self.continue_startup_wait(report.awaited);
             }
             // The only reboot request was refused, so no reboot can follow from it. The reboot
@@ -87,7 +87,7 @@ impl StateMachine<'_> {
             EffectOutcome::ApplyRefused(error) if job.at_boot => {
                 self.reschedule_effect(self.policy.reboot_timeout, error);
             }
-            EffectOutcome::Failed(error) => self.reschedule_effect(BLOCKED_RETRY_DELAY, error),
+            EffectOutcome::Failed(error) => self.reschedule_effect(BLOCKER_REPROBE_DELAY, error),
             other => self.handle_unexpected_outcome(&other),
         }
     }
@@ -116,7 +116,7 @@ impl StateMachine<'_> {
         // request in the next window.
         match gate::may_reboot(self.policy, self.now, &job) {
             Err(why) if requests > 0 => {
-                self.reschedule_effect(BLOCKED_RETRY_DELAY, why.text);
+                self.reschedule_effect(BLOCKER_REPROBE_DELAY, why.text);
                 true
             }
             // The window closed while the reboot was waiting for workloads to finish starting.

@@ -6,7 +6,7 @@ use crate::{
         rollback::RollbackRequest,
         state::{FailureCause, HaltPolicy, Job, Phase},
     },
-    window::WindowStatus,
+    window::MaintenanceWindowStatus,
 };
 
 impl StateMachine<'_> {
@@ -18,7 +18,7 @@ impl StateMachine<'_> {
             );
         } else if self.state.phase.job_holding_slot().is_some() {
             self.ignore_event("a cycle is in progress: see `rebootctl explain`");
-        } else if !request.now && !self.window_opens_in_time(&request) {
+        } else if !request.now && !self.window_opens_before_request_expires(&request) {
             self.ignore_event(&format!(
                 "the saved packages expire at {:.0}, before the next maintenance window: add --now",
                 request.until
@@ -31,16 +31,18 @@ impl StateMachine<'_> {
         }
     }
 
-    fn window_opens_in_time(&self, request: &RollbackRequest) -> bool {
+    fn window_opens_before_request_expires(&self, request: &RollbackRequest) -> bool {
         match self
             .policy
             .schedule
-            .status_at(self.now.wall, self.policy.spread_position(request.plan.as_str()))
+            .status_at(self.now.wall, self.policy.staggered_start_position(request.plan.as_str()))
         {
-            WindowStatus::Open { .. } => true,
-            WindowStatus::OpenButWaiting { next, .. }
-            | WindowStatus::Closed { next }
-            | WindowStatus::Frozen { next, .. } => next.is_some_and(|next| next < request.until),
+            MaintenanceWindowStatus::Open { .. } => true,
+            MaintenanceWindowStatus::OpenButWaiting { next, .. }
+            | MaintenanceWindowStatus::Closed { next }
+            | MaintenanceWindowStatus::Frozen { next, .. } => {
+                next.is_some_and(|next| next < request.until)
+            }
         }
     }
 
@@ -63,7 +65,7 @@ impl StateMachine<'_> {
 
     /// Stores the executor's refusal for `rebootctl explain`, unless the administrator has
     /// requested a different rollback meanwhile.
-    pub(super) fn refuse_rollback(&mut self, job: &Job, why: String) {
+    pub(super) fn record_rollback_refusal(&mut self, job: &Job, why: String) {
         let request = self.state.rollback.as_mut();
         if let Some(request) = request.filter(|request| Some(&request.plan) == job.plan.as_ref()) {
             request.refused = Some(why);

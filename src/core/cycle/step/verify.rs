@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use super::{EffectOutcome, Phase, StateMachine, cycle::MAX_EFFECT_ATTEMPTS};
 use crate::{
-    cycle::state::{FailureCause, Job, PhaseTask},
+    cycle::state::{FailureCause, Job, PhaseEffectStatus},
     time::MonotonicTime,
     workloads::health::{HealthReport, StartingWorkload},
 };
 
 /// The interval between health polls on a failed node. It must be shorter than the executor's idle
 /// timeout, because the executor tracks restart loops in memory from one poll to the next.
-const FAILED_POLL_INTERVAL: Duration = Duration::from_secs(15);
+const FAILED_NODE_HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 impl StateMachine<'_> {
-    pub(super) fn handle_restore_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+    pub(super) fn handle_restore_workloads_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+            EffectOutcome::Failed(error) if self.effect_failure_count() < MAX_EFFECT_ATTEMPTS => {
                 self.retry_effect(error);
             }
             // Continue even if restoring failed: verification reports any workload that is still
@@ -33,7 +33,7 @@ impl StateMachine<'_> {
         }
     }
 
-    pub(super) fn handle_verify_outcome(
+    pub(super) fn handle_verify_health_outcome(
         &mut self,
         job: Job,
         healthy_since: Option<MonotonicTime>,
@@ -66,9 +66,9 @@ impl StateMachine<'_> {
         self.reschedule_effect(self.health_poll_interval(), String::new());
     }
 
-    pub(super) fn handle_confirm_outcome(&mut self, job: Job, outcome: EffectOutcome) {
+    pub(super) fn handle_confirm_update_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
-            EffectOutcome::Failed(error) if self.failure_count() < MAX_EFFECT_ATTEMPTS => {
+            EffectOutcome::Failed(error) if self.effect_failure_count() < MAX_EFFECT_ATTEMPTS => {
                 self.retry_effect(error);
             }
             // The next boot would silently abandon an unconfirmed image, so fail the cycle.
@@ -136,12 +136,12 @@ impl StateMachine<'_> {
         }
         self.state.startup_wait.record_poll(report.awaited, self.now.mono);
         self.state.phase = Phase::Failed { job, cause, reason, halted, healthy_since: since };
-        self.reschedule_effect(FAILED_POLL_INTERVAL, String::new());
+        self.reschedule_effect(FAILED_NODE_HEALTH_POLL_INTERVAL, String::new());
     }
 
     /// Postpones a rollback or reboot that would interrupt workloads that are still starting. The
     /// postponed attempt does not count toward the limit.
-    pub(super) fn postpone_for_startup(&mut self, awaited: Vec<StartingWorkload>) {
+    pub(super) fn postpone_for_starting_workloads(&mut self, awaited: Vec<StartingWorkload>) {
         if let Phase::Undoing { attempts: count, .. } | Phase::Rebooting { requests: count, .. } =
             &mut self.state.phase
         {
@@ -151,7 +151,7 @@ impl StateMachine<'_> {
     }
 
     /// Returns whether a rollback or a reboot is waiting for workloads to finish starting.
-    pub(super) fn is_waiting_for_startup(&self) -> bool {
+    pub(super) fn is_waiting_for_workload_startup(&self) -> bool {
         matches!(self.state.phase, Phase::Undoing { .. } | Phase::Rebooting { .. })
             && !self.state.startup_wait.awaited.is_empty()
     }
@@ -161,7 +161,7 @@ impl StateMachine<'_> {
     pub(super) fn continue_startup_wait(&mut self, awaited: Vec<StartingWorkload>) {
         self.state.startup_wait.record_poll(awaited, self.now.mono);
         if self.state.startup_wait.awaited.is_empty() {
-            self.state.task = PhaseTask::Due;
+            self.state.task = PhaseEffectStatus::Due;
         } else {
             self.reschedule_effect(self.health_poll_interval(), String::new());
         }
@@ -176,7 +176,7 @@ impl StateMachine<'_> {
         // Discard the lock store snapshot, which may predate the halt.
         self.state.store.view = None;
         self.state.phase = Phase::Failed { job, cause, reason, halted: true, healthy_since: None };
-        self.reschedule_effect(FAILED_POLL_INTERVAL, String::new());
+        self.reschedule_effect(FAILED_NODE_HEALTH_POLL_INTERVAL, String::new());
     }
 }
 

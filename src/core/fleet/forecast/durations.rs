@@ -12,7 +12,7 @@ const DEFAULT_CYCLE_SECS: u32 = 600;
 /// The source of a cycle duration estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum EstimateBasis {
+pub enum CycleEstimateSource {
     /// The estimate comes from the machine's own recent cycles.
     Own,
     /// The estimate comes from the other machines of the same group.
@@ -21,7 +21,7 @@ pub enum EstimateBasis {
     Guess,
 }
 
-impl EstimateBasis {
+impl CycleEstimateSource {
     /// Returns the phrase that is displayed next to an estimated duration.
     #[must_use]
     pub const fn description(self) -> &'static str {
@@ -56,7 +56,11 @@ impl<'a> DurationEstimates<'a> {
         Self { fleet, groups: groups.collect() }
     }
 
-    pub(super) fn estimate_cycle_secs(&self, node: &str, groups: &[&str]) -> (u32, EstimateBasis) {
+    pub(super) fn estimate_cycle_secs(
+        &self,
+        node: &str,
+        groups: &[&str],
+    ) -> (u32, CycleEstimateSource) {
         let own = self
             .fleet
             .machines
@@ -64,9 +68,9 @@ impl<'a> DurationEstimates<'a> {
             .and_then(|machine| machine.report()?.timings.median_cycle_secs);
         let others = groups.iter().find_map(|group| self.groups.get(group)?.0);
         let known = own
-            .map(|secs| (secs, EstimateBasis::Own))
-            .or(others.map(|secs| (secs, EstimateBasis::Group)));
-        known.unwrap_or((DEFAULT_CYCLE_SECS, EstimateBasis::Guess))
+            .map(|secs| (secs, CycleEstimateSource::Own))
+            .or(others.map(|secs| (secs, CycleEstimateSource::Group)));
+        known.unwrap_or((DEFAULT_CYCLE_SECS, CycleEstimateSource::Guess))
     }
 
     /// Returns the settle time of `group` after `node` has released its slot, in seconds.

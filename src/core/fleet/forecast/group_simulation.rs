@@ -1,13 +1,13 @@
 //! Simulates one group's lock for the forecast. Times are Unix seconds.
 
-use crate::lock::semaphore::GroupView;
+use crate::lock::semaphore::LockGroupView;
 
 /// The time of an event that will not happen unless an administrator intervenes.
-pub(super) const NEVER: i64 = i64::MAX;
+pub(super) const NEVER_UNIX_SECS: i64 = i64::MAX;
 
 /// The simulated lock slots of one group.
 #[derive(Debug)]
-pub(super) struct GroupSimulation {
+pub(super) struct LockGroupSimulation {
     slots: usize,
     /// No machine is admitted before this time: the end of a halt, or the admission of the machine
     /// ahead in the queue.
@@ -17,12 +17,12 @@ pub(super) struct GroupSimulation {
     taken: Vec<(i64, i64)>,
 }
 
-impl GroupSimulation {
+impl LockGroupSimulation {
     /// Creates the simulation of a group, without the group's current holders.
-    pub(super) fn new(view: &GroupView) -> Self {
+    pub(super) fn new(view: &LockGroupView) -> Self {
         let halt = view.slots.halt.as_ref();
         let not_before =
-            halt.map_or(0, |halt| halt.expires.map_or(NEVER, jiff::Timestamp::as_second));
+            halt.map_or(0, |halt| halt.expires.map_or(NEVER_UNIX_SECS, jiff::Timestamp::as_second));
         Self { slots: (view.slots.max as usize).max(1), not_before, taken: Vec::new() }
     }
 
@@ -48,8 +48,8 @@ impl GroupSimulation {
     }
 }
 
-impl Default for GroupSimulation {
+impl Default for LockGroupSimulation {
     fn default() -> Self {
-        Self::new(&GroupView::default())
+        Self::new(&LockGroupView::default())
     }
 }

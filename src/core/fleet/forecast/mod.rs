@@ -13,11 +13,11 @@ use std::{
 use jiff::Timestamp;
 use serde::Serialize;
 
-pub use self::durations::EstimateBasis;
+pub use self::durations::CycleEstimateSource;
 use self::{
     durations::DurationEstimates,
-    group_simulation::{GroupSimulation, NEVER},
-    waiters::{ForecastWaiter, collect_waiters},
+    group_simulation::{LockGroupSimulation, NEVER_UNIX_SECS},
+    waiters::{MachineWithPendingWork, machines_with_pending_work},
 };
 use super::overview::Fleet;
 use crate::text;
@@ -29,7 +29,7 @@ pub(crate) const FORECAST_ASSUMPTIONS: &str = "This forecast is based on what is
 
 /// A forecast of the fleet's outages; the output of `rebootctl forecast --json`.
 #[derive(Clone, Debug, Serialize)]
-pub struct Forecast {
+pub struct OutageForecast {
     /// When the forecast was made.
     pub at: Timestamp,
     /// The end of the period that `outages` covers.
@@ -65,7 +65,7 @@ pub struct ExpectedOutage {
     /// The outage is in progress: the machine already holds its lock slot.
     pub begun: bool,
     /// The source of the duration estimate.
-    pub basis: EstimateBasis,
+    pub basis: CycleEstimateSource,
 }
 
 /// A machine whose outage cannot be predicted.
@@ -83,11 +83,11 @@ impl ExpectedOutage {
     /// Formats the outage's duration and the source of the estimate, such as `7 min (as before)`.
     #[must_use]
     pub fn duration_text(&self) -> String {
-        format!("{} ({})", text::elapsed(self.from, self.to), self.basis.description())
+        format!("{} ({})", text::format_elapsed(self.from, self.to), self.basis.description())
     }
 }
 
-impl Forecast {
+impl OutageForecast {
     /// Summarizes the forecast in one or two sentences.
     #[must_use]
     pub fn summary(&self) -> String {
@@ -119,7 +119,7 @@ impl Forecast {
             format!(
                 "No forecast for {}: {}",
                 text::abbreviated_list(names, 5),
-                text::truncated_line(why, 400)
+                text::sanitize_and_truncate_line(why, 400)
             )
         };
         reasons.into_iter().map(sentence).collect()
@@ -129,7 +129,12 @@ impl Forecast {
 /// Computes the forecast from `now` to `until`, for the whole fleet or for the machines of one
 /// group.
 #[must_use]
-pub fn forecast(fleet: &Fleet, group: Option<&str>, now: Timestamp, until: Timestamp) -> Forecast {
+pub fn forecast_fleet_outages(
+    fleet: &Fleet,
+    group: Option<&str>,
+    now: Timestamp,
+    until: Timestamp,
+) -> OutageForecast {
     let mut simulation = FleetSimulation {
         fleet,
         group,
@@ -137,9 +142,9 @@ pub fn forecast(fleet: &Fleet, group: Option<&str>, now: Timestamp, until: Times
         groups: fleet
             .groups
             .iter()
-            .map(|(name, view)| (name.as_str(), GroupSimulation::new(view)))
+            .map(|(name, view)| (name.as_str(), LockGroupSimulation::new(view)))
             .collect(),
-        forecast: Forecast {
+        forecast: OutageForecast {
             at: now,
             until,
             outages: Vec::new(),
@@ -150,7 +155,7 @@ pub fn forecast(fleet: &Fleet, group: Option<&str>, now: Timestamp, until: Times
         },
     };
     simulation.simulate_holders(now.as_second());
-    simulation.simulate_queue(&collect_waiters(fleet), now.as_second());
+    simulation.simulate_queue(&machines_with_pending_work(fleet), now.as_second());
     simulation.forecast.outages.sort_by_key(|outage| (!outage.begun, outage.from));
     simulation.forecast
 }
@@ -160,8 +165,8 @@ struct FleetSimulation<'a> {
     fleet: &'a Fleet,
     group: Option<&'a str>,
     durations: DurationEstimates<'a>,
-    groups: BTreeMap<&'a str, GroupSimulation>,
-    forecast: Forecast,
+    groups: BTreeMap<&'a str, LockGroupSimulation>,
+    forecast: OutageForecast,
 }
 
 impl<'a> FleetSimulation<'a> {
@@ -178,7 +183,7 @@ impl<'a> FleetSimulation<'a> {
             let machine = self.fleet.machines.get(node);
             let wanted = machine.and_then(|machine| machine.report()?.pending_work.as_ref());
             let what = wanted.map_or(&holder.reason, |wanted| &wanted.subject);
-            let waiter = ForecastWaiter {
+            let waiter = MachineWithPendingWork {
                 node,
                 name: &holder.name,
                 subject: what,
@@ -195,17 +200,17 @@ impl<'a> FleetSimulation<'a> {
                 ),
             ];
             if let Some((_, why)) = stuck.into_iter().find(|(is, _)| *is) {
-                self.occupy_slots(&waiter, now, NEVER);
+                self.occupy_slots(&waiter, now, NEVER_UNIX_SECS);
                 self.add_unpredictable(&waiter, why);
             } else {
-                self.admit(&waiter, holder.since.as_second().min(now), true);
+                self.admit_waiting_machine(&waiter, holder.since.as_second().min(now), true);
             }
         }
     }
 
     /// Simulates the waiting machines in first-come, first-served order. A machine whose window
     /// closes while it waits queues again in its next window.
-    fn simulate_queue(&mut self, waiters: &[ForecastWaiter<'a>], now: i64) {
+    fn simulate_queue(&mut self, waiters: &[MachineWithPendingWork<'a>], now: i64) {
         let mut ready: BinaryHeap<_> =
             (0..waiters.len()).map(|index| Reverse((now, index))).collect();
         while let Some(Reverse((at, index))) = ready.pop() {
@@ -223,23 +228,23 @@ impl<'a> FleetSimulation<'a> {
                 continue;
             }
             match self.earliest_admission(waiter, at) {
-                NEVER => {
+                NEVER_UNIX_SECS => {
                     self.add_unpredictable(waiter, &self.blocked_reason(waiter));
                     // The machine stays at the head of all its queues, and blocks the machines
                     // behind it.
-                    self.occupy_slots(waiter, NEVER, NEVER);
+                    self.occupy_slots(waiter, NEVER_UNIX_SECS, NEVER_UNIX_SECS);
                 }
                 turn if turn > last => ready.push(Reverse((
                     waiter.next_opening(turn).map_or(turn, |(next, _)| next.max(last + 1)),
                     index,
                 ))),
-                turn => self.admit(waiter, turn, false),
+                turn => self.admit_waiting_machine(waiter, turn, false),
             }
         }
     }
 
     /// Returns the earliest time from `at` on at which all of the waiter's groups admit it.
-    fn earliest_admission(&self, waiter: &ForecastWaiter<'_>, mut at: i64) -> i64 {
+    fn earliest_admission(&self, waiter: &MachineWithPendingWork<'_>, mut at: i64) -> i64 {
         loop {
             let lanes = waiter.groups.iter().filter_map(|group| self.groups.get(group));
             let next = lanes.fold(at, |at, lane| lane.earliest_admission(at));
@@ -250,7 +255,7 @@ impl<'a> FleetSimulation<'a> {
         }
     }
 
-    fn blocked_reason(&self, waiter: &ForecastWaiter<'_>) -> String {
+    fn blocked_reason(&self, waiter: &MachineWithPendingWork<'_>) -> String {
         let halted = |group: &str| {
             self.fleet.groups.get(group).is_some_and(|view| view.slots.halt.is_some())
         };
@@ -260,7 +265,12 @@ impl<'a> FleetSimulation<'a> {
         }
     }
 
-    fn admit(&mut self, waiter: &ForecastWaiter<'a>, from: i64, begun: bool) {
+    fn admit_waiting_machine(
+        &mut self,
+        waiter: &MachineWithPendingWork<'a>,
+        from: i64,
+        begun: bool,
+    ) {
         let (secs, basis) = self.durations.estimate_cycle_secs(waiter.node, &waiter.groups);
         let to = from.saturating_add(secs.into()).max(self.forecast.at.as_second());
         self.occupy_slots(waiter, from, to);
@@ -288,7 +298,7 @@ impl<'a> FleetSimulation<'a> {
         });
     }
 
-    fn occupy_slots(&mut self, waiter: &ForecastWaiter<'a>, from: i64, back: i64) {
+    fn occupy_slots(&mut self, waiter: &MachineWithPendingWork<'a>, from: i64, back: i64) {
         for group in &waiter.groups {
             self.groups.entry(group).or_default().occupy_slot(
                 from,
@@ -298,14 +308,14 @@ impl<'a> FleetSimulation<'a> {
         }
     }
 
-    fn add_unpredictable(&mut self, waiter: &ForecastWaiter<'_>, why: &str) {
+    fn add_unpredictable(&mut self, waiter: &MachineWithPendingWork<'_>, why: &str) {
         if self.matches_group_filter(waiter) {
             let [node, name, why] = [waiter.node, waiter.name, why].map(str::to_owned);
             self.forecast.unknown.push(UnpredictableMachine { node, name, why });
         }
     }
 
-    fn matches_group_filter(&self, waiter: &ForecastWaiter<'_>) -> bool {
+    fn matches_group_filter(&self, waiter: &MachineWithPendingWork<'_>) -> bool {
         self.group.is_none_or(|group| waiter.groups.is_empty() || waiter.groups.contains(&group))
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    fleet::{overview::Fleet, record::ALWAYS_OPEN},
+    fleet::{overview::Fleet, record::ALWAYS_OPEN_WINDOW},
     lock::semaphore::{ETCD_MEMBERS_GROUP, MAX_GROUPS_PER_NODE},
 };
 
 /// A machine with pending work, as the forecast sees it.
-pub(super) struct ForecastWaiter<'a> {
+pub(super) struct MachineWithPendingWork<'a> {
     pub node: &'a str,
     pub name: &'a str,
     pub subject: &'a str,
@@ -18,7 +18,7 @@ pub(super) struct ForecastWaiter<'a> {
     pub blocker: Option<String>,
 }
 
-impl ForecastWaiter<'_> {
+impl MachineWithPendingWork<'_> {
     /// Returns the machine's first window opening that has not ended at `at`.
     pub(super) fn next_opening(&self, at: i64) -> Option<(i64, i64)> {
         self.openings.iter().copied().find(|(first, last)| at.max(*first) <= *last)
@@ -27,17 +27,17 @@ impl ForecastWaiter<'_> {
 
 /// Returns the machines with pending work: queued ones in queue order, then the others by name.
 /// Lock holders are left out.
-pub(super) fn collect_waiters(fleet: &Fleet) -> Vec<ForecastWaiter<'_>> {
+pub(super) fn machines_with_pending_work(fleet: &Fleet) -> Vec<MachineWithPendingWork<'_>> {
     let mut all = BTreeMap::new();
     for (group, view) in &fleet.groups {
         for ticket in &view.queue {
             let (node, name, what) = (ticket.node.as_str(), &ticket.name, &ticket.reason);
-            let new = ForecastWaiter {
+            let new = MachineWithPendingWork {
                 node,
                 name,
                 subject: what,
                 groups: Vec::new(),
-                openings: &[ALWAYS_OPEN],
+                openings: &[ALWAYS_OPEN_WINDOW],
                 blocker: None,
             };
             all.entry(node).or_insert(new).groups.push(group);
@@ -58,7 +58,7 @@ pub(super) fn collect_waiters(fleet: &Fleet) -> Vec<ForecastWaiter<'_>> {
         if fleet.members.contains(node) && !groups.contains(&ETCD_MEMBERS_GROUP) {
             groups.push(ETCD_MEMBERS_GROUP);
         }
-        let new = ForecastWaiter {
+        let new = MachineWithPendingWork {
             node,
             name: &machine.record.name,
             subject: "",
@@ -72,7 +72,7 @@ pub(super) fn collect_waiters(fleet: &Fleet) -> Vec<ForecastWaiter<'_>> {
             waiter.openings = &wanted.openings;
         }
     }
-    let (positions, holders) = (queue_positions(fleet), fleet.holders());
+    let (positions, holders) = (merged_lock_queue_positions(fleet), fleet.holders());
     let mut all: Vec<_> =
         all.into_values().filter(|waiter| !holders.contains_key(waiter.node)).collect();
     all.sort_by_cached_key(|waiter| {
@@ -83,7 +83,7 @@ pub(super) fn collect_waiters(fleet: &Fleet) -> Vec<ForecastWaiter<'_>> {
 
 /// Merges all queues into one order, in which each machine comes after every machine that is ahead
 /// of it in any queue.
-fn queue_positions(fleet: &Fleet) -> BTreeMap<&str, usize> {
+fn merged_lock_queue_positions(fleet: &Fleet) -> BTreeMap<&str, usize> {
     let mut positions = BTreeMap::new();
     for _ in 0..MAX_GROUPS_PER_NODE * MAX_GROUPS_PER_NODE {
         let mut moved = false;

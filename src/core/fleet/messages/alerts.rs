@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::message::Notification;
 use crate::{
-    cycle::state::IN_SERVICE,
+    cycle::state::SERVICE_STATUS_IN_SERVICE,
     fleet::{
-        attention::{FleetTrouble, TroubleKind, find_troubles},
+        attention::{FleetTrouble, TroubleKind, find_fleet_troubles},
         overview::Fleet,
     },
-    lock::semaphore::Halt,
+    lock::semaphore::GroupHalt,
     text,
 };
 
@@ -41,7 +41,7 @@ impl ReportedTroubles {
         now: Timestamp,
         unchecked_after: Option<Duration>,
     ) -> Vec<Notification> {
-        let troubles = find_troubles(fleet, now, unchecked_after);
+        let troubles = find_fleet_troubles(fleet, now, unchecked_after);
         let of_kind =
             |kind: TroubleKind| troubles.iter().filter(move |trouble| trouble.kind == kind);
         let halts = fleet
@@ -77,7 +77,7 @@ impl ReportedTroubles {
             ("unchecked", unchecked),
         ];
         each.into_iter()
-            .filter_map(|(event, troubles)| build_notification(event, &troubles, now))
+            .filter_map(|(event, troubles)| build_trouble_notification(event, &troubles, now))
             .chain(back)
             .collect()
     }
@@ -91,7 +91,7 @@ impl ReportedTroubles {
         self.missing.retain(|node, name| {
             let status = match fleet.machines.get(node) {
                 _ if holders.contains_key(node.as_str()) => return true,
-                Some(machine) if machine.service() != IN_SERVICE => return true,
+                Some(machine) if machine.service() != SERVICE_STATUS_IN_SERVICE => return true,
                 Some(machine) => format!("in service again; {}", machine.status_line()),
                 None => {
                     title = "No longer overdue";
@@ -108,7 +108,7 @@ impl ReportedTroubles {
     }
 }
 
-fn build_notification(
+fn build_trouble_notification(
     event: &str,
     troubles: &[&FleetTrouble<'_>],
     now: Timestamp,
@@ -125,17 +125,26 @@ fn build_notification(
 /// Returns the problems that should trigger the dead man's switch, one per line; empty if there are
 /// none. A halt by an administrator does not count.
 #[must_use]
-pub fn alarm_text(fleet: &Fleet, now: Timestamp, unchecked_after: Option<Duration>) -> String {
+pub fn dead_mans_switch_alarm_text(
+    fleet: &Fleet,
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> String {
     let halt = |group: &str| fleet.groups.get(group)?.slots.halt.as_ref();
-    let urgent = find_troubles(fleet, now, unchecked_after).into_iter().filter(|trouble| {
-        match trouble.kind {
-            TroubleKind::Overdue | TroubleKind::ScriptStalled | TroubleKind::Unchecked => true,
-            TroubleKind::Halted => !halt(trouble.id).is_some_and(Halt::is_deliberate),
-            TroubleKind::SecurityKeptBack | TroubleKind::Stuck | TroubleKind::NotReporting => false,
-        }
-    });
+    let urgent =
+        find_fleet_troubles(fleet, now, unchecked_after).into_iter().filter(
+            |trouble| match trouble.kind {
+                TroubleKind::Overdue | TroubleKind::ScriptStalled | TroubleKind::Unchecked => true,
+                TroubleKind::Halted => {
+                    !halt(trouble.id).is_some_and(GroupHalt::is_by_administrator)
+                }
+                TroubleKind::SecurityKeptBack | TroubleKind::Stuck | TroubleKind::NotReporting => {
+                    false
+                }
+            },
+        );
     let lines = urgent.take(50).map(|trouble| {
-        format!("{}: {}", trouble.kind.title(), text::truncated_line(trouble.name, 80))
+        format!("{}: {}", trouble.kind.title(), text::sanitize_and_truncate_line(trouble.name, 80))
     });
     lines.collect::<Vec<_>>().join("\n")
 }

@@ -8,8 +8,8 @@ use jiff::{Span, Timestamp, civil::Time, tz::TimeZone};
 use super::message::Notification;
 use crate::{
     fleet::{
-        attention::{DAY, find_troubles},
-        forecast::forecast,
+        attention::{DAY, find_fleet_troubles},
+        forecast::forecast_fleet_outages,
         overview::Fleet,
     },
     text,
@@ -52,7 +52,7 @@ pub enum EmptyDigestPolicy {
 /// Builds the digest for the period from `since` to `now`. Returns `None` for an empty digest that
 /// should be skipped.
 #[must_use]
-pub fn build_digest(
+pub fn build_digest_notification(
     fleet: &Fleet,
     since: Timestamp,
     now: Timestamp,
@@ -60,7 +60,7 @@ pub fn build_digest(
 ) -> Option<Notification> {
     let [mut needs_attention, mut rolled_back, mut updated, mut waiting] =
         [(); 4].map(|()| BTreeMap::<&str, Vec<&str>>::new());
-    for trouble in find_troubles(fleet, now, Some(DAY)) {
+    for trouble in find_fleet_troubles(fleet, now, Some(DAY)) {
         needs_attention.entry(trouble.kind.title()).or_default().push(trouble.name);
     }
     for machine in fleet.machines.values() {
@@ -103,7 +103,9 @@ pub fn build_digest(
         counts
             .push((if_empty == EmptyDigestPolicy::Send).then_some("nothing to report")?.to_owned());
     }
-    lines.push(forecast(fleet, None, now, now.checked_add(DAY).unwrap_or(now)).summary());
+    lines.push(
+        forecast_fleet_outages(fleet, None, now, now.checked_add(DAY).unwrap_or(now)).summary(),
+    );
     let scope = match fleet.machines.values().next() {
         Some(only) if fleet.machines.len() == 1 => only.record.name.clone(),
         _ => text::machine_count(fleet.machines.len()),

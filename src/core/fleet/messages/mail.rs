@@ -8,7 +8,7 @@ use crate::text;
 /// Returns whether `text` is safe to use in a `RollBackTo` or `From` header, such as `root`,
 /// `ops@example.com` or `Ops <ops@example.com>`.
 #[must_use]
-pub fn is_address(text: &str) -> bool {
+pub fn is_safe_mail_address(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b" @.+-_=%'<>()\"".contains(&byte);
     !text.trim().is_empty()
         && text.len() <= 254
@@ -24,13 +24,13 @@ pub fn format_mail(message: &Notification, to: &[String], from: Option<&str>) ->
         "{from}To: {}\nSubject: [lockkeeper] {}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
          Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n{}\n",
         to.join(",\n "),
-        encode_header(&text::truncated_line(&message.subject, 200)),
+        encode_mail_header(&text::sanitize_and_truncate_line(&message.subject, 200)),
         message.lines.join("\n")
     )
 }
 
 /// Encodes a header value as RFC 2047 encoded words if it is not ASCII or already looks encoded.
-fn encode_header(text: &str) -> String {
+fn encode_mail_header(text: &str) -> String {
     if text.is_ascii() && !text.contains("=?") {
         return text.to_owned();
     }

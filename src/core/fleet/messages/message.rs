@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::text;
 
 /// Maximum number of lines in a notification's body.
-const MAX_BODY_LINES: usize = 50;
+const MAX_NOTIFICATION_BODY_LINES: usize = 50;
 
 /// A plain-text notification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,18 +34,23 @@ impl Notification {
         let mut rest = lines.into_iter();
         let mut lines: Vec<String> = rest
             .by_ref()
-            .take(MAX_BODY_LINES)
-            .map(|line| text::truncated_line(&line, 500))
+            .take(MAX_NOTIFICATION_BODY_LINES)
+            .map(|line| text::sanitize_and_truncate_line(&line, 500))
             .collect();
         if let more @ 1.. = rest.count() {
             lines.push(format!("({more} more lines; see rebootctl nodes)"));
         }
-        Self { event: event.to_owned(), at, subject: text::truncated_line(subject, 200), lines }
+        Self {
+            event: event.to_owned(),
+            at,
+            subject: text::sanitize_and_truncate_line(subject, 200),
+            lines,
+        }
     }
 
     /// Creates the test notification that `rebootctl notify --test` sends.
     #[must_use]
-    pub fn test(host: &str, at: Timestamp) -> Self {
+    pub fn new_test_message(host: &str, at: Timestamp) -> Self {
         Self::new(
             "test",
             at,
@@ -67,7 +72,7 @@ impl Notification {
     /// Returns an id that stays the same across delivery attempts, so that a receiver can drop
     /// duplicates.
     #[must_use]
-    pub fn id(&self) -> String {
+    pub fn deduplication_id(&self) -> String {
         format!("{}-{}", self.event, self.at.as_millisecond())
     }
 }

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     alerts::ReportedTroubles,
-    digest::{DigestSchedule, EmptyDigestPolicy, build_digest},
+    digest::{DigestSchedule, EmptyDigestPolicy, build_digest_notification},
     message::Notification,
 };
 use crate::fleet::overview::Fleet;
 
-/// The newest schema version of [`Outbox`] that this build supports.
-pub const SCHEMA: u32 = 1;
+/// The newest schema version of [`NotificationOutbox`] that this build supports.
+pub const OUTBOX_SCHEMA: u32 = 1;
 /// If more notifications than this are queued, the oldest are merged into one list of their
 /// subjects.
 const MAX_QUEUED_NOTIFICATIONS: usize = 10;
@@ -76,7 +76,7 @@ pub struct NotificationPolicy {
 /// The problems that have been reported, and the notifications that still await delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Outbox {
+pub struct NotificationOutbox {
     schema: u32,
     reported: ReportedTroubles,
     last_digest: Option<Timestamp>,
@@ -85,7 +85,7 @@ pub struct Outbox {
     failures: BTreeMap<NotifyTransport, (Timestamp, String)>,
 }
 
-impl Outbox {
+impl NotificationOutbox {
     /// Queues the notifications that are due on each of `transports`.
     pub fn queue_due_notifications(
         &mut self,
@@ -95,7 +95,7 @@ impl Outbox {
         now: Timestamp,
         zone: &TimeZone,
     ) {
-        self.schema = SCHEMA;
+        self.schema = OUTBOX_SCHEMA;
         self.waiting.retain(|transport, _| transports.contains(transport));
         self.failures.retain(|transport, _| transports.contains(transport));
         let mut due = self.reported.take_due_notifications(fleet, now, policy.unchecked_after);
@@ -104,7 +104,7 @@ impl Outbox {
         if let Some(rhythm) = policy.digest.filter(|rhythm| rhythm.is_due(last, now, zone)) {
             let if_empty =
                 if rhythm.always { EmptyDigestPolicy::Send } else { EmptyDigestPolicy::Skip };
-            due.extend(build_digest(fleet, last, now, if_empty));
+            due.extend(build_digest_notification(fleet, last, now, if_empty));
             self.last_digest = Some(now);
         }
         for transport in transports.iter().filter(|transport| **transport != NotifyTransport::Ping)

@@ -6,30 +6,32 @@
 use serde_json::Value;
 
 use super::message::Notification;
-use crate::text::truncate;
+use crate::text::truncate_with_ellipsis;
 
 /// The generic webhook template, for programs that process notifications.
-pub const JSON: &str = r#"{"schema": 1, "id": "{{id}}", "event": "{{event}}", "severity": "{{severity}}",
+pub const JSON_WEBHOOK_TEMPLATE: &str = r#"{"schema": 1, "id": "{{id}}", "event": "{{event}}", "severity": "{{severity}}",
     "at": "{{at}}", "subject": "{{subject}}", "body": "{{body}}", "text": "{{chat}}"}"#;
 /// The template for Slack's incoming webhooks.
-pub const SLACK: &str = r#"{"text": "{{slack}}", "mrkdwn": false, "unfurl_links": false}"#;
+pub const SLACK_WEBHOOK_TEMPLATE: &str =
+    r#"{"text": "{{slack}}", "mrkdwn": false, "unfurl_links": false}"#;
 /// The template for Mattermost's incoming webhooks.
-pub const MATTERMOST: &str = r#"{"text": "{{chat}}"}"#;
+pub const MATTERMOST_WEBHOOK_TEMPLATE: &str = r#"{"text": "{{chat}}"}"#;
 /// The template for Discord's webhooks.
-pub const DISCORD: &str = r#"{"content": "{{chat}}", "allowed_mentions": {"parse": []}}"#;
+pub const DISCORD_WEBHOOK_TEMPLATE: &str =
+    r#"{"content": "{{chat}}", "allowed_mentions": {"parse": []}}"#;
 /// The template for Microsoft Teams workflows. A `TextRun`, unlike a `TextBlock`, is not parsed as
 /// Markdown.
-pub const TEAMS: &str = r#"{"type": "message", "attachments": [{
+pub const TEAMS_WEBHOOK_TEMPLATE: &str = r#"{"type": "message", "attachments": [{
     "contentType": "application/vnd.microsoft.card.adaptive",
     "content": {"type": "AdaptiveCard", "version": "1.2", "body": [
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "weight": "Bolder", "text": "{{subject}}"}]},
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": "{{body}}"}]}]}}]}"#;
 /// The template for ntfy, which must be posted to the server's root URL.
-pub const NTFY: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "message": "{{body}}", "tags": ["{{severity}}"]}"#;
+pub const NTFY_WEBHOOK_TEMPLATE: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "message": "{{body}}", "tags": ["{{severity}}"]}"#;
 
 /// Size limits for the text of a webhook: ntfy accepts 4096 bytes, Discord 2000 characters.
-const MAX_BODY_BYTES: usize = 3500;
-const MAX_CHAT_BYTES: usize = 1900;
+const MAX_WEBHOOK_BODY_BYTES: usize = 3500;
+const MAX_CHAT_MESSAGE_BYTES: usize = 1900;
 
 /// An error in a webhook template.
 #[derive(Debug, thiserror::Error)]
@@ -50,41 +52,41 @@ pub enum WebhookTemplateError {
 
 /// Renders the webhook body for `message`. `topic` is the last path segment of the webhook's URL.
 /// Fails if the template is not JSON or has an invalid placeholder.
-pub fn render_body(
+pub fn render_webhook_body(
     template: &str,
     message: &Notification,
     topic: &str,
 ) -> Result<String, WebhookTemplateError> {
     let mut document: Value = serde_json::from_str(template)?;
-    let body = truncate(&message.lines.join("\n"), MAX_BODY_BYTES);
+    let body = truncate_with_ellipsis(&message.lines.join("\n"), MAX_WEBHOOK_BODY_BYTES);
     let full_text = format!("{}\n{body}", message.subject);
     // A code block keeps Markdown and @mentions inert, but not <!channel> and <url|label>.
     let inert = full_text.replace('`', "ˋ").replace('<', "‹");
     let values = [
-        ("id", message.id()),
+        ("id", message.deduplication_id()),
         ("event", message.event.clone()),
         ("severity", message.severity().to_owned()),
         ("at", message.at.to_string()),
         ("subject", message.subject.clone()),
         ("body", body),
-        ("chat", format!("```\n{}\n```", truncate(&inert, MAX_CHAT_BYTES))),
+        ("chat", format!("```\n{}\n```", truncate_with_ellipsis(&inert, MAX_CHAT_MESSAGE_BYTES))),
         ("slack", full_text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")),
         ("topic", topic.to_owned()),
     ];
-    substitute_placeholders(&mut document, &values)?;
+    fill_webhook_placeholders(&mut document, &values)?;
     Ok(document.to_string())
 }
 
-fn substitute_placeholders(
+fn fill_webhook_placeholders(
     document: &mut Value,
     values: &[(&'static str, String)],
 ) -> Result<(), WebhookTemplateError> {
     match document {
         Value::Array(items) => {
-            items.iter_mut().try_for_each(|item| substitute_placeholders(item, values))
+            items.iter_mut().try_for_each(|item| fill_webhook_placeholders(item, values))
         }
         Value::Object(fields) => {
-            fields.values_mut().try_for_each(|field| substitute_placeholders(field, values))
+            fields.values_mut().try_for_each(|field| fill_webhook_placeholders(field, values))
         }
         Value::String(text) => {
             let mut parts = text.split("{{");

@@ -6,14 +6,14 @@ use regex_syntax::{
     hir::{Class, Hir, HirKind, Look, Repetition},
 };
 
-use crate::glob::matches;
+use crate::glob::matches_glob;
 
 /// Maximum number of globs for one regular expression; nobody would write a longer list by hand.
-const MAX_GLOBS: usize = 32;
+const MAX_GLOBS_PER_REGEX: usize = 32;
 
 /// The glob patterns that a regular expression was converted into.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum GlobConversion {
+pub(super) enum GlobsFromRegex {
     /// The globs match exactly the same package names. Empty if the expression matches no valid
     /// package name.
     Exact(Vec<String>),
@@ -23,16 +23,16 @@ pub(super) enum GlobConversion {
 
 /// Converts `expression` into globs. The expression is anchored at the start of a name, as in
 /// Python's `re.match`. Returns `None` if it cannot be converted.
-pub(super) fn regex_to_globs(expression: &str) -> Option<GlobConversion> {
+pub(super) fn regex_to_globs(expression: &str) -> Option<GlobsFromRegex> {
     let parser = ParserBuilder::new().unicode(false).utf8(false).build().parse(expression);
-    let hir = trim_trailing_repetitions(parser.ok()?);
-    let exact = expand_alternatives(&hir, true)
+    let hir = trim_trailing_regex_repetitions(parser.ok()?);
+    let exact = expand_regex_alternatives(&hir, true)
         .map(|words| minimal_globs(&words))
-        .filter(|globs| globs.len() <= MAX_GLOBS);
-    exact.map(GlobConversion::Exact).or_else(|| {
-        let superset = minimal_globs(&expand_alternatives(&hir, false)?);
+        .filter(|globs| globs.len() <= MAX_GLOBS_PER_REGEX);
+    exact.map(GlobsFromRegex::Exact).or_else(|| {
+        let superset = minimal_globs(&expand_regex_alternatives(&hir, false)?);
         // A lone `*` matches every package, so it is no useful approximation.
-        (superset != ["*"]).then_some(GlobConversion::Superset(superset))
+        (superset != ["*"]).then_some(GlobsFromRegex::Superset(superset))
     })
 }
 
@@ -54,7 +54,7 @@ fn is_package_name_char(byte: u8) -> bool {
 
 /// Reduces trailing repetitions to their minimum count. The match is not anchored at the end, so
 /// this does not change its meaning.
-fn trim_trailing_repetitions(hir: Hir) -> Hir {
+fn trim_trailing_regex_repetitions(hir: Hir) -> Hir {
     let HirKind::Concat(parts) = hir.kind() else { return minimize_repetition(hir) };
     let mut parts = parts.clone();
     while let Some(last) = parts.pop().map(minimize_repetition) {
@@ -78,45 +78,48 @@ fn minimize_repetition(hir: Hir) -> Hir {
 
 /// Expands an expression into all of its alternatives. Returns `None` if there are too many, or if
 /// `exactly` is set and globs cannot express it exactly.
-fn expand_alternatives(hir: &Hir, exactly: bool) -> Option<GlobAlternatives> {
+fn expand_regex_alternatives(hir: &Hir, exactly: bool) -> Option<GlobAlternatives> {
     let any = || (!exactly).then(|| vec![vec![GlobPart::Wildcard]]);
     let words = match hir.kind() {
         HirKind::Empty => vec![vec![]],
-        HirKind::Literal(literal) => expand_literal(&literal.0),
+        HirKind::Literal(literal) => expand_regex_literal(&literal.0),
         HirKind::Class(class) => {
-            expand_class(class).filter(|words| exactly || words.len() == 1).or_else(any)?
+            expand_regex_class(class).filter(|words| exactly || words.len() == 1).or_else(any)?
         }
         HirKind::Look(Look::Start | Look::StartLF) => vec![vec![GlobPart::Start]],
         HirKind::Look(Look::End | Look::EndLF) => vec![vec![GlobPart::End]],
         HirKind::Look(_) if exactly => return None,
         HirKind::Look(_) => vec![vec![]],
-        HirKind::Repetition(repeated) => expand_repetition(repeated, exactly).or_else(any)?,
-        HirKind::Capture(capture) => expand_alternatives(&capture.sub, exactly)?,
+        HirKind::Repetition(repeated) => expand_regex_repetition(repeated, exactly).or_else(any)?,
+        HirKind::Capture(capture) => expand_regex_alternatives(&capture.sub, exactly)?,
         HirKind::Concat(parts) => {
             let mut words = vec![vec![]];
             for part in parts {
-                words = concatenate_alternatives(&words, &expand_alternatives(part, exactly)?)?;
+                words = concatenate_glob_alternatives(
+                    &words,
+                    &expand_regex_alternatives(part, exactly)?,
+                )?;
             }
             words
         }
         HirKind::Alternation(parts) => {
             let parts: Option<Vec<GlobAlternatives>> =
-                parts.iter().map(|part| expand_alternatives(part, exactly)).collect();
+                parts.iter().map(|part| expand_regex_alternatives(part, exactly)).collect();
             parts?.concat()
         }
     };
-    (words.len() <= MAX_GLOBS).then_some(words)
+    (words.len() <= MAX_GLOBS_PER_REGEX).then_some(words)
 }
 
 /// Expands a literal. It has no alternatives if it contains a character that package names cannot
 /// have.
-fn expand_literal(bytes: &[u8]) -> GlobAlternatives {
+fn expand_regex_literal(bytes: &[u8]) -> GlobAlternatives {
     let good = bytes.iter().all(|byte| is_package_name_char(*byte));
     let word = || bytes.iter().map(|byte| GlobPart::Literal(*byte)).collect();
     good.then(word).into_iter().collect()
 }
 
-fn expand_class(class: &Class) -> Option<GlobAlternatives> {
+fn expand_regex_class(class: &Class) -> Option<GlobAlternatives> {
     let Class::Bytes(class) = class else { return None };
     let letters = class.ranges().iter().flat_map(|range| range.start()..=range.end());
     Some(
@@ -127,21 +130,21 @@ fn expand_class(class: &Class) -> Option<GlobAlternatives> {
     )
 }
 
-fn matches_any_name_char(hir: &Hir) -> bool {
+fn matches_any_package_name_char(hir: &Hir) -> bool {
     let HirKind::Class(class) = hir.kind() else { return false };
     let all = (0..=u8::MAX).filter(|byte| is_package_name_char(*byte)).count();
-    expand_class(class).is_some_and(|words| words.len() == all)
+    expand_regex_class(class).is_some_and(|words| words.len() == all)
 }
 
-fn expand_repetition(repeated: &Repetition, exactly: bool) -> Option<GlobAlternatives> {
+fn expand_regex_repetition(repeated: &Repetition, exactly: bool) -> Option<GlobAlternatives> {
     let endless = repeated.max.is_none();
-    if endless && repeated.min == 0 && matches_any_name_char(&repeated.sub) {
+    if endless && repeated.min == 0 && matches_any_package_name_char(&repeated.sub) {
         return Some(vec![vec![GlobPart::Wildcard]]);
     }
     if endless && exactly {
         return None;
     }
-    let sub = expand_alternatives(&repeated.sub, exactly)?;
+    let sub = expand_regex_alternatives(&repeated.sub, exactly)?;
     let most = repeated.max.unwrap_or(repeated.min);
     let mut times = vec![vec![]];
     let mut words = Vec::new();
@@ -149,23 +152,23 @@ fn expand_repetition(repeated: &Repetition, exactly: bool) -> Option<GlobAlterna
         if count >= repeated.min {
             words.extend(times.clone());
         }
-        if words.len() > MAX_GLOBS {
+        if words.len() > MAX_GLOBS_PER_REGEX {
             return None;
         }
-        times = concatenate_alternatives(&times, &sub)?;
+        times = concatenate_glob_alternatives(&times, &sub)?;
     }
     if endless {
-        concatenate_alternatives(&words, &vec![vec![GlobPart::Wildcard]])
+        concatenate_glob_alternatives(&words, &vec![vec![GlobPart::Wildcard]])
     } else {
         Some(words)
     }
 }
 
-fn concatenate_alternatives(
+fn concatenate_glob_alternatives(
     heads: &GlobAlternatives,
     tails: &GlobAlternatives,
 ) -> Option<GlobAlternatives> {
-    let small = heads.len() * tails.len() <= MAX_GLOBS;
+    let small = heads.len() * tails.len() <= MAX_GLOBS_PER_REGEX;
     let join = |head: &Vec<GlobPart>| {
         let head = head.clone();
         tails.iter().map(move |tail| [&head[..], tail].concat())
@@ -179,7 +182,7 @@ fn minimal_globs(words: &GlobAlternatives) -> Vec<String> {
     globs.sort();
     globs.dedup();
     let is_covered =
-        |glob: &String| globs.iter().any(|other| other != glob && matches(other, glob));
+        |glob: &String| globs.iter().any(|other| other != glob && matches_glob(other, glob));
     globs.iter().filter(|glob| !is_covered(glob)).cloned().collect()
 }
 
@@ -211,9 +214,9 @@ mod tests {
     #[test]
     fn expressions_convert_to_exact_globs_or_a_superset() {
         let same =
-            |globs: &[&str]| Some(GlobConversion::Exact(globs.iter().map(|&g| g.into()).collect()));
+            |globs: &[&str]| Some(GlobsFromRegex::Exact(globs.iter().map(|&g| g.into()).collect()));
         let more = |globs: &[&str]| {
-            Some(GlobConversion::Superset(globs.iter().map(|&g| g.into()).collect()))
+            Some(GlobsFromRegex::Superset(globs.iter().map(|&g| g.into()).collect()))
         };
         for (expression, expected) in [
             ("linux-", same(&["linux-*"])),
@@ -252,7 +255,7 @@ mod tests {
         }
     }
 
-    fn arbitrary_expression() -> impl Strategy<Value = String> {
+    fn arbitrary_regex() -> impl Strategy<Value = String> {
         let leaf = prop_oneof![
             6 => "[abc]",
             2 => Just(".".to_owned()),
@@ -275,7 +278,7 @@ mod tests {
     }
 
     /// Returns every name of one to four characters from `a`, `b` and `c`.
-    fn all_short_names() -> Vec<String> {
+    fn all_short_package_names() -> Vec<String> {
         let mut names = vec![String::new()];
         for start in 0.. {
             if names[start].len() == 4 {
@@ -288,15 +291,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn globs_match_the_same_names_as_the_expression(expression in arbitrary_expression()) {
+        fn globs_match_the_same_names_as_the_expression(expression in arbitrary_regex()) {
             let regex = regex::bytes::Regex::new(&format!("(?-u)^(?:{expression})")).unwrap();
             let Some(globs) = regex_to_globs(&expression) else { return Ok(()) };
-            for name in all_short_names() {
+            for name in all_short_package_names() {
                 let regex_matches = regex.is_match(name.as_bytes());
-                let globs_match = |globs: &[String]| globs.iter().any(|glob| matches(glob, &name));
+                let globs_match = |globs: &[String]| globs.iter().any(|glob| matches_glob(glob, &name));
                 match &globs {
-                    GlobConversion::Exact(globs) => prop_assert_eq!(globs_match(globs), regex_matches, "{} {:?}", name, globs),
-                    GlobConversion::Superset(globs) => prop_assert!(globs_match(globs) || !regex_matches, "{} {:?}", name, globs),
+                    GlobsFromRegex::Exact(globs) => prop_assert_eq!(globs_match(globs), regex_matches, "{} {:?}", name, globs),
+                    GlobsFromRegex::Superset(globs) => prop_assert!(globs_match(globs) || !regex_matches, "{} {:?}", name, globs),
                 }
             }
         }

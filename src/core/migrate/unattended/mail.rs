@@ -3,18 +3,21 @@
 
 use super::{
     options::AptOptions,
-    translation::{UnattendedTranslation, UnmigratedOption, toml_array, toml_string},
+    translation::{UnattendedConfigTranslation, UnmigratedOption, toml_array, toml_string},
 };
-use crate::fleet::messages::mail::is_address;
+use crate::fleet::messages::mail::is_safe_mail_address;
 
-const MAIL: &str = "Unattended-Upgrade::Mail";
-const MAIL_REPORT: &str = "Unattended-Upgrade::MailReport";
-const ONLY_ON_ERROR: &str = "Unattended-Upgrade::MailOnlyOnError";
-const SENDER: &str = "Unattended-Upgrade::Sender";
+const MAIL_APT_OPTION: &str = "Unattended-Upgrade::Mail";
+const MAIL_REPORT_APT_OPTION: &str = "Unattended-Upgrade::MailReport";
+const MAIL_ONLY_ON_ERROR_APT_OPTION: &str = "Unattended-Upgrade::MailOnlyOnError";
+const MAIL_SENDER_APT_OPTION: &str = "Unattended-Upgrade::Sender";
 
 /// Translates the mail options. Without `Mail`, the other mail options have no effect.
-pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTranslation) {
-    let Some(mail) = options.get_str(MAIL) else { return };
+pub(super) fn translate_mail_options(
+    options: &AptOptions,
+    translation: &mut UnattendedConfigTranslation,
+) {
+    let Some(mail) = options.get_str(MAIL_APT_OPTION) else { return };
     let unsupported = |option: &str, value: &str, key: &str| {
         UnmigratedOption::new(
             format!("{option} {value:?}"),
@@ -23,32 +26,48 @@ pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTransl
     };
     let to: Vec<&str> =
         mail.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
-    if to.is_empty() || !to.iter().all(|address| is_address(address)) {
-        return translation.unmigrated.push(unsupported(MAIL, mail, "notify.mail_to"));
+    if to.is_empty() || !to.iter().all(|address| is_safe_mail_address(address)) {
+        return translation.unmigrated.push(unsupported(MAIL_APT_OPTION, mail, "notify.mail_to"));
     }
-    translation.add_setting("notify.mail_to", toml_array(&to), MAIL);
-    match options.get_str(SENDER) {
-        Some(from) if is_address(from) => {
-            translation.add_setting("notify.mail_from", toml_string(from), SENDER);
+    translation.add_setting("notify.mail_to", toml_array(&to), MAIL_APT_OPTION);
+    match options.get_str(MAIL_SENDER_APT_OPTION) {
+        Some(from) if is_safe_mail_address(from) => {
+            translation.add_setting("notify.mail_from", toml_string(from), MAIL_SENDER_APT_OPTION);
         }
-        Some(from) => translation.unmigrated.push(unsupported(SENDER, from, "notify.mail_from")),
+        Some(from) => translation.unmigrated.push(unsupported(
+            MAIL_SENDER_APT_OPTION,
+            from,
+            "notify.mail_from",
+        )),
         None => {}
     }
-    match options.get_str(MAIL_REPORT) {
+    match options.get_str(MAIL_REPORT_APT_OPTION) {
         Some("always") => {
-            translation.add_setting("notify.digest_always", "true".to_owned(), MAIL_REPORT);
+            translation.add_setting(
+                "notify.digest_always",
+                "true".to_owned(),
+                MAIL_REPORT_APT_OPTION,
+            );
         }
         Some("on-change") => {
-            translation.add_setting("notify.digest", toml_string("daily"), MAIL_REPORT);
+            translation.add_setting("notify.digest", toml_string("daily"), MAIL_REPORT_APT_OPTION);
         }
         Some("only-on-error") => {
-            translation.add_setting("notify.digest", toml_string("off"), MAIL_REPORT);
+            translation.add_setting("notify.digest", toml_string("off"), MAIL_REPORT_APT_OPTION);
         }
         Some(other) => {
-            translation.unmigrated.push(unsupported(MAIL_REPORT, other, "notify.digest"));
+            translation.unmigrated.push(unsupported(
+                MAIL_REPORT_APT_OPTION,
+                other,
+                "notify.digest",
+            ));
         }
-        None if options.get_bool(ONLY_ON_ERROR, false) => {
-            translation.add_setting("notify.digest", toml_string("off"), ONLY_ON_ERROR);
+        None if options.get_bool(MAIL_ONLY_ON_ERROR_APT_OPTION, false) => {
+            translation.add_setting(
+                "notify.digest",
+                toml_string("off"),
+                MAIL_ONLY_ON_ERROR_APT_OPTION,
+            );
         }
         None => {}
     }

@@ -8,7 +8,7 @@
 
 pub use self::{
     options::AptOptions,
-    translation::{TranslatedSetting, UnattendedTranslation, UnmigratedOption},
+    translation::{SettingFromAptOption, UnattendedConfigTranslation, UnmigratedOption},
 };
 use crate::doctor::UnattendedUpgradesActivity;
 
@@ -21,16 +21,16 @@ mod times;
 mod translation;
 mod unsupported;
 
-const AUTOMATIC_REBOOT: &str = "Unattended-Upgrade::Automatic-Reboot";
-const REBOOT_WITH_USERS: &str = "Unattended-Upgrade::Automatic-Reboot-WithUsers";
-const ONLY_ON_AC_POWER: &str = "Unattended-Upgrade::OnlyOnACPower";
-const SKIP_ON_METERED: &str = "Unattended-Upgrade::Skip-Updates-On-Metered-Connections";
-const REMOVE_UNUSED_KERNELS: &str = "Unattended-Upgrade::Remove-Unused-Kernel-Packages";
-const INSTALL_ON_SHUTDOWN: &str = "Unattended-Upgrade::InstallOnShutdown";
+const AUTOMATIC_REBOOT_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot";
+const REBOOT_WITH_USERS_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot-WithUsers";
+const ONLY_ON_AC_POWER_APT_OPTION: &str = "Unattended-Upgrade::OnlyOnACPower";
+const SKIP_ON_METERED_APT_OPTION: &str = "Unattended-Upgrade::Skip-Updates-On-Metered-Connections";
+const REMOVE_UNUSED_KERNELS_APT_OPTION: &str = "Unattended-Upgrade::Remove-Unused-Kernel-Packages";
+const INSTALL_ON_SHUTDOWN_APT_OPTION: &str = "Unattended-Upgrade::InstallOnShutdown";
 
 /// Which parts of unattended-upgrades are installed and enabled on a machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UnattendedInstallation {
+pub struct UnattendedUpgradesSetup {
     /// Whether the `unattended-upgrade` program is installed.
     pub program: bool,
     /// Whether `apt-daily-upgrade.timer` and the service that it starts are enabled.
@@ -44,8 +44,8 @@ impl AptOptions {
     /// `--switch-over` writes.
     #[must_use]
     pub fn has_unattended_config(&self) -> bool {
-        let is_switch = |name: &str| name.eq_ignore_ascii_case(INSTALL_ON_SHUTDOWN);
-        self.with_prefix("Unattended-Upgrade::").any(|(name, _)| !is_switch(name))
+        let is_switch = |name: &str| name.eq_ignore_ascii_case(INSTALL_ON_SHUTDOWN_APT_OPTION);
+        self.iter_with_prefix("Unattended-Upgrade::").any(|(name, _)| !is_switch(name))
     }
 
     /// Returns whether unattended-upgrades installs updates and reboots, given these options and
@@ -53,16 +53,16 @@ impl AptOptions {
     #[must_use]
     pub fn unattended_activity(
         &self,
-        installed: UnattendedInstallation,
+        installed: UnattendedUpgradesSetup,
     ) -> UnattendedUpgradesActivity {
         let periodic_enable =
             self.get_str("APT::Periodic::Enable").and_then(|n| n.trim().parse::<i64>().ok());
         let interval = self.get_str("APT::Periodic::Unattended-Upgrade").unwrap_or("0");
         let daily = installed.timer && periodic_enable != Some(0) && interval != "0";
-        let at_shutdown = installed.service && self.get_bool(INSTALL_ON_SHUTDOWN, false);
+        let at_shutdown = installed.service && self.get_bool(INSTALL_ON_SHUTDOWN_APT_OPTION, false);
         if !installed.program || !(daily || at_shutdown) {
             UnattendedUpgradesActivity::Inactive
-        } else if self.get_bool(AUTOMATIC_REBOOT, false) {
+        } else if self.get_bool(AUTOMATIC_REBOOT_APT_OPTION, false) {
             UnattendedUpgradesActivity::Reboots
         } else {
             UnattendedUpgradesActivity::Installs
@@ -73,45 +73,53 @@ impl AptOptions {
 /// Translates the options of unattended-upgrades into lockkeeper settings, without enabling
 /// anything that they did not.
 #[must_use]
-pub fn translate(options: &AptOptions) -> UnattendedTranslation {
-    let mut translation = UnattendedTranslation::default();
-    translate_strategy(options, &mut translation);
-    origins::translate(options, &mut translation);
-    packages::translate(options, &mut translation);
-    times::translate(options, &mut translation);
+pub fn translate_unattended_options(options: &AptOptions) -> UnattendedConfigTranslation {
+    let mut translation = UnattendedConfigTranslation::default();
+    translate_reboot_strategy(options, &mut translation);
+    origins::translate_origin_options(options, &mut translation);
+    packages::translate_package_list_options(options, &mut translation);
+    times::translate_schedule_options(options, &mut translation);
     translate_power_and_metering(options, &mut translation);
-    if !options.get_bool(REMOVE_UNUSED_KERNELS, true) {
+    if !options.get_bool(REMOVE_UNUSED_KERNELS_APT_OPTION, true) {
         translation.add_setting(
             "packages.old_kernels",
             "\"keep\"".to_owned(),
-            REMOVE_UNUSED_KERNELS,
+            REMOVE_UNUSED_KERNELS_APT_OPTION,
         );
     }
-    mail::translate(options, &mut translation);
-    unsupported::translate(options, &mut translation);
+    mail::translate_mail_options(options, &mut translation);
+    unsupported::add_unsupported_apt_options(options, &mut translation);
     translation
 }
 
-fn translate_strategy(options: &AptOptions, translation: &mut UnattendedTranslation) {
+fn translate_reboot_strategy(options: &AptOptions, translation: &mut UnattendedConfigTranslation) {
     let key = Some("strategy".to_owned());
-    if !options.get_bool(AUTOMATIC_REBOOT, false) {
+    if !options.get_bool(AUTOMATIC_REBOOT_APT_OPTION, false) {
         let why = "lockkeeper reboots when an update needs it, so it installs nothing while strategy is \"off\": choose a strategy";
-        let option = format!("{AUTOMATIC_REBOOT} \"false\"");
+        let option = format!("{AUTOMATIC_REBOOT_APT_OPTION} \"false\"");
         return translation
             .unmigrated
             .push(UnmigratedOption { key, ..UnmigratedOption::new(option, why) });
     }
-    if !options.get_bool(REBOOT_WITH_USERS, true) {
-        translation.add_setting("blockers.users", "\"wait\"".to_owned(), REBOOT_WITH_USERS);
+    if !options.get_bool(REBOOT_WITH_USERS_APT_OPTION, true) {
+        translation.add_setting(
+            "blockers.users",
+            "\"wait\"".to_owned(),
+            REBOOT_WITH_USERS_APT_OPTION,
+        );
     }
-    translation.add_setting("strategy", "\"reboot\"".to_owned(), AUTOMATIC_REBOOT);
+    translation.add_setting("strategy", "\"reboot\"".to_owned(), AUTOMATIC_REBOOT_APT_OPTION);
 }
 
 /// Translates the options for AC power and metered connections, which both default to on.
-fn translate_power_and_metering(options: &AptOptions, translation: &mut UnattendedTranslation) {
-    for (option, key) in
-        [(ONLY_ON_AC_POWER, "blockers.battery"), (SKIP_ON_METERED, "download.on_metered")]
-    {
+fn translate_power_and_metering(
+    options: &AptOptions,
+    translation: &mut UnattendedConfigTranslation,
+) {
+    for (option, key) in [
+        (ONLY_ON_AC_POWER_APT_OPTION, "blockers.battery"),
+        (SKIP_ON_METERED_APT_OPTION, "download.on_metered"),
+    ] {
         if options.get_bool(option, true) {
             translation.add_setting(key, "\"wait\"".to_owned(), option);
         }
@@ -123,15 +131,17 @@ mod testing {
     use super::*;
 
     /// Translates a list of option names and values.
-    pub(super) fn translate_pairs(options: &[(&str, &str)]) -> UnattendedTranslation {
-        translate(&options_from_pairs(options))
+    pub(super) fn translate_apt_option_pairs(
+        options: &[(&str, &str)],
+    ) -> UnattendedConfigTranslation {
+        translate_unattended_options(&apt_options_from_pairs(options))
     }
 
-    pub(super) fn options_from_pairs(options: &[(&str, &str)]) -> AptOptions {
+    pub(super) fn apt_options_from_pairs(options: &[(&str, &str)]) -> AptOptions {
         options.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
-    impl UnattendedTranslation {
+    impl UnattendedConfigTranslation {
         pub(super) fn setting_value(&self, key: &str) -> String {
             let setting = self.settings.iter().find(|setting| setting.key == key);
             setting.map(|setting| setting.value.clone()).unwrap_or_default()
@@ -142,13 +152,13 @@ mod testing {
 #[cfg(test)]
 mod tests {
     use super::{
-        testing::{options_from_pairs, translate_pairs},
+        testing::{apt_options_from_pairs, translate_apt_option_pairs},
         *,
     };
 
     #[test]
     fn reboot_strategy_is_set_only_with_automatic_reboot() {
-        let strategy = |found: &UnattendedTranslation| {
+        let strategy = |found: &UnattendedConfigTranslation| {
             let about = |left: &&UnmigratedOption| left.key.as_deref() == Some("strategy");
             (
                 found.setting_value("strategy"),
@@ -156,31 +166,36 @@ mod tests {
             )
         };
         assert_eq!(
-            strategy(&translate_pairs(&[(AUTOMATIC_REBOOT, "true")])),
+            strategy(&translate_apt_option_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "true")])),
             ("\"reboot\"".to_owned(), None)
         );
         let nothing = String::new;
         assert_eq!(
-            strategy(&translate_pairs(&[(AUTOMATIC_REBOOT, "false")])),
+            strategy(&translate_apt_option_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "false")])),
             (nothing(), Some(false))
         );
-        assert_eq!(strategy(&translate_pairs(&[])), (nothing(), Some(false)));
-        let careful = translate_pairs(&[(AUTOMATIC_REBOOT, "true"), (REBOOT_WITH_USERS, "false")]);
+        assert_eq!(strategy(&translate_apt_option_pairs(&[])), (nothing(), Some(false)));
+        let careful = translate_apt_option_pairs(&[
+            (AUTOMATIC_REBOOT_APT_OPTION, "true"),
+            (REBOOT_WITH_USERS_APT_OPTION, "false"),
+        ]);
         assert_eq!(strategy(&careful), ("\"reboot\"".to_owned(), None));
         assert_eq!(careful.setting_value("blockers.users"), "\"wait\"");
         assert_eq!(
-            translate_pairs(&[(AUTOMATIC_REBOOT, "true")]).setting_value("blockers.users"),
+            translate_apt_option_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "true")])
+                .setting_value("blockers.users"),
             ""
         );
     }
 
     #[test]
     fn waits_for_ac_power_and_unmetered_connections_unless_disabled() {
-        for (option, key) in
-            [(ONLY_ON_AC_POWER, "blockers.battery"), (SKIP_ON_METERED, "download.on_metered")]
-        {
-            assert_eq!(translate_pairs(&[]).setting_value(key), "\"wait\"");
-            assert_eq!(translate_pairs(&[(option, "false")]).setting_value(key), "");
+        for (option, key) in [
+            (ONLY_ON_AC_POWER_APT_OPTION, "blockers.battery"),
+            (SKIP_ON_METERED_APT_OPTION, "download.on_metered"),
+        ] {
+            assert_eq!(translate_apt_option_pairs(&[]).setting_value(key), "\"wait\"");
+            assert_eq!(translate_apt_option_pairs(&[(option, "false")]).setting_value(key), "");
         }
     }
 
@@ -188,10 +203,10 @@ mod tests {
     fn old_kernels_are_kept_only_if_removal_was_disabled() {
         for (options, expected) in [
             (&[][..], ""),
-            (&[(REMOVE_UNUSED_KERNELS, "true")], ""),
-            (&[(REMOVE_UNUSED_KERNELS, "false")], "\"keep\""),
+            (&[(REMOVE_UNUSED_KERNELS_APT_OPTION, "true")], ""),
+            (&[(REMOVE_UNUSED_KERNELS_APT_OPTION, "false")], "\"keep\""),
         ] {
-            let found = translate_pairs(options);
+            let found = translate_apt_option_pairs(options);
             assert_eq!(found.setting_value("packages.old_kernels"), expected);
             assert!(
                 found.unmigrated.iter().all(|left| !left.option.contains("Kernel")),
@@ -202,12 +217,12 @@ mod tests {
 
     #[test]
     fn existing_settings_resolve_blockers_and_are_not_overwritten() {
-        let mut found = translate_pairs(&[
-            (AUTOMATIC_REBOOT, "false"),
+        let mut found = translate_apt_option_pairs(&[
+            (AUTOMATIC_REBOOT_APT_OPTION, "false"),
             ("Unattended-Upgrade::Package-Blacklist::", "(?!linux)"),
             ("Unattended-Upgrade::Origins-Pattern::", "o=A"),
-            (ONLY_ON_AC_POWER, "false"),
-            (SKIP_ON_METERED, "false"),
+            (ONLY_ON_AC_POWER_APT_OPTION, "false"),
+            (SKIP_ON_METERED_APT_OPTION, "false"),
         ]);
         assert_eq!(found.blockers().count(), 1);
         found.defer_to_existing_settings(|key| {
@@ -227,11 +242,11 @@ mod tests {
     #[test]
     fn unattended_upgrades_is_active_only_if_installed_and_enabled() {
         use UnattendedUpgradesActivity::{Inactive, Installs, Reboots};
-        let all = UnattendedInstallation { program: true, timer: true, service: true };
+        let all = UnattendedUpgradesSetup { program: true, timer: true, service: true };
         let (daily, reboot, shutdown) = (
             ("APT::Periodic::Unattended-Upgrade", "1"),
-            (AUTOMATIC_REBOOT, "yes"),
-            (INSTALL_ON_SHUTDOWN, "true"),
+            (AUTOMATIC_REBOOT_APT_OPTION, "yes"),
+            (INSTALL_ON_SHUTDOWN_APT_OPTION, "true"),
         );
         let off = ("APT::Periodic::Enable", "0");
         for (options, installed, expected) in [
@@ -241,14 +256,14 @@ mod tests {
             (&[("APT::Periodic::Unattended-Upgrade", "0"), reboot], all, Inactive),
             (&[("APT::Periodic::Unattended-Upgrade", "always")], all, Installs),
             (&[], all, Inactive),
-            (&[daily], UnattendedInstallation { program: false, ..all }, Inactive),
-            (&[daily], UnattendedInstallation { timer: false, ..all }, Inactive),
-            (&[daily, shutdown], UnattendedInstallation { timer: false, ..all }, Installs),
+            (&[daily], UnattendedUpgradesSetup { program: false, ..all }, Inactive),
+            (&[daily], UnattendedUpgradesSetup { timer: false, ..all }, Inactive),
+            (&[daily, shutdown], UnattendedUpgradesSetup { timer: false, ..all }, Installs),
             (&[off, shutdown], all, Installs),
-            (&[shutdown], UnattendedInstallation { service: false, ..all }, Inactive),
+            (&[shutdown], UnattendedUpgradesSetup { service: false, ..all }, Inactive),
         ] {
             assert_eq!(
-                options_from_pairs(options).unattended_activity(installed),
+                apt_options_from_pairs(options).unattended_activity(installed),
                 expected,
                 "{options:?} {installed:?}"
             );
@@ -261,10 +276,11 @@ mod tests {
         let value: toml::Table =
             format!("a = {}", translation::toml_array(&[odd])).parse().unwrap();
         assert_eq!(value["a"][0].as_str(), Some(odd));
-        let switch_alone = options_from_pairs(&[(INSTALL_ON_SHUTDOWN, "false")]);
+        let switch_alone = apt_options_from_pairs(&[(INSTALL_ON_SHUTDOWN_APT_OPTION, "false")]);
         assert!(
             !switch_alone.has_unattended_config()
-                && options_from_pairs(&[(AUTOMATIC_REBOOT, "false")]).has_unattended_config()
+                && apt_options_from_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "false")])
+                    .has_unattended_config()
         );
     }
 }

@@ -12,7 +12,7 @@ impl AptOptions {
     /// Parses the output of `apt-config dump --format '%F=%V%n'`, in which names and values are
     /// percent-encoded.
     #[must_use]
-    pub fn parse(dump: &str) -> Self {
+    pub fn parse_apt_config_dump(dump: &str) -> Self {
         let parse_line =
             |line: &str| line.split_once('=').map(|(n, v)| (percent_decode(n), percent_decode(v)));
         dump.lines().filter_map(parse_line).collect()
@@ -20,7 +20,7 @@ impl AptOptions {
 
     /// Returns the elements of the list option `name`.
     #[must_use]
-    pub fn list(&self, name: &str) -> Vec<&str> {
+    pub fn get_list(&self, name: &str) -> Vec<&str> {
         let element = |(tag, value)| {
             let own = strip_prefix_ignore_case(tag, name)?.strip_prefix("::")?;
             (!own.contains("::")).then_some(value)
@@ -49,7 +49,7 @@ impl AptOptions {
 
     /// Returns the options that have a value and whose name starts with `prefix`. Names keep their
     /// original case.
-    pub fn with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&str, &str)> {
+    pub fn iter_with_prefix(&self, prefix: &str) -> impl Iterator<Item = (&str, &str)> {
         self.iter().filter(move |(tag, value)| {
             strip_prefix_ignore_case(tag, prefix).is_some() && !value.is_empty()
         })
@@ -92,17 +92,17 @@ mod tests {
 
     #[test]
     fn parses_apt_config_dump_with_escapes_lists_and_mixed_case() {
-        let options = AptOptions::parse(
+        let options = AptOptions::parse_apt_config_dump(
             "A=\nA::B=\nA::B::=x%20%22y%22%3d25%25%20%c3%a9\nA::B::named=z\nA::B::C::=deeper\n\
              A::Yes=1\nA::yes=oN\nA::Bx=no\nA::Empty=\n",
         );
-        assert_eq!(options.list("a::b"), ["x \"y\"=25% é", "z"]);
+        assert_eq!(options.get_list("a::b"), ["x \"y\"=25% é", "z"]);
         assert_eq!(options.get_str("A::B"), None);
         assert_eq!(options.get_str("a::YES"), Some("oN"));
         assert!(options.get_bool("A::Yes", false) && !options.get_bool("A::Bx", true));
         assert!(options.get_bool("A::Empty", true) && !options.get_bool("A::Nothing", false));
-        let below: Vec<_> = options.with_prefix("a::b::").map(|(name, _)| name).collect();
+        let below: Vec<_> = options.iter_with_prefix("a::b::").map(|(name, _)| name).collect();
         assert_eq!(below, ["A::B::", "A::B::named", "A::B::C::"]);
-        assert_eq!(AptOptions::parse("A=%zz%4").get_str("A"), Some("%zz%4"));
+        assert_eq!(AptOptions::parse_apt_config_dump("A=%zz%4").get_str("A"), Some("%zz%4"));
     }
 }

@@ -3,18 +3,28 @@
 
 use super::{
     AptOptions,
-    translation::{UnattendedTranslation, UnmigratedOption, toml_array},
+    translation::{UnattendedConfigTranslation, UnmigratedOption, toml_array},
 };
 
-const ORIGINS_PATTERN: &str = "Unattended-Upgrade::Origins-Pattern";
-const ALLOWED_ORIGINS: &str = "Unattended-Upgrade::Allowed-Origins";
+const ORIGINS_PATTERN_APT_OPTION: &str = "Unattended-Upgrade::Origins-Pattern";
+const ALLOWED_ORIGINS_APT_OPTION: &str = "Unattended-Upgrade::Allowed-Origins";
 
-pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTranslation) {
-    let (new, old) = (options.list(ORIGINS_PATTERN), options.list(ALLOWED_ORIGINS));
-    let from = if new.is_empty() { ALLOWED_ORIGINS } else { ORIGINS_PATTERN };
-    let new = new.into_iter().map(|text| (ORIGINS_PATTERN, text, translate_origins_pattern(text)));
-    let all = new
-        .chain(old.into_iter().map(|text| (ALLOWED_ORIGINS, text, translate_allowed_origin(text))));
+pub(super) fn translate_origin_options(
+    options: &AptOptions,
+    translation: &mut UnattendedConfigTranslation,
+) {
+    let (new, old) = (
+        options.get_list(ORIGINS_PATTERN_APT_OPTION),
+        options.get_list(ALLOWED_ORIGINS_APT_OPTION),
+    );
+    let from = if new.is_empty() { ALLOWED_ORIGINS_APT_OPTION } else { ORIGINS_PATTERN_APT_OPTION };
+    let new = new
+        .into_iter()
+        .map(|text| (ORIGINS_PATTERN_APT_OPTION, text, translate_origins_pattern(text)));
+    let all = new.chain(
+        old.into_iter()
+            .map(|text| (ALLOWED_ORIGINS_APT_OPTION, text, translate_allowed_origin(text))),
+    );
     let mut patterns = Vec::new();
     for (option, text, translated) in all.filter(|(_, text, _)| !text.is_empty()) {
         match translated {
@@ -33,7 +43,7 @@ pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTransl
     // Without `packages.origins`, lockkeeper would use the distribution's own archives, which is
     // more than was allowed.
     let why = "it names no archive that lockkeeper can express: set packages.origins";
-    translation.unmigrated.push(UnmigratedOption::blocking(
+    translation.unmigrated.push(UnmigratedOption::new_blocking(
         from.to_owned(),
         why,
         "packages.origins",
@@ -91,7 +101,7 @@ fn translate_fnmatch(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::translate_pairs;
+    use super::super::testing::translate_apt_option_pairs;
 
     #[test]
     fn origin_patterns_are_translated_and_unsupported_ones_reported() {
@@ -121,7 +131,7 @@ mod tests {
                 "a\\:b:c",
             ],
         );
-        let found = translate_pairs(&[patterns, allowed].concat());
+        let found = translate_apt_option_pairs(&[patterns, allowed].concat());
         assert_eq!(
             found.setting_value("packages.origins"),
             "[\"o=Debian,n=${codename},l=Debian\", \"site=*.example.com,o=${distro_id}\", \
@@ -137,7 +147,7 @@ mod tests {
     #[test]
     fn migration_is_blocked_without_a_usable_origin() {
         for options in [&[][..], &[("Unattended-Upgrade::Origins-Pattern::", "o=A?")]] {
-            let found = translate_pairs(options);
+            let found = translate_apt_option_pairs(options);
             assert_eq!(found.setting_value("packages.origins"), "");
             let key = Some("packages.origins".to_owned());
             assert!(found.unmigrated.iter().any(|left| left.blocks && left.key == key));

@@ -3,33 +3,36 @@
 
 use super::{
     AptOptions,
-    globs::{GlobConversion, regex_to_globs},
-    translation::{UnattendedTranslation, UnmigratedOption, toml_array},
+    globs::{GlobsFromRegex, regex_to_globs},
+    translation::{UnattendedConfigTranslation, UnmigratedOption, toml_array},
 };
 
-const BLACKLIST: &str = "Unattended-Upgrade::Package-Blacklist";
-const WHITELIST: &str = "Unattended-Upgrade::Package-Whitelist";
-const WHITELIST_STRICT: &str = "Unattended-Upgrade::Package-Whitelist-Strict";
+const PACKAGE_BLACKLIST_APT_OPTION: &str = "Unattended-Upgrade::Package-Blacklist";
+const PACKAGE_WHITELIST_APT_OPTION: &str = "Unattended-Upgrade::Package-Whitelist";
+const WHITELIST_STRICT_APT_OPTION: &str = "Unattended-Upgrade::Package-Whitelist-Strict";
 
-pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTranslation) {
+pub(super) fn translate_package_list_options(
+    options: &AptOptions,
+    translation: &mut UnattendedConfigTranslation,
+) {
     translate_blacklist(options, translation);
     translate_whitelist(options, translation);
 }
 
 /// Translates `Package-Blacklist`. The result may deny more packages than the original, but never
 /// fewer.
-fn translate_blacklist(options: &AptOptions, translation: &mut UnattendedTranslation) {
+fn translate_blacklist(options: &AptOptions, translation: &mut UnattendedConfigTranslation) {
     let mut names = Vec::new();
-    for text in options.list(BLACKLIST) {
-        let option = format!("{BLACKLIST} {text:?}");
+    for text in options.get_list(PACKAGE_BLACKLIST_APT_OPTION) {
+        let option = format!("{PACKAGE_BLACKLIST_APT_OPTION} {text:?}");
         match regex_to_globs(text) {
-            Some(GlobConversion::Exact(globs)) if globs.is_empty() => {
+            Some(GlobsFromRegex::Exact(globs)) if globs.is_empty() => {
                 translation
                     .unmigrated
                     .push(UnmigratedOption::new(option, "it matches no valid package name"));
             }
-            Some(GlobConversion::Exact(globs)) => names.extend(globs),
-            Some(GlobConversion::Superset(globs)) => {
+            Some(GlobsFromRegex::Exact(globs)) => names.extend(globs),
+            Some(GlobsFromRegex::Superset(globs)) => {
                 let why = format!(
                     "it cannot be expressed exactly with \"*\", so these patterns are denied: {}",
                     toml_array(&globs)
@@ -39,7 +42,7 @@ fn translate_blacklist(options: &AptOptions, translation: &mut UnattendedTransla
             }
             None => {
                 let why = "this expression cannot be translated: list the packages that it matches in packages.deny";
-                translation.unmigrated.push(UnmigratedOption::blocking(
+                translation.unmigrated.push(UnmigratedOption::new_blocking(
                     option,
                     why,
                     "packages.deny",
@@ -48,23 +51,24 @@ fn translate_blacklist(options: &AptOptions, translation: &mut UnattendedTransla
         }
     }
     if !names.is_empty() {
-        translation.add_setting("packages.deny", toml_array(&names), BLACKLIST);
+        translation.add_setting("packages.deny", toml_array(&names), PACKAGE_BLACKLIST_APT_OPTION);
     }
 }
 
 /// Translates `Package-Whitelist`. The result never allows more packages than the original. An
 /// empty `packages.allow` would allow everything, so that case blocks the migration.
-fn translate_whitelist(options: &AptOptions, translation: &mut UnattendedTranslation) {
-    let expressions = options.list(WHITELIST);
+fn translate_whitelist(options: &AptOptions, translation: &mut UnattendedConfigTranslation) {
+    let expressions = options.get_list(PACKAGE_WHITELIST_APT_OPTION);
     let mut names = Vec::new();
     for text in &expressions {
         match regex_to_globs(text) {
-            Some(GlobConversion::Exact(globs)) if !globs.is_empty() => names.extend(globs),
+            Some(GlobsFromRegex::Exact(globs)) if !globs.is_empty() => names.extend(globs),
             _ => {
                 let why = "it cannot be expressed exactly with \"*\", so the packages that it matches are not updated";
-                translation
-                    .unmigrated
-                    .push(UnmigratedOption::new(format!("{WHITELIST} {text:?}"), why));
+                translation.unmigrated.push(UnmigratedOption::new(
+                    format!("{PACKAGE_WHITELIST_APT_OPTION} {text:?}"),
+                    why,
+                ));
             }
         }
     }
@@ -74,40 +78,43 @@ fn translate_whitelist(options: &AptOptions, translation: &mut UnattendedTransla
     if names.is_empty() {
         let why =
             "no entry can be translated, so every package would be updated: set packages.allow";
-        return translation.unmigrated.push(UnmigratedOption::blocking(
-            WHITELIST.to_owned(),
+        return translation.unmigrated.push(UnmigratedOption::new_blocking(
+            PACKAGE_WHITELIST_APT_OPTION.to_owned(),
             why,
             "packages.allow",
         ));
     }
-    translation.add_setting("packages.allow", toml_array(&names), WHITELIST);
-    if options.get_bool(WHITELIST_STRICT, false) {
+    translation.add_setting("packages.allow", toml_array(&names), PACKAGE_WHITELIST_APT_OPTION);
+    if options.get_bool(WHITELIST_STRICT_APT_OPTION, false) {
         translation.add_setting(
             "packages.new_dependencies",
             "\"refuse\"".to_owned(),
-            WHITELIST_STRICT,
+            WHITELIST_STRICT_APT_OPTION,
         );
     } else {
         let why = "only new dependencies of an allowed package are installed with it; an installed dependency is updated \
             only if it is allowed itself";
         translation
             .unmigrated
-            .push(UnmigratedOption::new(format!("{WHITELIST_STRICT} \"false\""), why));
+            .push(UnmigratedOption::new(format!("{WHITELIST_STRICT_APT_OPTION} \"false\""), why));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::translate_pairs;
+    use super::super::testing::translate_apt_option_pairs;
 
-    const DENY: &str = "Unattended-Upgrade::Package-Blacklist::";
-    const ALLOW: &str = "Unattended-Upgrade::Package-Whitelist::";
-    const STRICT: &str = "Unattended-Upgrade::Package-Whitelist-Strict";
+    const BLACKLIST_ENTRY_OPTION: &str = "Unattended-Upgrade::Package-Blacklist::";
+    const WHITELIST_ENTRY_OPTION: &str = "Unattended-Upgrade::Package-Whitelist::";
+    const STRICT_WHITELIST_OPTION: &str = "Unattended-Upgrade::Package-Whitelist-Strict";
 
     #[test]
     fn translated_blacklist_never_denies_fewer_packages() {
-        let found =
-            translate_pairs(&[(DENY, "(lib)?xen"), (DENY, "linux-image-5.10"), (DENY, "Mail")]);
+        let found = translate_apt_option_pairs(&[
+            (BLACKLIST_ENTRY_OPTION, "(lib)?xen"),
+            (BLACKLIST_ENTRY_OPTION, "linux-image-5.10"),
+            (BLACKLIST_ENTRY_OPTION, "Mail"),
+        ]);
         let names = "[\"libxen*\", \"xen*\", \"linux-image-5*10*\"]";
         assert_eq!(found.setting_value("packages.deny"), names);
         let about: Vec<_> =
@@ -115,7 +122,10 @@ mod tests {
         assert!(about[0].why.contains("are denied: [\"linux-image-5*10*\"]"), "{about:?}");
         assert_eq!((about.len(), about[1].why.as_str()), (2, "it matches no valid package name"));
         assert!(!about.iter().any(|left| left.blocks));
-        let found = translate_pairs(&[(DENY, "(?!linux)"), (DENY, "a$")]);
+        let found = translate_apt_option_pairs(&[
+            (BLACKLIST_ENTRY_OPTION, "(?!linux)"),
+            (BLACKLIST_ENTRY_OPTION, "a$"),
+        ]);
         assert!(
             found.unmigrated.iter().any(|l| l.blocks && l.key.as_deref() == Some("packages.deny"))
         );
@@ -123,19 +133,24 @@ mod tests {
 
     #[test]
     fn translated_whitelist_never_allows_more_packages() {
-        let found = translate_pairs(&[(ALLOW, "bash$"), (ALLOW, "lib.{2}"), (STRICT, "true")]);
+        let found = translate_apt_option_pairs(&[
+            (WHITELIST_ENTRY_OPTION, "bash$"),
+            (WHITELIST_ENTRY_OPTION, "lib.{2}"),
+            (STRICT_WHITELIST_OPTION, "true"),
+        ]);
         assert_eq!(found.setting_value("packages.allow"), "[\"bash\"]");
         assert_eq!(found.setting_value("packages.new_dependencies"), "\"refuse\"");
         let lost = found.unmigrated.iter().find(|left| left.option.contains("lib.{2}")).unwrap();
         assert!(lost.why.contains("are not updated") && !lost.blocks);
-        let found = translate_pairs(&[(ALLOW, "lib.{2}")]);
+        let found = translate_apt_option_pairs(&[(WHITELIST_ENTRY_OPTION, "lib.{2}")]);
         assert_eq!(found.setting_value("packages.allow"), "");
         assert!(
             found.unmigrated.iter().any(|l| l.blocks && l.key.as_deref() == Some("packages.allow"))
         );
         // `Package-Whitelist-Strict` has no effect without a whitelist.
         assert_eq!(
-            translate_pairs(&[(STRICT, "true")]).setting_value("packages.new_dependencies"),
+            translate_apt_option_pairs(&[(STRICT_WHITELIST_OPTION, "true")])
+                .setting_value("packages.new_dependencies"),
             ""
         );
     }

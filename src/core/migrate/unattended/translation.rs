@@ -7,7 +7,7 @@ use serde::Serialize;
 
 /// A lockkeeper setting that was translated from an option of unattended-upgrades.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct TranslatedSetting {
+pub struct SettingFromAptOption {
     /// The configuration key, such as `packages.origins`, or `window` for a whole `[[window]]`
     /// table.
     pub key: String,
@@ -33,9 +33,9 @@ pub struct UnmigratedOption {
 
 /// The result of translating the configuration of unattended-upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UnattendedTranslation {
+pub struct UnattendedConfigTranslation {
     /// The settings for the options that have an equivalent in lockkeeper.
-    pub settings: Vec<TranslatedSetting>,
+    pub settings: Vec<SettingFromAptOption>,
     /// The options that have no equivalent in lockkeeper, or need none.
     pub unmigrated: Vec<UnmigratedOption>,
 }
@@ -45,14 +45,18 @@ impl UnmigratedOption {
         Self { option, why: why.into(), blocks: false, key: None }
     }
 
-    pub(super) fn blocking(option: String, why: &str, key: &str) -> Self {
+    pub(super) fn new_blocking(option: String, why: &str, key: &str) -> Self {
         Self { blocks: true, key: Some(key.to_owned()), ..Self::new(option, why) }
     }
 }
 
-impl UnattendedTranslation {
+impl UnattendedConfigTranslation {
     pub(super) fn add_setting(&mut self, key: &str, value: String, from: &str) {
-        self.settings.push(TranslatedSetting { key: key.to_owned(), value, from: from.to_owned() });
+        self.settings.push(SettingFromAptOption {
+            key: key.to_owned(),
+            value,
+            from: from.to_owned(),
+        });
     }
 
     /// Drops the settings that the administrator has already configured, and unblocks the options
@@ -88,10 +92,10 @@ impl UnattendedTranslation {
             .to_owned();
         let (tables, keys): (Vec<_>, Vec<_>) =
             self.settings.iter().partition(|setting| setting.key == "window");
-        for TranslatedSetting { key, value, from } in keys {
+        for SettingFromAptOption { key, value, from } in keys {
             let _ = write!(text, "\n# {from}\n{key} = {value}\n");
         }
-        for TranslatedSetting { value, from, .. } in tables {
+        for SettingFromAptOption { value, from, .. } in tables {
             let _ = write!(text, "\n# {from}\n[[window]]\n{value}");
         }
         text

@@ -3,15 +3,15 @@
 
 use super::{
     AptOptions,
-    translation::{UnattendedTranslation, UnmigratedOption},
+    translation::{UnattendedConfigTranslation, UnmigratedOption},
 };
 
-const PREFIX: &str = "Unattended-Upgrade::";
+const UNATTENDED_OPTION_PREFIX: &str = "Unattended-Upgrade::";
 /// An old spelling of the option prefix, which unattended-upgrades still reads.
-const LEGACY_PREFIX: &str = "Unattended-Upgrades::";
+const LEGACY_UNATTENDED_OPTION_PREFIX: &str = "Unattended-Upgrades::";
 
 /// The options that the other modules translate.
-const TRANSLATED_OPTIONS: [&str; 16] = [
+const TRANSLATED_APT_OPTIONS: [&str; 16] = [
     "Mail",
     "MailReport",
     "MailOnlyOnError",
@@ -30,27 +30,27 @@ const TRANSLATED_OPTIONS: [&str; 16] = [
     "Remove-Unused-Kernel-Packages",
 ];
 
-const JOURNAL_NOTE: &str = "not needed: everything is in the journal";
-const AUTOREMOVE_NOTE: &str = "only old kernels are removed, not other unused packages: run `apt autoremove` yourself from time to time";
-const USERS_NOTE: &str = "all logged-in users are notified, or waited for (blockers.users)";
-const DEV_RELEASE_NOTE: &str = "a development release is updated like any other";
+const LOG_OPTIONS_NOTE: &str = "not needed: everything is in the journal";
+const AUTOREMOVE_OPTIONS_NOTE: &str = "only old kernels are removed, not other unused packages: run `apt autoremove` yourself from time to time";
+const USER_OPTIONS_NOTE: &str = "all logged-in users are notified, or waited for (blockers.users)";
+const DEV_RELEASE_OPTION_NOTE: &str = "a development release is updated like any other";
 
-const OPTION_NOTES: [(&str, &str); 19] = [
-    ("Remove-New-Unused-Dependencies", AUTOREMOVE_NOTE),
-    ("Remove-Unused-Dependencies", AUTOREMOVE_NOTE),
-    ("Automatic-Reboot-WithSystemUsers", USERS_NOTE),
-    ("Automatic-Reboot-IgnoredUsers", USERS_NOTE),
+const UNMIGRATED_OPTION_NOTES: [(&str, &str); 19] = [
+    ("Remove-New-Unused-Dependencies", AUTOREMOVE_OPTIONS_NOTE),
+    ("Remove-Unused-Dependencies", AUTOREMOVE_OPTIONS_NOTE),
+    ("Automatic-Reboot-WithSystemUsers", USER_OPTIONS_NOTE),
+    ("Automatic-Reboot-IgnoredUsers", USER_OPTIONS_NOTE),
     ("MinimalSteps", "not needed: an update is one transaction that a shutdown waits for"),
     (
         "InstallOnShutdown",
         "updates are installed in a maintenance window and with a lock slot, not at shutdown",
     ),
-    ("SyslogEnable", JOURNAL_NOTE),
-    ("SyslogFacility", JOURNAL_NOTE),
-    ("LogDir", JOURNAL_NOTE),
-    ("LogFile", JOURNAL_NOTE),
-    ("Verbose", JOURNAL_NOTE),
-    ("Debug", JOURNAL_NOTE),
+    ("SyslogEnable", LOG_OPTIONS_NOTE),
+    ("SyslogFacility", LOG_OPTIONS_NOTE),
+    ("LogDir", LOG_OPTIONS_NOTE),
+    ("LogFile", LOG_OPTIONS_NOTE),
+    ("Verbose", LOG_OPTIONS_NOTE),
+    ("Debug", LOG_OPTIONS_NOTE),
     ("AutoFixInterruptedDpkg", "not needed: an interrupted dpkg is always finished first"),
     ("Allow-downgrade", "an older version is never installed"),
     (
@@ -59,34 +59,42 @@ const OPTION_NOTES: [(&str, &str); 19] = [
     ),
     ("IgnoreAppsRequireRestart", "services that use replaced files are restarted after the update"),
     ("Keep-Debs-After-Install", "the previous packages are kept for packages.keep_rollback"),
-    ("DevRelease", DEV_RELEASE_NOTE),
+    ("DevRelease", DEV_RELEASE_OPTION_NOTE),
     ("Postpone-For-Days", "a fleet can follow a canary instead (canary.follow, canary.soak)"),
 ];
 
 /// The options that are on by default, and so are reported even if they are not set.
-const ENABLED_BY_DEFAULT: [&str; 1] = ["Remove-New-Unused-Dependencies"];
+const APT_OPTIONS_ON_BY_DEFAULT: [&str; 1] = ["Remove-New-Unused-Dependencies"];
 
 /// Adds every option that no other module translates to the list of options that are not migrated.
-pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTranslation) {
-    for prefix in [PREFIX, LEGACY_PREFIX] {
-        for (name, value) in options.with_prefix(prefix) {
+pub(super) fn add_unsupported_apt_options(
+    options: &AptOptions,
+    translation: &mut UnattendedConfigTranslation,
+) {
+    for prefix in [UNATTENDED_OPTION_PREFIX, LEGACY_UNATTENDED_OPTION_PREFIX] {
+        for (name, value) in options.iter_with_prefix(prefix) {
             let short_name = name[prefix.len()..].split("::").next().unwrap_or_default();
-            if !TRANSLATED_OPTIONS.iter().any(|carried| carried.eq_ignore_ascii_case(short_name)) {
+            if !TRANSLATED_APT_OPTIONS
+                .iter()
+                .any(|carried| carried.eq_ignore_ascii_case(short_name))
+            {
                 let name = name.trim_end_matches(':');
                 translation.unmigrated.push(UnmigratedOption::new(
                     format!("{name} {value:?}"),
-                    note_for_option(short_name),
+                    note_for_unmigrated_option(short_name),
                 ));
             }
         }
     }
-    for name in ENABLED_BY_DEFAULT {
-        if options.get_str(&format!("{PREFIX}{name}")).is_none() {
-            let option = format!("{PREFIX}{name} \"true\" (its default)");
-            translation.unmigrated.push(UnmigratedOption::new(option, note_for_option(name)));
+    for name in APT_OPTIONS_ON_BY_DEFAULT {
+        if options.get_str(&format!("{UNATTENDED_OPTION_PREFIX}{name}")).is_none() {
+            let option = format!("{UNATTENDED_OPTION_PREFIX}{name} \"true\" (its default)");
+            translation
+                .unmigrated
+                .push(UnmigratedOption::new(option, note_for_unmigrated_option(name)));
         }
     }
-    let dpkg = options.list("DPkg::Options");
+    let dpkg = options.get_list("DPkg::Options");
     if dpkg.iter().any(|option| option.contains("confnew")) {
         let why = "the administrator's configuration files are always kept";
         translation.unmigrated.push(UnmigratedOption::new(
@@ -96,18 +104,18 @@ pub(super) fn translate(options: &AptOptions, translation: &mut UnattendedTransl
     }
 }
 
-fn note_for_option(name: &str) -> &'static str {
-    let known = OPTION_NOTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+fn note_for_unmigrated_option(name: &str) -> &'static str {
+    let known = UNMIGRATED_OPTION_NOTES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
     known.map_or("unknown option", |(_, why)| *why)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::translate_pairs;
+    use super::super::testing::translate_apt_option_pairs;
 
     #[test]
     fn untranslated_options_are_reported_including_unknown_and_default_ones() {
-        let found = translate_pairs(&[
+        let found = translate_apt_option_pairs(&[
             ("Unattended-Upgrade::Mail", "root"),
             ("unattended-upgrade::minimalsteps", "true"),
             ("Unattended-Upgrades::MinimalSteps", "true"),

@@ -1,10 +1,10 @@
-//! Defines [`Candidate`], the input that the selection rules accept or keep back.
+//! Defines [`CandidatePackage`], the input that the selection rules accept or keep back.
 
-use super::origin::ArchiveRelease;
+use super::origin::AptArchiveIdentity;
 
 /// A package version that the package manager proposes to install.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
+pub struct CandidatePackage<'a> {
     /// Package name, without architecture.
     pub name: &'a str,
     /// Debian architecture.
@@ -14,5 +14,5 @@ pub struct Candidate<'a> {
     /// No version of the package is installed yet.
     pub is_new: bool,
     /// The archives that offer this version.
-    pub releases: &'a [ArchiveRelease],
+    pub releases: &'a [AptArchiveIdentity],
 }

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{candidate::Candidate, code::KeepBackCode, kept_back::KeepBackReason};
+use super::{candidate::CandidatePackage, code::KeepBackCode, kept_back::KeepBackReason};
 use crate::packages::plan::{PackageChange, Plan, PlanId};
 
 /// The newest schema version of [`FaultyVersions`] that this build can read.
-pub const SCHEMA: u32 = 1;
+pub const FAULTY_VERSIONS_SCHEMA: u32 = 1;
 
 /// A package version that failed to install on this machine, or was rolled back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct FaultyVersions {
 
 impl Default for FaultyVersions {
     fn default() -> Self {
-        Self { schema: SCHEMA, packages: Vec::new() }
+        Self { schema: FAULTY_VERSIONS_SCHEMA, packages: Vec::new() }
     }
 }
 
@@ -92,7 +92,7 @@ impl FaultyVersions {
 
     /// Returns the names of the rolled-back packages, grouped by plan.
     #[must_use]
-    pub fn rollbacks(&self) -> BTreeMap<PlanId, BTreeSet<String>> {
+    pub fn rolled_back_packages_by_plan(&self) -> BTreeMap<PlanId, BTreeSet<String>> {
         let mut rollbacks = BTreeMap::<_, BTreeSet<_>>::new();
         for FaultyVersion { name, rollback_of, .. } in &self.packages {
             if let Some(plan) = rollback_of {
@@ -128,7 +128,7 @@ impl FaultyVersions {
 
     /// Returns a reason to keep `candidate` back if it is a faulty version.
     #[must_use]
-    pub fn keep_back_reason(&self, candidate: &Candidate<'_>) -> Option<KeepBackReason> {
+    pub fn keep_back_reason(&self, candidate: &CandidatePackage<'_>) -> Option<KeepBackReason> {
         let faulty = self.packages.iter().find(|faulty| {
             (faulty.name.as_str(), faulty.arch.as_str(), faulty.version.as_str())
                 == (candidate.name, candidate.arch, candidate.version)
@@ -149,10 +149,10 @@ impl FaultyVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packages::plan::testing::plan;
+    use crate::packages::plan::testing::sample_update_plan;
 
-    fn candidate<'a>(name: &'a str, version: &'a str) -> Candidate<'a> {
-        Candidate { name, arch: "all", version, is_new: false, releases: &[] }
+    fn sample_candidate_package<'a>(name: &'a str, version: &'a str) -> CandidatePackage<'a> {
+        CandidatePackage { name, arch: "all", version, is_new: false, releases: &[] }
     }
 
     #[test]
@@ -160,24 +160,31 @@ mod tests {
         let blamed =
             [("a".to_owned(), "its script failed".to_owned()), ("x".to_owned(), String::new())];
         let memory = FaultyVersions::default().with_failures(
-            &plan(&["a", "b"]),
+            &sample_update_plan(&["a", "b"]),
             &blamed,
             Timestamp::UNIX_EPOCH,
         );
-        let why = memory.keep_back_reason(&candidate("a", "2")).unwrap();
+        let why = memory.keep_back_reason(&sample_candidate_package("a", "2")).unwrap();
         assert!(
             why.text.contains("its script failed") && why.text.contains("rebootctl allow a"),
             "{why:?}"
         );
         for (name, version) in [("a", "3"), ("a", "1"), ("b", "2"), ("x", "2")] {
             assert_eq!(
-                memory.keep_back_reason(&candidate(name, version)),
+                memory.keep_back_reason(&sample_candidate_package(name, version)),
                 None,
                 "{name} {version}"
             );
         }
-        assert!(memory.any_in_plan(&plan(&["a"])) && !memory.any_in_plan(&plan(&["b"])));
-        let again = memory.clone().with_failures(&plan(&["a"]), &blamed, Timestamp::UNIX_EPOCH);
+        assert!(
+            memory.any_in_plan(&sample_update_plan(&["a"]))
+                && !memory.any_in_plan(&sample_update_plan(&["b"]))
+        );
+        let again = memory.clone().with_failures(
+            &sample_update_plan(&["a"]),
+            &blamed,
+            Timestamp::UNIX_EPOCH,
+        );
         assert_eq!(again, memory, "a repeated failure adds no second entry");
         assert_eq!(memory.without_packages(&["a".to_owned()]), FaultyVersions::default());
     }

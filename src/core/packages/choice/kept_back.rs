@@ -24,7 +24,7 @@ impl KeepBackReason {
 
 /// A package that is not updated although a newer version is available.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct KeptBack {
+pub struct KeptBackPackage {
     /// Package name, without architecture.
     pub name: String,
     /// Debian architecture.
@@ -40,7 +40,7 @@ pub struct KeptBack {
     pub security: bool,
 }
 
-impl KeptBack {
+impl KeptBackPackage {
     /// Returns whether this is a security update that stays kept back until an administrator acts.
     #[must_use]
     pub fn is_blocked_security_update(&self) -> bool {

@@ -1,18 +1,20 @@
 //! Decides which package versions may be installed on this machine.
 //!
-//! The package manager resolves the upgrade, and [`SelectionRules`] reject unwanted versions in its
+//! The package manager resolves the upgrade, and [`PackageSelectionRules`] reject unwanted versions in its
 //! result, each with a reason. The caller hides the rejected versions from the package manager and
 //! resolves again.
 
-use self::upgrade::ReleaseUpgrade;
+use self::upgrade::DistroUpgrade;
 pub use self::{
-    candidate::Candidate,
+    candidate::CandidatePackage,
     code::KeepBackCode,
-    kept_back::{KeepBackReason, KeptBack},
-    origin::{ArchiveRelease, Distribution, OriginPattern, Origins, OriginsError},
+    kept_back::{KeepBackReason, KeptBackPackage},
+    origin::{
+        AllowedOrigins, AllowedOriginsError, AptArchiveIdentity, LinuxDistribution, OriginPattern,
+    },
 };
 use super::canary::SoakedVersions;
-use crate::{channel::allowed::AllowedPackages, glob::any_matches};
+use crate::{channel::allowed::AllowedPackages, glob::matches_any_glob};
 
 mod candidate;
 mod code;
@@ -23,14 +25,14 @@ pub mod upgrade;
 
 /// All rules that decide which package versions may be installed.
 #[derive(Clone, Debug)]
-pub struct SelectionRules {
+pub struct PackageSelectionRules {
     /// Patterns for the archives that packages may come from. `None` allows all archives.
     patterns: Option<Vec<OriginPattern>>,
     /// Patterns for the distribution's security archives.
     security: Vec<OriginPattern>,
-    distribution: Distribution,
+    distribution: LinuxDistribution,
     /// The unfinished upgrade to another distribution release, if there is one.
-    upgrade: Option<ReleaseUpgrade>,
+    upgrade: Option<DistroUpgrade>,
     /// Globs for the only packages that may be updated. An empty list allows all packages.
     pub allow: Vec<String>,
     /// Globs for packages that are never installed or updated.
@@ -62,9 +64,13 @@ const KERNEL_PACKAGE_PREFIXES: [&str; 5] = [
 /// Returns a warning if a kernel update is kept back because `packages.origins` excludes its
 /// archive. The warning ends with a configuration line that adds the archive to `origins`.
 #[must_use]
-pub fn excluded_kernel_warning(kept_back: &[KeptBack], mut origins: Vec<String>) -> Option<String> {
-    let is_kernel =
-        |kept: &&KeptBack| KERNEL_PACKAGE_PREFIXES.iter().any(|name| kept.name.starts_with(name));
+pub fn excluded_kernel_warning(
+    kept_back: &[KeptBackPackage],
+    mut origins: Vec<String>,
+) -> Option<String> {
+    let is_kernel = |kept: &&KeptBackPackage| {
+        KERNEL_PACKAGE_PREFIXES.iter().any(|name| kept.name.starts_with(name))
+    };
     let mut kernels = kept_back.iter().filter(is_kernel);
     let (name, archive) =
         kernels.find_map(|kept| Some((&kept.name, kept.why.archive.as_ref()?)))?;
@@ -75,15 +81,22 @@ pub fn excluded_kernel_warning(kept_back: &[KeptBack], mut origins: Vec<String>)
     ))
 }
 
-impl SelectionRules {
+impl PackageSelectionRules {
     /// Creates rules that restrict only the archives that packages may come from.
     ///
     /// # Errors
     /// If the distribution's archives are unknown, or a pattern is malformed.
-    pub fn new(origins: &Origins, distribution: Distribution) -> Result<Self, OriginsError> {
+    pub fn new(
+        origins: &AllowedOrigins,
+        distribution: LinuxDistribution,
+    ) -> Result<Self, AllowedOriginsError> {
         Ok(Self {
             patterns: origins.patterns(&distribution)?,
-            security: Origins::Security.patterns(&distribution).ok().flatten().unwrap_or_default(),
+            security: AllowedOrigins::Security
+                .patterns(&distribution)
+                .ok()
+                .flatten()
+                .unwrap_or_default(),
             distribution,
             upgrade: None,
             allow: Vec::new(),
@@ -100,7 +113,7 @@ impl SelectionRules {
     /// Adapts the rules to an unfinished release upgrade: patterns match the codename from before
     /// the upgrade.
     #[must_use]
-    pub fn during_upgrade(mut self, upgrade: ReleaseUpgrade) -> Self {
+    pub fn during_distribution_upgrade(mut self, upgrade: DistroUpgrade) -> Self {
         if !upgrade.original_codename.is_empty() {
             self.distribution.codename.clone_from(&upgrade.original_codename);
         }
@@ -116,7 +129,10 @@ impl SelectionRules {
     /// Returns a reason to keep a version back if all archives that offer it (`releases`) belong to
     /// the target of an unfinished release upgrade.
     #[must_use]
-    pub fn new_release_reason(&self, releases: &[ArchiveRelease]) -> Option<KeepBackReason> {
+    pub fn new_release_keep_back_reason(
+        &self,
+        releases: &[AptArchiveIdentity],
+    ) -> Option<KeepBackReason> {
         let upgrade = self.upgrade.as_ref()?;
         let all = !releases.is_empty()
             && releases.iter().all(|release| upgrade.is_target_archive(release));
@@ -125,14 +141,14 @@ impl SelectionRules {
 
     /// Returns why `candidate` must be kept back, or `None` if it may be installed.
     #[must_use]
-    pub fn keep_back_reason(&self, candidate: Candidate<'_>) -> Option<KeepBackReason> {
-        if let Some(why) = self.new_release_reason(candidate.releases) {
+    pub fn keep_back_reason(&self, candidate: CandidatePackage<'_>) -> Option<KeepBackReason> {
+        if let Some(why) = self.new_release_keep_back_reason(candidate.releases) {
             return Some(why);
         }
         if let Some(why) = self.faulty.keep_back_reason(&candidate) {
             return Some(why);
         }
-        let matches_any = |globs: &[String]| any_matches(globs, candidate.name);
+        let matches_any = |globs: &[String]| matches_any_glob(globs, candidate.name);
         if matches_any(&self.deny) {
             return Some(KeepBackReason::new(KeepBackCode::Denied, "packages.deny names it"));
         }
@@ -169,7 +185,7 @@ impl SelectionRules {
 
     /// Returns whether packages may come from the archive `release`.
     #[must_use]
-    pub fn allows_archive(&self, release: &ArchiveRelease) -> bool {
+    pub fn allows_archive(&self, release: &AptArchiveIdentity) -> bool {
         if self.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_target_archive(release)) {
             return false;
         }
@@ -182,7 +198,7 @@ impl SelectionRules {
 
     /// Returns whether any of `releases` is a security archive.
     #[must_use]
-    pub fn is_security(&self, releases: &[ArchiveRelease]) -> bool {
+    pub fn has_security_archive(&self, releases: &[AptArchiveIdentity]) -> bool {
         let is_security_archive =
             |release| self.security.iter().any(|p| p.matches(release, &self.distribution));
         releases.iter().any(is_security_archive)
@@ -191,7 +207,7 @@ impl SelectionRules {
     /// Returns whether any of `releases` is not allowed. If so, the file that apt would download
     /// must be checked too, with [`Self::uri_rejection`].
     #[must_use]
-    pub fn has_disallowed_archive(&self, releases: &[ArchiveRelease]) -> bool {
+    pub fn has_disallowed_archive(&self, releases: &[AptArchiveIdentity]) -> bool {
         releases.iter().any(|release| !self.allows_archive(release))
     }
 
@@ -199,10 +215,14 @@ impl SelectionRules {
     /// belongs to an allowed archive in `releases`. apt treats equal versions from different
     /// archives as one, even if their files differ.
     #[must_use]
-    pub fn uri_rejection(&self, releases: &[ArchiveRelease], uri: &str) -> Option<KeepBackReason> {
+    pub fn uri_rejection(
+        &self,
+        releases: &[AptArchiveIdentity],
+        uri: &str,
+    ) -> Option<KeepBackReason> {
         let longest_match =
             releases.iter().filter_map(|release| release.matching_base_len(uri)).max();
-        let owner = |release: &&ArchiveRelease| {
+        let owner = |release: &&AptArchiveIdentity| {
             longest_match.is_some() && release.matching_base_len(uri) == longest_match
         };
         if releases.iter().filter(owner).any(|release| self.allows_archive(release)) {
@@ -215,7 +235,7 @@ impl SelectionRules {
         Some(KeepBackReason::new(KeepBackCode::Origin, text))
     }
 
-    fn origin_rejection(&self, releases: &[ArchiveRelease]) -> Option<KeepBackReason> {
+    fn origin_rejection(&self, releases: &[AptArchiveIdentity]) -> Option<KeepBackReason> {
         self.patterns.as_ref()?;
         if releases.iter().any(|release| self.allows_archive(release)) {
             return None;
@@ -223,13 +243,14 @@ impl SelectionRules {
         let text = match releases {
             [] => "the archive that it comes from is unknown".to_owned(),
             releases => {
-                let named: Vec<String> = releases.iter().map(ArchiveRelease::to_string).collect();
+                let named: Vec<String> =
+                    releases.iter().map(AptArchiveIdentity::to_string).collect();
                 format!("it comes from {}, which packages.origins leaves out", named.join("; "))
             }
         };
         // Leave the label out of the pattern: it adds nothing, and may contain a comma.
-        let pattern = |release: &ArchiveRelease| {
-            ArchiveRelease { label: String::new(), ..release.clone() }.to_string()
+        let pattern = |release: &AptArchiveIdentity| {
+            AptArchiveIdentity { label: String::new(), ..release.clone() }.to_string()
         };
         Some(KeepBackReason {
             archive: releases.first().map(pattern),
@@ -242,16 +263,23 @@ impl SelectionRules {
 mod tests {
     use super::*;
 
-    fn debian() -> Distribution {
-        Distribution::parse("NAME=\"Debian GNU/Linux\"\nVERSION_CODENAME=bookworm\nID=debian\n")
+    fn debian_distribution() -> LinuxDistribution {
+        LinuxDistribution::parse_os_release(
+            "NAME=\"Debian GNU/Linux\"\nVERSION_CODENAME=bookworm\nID=debian\n",
+        )
     }
 
-    fn ubuntu() -> Distribution {
-        Distribution::parse("ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME='noble'\n")
+    fn ubuntu_distribution() -> LinuxDistribution {
+        LinuxDistribution::parse_os_release("ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME='noble'\n")
     }
 
-    fn release(origin: &str, suite: &str, codename: &str, label: &str) -> ArchiveRelease {
-        ArchiveRelease {
+    fn sample_archive_release(
+        origin: &str,
+        suite: &str,
+        codename: &str,
+        label: &str,
+    ) -> AptArchiveIdentity {
+        AptArchiveIdentity {
             origin: origin.into(),
             label: label.into(),
             suite: suite.into(),
@@ -264,12 +292,15 @@ mod tests {
 
     #[test]
     fn a_version_in_two_archives_is_taken_only_from_the_allowed_one() {
-        let debian = SelectionRules::new(&Origins::Distribution, debian()).unwrap();
-        let mut inside = release("Vendor", "x", "bookworm", "Vendor");
+        let debian =
+            PackageSelectionRules::new(&AllowedOrigins::Distribution, debian_distribution())
+                .unwrap();
+        let mut inside = sample_archive_release("Vendor", "x", "bookworm", "Vendor");
         inside.base = "http://deb.example.com/debian/vendor/".into();
-        let both = [release("Debian", "stable", "bookworm", "Debian"), inside];
+        let both = [sample_archive_release("Debian", "stable", "bookworm", "Debian"), inside];
         assert!(debian.has_disallowed_archive(&both) && !debian.has_disallowed_archive(&both[..1]));
-        let is_accepted = |rules: &SelectionRules, uri| rules.uri_rejection(&both, uri).is_none();
+        let is_accepted =
+            |rules: &PackageSelectionRules, uri| rules.uri_rejection(&both, uri).is_none();
         assert!(is_accepted(&debian, "http://deb.example.com/debian/pool/a.deb"));
         for uri in [
             "http://deb.example.com/debian/vendor/pool/a.deb",
@@ -280,142 +311,236 @@ mod tests {
             assert!(!is_accepted(&debian, uri), "{uri}");
         }
         assert!(
-            !SelectionRules::new(&Origins::All, Distribution::default())
+            !PackageSelectionRules::new(&AllowedOrigins::All, LinuxDistribution::default())
                 .unwrap()
                 .has_disallowed_archive(&both)
         );
     }
 
-    fn is_allowed(
-        origins: &Origins,
-        distribution: Distribution,
-        releases: &[ArchiveRelease],
+    fn is_allowed_by_origins(
+        origins: &AllowedOrigins,
+        distribution: LinuxDistribution,
+        releases: &[AptArchiveIdentity],
     ) -> bool {
-        let candidate = Candidate { name: "a", arch: "all", version: "1", is_new: false, releases };
-        SelectionRules::new(origins, distribution).unwrap().keep_back_reason(candidate).is_none()
+        let candidate =
+            CandidatePackage { name: "a", arch: "all", version: "1", is_new: false, releases };
+        PackageSelectionRules::new(origins, distribution)
+            .unwrap()
+            .keep_back_reason(candidate)
+            .is_none()
     }
 
     #[test]
     fn debian_and_ubuntu_archives_are_classified_as_distribution_or_security() {
         let debian_rows = [
-            (release("Debian", "oldstable", "bookworm", "Debian"), true, false),
-            (release("Debian", "oldstable-updates", "bookworm-updates", "Debian"), true, false),
+            (sample_archive_release("Debian", "oldstable", "bookworm", "Debian"), true, false),
             (
-                release("Debian", "oldstable-security", "bookworm-security", "Debian-Security"),
+                sample_archive_release("Debian", "oldstable-updates", "bookworm-updates", "Debian"),
+                true,
+                false,
+            ),
+            (
+                sample_archive_release(
+                    "Debian",
+                    "oldstable-security",
+                    "bookworm-security",
+                    "Debian-Security",
+                ),
                 true,
                 true,
             ),
             (
-                release("Debian Backports", "x", "bookworm-backports", "Debian Backports"),
+                sample_archive_release(
+                    "Debian Backports",
+                    "x",
+                    "bookworm-backports",
+                    "Debian Backports",
+                ),
                 false,
                 false,
             ),
-            (release("Debian", "stable", "trixie", "Debian"), false, false),
-            (release("Docker", "bookworm", "bookworm", "Docker CE"), false, false),
+            (sample_archive_release("Debian", "stable", "trixie", "Debian"), false, false),
+            (sample_archive_release("Docker", "bookworm", "bookworm", "Docker CE"), false, false),
         ];
         let ubuntu_rows = [
-            (release("Ubuntu", "noble", "noble", "Ubuntu"), true, false),
-            (release("Ubuntu", "noble-updates", "noble", "Ubuntu"), true, false),
-            (release("Ubuntu", "noble-security", "noble", "Ubuntu"), true, true),
-            (release("UbuntuESM", "noble-infra-security", "noble", "UbuntuESM"), true, true),
-            (release("UbuntuESMApps", "noble-apps-security", "noble", "x"), true, true),
-            (release("UbuntuESM", "noble-infra-updates", "noble", "UbuntuESM"), true, false),
-            (release("UbuntuESMApps", "noble-apps-updates", "noble", "x"), true, false),
-            (release("UbuntuFIPS", "noble", "noble", "UbuntuFIPS"), true, true),
-            (release("UbuntuFIPSUpdates", "noble-updates", "noble", "x"), true, true),
-            (release("UbuntuFIPS", "jammy", "jammy", "UbuntuFIPS"), false, false),
-            (release("Ubuntu", "noble-proposed", "noble", "Ubuntu"), false, false),
-            (release("Ubuntu", "noble-backports", "noble", "Ubuntu"), false, false),
+            (sample_archive_release("Ubuntu", "noble", "noble", "Ubuntu"), true, false),
+            (sample_archive_release("Ubuntu", "noble-updates", "noble", "Ubuntu"), true, false),
+            (sample_archive_release("Ubuntu", "noble-security", "noble", "Ubuntu"), true, true),
+            (
+                sample_archive_release("UbuntuESM", "noble-infra-security", "noble", "UbuntuESM"),
+                true,
+                true,
+            ),
+            (
+                sample_archive_release("UbuntuESMApps", "noble-apps-security", "noble", "x"),
+                true,
+                true,
+            ),
+            (
+                sample_archive_release("UbuntuESM", "noble-infra-updates", "noble", "UbuntuESM"),
+                true,
+                false,
+            ),
+            (
+                sample_archive_release("UbuntuESMApps", "noble-apps-updates", "noble", "x"),
+                true,
+                false,
+            ),
+            (sample_archive_release("UbuntuFIPS", "noble", "noble", "UbuntuFIPS"), true, true),
+            (
+                sample_archive_release("UbuntuFIPSUpdates", "noble-updates", "noble", "x"),
+                true,
+                true,
+            ),
+            (sample_archive_release("UbuntuFIPS", "jammy", "jammy", "UbuntuFIPS"), false, false),
+            (sample_archive_release("Ubuntu", "noble-proposed", "noble", "Ubuntu"), false, false),
+            (sample_archive_release("Ubuntu", "noble-backports", "noble", "Ubuntu"), false, false),
         ];
-        for (distribution, rows) in [(debian(), &debian_rows[..]), (ubuntu(), &ubuntu_rows[..])] {
+        for (distribution, rows) in
+            [(debian_distribution(), &debian_rows[..]), (ubuntu_distribution(), &ubuntu_rows[..])]
+        {
             for (release, own, security) in rows {
-                let accepts = |origins: &Origins| {
-                    is_allowed(origins, distribution.clone(), std::slice::from_ref(release))
+                let accepts = |origins: &AllowedOrigins| {
+                    is_allowed_by_origins(
+                        origins,
+                        distribution.clone(),
+                        std::slice::from_ref(release),
+                    )
                 };
-                assert_eq!(accepts(&Origins::Distribution), *own, "{release:?}");
-                assert_eq!(accepts(&Origins::Security), *security, "{release:?}");
-                assert!(accepts(&Origins::All), "{release:?}");
+                assert_eq!(accepts(&AllowedOrigins::Distribution), *own, "{release:?}");
+                assert_eq!(accepts(&AllowedOrigins::Security), *security, "{release:?}");
+                assert!(accepts(&AllowedOrigins::All), "{release:?}");
             }
         }
     }
 
     #[test]
     fn is_like_matches_id_and_id_like() {
-        let rocky = Distribution::parse("ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n");
+        let rocky =
+            LinuxDistribution::parse_os_release("ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n");
         for (id, expected) in [("rocky", true), ("fedora", true), ("debian", false), ("", false)] {
-            assert_eq!(rocky.is_like(id), expected, "{id}");
+            assert_eq!(rocky.is_or_derives_from(id), expected, "{id}");
         }
-        assert!(debian().is_like("debian") && ubuntu().is_like("debian"));
+        assert!(
+            debian_distribution().is_or_derives_from("debian")
+                && ubuntu_distribution().is_or_derives_from("debian")
+        );
     }
 
     #[test]
     fn a_version_needs_at_least_one_allowed_archive() {
-        let security = release("Debian", "x", "bookworm-security", "Debian-Security");
-        let other = release("Docker", "x", "y", "z");
-        assert!(is_allowed(&Origins::Security, debian(), &[other.clone(), security]));
-        assert!(!is_allowed(&Origins::Security, debian(), &[other]));
-        assert!(!is_allowed(&Origins::Distribution, debian(), &[]));
-        assert!(is_allowed(&Origins::All, debian(), &[]));
+        let security =
+            sample_archive_release("Debian", "x", "bookworm-security", "Debian-Security");
+        let other = sample_archive_release("Docker", "x", "y", "z");
+        assert!(is_allowed_by_origins(
+            &AllowedOrigins::Security,
+            debian_distribution(),
+            &[other.clone(), security]
+        ));
+        assert!(!is_allowed_by_origins(&AllowedOrigins::Security, debian_distribution(), &[other]));
+        assert!(!is_allowed_by_origins(&AllowedOrigins::Distribution, debian_distribution(), &[]));
+        assert!(is_allowed_by_origins(&AllowedOrigins::All, debian_distribution(), &[]));
     }
 
     #[test]
     fn a_pattern_list_may_contain_a_keyword() {
-        let origins = Origins::Patterns(vec!["security".into(), "o=Docker".into()]);
-        let accepts = |release| is_allowed(&origins, debian(), &[release]);
-        assert!(accepts(release("Debian", "x", "bookworm-security", "Debian-Security")));
-        assert!(accepts(release("Docker", "x", "y", "z")));
-        assert!(!accepts(release("Debian", "x", "bookworm", "Debian")));
+        let origins = AllowedOrigins::Patterns(vec!["security".into(), "o=Docker".into()]);
+        let accepts = |release| is_allowed_by_origins(&origins, debian_distribution(), &[release]);
+        assert!(accepts(sample_archive_release(
+            "Debian",
+            "x",
+            "bookworm-security",
+            "Debian-Security"
+        )));
+        assert!(accepts(sample_archive_release("Docker", "x", "y", "z")));
+        assert!(!accepts(sample_archive_release("Debian", "x", "bookworm", "Debian")));
     }
 
     #[test]
     fn an_unknown_distribution_needs_patterns() {
-        let mint = Distribution::parse("ID=linuxmint\nVERSION_CODENAME=wilma\n");
-        for origins in [Origins::Distribution, Origins::Security] {
-            let error = SelectionRules::new(&origins, mint.clone()).unwrap_err().to_string();
+        let mint = LinuxDistribution::parse_os_release("ID=linuxmint\nVERSION_CODENAME=wilma\n");
+        for origins in [AllowedOrigins::Distribution, AllowedOrigins::Security] {
+            let error = PackageSelectionRules::new(&origins, mint.clone()).unwrap_err().to_string();
             assert!(error.contains("\"linuxmint\"") && error.contains("packages.origins"));
         }
-        let patterns = Origins::Patterns(vec!["o=linuxmint,n=${codename}".into()]);
-        assert!(is_allowed(&patterns, mint, &[release("linuxmint", "x", "wilma", "y")]));
+        let patterns = AllowedOrigins::Patterns(vec!["o=linuxmint,n=${codename}".into()]);
+        assert!(is_allowed_by_origins(
+            &patterns,
+            mint,
+            &[sample_archive_release("linuxmint", "x", "wilma", "y")]
+        ));
     }
 
     #[test]
     fn a_derivative_uses_its_own_archives_and_those_of_its_base() {
-        let mint = Distribution::parse(
+        let mint = LinuxDistribution::parse_os_release(
             "ID=linuxmint\nID_LIKE=\"ubuntu debian\"\nVERSION_CODENAME=zara\nUBUNTU_CODENAME=noble\n",
         );
-        let raspbian =
-            Distribution::parse("ID=raspbian\nID_LIKE=debian\nVERSION_CODENAME=bookworm\n");
+        let raspbian = LinuxDistribution::parse_os_release(
+            "ID=raspbian\nID_LIKE=debian\nVERSION_CODENAME=bookworm\n",
+        );
         for (distribution, release, own, security) in [
-            (&mint, release("linuxmint", "zara", "zara", "linuxmint"), true, false),
-            (&mint, release("Ubuntu", "noble-updates", "noble", "Ubuntu"), true, false),
-            (&mint, release("Ubuntu", "noble-security", "noble", "Ubuntu"), true, true),
-            (&mint, release("Ubuntu", "noble-backports", "noble", "Ubuntu"), false, false),
-            (&mint, release("Docker", "noble", "noble", "Docker CE"), false, false),
-            (&raspbian, release("Raspbian", "oldstable", "bookworm", "Raspbian"), true, false),
+            (&mint, sample_archive_release("linuxmint", "zara", "zara", "linuxmint"), true, false),
+            (
+                &mint,
+                sample_archive_release("Ubuntu", "noble-updates", "noble", "Ubuntu"),
+                true,
+                false,
+            ),
+            (
+                &mint,
+                sample_archive_release("Ubuntu", "noble-security", "noble", "Ubuntu"),
+                true,
+                true,
+            ),
+            (
+                &mint,
+                sample_archive_release("Ubuntu", "noble-backports", "noble", "Ubuntu"),
+                false,
+                false,
+            ),
+            (&mint, sample_archive_release("Docker", "noble", "noble", "Docker CE"), false, false),
+            (
+                &raspbian,
+                sample_archive_release("Raspbian", "oldstable", "bookworm", "Raspbian"),
+                true,
+                false,
+            ),
             // Debian's packages are built for a different CPU than Raspbian's.
-            (&raspbian, release("Debian", "oldstable", "bookworm", "Debian"), false, false),
+            (
+                &raspbian,
+                sample_archive_release("Debian", "oldstable", "bookworm", "Debian"),
+                false,
+                false,
+            ),
         ] {
-            let accepts = |origins: &Origins| {
-                let rules = SelectionRules::new(origins, distribution.clone());
+            let accepts = |origins: &AllowedOrigins| {
+                let rules = PackageSelectionRules::new(origins, distribution.clone());
                 rules.is_ok_and(|rules| rules.allows_archive(&release))
             };
-            assert_eq!(accepts(&Origins::Distribution), own, "{release:?}");
-            assert_eq!(accepts(&Origins::Security), security, "{release:?}");
+            assert_eq!(accepts(&AllowedOrigins::Distribution), own, "{release:?}");
+            assert_eq!(accepts(&AllowedOrigins::Security), security, "{release:?}");
         }
-        let error = SelectionRules::new(&Origins::Distribution, Distribution::parse("ID=debian\n"))
-            .unwrap_err()
-            .to_string();
+        let error = PackageSelectionRules::new(
+            &AllowedOrigins::Distribution,
+            LinuxDistribution::parse_os_release("ID=debian\n"),
+        )
+        .unwrap_err()
+        .to_string();
         assert!(error.contains("VERSION_CODENAME"), "{error}");
     }
 
     #[test]
     fn an_excluded_kernel_is_reported_with_the_setting_that_allows_it() {
-        let proxmox = release("Proxmox", "stable", "bookworm", "Proxmox Debian, Repository");
-        let rules = SelectionRules::new(&Origins::Distribution, debian()).unwrap();
+        let proxmox =
+            sample_archive_release("Proxmox", "stable", "bookworm", "Proxmox Debian, Repository");
+        let rules =
+            PackageSelectionRules::new(&AllowedOrigins::Distribution, debian_distribution())
+                .unwrap();
         let kept = |name: &str| {
             let (version, releases) = ("2", std::slice::from_ref(&proxmox));
-            let found = Candidate { name, arch: "amd64", version, is_new: false, releases };
-            KeptBack {
+            let found = CandidatePackage { name, arch: "amd64", version, is_new: false, releases };
+            KeptBackPackage {
                 name: name.to_owned(),
                 arch: "amd64".to_owned(),
                 installed: Some("1".to_owned()),
@@ -435,17 +560,18 @@ mod tests {
 
     #[test]
     fn a_site_pattern_matches_any_mirror_in_a_list() {
-        let mirrored = ArchiveRelease {
+        let mirrored = AptArchiveIdentity {
             site: "mirror.example.com deb.example.com".into(),
-            ..release("Debian", "x", "bookworm", "Debian")
+            ..sample_archive_release("Debian", "x", "bookworm", "Debian")
         };
-        let is_match = |text| OriginPattern::parse(text).unwrap().matches(&mirrored, &debian());
+        let is_match =
+            |text| OriginPattern::parse(text).unwrap().matches(&mirrored, &debian_distribution());
         assert!(is_match("site=deb.example.com") && !is_match("site=example.com"));
     }
 
     #[test]
     fn every_part_of_a_pattern_must_match_and_star_is_a_wildcard() {
-        let docker = release("Docker", "bookworm", "", "Docker CE");
+        let docker = sample_archive_release("Docker", "bookworm", "", "Docker CE");
         for (text, expected) in [
             ("o=Docker", true),
             ("origin=Docker, suite=${codename}", true),
@@ -458,11 +584,14 @@ mod tests {
             ("n=*", true),
         ] {
             let pattern = OriginPattern::parse(text).unwrap();
-            assert_eq!(pattern.matches(&docker, &debian()), expected, "{text}");
+            assert_eq!(pattern.matches(&docker, &debian_distribution()), expected, "{text}");
         }
-        let inc = release("Docker, Inc.", "bookworm", "", "");
+        let inc = sample_archive_release("Docker, Inc.", "bookworm", "", "");
         let pattern = OriginPattern::parse("o=Docker\\, *,a=${codename}").unwrap();
-        assert!(pattern.matches(&inc, &debian()) && !pattern.matches(&docker, &debian()));
+        assert!(
+            pattern.matches(&inc, &debian_distribution())
+                && !pattern.matches(&docker, &debian_distribution())
+        );
         for (text, expected_error) in [
             ("Docker", "has no \"=\""),
             ("", "has no \"=\""),
@@ -478,14 +607,15 @@ mod tests {
 
     #[test]
     fn deny_list_wins_and_new_dependencies_bypass_the_allow_list() {
-        let rules = SelectionRules {
+        let rules = PackageSelectionRules {
             allow: vec!["lib*".into(), "a".into()],
             deny: vec!["libx*".into()],
             new_dependencies: false,
-            ..SelectionRules::new(&Origins::All, debian()).unwrap()
+            ..PackageSelectionRules::new(&AllowedOrigins::All, debian_distribution()).unwrap()
         };
-        let code = |rules: &SelectionRules, name: &str, is_new| {
-            let candidate = Candidate { name, arch: "all", version: "1", is_new, releases: &[] };
+        let code = |rules: &PackageSelectionRules, name: &str, is_new| {
+            let candidate =
+                CandidatePackage { name, arch: "all", version: "1", is_new, releases: &[] };
             rules.keep_back_reason(candidate).map(|why| why.code.to_string()).unwrap_or_default()
         };
         for (name, is_new, expected) in [
@@ -498,18 +628,18 @@ mod tests {
         ] {
             assert_eq!(code(&rules, name, is_new), expected, "{name}");
         }
-        let open = SelectionRules { new_dependencies: true, ..rules };
+        let open = PackageSelectionRules { new_dependencies: true, ..rules };
         assert_eq!(code(&open, "b", true), "", "a new dependency need not match packages.allow");
     }
 
     #[test]
     fn an_unverified_version_is_kept_back_even_from_an_allowed_archive() {
-        let rules = SelectionRules {
+        let rules = PackageSelectionRules {
             canary: Some(("canary".into(), SoakedVersions::default())),
-            ..SelectionRules::new(&Origins::All, debian()).unwrap()
+            ..PackageSelectionRules::new(&AllowedOrigins::All, debian_distribution()).unwrap()
         };
         let candidate =
-            Candidate { name: "a", arch: "all", version: "1", is_new: true, releases: &[] };
+            CandidatePackage { name: "a", arch: "all", version: "1", is_new: true, releases: &[] };
         let why = rules.keep_back_reason(candidate).unwrap();
         assert_eq!(
             (why.code.as_str(), why.text.as_str()),
@@ -519,8 +649,14 @@ mod tests {
 
     #[test]
     fn sid_is_allowed_only_on_debian_without_version_id() {
-        let sid = [release("Debian", "unstable", "sid", "Debian")];
-        let takes = |text| is_allowed(&Origins::Distribution, Distribution::parse(text), &sid);
+        let sid = [sample_archive_release("Debian", "unstable", "sid", "Debian")];
+        let takes = |text| {
+            is_allowed_by_origins(
+                &AllowedOrigins::Distribution,
+                LinuxDistribution::parse_os_release(text),
+                &sid,
+            )
+        };
         assert!(takes("ID=debian\nVERSION_CODENAME=forky\n"));
         assert!(!takes("ID=debian\nVERSION_CODENAME=trixie\nVERSION_ID=13\n"));
     }

@@ -3,12 +3,12 @@
 
 use std::fmt;
 
-use crate::glob::matches;
+use crate::glob::matches_glob;
 
 /// The identifying fields of a signed archive's Release file, and the archive's location
 /// (`apt_preferences(5)`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ArchiveRelease {
+pub struct AptArchiveIdentity {
     /// `o`: Origin (`DebianSystem`).
     pub origin: String,
     /// `l`: Label (`Debian-Security`).
@@ -26,7 +26,7 @@ pub struct ArchiveRelease {
     pub base: String,
 }
 
-impl ArchiveRelease {
+impl AptArchiveIdentity {
     /// Returns the length of the archive's base URI if `uri` lies below it.
     pub(super) fn matching_base_len(&self, uri: &str) -> Option<usize> {
         let base = self.base.trim_end_matches('/');
@@ -35,7 +35,7 @@ impl ArchiveRelease {
     }
 }
 
-impl fmt::Display for ArchiveRelease {
+impl fmt::Display for AptArchiveIdentity {
     /// Formats the archive as an origin pattern: `o=Debian,n=bookworm,l=Debian`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let parts = [("o", &self.origin), ("n", &self.codename), ("l", &self.label)];
@@ -46,9 +46,9 @@ impl fmt::Display for ArchiveRelease {
     }
 }
 
-/// A field of an [`ArchiveRelease`] that an origin pattern can match.
+/// A field of an [`AptArchiveIdentity`] that an origin pattern can match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReleaseField {
+enum AptReleaseField {
     Origin,
     Label,
     Suite,
@@ -57,7 +57,7 @@ enum ReleaseField {
     Site,
 }
 
-impl ReleaseField {
+impl AptReleaseField {
     /// Parses a field name, in the short or long form that apt's own patterns use.
     fn from_name(name: &str) -> Option<Self> {
         Some(match name {
@@ -71,7 +71,7 @@ impl ReleaseField {
         })
     }
 
-    fn value_in(self, release: &ArchiveRelease) -> &str {
+    fn value_in(self, release: &AptArchiveIdentity) -> &str {
         match self {
             Self::Origin => &release.origin,
             Self::Label => &release.label,
@@ -86,11 +86,11 @@ impl ReleaseField {
 /// A pattern that selects archives by their Release fields: `o=Debian,n=${codename}-security`.
 /// Every part must match. `*` is a wildcard, and `\\,` is a literal comma.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OriginPattern(Vec<(ReleaseField, String)>);
+pub struct OriginPattern(Vec<(AptReleaseField, String)>);
 
 /// Why a string is not a valid [`OriginPattern`].
 #[derive(Debug, thiserror::Error)]
-pub enum PatternError {
+pub enum OriginPatternError {
     #[error("{0:?} has no \"=\"")]
     NoEqualsSign(String),
     #[error("{0:?} is none of o, l, a, n, c and site")]
@@ -103,18 +103,20 @@ pub enum PatternError {
 
 impl OriginPattern {
     /// Parses an origin pattern from comma-separated `key=glob` parts.
-    pub fn parse(text: &str) -> Result<Self, PatternError> {
+    pub fn parse(text: &str) -> Result<Self, OriginPatternError> {
         let part = |part: &str| {
-            let (key, glob) =
-                part.split_once('=').ok_or_else(|| PatternError::NoEqualsSign(part.to_owned()))?;
-            let field = ReleaseField::from_name(key.trim());
-            let field = field.ok_or_else(|| PatternError::UnknownField(key.trim().to_owned()))?;
+            let (key, glob) = part
+                .split_once('=')
+                .ok_or_else(|| OriginPatternError::NoEqualsSign(part.to_owned()))?;
+            let field = AptReleaseField::from_name(key.trim());
+            let field =
+                field.ok_or_else(|| OriginPatternError::UnknownField(key.trim().to_owned()))?;
             let glob = glob.trim();
             if glob.is_empty() {
-                return Err(PatternError::NoValue(part.to_owned()));
+                return Err(OriginPatternError::NoValue(part.to_owned()));
             }
-            if let Some(unknown) = unknown_variable(glob) {
-                return Err(PatternError::UnknownVariable(unknown));
+            if let Some(unknown) = find_unknown_pattern_variable(glob) {
+                return Err(OriginPatternError::UnknownVariable(unknown));
             }
             Ok((field, glob.to_owned()))
         };
@@ -127,13 +129,15 @@ impl OriginPattern {
     /// Returns whether the archive `release` matches the pattern. `distribution` supplies the
     /// values of variables.
     #[must_use]
-    pub fn matches(&self, release: &ArchiveRelease, distribution: &Distribution) -> bool {
-        let part = |(field, glob): &(ReleaseField, String)| {
+    pub fn matches(&self, release: &AptArchiveIdentity, distribution: &LinuxDistribution) -> bool {
+        let part = |(field, glob): &(AptReleaseField, String)| {
             let glob = distribution.expand_variables(glob);
             match field {
                 // An archive with a mirror list has several sites.
-                ReleaseField::Site => release.site.split(' ').any(|site| matches(&glob, site)),
-                _ => matches(&glob, field.value_in(release)),
+                AptReleaseField::Site => {
+                    release.site.split(' ').any(|site| matches_glob(&glob, site))
+                }
+                _ => matches_glob(&glob, field.value_in(release)),
             }
         };
         self.0.iter().all(part)
@@ -141,21 +145,21 @@ impl OriginPattern {
 }
 
 /// Returns the first `${…}` in `text` that is not a known variable.
-fn unknown_variable(text: &str) -> Option<String> {
+fn find_unknown_pattern_variable(text: &str) -> Option<String> {
     let mut parts = text.split("${");
     parts.next();
     let names = parts.map(|part| part.split_once('}').map_or(part, |(name, _)| name));
-    let mut unknown = names.filter(|name| !VARIABLES.contains(name));
+    let mut unknown = names.filter(|name| !ORIGIN_PATTERN_VARIABLES.contains(name));
     unknown.next().map(|name| format!("${{{name}}}"))
 }
 
 /// The variables that origin patterns may use. `distro_codename` is unattended-upgrades' name for
 /// `codename`.
-const VARIABLES: [&str; 3] = ["codename", "distro_id", "distro_codename"];
+const ORIGIN_PATTERN_VARIABLES: [&str; 3] = ["codename", "distro_id", "distro_codename"];
 
 /// The running distribution, as described by os-release(5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Distribution {
+pub struct LinuxDistribution {
     /// `ID`, such as `debian` or `ubuntu`. Empty if unknown.
     pub id: String,
     /// `ID_LIKE`: the distributions that this one derives from, separated by spaces.
@@ -168,10 +172,10 @@ pub struct Distribution {
     pub base: String,
 }
 
-impl Distribution {
+impl LinuxDistribution {
     /// Parses the contents of an os-release file.
     #[must_use]
-    pub fn parse(os_release: &str) -> Self {
+    pub fn parse_os_release(os_release: &str) -> Self {
         let value = |key: &str| {
             let mut values = os_release.lines().filter_map(|line| {
                 let value = line.trim().strip_prefix(key)?.strip_prefix('=')?;
@@ -191,12 +195,12 @@ impl Distribution {
 
     /// Returns whether this distribution is `id` or derives from it.
     #[must_use]
-    pub fn is_like(&self, id: &str) -> bool {
+    pub fn is_or_derives_from(&self, id: &str) -> bool {
         self.id == id || self.like.split_whitespace().any(|word| word == id)
     }
 
     /// Returns the distribution's name as it appears in the `Origin` field of Release files.
-    fn origin(&self) -> &str {
+    fn apt_origin_name(&self) -> &str {
         match self.id.as_str() {
             "debian" => "Debian",
             "ubuntu" => "Ubuntu",
@@ -215,7 +219,7 @@ impl Distribution {
             let (release, security) = builtin_archive_patterns(id);
             (fill(release), fill(security))
         };
-        let base_id = ["ubuntu", "debian"].into_iter().find(|id| self.is_like(id));
+        let base_id = ["ubuntu", "debian"].into_iter().find(|id| self.is_or_derives_from(id));
         let Some(base_id) = base_id else { return (Vec::new(), Vec::new()) };
         if ["ubuntu", "debian"].contains(&self.id.as_str()) {
             let (mut release, security) = patterns_for(&self.id, "${codename}");
@@ -243,7 +247,7 @@ impl Distribution {
     fn expand_variables(&self, glob: &str) -> String {
         glob.replace("${distro_codename}", &self.codename)
             .replace("${codename}", &self.codename)
-            .replace("${distro_id}", self.origin())
+            .replace("${distro_id}", self.apt_origin_name())
     }
 }
 
@@ -275,7 +279,7 @@ fn builtin_archive_patterns(id: &str) -> (&'static [&'static str], &'static [&'s
 
 /// The archives that packages may come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Origins {
+pub enum AllowedOrigins {
     /// The distribution's own release, updates and security archives.
     #[default]
     Distribution,
@@ -287,9 +291,9 @@ pub enum Origins {
     Patterns(Vec<String>),
 }
 
-/// Why [`Origins`] cannot be resolved to patterns.
+/// Why [`AllowedOrigins`] cannot be resolved to patterns.
 #[derive(Debug, thiserror::Error)]
-pub enum OriginsError {
+pub enum AllowedOriginsError {
     /// os-release does not name the release.
     #[error(
         "cannot determine the distribution's release, because /etc/os-release has no VERSION_CODENAME: list \
@@ -303,10 +307,10 @@ pub enum OriginsError {
     UnknownDistribution(String),
     /// A pattern is malformed.
     #[error(transparent)]
-    Pattern(#[from] PatternError),
+    Pattern(#[from] OriginPatternError),
 }
 
-impl Origins {
+impl AllowedOrigins {
     /// The keywords that `packages.origins` accepts, each with its value.
     pub const KEYWORDS: [(&'static str, Self); 3] =
         [("distribution", Self::Distribution), ("security", Self::Security), ("all", Self::All)];
@@ -324,8 +328,8 @@ impl Origins {
     /// If the distribution's archives are unknown, or a pattern is malformed.
     pub(super) fn patterns(
         &self,
-        distribution: &Distribution,
-    ) -> Result<Option<Vec<OriginPattern>>, OriginsError> {
+        distribution: &LinuxDistribution,
+    ) -> Result<Option<Vec<OriginPattern>>, AllowedOriginsError> {
         let texts = self.pattern_strings(distribution)?;
         let patterns = texts.iter().flatten().map(|text| OriginPattern::parse(text));
         let patterns: Vec<OriginPattern> = patterns.collect::<Result<_, _>>()?;
@@ -339,8 +343,8 @@ impl Origins {
     /// If the distribution's archives are unknown.
     pub fn pattern_strings(
         &self,
-        distribution: &Distribution,
-    ) -> Result<Option<Vec<String>>, OriginsError> {
+        distribution: &LinuxDistribution,
+    ) -> Result<Option<Vec<String>>, AllowedOriginsError> {
         let (release, security) = distribution.archive_patterns();
         let texts: Vec<String> = match self {
             Self::All => return Ok(None),
@@ -354,12 +358,12 @@ impl Origins {
                 each.collect::<Result<Vec<_>, _>>()?.concat()
             }
             Self::Distribution | Self::Security if distribution.codename.is_empty() => {
-                return Err(OriginsError::NoCodename);
+                return Err(AllowedOriginsError::NoCodename);
             }
             Self::Distribution if !release.is_empty() => [release, security].concat(),
             Self::Security if !security.is_empty() => security,
             Self::Distribution | Self::Security => {
-                return Err(OriginsError::UnknownDistribution(distribution.id.clone()));
+                return Err(AllowedOriginsError::UnknownDistribution(distribution.id.clone()));
             }
         };
         Ok(Some(texts))

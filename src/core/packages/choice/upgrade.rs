@@ -10,23 +10,23 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{ArchiveRelease, Distribution, code::KeepBackCode, kept_back::KeepBackReason};
+use super::{AptArchiveIdentity, LinuxDistribution, code::KeepBackCode, kept_back::KeepBackReason};
 
-/// Schema version of [`ReleaseState`].
-pub const SCHEMA: u32 = 1;
+/// Schema version of [`DistroReleaseState`].
+pub const DISTRO_RELEASE_STATE_SCHEMA: u32 = 1;
 /// The lowest pin priority at which apt upgrades from an archive automatically.
-const MIN_AUTOMATIC_PRIORITY: i32 = 101;
+const MIN_AUTO_UPGRADE_PIN_PRIORITY: i32 = 101;
 /// Minimum number of packages needed to infer a release upgrade from their versions.
-const MIN_PACKAGES_TO_COMPARE: usize = 50;
+const MIN_PACKAGES_TO_INFER_UPGRADE: usize = 50;
 /// A release upgrade is assumed if one in this many packages has a different upstream version. A
 /// stable release changes far fewer in its whole lifetime.
-const OUTDATED_SHARE_DIVISOR: usize = 4;
+const DISTRO_UPGRADE_SHARE_DIVISOR: usize = 4;
 
 /// An archive in apt's sources, with its version and pin priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfiguredArchive {
     /// The fields of the archive's Release file.
-    pub release: ArchiveRelease,
+    pub release: AptArchiveIdentity,
     /// `v`: Version (`12.4`); testing and unstable have none.
     pub version: String,
     /// The pin priority that apt gives to versions from this archive.
@@ -36,7 +36,7 @@ pub struct ConfiguredArchive {
 /// The distribution releases that this machine uses, and any unfinished upgrade. The executor
 /// stores this on disk between checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseState {
+pub struct DistroReleaseState {
     schema: u32,
     /// The codename in os-release.
     codename: String,
@@ -49,15 +49,15 @@ pub struct ReleaseState {
     releases: BTreeSet<String>,
     /// The release upgrade that has begun since the other fields were recorded.
     #[serde(default)]
-    upgrade: Option<ReleaseUpgrade>,
+    upgrade: Option<DistroUpgrade>,
     /// The last confirmation by an administrator that a release upgrade was done.
     #[serde(default)]
-    confirmed: Option<UpgradeConfirmation>,
+    confirmed: Option<DistroUpgradeConfirmation>,
 }
 
 /// An upgrade to another distribution release that has begun and is not confirmed as done.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReleaseUpgrade {
+pub struct DistroUpgrade {
     /// Codename of the old release. Empty if lockkeeper never saw it.
     pub from: String,
     /// Codenames of the new releases, usually just one.
@@ -72,7 +72,7 @@ pub struct ReleaseUpgrade {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct UpgradeConfirmation {
+struct DistroUpgradeConfirmation {
     release: String,
     by: String,
     at: Timestamp,
@@ -81,7 +81,7 @@ struct UpgradeConfirmation {
 /// Counts of installed packages, by how their versions compare with the archives of the new
 /// release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct VersionCounts {
+pub struct UpgradeProgressCounts {
     /// Number of packages whose installed version is in the new release's archives.
     pub current: usize,
     /// Number of packages for which the new release's archives have only a newer version.
@@ -91,7 +91,7 @@ pub struct VersionCounts {
     pub outdated: usize,
 }
 
-impl VersionCounts {
+impl UpgradeProgressCounts {
     /// Counts a package that is older than its version in the new release.
     pub fn add_older(&mut self, installed: &str, newer: &str) {
         self.older += 1;
@@ -108,20 +108,20 @@ fn upstream_version(version: &str) -> &str {
 }
 
 /// Strips the suffix from a codename: `bookworm-security` → `bookworm`.
-fn bare_codename(codename: &str) -> &str {
+fn codename_without_suffix(codename: &str) -> &str {
     codename.split(['-', '/']).next().unwrap_or(codename)
 }
 
 /// Splits a release version into its numbers: `12.4` → `[12, 4]`.
-fn version_numbers(version: &str) -> Vec<u32> {
+fn release_version_numbers(version: &str) -> Vec<u32> {
     version.split('.').map_while(|part| part.split('-').next()?.parse().ok()).collect()
 }
 
-/// A comparison of the current os-release and apt sources with the stored [`ReleaseState`].
+/// A comparison of the current os-release and apt sources with the stored [`DistroReleaseState`].
 #[derive(Debug)]
-pub struct ReleaseComparison {
-    before: Option<ReleaseState>,
-    now: ReleaseState,
+pub struct DistroReleaseComparison {
+    before: Option<DistroReleaseState>,
+    now: DistroReleaseState,
     /// The releases that the machine may be upgrading to. Empty if nothing has changed.
     to: BTreeSet<String>,
     /// The releases in `to` have newly appeared. If false, only the installed versions can reveal
@@ -129,21 +129,21 @@ pub struct ReleaseComparison {
     has_new_release: bool,
 }
 
-impl ReleaseComparison {
+impl DistroReleaseComparison {
     /// Compares the stored state `before` with the current distribution and sources.
     #[must_use]
     pub fn new(
-        before: Option<ReleaseState>,
-        distribution: &Distribution,
+        before: Option<DistroReleaseState>,
+        distribution: &LinuxDistribution,
         sources: &[ConfiguredArchive],
     ) -> Self {
-        let codename = bare_codename(&distribution.codename).to_owned();
+        let codename = codename_without_suffix(&distribution.codename).to_owned();
         let is_rolling = distribution.version.is_empty();
         let original_codename = before.as_ref().map_or(&codename, |memory| &memory.codename);
         let known =
             before.as_ref().map(|memory| &memory.releases).filter(|known| !known.is_empty());
         let is_known = |source: &ConfiguredArchive| {
-            let release = bare_codename(&source.release.codename);
+            let release = codename_without_suffix(&source.release.codename);
             match known {
                 Some(known) => known.contains(release),
                 None => distribution
@@ -151,8 +151,9 @@ impl ReleaseComparison {
                     .is_none_or(|expected| expected == release),
             }
         };
-        let release =
-            |source: &ConfiguredArchive| bare_codename(&source.release.codename).to_owned();
+        let release = |source: &ConfiguredArchive| {
+            codename_without_suffix(&source.release.codename).to_owned()
+        };
         let distribution_sources: Vec<&ConfiguredArchive> = sources
             .iter()
             .filter(|source| {
@@ -175,7 +176,8 @@ impl ReleaseComparison {
             };
             // A release with a lower priority than the current one is a source for single packages,
             // not an upgrade target.
-            highest_priority(&same) >= highest_priority(&known).max(Some(MIN_AUTOMATIC_PRIORITY))
+            highest_priority(&same)
+                >= highest_priority(&known).max(Some(MIN_AUTO_UPGRADE_PIN_PRIORITY))
                 && !(has_running_release && distribution.is_newer_than(source))
         };
         let offered: BTreeSet<(String, bool)> = distribution_sources
@@ -204,12 +206,12 @@ impl ReleaseComparison {
             Some(known) if releases.is_empty() => known.clone(),
             _ => releases,
         };
-        let now = ReleaseState {
-            schema: SCHEMA,
+        let now = DistroReleaseState {
+            schema: DISTRO_RELEASE_STATE_SCHEMA,
             codename,
             is_rolling,
             releases,
-            ..ReleaseState::default()
+            ..DistroReleaseState::default()
         };
         Self { before, now, to, has_new_release }
     }
@@ -217,7 +219,7 @@ impl ReleaseComparison {
     /// Returns the releases that the installed packages must be compared with, or `None` if no
     /// comparison is needed.
     #[must_use]
-    pub fn possible_targets(&self) -> Option<&BTreeSet<String>> {
+    pub fn possible_upgrade_targets(&self) -> Option<&BTreeSet<String>> {
         (!self.to.is_empty()).then_some(&self.to)
     }
 
@@ -225,19 +227,19 @@ impl ReleaseComparison {
     /// compares the installed packages with the [possible targets](Self::possible_targets).
     /// `unfinished` means that dpkg has work left to do.
     #[must_use]
-    pub fn into_state(self, counts: VersionCounts, unfinished: bool) -> ReleaseState {
+    pub fn into_state(self, counts: UpgradeProgressCounts, unfinished: bool) -> DistroReleaseState {
         let Self { before, now, to, has_new_release } = self;
         let under_way = if has_new_release {
             // The upgrade is complete once no package of the old release is left.
             counts.current == 0 || counts.older > 0 || unfinished
         } else {
             !to.is_empty()
-                && counts.current + counts.older >= MIN_PACKAGES_TO_COMPARE
-                && counts.outdated * OUTDATED_SHARE_DIVISOR >= counts.current + counts.older
+                && counts.current + counts.older >= MIN_PACKAGES_TO_INFER_UPGRADE
+                && counts.outdated * DISTRO_UPGRADE_SHARE_DIVISOR >= counts.current + counts.older
         };
         let confirmed = before.as_ref().and_then(|memory| memory.confirmed.clone());
         if !under_way {
-            return ReleaseState { confirmed, ..now };
+            return DistroReleaseState { confirmed, ..now };
         }
         let original_codename = match &before {
             Some(memory) => memory.codename.clone(),
@@ -252,22 +254,27 @@ impl ReleaseComparison {
         let gone = known.and_then(|known| known.difference(&now.releases).next());
         let from = gone.unwrap_or(&original_codename).clone();
         let stranded = from == now.codename && !now.releases.contains(&from);
-        let upgrade = Some(ReleaseUpgrade { from, to, original_codename, stranded });
+        let upgrade = Some(DistroUpgrade { from, to, original_codename, stranded });
         match before {
-            Some(memory) => ReleaseState { upgrade, ..memory },
+            Some(memory) => DistroReleaseState { upgrade, ..memory },
             // The old release is unknown. Store no releases, or the next check would take the new
             // one for the old.
-            None if has_new_release => ReleaseState { releases: BTreeSet::new(), upgrade, ..now },
-            None => {
-                ReleaseState { codename: String::new(), releases: BTreeSet::new(), upgrade, ..now }
+            None if has_new_release => {
+                DistroReleaseState { releases: BTreeSet::new(), upgrade, ..now }
             }
+            None => DistroReleaseState {
+                codename: String::new(),
+                releases: BTreeSet::new(),
+                upgrade,
+                ..now
+            },
         }
     }
 }
 
 /// Why an upgrade cannot be confirmed as done.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfirmError {
+pub enum ConfirmDistroUpgradeError {
     /// No upgrade to this release is in progress.
     #[error("no upgrade to {0} is known")]
     Unknown(String),
@@ -283,16 +290,16 @@ pub enum ConfirmError {
     },
 }
 
-impl ReleaseState {
+impl DistroReleaseState {
     /// Returns the release upgrade that is in progress, if any.
     #[must_use]
-    pub fn upgrade(&self) -> Option<&ReleaseUpgrade> {
+    pub fn upgrade_in_progress(&self) -> Option<&DistroUpgrade> {
         self.upgrade.as_ref()
     }
 
     /// Returns the codenames of the releases that this machine uses.
     #[must_use]
-    pub fn releases(&self) -> &BTreeSet<String> {
+    pub fn codenames_in_use(&self) -> &BTreeSet<String> {
         &self.releases
     }
 
@@ -301,21 +308,25 @@ impl ReleaseState {
     ///
     /// # Errors
     /// If there is no upgrade to `release`, or only the sources have changed so far.
-    pub fn confirm(
+    pub fn confirm_distribution_upgrade(
         &mut self,
         release: &str,
         by: &str,
         at: Timestamp,
-        distribution: &Distribution,
-    ) -> Result<bool, ConfirmError> {
+        distribution: &LinuxDistribution,
+    ) -> Result<bool, ConfirmDistroUpgradeError> {
         let Some(upgrade) = self.upgrade.as_ref().filter(|upgrade| upgrade.to.contains(release))
         else {
             let known = self.releases.contains(release);
-            return if known { Ok(false) } else { Err(ConfirmError::Unknown(release.to_owned())) };
+            return if known {
+                Ok(false)
+            } else {
+                Err(ConfirmDistroUpgradeError::Unknown(release.to_owned()))
+            };
         };
-        let codename = bare_codename(&distribution.codename);
+        let codename = codename_without_suffix(&distribution.codename);
         if codename == upgrade.from {
-            return Err(ConfirmError::NotBegun {
+            return Err(ConfirmDistroUpgradeError::NotBegun {
                 from: upgrade.from.clone(),
                 to: release.to_owned(),
             });
@@ -325,17 +336,19 @@ impl ReleaseState {
         self.is_rolling = distribution.version.is_empty();
         self.upgrade = None;
         self.confirmed =
-            Some(UpgradeConfirmation { release: release.to_owned(), by: by.to_owned(), at });
+            Some(DistroUpgradeConfirmation { release: release.to_owned(), by: by.to_owned(), at });
         Ok(true)
     }
 }
 
-impl ReleaseUpgrade {
+impl DistroUpgrade {
     /// Returns whether `release` is an archive for the new release, from the distribution or from a
     /// third party.
     #[must_use]
-    pub fn is_target_archive(&self, release: &ArchiveRelease) -> bool {
-        [&release.codename, &release.suite].iter().any(|name| self.to.contains(bare_codename(name)))
+    pub fn is_target_archive(&self, release: &AptArchiveIdentity) -> bool {
+        [&release.codename, &release.suite]
+            .iter()
+            .any(|name| self.to.contains(codename_without_suffix(name)))
     }
 
     /// Returns the reason for keeping back packages of the new release.
@@ -362,9 +375,9 @@ impl ReleaseUpgrade {
     }
 }
 
-impl Distribution {
+impl LinuxDistribution {
     /// Returns whether `release` is an archive of this distribution or of one that it derives from.
-    fn is_own_or_base_archive(&self, release: &ArchiveRelease) -> bool {
+    fn is_own_or_base_archive(&self, release: &AptArchiveIdentity) -> bool {
         let same = |name: &str| name.eq_ignore_ascii_case(&release.origin);
         !release.origin.is_empty() && (same(&self.id) || self.like.split_whitespace().any(same))
     }
@@ -373,18 +386,19 @@ impl Distribution {
     /// is known.
     fn expected_codename<'a>(
         &'a self,
-        release: &ArchiveRelease,
+        release: &AptArchiveIdentity,
         own_codename: &'a str,
     ) -> Option<&'a str> {
         let own = self.id.eq_ignore_ascii_case(&release.origin);
-        Some(if own { own_codename } else { bare_codename(&self.base) })
+        Some(if own { own_codename } else { codename_without_suffix(&self.base) })
             .filter(|name| !name.is_empty())
     }
 
     /// Returns whether `source` is an archive of an earlier release of this same distribution. Such
     /// a leftover in the sources is harmless.
     fn is_newer_than(&self, source: &ConfiguredArchive) -> bool {
-        let (own, other) = (version_numbers(&self.version), version_numbers(&source.version));
+        let (own, other) =
+            (release_version_numbers(&self.version), release_version_numbers(&source.version));
         let is_own = self.id.eq_ignore_ascii_case(&source.release.origin);
         is_own && !other.is_empty() && own > other
     }

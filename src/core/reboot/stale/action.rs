@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The action chosen for a unit that still uses replaced files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum StaleAction {
+pub enum StaleUnitAction {
     /// Restart the unit at the end of an update.
     Restart,
     /// Have systemd re-execute itself, which disrupts no service.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::action::StaleAction;
+pub use self::action::StaleUnitAction;
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
-    glob::any_matches,
+    glob::matches_any_glob,
     reboot::reason::RebootReason,
 };
 
@@ -17,7 +17,7 @@ mod special_units;
 
 /// The unit of PID 1, the systemd system manager.
 pub const SYSTEMD_MANAGER_UNIT: &str = "init.scope";
-pub const AGENT_UNIT: &str = "lockkeeperd.service";
+pub const AGENT_SYSTEMD_UNIT: &str = "lockkeeperd.service";
 
 /// A process that still uses a deleted or replaced file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct StaleProcess {
 
 /// The result of scanning all processes for replaced files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StaleScan {
+pub struct StaleProcessScan {
     /// The processes that use replaced files, ordered by PID.
     pub stale: Vec<StaleProcess>,
     /// The number of processes inspected.
@@ -47,19 +47,19 @@ pub struct StaleScan {
 
 /// The systemd properties of a service that determine whether it can be restarted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RestartFacts {
+pub struct ServiceRestartFacts {
     /// The unit's load state, such as `loaded`, `not-found` or `masked`.
     pub load_state: String,
     /// The service's `Type=`, such as `simple` or `oneshot`.
     pub service_type: String,
-    pub obstacle: Option<RestartObstacle>,
+    pub obstacle: Option<ServiceRestartObstacle>,
     /// Whether the unit file on disk has changed since systemd loaded it.
     pub outdated: bool,
 }
 
 /// Why a service cannot be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RestartObstacle {
+pub enum ServiceRestartObstacle {
     /// The unit is transient: it was created at run time, and has no unit file.
     Transient,
     /// The service handles a single socket connection, which a restart would drop.
@@ -119,14 +119,14 @@ pub struct StaleUnit {
     /// A sample of the replaced files that the unit uses.
     pub files: Vec<String>,
     #[serde(rename = "fate")]
-    pub action: StaleAction,
+    pub action: StaleUnitAction,
     /// The reason for the action, as a sentence fragment. Empty for an ordinary restart.
     pub why: String,
 }
 
 /// All units that use replaced files, and the action chosen for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StaleReport {
+pub struct StaleUnitsReport {
     /// The stale units, sorted by name.
     pub units: Vec<StaleUnit>,
     /// The number of processes skipped because they have a different root directory, as in
@@ -143,18 +143,18 @@ pub struct StaleReport {
     pub reboot_kind: Option<Verdict>,
 }
 
-impl StaleReport {
+impl StaleUnitsReport {
     /// Returns the names of the units for which `action` was chosen.
-    pub fn units_with_action(&self, action: StaleAction) -> impl Iterator<Item = &str> {
+    pub fn units_with_action(&self, action: StaleUnitAction) -> impl Iterator<Item = &str> {
         self.units.iter().filter(move |unit| unit.action == action).map(|unit| unit.name.as_str())
     }
 
     /// Leaves the units in `failures` running, because they would not start again. `failures` has
     /// the output of each failing configuration test, by unit.
-    pub fn leave_misconfigured(&mut self, failures: &BTreeMap<String, String>) {
+    pub fn skip_restart_of_misconfigured(&mut self, failures: &BTreeMap<String, String>) {
         for unit in &mut self.units {
             if let Some(output) = failures.get(&unit.name) {
-                unit.action = StaleAction::Leave;
+                unit.action = StaleUnitAction::Leave;
                 unit.why = format!("its configuration test fails: {output}");
             }
         }
@@ -165,11 +165,11 @@ impl StaleReport {
     #[must_use]
     pub fn reboot_reasons(&self) -> Vec<String> {
         let sentence = |name: &str| RebootReason::Service(name).to_string();
-        self.units_with_action(StaleAction::Reboot).map(sentence).collect()
+        self.units_with_action(StaleUnitAction::Reboot).map(sentence).collect()
     }
 }
 
-impl StaleReport {
+impl StaleUnitsReport {
     /// Returns the verdicts that list which stale units will be restarted, need a reboot, are left
     /// alone, or were already restarted.
     #[must_use]
@@ -180,15 +180,15 @@ impl StaleReport {
         let names_with_reasons = |action| {
             units_with(action).map(|unit| format!("{} ({})", unit.name, unit.why)).collect()
         };
-        let due = join(names(StaleAction::Restart).chain(names(StaleAction::Reexecute)).collect()).map(|names| {
+        let due = join(names(StaleUnitAction::Restart).chain(names(StaleUnitAction::Reexecute)).collect()).map(|names| {
             let text = "these services still use replaced files, and will be restarted with the next update";
             Verdict::new(VerdictCode::StaleRestart, format!("{text}: {names}"))
         });
-        let reboot = join(names_with_reasons(StaleAction::Reboot)).map(|names| {
+        let reboot = join(names_with_reasons(StaleUnitAction::Reboot)).map(|names| {
             let text = "these services still use replaced files, and need a reboot";
             Verdict::new(VerdictCode::StaleReboot, format!("{text}: {names}"))
         });
-        let left = join(names_with_reasons(StaleAction::Leave)).map(|names| {
+        let left = join(names_with_reasons(StaleUnitAction::Leave)).map(|names| {
             let text =
                 "these services or processes still use replaced files, and will not be restarted";
             Verdict::new(VerdictCode::StaleLeft, format!("{text}: {names}"))
@@ -206,11 +206,11 @@ impl StaleReport {
 /// re-executed.
 #[must_use]
 pub fn classify_stale_units(
-    scan: &StaleScan,
-    facts: &BTreeMap<String, RestartFacts>,
+    scan: &StaleProcessScan,
+    facts: &BTreeMap<String, ServiceRestartFacts>,
     rules: &StaleRestartRules,
     restarted: &[String],
-) -> StaleReport {
+) -> StaleUnitsReport {
     let mut units: BTreeMap<(String, bool), StaleUnit> = BTreeMap::new();
     for process in &scan.stale {
         let (name, has_unit) = match &process.unit {
@@ -219,9 +219,9 @@ pub fn classify_stale_units(
         };
         let unit = units.entry((name.clone(), has_unit)).or_insert_with(|| {
             let (action, why) = if has_unit {
-                choose_action(&name, facts.get(&name), rules, restarted)
+                choose_stale_unit_action(&name, facts.get(&name), rules, restarted)
             } else {
-                (StaleAction::Leave, "it belongs to no unit".to_owned())
+                (StaleUnitAction::Leave, "it belongs to no unit".to_owned())
             };
             StaleUnit { name, processes: Vec::new(), files: Vec::new(), action, why }
         });
@@ -232,7 +232,7 @@ pub fn classify_stale_units(
     }
     let units = units.into_values().collect();
     let restarted = restarted.to_vec();
-    StaleReport {
+    StaleUnitsReport {
         units,
         elsewhere: scan.in_other_root,
         hidden: scan.inaccessible,
@@ -241,72 +241,82 @@ pub fn classify_stale_units(
     }
 }
 
-fn choose_action(
+fn choose_stale_unit_action(
     name: &str,
-    facts: Option<&RestartFacts>,
+    facts: Option<&ServiceRestartFacts>,
     rules: &StaleRestartRules,
     restarted: &[String],
-) -> (StaleAction, String) {
-    let (action, why) = match action_in_auto_mode(name, facts, rules, restarted) {
+) -> (StaleUnitAction, String) {
+    let (action, why) = match stale_unit_action_in_auto_mode(name, facts, rules, restarted) {
         Ok(action) => (action, String::new()),
         Err((action, why)) => (action, why.to_owned()),
     };
-    if rules.mode != StaleRestartMode::Auto && action != StaleAction::Leave {
-        return (StaleAction::Leave, format!("services.restart is \"{}\"", rules.mode.name()));
+    if rules.mode != StaleRestartMode::Auto && action != StaleUnitAction::Leave {
+        return (StaleUnitAction::Leave, format!("services.restart is \"{}\"", rules.mode.name()));
     }
     (action, why)
 }
 
 /// Chooses a unit's action as if `services.restart` were "auto". Returns `Ok` for an ordinary
 /// restart or re-execution, and `Err` with the action and its reason for an exception.
-fn action_in_auto_mode(
+fn stale_unit_action_in_auto_mode(
     name: &str,
-    facts: Option<&RestartFacts>,
+    facts: Option<&ServiceRestartFacts>,
     rules: &StaleRestartRules,
     restarted: &[String],
-) -> Result<StaleAction, (StaleAction, &'static str)> {
+) -> Result<StaleUnitAction, (StaleUnitAction, &'static str)> {
     let already_restarted = restarted.iter().any(|unit| unit == name);
     if name == SYSTEMD_MANAGER_UNIT {
         let why = "systemd still uses replaced files after re-executing itself";
         return if already_restarted {
-            Err((StaleAction::Reboot, why))
+            Err((StaleUnitAction::Reboot, why))
         } else {
-            Ok(StaleAction::Reexecute)
+            Ok(StaleUnitAction::Reexecute)
         };
     }
-    if any_matches(&rules.never, name) {
-        return Err((StaleAction::Leave, "it is listed in services.never"));
+    if matches_any_glob(&rules.never, name) {
+        return Err((StaleUnitAction::Leave, "it is listed in services.never"));
     }
-    if any_matches(&rules.ignore, name) {
-        return Err((StaleAction::Leave, "it is listed in workloads.ignore"));
+    if matches_any_glob(&rules.ignore, name) {
+        return Err((StaleUnitAction::Leave, "it is listed in workloads.ignore"));
     }
-    if any_matches(&rules.by_reboot, name) {
-        return Err((StaleAction::Reboot, "it is listed in services.by_reboot"));
+    if matches_any_glob(&rules.by_reboot, name) {
+        return Err((StaleUnitAction::Reboot, "it is listed in services.by_reboot"));
     }
-    special_units::check_special_unit(name)?;
-    let Some(facts) = facts else { return Err((StaleAction::Leave, "systemd does not know it")) };
-    check_restartable(facts)?;
+    special_units::check_builtin_restart_exceptions(name)?;
+    let Some(facts) = facts else {
+        return Err((StaleUnitAction::Leave, "systemd does not know it"));
+    };
+    check_service_restartable(facts)?;
     let why = "it still uses replaced files after a restart";
-    if already_restarted { Err((StaleAction::Leave, why)) } else { Ok(StaleAction::Restart) }
+    if already_restarted {
+        Err((StaleUnitAction::Leave, why))
+    } else {
+        Ok(StaleUnitAction::Restart)
+    }
 }
 
-fn check_restartable(facts: &RestartFacts) -> Result<(), (StaleAction, &'static str)> {
+fn check_service_restartable(
+    facts: &ServiceRestartFacts,
+) -> Result<(), (StaleUnitAction, &'static str)> {
     match facts.load_state.as_str() {
         "loaded" => {}
-        "not-found" => return Err((StaleAction::Leave, "its unit file is gone")),
-        _ => return Err((StaleAction::Leave, "its unit file cannot be loaded")),
+        "not-found" => return Err((StaleUnitAction::Leave, "its unit file is gone")),
+        _ => return Err((StaleUnitAction::Leave, "its unit file cannot be loaded")),
     }
     if facts.service_type == "oneshot" {
-        return Err((StaleAction::Leave, "it exits by itself"));
+        return Err((StaleUnitAction::Leave, "it exits by itself"));
     }
     match facts.obstacle {
         None => Ok(()),
-        Some(RestartObstacle::Transient) => Err((StaleAction::Leave, "it is a transient unit")),
-        Some(RestartObstacle::PerConnection) => {
-            Err((StaleAction::Leave, "it serves a single connection"))
+        Some(ServiceRestartObstacle::Transient) => {
+            Err((StaleUnitAction::Leave, "it is a transient unit"))
         }
-        Some(RestartObstacle::RefusesManualRestart) => {
-            Err((StaleAction::Reboot, "it refuses manual restarts"))
+        Some(ServiceRestartObstacle::PerConnection) => {
+            Err((StaleUnitAction::Leave, "it serves a single connection"))
+        }
+        Some(ServiceRestartObstacle::RefusesManualRestart) => {
+            Err((StaleUnitAction::Reboot, "it refuses manual restarts"))
         }
     }
 }
@@ -315,7 +325,7 @@ fn check_restartable(facts: &RestartFacts) -> Result<(), (StaleAction, &'static 
 mod tests {
     use super::*;
 
-    fn rules() -> StaleRestartRules {
+    fn sample_restart_rules() -> StaleRestartRules {
         let patterns = |list: &[&str]| list.iter().map(|w| (*w).to_owned()).collect();
         StaleRestartRules {
             mode: StaleRestartMode::Auto,
@@ -328,48 +338,53 @@ mod tests {
     #[test]
     fn misconfigured_service_is_neither_restarted_nor_a_reason_to_reboot() {
         let names = ["mail.service", "other.service", "web.service"];
-        let stale = names.map(|name| process(7, Some(name), "/lib/a")).to_vec();
-        let facts = names.map(|name| (name.to_owned(), loaded_service())).into();
-        let scan = StaleScan { stale, ..StaleScan::default() };
-        let mut report = classify_stale_units(&scan, &facts, &rules(), &[]);
+        let stale = names.map(|name| sample_stale_process(7, Some(name), "/lib/a")).to_vec();
+        let facts = names.map(|name| (name.to_owned(), loaded_service_facts())).into();
+        let scan = StaleProcessScan { stale, ..StaleProcessScan::default() };
+        let mut report = classify_stale_units(&scan, &facts, &sample_restart_rules(), &[]);
         let failures = [names[0], names[2]].map(|name| (name.to_owned(), "no key".to_owned()));
-        report.leave_misconfigured(&failures.into());
+        report.skip_restart_of_misconfigured(&failures.into());
         assert!(report.reboot_reasons().is_empty());
-        assert_eq!(report.units_with_action(StaleAction::Restart).collect::<Vec<_>>(), [names[1]]);
+        assert_eq!(
+            report.units_with_action(StaleUnitAction::Restart).collect::<Vec<_>>(),
+            [names[1]]
+        );
         assert_eq!(report.units[2].why, "its configuration test fails: no key");
     }
 
-    fn loaded_service() -> RestartFacts {
-        RestartFacts {
+    fn loaded_service_facts() -> ServiceRestartFacts {
+        ServiceRestartFacts {
             load_state: "loaded".into(),
             service_type: "simple".into(),
-            ..RestartFacts::default()
+            ..ServiceRestartFacts::default()
         }
     }
 
-    fn service_with_obstacle(obstacle: RestartObstacle) -> RestartFacts {
-        RestartFacts { obstacle: Some(obstacle), ..loaded_service() }
+    fn service_facts_with_obstacle(obstacle: ServiceRestartObstacle) -> ServiceRestartFacts {
+        ServiceRestartFacts { obstacle: Some(obstacle), ..loaded_service_facts() }
     }
 
-    fn process(pid: u32, unit: Option<&str>, file: &str) -> StaleProcess {
+    fn sample_stale_process(pid: u32, unit: Option<&str>, file: &str) -> StaleProcess {
         StaleProcess { pid, name: "proc".into(), unit: unit.map(str::to_owned), file: file.into() }
     }
 
-    fn classify_unit(
+    fn classify_one_stale_unit(
         name: &str,
-        facts: Option<RestartFacts>,
+        facts: Option<ServiceRestartFacts>,
         rules: &StaleRestartRules,
         restarted: &[String],
     ) -> StaleUnit {
-        let scan =
-            StaleScan { stale: vec![process(7, Some(name), "/lib/a")], ..StaleScan::default() };
+        let scan = StaleProcessScan {
+            stale: vec![sample_stale_process(7, Some(name), "/lib/a")],
+            ..StaleProcessScan::default()
+        };
         let facts = facts.map(|facts| (name.to_owned(), facts)).into_iter().collect();
         classify_stale_units(&scan, &facts, rules, restarted).units.remove(0)
     }
 
     #[test]
     fn action_is_chosen_by_unit_name() {
-        use StaleAction::{Leave, Reboot, Reexecute, Restart};
+        use StaleUnitAction::{Leave, Reboot, Reexecute, Restart};
         for (name, expected) in [
             ("web.service", Restart),
             ("ssh.service", Restart),
@@ -412,7 +427,12 @@ mod tests {
             ("lockkeeper-executor.service", Leave),
             ("lockkeeper-apply-0123456789ab.service", Leave),
         ] {
-            let unit = classify_unit(name, Some(loaded_service()), &rules(), &[]);
+            let unit = classify_one_stale_unit(
+                name,
+                Some(loaded_service_facts()),
+                &sample_restart_rules(),
+                &[],
+            );
             assert_eq!(unit.action, expected, "{unit:?}");
             assert_eq!(unit.why.is_empty(), matches!(expected, Restart | Reexecute), "{unit:?}");
         }
@@ -421,39 +441,48 @@ mod tests {
     #[test]
     fn systemd_properties_determine_which_units_cannot_be_restarted() {
         for (facts, expected, why) in [
-            (None, StaleAction::Leave, "does not know"),
+            (None, StaleUnitAction::Leave, "does not know"),
             (
-                Some(RestartFacts { load_state: "not-found".into(), ..loaded_service() }),
-                StaleAction::Leave,
+                Some(ServiceRestartFacts {
+                    load_state: "not-found".into(),
+                    ..loaded_service_facts()
+                }),
+                StaleUnitAction::Leave,
                 "gone",
             ),
             (
-                Some(RestartFacts { load_state: "bad-setting".into(), ..loaded_service() }),
-                StaleAction::Leave,
+                Some(ServiceRestartFacts {
+                    load_state: "bad-setting".into(),
+                    ..loaded_service_facts()
+                }),
+                StaleUnitAction::Leave,
                 "cannot be loaded",
             ),
             (
-                Some(service_with_obstacle(RestartObstacle::Transient)),
-                StaleAction::Leave,
+                Some(service_facts_with_obstacle(ServiceRestartObstacle::Transient)),
+                StaleUnitAction::Leave,
                 "transient",
             ),
             (
-                Some(RestartFacts { service_type: "oneshot".into(), ..loaded_service() }),
-                StaleAction::Leave,
+                Some(ServiceRestartFacts {
+                    service_type: "oneshot".into(),
+                    ..loaded_service_facts()
+                }),
+                StaleUnitAction::Leave,
                 "exits",
             ),
             (
-                Some(service_with_obstacle(RestartObstacle::PerConnection)),
-                StaleAction::Leave,
+                Some(service_facts_with_obstacle(ServiceRestartObstacle::PerConnection)),
+                StaleUnitAction::Leave,
                 "connection",
             ),
             (
-                Some(service_with_obstacle(RestartObstacle::RefusesManualRestart)),
-                StaleAction::Reboot,
+                Some(service_facts_with_obstacle(ServiceRestartObstacle::RefusesManualRestart)),
+                StaleUnitAction::Reboot,
                 "refuses",
             ),
         ] {
-            let unit = classify_unit("web.service", facts, &rules(), &[]);
+            let unit = classify_one_stale_unit("web.service", facts, &sample_restart_rules(), &[]);
             assert_eq!(unit.action, expected, "{unit:?}");
             assert!(unit.why.contains(why), "{unit:?}");
         }
@@ -462,18 +491,28 @@ mod tests {
     #[test]
     fn nothing_is_restarted_twice_for_one_update() {
         let restarted = ["web.service".to_owned(), SYSTEMD_MANAGER_UNIT.to_owned()];
-        let web = classify_unit("web.service", Some(loaded_service()), &rules(), &restarted);
-        assert_eq!(web.action, StaleAction::Leave);
-        let manager = classify_unit(SYSTEMD_MANAGER_UNIT, None, &rules(), &restarted);
-        assert_eq!(manager.action, StaleAction::Reboot);
+        let web = classify_one_stale_unit(
+            "web.service",
+            Some(loaded_service_facts()),
+            &sample_restart_rules(),
+            &restarted,
+        );
+        assert_eq!(web.action, StaleUnitAction::Leave);
+        let manager = classify_one_stale_unit(
+            SYSTEMD_MANAGER_UNIT,
+            None,
+            &sample_restart_rules(),
+            &restarted,
+        );
+        assert_eq!(manager.action, StaleUnitAction::Reboot);
     }
 
     #[test]
     fn list_mode_causes_no_restart_and_no_reboot() {
-        let rules = StaleRestartRules { mode: StaleRestartMode::List, ..rules() };
+        let rules = StaleRestartRules { mode: StaleRestartMode::List, ..sample_restart_rules() };
         for name in ["web.service", "dbus.service", SYSTEMD_MANAGER_UNIT, "mail.service"] {
-            let unit = classify_unit(name, Some(loaded_service()), &rules, &[]);
-            assert_eq!(unit.action, StaleAction::Leave, "{unit:?}");
+            let unit = classify_one_stale_unit(name, Some(loaded_service_facts()), &rules, &[]);
+            assert_eq!(unit.action, StaleUnitAction::Leave, "{unit:?}");
             assert!(unit.why.contains("services.restart"), "{unit:?}");
         }
     }
@@ -481,24 +520,24 @@ mod tests {
     #[test]
     fn processes_are_grouped_by_unit_and_those_without_a_unit_are_listed_separately() {
         let stale = vec![
-            process(7, Some("web.service"), "/lib/a"),
-            process(9, None, "/lib/a"),
-            process(8, Some("web.service"), "/lib/a"),
-            process(10, Some("web.service"), "/lib/b"),
-            process(11, Some("dbus.service"), "/lib/b"),
+            sample_stale_process(7, Some("web.service"), "/lib/a"),
+            sample_stale_process(9, None, "/lib/a"),
+            sample_stale_process(8, Some("web.service"), "/lib/a"),
+            sample_stale_process(10, Some("web.service"), "/lib/b"),
+            sample_stale_process(11, Some("dbus.service"), "/lib/b"),
         ];
-        let scan = StaleScan { stale, inspected: 40, in_other_root: 3, inaccessible: 1 };
-        let facts = [("web.service".to_owned(), loaded_service())].into();
-        let report = classify_stale_units(&scan, &facts, &rules(), &[]);
+        let scan = StaleProcessScan { stale, inspected: 40, in_other_root: 3, inaccessible: 1 };
+        let facts = [("web.service".to_owned(), loaded_service_facts())].into();
+        let report = classify_stale_units(&scan, &facts, &sample_restart_rules(), &[]);
         let names: Vec<&str> = report.units.iter().map(|unit| unit.name.as_str()).collect();
         assert_eq!(names, ["dbus.service", "proc", "web.service"]);
         assert_eq!(report.units[2].processes, [7, 8, 10]);
         assert_eq!(report.units[2].files, ["/lib/a", "/lib/b"]);
-        assert_eq!(report.units[1].action, StaleAction::Leave);
+        assert_eq!(report.units[1].action, StaleUnitAction::Leave);
         assert_eq!((report.elsewhere, report.hidden), (3, 1));
         assert_eq!(report.reboot_reasons(), ["dbus.service still uses files that were replaced"]);
         assert_eq!(
-            report.units_with_action(StaleAction::Restart).collect::<Vec<_>>(),
+            report.units_with_action(StaleUnitAction::Restart).collect::<Vec<_>>(),
             ["web.service"]
         );
         let texts: Vec<String> =
@@ -513,9 +552,9 @@ mod tests {
             ]
         );
         let done = classify_stale_units(
-            &StaleScan::default(),
+            &StaleProcessScan::default(),
             &facts,
-            &rules(),
+            &sample_restart_rules(),
             &["web.service".to_owned()],
         );
         assert_eq!(done.verdicts()[0].text, "restarted for the last update: web.service");

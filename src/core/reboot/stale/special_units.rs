@@ -1,8 +1,8 @@
 //! Built-in lists of units that are never restarted for replaced files, whatever their systemd
 //! properties are.
 
-use super::action::StaleAction;
-use crate::glob::matches;
+use super::action::StaleUnitAction;
+use crate::glob::matches_glob;
 
 /// Guest agents, which are safe to restart. They are listed because the patterns for virtualisation
 /// hosts would match them too.
@@ -82,7 +82,7 @@ const UNITS_NEEDING_REBOOT: [(&str, &[&str]); 7] = [
 
 /// Units that are left alone because they belong to a user, exit by themselves or cannot be
 /// restarted; grouped by reason.
-const UNITS_LEFT_ALONE: [(&str, &[&str]); 4] = [
+const UNITS_NEVER_RESTARTED: [(&str, &[&str]); 4] = [
     ("it belongs to a user, who must log in again", &["session-*.scope", "user@*", "user-*"]),
     (
         "a user may be logged in through it",
@@ -109,16 +109,18 @@ const UNITS_LEFT_ALONE: [(&str, &[&str]); 4] = [
 
 /// Returns `Ok` for an ordinary unit, or the action and its reason if the unit is on one of the
 /// built-in lists.
-pub(super) fn check_special_unit(name: &str) -> Result<(), (StaleAction, &'static str)> {
-    let find = |(_, globs): &&(&str, &[&str])| globs.iter().any(|glob| matches(glob, name));
+pub(super) fn check_builtin_restart_exceptions(
+    name: &str,
+) -> Result<(), (StaleUnitAction, &'static str)> {
+    let find = |(_, globs): &&(&str, &[&str])| globs.iter().any(|glob| matches_glob(glob, name));
     if GUEST_AGENT_UNITS.contains(&name) {
         return Ok(());
     }
     if let Some((why, _)) = UNITS_NEEDING_REBOOT.iter().find(find) {
-        return Err((StaleAction::Reboot, why));
+        return Err((StaleUnitAction::Reboot, why));
     }
-    if let Some((why, _)) = UNITS_LEFT_ALONE.iter().find(find) {
-        return Err((StaleAction::Leave, why));
+    if let Some((why, _)) = UNITS_NEVER_RESTARTED.iter().find(find) {
+        return Err((StaleUnitAction::Leave, why));
     }
     Ok(())
 }

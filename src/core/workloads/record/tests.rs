@@ -10,20 +10,20 @@ use crate::workloads::{
     unit::testing::{running_service, to_strings},
 };
 
-fn container(name: &str, second: i64) -> Container {
+fn sample_container(name: &str, second: i64) -> Container {
     Container { started: Timestamp::from_second(second).ok(), ..running_container(name) }
 }
 
 #[test]
 fn containers_are_recorded_in_start_order() {
-    let stopped = Container { running: false, ..container("stopped", 1) };
-    let unhealthy = Container { health: ContainerHealth::Unhealthy, ..container("db", 10) };
-    let all = [container("web", 20), stopped, unhealthy, container("proxy", 30)];
+    let stopped = Container { running: false, ..sample_container("stopped", 1) };
+    let unhealthy = Container { health: ContainerHealth::Unhealthy, ..sample_container("db", 10) };
+    let all = [sample_container("web", 20), stopped, unhealthy, sample_container("proxy", 30)];
     let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &all);
     let names: Vec<&str> = record.containers.iter().map(|c| c.name.as_str()).collect();
     assert_eq!(names, ["db", "web", "proxy"]);
     assert!(record.containers[0].unhealthy && !record.containers[1].unhealthy);
-    assert_eq!(record.engines(), [Engine::Docker]);
+    assert_eq!(record.engines(), [ContainerEngine::Docker]);
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn record_round_trips_through_json() {
         "boot".to_owned(),
         Timestamp::UNIX_EPOCH,
         &units,
-        &[container("db", 1)],
+        &[sample_container("db", 1)],
     );
     let text = serde_json::to_string(&record).unwrap();
     assert_eq!(serde_json::from_str::<WorkloadRecord>(&text).unwrap(), record);
@@ -58,7 +58,7 @@ fn unit_and_container_inherit_each_others_restore_mode_unless_set() {
             .map(|restore_policy| Container {
                 unit: Some("db.service".to_owned()),
                 restore_policy: restore_policy.clone(),
-                ..container("db", 1)
+                ..sample_container("db", 1)
             })
             .collect();
         let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all);
@@ -97,8 +97,8 @@ fn a_container_belongs_to_the_unit_whose_command_names_it() {
         "db.service".to_owned(),
         SystemdUnit { exec_start: vec![run], ..running_service("db.service") },
     );
-    let podman = Container { engine: Engine::Podman, ..container("db", 3) };
-    let all = [container("db", 1), container("other", 2), podman];
+    let podman = Container { engine: ContainerEngine::Podman, ..sample_container("db", 3) };
+    let all = [sample_container("db", 1), sample_container("other", 2), podman];
     let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all);
     let owners: Vec<_> = record.containers.iter().map(|c| c.unit.as_deref()).collect();
     assert_eq!(owners, [Some("db.service"), None, None]);
@@ -118,14 +118,15 @@ fn old_record_without_restore_modes_requires_every_workload() {
 
 #[test]
 fn stopped_container_started_by_its_restart_policy_is_resurrected() {
-    let stopped = |name: &str| StoppedContainer { engine: Engine::Docker, name: name.to_owned() };
+    let stopped =
+        |name: &str| StoppedContainer { engine: ContainerEngine::Docker, name: name.to_owned() };
     let record = WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &Units::new(), &[])
-        .with_stopped(["a", "b", "c", "d"].map(stopped).to_vec());
-    let always = |name| Container { policy: RestartPolicy::Always, ..container(name, 1) };
+        .with_stopped_containers(["a", "b", "c", "d"].map(stopped).to_vec());
+    let always = |name| Container { policy: RestartPolicy::Always, ..sample_container(name, 1) };
     let owned = Container { unit: Some("c.service".to_owned()), ..always("c") };
-    let podman = Container { engine: Engine::Podman, ..always("a") };
-    let again = Container { policy: RestartPolicy::UnlessStopped, ..container("d", 1) };
-    let now = [always("a"), container("b", 1), owned, always("new"), podman, again];
+    let podman = Container { engine: ContainerEngine::Podman, ..always("a") };
+    let again = Container { policy: RestartPolicy::UnlessStopped, ..sample_container("d", 1) };
+    let now = [always("a"), sample_container("b", 1), owned, always("new"), podman, again];
     let names: Vec<&str> =
         record.resurrected_containers(&now).iter().map(|c| c.name.as_str()).collect();
     assert_eq!(names, ["a"]);
@@ -135,21 +136,22 @@ fn stopped_container_started_by_its_restart_policy_is_resurrected() {
 fn refresh_adds_started_workloads_and_keeps_stopped_ones() {
     let build_record = |units: &[&str], containers: &[Container], stopped: &[&str]| {
         let units = units.iter().map(|name| ((*name).to_owned(), running_service(name))).collect();
-        let stopped = stopped
-            .iter()
-            .map(|name| StoppedContainer { engine: Engine::Docker, name: (*name).to_owned() });
+        let stopped = stopped.iter().map(|name| StoppedContainer {
+            engine: ContainerEngine::Docker,
+            name: (*name).to_owned(),
+        });
         WorkloadRecord::new("b".to_owned(), Timestamp::UNIX_EPOCH, &units, containers)
-            .with_stopped(stopped.collect())
+            .with_stopped_containers(stopped.collect())
     };
-    let recreated = Container { id: "new".to_owned(), ..container("db", 50) };
+    let recreated = Container { id: "new".to_owned(), ..sample_container("db", 50) };
     let before = build_record(
         &["old.service", "web.service"],
-        &[container("db", 1), container("cache", 2)],
+        &[sample_container("db", 1), sample_container("cache", 2)],
         &["shop", "toy"],
     );
     let now = build_record(
         &["new.service", "web.service"],
-        &[recreated, container("shop", 40)],
+        &[recreated, sample_container("shop", 40)],
         &["cache", "toy"],
     );
     let record = before.clone().with_user("alice".to_owned(), before.clone());
@@ -171,9 +173,9 @@ fn ignored_workloads_are_removed_from_the_record() {
     let mut units = Units::new();
     units.insert("web.service".to_owned(), running_service("web.service"));
     units.insert("scratch-1.service".to_owned(), running_service("scratch-1.service"));
-    let all = [container("db", 1), container("scratch", 2)];
+    let all = [sample_container("db", 1), sample_container("scratch", 2)];
     let record = WorkloadRecord::new("boot".to_owned(), Timestamp::UNIX_EPOCH, &units, &all)
-        .without_matching(&to_strings(&["scratch*"]));
+        .without_workloads_matching(&to_strings(&["scratch*"]));
     assert_eq!(record.units.len(), 1);
     assert_eq!(record.containers.len(), 1);
 }

@@ -1,18 +1,23 @@
 //! Reads and writes the journal file that tracks pulled container images and the containers being
 //! recreated from them.
 
-use lockkeeper_core::container_images::recreate::{RecreateJournal, SCHEMA};
+use lockkeeper_core::container_images::recreate::{
+    ContainerUpdateJournal, UPDATE_JOURNAL_SCHEMA_VERSION,
+};
 use lockkeeper_host::state_file;
 
 use crate::{context::ExecutorContext, error::WorkloadError};
 
-pub(crate) fn read_journal(context: &ExecutorContext) -> Result<RecreateJournal, WorkloadError> {
-    Ok(state_file::read(&context.recreate_journal_file, SCHEMA)?.unwrap_or_default())
+pub(crate) fn read_recreate_journal(
+    context: &ExecutorContext,
+) -> Result<ContainerUpdateJournal, WorkloadError> {
+    Ok(state_file::read_state_file(&context.recreate_journal_file, UPDATE_JOURNAL_SCHEMA_VERSION)?
+        .unwrap_or_default())
 }
 
-pub(crate) fn write_journal(
+pub(crate) fn write_recreate_journal(
     context: &ExecutorContext,
-    journal: &RecreateJournal,
+    journal: &ContainerUpdateJournal,
 ) -> Result<(), WorkloadError> {
-    Ok(state_file::write(&context.recreate_journal_file, journal)?)
+    Ok(state_file::write_state_file(&context.recreate_journal_file, journal)?)
 }

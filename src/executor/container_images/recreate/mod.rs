@@ -6,24 +6,24 @@
 
 use tracing::{info, warn};
 
-pub(crate) use self::candidates::{EngineScope, predict_recreation};
+pub(crate) use self::candidates::{EngineRecreateContext, predict_container_recreation};
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     container_images::{
-        name::ImageTag,
+        name::TaggedImageReference,
         pull::short_image_id,
         recreate::{
-            ContainerImageChange, ContainerToRecreate, CycleState, ImageChangeStep, PulledImage,
-            RecreateJournal, sort_by_dependencies,
+            ContainerImageChange, ContainerToRecreate, ContainerUpdateJournal, ImageChangeStep,
+            PulledImage, RecreateCycleStatus, sort_image_changes_by_dependency,
         },
     },
-    glob::any_matches,
+    glob::matches_any_glob,
     workloads::record::WorkloadRecord,
 };
 
 use self::{
-    candidates::find_candidates,
-    journal::{read_journal, write_journal},
+    candidates::find_containers_to_recreate,
+    journal::{read_recreate_journal, write_recreate_journal},
     recreator::ContainerRecreator,
 };
 use super::retag;
@@ -37,42 +37,46 @@ mod recreator;
 
 /// The reason stored for denying a container image that was healthy, but was part of a failed
 /// update.
-const FAILED_UPDATE_REASON: &str = "it was part of an update that failed";
+const FAILED_UPDATE_DENIAL_REASON: &str = "it was part of an update that failed";
 
 /// Recreates containers from pulled images in dependency order, once per cycle, after workloads
 /// have been restored. Returns the recreated containers. Unhealthy ones are rolled back to their
-/// old image, which [`verify_recreated`] then reports.
+/// old image, which [`verify_or_roll_back_containers`] then reports.
 pub(crate) async fn recreate_containers(
     context: &ExecutorContext,
 ) -> Result<Vec<String>, WorkloadError> {
-    let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(Vec::new()) };
     // Reading the journal's cycle needs no lock: only a cycle writes it, and cycles never overlap.
-    if read_journal(context)?.cycle == Some(record.taken) {
-        if read_journal(context)?.changes.is_empty() {
+    if read_recreate_journal(context)?.cycle == Some(record.taken) {
+        if read_recreate_journal(context)?.changes.is_empty() {
             return Ok(Vec::new());
         }
         let _guard = context.retag_lock.preempt().await;
         retag::recover_interrupted_pull(context).await?;
         let mut recreator =
-            ContainerRecreator::new(context, &record, read_journal(context)?).await?;
+            ContainerRecreator::new(context, &record, read_recreate_journal(context)?).await?;
         recreator.recover_interrupted_changes().await?;
         recreator.refresh_container_ids().await?;
         return Ok(Vec::new());
     }
     let Some(rules) = UpdateSettings::read(&context.config_root) else { return Ok(Vec::new()) };
-    if rules.containers.update.is_empty() && read_journal(context)?.changes.is_empty() {
+    if rules.containers.update.is_empty() && read_recreate_journal(context)?.changes.is_empty() {
         return Ok(Vec::new());
     }
     let _guard = context.retag_lock.preempt().await;
     retag::recover_interrupted_pull(context).await?;
-    let mut recreator = ContainerRecreator::new(context, &record, read_journal(context)?).await?;
+    let mut recreator =
+        ContainerRecreator::new(context, &record, read_recreate_journal(context)?).await?;
     recreator.recover_interrupted_changes().await?;
-    let mut changes = plan_changes(context, &record, &recreator.journal, &rules).await?;
+    let mut changes =
+        plan_container_image_changes(context, &record, &recreator.journal, &rules).await?;
     // Carry over rollbacks that an earlier cycle could not finish.
     let pending_rollbacks = recreator.journal.pending_rollbacks();
     changes.retain(|change| !pending_rollbacks.iter().any(|own| own.has_same_reference(change)));
-    let changes =
-        pending_rollbacks.into_iter().chain(sort_by_dependencies(&record, changes)).collect();
+    let changes = pending_rollbacks
+        .into_iter()
+        .chain(sort_image_changes_by_dependency(&record, changes))
+        .collect();
     recreator.journal.cycle = Some(record.taken);
     recreator.journal.changes = changes;
     recreator.save_journal()?;
@@ -80,10 +84,10 @@ pub(crate) async fn recreate_containers(
 }
 
 /// Returns a change for each image tag whose newer pulled image is allowed and has not been denied.
-async fn plan_changes(
+async fn plan_container_image_changes(
     context: &ExecutorContext,
     record: &WorkloadRecord,
-    journal: &RecreateJournal,
+    journal: &ContainerUpdateJournal,
     rules: &UpdateSettings,
 ) -> Result<Vec<ContainerImageChange>, WorkloadError> {
     let mut changes = Vec::new();
@@ -91,14 +95,15 @@ async fn plan_changes(
     if patterns.is_empty() {
         return Ok(changes);
     }
-    let allowed = retag::allowed_images(context, rules)?;
+    let allowed = retag::allowed_container_images(context, rules)?;
     for client in containers::connect_active_engines(&context.systemd).await? {
         let engine = client.engine();
         let all = client.list_image_usage().await?;
-        let scope = EngineScope::new(context, &client, record, &all);
+        let scope = EngineRecreateContext::new(context, &client, record, &all);
         for named in &all {
             let reference = &named.reference;
-            let wanted = ImageTag::parse(reference).is_some() && any_matches(patterns, reference);
+            let wanted = TaggedImageReference::parse(reference).is_some()
+                && matches_any_glob(patterns, reference);
             let is_allowed = |pulled: &&PulledImage| {
                 wanted && allowed.allows_image(reference, pulled.digest.as_deref())
             };
@@ -113,11 +118,11 @@ async fn plan_changes(
                 info!("{reference} ({engine}) has changed since it was pulled: skipping it");
                 continue;
             }
-            if journal.denial_reason(engine, reference, new).is_some() {
+            if journal.image_denial_reason(engine, reference, new).is_some() {
                 continue;
             }
             let mut containers = Vec::new();
-            for (name, maker) in find_candidates(&scope, named, new).await? {
+            for (name, maker) in find_containers_to_recreate(&scope, named, new).await? {
                 match maker {
                     Ok(maker) => containers.push(ContainerToRecreate { name, recreator: maker }),
                     Err(why) => info!("container {name} ({engine}) is not recreated: {why}"),
@@ -152,13 +157,13 @@ async fn plan_changes(
 
 /// Checks the recreated containers and rolls unhealthy ones back to their old image. In a failed
 /// cycle, rolls back all of them. Returns the failure messages from [`Journal::failing`].
-pub async fn verify_recreated(
+pub async fn verify_or_roll_back_containers(
     context: &ExecutorContext,
-    cycle: CycleState,
+    cycle: RecreateCycleStatus,
 ) -> Result<Vec<String>, WorkloadError> {
-    let failed = matches!(cycle, CycleState::Failed);
-    let Some(record) = record_file::load(context)? else { return Ok(Vec::new()) };
-    let journal = read_journal(context)?;
+    let failed = matches!(cycle, RecreateCycleStatus::Failed);
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(Vec::new()) };
+    let journal = read_recreate_journal(context)?;
     let begun = journal.cycle == Some(record.taken);
     if (!begun && !failed) || (begun && journal.changes.is_empty()) {
         return Ok(Vec::new());
@@ -173,7 +178,8 @@ pub async fn verify_recreated(
         context.retag_lock.try_lock()
     };
     let Some(_guard) = guard else { return Ok(journal.failure_messages(cycle)) };
-    let mut recreator = ContainerRecreator::new(context, &record, read_journal(context)?).await?;
+    let mut recreator =
+        ContainerRecreator::new(context, &record, read_recreate_journal(context)?).await?;
     recreator.recover_interrupted_changes().await?;
     if !begun {
         // Mark the failed cycle as handled, so that it recreates no containers later.
@@ -184,12 +190,12 @@ pub async fn verify_recreated(
     }
     for index in 0..recreator.journal.changes.len() {
         let why = if failed {
-            Some(FAILED_UPDATE_REASON.to_owned())
+            Some(FAILED_UPDATE_DENIAL_REASON.to_owned())
         } else {
             recreator.find_failure(index).await.map(|why| why.to_string())
         };
         if let Some(why) = why.filter(|_| is_taken(&recreator.journal.changes[index])) {
-            recreator.roll_back(index, Some(why)).await?;
+            recreator.roll_back_change(index, Some(why)).await?;
         }
     }
     Ok(recreator.journal.failure_messages(cycle))
@@ -197,12 +203,12 @@ pub async fn verify_recreated(
 
 /// Accepts the recreated containers after a successful cycle, by clearing their changes from the
 /// journal.
-pub fn confirm_recreated(context: &ExecutorContext) -> Result<(), WorkloadError> {
+pub fn confirm_recreated_containers(context: &ExecutorContext) -> Result<(), WorkloadError> {
     // If a pull holds the lock, no container was recreated, so there is nothing to confirm.
     let Some(_guard) = context.retag_lock.try_lock() else { return Ok(()) };
-    let mut journal = read_journal(context)?;
+    let mut journal = read_recreate_journal(context)?;
     if journal.finish_cycle() {
-        write_journal(context, &journal)?;
+        write_recreate_journal(context, &journal)?;
     }
     Ok(())
 }
@@ -212,10 +218,10 @@ pub(crate) fn record_pulled_image(
     context: &ExecutorContext,
     pulled: PulledImage,
 ) -> Result<(), WorkloadError> {
-    let mut journal = read_journal(context)?;
+    let mut journal = read_recreate_journal(context)?;
     if journal.last_pull(pulled.engine, &pulled.reference) != Some(&pulled) {
         journal.record_pull(pulled);
-        write_journal(context, &journal)?;
+        write_recreate_journal(context, &journal)?;
     }
     Ok(())
 }

@@ -6,16 +6,17 @@ use std::{collections::BTreeMap, time::Duration};
 use lockkeeper_containers::{self as containers, ContainerError, EngineClient, compose};
 use lockkeeper_core::{
     container_images::{
-        name::ImageTag,
+        name::TaggedImageReference,
         pull::short_image_id,
         recreate::{
-            ContainerImageChange, ContainerToRecreate, ImageChangeStep, RecreateJournal, Recreator,
+            ContainerImageChange, ContainerRecreateMethod, ContainerToRecreate,
+            ContainerUpdateJournal, ImageChangeStep,
         },
-        rollback::{self, ImageRollbackAction, ImageRollbackObservation},
+        rollback::{self, ContainerRollbackAction, ContainerRollbackObservation},
     },
-    error::chain,
+    error::format_error_chain,
     workloads::{
-        container::{ContainerHealth, Engine},
+        container::{ContainerEngine, ContainerHealth},
         record::{Container, WorkloadRecord},
     },
 };
@@ -23,7 +24,7 @@ use lockkeeper_systemd::SystemdError;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{ExecutorContext, WorkloadError, journal::write_journal, record_file};
+use super::{ExecutorContext, WorkloadError, journal::write_recreate_journal, record_file};
 
 /// The way in which a recreated container has failed. Each variant holds the container's name.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +43,7 @@ pub(super) enum ContainerFailure {
 
 /// The local repository in which previous images are tagged, so that a prune does not delete the
 /// image needed for a rollback.
-const PREVIOUS_REPOSITORY: &str = "localhost/lockkeeper/before";
+const PREVIOUS_IMAGES_REPOSITORY: &str = "localhost/lockkeeper/before";
 /// The time budget for all image changes of a cycle. No further change starts once it is used up.
 const TOTAL_RECREATE_TIMEOUT: Duration = Duration::from_secs(1200);
 /// How long a container's unit may take to stop and start again.
@@ -52,23 +53,23 @@ const CONTAINER_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a container without its own health timeout may take to become healthy.
 const DEFAULT_HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a container without a health check must keep running to count as healthy.
-const MIN_UPTIME: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MIN_HEALTHY_CONTAINER_UPTIME: Duration = Duration::from_secs(3);
+const CONTAINER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Applies and rolls back the container image changes of one cycle, and keeps their journal up to
 /// date.
 pub(super) struct ContainerRecreator<'a> {
-    pub(super) journal: RecreateJournal,
+    pub(super) journal: ContainerUpdateJournal,
     context: &'a ExecutorContext,
     record: &'a WorkloadRecord,
-    clients: BTreeMap<Engine, EngineClient>,
+    clients: BTreeMap<ContainerEngine, EngineClient>,
 }
 
 impl<'a> ContainerRecreator<'a> {
     pub(super) async fn new(
         context: &'a ExecutorContext,
         record: &'a WorkloadRecord,
-        journal: RecreateJournal,
+        journal: ContainerUpdateJournal,
     ) -> Result<Self, WorkloadError> {
         let mut clients = BTreeMap::new();
         if !journal.changes.is_empty() || !journal.pulled.is_empty() {
@@ -79,7 +80,7 @@ impl<'a> ContainerRecreator<'a> {
     }
 
     pub(super) fn save_journal(&self) -> Result<(), WorkloadError> {
-        write_journal(self.context, &self.journal)
+        write_recreate_journal(self.context, &self.journal)
     }
 
     /// Applies all planned image changes and returns the containers that were recreated.
@@ -102,11 +103,11 @@ impl<'a> ContainerRecreator<'a> {
             }
         }
         // Discard the changes that were never started.
-        self.drop_planned()?;
+        self.drop_planned_changes()?;
         Ok(recreated)
     }
 
-    fn drop_planned(&mut self) -> Result<(), WorkloadError> {
+    fn drop_planned_changes(&mut self) -> Result<(), WorkloadError> {
         let before = self.journal.changes.len();
         self.journal.changes.retain(|change| change.step != ImageChangeStep::Planned);
         if self.journal.changes.len() == before { Ok(()) } else { self.save_journal() }
@@ -117,12 +118,16 @@ impl<'a> ContainerRecreator<'a> {
     /// repointed.
     async fn check_compose_unchanged(&self, index: usize) -> Result<(), String> {
         let change = &self.journal.changes[index];
-        let client = self.client(change.engine)?;
+        let client = self.engine_client(change.engine)?;
         for ContainerToRecreate { recreator: maker, .. } in &change.containers {
-            if let Recreator::Compose(service) = maker {
-                compose::verify_config_unchanged(self.context.systemd.bus(), client, service)
-                    .await
-                    .map_err(|error| chain(&error))?;
+            if let ContainerRecreateMethod::Compose(service) = maker {
+                compose::verify_compose_config_unchanged(
+                    self.context.systemd.bus(),
+                    client,
+                    service,
+                )
+                .await
+                .map_err(|error| format_error_chain(&error))?;
             }
         }
         Ok(())
@@ -132,9 +137,9 @@ impl<'a> ContainerRecreator<'a> {
         self.journal.changes[index].step = ImageChangeStep::Applying;
         self.save_journal()?;
         let change = self.journal.changes[index].clone();
-        let pointed = self.retag(&change, &change.new).await;
+        let pointed = self.point_tag_at_image(&change, &change.new).await;
         let remade = match pointed {
-            Ok(()) => self.recreate_all(&change, &change.new).await,
+            Ok(()) => self.recreate_containers_of_change(&change, &change.new).await,
             Err(why) => Err(why),
         };
         match remade {
@@ -146,7 +151,7 @@ impl<'a> ContainerRecreator<'a> {
                 Ok(change.containers.iter().map(label).collect())
             }
             Err(why) => {
-                self.roll_back(index, Some(why)).await?;
+                self.roll_back_change(index, Some(why)).await?;
                 Ok(Vec::new())
             }
         }
@@ -166,12 +171,12 @@ impl<'a> ContainerRecreator<'a> {
     ) -> Result<(), WorkloadError> {
         let names = change.containers.iter().map(|own| own.name.as_str());
         let known: Vec<(&str, &str)> = names.zip(ids.iter().map(String::as_str)).collect();
-        record_file::update_container_ids(self.context, change.engine, &known)
+        record_file::update_recorded_container_ids(self.context, change.engine, &known)
     }
 
     /// Rolls an image change back for the reason `why`. If the old image is unhealthy too, `Verify`
     /// detects that, because the containers are in the workload record.
-    pub(super) async fn roll_back(
+    pub(super) async fn roll_back_change(
         &mut self,
         index: usize,
         why: Option<String>,
@@ -185,12 +190,12 @@ impl<'a> ContainerRecreator<'a> {
         );
         self.journal.begin_rollback(index, why.clone());
         self.save_journal()?;
-        if let Err(error) = self.retag(&change, &change.old).await {
+        if let Err(error) = self.point_tag_at_image(&change, &change.old).await {
             // The node counts as unhealthy until the tag points at the old image again.
             warn!("{} ({}): {error}", change.reference, change.engine);
             return Ok(());
         }
-        match self.recreate_all(&change, &change.old).await {
+        match self.recreate_containers_of_change(&change, &change.old).await {
             Ok(ids) => {
                 self.record_container_ids(&change, &ids)?;
                 info!("{} ({}) runs image {old} again", change.reference, change.engine);
@@ -218,16 +223,18 @@ impl<'a> ContainerRecreator<'a> {
         let change = &self.journal.changes[index];
         let (reference, engine) = (change.reference.clone(), change.engine);
         let next = match self.inspect_change(change).await {
-            Ok(seen) => rollback::next_rollback_action(change, self.record, seen.as_ref()),
+            Ok(seen) => {
+                rollback::next_container_rollback_action(change, self.record, seen.as_ref())
+            }
             Err(error) => {
-                warn!("{reference} ({engine}): {}", chain(&error));
-                ImageRollbackAction::Wait
+                warn!("{reference} ({engine}): {}", format_error_chain(&error));
+                ContainerRollbackAction::Wait
             }
         };
         match next {
-            ImageRollbackAction::Retry => self.roll_back(index, why).await,
-            ImageRollbackAction::Wait => Ok(()),
-            ImageRollbackAction::Abandon(left) => {
+            ContainerRollbackAction::Retry => self.roll_back_change(index, why).await,
+            ContainerRollbackAction::Wait => Ok(()),
+            ContainerRollbackAction::Abandon(left) => {
                 warn!("{reference} ({engine}) is left as it is, since {left}");
                 self.journal.abandon_rollback(index, left);
                 self.save_journal()
@@ -240,7 +247,7 @@ impl<'a> ContainerRecreator<'a> {
     async fn inspect_change(
         &self,
         change: &ContainerImageChange,
-    ) -> Result<Option<ImageRollbackObservation>, WorkloadError> {
+    ) -> Result<Option<ContainerRollbackObservation>, WorkloadError> {
         let Some(client) = self.clients.get(&change.engine) else { return Ok(None) };
         let stands_for = client.inspect_image(&change.reference).await?.map(|here| here.id);
         let old_is_here = client.inspect_image(&change.old).await?.is_some();
@@ -253,7 +260,7 @@ impl<'a> ContainerRecreator<'a> {
         let mut units = self.context.systemd.read_units(&change.recreating_units()).await?;
         units.retain(|_, unit| unit.load != "loaded");
         let not_loaded = units.into_keys().collect();
-        Ok(Some(ImageRollbackObservation {
+        Ok(Some(ContainerRollbackObservation {
             current_image_id: stands_for,
             old_image_exists: old_is_here,
             containers,
@@ -263,7 +270,7 @@ impl<'a> ContainerRecreator<'a> {
 
     /// Returns whether all containers of `change` run `image`. Their health is left to `Verify`.
     async fn all_containers_run_image(&self, change: &ContainerImageChange, image: &str) -> bool {
-        let Ok(client) = self.client(change.engine) else { return false };
+        let Ok(client) = self.engine_client(change.engine) else { return false };
         for ContainerToRecreate { name, .. } in &change.containers {
             if !is_running_image(client, name, image).await {
                 return false;
@@ -276,14 +283,14 @@ impl<'a> ContainerRecreator<'a> {
     pub(super) async fn recover_interrupted_changes(&mut self) -> Result<(), WorkloadError> {
         for index in 0..self.journal.changes.len() {
             match self.journal.changes[index].step.clone() {
-                ImageChangeStep::Applying => self.roll_back(index, None).await?,
+                ImageChangeStep::Applying => self.roll_back_change(index, None).await?,
                 ImageChangeStep::RollingBack { why, .. } => self.retry_rollback(index, why).await?,
                 ImageChangeStep::Planned
                 | ImageChangeStep::Applied { .. }
                 | ImageChangeStep::RollbackEnded { .. } => {}
             }
         }
-        self.drop_planned()
+        self.drop_planned_changes()
     }
 
     /// Updates the stored ids of the containers that run a new image, because a reboot replaces the
@@ -293,7 +300,8 @@ impl<'a> ContainerRecreator<'a> {
             let change = self.journal.changes[index].clone();
             if matches!(change.step, ImageChangeStep::Applied { .. })
                 && let Some(client) = self.clients.get(&change.engine)
-                && let Ok(ids) = await_all_healthy(client, self.record, &change, &change.new).await
+                && let Ok(ids) =
+                    wait_for_all_containers_healthy(client, self.record, &change, &change.new).await
             {
                 self.mark_applied(index, ids)?;
             }
@@ -312,7 +320,7 @@ impl<'a> ContainerRecreator<'a> {
         // An unresponsive container engine is a failure of the node, so do not blame the image.
         let client = self.clients.get(engine)?;
         for (ContainerToRecreate { name, .. }, id) in containers.iter().zip(ids) {
-            let failure = match client.inspect(name).await.ok()? {
+            let failure = match client.inspect_container(name).await.ok()? {
                 None => ContainerFailure::Gone,
                 Some(now) if now.id != *id => ContainerFailure::Replaced,
                 Some(now) if now.restarts > 0 => ContainerFailure::Restarted,
@@ -327,20 +335,28 @@ impl<'a> ContainerRecreator<'a> {
         None
     }
 
-    fn client(&self, engine: Engine) -> Result<&EngineClient, String> {
+    fn engine_client(&self, engine: ContainerEngine) -> Result<&EngineClient, String> {
         self.clients.get(&engine).ok_or_else(|| format!("{engine} is not running"))
     }
 
     /// Points the change's tag at `image`, and keeps the old image under another tag for a
     /// rollback.
-    async fn retag(&self, change: &ContainerImageChange, image: &str) -> Result<(), String> {
+    async fn point_tag_at_image(
+        &self,
+        change: &ContainerImageChange,
+        image: &str,
+    ) -> Result<(), String> {
         let ContainerImageChange { engine, reference, old, .. } = change;
-        let failed = |error: ContainerError| chain(&error);
-        let client = self.client(*engine)?;
-        let tag = ImageTag::parse(reference).ok_or_else(|| format!("{reference} is not a tag"))?;
-        let kept = tag.holding_tag();
+        let failed = |error: ContainerError| format_error_chain(&error);
+        let client = self.engine_client(*engine)?;
+        let tag = TaggedImageReference::parse(reference)
+            .ok_or_else(|| format!("{reference} is not a tag"))?;
+        let kept = tag.holding_tag_for_pulled_image();
         client
-            .tag_image(old, &ImageTag { repository: PREVIOUS_REPOSITORY, tag: &kept })
+            .tag_image(
+                old,
+                &TaggedImageReference { repository: PREVIOUS_IMAGES_REPOSITORY, tag: &kept },
+            )
             .await
             .map_err(failed)?;
         client.tag_image(image, &tag).await.map_err(failed)
@@ -349,12 +365,12 @@ impl<'a> ContainerRecreator<'a> {
     /// Recreates the change's containers from `image`, which the tag must already point at, and
     /// returns their ids. During a rollback, one failing container does not stop the others from
     /// being recreated.
-    async fn recreate_all(
+    async fn recreate_containers_of_change(
         &self,
         change: &ContainerImageChange,
         image: &str,
     ) -> Result<Vec<String>, String> {
-        let client = self.client(change.engine)?;
+        let client = self.engine_client(change.engine)?;
         let mut result = Ok(());
         for container in &change.containers {
             result = result.and(self.recreate_container(client, change, container, image).await);
@@ -363,7 +379,7 @@ impl<'a> ContainerRecreator<'a> {
             }
         }
         result?;
-        await_all_healthy(client, self.record, change, image).await
+        wait_for_all_containers_healthy(client, self.record, change, image).await
     }
 
     async fn recreate_container(
@@ -384,22 +400,22 @@ impl<'a> ContainerRecreator<'a> {
     async fn run_compose_or_unit(
         &self,
         client: &EngineClient,
-        maker: &Recreator,
+        maker: &ContainerRecreateMethod,
     ) -> Result<(), String> {
         let systemd = &self.context.systemd;
         match maker {
-            Recreator::Compose(service) => {
-                compose::recreate_service(systemd.bus(), client, service)
+            ContainerRecreateMethod::Compose(service) => {
+                compose::recreate_compose_service(systemd.bus(), client, service)
                     .await
-                    .map_err(|error| chain(&error))
+                    .map_err(|error| format_error_chain(&error))
             }
-            Recreator::Unit(unit) => {
+            ContainerRecreateMethod::Unit(unit) => {
                 let units = std::slice::from_ref(unit);
-                let failed = |error: SystemdError| chain(&error);
+                let failed = |error: SystemdError| format_error_chain(&error);
                 // The restart affects only a running unit and the start only a stopped one, so
                 // request both.
-                systemd.restart(units, UNIT_RESTART_TIMEOUT).await.map_err(failed)?;
-                systemd.start(units, UNIT_RESTART_TIMEOUT).await.map_err(failed)?;
+                systemd.restart_running_units(units, UNIT_RESTART_TIMEOUT).await.map_err(failed)?;
+                systemd.start_units(units, UNIT_RESTART_TIMEOUT).await.map_err(failed)?;
                 Ok(())
             }
         }
@@ -425,7 +441,7 @@ impl<'a> ContainerRecreator<'a> {
                     change.reference
                 ));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(CONTAINER_POLL_INTERVAL).await;
         }
     }
 }
@@ -433,12 +449,12 @@ impl<'a> ContainerRecreator<'a> {
 /// Returns whether a container is running with the given image. An inspection error counts as not
 /// running, because Podman reports errors for containers that are just exiting.
 async fn is_running_image(client: &EngineClient, name: &str, image: &str) -> bool {
-    client.inspect(name).await.ok().flatten().is_some_and(|now| now.running)
+    client.inspect_container(name).await.ok().flatten().is_some_and(|now| now.running)
         && client.container_image_id(name).await.unwrap_or_default().as_deref() == Some(image)
 }
 
 /// Waits until each container of `change` is healthy on `image`, and returns the container ids.
-async fn await_all_healthy(
+async fn wait_for_all_containers_healthy(
     client: &EngineClient,
     record: &WorkloadRecord,
     change: &ContainerImageChange,
@@ -452,19 +468,23 @@ async fn await_all_healthy(
         let limit =
             record.containers.iter().find(is_this_container).and_then(|c| c.health_timeout_secs);
         let limit = limit.map_or(DEFAULT_HEALTH_TIMEOUT, Duration::from_secs);
-        if client.container_image_id(name).await.map_err(|error| chain(&error))?.as_deref()
+        if client
+            .container_image_id(name)
+            .await
+            .map_err(|error| format_error_chain(&error))?
+            .as_deref()
             != Some(image)
         {
             return Err(format!("{name} is not running image {}", short_image_id(image)));
         }
-        ids.push(await_health(client, name, limit).await?);
+        ids.push(wait_for_container_healthy(client, name, limit).await?);
     }
     Ok(ids)
 }
 
-/// Waits until a container is healthy, or has run for `MIN_UPTIME` if it has no health check.
+/// Waits until a container is healthy, or has run for `MIN_HEALTHY_CONTAINER_UPTIME` if it has no health check.
 /// Returns the container id.
-async fn await_health(
+async fn wait_for_container_healthy(
     client: &EngineClient,
     name: &str,
     limit: Duration,
@@ -472,14 +492,14 @@ async fn await_health(
     let begun = Instant::now();
     let mut first: Option<Container> = None;
     loop {
-        let now = match client.inspect(name).await {
+        let now = match client.inspect_container(name).await {
             Ok(now) => now,
             // An engine error is not the image's fault, so retry until the timeout.
             Err(_) if begun.elapsed() < limit => {
-                sleep(POLL_INTERVAL).await;
+                sleep(CONTAINER_POLL_INTERVAL).await;
                 continue;
             }
-            Err(error) => return Err(chain(&error)),
+            Err(error) => return Err(format_error_chain(&error)),
         };
         let Some(now) = now.filter(|now| now.running) else {
             return Err(format!("{name} is no longer running"));
@@ -490,12 +510,16 @@ async fn await_health(
         }
         match now.health {
             ContainerHealth::Healthy => return Ok(now.id),
-            ContainerHealth::Unchecked if begun.elapsed() >= MIN_UPTIME => return Ok(now.id),
+            ContainerHealth::Unchecked if begun.elapsed() >= MIN_HEALTHY_CONTAINER_UPTIME => {
+                return Ok(now.id);
+            }
             ContainerHealth::Unhealthy => return Err(format!("{name} is unhealthy")),
             ContainerHealth::Starting if begun.elapsed() >= limit => {
                 return Err(format!("{name} is not healthy after {} s", limit.as_secs()));
             }
-            ContainerHealth::Unchecked | ContainerHealth::Starting => sleep(POLL_INTERVAL).await,
+            ContainerHealth::Unchecked | ContainerHealth::Starting => {
+                sleep(CONTAINER_POLL_INTERVAL).await
+            }
         }
     }
 }

@@ -1,11 +1,11 @@
 //! The input for hooks: a JSON document on standard input, with its main fields repeated as
 //! environment variables for shell scripts. docs/hooks.md describes both.
 
-use lockkeeper_api::{executor::HookCycleInfo, rollback::RollbackChange};
+use lockkeeper_api::{executor::HookCycleInfo, rollback::RollbackPackageChange};
 use lockkeeper_config as config;
 use lockkeeper_core::{
     cycle::{hook::HookPoint, state::FailureCause},
-    error::chain,
+    error::format_error_chain,
     packages::plan::PlanId,
 };
 use lockkeeper_host::{boot, node};
@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The schema version of the JSON document that hooks receive.
-const SCHEMA: u32 = 1;
+const HOOK_INPUT_SCHEMA_VERSION: u32 = 1;
 
 /// A package change as listed in the JSON input for hooks.
 #[derive(Serialize)]
@@ -59,13 +59,13 @@ impl HookInput {
         point: HookPoint,
         cycle: &HookCycleInfo,
     ) -> Result<Self, WorkloadError> {
-        let plan = cycle.plan.as_ref().map(|id| plans::load(&context.layout, id));
+        let plan = cycle.plan.as_ref().map(|id| plans::load_stored_plan(&context.layout, id));
         let plan = plan.and_then(|loaded| {
             loaded
                 .inspect_err(|error| {
                     tracing::warn!(
                         "cannot load the plan, so hooks receive no package list: {}",
-                        chain(error)
+                        format_error_chain(error)
                     );
                 })
                 .ok()
@@ -73,27 +73,28 @@ impl HookInput {
         let image = plan.as_ref().and_then(|plan| plan.image.clone());
         let plan_needs_reboot = image.is_some()
             || plan.as_ref().is_some_and(|plan| !plan.packages_needing_reboot().is_empty());
-        let packages = plan.map(|plan| {
-            if cycle.rollback {
-                let installed = |RollbackChange { name, arch, from, to }| {
-                    Some(HookPackage { name, arch, from, to: to? })
+        let packages =
+            plan.map(|plan| {
+                if cycle.rollback {
+                    let installed = |RollbackPackageChange { name, arch, from, to }| {
+                        Some(HookPackage { name, arch, from, to: to? })
+                    };
+                    return RollbackPackageChange::for_plan(&plan)
+                        .into_iter()
+                        .filter_map(installed)
+                        .collect();
+                }
+                let to_hook_package = |p: lockkeeper_core::packages::plan::PackageChange| {
+                    HookPackage { name: p.name, arch: p.arch, from: p.from, to: p.to }
                 };
-                return RollbackChange::for_plan(&plan).into_iter().filter_map(installed).collect();
-            }
-            let to_hook_package = |p: lockkeeper_core::packages::plan::PackageChange| HookPackage {
-                name: p.name,
-                arch: p.arch,
-                from: p.from,
-                to: p.to,
-            };
-            plan.packages.into_iter().map(to_hook_package).collect()
-        });
+                plan.packages.into_iter().map(to_hook_package).collect()
+            });
         let fields = HookDocument {
-            schema: SCHEMA,
+            schema: HOOK_INPUT_SCHEMA_VERSION,
             hook: point,
-            node: node::id()?,
+            node: node::read_own_node_id()?,
             name: node::host_name()?,
-            groups: config::load(&context.config_root)
+            groups: config::load_config(&context.config_root)
                 .map_or_else(|_| Vec::new(), |l| l.settings.lock.groups),
             boot_id: boot::boot_id()?,
             phase: &cycle.phase,
@@ -134,7 +135,7 @@ mod tests {
     #[test]
     fn the_manual_lists_exactly_the_fields() {
         let fields = HookDocument {
-            schema: SCHEMA,
+            schema: HOOK_INPUT_SCHEMA_VERSION,
             hook: HookPoint::PreApply,
             node: String::new(),
             name: String::new(),

@@ -11,7 +11,7 @@ use lockkeeper_config::{
     self as config,
     settings::{HookSettings, Settings},
 };
-use lockkeeper_core::{cycle::hook::HookPoint, error::chain};
+use lockkeeper_core::{cycle::hook::HookPoint, error::format_error_chain};
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptSpec};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -47,7 +47,7 @@ pub async fn run_hooks(
         HookPoint::PreReboot => {
             // Update the workload record first, so that workloads that these hooks stop are
             // restored after the reboot.
-            record::refresh_record(context, record::RefreshBefore::Reboot).await;
+            record::refresh_workload_record(context, record::StepAfterRecordRefresh::Reboot).await;
             runner.run_all(&cycle).await
         }
         HookPoint::PreApply => {
@@ -102,7 +102,7 @@ pub async fn run_hooks(
 /// Returns the `[hooks]` settings. If the configuration is unreadable, returns the strict defaults,
 /// under which no hook is advisory.
 fn load_hook_settings(context: &ExecutorContext) -> HookSettings {
-    match config::load(&context.config_root) {
+    match config::load_config(&context.config_root) {
         Ok(loaded) => loaded.settings.hooks,
         Err(errors) => {
             warn!("cannot read the configuration, so no hook is treated as advisory: {errors}");
@@ -123,7 +123,8 @@ impl HookRunner<'_> {
     /// Runs the point's hooks in file name order.
     async fn run_all(&self, cycle: &HookCycleInfo) -> Result<HooksReport, WorkloadError> {
         let dir = format!("hooks.d/{}", self.point.name());
-        let hooks = scripts::find_scripts(&self.context.config_root, &scripts::search_dirs(&dir));
+        let hooks =
+            scripts::find_scripts(&self.context.config_root, &scripts::script_search_dirs(&dir));
         if hooks.is_empty() {
             return Ok(HooksReport::Done);
         }
@@ -169,9 +170,9 @@ impl HookRunner<'_> {
             limit: self.settings.timeout_for(&format!("{point}/{}", hook.name)),
         };
         info!("running hook {point}/{}", hook.name);
-        match scripts::run(self.bus, &order).await {
+        match scripts::run_script_in_unit(self.bus, &order).await {
             Ok(ended) => ended.failure().map(|why| why.to_string()),
-            Err(error) => Some(format!("cannot be run: {}", chain(&error))),
+            Err(error) => Some(format!("cannot be run: {}", format_error_chain(&error))),
         }
     }
 }

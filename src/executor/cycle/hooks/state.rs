@@ -4,12 +4,12 @@
 use std::path::Path;
 
 use lockkeeper_api::executor::HookCycleInfo;
-use lockkeeper_core::error::chain;
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::state_file::{self, StateFileError};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-const SCHEMA: u32 = 1;
+const HOOK_STATE_SCHEMA_VERSION: u32 = 1;
 
 /// The stored progress of hooks in the current update cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,12 @@ pub(super) struct HookState {
 
 impl Default for HookState {
     fn default() -> Self {
-        Self { schema: SCHEMA, drained: false, post_boot: false, reported_failure: None }
+        Self {
+            schema: HOOK_STATE_SCHEMA_VERSION,
+            drained: false,
+            post_boot: false,
+            reported_failure: None,
+        }
     }
 }
 
@@ -34,10 +39,10 @@ impl HookState {
     /// Reads the hook state. If the file is unreadable, all hooks count as due: running a hook once
     /// too often is acceptable.
     pub fn read(path: &Path) -> Self {
-        match state_file::read(path, SCHEMA) {
+        match state_file::read_state_file(path, HOOK_STATE_SCHEMA_VERSION) {
             Ok(mark) => mark.unwrap_or_default(),
             Err(error) => {
-                warn!("cannot determine which hooks have run: {}", chain(&error));
+                warn!("cannot determine which hooks have run: {}", format_error_chain(&error));
                 Self { drained: true, post_boot: true, ..Self::default() }
             }
         }
@@ -47,7 +52,7 @@ impl HookState {
         if path.exists() && *self == Self::read(path) {
             return Ok(());
         }
-        state_file::write(path, self)
+        state_file::write_state_file(path, self)
     }
 
     /// Returns the hook state at the start of a drain.
@@ -70,16 +75,16 @@ impl HookState {
     }
 
     pub(crate) fn has_reported_failure(&self, cycle: &HookCycleInfo) -> bool {
-        self.reported_failure.as_deref() == Some(&*failure_key(cycle))
+        self.reported_failure.as_deref() == Some(&*cycle_failure_key(cycle))
     }
 
     pub fn with_failure_reported(self, cycle: &HookCycleInfo) -> Self {
-        Self { reported_failure: Some(failure_key(cycle)), ..self }
+        Self { reported_failure: Some(cycle_failure_key(cycle)), ..self }
     }
 }
 
 /// Returns a key that identifies a cycle's failure. A rollback that fails too gets a different key.
-fn failure_key(cycle: &HookCycleInfo) -> String {
+fn cycle_failure_key(cycle: &HookCycleInfo) -> String {
     let plan = cycle.plan.as_ref().map_or("", |plan| plan.as_str());
     format!("{plan} {}", cycle.failing.as_deref().unwrap_or_default())
 }
@@ -88,7 +93,7 @@ fn failure_key(cycle: &HookCycleInfo) -> String {
 mod tests {
     use super::*;
 
-    fn failed_cycle(message: &str) -> HookCycleInfo {
+    fn sample_failed_cycle_info(message: &str) -> HookCycleInfo {
         HookCycleInfo {
             rollback: false,
             phase: "failed".to_owned(),
@@ -107,14 +112,14 @@ mod tests {
         assert_eq!(HookState::read(&path), HookState::default());
         HookState::drain_started()
             .with_post_boot_due()
-            .with_failure_reported(&failed_cycle("a"))
+            .with_failure_reported(&sample_failed_cycle_info("a"))
             .write(&path)
             .unwrap();
         let mark = HookState::read(&path);
         assert!(mark.drained && mark.is_post_boot_due());
         assert!(
-            mark.has_reported_failure(&failed_cycle("a"))
-                && !mark.has_reported_failure(&failed_cycle("b"))
+            mark.has_reported_failure(&sample_failed_cycle_info("a"))
+                && !mark.has_reported_failure(&sample_failed_cycle_info("b"))
         );
         assert!(!mark.with_post_boot_done().is_post_boot_due());
     }

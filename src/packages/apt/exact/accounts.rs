@@ -13,11 +13,11 @@ use std::{
 
 use lockkeeper_host::{clock, mounts};
 
-use super::records::{FileRecords, RecordFormat};
+use super::records::{SharedFileRecordFormat, SharedFileRecords};
 
 /// The time limit for searching files owned by new accounts, during which the machine is out of
 /// service. If it expires, all accounts are kept.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+const FILE_OWNER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 /// The IDs of regular user accounts (Debian Policy 9.2.2). Packages never add such an account.
 const REGULAR_USER_IDS: std::ops::Range<u32> = 1000..60_000;
 /// The file system types that are searched for an account's files. Other types are virtual, or are
@@ -40,8 +40,8 @@ pub(crate) struct UnixAccount {
 /// in `now`.
 pub(crate) fn find_added_accounts(before: &[u8], now: &[u8]) -> Vec<UnixAccount> {
     let (before, now) = (
-        FileRecords::parse(RecordFormat::Accounts, before),
-        FileRecords::parse(RecordFormat::Accounts, now),
+        SharedFileRecords::parse(SharedFileRecordFormat::Accounts, before),
+        SharedFileRecords::parse(SharedFileRecordFormat::Accounts, now),
     );
     let account = |line: &[u8]| {
         let line = String::from_utf8_lossy(line);
@@ -58,7 +58,7 @@ pub(crate) fn find_added_accounts(before: &[u8], now: &[u8]) -> Vec<UnixAccount>
 /// Drops the accounts that no file, process or override uses from `users` and `groups`. `overrides`
 /// is the content of dpkg's `statoverride` file, whose accounts must stay because dpkg refuses to
 /// run without them. lockkeeper's `state_dir` is not searched.
-pub(crate) fn retain_used(
+pub(crate) fn retain_used_accounts(
     (root, state_dir): (&Path, &Path),
     overrides: &str,
     users: &mut Vec<UnixAccount>,
@@ -85,7 +85,7 @@ pub(crate) fn retain_used(
         unused_groups.retain(|id| !is_primary(id));
         unused_users.is_empty() && unused_groups.is_empty()
     };
-    if search_owners(root, state_dir, &mut is_finished) {
+    if search_process_and_file_owners(root, state_dir, &mut is_finished) {
         users.retain(|user| !unused_users.contains(&user.id));
         groups.retain(|group| !unused_groups.contains(&group.id));
     }
@@ -93,15 +93,15 @@ pub(crate) fn retain_used(
 
 /// Calls `is_finished` with the metadata of each process and each local file, until it returns
 /// `true`. Returns `false` if the search is incomplete.
-fn search_owners(
+fn search_process_and_file_owners(
     root: &Path,
     state_dir: &Path,
     is_finished: &mut dyn FnMut(&fs::Metadata) -> bool,
 ) -> bool {
-    let deadline = clock::since_boot() + SEARCH_TIMEOUT;
+    let deadline = clock::time_since_boot() + FILE_OWNER_SEARCH_TIMEOUT;
     let Ok(table) = fs::read("/proc/self/mountinfo") else { return false };
     let table = String::from_utf8_lossy(&table);
-    let remote = mounts::parse_table(&table)
+    let remote = mounts::parse_mount_table(&table)
         .filter(|mount| !LOCAL_FILE_SYSTEMS.contains(&mount.fs_type.as_str()));
     let skipped: BTreeSet<PathBuf> =
         remote.map(|mount| mount.mount_point).chain([state_dir.to_owned()]).collect();
@@ -124,7 +124,7 @@ fn search_owners(
             if is_finished(&metadata) {
                 return true;
             }
-            if clock::since_boot() > deadline {
+            if clock::time_since_boot() > deadline {
                 return false;
             }
             pending.extend(metadata.is_dir().then_some(path));

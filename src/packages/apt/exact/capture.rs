@@ -12,13 +12,13 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::{Plan, PlanId};
-use lockkeeper_host::{clock, layout::Layout, state_file};
+use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 
 use super::{
     copies,
     manifest::{
-        FileEntries, FileEntry, FileManifest, ManifestMoment, differing_paths, is_within,
-        split_path,
+        FileEntries, FileManifest, ManifestFileEntry, ManifestMoment, is_path_within_dir,
+        paths_differing_in_manifests, split_dir_and_file_name,
     },
     root::SystemRoot,
     scope::{self, FileScanner},
@@ -33,12 +33,12 @@ use crate::{
 
 /// An interrupted transaction is assumed to have run for this many seconds after its last log line,
 /// or until the next boot if that is earlier. Later file changes are not attributed to it.
-const ACTIVITY_AFTER_LAST_LOG_SECS: i64 = 60;
+const ASSUMED_RUN_SECS_AFTER_LAST_LOG: i64 = 60;
 
 /// Records and copies the files that the installation may change. If an earlier attempt has already
 /// changed packages, that attempt's manifest is kept.
-pub(crate) async fn record_before_installation(
-    layout: &Layout,
+pub(crate) async fn record_files_before_installation(
+    layout: &SystemPathLayout,
     plan: &Plan,
     installed: &[DpkgPackage],
 ) -> Result<(), PackageError> {
@@ -47,7 +47,7 @@ pub(crate) async fn record_before_installation(
     let is_nothing_saved =
         saved.saved_packages().is_empty() && !saved.unsaved_packages().is_empty();
     if is_nothing_saved
-        || (ManifestMoment::Before.path(&rollback_dir).exists()
+        || (ManifestMoment::Before.manifest_path(&rollback_dir).exists()
             && has_installation_begun(plan, installed))
     {
         return Ok(());
@@ -67,12 +67,12 @@ pub(crate) async fn record_before_installation(
     let staged = match staged {
         Some(staged) => staged,
         None => FileManifest {
-            shipped: staging::list_shipped_paths(layout, plan).await?,
+            shipped: staging::list_paths_in_staged_debs(layout, plan).await?,
             ..FileManifest::default()
         },
     };
     let mut root = SystemRoot::new(layout.root());
-    let owned = scope::find_owned_paths(&mut root, &staged.shipped)?;
+    let owned = scope::find_paths_owned_by_packages(&mut root, &staged.shipped)?;
     let uncopied: BTreeSet<&str> = not_rebuilt
         .into_iter()
         .filter_map(|name| owned.get(name))
@@ -82,13 +82,13 @@ pub(crate) async fn record_before_installation(
     let mut files =
         FileScanner::new(&mut root)?.scan_configuration()?.scan_packages(&owned)?.take_entries();
     copies::reuse_copies(&mut files, &staged.files);
-    copies::save_copies(
+    copies::save_file_copies(
         &mut root,
         &mut files,
         (&rollback_dir, ManifestMoment::Before),
-        |path, _| scope::is_config_or_database(path) || !uncopied.contains(path),
+        |path, _| scope::is_config_or_package_db_path(path) || !uncopied.contains(path),
     )?;
-    let incomplete = scope::find_incomplete_dirs(&mut root, &files)?;
+    let incomplete = scope::find_dirs_with_unlisted_paths(&mut root, &files)?;
     FileManifest { files, owned, incomplete, ..FileManifest::default() }
         .store(&rollback_dir, ManifestMoment::Before)
 }
@@ -99,50 +99,58 @@ fn has_installation_begun(plan: &Plan, installed: &[DpkgPackage]) -> bool {
         let now = now.filter(|now| !now.is_absent());
         now.map(|now| &now.version) == version && now.is_none_or(|now| !now.needs_reinstall)
     };
-    !plan
-        .packages
+    !plan.packages.iter().all(|package| {
+        is_at(installed::find_dpkg_entry_for_change(installed, package), package.from.as_ref())
+    }) || !plan
+        .removes
         .iter()
-        .all(|package| is_at(installed::find_package(installed, package), package.from.as_ref()))
-        || !plan.removes.iter().all(|removal| {
-            is_at(installed::find_unremoved(installed, removal), Some(&removal.version))
-        })
+        .all(|removal| is_at(installed::find_unremoved(installed, removal), Some(&removal.version)))
 }
 
 /// Before an installation is retried, records the files that were changed externally since the last
 /// attempt.
-pub(crate) fn record_before_retry(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+pub(crate) fn record_file_changes_before_retry(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), PackageError> {
     let Some(mut capture) = ManifestRecorder::load(layout, id)? else { return Ok(()) };
-    let after = capture.load_or_record_after()?;
-    let now = capture.scan(&after.files)?;
+    let after = capture.load_or_record_post_install()?;
+    let now = capture.scan_restorable_paths(&after.files)?;
     capture
         .before
         .foreign
-        .extend(differing_paths(&after.files, &now).chain(&after.foreign).cloned());
+        .extend(paths_differing_in_manifests(&after.files, &now).chain(&after.foreign).cloned());
     capture.before.store(&capture.rollback_dir, ManifestMoment::Before)?;
-    durable::remove(&ManifestMoment::Start.path(&capture.rollback_dir))?;
-    durable::remove(&ManifestMoment::After.path(&capture.rollback_dir))?;
-    durable::sync(&capture.rollback_dir.join("state"))
+    durable::remove_file_or_dir(&ManifestMoment::Start.manifest_path(&capture.rollback_dir))?;
+    durable::remove_file_or_dir(&ManifestMoment::After.manifest_path(&capture.rollback_dir))?;
+    durable::sync_path_to_disk(&capture.rollback_dir.join("state"))
 }
 
 /// Records the manifest of the files after the installation.
-pub(crate) fn record_after_installation(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+pub(crate) fn record_files_after_installation(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), PackageError> {
     ManifestRecorder::load(layout, id)?
-        .map_or(Ok(()), |mut capture| capture.load_or_record_after().map(drop))
+        .map_or(Ok(()), |mut capture| capture.load_or_record_post_install().map(drop))
 }
 
 /// Deletes a plan's before, after and start manifests with their file copies, for example after a
 /// complete rollback.
-pub(crate) fn discard_manifests(layout: &Layout, id: &PlanId) -> Result<(), PackageError> {
+pub(crate) fn discard_manifests(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), PackageError> {
     let rollback_dir = layout.rollback_dir(id);
     // Delete the `before` manifest first, because the other manifests are ignored without it.
-    state_file::remove(&ManifestMoment::Before.path(&rollback_dir))?;
-    durable::remove(&rollback_dir.join("state"))
+    state_file::remove_state_file(&ManifestMoment::Before.manifest_path(&rollback_dir))?;
+    durable::remove_file_or_dir(&rollback_dir.join("state"))
 }
 
 /// Returns the paths in `/etc` that were changed after a plan was installed. A rollback leaves them
 /// unchanged.
-pub fn changed_since_installation(
-    layout: &Layout,
+pub fn etc_paths_changed_since_install(
+    layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<Vec<String>, PackageError> {
     let Some(after) = FileManifest::load(&layout.rollback_dir(id), ManifestMoment::After)? else {
@@ -151,8 +159,10 @@ pub fn changed_since_installation(
     let mut root = SystemRoot::new(layout.root());
     let mut scanner = FileScanner::new(&mut root)?.scan_configuration()?;
     let now = scanner.take_entries();
-    let changed = differing_paths(&after.files, &now).filter(|path| is_within(path, "/etc"));
-    let changed: BTreeSet<&String> = changed.filter(|path| !scanner.is_excluded(path)).collect();
+    let changed = paths_differing_in_manifests(&after.files, &now)
+        .filter(|path| is_path_within_dir(path, "/etc"));
+    let changed: BTreeSet<&String> =
+        changed.filter(|path| !scanner.is_never_restored(path)).collect();
     Ok(changed.into_iter().cloned().collect())
 }
 
@@ -169,7 +179,7 @@ pub(super) struct ManifestRecorder {
 impl ManifestRecorder {
     /// Returns `None` if the plan's installation has not begun, or was begun by a version of
     /// lockkeeper that recorded no manifests.
-    pub fn load(layout: &Layout, id: &PlanId) -> Result<Option<Self>, PackageError> {
+    pub fn load(layout: &SystemPathLayout, id: &PlanId) -> Result<Option<Self>, PackageError> {
         let (root, plan_dir, rollback_dir) =
             (SystemRoot::new(layout.root()), layout.plan_dir(id), layout.rollback_dir(id));
         let before = FileManifest::load(&rollback_dir, ManifestMoment::Before)?;
@@ -178,19 +188,22 @@ impl ManifestRecorder {
 
     /// Returns the manifest from after the installation. If it is missing, for example after a
     /// power cut, it is recorded now.
-    pub fn load_or_record_after(&mut self) -> Result<FileManifest, PackageError> {
+    pub fn load_or_record_post_install(&mut self) -> Result<FileManifest, PackageError> {
         if let Some(after) = FileManifest::load(&self.rollback_dir, ManifestMoment::After)? {
             return Ok(after);
         }
-        let mut files = self.scan(&FileEntries::new())?;
-        copies::save_copies(
+        let mut files = self.scan_restorable_paths(&FileEntries::new())?;
+        copies::save_file_copies(
             &mut self.root,
             &mut files,
             (&self.rollback_dir, ManifestMoment::After),
-            |path, _| scope::is_config_or_database(path),
+            |path, _| scope::is_config_or_package_db_path(path),
         )?;
-        let foreign =
-            changed_after_transaction(&self.plan_dir.join("apply.log"), &self.before.files, &files);
+        let foreign = paths_changed_after_transaction(
+            &self.plan_dir.join("apply.log"),
+            &self.before.files,
+            &files,
+        );
         let after = FileManifest { files, foreign, ..FileManifest::default() };
         after.store(&self.rollback_dir, ManifestMoment::After)?;
         Ok(after)
@@ -204,8 +217,8 @@ impl ManifestRecorder {
     ) -> Result<FileManifest, PackageError> {
         let manifest = match FileManifest::load(&self.rollback_dir, ManifestMoment::Start)? {
             None => {
-                let mut files = self.scan(&after.files)?;
-                copies::save_copies(
+                let mut files = self.scan_restorable_paths(&after.files)?;
+                copies::save_file_copies(
                     &mut self.root,
                     &mut files,
                     (&self.rollback_dir, ManifestMoment::Start),
@@ -223,14 +236,14 @@ impl ManifestRecorder {
             // An earlier rollback was interrupted halfway, so only add the files that were changed
             // after the interruption.
             Some(mut manifest) => {
-                let mut now = self.scan(&manifest.files)?;
-                let foreign = changed_after_transaction(
+                let mut now = self.scan_restorable_paths(&manifest.files)?;
+                let foreign = paths_changed_after_transaction(
                     &self.plan_dir.join("undo.log"),
                     &manifest.files,
                     &now,
                 );
                 now.retain(|path, _| foreign.contains(path));
-                copies::save_copies(
+                copies::save_file_copies(
                     &mut self.root,
                     &mut now,
                     (&self.rollback_dir, ManifestMoment::Start),
@@ -247,7 +260,7 @@ impl ManifestRecorder {
     }
 
     /// Scans all paths that a rollback restores, plus the paths in the `later` manifest.
-    fn scan(&mut self, later: &FileEntries) -> Result<FileEntries, PackageError> {
+    fn scan_restorable_paths(&mut self, later: &FileEntries) -> Result<FileEntries, PackageError> {
         let scanner = FileScanner::new(&mut self.root)?
             .scan_configuration()?
             .scan_packages(&self.before.owned)?;
@@ -260,7 +273,7 @@ impl ManifestRecorder {
 }
 
 /// Returns the paths that were changed after the transaction that wrote `log` had stopped.
-fn changed_after_transaction(
+fn paths_changed_after_transaction(
     log: &Path,
     earlier: &FileEntries,
     now: &FileEntries,
@@ -268,18 +281,21 @@ fn changed_after_transaction(
     let Ok(last_line) = fs::metadata(log).map(|metadata| metadata.mtime()) else {
         return BTreeSet::new();
     };
-    let boot = clock::wall().as_second().saturating_sub_unsigned(clock::since_boot().as_secs());
+    let boot = clock::wall_clock_now()
+        .as_second()
+        .saturating_sub_unsigned(clock::time_since_boot().as_secs());
     let stopped = Some(boot)
         .filter(|boot| *boot > last_line)
         .unwrap_or(i64::MAX)
-        .min(last_line + ACTIVITY_AFTER_LAST_LOG_SECS);
-    let is_late = |entry: &FileEntry| entry.stamp.ctime.0 > stopped;
-    let changed =
-        differing_paths(earlier, now).filter(|path| match (now.get(*path), split_path(path).0) {
+        .min(last_line + ASSUMED_RUN_SECS_AFTER_LAST_LOG);
+    let is_late = |entry: &ManifestFileEntry| entry.stamp.ctime.0 > stopped;
+    let changed = paths_differing_in_manifests(earlier, now).filter(|path| {
+        match (now.get(*path), split_dir_and_file_name(path).0) {
             (Some(entry), _) => is_late(entry) && !entry.is_directory(),
             // Only the parent directory's ctime dates a deletion. That does not work for /etc itself,
             // which changes on every boot.
             (None, parent) => parent.starts_with("/etc/") && now.get(parent).is_some_and(is_late),
-        });
+        }
+    });
     changed.cloned().collect()
 }

@@ -10,28 +10,28 @@ use std::{
 };
 
 use super::{
-    copies::{self, CopyReader},
-    manifest::{FileEntry, FileKind, decode_bytes, is_within},
+    copies::{self, SavedCopyReader},
+    manifest::{FileKind, ManifestFileEntry, is_path_within_dir, percent_decode_to_os_string},
     root::{SystemRoot, ignore_not_found},
 };
 use crate::{PackageError, plans};
 
 #[derive(Debug)]
-enum FileAction {
+enum FileRestoreAction {
     Remove,
     /// Write the entry with the content of its saved copy.
-    Write(FileEntry),
+    Write(ManifestFileEntry),
     /// Write the entry with the given content.
-    WriteBytes(FileEntry, Vec<u8>),
+    WriteBytes(ManifestFileEntry, Vec<u8>),
     /// Set only the owner, mode and extended attributes, because the content is already correct.
-    SetAccess(FileEntry),
+    SetAccess(ManifestFileEntry),
 }
 
 #[derive(Debug)]
 pub struct FileChange {
     pub path: String,
-    now: Option<FileEntry>,
-    action: FileAction,
+    now: Option<ManifestFileEntry>,
+    action: FileRestoreAction,
 }
 
 impl FileChange {
@@ -40,45 +40,47 @@ impl FileChange {
     pub fn between(
         root: &mut SystemRoot,
         path: &str,
-        now: Option<&FileEntry>,
-        target: Option<FileEntry>,
+        now: Option<&ManifestFileEntry>,
+        target: Option<ManifestFileEntry>,
     ) -> Option<Self> {
         let action = match (now, target) {
             (None, None) => return None,
-            (Some(_), None) => FileAction::Remove,
+            (Some(_), None) => FileRestoreAction::Remove,
             (Some(now), Some(target))
                 if now.is_untouched_since(&target) && now.access == target.access =>
             {
                 return None;
             }
-            (Some(now), Some(target)) if has_content(root, path, now, &target) => {
+            (Some(now), Some(target)) if file_has_target_content(root, path, now, &target) => {
                 if now.access == target.access {
                     return None;
                 }
                 if matches!(target.kind, FileKind::Symlink { .. }) {
-                    FileAction::Write(target)
+                    FileRestoreAction::Write(target)
                 } else {
-                    FileAction::SetAccess(target)
+                    FileRestoreAction::SetAccess(target)
                 }
             }
             // The file has no saved copy because its package was not rebuilt, so keep the content
             // that dpkg has installed.
-            (_, Some(FileEntry { kind: FileKind::File { .. }, copy: None, .. })) => return None,
-            (_, Some(target)) => FileAction::Write(target),
+            (_, Some(ManifestFileEntry { kind: FileKind::File { .. }, copy: None, .. })) => {
+                return None;
+            }
+            (_, Some(target)) => FileRestoreAction::Write(target),
         };
         Some(Self { path: path.to_owned(), now: now.cloned(), action })
     }
 
     pub(crate) fn with_content(
         path: &str,
-        now: Option<&FileEntry>,
-        entry: FileEntry,
+        now: Option<&ManifestFileEntry>,
+        entry: ManifestFileEntry,
         content: Vec<u8>,
     ) -> Self {
         Self {
             path: path.to_owned(),
             now: now.cloned(),
-            action: FileAction::WriteBytes(entry, content),
+            action: FileRestoreAction::WriteBytes(entry, content),
         }
     }
 
@@ -86,8 +88,10 @@ impl FileChange {
     /// directory, or the reverse.
     fn needs_removal(&self) -> bool {
         match (&self.now, &self.action) {
-            (Some(now), FileAction::Write(target)) => now.is_directory() != target.is_directory(),
-            (_, action) => matches!(action, FileAction::Remove),
+            (Some(now), FileRestoreAction::Write(target)) => {
+                now.is_directory() != target.is_directory()
+            }
+            (_, action) => matches!(action, FileRestoreAction::Remove),
         }
     }
 
@@ -101,36 +105,43 @@ impl FileChange {
 
     fn write(&self, root: &mut SystemRoot, rollback_dir: &Path) -> io::Result<()> {
         match &self.action {
-            FileAction::Remove => Ok(()),
-            FileAction::SetAccess(entry) => root.set_access(&self.path, &entry.access),
-            FileAction::WriteBytes(entry, content) => {
+            FileRestoreAction::Remove => Ok(()),
+            FileRestoreAction::SetAccess(entry) => {
+                root.set_owner_mode_xattrs(&self.path, &entry.access)
+            }
+            FileRestoreAction::WriteBytes(entry, content) => {
                 root.write(&self.path, entry, &mut content.as_slice())
             }
-            FileAction::Write(entry) if entry.copy.is_some() => {
-                let mut content = CopyReader::open(rollback_dir, entry)?;
+            FileRestoreAction::Write(entry) if entry.copy.is_some() => {
+                let mut content = SavedCopyReader::open(rollback_dir, entry)?;
                 root.write(&self.path, entry, &mut content)
             }
-            FileAction::Write(entry) => root.write(&self.path, entry, &mut io::empty()),
+            FileRestoreAction::Write(entry) => root.write(&self.path, entry, &mut io::empty()),
         }
     }
 }
 
-fn has_content(root: &mut SystemRoot, path: &str, now: &FileEntry, target: &FileEntry) -> bool {
+fn file_has_target_content(
+    root: &mut SystemRoot,
+    path: &str,
+    now: &ManifestFileEntry,
+    target: &ManifestFileEntry,
+) -> bool {
     now.kind == target.kind
         && target
             .copy
             .as_ref()
-            .is_none_or(|copy| copies::matches_copy(root, path, copy).unwrap_or(false))
+            .is_none_or(|copy| copies::file_matches_saved_copy(root, path, copy).unwrap_or(false))
 }
 
 /// Applies `changes`, which must be sorted by path. Returns an error message for each change that
 /// failed.
-pub fn apply_changes(
+pub fn apply_file_changes(
     root: &mut SystemRoot,
     (plan_dir, rollback_dir): (&Path, &Path),
     changes: &[FileChange],
 ) -> Result<Vec<String>, PackageError> {
-    let replaced = plan_dir.join(plans::REPLACED);
+    let replaced = plan_dir.join(plans::REPLACED_ETC_FILES_DIR);
     back_up_replaced_files(root, &replaced, changes)
         .map_err(PackageError::io("back up the replaced files in", &replaced))?;
     let mut failures = Vec::new();
@@ -159,14 +170,17 @@ fn back_up_replaced_files(
     let number = fs::read_dir(replaced).map_or(0, Iterator::count) + 1;
     let mut directories = BTreeSet::new();
     let overwrites = |change: &&FileChange| {
-        is_within(&change.path, "/etc") && !matches!(change.action, FileAction::SetAccess(_))
+        is_path_within_dir(&change.path, "/etc")
+            && !matches!(change.action, FileRestoreAction::SetAccess(_))
     };
     for change in changes.iter().filter(overwrites) {
         let (suffix, mut content): (_, Box<dyn Read>) =
             match change.now.as_ref().map(|now| &now.kind) {
                 Some(FileKind::Symlink { target }) => (
                     ".symlink",
-                    Box::new(io::Cursor::new(decode_bytes(target).into_encoded_bytes())),
+                    Box::new(io::Cursor::new(
+                        percent_decode_to_os_string(target).into_encoded_bytes(),
+                    )),
                 ),
                 Some(FileKind::File { .. }) => match ignore_not_found(root.open(&change.path))? {
                     Some(file) => ("", Box::new(file)),
@@ -174,7 +188,8 @@ fn back_up_replaced_files(
                 },
                 Some(FileKind::Directory) | None => continue,
             };
-        let path = replaced.join(decode_bytes(&format!("{number}{}{suffix}", change.path)));
+        let path =
+            replaced.join(percent_decode_to_os_string(&format!("{number}{}{suffix}", change.path)));
         DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(replaced))?;
         let mut file = File::options().append(true).create(true).mode(0o600).open(&path)?;
         io::copy(&mut content, &mut file)?;

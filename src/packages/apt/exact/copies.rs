@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    manifest::{FileEntries, FileEntry, FileKind, ManifestMoment, SavedCopy},
+    manifest::{FileEntries, FileKind, ManifestFileEntry, ManifestMoment, SavedCopy},
     root::{SystemRoot, ignore_not_found},
 };
 use crate::PackageError;
@@ -38,7 +38,7 @@ impl<R: Read> Read for HashingReader<R> {
 }
 
 /// Returns whether the regular file at `path` has the same content as the saved `copy`.
-pub(crate) fn matches_copy(
+pub(crate) fn file_matches_saved_copy(
     root: &mut SystemRoot,
     path: &str,
     copy: &SavedCopy,
@@ -58,13 +58,13 @@ pub(crate) fn reuse_copies(files: &mut FileEntries, earlier: &FileEntries) {
 
 /// Durably copies the `wanted` regular files that have no copy yet. All copies are appended to one
 /// data file, so a single sync is enough.
-pub fn save_copies(
+pub fn save_file_copies(
     root: &mut SystemRoot,
     files: &mut FileEntries,
     (rollback_dir, moment): (&Path, ManifestMoment),
-    wanted: impl Fn(&str, &FileEntry) -> bool,
+    wanted: impl Fn(&str, &ManifestFileEntry) -> bool,
 ) -> Result<(), PackageError> {
-    let name = format!("{}.data", moment.stem());
+    let name = format!("{}.data", moment.manifest_path_stem());
     let data_path = rollback_dir.join(&name);
     let failed = || PackageError::io("write", &data_path);
     let data = File::options().create(true).append(true).mode(0o600).open(&data_path);
@@ -98,13 +98,13 @@ pub fn save_copies(
 }
 
 /// Reads the saved copy of a file, and fails at the end of the data if the digest does not match.
-pub(crate) struct CopyReader<'a> {
+pub(crate) struct SavedCopyReader<'a> {
     content: HashingReader<Take<File>>,
     copy: &'a SavedCopy,
 }
 
-impl<'a> CopyReader<'a> {
-    pub fn open(rollback_dir: &Path, entry: &'a FileEntry) -> io::Result<Self> {
+impl<'a> SavedCopyReader<'a> {
+    pub fn open(rollback_dir: &Path, entry: &'a ManifestFileEntry) -> io::Result<Self> {
         let (FileKind::File { size }, Some(copy)) = (&entry.kind, &entry.copy) else {
             return Err(io::Error::other("its content was not saved"));
         };
@@ -114,7 +114,7 @@ impl<'a> CopyReader<'a> {
     }
 }
 
-impl Read for CopyReader<'_> {
+impl Read for SavedCopyReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.content.read(buffer)?;
         if count == 0 && !buffer.is_empty() && self.content.digest() != self.copy.blake3 {
@@ -126,7 +126,7 @@ impl Read for CopyReader<'_> {
 
 /// Returns the saved content of `path` in a manifest, or no bytes if the path was not a regular
 /// file.
-pub fn read_copy(
+pub fn read_saved_file_copy(
     rollback_dir: &Path,
     files: &FileEntries,
     path: &str,
@@ -134,7 +134,7 @@ pub fn read_copy(
     let mut content = Vec::new();
     if let Some(entry) = files.get(path).filter(|entry| matches!(entry.kind, FileKind::File { .. }))
     {
-        CopyReader::open(rollback_dir, entry)
+        SavedCopyReader::open(rollback_dir, entry)
             .and_then(|mut reader| reader.read_to_end(&mut content))
             .map_err(PackageError::io("restore", path))?;
     }

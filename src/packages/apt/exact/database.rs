@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{
-    manifest::encode_bytes,
-    records::{DIVERSIONS_PATH, FileRecords, RecordFormat},
+    manifest::percent_encode_bytes,
+    records::{DPKG_DIVERSIONS_PATH, SharedFileRecordFormat, SharedFileRecords},
     root::SystemRoot,
 };
 use crate::{PackageError, apt::control};
 
 /// The directory with each package's file list, maintainer scripts and other control files.
-pub(crate) const INFO_DIR: &str = "/var/lib/dpkg/info";
+pub(crate) const DPKG_INFO_DIR: &str = "/var/lib/dpkg/info";
 
-/// Splits the path of a file in [`INFO_DIR`] into package and kind: `libc6:amd64.list` gives
+/// Splits the path of a file in [`DPKG_INFO_DIR`] into package and kind: `libc6:amd64.list` gives
 /// `libc6:amd64` and `list`.
 pub(crate) fn parse_info_path(path: &str) -> Option<(&str, &str)> {
-    path.strip_prefix(INFO_DIR)?.strip_prefix('/')?.rsplit_once('.')
+    path.strip_prefix(DPKG_INFO_DIR)?.strip_prefix('/')?.rsplit_once('.')
 }
 
 /// Strips the architecture from a package name: `libc6:amd64` gives `libc6`.
@@ -33,7 +33,8 @@ pub(crate) struct Diversion {
 
 /// Parses dpkg's diversions file into a map keyed by original path.
 pub(crate) fn parse_diversions(content: &[u8]) -> HashMap<String, Diversion> {
-    let lines: Vec<String> = content.split(|byte| *byte == b'\n').map(encode_bytes).collect();
+    let lines: Vec<String> =
+        content.split(|byte| *byte == b'\n').map(percent_encode_bytes).collect();
     let diversion = |lines: &[String]| {
         (lines[0].clone(), Diversion { to: lines[1].clone(), diverted_by: lines[2].clone() })
     };
@@ -43,28 +44,35 @@ pub(crate) fn parse_diversions(content: &[u8]) -> HashMap<String, Diversion> {
 #[derive(Debug)]
 pub struct DpkgDatabase {
     diversions: HashMap<String, Diversion>,
-    /// The paths of all files in [`INFO_DIR`].
+    /// The paths of all files in [`DPKG_INFO_DIR`].
     pub info_paths: Vec<String>,
 }
 
 impl DpkgDatabase {
     pub fn read(root: &mut SystemRoot) -> Result<Self, PackageError> {
-        let content =
-            root.read(DIVERSIONS_PATH).map_err(PackageError::io("read", DIVERSIONS_PATH))?;
-        let info = root.children(INFO_DIR).map_err(PackageError::io("read", INFO_DIR))?;
+        let content = root
+            .read_file_or_empty(DPKG_DIVERSIONS_PATH)
+            .map_err(PackageError::io("read", DPKG_DIVERSIONS_PATH))?;
+        let info =
+            root.child_paths(DPKG_INFO_DIR).map_err(PackageError::io("read", DPKG_INFO_DIR))?;
         Ok(Self { diversions: parse_diversions(&content), info_paths: info })
     }
 
     /// Returns where a package's file `path` really is on this machine, after diversions and
     /// directory symlinks.
-    pub(crate) fn location(&self, root: &mut SystemRoot, package: &str, path: &str) -> String {
+    pub(crate) fn real_file_location(
+        &self,
+        root: &mut SystemRoot,
+        package: &str,
+        path: &str,
+    ) -> String {
         let diverted =
             self.diversions.get(path).filter(|diversion| diversion.diverted_by != package);
-        root.resolve_directory(diverted.map_or(path, |diversion| &diversion.to))
+        root.resolve_parent_symlinks(diverted.map_or(path, |diversion| &diversion.to))
     }
 
     /// Returns each package's name with the path of its `.list` file.
-    pub fn file_lists(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub fn list_file_paths(&self) -> impl Iterator<Item = (&str, &str)> {
         self.info_paths.iter().filter_map(|path| match parse_info_path(path)? {
             (package, "list") => Some((without_architecture(package), path.as_str())),
             _ => None,
@@ -73,10 +81,13 @@ impl DpkgDatabase {
 }
 
 /// Returns the paths in a package's `.list` file, in the order in which they were unpacked.
-pub(crate) fn read_list(root: &mut SystemRoot, list: &str) -> Result<Vec<String>, PackageError> {
-    let content = root.read(list).map_err(PackageError::io("read", list))?;
+pub(crate) fn read_dpkg_file_list(
+    root: &mut SystemRoot,
+    list: &str,
+) -> Result<Vec<String>, PackageError> {
+    let content = root.read_file_or_empty(list).map_err(PackageError::io("read", list))?;
     let paths = content.split(|byte| *byte == b'\n').filter(|path| path.starts_with(b"/"));
-    Ok(paths.filter(|path| *path != b"/.").map(encode_bytes).collect())
+    Ok(paths.filter(|path| *path != b"/.").map(percent_encode_bytes).collect())
 }
 
 /// Returns the conffiles in a stanza of dpkg's status, each with the MD5 digest of the shipped
@@ -89,19 +100,20 @@ pub fn parse_conffiles(stanza: &str) -> BTreeMap<String, Option<&str>> {
             rest = rest.strip_suffix(flag).unwrap_or(rest);
         }
         let (path, digest) = rest.rsplit_once(' ')?;
-        Some((encode_bytes(path.as_bytes()), (rest == line).then_some(digest)))
+        Some((percent_encode_bytes(path.as_bytes()), (rest == line).then_some(digest)))
     };
     lines.map_while(|line| line.strip_prefix(' ')).filter_map(parse).collect()
 }
 
 /// Reconstructs a package's control file from its stanza in dpkg's status.
 pub fn reconstruct_control_file(stanza: &str) -> String {
-    const ADDED_BY_DPKG: [&str; 5] =
+    const CONTROL_FIELDS_ADDED_BY_DPKG: [&str; 5] =
         ["Status:", "Config-Version:", "Conffiles:", "Triggers-Pending:", "Triggers-Awaited:"];
     let mut is_kept = true;
     let lines = stanza.lines().filter(|line| {
         if !line.starts_with([' ', '\t']) {
-            is_kept = !line.is_empty() && !ADDED_BY_DPKG.iter().any(|name| line.starts_with(name));
+            is_kept = !line.is_empty()
+                && !CONTROL_FIELDS_ADDED_BY_DPKG.iter().any(|name| line.starts_with(name));
         }
         is_kept
     });
@@ -120,9 +132,9 @@ pub(crate) struct InstalledVersions {
 /// with leftover conffiles are omitted.
 pub(crate) fn parse_installed_versions(status: &[u8]) -> BTreeMap<String, InstalledVersions> {
     let mut packages: BTreeMap<String, InstalledVersions> = BTreeMap::new();
-    for (_, stanza) in FileRecords::parse(RecordFormat::Packages, status).iter() {
+    for (_, stanza) in SharedFileRecords::parse(SharedFileRecordFormat::Packages, status).iter() {
         let stanza = String::from_utf8_lossy(stanza);
-        let field = |name| control::field(&stanza, name).unwrap_or_default();
+        let field = |name| control::stanza_field(&stanza, name).unwrap_or_default();
         let state = field("Status");
         if !state.ends_with(" config-files") && !state.ends_with(" not-installed") {
             let presence = packages.entry(field("Package").to_owned()).or_default();
@@ -139,7 +151,7 @@ pub(crate) fn parse_installed_versions(status: &[u8]) -> BTreeMap<String, Instal
 mod tests {
     use super::*;
 
-    const STANZA: &str = "\
+    const SAMPLE_DPKG_STATUS_STANZA: &str = "\
 Package: web
 Status: install ok triggers-pending
 Version: 2
@@ -157,12 +169,12 @@ Triggers-Pending: x
     fn control_file_omits_the_fields_that_dpkg_added() {
         let expected =
             "Package: web\nVersion: 2\nDescription: a server\n Status: part of the description\n";
-        assert_eq!(reconstruct_control_file(STANZA), expected);
+        assert_eq!(reconstruct_control_file(SAMPLE_DPKG_STATUS_STANZA), expected);
     }
 
     #[test]
     fn only_conffiles_that_are_still_shipped_have_a_digest() {
-        let found: Vec<_> = parse_conffiles(STANZA).into_iter().collect();
+        let found: Vec<_> = parse_conffiles(SAMPLE_DPKG_STATUS_STANZA).into_iter().collect();
         let expected = [("/etc/a b", Some("0123")), ("/etc/old", None), ("/etc/older", None)];
         assert_eq!(found, expected.map(|(path, digest)| (path.to_owned(), digest)));
     }

@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use super::{
     database,
     manifest::{
-        FileEntries, FileEntry, FileKind, FileManifest, differing_paths, is_same_state, is_within,
-        parent_dirs, split_path,
+        FileEntries, FileKind, FileManifest, ManifestFileEntry, is_path_within_dir,
+        is_same_file_state, parent_dirs, paths_differing_in_manifests, split_dir_and_file_name,
     },
     scope,
 };
 
 #[derive(Debug)]
-pub struct FileHistory {
+pub struct RollbackFileHistory {
     pub before: FileManifest,
     pub after: FileManifest,
     pub start: FileManifest,
@@ -21,11 +21,14 @@ pub struct FileHistory {
     externally_changed: BTreeSet<String>,
 }
 
-impl FileHistory {
+impl RollbackFileHistory {
     pub fn new(before: FileManifest, after: FileManifest, start: FileManifest) -> Self {
         let interrupted = before.foreign.iter().chain(&after.foreign).chain(&start.foreign);
         let mut externally_changed: BTreeSet<String> =
-            differing_paths(&after.files, &start.files).chain(interrupted).cloned().collect();
+            paths_differing_in_manifests(&after.files, &start.files)
+                .chain(interrupted)
+                .cloned()
+                .collect();
         // If an administrator has finished the installation by hand, the files that dpkg unpacked
         // then are not external changes.
         let unpacked_since =
@@ -34,7 +37,7 @@ impl FileHistory {
                 _ => None,
             });
         for path in unpacked_since.flatten().collect::<Vec<_>>() {
-            if !scope::is_configuration(path) {
+            if !scope::is_config_path(path) {
                 externally_changed.remove(path);
             }
         }
@@ -43,7 +46,8 @@ impl FileHistory {
         let staying = externally_changed.iter().filter(|path| start.files.contains_key(*path));
         let needed: Vec<String> = (staying.flat_map(|path| parent_dirs(path)))
             .filter(|parent| {
-                is_directory(&start.files, parent) && !is_directory(&before.files, parent)
+                is_directory_in_manifest(&start.files, parent)
+                    && !is_directory_in_manifest(&before.files, parent)
             })
             .map(str::to_owned)
             .collect();
@@ -65,7 +69,7 @@ impl FileHistory {
 
     /// Returns whether a file's owner, mode or extended attributes were changed after the
     /// installation.
-    pub(crate) fn has_external_access_change(&self, path: &str) -> bool {
+    pub(crate) fn has_external_permission_change(&self, path: &str) -> bool {
         let [after, start] =
             [&self.after, &self.start].map(|at| at.files.get(path).map(|entry| &entry.access));
         after != start
@@ -79,15 +83,16 @@ impl FileHistory {
             .iter()
             .filter(|(_, entry)| matches!(entry.kind, FileKind::Symlink { .. }));
         links.map(|(path, _)| path.as_str()).filter(|path| {
-            is_directory(&self.before.files, path) && !self.is_externally_changed(path)
+            is_directory_in_manifest(&self.before.files, path) && !self.is_externally_changed(path)
         })
     }
 
     /// Returns the state that a path should have after the rollback, or `None` if it should not
     /// exist.
-    pub fn target_state(&self, path: &str) -> Option<FileEntry> {
+    pub fn state_after_rollback(&self, path: &str) -> Option<ManifestFileEntry> {
         if parent_dirs(path).any(|parent| {
-            self.is_externally_changed(parent) && !is_directory(&self.start.files, parent)
+            self.is_externally_changed(parent)
+                && !is_directory_in_manifest(&self.start.files, parent)
         }) {
             return None;
         }
@@ -102,23 +107,27 @@ impl FileHistory {
             (Some(after), Some(start))
                 if matches!(start.kind, FileKind::File { .. })
                     && start.has_same_content(after)
-                    && !scope::is_configuration(path)
+                    && !scope::is_config_path(path)
                     && !self.is_changed_during_interruption(path) =>
             {
-                before.map(|before| FileEntry { access: start.access.clone(), ..before.clone() })
+                before.map(|before| ManifestFileEntry {
+                    access: start.access.clone(),
+                    ..before.clone()
+                })
             }
             _ => start.cloned(),
         }
     }
 
     /// Returns a note for each externally changed path that the rollback leaves as it is.
-    pub fn notes(&self) -> Vec<String> {
+    pub fn external_change_notes(&self) -> Vec<String> {
         let is_listed = |path: &&String| {
-            let is_database = scope::is_config_or_database(path) && !is_within(path, "/etc");
-            let parent = split_path(path).0;
+            let is_database =
+                scope::is_config_or_package_db_path(path) && !is_path_within_dir(path, "/etc");
+            let parent = split_dir_and_file_name(path).0;
             let has_moved_with_parent = self.is_externally_changed(parent)
-                && is_directory(&self.after.files, parent)
-                    != is_directory(&self.start.files, parent);
+                && is_directory_in_manifest(&self.after.files, parent)
+                    != is_directory_in_manifest(&self.start.files, parent);
             !is_database && !has_moved_with_parent
         };
         let note = |path: &String| {
@@ -131,12 +140,12 @@ impl FileHistory {
         // List the paths that the update had changed too first, because they matter most.
         let (both, others): (Vec<_>, Vec<_>) = (self.externally_changed.iter().filter(is_listed))
             .partition(|path| {
-                !is_same_state(self.before.files.get(*path), self.after.files.get(*path))
+                !is_same_file_state(self.before.files.get(*path), self.after.files.get(*path))
             });
         both.into_iter().chain(others).map(note).collect()
     }
 }
 
-fn is_directory(files: &FileEntries, path: &str) -> bool {
-    files.get(path).is_some_and(FileEntry::is_directory)
+fn is_directory_in_manifest(files: &FileEntries, path: &str) -> bool {
+    files.get(path).is_some_and(ManifestFileEntry::is_directory)
 }

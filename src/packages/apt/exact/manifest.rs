@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PackageError, durable};
 
-const SCHEMA: u32 = 1;
+const FILE_MANIFEST_SCHEMA_VERSION: u32 = 1;
 
 /// File entries keyed by absolute path. No path has a symbolic link in its directory part, and a
 /// directory sorts before its contents.
-pub(crate) type FileEntries = BTreeMap<String, FileEntry>;
+pub(crate) type FileEntries = BTreeMap<String, ManifestFileEntry>;
 
 /// The point in an update at which a manifest is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum ManifestMoment {
 
 impl ManifestMoment {
     /// Returns the manifest's path without extension, relative to the plan's `back` directory.
-    pub(crate) fn stem(self) -> &'static str {
+    pub(crate) fn manifest_path_stem(self) -> &'static str {
         match self {
             Self::Staged => "staged",
             Self::Before => "state/before",
@@ -47,8 +47,8 @@ impl ManifestMoment {
         }
     }
 
-    pub fn path(self, rollback_dir: &Path) -> PathBuf {
-        rollback_dir.join(format!("{}.json", self.stem()))
+    pub fn manifest_path(self, rollback_dir: &Path) -> PathBuf {
+        rollback_dir.join(format!("{}.json", self.manifest_path_stem()))
     }
 }
 
@@ -73,7 +73,10 @@ pub(crate) struct FileManifest {
 
 impl FileManifest {
     pub fn load(rollback_dir: &Path, moment: ManifestMoment) -> Result<Option<Self>, PackageError> {
-        Ok(state_file::read(&moment.path(rollback_dir), SCHEMA)?)
+        Ok(state_file::read_state_file(
+            &moment.manifest_path(rollback_dir),
+            FILE_MANIFEST_SCHEMA_VERSION,
+        )?)
     }
 
     /// Stores the manifest durably. The file copies that it refers to must already be on disk.
@@ -84,21 +87,24 @@ impl FileManifest {
             #[serde(flatten)]
             manifest: &'a FileManifest,
         }
-        let path = moment.path(rollback_dir);
-        serde_json::to_vec(&VersionedManifest { schema: SCHEMA, manifest: self })
-            .map_err(Into::into)
-            .and_then(|json| state_file::replace(&path, &json, 0o600))
-            .map_err(PackageError::io("write", &path))?;
-        durable::sync(rollback_dir)
+        let path = moment.manifest_path(rollback_dir);
+        serde_json::to_vec(&VersionedManifest {
+            schema: FILE_MANIFEST_SCHEMA_VERSION,
+            manifest: self,
+        })
+        .map_err(Into::into)
+        .and_then(|json| state_file::replace_file_atomically(&path, &json, 0o600))
+        .map_err(PackageError::io("write", &path))?;
+        durable::sync_path_to_disk(rollback_dir)
     }
 }
 
 /// The recorded state of a regular file, directory or symbolic link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileEntry {
+pub struct ManifestFileEntry {
     pub kind: FileKind,
-    pub access: FileAccess,
-    pub stamp: FileStamp,
+    pub access: FileOwnerModeXattrs,
+    pub stamp: FileInodeAndTimes,
     /// The location of a regular file's saved content, if it was saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<SavedCopy>,
@@ -114,7 +120,7 @@ pub enum FileKind {
 
 /// A file's owner, mode and extended attributes, which include capabilities and ACLs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileAccess {
+pub struct FileOwnerModeXattrs {
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
@@ -125,7 +131,7 @@ pub struct FileAccess {
 /// A file's inode and timestamps. They change whenever the file does, so a file with a known stamp
 /// need not be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct FileStamp {
+pub(crate) struct FileInodeAndTimes {
     pub inode: u64,
     /// The modification time, as seconds and nanoseconds.
     pub mtime: (i64, i64),
@@ -142,7 +148,7 @@ pub(crate) struct SavedCopy {
     pub blake3: String,
 }
 
-impl FileEntry {
+impl ManifestFileEntry {
     pub(crate) fn is_directory(&self) -> bool {
         self.kind == FileKind::Directory
     }
@@ -166,7 +172,7 @@ impl FileEntry {
 
 /// Returns whether a path has the same state in two manifests. `None` stands for a path that does
 /// not exist.
-pub fn is_same_state(a: Option<&FileEntry>, b: Option<&FileEntry>) -> bool {
+pub fn is_same_file_state(a: Option<&ManifestFileEntry>, b: Option<&ManifestFileEntry>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {
             a.is_untouched_since(b) || (a.has_same_content(b) && a.access == b.access)
@@ -176,30 +182,30 @@ pub fn is_same_state(a: Option<&FileEntry>, b: Option<&FileEntry>) -> bool {
 }
 
 /// Returns the paths whose state differs between two manifests.
-pub(crate) fn differing_paths<'a>(
+pub(crate) fn paths_differing_in_manifests<'a>(
     a: &'a FileEntries,
     b: &'a FileEntries,
 ) -> impl Iterator<Item = &'a String> {
     let paths = a.keys().chain(b.keys().filter(|path| !a.contains_key(*path)));
-    paths.filter(|path| !is_same_state(a.get(*path), b.get(*path)))
+    paths.filter(|path| !is_same_file_state(a.get(*path), b.get(*path)))
 }
 
-pub(crate) fn encode_bytes(bytes: &[u8]) -> String {
-    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-    percent_encode(bytes, ESCAPED).to_string()
+pub(crate) fn percent_encode_bytes(bytes: &[u8]) -> String {
+    const PERCENT_ESCAPED_CHARS: &AsciiSet = &CONTROLS.add(b'%');
+    percent_encode(bytes, PERCENT_ESCAPED_CHARS).to_string()
 }
 
-pub(crate) fn decode_bytes(text: &str) -> OsString {
+pub(crate) fn percent_decode_to_os_string(text: &str) -> OsString {
     OsString::from_vec(percent_decode_str(text).collect())
 }
 
 /// Returns whether `path` is `directory` or is below it.
-pub(crate) fn is_within(path: &str, directory: &str) -> bool {
+pub(crate) fn is_path_within_dir(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Splits an absolute path into directory and file name. The root directory is the empty string.
-pub fn split_path(path: &str) -> (&str, &str) {
+pub fn split_dir_and_file_name(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 

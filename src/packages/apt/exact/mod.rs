@@ -21,8 +21,8 @@ mod shared_files;
 pub(super) mod staging;
 mod target;
 
-pub use self::capture::changed_since_installation;
+pub use self::capture::etc_paths_changed_since_install;
 pub(super) use self::{
     rollback::FileRollback,
-    target::{RestorePass, RetainedPackages},
+    target::{PackagesKeptAtNewVersion, RestorePass},
 };

@@ -14,41 +14,44 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_core::digest::hex;
+use lockkeeper_core::digest::encode_hex;
 use md5::{Digest as _, Md5};
 use tar::{Builder, EntryType, Header};
 
 use super::{
     copies::HashingReader,
-    database::{self, DpkgDatabase, INFO_DIR},
-    manifest::{FileEntries, FileEntry, FileKind, SavedCopy, decode_bytes, split_path},
+    database::{self, DPKG_INFO_DIR, DpkgDatabase},
+    manifest::{
+        FileEntries, FileKind, ManifestFileEntry, SavedCopy, percent_decode_to_os_string,
+        split_dir_and_file_name,
+    },
     root::{SystemRoot, ignore_not_found},
 };
 use crate::{PackageError, apt::control};
 
-const TAR_BLOCK: u64 = 512;
+const TAR_BLOCK_SIZE: u64 = 512;
 
 /// An installed package that is to be rebuilt into a .deb.
-pub struct RebuildSource<'a> {
+pub struct PackageToRebuild<'a> {
     pub root: &'a mut SystemRoot,
     pub database: &'a DpkgDatabase,
     /// The package's stanza in dpkg's status file.
     pub stanza: &'a str,
 }
 
-impl<'a> RebuildSource<'a> {
+impl<'a> PackageToRebuild<'a> {
     /// Writes the rebuilt .deb to `file` in `rollback_dir`, and returns the regular files in the
     /// package.
-    pub(crate) fn rebuild(
+    pub(crate) fn write_deb(
         &mut self,
         rollback_dir: &Path,
         file: &str,
     ) -> Result<FileEntries, PackageError> {
-        let info = self.info_files();
+        let info = self.dpkg_info_files();
         let list = info.iter().find(|(kind, _)| kind == "list").ok_or_else(|| {
-            PackageError::io("find its file list in", INFO_DIR)(io::ErrorKind::NotFound.into())
+            PackageError::io("find its file list in", DPKG_INFO_DIR)(io::ErrorKind::NotFound.into())
         })?;
-        let mut paths = database::read_list(self.root, &list.1)?;
+        let mut paths = database::read_dpkg_file_list(self.root, &list.1)?;
         let (unchanged, changed) = self.partition_conffiles()?;
         paths.retain(|path| !changed.contains(path));
 
@@ -56,23 +59,28 @@ impl<'a> RebuildSource<'a> {
         let failed = || PackageError::io("write", &deb_path);
         let control = self
             .build_control_archive(&info, &unchanged)
-            .map_err(PackageError::io("read", INFO_DIR))?;
+            .map_err(PackageError::io("read", DPKG_INFO_DIR))?;
         let deb = File::create(&deb_path).map_err(failed())?;
         let mut deb = BufWriter::with_capacity(1 << 20, deb);
-        let start = begin_deb(&mut deb, &control).map_err(failed())?;
-        let mut data = DataArchive {
+        let start = write_deb_up_to_data_tar(&mut deb, &control).map_err(failed())?;
+        let mut data = DebDataTarWriter {
             tar: Builder::new(CountingWriter { inner: deb, position: start }),
             file,
             files: FileEntries::new(),
             by_stamp: HashMap::new(),
         };
-        let parents: BTreeSet<&str> = paths.iter().map(|path| split_path(path).0).collect();
+        let parents: BTreeSet<&str> =
+            paths.iter().map(|path| split_dir_and_file_name(path).0).collect();
         for path in &paths {
-            let mut location = self.database.location(self.root, self.field("Package"), path);
+            let mut location = self.database.real_file_location(
+                self.root,
+                self.stanza_field_value("Package"),
+                path,
+            );
             // A directory or conffile of the package may be a symbolic link on this machine, as
             // /lib is.
             if parents.contains(path.as_str()) || unchanged.contains(path) {
-                location = self.root.resolve(&location);
+                location = self.root.resolve_all_symlinks(&location);
             }
             data.append(self.root, path, &location).map_err(|error| match error.kind() {
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => failed()(error),
@@ -83,14 +91,14 @@ impl<'a> RebuildSource<'a> {
         Ok(data.files)
     }
 
-    fn field(&self, name: &str) -> &'a str {
-        control::field(self.stanza, name).unwrap_or_default()
+    fn stanza_field_value(&self, name: &str) -> &'a str {
+        control::stanza_field(self.stanza, name).unwrap_or_default()
     }
 
     /// Returns the kind and path of each of the package's files in /var/lib/dpkg/info.
-    fn info_files(&self) -> Vec<(String, String)> {
-        let name = self.field("Package");
-        let qualified = format!("{name}:{}", self.field("Architecture"));
+    fn dpkg_info_files(&self) -> Vec<(String, String)> {
+        let name = self.stanza_field_value("Package");
+        let qualified = format!("{name}:{}", self.stanza_field_value("Architecture"));
         let own = self.database.info_paths.iter().filter_map(|path| {
             let (package, kind) = database::parse_info_path(path)?;
             (package == name || package == qualified).then(|| (kind.to_owned(), path.clone()))
@@ -104,10 +112,10 @@ impl<'a> RebuildSource<'a> {
         &mut self,
     ) -> Result<(BTreeSet<String>, BTreeSet<String>), PackageError> {
         let (mut unchanged, mut changed) = (BTreeSet::new(), BTreeSet::new());
-        let package = self.field("Package");
+        let package = self.stanza_field_value("Package");
         for (path, shipped) in database::parse_conffiles(self.stanza) {
-            let location = self.database.location(self.root, package, &path);
-            let location = self.root.resolve(&location);
+            let location = self.database.real_file_location(self.root, package, &path);
+            let location = self.root.resolve_all_symlinks(&location);
             let digest = ignore_not_found(self.root.open(&location).and_then(md5_hex))
                 .map_err(PackageError::io("read", &location))?;
             let is_unchanged = shipped.is_some() && digest.as_deref() == shipped;
@@ -133,13 +141,13 @@ impl<'a> RebuildSource<'a> {
         add("control", 0o644, database::reconstruct_control_file(self.stanza).as_bytes())?;
         if !conffiles.is_empty() {
             let lines: String = conffiles.iter().flat_map(|path| [path, "\n"]).collect();
-            add("conffiles", 0o644, decode_bytes(&lines).as_bytes())?;
+            add("conffiles", 0o644, percent_decode_to_os_string(&lines).as_bytes())?;
         }
         for (kind, path) in info {
             if !matches!(kind.as_str(), "list" | "list-new" | "conffiles" | "control")
-                && let Some(entry) = self.root.entry(path)?
+                && let Some(entry) = self.root.read_file_state(path)?
             {
-                add(kind, entry.access.mode, &self.root.read(path)?)?;
+                add(kind, entry.access.mode, &self.root.read_file_or_empty(path)?)?;
             }
         }
         tar.into_inner()
@@ -150,14 +158,14 @@ fn md5_hex(mut file: File) -> io::Result<String> {
     let (mut hasher, mut buffer) = (Md5::new(), vec![0; 64 << 10]);
     loop {
         match file.read(&mut buffer)? {
-            0 => return Ok(hex(&hasher.finalize())),
+            0 => return Ok(encode_hex(&hasher.finalize())),
             count => hasher.update(&buffer[..count]),
         }
     }
 }
 
 /// The `data.tar` member of a .deb while it is being written.
-struct DataArchive<'a> {
+struct DebDataTarWriter<'a> {
     tar: Builder<CountingWriter>,
     file: &'a str,
     /// The regular files added so far, keyed by their location on this machine.
@@ -167,11 +175,11 @@ struct DataArchive<'a> {
     by_stamp: HashMap<(u64, (i64, i64)), (String, String)>,
 }
 
-impl DataArchive<'_> {
+impl DebDataTarWriter<'_> {
     /// Adds the file at `location` under the name `path`. A file that does not exist is left out.
     fn append(&mut self, root: &mut SystemRoot, path: &str, location: &str) -> io::Result<()> {
-        let Some(mut entry) = root.entry(location)? else { return Ok(()) };
-        let (mut header, name) = (tar_header(&entry), decode_bytes(&path[1..]));
+        let Some(mut entry) = root.read_file_state(location)? else { return Ok(()) };
+        let (mut header, name) = (tar_header(&entry), percent_decode_to_os_string(&path[1..]));
         let size = match &entry.kind {
             FileKind::Directory => {
                 header.set_entry_type(EntryType::Directory);
@@ -179,7 +187,11 @@ impl DataArchive<'_> {
             }
             FileKind::Symlink { target } => {
                 header.set_entry_type(EntryType::Symlink);
-                return self.tar.append_link(&mut header, name, decode_bytes(target));
+                return self.tar.append_link(
+                    &mut header,
+                    name,
+                    percent_decode_to_os_string(target),
+                );
             }
             FileKind::File { size } => *size,
         };
@@ -192,7 +204,11 @@ impl DataArchive<'_> {
             // The same file may be listed twice, below /lib and below /usr/lib.
             if first_location != location {
                 header.set_entry_type(EntryType::Link);
-                self.tar.append_link(&mut header, name, decode_bytes(&first[1..]))?;
+                self.tar.append_link(
+                    &mut header,
+                    name,
+                    percent_decode_to_os_string(&first[1..]),
+                )?;
                 entry.copy.clone_from(&self.files[first_location].copy);
                 self.files.insert(location.to_owned(), entry);
             }
@@ -203,7 +219,7 @@ impl DataArchive<'_> {
         let mut content = HashingReader::new(root.open(location)?.chain(io::repeat(0)).take(size));
         header.set_size(size);
         self.tar.append_data(&mut header, name, &mut content)?;
-        let offset = self.tar.get_ref().position - size.next_multiple_of(TAR_BLOCK);
+        let offset = self.tar.get_ref().position - size.next_multiple_of(TAR_BLOCK_SIZE);
         entry.copy =
             Some(SavedCopy { file: self.file.to_owned(), offset, blake3: content.digest() });
         self.by_stamp.insert(inode, (path.to_owned(), location.to_owned()));
@@ -212,7 +228,7 @@ impl DataArchive<'_> {
     }
 }
 
-fn tar_header(entry: &FileEntry) -> Header {
+fn tar_header(entry: &ManifestFileEntry) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::Regular);
     header.set_mode(entry.access.mode);
@@ -243,16 +259,16 @@ impl Write for CountingWriter {
 
 /// Returns the header of a member of an ar(5) archive. All members written here have an even size,
 /// so none needs padding.
-fn member_header(name: &str, size: u64) -> String {
+fn ar_member_header(name: &str, size: u64) -> String {
     format!("{name:<16}{:<12}{:<6}{:<6}{:<8}{size:<10}`\n", 0, 0, 0, 100_644)
 }
 
 /// Writes a .deb up to the content of `data.tar`, and returns the offset of that content.
-fn begin_deb(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
-    writeln!(deb, "!<arch>\n{}2.0", member_header("debian-binary", 4))?;
-    deb.write_all(member_header("control.tar", control.len() as u64).as_bytes())?;
+fn write_deb_up_to_data_tar(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
+    writeln!(deb, "!<arch>\n{}2.0", ar_member_header("debian-binary", 4))?;
+    deb.write_all(ar_member_header("control.tar", control.len() as u64).as_bytes())?;
     deb.write_all(control)?;
-    deb.write_all(member_header("data.tar", 0).as_bytes())?;
+    deb.write_all(ar_member_header("data.tar", 0).as_bytes())?;
     deb.stream_position()
 }
 
@@ -261,8 +277,8 @@ fn finish_deb(
     CountingWriter { inner: mut deb, position }: CountingWriter,
     start: u64,
 ) -> io::Result<()> {
-    let header = member_header("data.tar", position - start);
-    let expected = member_header("data.tar", 0).len();
+    let header = ar_member_header("data.tar", position - start);
+    let expected = ar_member_header("data.tar", 0).len();
     if header.len() != expected {
         return Err(io::Error::other("it is too large for the package format"));
     }

@@ -6,14 +6,14 @@ use std::collections::{HashMap, HashSet};
 
 use crate::apt::control;
 
-pub(crate) const STATUS_PATH: &str = "/var/lib/dpkg/status";
-pub(crate) const EXTENDED_STATES_PATH: &str = "/var/lib/apt/extended_states";
-pub(crate) const DIVERSIONS_PATH: &str = "/var/lib/dpkg/diversions";
-pub(crate) const STATOVERRIDE_PATH: &str = "/var/lib/dpkg/statoverride";
+pub(crate) const DPKG_STATUS_PATH: &str = "/var/lib/dpkg/status";
+pub(crate) const APT_EXTENDED_STATES_PATH: &str = "/var/lib/apt/extended_states";
+pub(crate) const DPKG_DIVERSIONS_PATH: &str = "/var/lib/dpkg/diversions";
+pub(crate) const DPKG_STATOVERRIDE_PATH: &str = "/var/lib/dpkg/statoverride";
 
 /// How a shared file is divided into records, and which part of a record is its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordFormat {
+pub enum SharedFileRecordFormat {
     /// Each record is a stanza, keyed by `Package` and `Architecture`.
     Packages,
     /// Each record is a stanza, keyed by `Name`.
@@ -28,13 +28,15 @@ pub enum RecordFormat {
     Lines,
 }
 
-impl RecordFormat {
+impl SharedFileRecordFormat {
     /// Returns the record format of a shared file, or `None` for any other path.
     pub(crate) fn for_path(path: &str) -> Option<Self> {
         Some(match path {
-            STATUS_PATH | EXTENDED_STATES_PATH => Self::Packages,
-            DIVERSIONS_PATH => Self::Diversions,
-            STATOVERRIDE_PATH | "/var/lib/ucf/hashfile" | "/var/lib/ucf/registry" => Self::PathLast,
+            DPKG_STATUS_PATH | APT_EXTENDED_STATES_PATH => Self::Packages,
+            DPKG_DIVERSIONS_PATH => Self::Diversions,
+            DPKG_STATOVERRIDE_PATH | "/var/lib/ucf/hashfile" | "/var/lib/ucf/registry" => {
+                Self::PathLast
+            }
             "/var/cache/debconf/config.dat"
             | "/var/cache/debconf/passwords.dat"
             | "/var/cache/debconf/templates.dat" => Self::Debconf,
@@ -55,7 +57,7 @@ impl RecordFormat {
     }
 
     fn record_name(self, record: &str) -> String {
-        let field = |name| control::field(record, name).unwrap_or_default();
+        let field = |name| control::stanza_field(record, name).unwrap_or_default();
         let line = record.lines().next().unwrap_or_default();
         match self {
             Self::Packages => format!("{}:{}", field("Package"), field("Architecture")),
@@ -77,14 +79,14 @@ pub type RecordKey = (String, usize);
 
 /// The parsed records of one version of a shared file.
 #[derive(Debug)]
-pub(crate) struct FileRecords<'a> {
-    format: RecordFormat,
+pub(crate) struct SharedFileRecords<'a> {
+    format: SharedFileRecordFormat,
     order: Vec<RecordKey>,
     by_key: HashMap<RecordKey, &'a [u8]>,
 }
 
-impl<'a> FileRecords<'a> {
-    pub fn parse(format: RecordFormat, content: &'a [u8]) -> Self {
+impl<'a> SharedFileRecords<'a> {
+    pub fn parse(format: SharedFileRecordFormat, content: &'a [u8]) -> Self {
         let mut records = Self { format, order: Vec::new(), by_key: HashMap::new() };
         let mut seen: HashMap<String, usize> = HashMap::new();
         let (mut start, mut end, mut lines) = (0, 0, 0);
@@ -112,7 +114,11 @@ impl<'a> FileRecords<'a> {
 
     /// Returns the merged file content. Records whose key `restore` accepts are taken from
     /// `before`, and all others from `self`.
-    pub fn merge(&self, before: &Self, restore: impl Fn(&RecordKey) -> bool) -> Vec<u8> {
+    pub fn merge_with_restored(
+        &self,
+        before: &Self,
+        restore: impl Fn(&RecordKey) -> bool,
+    ) -> Vec<u8> {
         let mut merged = Vec::new();
         let mut done = HashSet::new();
         for key in before.order.iter().chain(&self.order).filter(|key| done.insert(*key)) {
@@ -138,29 +144,34 @@ mod tests {
     #[test]
     fn only_the_chosen_records_are_restored() {
         for (format, before, now, expected) in [
-            (RecordFormat::Accounts, "a:1\nb:1", "a:2\nb:2\nx:2\nk:2\n", "a:1\nb:1\nk:2\n"),
-            (RecordFormat::Accounts, "a:1\na:2\nk:1\n", "a:3\n", "a:1\na:2\n"),
             (
-                RecordFormat::Diversions,
+                SharedFileRecordFormat::Accounts,
+                "a:1\nb:1",
+                "a:2\nb:2\nx:2\nk:2\n",
+                "a:1\nb:1\nk:2\n",
+            ),
+            (SharedFileRecordFormat::Accounts, "a:1\na:2\nk:1\n", "a:3\n", "a:1\na:2\n"),
+            (
+                SharedFileRecordFormat::Diversions,
                 "/a\n/b\n:\n",
                 "k\n/c\np\n/x\n/y\np\n",
                 "/a\n/b\n:\nk\n/c\np\n",
             ),
             (
-                RecordFormat::PathLast,
+                SharedFileRecordFormat::PathLast,
                 "root root 755 /a b\n",
                 "root adm 750 /a b\n",
                 "root root 755 /a b\n",
             ),
             (
-                RecordFormat::Debconf,
+                SharedFileRecordFormat::Debconf,
                 "Name: a\n",
                 "Name: k\n\nName: a\nValue: 1\n",
                 "Name: a\n\nName: k\n\n",
             ),
         ] {
-            let parse = |text: &'static str| FileRecords::parse(format, text.as_bytes());
-            let merged = parse(now).merge(&parse(before), |(name, _)| name != "k");
+            let parse = |text: &'static str| SharedFileRecords::parse(format, text.as_bytes());
+            let merged = parse(now).merge_with_restored(&parse(before), |(name, _)| name != "k");
             assert_eq!(String::from_utf8(merged).unwrap(), expected, "{format:?}");
         }
     }
@@ -171,18 +182,18 @@ mod tests {
         #[test]
         fn restoring_everything_gives_the_earlier_bytes(
             format in prop::sample::select(vec![
-                RecordFormat::Packages, RecordFormat::Debconf, RecordFormat::Diversions, RecordFormat::PathLast, RecordFormat::Accounts, RecordFormat::Lines,
+                SharedFileRecordFormat::Packages, SharedFileRecordFormat::Debconf, SharedFileRecordFormat::Diversions, SharedFileRecordFormat::PathLast, SharedFileRecordFormat::Accounts, SharedFileRecordFormat::Lines,
             ]),
-            before in file(),
-            now in file(),
+            before in arbitrary_shared_file_content(),
+            now in arbitrary_shared_file_content(),
         ) {
-            let (earlier, current) = (FileRecords::parse(format, &before), FileRecords::parse(format, &now));
-            prop_assert_eq!(current.merge(&earlier, |_| true), before.clone());
-            prop_assert_eq!(current.merge(&current, |_| false), now.clone());
+            let (earlier, current) = (SharedFileRecords::parse(format, &before), SharedFileRecords::parse(format, &now));
+            prop_assert_eq!(current.merge_with_restored(&earlier, |_| true), before.clone());
+            prop_assert_eq!(current.merge_with_restored(&current, |_| false), now.clone());
         }
     }
 
-    fn file() -> impl Strategy<Value = Vec<u8>> {
+    fn arbitrary_shared_file_content() -> impl Strategy<Value = Vec<u8>> {
         let fragments: Vec<&[u8]> =
             vec![b"\n", b"\n\n", b"Package: ", b"Name: ", b"a", b":", b" /", b"\xff"];
         prop::collection::vec(prop::sample::select(fragments), 0..30)

@@ -9,7 +9,7 @@ use std::{
 };
 
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::{
@@ -17,13 +17,16 @@ use super::{
     changes::{self, FileChange},
     copies,
     database::{self, InstalledVersions},
-    history::FileHistory,
-    manifest::FileEntry,
-    records::{DIVERSIONS_PATH, RecordFormat, STATUS_PATH},
+    history::RollbackFileHistory,
+    manifest::ManifestFileEntry,
+    records::{DPKG_DIVERSIONS_PATH, DPKG_STATUS_PATH, SharedFileRecordFormat},
     root::SystemRoot,
     scope::FileScanner,
     shared_files::SharedFileMerger,
-    target::{PathDecision, RestorePass, RestoreTargets, RetainedPackages, VersionTimeline},
+    target::{
+        PackagesKeptAtNewVersion, PathRestoreDecider, PathRestoreDecision, RestorePass,
+        VersionTimeline,
+    },
 };
 use crate::{
     PackageError,
@@ -32,7 +35,7 @@ use crate::{
 
 /// The result of a restore pass, as messages for the administrator.
 #[derive(Debug, Default)]
-pub struct RestoreReport {
+pub struct FileRestoreReport {
     /// One message for each item that could not be restored.
     pub failures: Vec<String>,
     /// One message for each item that was deliberately left unchanged.
@@ -44,7 +47,7 @@ pub struct FileRollback {
     /// The plan's directory. `rollback_dir` is its subdirectory `back`.
     plan_dir: PathBuf,
     rollback_dir: PathBuf,
-    history: FileHistory,
+    history: RollbackFileHistory,
     packages_before: BTreeMap<String, InstalledVersions>,
     packages_after: BTreeMap<String, InstalledVersions>,
     previous_versions: BTreeMap<String, Option<String>>,
@@ -56,16 +59,17 @@ pub struct FileRollback {
 impl FileRollback {
     /// Starts a rollback by recording the current state of the files. Returns `None` if no manifest
     /// was recorded before the installation.
-    pub fn begin(layout: &Layout, plan: &Plan) -> Result<Option<Self>, PackageError> {
+    pub fn begin(layout: &SystemPathLayout, plan: &Plan) -> Result<Option<Self>, PackageError> {
         let Some(mut capture) = ManifestRecorder::load(layout, &plan.id)? else { return Ok(None) };
-        let after = capture.load_or_record_after()?;
+        let after = capture.load_or_record_post_install()?;
         let start = capture.record_rollback_start(&after)?;
         let ManifestRecorder { mut root, plan_dir, rollback_dir, before } = capture;
-        let history = FileHistory::new(before, after, start);
+        let history = RollbackFileHistory::new(before, after, start);
         let moved =
             history.linked_directories().filter(|path| history.before.incomplete.contains(*path));
-        let moved = moved.flat_map(|path| [path.to_owned(), root.resolve(path)]).collect();
-        let FileHistory { before, after, .. } = &history;
+        let moved =
+            moved.flat_map(|path| [path.to_owned(), root.resolve_all_symlinks(path)]).collect();
+        let RollbackFileHistory { before, after, .. } = &history;
         let changed =
             plan.packages.iter().map(|package| (package.name.clone(), package.from.clone()));
         let removed = plan
@@ -77,15 +81,15 @@ impl FileRollback {
         let mut previous: Vec<_> = changed.chain(removed).collect();
         previous.sort();
         Ok(Some(Self {
-            packages_before: database::parse_installed_versions(&copies::read_copy(
+            packages_before: database::parse_installed_versions(&copies::read_saved_file_copy(
                 &rollback_dir,
                 &before.files,
-                STATUS_PATH,
+                DPKG_STATUS_PATH,
             )?),
-            packages_after: database::parse_installed_versions(&copies::read_copy(
+            packages_after: database::parse_installed_versions(&copies::read_saved_file_copy(
                 &rollback_dir,
                 &after.files,
-                STATUS_PATH,
+                DPKG_STATUS_PATH,
             )?),
             previous_versions: previous.into_iter().collect(),
             moved,
@@ -96,16 +100,18 @@ impl FileRollback {
     }
 
     /// Runs one restore pass. The caller must hold dpkg's lock, and dpkg's journal must be empty.
-    pub async fn restore(
+    pub async fn run_restore_pass(
         &self,
-        layout: &Layout,
+        layout: &SystemPathLayout,
         pass: RestorePass,
-        retained: &RetainedPackages,
+        retained: &PackagesKeptAtNewVersion,
         log: &File,
-    ) -> Result<RestoreReport, PackageError> {
+    ) -> Result<FileRestoreReport, PackageError> {
         let mut root = SystemRoot::new(layout.root());
         let now = database::parse_installed_versions(
-            &root.read(STATUS_PATH).map_err(PackageError::io("read", STATUS_PATH))?,
+            &root
+                .read_file_or_empty(DPKG_STATUS_PATH)
+                .map_err(PackageError::io("read", DPKG_STATUS_PATH))?,
         );
         let versions = VersionTimeline {
             before: &self.packages_before,
@@ -113,18 +119,18 @@ impl FileRollback {
             now: &now,
             previous: &self.previous_versions,
         };
-        let targets = RestoreTargets::new(&self.history, &self.moved, pass, retained, versions);
+        let targets = PathRestoreDecider::new(&self.history, &self.moved, pass, retained, versions);
         let (files, shared) = self.compute_changes(&mut root, pass, &targets)?;
         if files.is_empty() && pass == RestorePass::Configuration {
-            return Ok(RestoreReport::default());
+            return Ok(FileRestoreReport::default());
         }
         // apt's hooks may have to make a read-only /usr writable, or commit /etc.
-        let hooks = AptHooks::read(layout).await;
+        let hooks = AptHooks::read_from_apt_config(layout).await;
         hooks.run_pre_invoke(layout, log).await?;
         for change in &files {
             let _ = writeln!(&*log, "lockkeeper: restoring {}", change.path);
         }
-        let report = self.apply(layout, &mut root, &targets, &files, &shared);
+        let report = self.apply_pass_changes(layout, &mut root, &targets, &files, &shared);
         hooks.run_post_invoke(layout, log).await?;
         let has_units = files.iter().any(|change| change.path.contains("/systemd/system"));
         if has_units && layout.is_running_system() {
@@ -142,9 +148,9 @@ impl FileRollback {
         &self,
         root: &mut SystemRoot,
         pass: RestorePass,
-        targets: &RestoreTargets<'_>,
-    ) -> Result<(Vec<FileChange>, Vec<SharedFile>), PackageError> {
-        let FileHistory { before, start, .. } = &self.history;
+        targets: &PathRestoreDecider<'_>,
+    ) -> Result<(Vec<FileChange>, Vec<FileSharedByPackages>), PackageError> {
+        let RollbackFileHistory { before, start, .. } = &self.history;
         let known = || before.files.keys().chain(start.files.keys());
         let mut scanner = FileScanner::new(root)?.scan_configuration()?;
         scanner = match pass {
@@ -155,17 +161,21 @@ impl FileRollback {
         };
         let now = scanner.take_entries();
         let paths: BTreeSet<&String> =
-            known().chain(now.keys()).filter(|path| !scanner.is_excluded(path)).collect();
+            known().chain(now.keys()).filter(|path| !scanner.is_never_restored(path)).collect();
         let (mut files, mut shared) = (Vec::new(), Vec::new());
         for path in paths {
             let now = now.get(path);
-            match targets.decide(path, now) {
-                PathDecision::Leave => {}
-                PathDecision::Restore(target) => {
+            match targets.decide_for_path(path, now) {
+                PathRestoreDecision::Leave => {}
+                PathRestoreDecision::Restore(target) => {
                     files.extend(FileChange::between(root, path, now, target));
                 }
-                PathDecision::Merge(format) => {
-                    shared.push(SharedFile { path: path.clone(), format, now: now.cloned() });
+                PathRestoreDecision::Merge(format) => {
+                    shared.push(FileSharedByPackages {
+                        path: path.clone(),
+                        format,
+                        now: now.cloned(),
+                    });
                 }
             }
         }
@@ -174,16 +184,16 @@ impl FileRollback {
 
     /// Applies the changes of a pass. Shared files come last, because whether an account is kept
     /// depends on the files that remain.
-    fn apply(
+    fn apply_pass_changes(
         &self,
-        layout: &Layout,
+        layout: &SystemPathLayout,
         root: &mut SystemRoot,
-        targets: &RestoreTargets<'_>,
+        targets: &PathRestoreDecider<'_>,
         files: &[FileChange],
-        shared: &[SharedFile],
-    ) -> Result<RestoreReport, PackageError> {
+        shared: &[FileSharedByPackages],
+    ) -> Result<FileRestoreReport, PackageError> {
         let dirs = (self.plan_dir.as_path(), self.rollback_dir.as_path());
-        let mut failures = changes::apply_changes(root, dirs, files)?;
+        let mut failures = changes::apply_file_changes(root, dirs, files)?;
         let mut merger = SharedFileMerger {
             root,
             rollback_dir: &self.rollback_dir,
@@ -192,14 +202,15 @@ impl FileRollback {
             kept_users: Vec::new(),
             kept_groups: Vec::new(),
         };
-        if shared.iter().any(|file| file.path == DIVERSIONS_PATH) {
+        if shared.iter().any(|file| file.path == DPKG_DIVERSIONS_PATH) {
             merger.revert_diversion_renames()?;
         }
-        if shared.iter().any(|file| file.format == RecordFormat::Accounts) {
+        if shared.iter().any(|file| file.format == SharedFileRecordFormat::Accounts) {
             merger.find_used_accounts(layout.state_dir())?;
         }
         // passwd(1) and useradd(8) also lock `/etc/.pwd.lock` (see lckpwdf(3)).
-        let accounts_lock = File::options().write(true).open(layout.system_path("etc/.pwd.lock"));
+        let accounts_lock =
+            File::options().write(true).open(layout.path_under_root("etc/.pwd.lock"));
         if let Ok(lock) = &accounts_lock {
             let _ = fcntl_lock(lock, FlockOperation::LockExclusive);
         }
@@ -211,21 +222,23 @@ impl FileRollback {
             .moved
             .chunks_exact(2)
             .map(|pair| format!("the update has moved {} to {}, where it stays", pair[0], pair[1]));
-        let notes = [moved.collect(), self.history.notes(), merger.notes()?].concat();
+        let notes =
+            [moved.collect(), self.history.external_change_notes(), merger.kept_account_notes()?]
+                .concat();
         if targets.is_partial {
             failures.push("files that no package owns were not restored".to_owned());
         }
         // Reverse the order, so that dpkg's overrides are removed before the accounts that they
         // name.
         records.reverse();
-        failures.extend(changes::apply_changes(root, dirs, &records)?);
-        Ok(RestoreReport { failures, notes })
+        failures.extend(changes::apply_file_changes(root, dirs, &records)?);
+        Ok(FileRestoreReport { failures, notes })
     }
 }
 
 /// A file that many packages share, and that is restored record by record.
-struct SharedFile {
+struct FileSharedByPackages {
     path: String,
-    format: RecordFormat,
-    now: Option<FileEntry>,
+    format: SharedFileRecordFormat,
+    now: Option<ManifestFileEntry>,
 }

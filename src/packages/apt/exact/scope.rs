@@ -5,13 +5,14 @@ use std::{collections::BTreeSet, fs, os::unix::ffi::OsStrExt as _};
 use lockkeeper_host::mounts;
 
 use super::{
-    database::{self, DpkgDatabase, INFO_DIR},
+    database::{self, DPKG_INFO_DIR, DpkgDatabase},
     manifest::{
-        FileEntries, FileEntry, FileKind, PathsByPackage, encode_bytes, is_within, parent_dirs,
+        FileEntries, FileKind, ManifestFileEntry, PathsByPackage, is_path_within_dir, parent_dirs,
+        percent_encode_bytes,
     },
     records::{
-        DIVERSIONS_PATH, EXTENDED_STATES_PATH, FileRecords, RecordFormat, STATOVERRIDE_PATH,
-        STATUS_PATH,
+        APT_EXTENDED_STATES_PATH, DPKG_DIVERSIONS_PATH, DPKG_STATOVERRIDE_PATH, DPKG_STATUS_PATH,
+        SharedFileRecordFormat, SharedFileRecords,
     },
     root::SystemRoot,
 };
@@ -20,7 +21,7 @@ use crate::PackageError;
 /// `/etc`, and the directories in which maintainer scripts track their changes to it. If only one
 /// side were restored, the next update would mistake the difference for a change by the
 /// administrator.
-const CONFIGURATION_PATHS: [&str; 12] = [
+const RESTORED_CONFIG_PATHS: [&str; 12] = [
     "/etc",
     "/var/lib/apache2",
     "/var/lib/pam",
@@ -37,14 +38,14 @@ const CONFIGURATION_PATHS: [&str; 12] = [
 
 const ALTERNATIVES_DIR: &str = "/var/lib/dpkg/alternatives";
 
-/// The databases of dpkg, apt and debconf, apart from the files in [`INFO_DIR`].
-const DATABASE_PATHS: [&str; 9] = [
-    STATUS_PATH,
-    DIVERSIONS_PATH,
-    STATOVERRIDE_PATH,
+/// The databases of dpkg, apt and debconf, apart from the files in [`DPKG_INFO_DIR`].
+const PACKAGE_DATABASE_PATHS: [&str; 9] = [
+    DPKG_STATUS_PATH,
+    DPKG_DIVERSIONS_PATH,
+    DPKG_STATOVERRIDE_PATH,
     ALTERNATIVES_DIR,
     "/var/lib/dpkg/triggers",
-    EXTENDED_STATES_PATH,
+    APT_EXTENDED_STATES_PATH,
     "/var/cache/debconf/config.dat",
     "/var/cache/debconf/passwords.dat",
     "/var/cache/debconf/templates.dat",
@@ -52,7 +53,7 @@ const DATABASE_PATHS: [&str; 9] = [
 
 /// Paths that are never restored: etckeeper's history, lock files, caches that their programs
 /// rebuild, and directories that do not survive a reboot.
-const EXCLUDED_PATHS: [&str; 15] = [
+const NEVER_RESTORED_PATHS: [&str; 15] = [
     "/etc/.bzr",
     "/etc/.etckeeper",
     "/etc/.git",
@@ -71,38 +72,40 @@ const EXCLUDED_PATHS: [&str; 15] = [
 ];
 
 fn is_within_any(path: &str, directories: &[&str]) -> bool {
-    directories.iter().any(|directory| is_within(path, directory))
+    directories.iter().any(|directory| is_path_within_dir(path, directory))
 }
 
-pub(crate) fn is_configuration(path: &str) -> bool {
-    is_within_any(path, &CONFIGURATION_PATHS)
+pub(crate) fn is_config_path(path: &str) -> bool {
+    is_within_any(path, &RESTORED_CONFIG_PATHS)
 }
 
 /// Returns whether a path is configuration or part of a package database, as opposed to a file that
 /// only a package provides.
-pub(crate) fn is_config_or_database(path: &str) -> bool {
-    is_configuration(path) || is_within_any(path, &DATABASE_PATHS) || is_within(path, INFO_DIR)
+pub(crate) fn is_config_or_package_db_path(path: &str) -> bool {
+    is_config_path(path)
+        || is_within_any(path, &PACKAGE_DATABASE_PATHS)
+        || is_path_within_dir(path, DPKG_INFO_DIR)
 }
 
 /// Returns whether a path is in a drop-in directory such as `conf.d`, from which another package
 /// reads all files.
 pub(crate) fn is_drop_in(path: &str) -> bool {
-    path.contains(".d/") && !is_within(path, "/etc/init.d")
+    path.contains(".d/") && !is_path_within_dir(path, "/etc/init.d")
 }
 
 /// Returns whether a file is generated from the contributions of several packages. If such a file
 /// was changed after the update, it is left to the maintainer scripts, because it may name a PAM
 /// module that they have removed.
-pub(crate) fn is_generated(path: &str) -> bool {
-    const GENERATED: [&str; 4] =
+pub(crate) fn is_generated_from_many_packages(path: &str) -> bool {
+    const GENERATED_CONFIG_PATHS: [&str; 4] =
         ["/etc/alternatives", "/etc/mailcap", "/etc/shells", "/etc/ssl/certs"];
-    is_within_any(path, &GENERATED)
+    is_within_any(path, &GENERATED_CONFIG_PATHS)
         || path.starts_with("/etc/pam.d/common-")
-        || (is_config_or_database(path) && !is_within(path, "/etc"))
+        || (is_config_or_package_db_path(path) && !is_path_within_dir(path, "/etc"))
 }
 
 /// Returns the directories among `files` that contain paths missing from `files`, at any depth.
-pub(crate) fn find_incomplete_dirs(
+pub(crate) fn find_dirs_with_unlisted_paths(
     root: &mut SystemRoot,
     files: &FileEntries,
 ) -> Result<BTreeSet<String>, PackageError> {
@@ -121,38 +124,48 @@ pub(crate) fn find_incomplete_dirs(
 /// Returns the locations of the files of each package in `shipped`, for both the installed and the
 /// new version. `shipped` holds the new versions' paths. If a new version takes over a file of
 /// another package, that package is added with that file.
-pub fn find_owned_paths(
+pub fn find_paths_owned_by_packages(
     root: &mut SystemRoot,
     shipped: &PathsByPackage,
 ) -> Result<PathsByPackage, PackageError> {
     let database = DpkgDatabase::read(root)?;
     let mut owned: PathsByPackage =
         shipped.keys().map(|name| (name.clone(), BTreeSet::new())).collect();
-    for (name, list) in database.file_lists() {
+    for (name, list) in database.list_file_paths() {
         if let Some(locations) = owned.get_mut(name) {
-            let paths = database::read_list(root, list)?;
-            locations.extend(paths.iter().map(|path| database.location(root, name, path)));
+            let paths = database::read_dpkg_file_list(root, list)?;
+            locations
+                .extend(paths.iter().map(|path| database.real_file_location(root, name, path)));
         }
     }
     // If a conffile was replaced with a symbolic link, dpkg writes to the link's target.
-    let status = root.read(STATUS_PATH).map_err(PackageError::io("read", STATUS_PATH))?;
-    for ((package, _), stanza) in FileRecords::parse(RecordFormat::Packages, &status).iter() {
+    let status = root
+        .read_file_or_empty(DPKG_STATUS_PATH)
+        .map_err(PackageError::io("read", DPKG_STATUS_PATH))?;
+    for ((package, _), stanza) in
+        SharedFileRecords::parse(SharedFileRecordFormat::Packages, &status).iter()
+    {
         let name = database::without_architecture(package);
         if let Some(locations) = owned.get_mut(name) {
             for path in database::parse_conffiles(&String::from_utf8_lossy(stanza)).keys() {
-                let location = database.location(root, name, path);
-                locations.insert(root.resolve(&location));
+                let location = database.real_file_location(root, name, path);
+                locations.insert(root.resolve_all_symlinks(&location));
             }
         }
     }
     let installed: BTreeSet<String> = owned.values().flatten().cloned().collect();
     let mut overwritten = BTreeSet::new();
     for (name, paths) in shipped {
-        for location in
-            paths.iter().map(|path| database.location(root, name, path)).collect::<Vec<_>>()
+        for location in paths
+            .iter()
+            .map(|path| database.real_file_location(root, name, path))
+            .collect::<Vec<_>>()
         {
             let is_file = |root: &mut SystemRoot| {
-                root.entry(&location).ok().flatten().is_some_and(|entry| !entry.is_directory())
+                root.read_file_state(&location)
+                    .ok()
+                    .flatten()
+                    .is_some_and(|entry| !entry.is_directory())
             };
             if !installed.contains(&location) && is_file(root) {
                 overwritten.insert(location.clone());
@@ -163,13 +176,15 @@ pub fn find_owned_paths(
     // dpkg does not overwrite a symbolic link to a directory, such as /lib, although nearly every
     // package lists it.
     overwritten.retain(|location| {
-        let target = root.resolve(location);
-        !root.entry(&target).ok().flatten().is_some_and(|entry| entry.is_directory())
+        let target = root.resolve_all_symlinks(location);
+        !root.read_file_state(&target).ok().flatten().is_some_and(|entry| entry.is_directory())
     });
     if !overwritten.is_empty() {
-        for (name, list) in database.file_lists().filter(|(name, _)| !shipped.contains_key(*name)) {
-            for path in database::read_list(root, list)? {
-                let location = database.location(root, name, &path);
+        for (name, list) in
+            database.list_file_paths().filter(|(name, _)| !shipped.contains_key(*name))
+        {
+            for path in database::read_dpkg_file_list(root, list)? {
+                let location = database.real_file_location(root, name, &path);
                 if overwritten.contains(&location) {
                     owned.entry(name.to_owned()).or_default().insert(location);
                 }
@@ -188,12 +203,12 @@ pub(crate) struct FileScanner<'a> {
 
 impl<'a> FileScanner<'a> {
     pub fn new(root: &'a mut SystemRoot) -> Result<Self, PackageError> {
-        const TABLE: &str = "/proc/self/mountinfo";
-        let table = fs::read(TABLE).map_err(PackageError::io("read", TABLE))?;
-        let mount_points = mounts::parse_table(&String::from_utf8_lossy(&table))
+        const MOUNTINFO_PATH: &str = "/proc/self/mountinfo";
+        let table = fs::read(MOUNTINFO_PATH).map_err(PackageError::io("read", MOUNTINFO_PATH))?;
+        let mount_points = mounts::parse_mount_table(&String::from_utf8_lossy(&table))
             .filter_map(|mount| {
                 let place = mount.mount_point.strip_prefix(root.path()).ok()?;
-                Some(format!("/{}", encode_bytes(place.as_os_str().as_bytes())))
+                Some(format!("/{}", percent_encode_bytes(place.as_os_str().as_bytes())))
             })
             .collect();
         Ok(Self { root, mount_points, files: FileEntries::new() })
@@ -201,26 +216,28 @@ impl<'a> FileScanner<'a> {
 
     /// Returns whether a path is never restored. That includes file systems mounted below `/etc`,
     /// which may be shared with other machines, as Proxmox's `/etc/pve` is.
-    pub(crate) fn is_excluded(&self, path: &str) -> bool {
+    pub(crate) fn is_never_restored(&self, path: &str) -> bool {
         let mut in_etc = self.mount_points.range("/etc/".to_owned().."/etc0".to_owned());
-        is_within_any(path, &EXCLUDED_PATHS)
-            || in_etc.any(|mount_point| is_within(path, mount_point))
+        is_within_any(path, &NEVER_RESTORED_PATHS)
+            || in_etc.any(|mount_point| is_path_within_dir(path, mount_point))
     }
 
     /// Scans `/etc` and the directories in which maintainer scripts track their changes to it.
     pub fn scan_configuration(mut self) -> Result<Self, PackageError> {
-        CONFIGURATION_PATHS.iter().try_for_each(|path| self.add_tree(path))?;
+        RESTORED_CONFIG_PATHS.iter().try_for_each(|path| self.add_tree(path))?;
         Ok(self)
     }
 
     /// Scans the package databases, and the files of the packages in `owned`.
     pub fn scan_packages(mut self, owned: &PathsByPackage) -> Result<Self, PackageError> {
-        DATABASE_PATHS.iter().try_for_each(|path| self.add_tree(path))?;
-        for path in self.root.children(INFO_DIR).map_err(PackageError::io("read", INFO_DIR))? {
+        PACKAGE_DATABASE_PATHS.iter().try_for_each(|path| self.add_tree(path))?;
+        for path in
+            self.root.child_paths(DPKG_INFO_DIR).map_err(PackageError::io("read", DPKG_INFO_DIR))?
+        {
             let package = database::parse_info_path(&path).map(|(package, _)| package);
             if package.is_some_and(|name| owned.contains_key(database::without_architecture(name)))
             {
-                self.add(&path)?;
+                self.add_path(&path)?;
             }
         }
         self.add_alternatives()?;
@@ -232,7 +249,7 @@ impl<'a> FileScanner<'a> {
         paths: impl Iterator<Item = &'p String>,
     ) -> Result<Self, PackageError> {
         for path in paths {
-            self.add(path)?;
+            self.add_path(path)?;
         }
         Ok(self)
     }
@@ -242,9 +259,9 @@ impl<'a> FileScanner<'a> {
         std::mem::take(&mut self.files)
     }
 
-    fn add(&mut self, path: &str) -> Result<(), PackageError> {
-        if !self.files.contains_key(path) && !self.is_excluded(path) {
-            let entry = self.root.entry(path).map_err(PackageError::io("read", path))?;
+    fn add_path(&mut self, path: &str) -> Result<(), PackageError> {
+        if !self.files.contains_key(path) && !self.is_never_restored(path) {
+            let entry = self.root.read_file_state(path).map_err(PackageError::io("read", path))?;
             self.files.extend(entry.map(|entry| (path.to_owned(), entry)));
         }
         Ok(())
@@ -253,9 +270,10 @@ impl<'a> FileScanner<'a> {
     fn add_tree(&mut self, top: &str) -> Result<(), PackageError> {
         let mut pending = vec![top.to_owned()];
         while let Some(path) = pending.pop() {
-            self.add(&path)?;
-            if self.files.get(&path).is_some_and(FileEntry::is_directory) {
-                pending.extend(self.root.children(&path).map_err(PackageError::io("read", &path))?);
+            self.add_path(&path)?;
+            if self.files.get(&path).is_some_and(ManifestFileEntry::is_directory) {
+                pending
+                    .extend(self.root.child_paths(&path).map_err(PackageError::io("read", &path))?);
             }
         }
         Ok(())
@@ -265,16 +283,16 @@ impl<'a> FileScanner<'a> {
     /// package owns.
     fn add_alternatives(&mut self) -> Result<(), PackageError> {
         let failed = || PackageError::io("read", ALTERNATIVES_DIR);
-        for group in self.root.children(ALTERNATIVES_DIR).map_err(failed())? {
-            let content = self.root.read(&group).map_err(failed())?;
+        for group in self.root.child_paths(ALTERNATIVES_DIR).map_err(failed())? {
+            let content = self.root.read_file_or_empty(&group).map_err(failed())?;
             // An alternatives file lists the links first, up to an empty line.
             let lines = content.split(|byte| *byte == b'\n').take_while(|line| !line.is_empty());
             for line in lines.filter(|line| line.starts_with(b"/")) {
-                let link = self.root.resolve_directory(&encode_bytes(line));
-                if let Some(entry) = self.root.entry(&link).map_err(failed())?
-                    && matches!(&entry.kind, FileKind::Symlink { target } if is_within(target, "/etc/alternatives"))
+                let link = self.root.resolve_parent_symlinks(&percent_encode_bytes(line));
+                if let Some(entry) = self.root.read_file_state(&link).map_err(failed())?
+                    && matches!(&entry.kind, FileKind::Symlink { target } if is_path_within_dir(target, "/etc/alternatives"))
                 {
-                    self.add(&link)?;
+                    self.add_path(&link)?;
                 }
             }
         }

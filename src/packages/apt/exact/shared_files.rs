@@ -7,14 +7,14 @@ use super::{
     changes::FileChange,
     copies,
     database::{self, without_architecture},
-    history::FileHistory,
-    manifest::{FileEntries, FileEntry},
+    history::RollbackFileHistory,
+    manifest::{FileEntries, ManifestFileEntry},
     records::{
-        DIVERSIONS_PATH, EXTENDED_STATES_PATH, FileRecords, RecordFormat, RecordKey,
-        STATOVERRIDE_PATH, STATUS_PATH,
+        APT_EXTENDED_STATES_PATH, DPKG_DIVERSIONS_PATH, DPKG_STATOVERRIDE_PATH, DPKG_STATUS_PATH,
+        RecordKey, SharedFileRecordFormat, SharedFileRecords,
     },
     root::{SystemRoot, ignore_not_found},
-    target::RestoreTargets,
+    target::PathRestoreDecider,
 };
 use crate::PackageError;
 
@@ -22,8 +22,8 @@ use crate::PackageError;
 pub(crate) struct SharedFileMerger<'a> {
     pub root: &'a mut SystemRoot,
     pub rollback_dir: &'a Path,
-    pub history: &'a FileHistory,
-    pub targets: &'a RestoreTargets<'a>,
+    pub history: &'a RollbackFileHistory,
+    pub targets: &'a PathRestoreDecider<'a>,
     /// The added users that the rollback keeps. `kept_groups` holds the added groups.
     pub kept_users: Vec<UnixAccount>,
     pub kept_groups: Vec<UnixAccount>,
@@ -31,11 +31,11 @@ pub(crate) struct SharedFileMerger<'a> {
 
 impl SharedFileMerger<'_> {
     fn read_current(&mut self, path: &str) -> Result<Vec<u8>, PackageError> {
-        self.root.read(path).map_err(PackageError::io("read", path))
+        self.root.read_file_or_empty(path).map_err(PackageError::io("read", path))
     }
 
     fn read_saved(&self, files: &FileEntries, path: &str) -> Result<Vec<u8>, PackageError> {
-        copies::read_copy(self.rollback_dir, files, path)
+        copies::read_saved_file_copy(self.rollback_dir, files, path)
     }
 
     /// Finds the added users and groups that are in use, and that the rollback must keep.
@@ -49,9 +49,10 @@ impl SharedFileMerger<'_> {
         };
         let (mut users, mut groups) = (added("/etc/passwd")?, added("/etc/group")?);
         if !users.is_empty() || !groups.is_empty() {
-            let overrides = self.merged_content(STATOVERRIDE_PATH, RecordFormat::PathLast)?;
+            let overrides =
+                self.merged_content(DPKG_STATOVERRIDE_PATH, SharedFileRecordFormat::PathLast)?;
             let overrides = String::from_utf8_lossy(&overrides);
-            accounts::retain_used(
+            accounts::retain_used_accounts(
                 (self.root.path(), state_dir),
                 &overrides,
                 &mut users,
@@ -63,13 +64,13 @@ impl SharedFileMerger<'_> {
     }
 
     /// Returns a note for each account that the update has added and the rollback keeps.
-    pub fn notes(&self) -> Result<Vec<String>, PackageError> {
+    pub fn kept_account_notes(&self) -> Result<Vec<String>, PackageError> {
         let mut notes = Vec::new();
         for (kind, path, kept) in
             [("user", "/etc/passwd", &self.kept_users), ("group", "/etc/group", &self.kept_groups)]
         {
             let after = self.read_saved(&self.history.after.files, path)?;
-            let after = FileRecords::parse(RecordFormat::Accounts, &after);
+            let after = SharedFileRecords::parse(SharedFileRecordFormat::Accounts, &after);
             let by_update =
                 kept.iter().filter(|account| after.get(&(account.name.clone(), 0)).is_some());
             notes.extend(by_update.map(|account| {
@@ -83,8 +84,8 @@ impl SharedFileMerger<'_> {
     pub fn compute_change(
         &mut self,
         path: &str,
-        format: RecordFormat,
-        now: Option<&FileEntry>,
+        format: SharedFileRecordFormat,
+        now: Option<&ManifestFileEntry>,
     ) -> Result<Option<FileChange>, PackageError> {
         let before = self.history.before.files.get(path);
         let exact = FileChange::between(self.root, path, now, before.cloned());
@@ -93,7 +94,7 @@ impl SharedFileMerger<'_> {
         }
         let merged = self.merged_content(path, format)?;
         if merged == self.read_saved(&self.history.before.files, path)?
-            && !self.history.has_external_access_change(path)
+            && !self.history.has_external_permission_change(path)
         {
             return Ok(exact);
         }
@@ -106,15 +107,15 @@ impl SharedFileMerger<'_> {
     fn merged_content(
         &mut self,
         path: &str,
-        format: RecordFormat,
+        format: SharedFileRecordFormat,
     ) -> Result<Vec<u8>, PackageError> {
         let now = self.read_current(path)?;
-        let FileHistory { before, after, start, .. } = self.history;
+        let RollbackFileHistory { before, after, start, .. } = self.history;
         let [before, after, start] =
             [before, after, start].map(|at| self.read_saved(&at.files, path));
         let contents = [before?, after?, start?, now];
         let [before, after, start, now] =
-            contents.each_ref().map(|content| FileRecords::parse(format, content));
+            contents.each_ref().map(|content| SharedFileRecords::parse(format, content));
         let is_known = !self.history.is_changed_during_interruption(path);
         let is_untouched = |key: &RecordKey| is_known && after.get(key) == start.get(key);
         let names = |accounts: &'_ [UnixAccount]| -> BTreeSet<String> {
@@ -127,21 +128,25 @@ impl SharedFileMerger<'_> {
         let belongs_to_skipped = |key: &RecordKey| {
             let record = String::from_utf8_lossy(now.get(key).unwrap_or_default());
             before.get(key).is_none()
-                && record.split([' ', '\n', ',', ':', '/']).any(|word| targets.is_skipped(word))
+                && record
+                    .split([' ', '\n', ',', ':', '/'])
+                    .any(|word| targets.is_package_skipped(word))
         };
-        Ok(now.merge(&before, |key| {
+        Ok(now.merge_with_restored(&before, |key| {
             let package = without_architecture(&key.0);
             match path {
-                STATUS_PATH => {
-                    targets.is_record_restored(package)
+                DPKG_STATUS_PATH => {
+                    targets.is_dpkg_record_restored(package)
                         && (targets.is_in_plan(package) || is_untouched(key))
                 }
-                EXTENDED_STATES_PATH => !targets.is_skipped(package) && is_untouched(key),
+                APT_EXTENDED_STATES_PATH => {
+                    !targets.is_package_skipped(package) && is_untouched(key)
+                }
                 // Keep existing accounts' current passwords, which may have been changed during the
                 // installation.
                 "/etc/shadow" if before.get(key).is_some() && now.get(key).is_some() => false,
                 "/etc/group" | "/etc/gshadow" => !groups.contains(&key.0) && is_untouched(key),
-                _ if format == RecordFormat::Accounts => {
+                _ if format == SharedFileRecordFormat::Accounts => {
                     !users.contains(&key.0) && is_untouched(key)
                 }
                 _ => is_untouched(key) && !belongs_to_skipped(key),
@@ -153,26 +158,30 @@ impl SharedFileMerger<'_> {
     /// as `dpkg-divert --rename` would.
     pub(crate) fn revert_diversion_renames(&mut self) -> Result<(), PackageError> {
         let kept = database::parse_diversions(
-            &self.merged_content(DIVERSIONS_PATH, RecordFormat::Diversions)?,
+            &self.merged_content(DPKG_DIVERSIONS_PATH, SharedFileRecordFormat::Diversions)?,
         );
-        for (from, diversion) in database::parse_diversions(&self.read_current(DIVERSIONS_PATH)?) {
+        for (from, diversion) in
+            database::parse_diversions(&self.read_current(DPKG_DIVERSIONS_PATH)?)
+        {
             if kept.contains_key(&from) {
                 continue;
             }
-            let (from, to) =
-                (self.root.resolve_directory(&from), self.root.resolve_directory(&diversion.to));
+            let (from, to) = (
+                self.root.resolve_parent_symlinks(&from),
+                self.root.resolve_parent_symlinks(&diversion.to),
+            );
             let before = &self.history.before.files;
             let mut move_back = || {
-                if before.contains_key(&to) || self.root.entry(&to)?.is_none() {
+                if before.contains_key(&to) || self.root.read_file_state(&to)?.is_none() {
                     return Ok(());
                 }
                 // Move the file back only if the original path is missing, or has already been
                 // restored with the same content.
                 let is_free = match before.get(&from).and_then(|entry| entry.copy.as_ref()) {
-                    _ if self.root.entry(&from)?.is_none() => true,
+                    _ if self.root.read_file_state(&from)?.is_none() => true,
                     Some(copy) => {
-                        copies::matches_copy(self.root, &from, copy)?
-                            && copies::matches_copy(self.root, &to, copy)?
+                        copies::file_matches_saved_copy(self.root, &from, copy)?
+                            && copies::file_matches_saved_copy(self.root, &to, copy)?
                     }
                     None => false,
                 };

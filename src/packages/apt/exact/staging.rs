@@ -4,12 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use lockkeeper_core::packages::plan::{PackageChange, Plan, PlanId};
-use lockkeeper_host::{layout::Layout, mounts};
+use lockkeeper_host::{layout::SystemPathLayout, mounts};
 
 use super::{
     database::DpkgDatabase,
-    manifest::{FileEntries, FileManifest, ManifestMoment, PathsByPackage, encode_bytes},
-    rebuild::RebuildSource,
+    manifest::{FileEntries, FileManifest, ManifestMoment, PathsByPackage, percent_encode_bytes},
+    rebuild::PackageToRebuild,
     root::SystemRoot,
 };
 use crate::{
@@ -27,7 +27,7 @@ pub(crate) struct PackageRebuilder {
 }
 
 impl PackageRebuilder {
-    pub fn new(layout: &Layout, id: &PlanId) -> Result<Self, PackageError> {
+    pub fn new(layout: &SystemPathLayout, id: &PlanId) -> Result<Self, PackageError> {
         let mut root = SystemRoot::new(layout.root());
         let database = DpkgDatabase::read(&mut root)?;
         Ok(Self {
@@ -39,33 +39,34 @@ impl PackageRebuilder {
     }
 
     /// Rebuilds an installed package into a .deb. `stanza` is the package's entry in dpkg's status.
-    pub(crate) fn rebuild(
+    pub(crate) fn rebuild_deb(
         &mut self,
         package: &PackageChange,
         stanza: &str,
     ) -> Result<(), PackageError> {
         let file = repository::deb_path(Path::new(""), package);
-        let mut source = RebuildSource { root: &mut self.root, database: &self.database, stanza };
-        self.files.extend(source.rebuild(&self.rollback_dir, &file.to_string_lossy())?);
+        let mut source =
+            PackageToRebuild { root: &mut self.root, database: &self.database, stanza };
+        self.files.extend(source.write_deb(&self.rollback_dir, &file.to_string_lossy())?);
         Ok(())
     }
 
     /// Stores the manifest of the rebuilt packages, which must already be on disk. `shipped` comes
-    /// from [`list_shipped_paths`].
-    pub fn finish(self, shipped: PathsByPackage) -> Result<(), PackageError> {
+    /// from [`list_paths_in_staged_debs`].
+    pub fn store_manifest(self, shipped: PathsByPackage) -> Result<(), PackageError> {
         let manifest = FileManifest { shipped, files: self.files, ..FileManifest::default() };
         manifest.store(&self.rollback_dir, ManifestMoment::Staged)
     }
 }
 
 /// Returns whether a plan has a staging manifest, which older versions of lockkeeper did not write.
-pub(crate) fn has_manifest(layout: &Layout, id: &PlanId) -> bool {
-    ManifestMoment::Staged.path(&layout.rollback_dir(id)).exists()
+pub(crate) fn has_staging_manifest(layout: &SystemPathLayout, id: &PlanId) -> bool {
+    ManifestMoment::Staged.manifest_path(&layout.rollback_dir(id)).exists()
 }
 
 /// Returns the paths in each staged package. Packages that the plan removes get an empty set.
-pub async fn list_shipped_paths(
-    layout: &Layout,
+pub async fn list_paths_in_staged_debs(
+    layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<PathsByPackage, PackageError> {
     let mut shipped = PathsByPackage::new();
@@ -83,7 +84,10 @@ pub async fn list_shipped_paths(
 }
 
 /// Returns the paths in a .deb file.
-pub async fn list_deb_contents(layout: &Layout, deb: &Path) -> Result<Vec<String>, PackageError> {
+pub async fn list_deb_contents(
+    layout: &SystemPathLayout,
+    deb: &Path,
+) -> Result<Vec<String>, PackageError> {
     // Use one thread, because each further decompressor thread would take tens of megabytes.
     let list = noninteractive_command(layout, "dpkg-deb")
         .env("DPKG_DEB_THREADS_MAX", "1")
@@ -104,8 +108,8 @@ fn parse_listing_line(line: &str) -> Option<String> {
         _ => name,
     };
     let name = name.strip_prefix("./").unwrap_or(name).trim_matches('/');
-    let path = mounts::unescape_path(&format!("/{}", name.replace(r"\\", r"\134")));
-    (!name.is_empty()).then(|| encode_bytes(path.as_os_str().as_encoded_bytes()))
+    let path = mounts::unescape_mount_table_path(&format!("/{}", name.replace(r"\\", r"\134")));
+    (!name.is_empty()).then(|| percent_encode_bytes(path.as_os_str().as_encoded_bytes()))
 }
 
 #[cfg(test)]

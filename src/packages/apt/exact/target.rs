@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     database::{self, InstalledVersions},
-    history::FileHistory,
-    manifest::{FileEntry, FileKind, is_same_state, is_within},
-    records::{RecordFormat, STATUS_PATH},
+    history::RollbackFileHistory,
+    manifest::{FileKind, ManifestFileEntry, is_path_within_dir, is_same_file_state},
+    records::{DPKG_STATUS_PATH, SharedFileRecordFormat},
     scope,
 };
 
@@ -22,7 +22,7 @@ pub(crate) enum RestorePass {
 
 /// The names of a plan's packages that the rollback leaves at their new versions.
 #[derive(Debug, Default)]
-pub(crate) struct RetainedPackages {
+pub(crate) struct PackagesKeptAtNewVersion {
     /// Newly installed packages that the running kernel consists of or depends on.
     pub kernel: BTreeSet<String>,
     /// Packages whose previous version could not be saved, and packages that dependencies tie to
@@ -30,7 +30,7 @@ pub(crate) struct RetainedPackages {
     pub unsaved: BTreeSet<String>,
 }
 
-impl RetainedPackages {
+impl PackagesKeptAtNewVersion {
     pub fn contains(&self, name: &str) -> bool {
         self.kernel.contains(name) || self.unsaved.contains(name)
     }
@@ -55,7 +55,7 @@ impl VersionTimeline<'_> {
     }
 
     /// Returns whether the files saved for a package belong to the version that is installed now.
-    fn matches_saved(&self, name: &str) -> bool {
+    fn saved_files_match_installed(&self, name: &str) -> bool {
         let [before, now] =
             [self.before, self.now].map(|at| at.get(name).map(|found| &found.versions));
         // dpkg drops a package when another one has taken over all its files.
@@ -67,17 +67,17 @@ impl VersionTimeline<'_> {
 
 /// The action that a restore pass takes for one path.
 #[derive(Debug)]
-pub(crate) enum PathDecision {
+pub(crate) enum PathRestoreDecision {
     Leave,
     /// Restore the path to the given entry, or remove it if there is none.
-    Restore(Option<FileEntry>),
+    Restore(Option<ManifestFileEntry>),
     /// Restore the shared file record by record.
-    Merge(RecordFormat),
+    Merge(SharedFileRecordFormat),
 }
 
 /// How a restore pass treats the files of one package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PackageTreatment {
+enum PackageRestoreTreatment {
     Restore,
     /// Leave the files unchanged, because the installed version is retained or was not saved.
     Skip,
@@ -91,14 +91,14 @@ enum PackageTreatment {
 }
 
 /// Decides for each path what one restore pass does with it.
-pub(crate) struct RestoreTargets<'a> {
-    history: &'a FileHistory,
+pub(crate) struct PathRestoreDecider<'a> {
+    history: &'a RollbackFileHistory,
     pass: RestorePass,
     versions: VersionTimeline<'a>,
-    packages: BTreeMap<&'a str, PackageTreatment>,
+    packages: BTreeMap<&'a str, PackageRestoreTreatment>,
     /// The treatment of each path that a package owns. If a path has several owners, a package that
     /// is not restored takes precedence.
-    paths: BTreeMap<&'a str, PackageTreatment>,
+    paths: BTreeMap<&'a str, PackageRestoreTreatment>,
     /// Restorable directories that the update has replaced with a symbolic link. They are restored
     /// in the first pass, because dpkg would unpack the previous files through the link and
     /// overwrite another package's files.
@@ -111,40 +111,42 @@ pub(crate) struct RestoreTargets<'a> {
     pub is_partial: bool,
 }
 
-impl<'a> RestoreTargets<'a> {
+impl<'a> PathRestoreDecider<'a> {
     pub fn new(
-        history: &'a FileHistory,
+        history: &'a RollbackFileHistory,
         moved: &'a [String],
         pass: RestorePass,
-        retained: &RetainedPackages,
+        retained: &PackagesKeptAtNewVersion,
         versions: VersionTimeline<'a>,
     ) -> Self {
         let treatment = |name: &str| match (pass, versions.previous.get(name)) {
-            _ if retained.contains(name) && !versions.matches_saved(name) => PackageTreatment::Skip,
-            (RestorePass::Configuration, Some(Some(_))) => PackageTreatment::Restore,
-            _ if versions.matches_saved(name) => PackageTreatment::Restore,
-            (RestorePass::Configuration, Some(None)) => PackageTreatment::RemoveDropIns,
+            _ if retained.contains(name) && !versions.saved_files_match_installed(name) => {
+                PackageRestoreTreatment::Skip
+            }
+            (RestorePass::Configuration, Some(Some(_))) => PackageRestoreTreatment::Restore,
+            _ if versions.saved_files_match_installed(name) => PackageRestoreTreatment::Restore,
+            (RestorePass::Configuration, Some(None)) => PackageRestoreTreatment::RemoveDropIns,
             (RestorePass::Everything, Some(previous))
                 if !versions.is_rolled_back(name, previous.as_ref()) =>
             {
-                PackageTreatment::RollbackFailed
+                PackageRestoreTreatment::RollbackFailed
             }
-            _ => PackageTreatment::Skip,
+            _ => PackageRestoreTreatment::Skip,
         };
         let owned = &history.before.owned;
-        let packages: BTreeMap<&str, PackageTreatment> =
+        let packages: BTreeMap<&str, PackageRestoreTreatment> =
             owned.keys().map(|name| (name.as_str(), treatment(name))).collect();
         let mut paths = BTreeMap::new();
         for (owned, treatment) in owned.values().zip(packages.values()) {
             for path in owned {
                 let known = paths.entry(path.as_str()).or_insert(*treatment);
-                if *known == PackageTreatment::Restore {
+                if *known == PackageRestoreTreatment::Restore {
                     *known = *treatment;
                 }
             }
         }
         let is_partial = !retained.unsaved.is_empty()
-            || packages.values().any(|found| *found == PackageTreatment::RollbackFailed);
+            || packages.values().any(|found| *found == PackageRestoreTreatment::RollbackFailed);
         let linked = history
             .linked_directories()
             .filter(|path| !history.before.incomplete.contains(*path))
@@ -153,8 +155,8 @@ impl<'a> RestoreTargets<'a> {
     }
 
     /// Returns whether a package keeps its current files and database records.
-    pub(crate) fn is_skipped(&self, package: &str) -> bool {
-        self.packages.get(package).is_some_and(|found| *found != PackageTreatment::Restore)
+    pub(crate) fn is_package_skipped(&self, package: &str) -> bool {
+        self.packages.get(package).is_some_and(|found| *found != PackageRestoreTreatment::Restore)
     }
 
     pub(crate) fn is_in_plan(&self, package: &str) -> bool {
@@ -163,8 +165,8 @@ impl<'a> RestoreTargets<'a> {
 
     /// Returns whether a package's record in dpkg's database is restored. The record of a broken
     /// package is not, because that would hide the breakage.
-    pub(crate) fn is_record_restored(&self, package: &str) -> bool {
-        self.packages.get(package) == Some(&PackageTreatment::Restore)
+    pub(crate) fn is_dpkg_record_restored(&self, package: &str) -> bool {
+        self.packages.get(package) == Some(&PackageRestoreTreatment::Restore)
             && [self.versions.before, self.versions.now]
                 .iter()
                 .all(|at| at.get(package).is_none_or(|found| !found.is_broken))
@@ -174,52 +176,60 @@ impl<'a> RestoreTargets<'a> {
     pub(crate) fn is_in_first_pass(&self, path: &str) -> bool {
         // The new versions are still installed during the first pass, and need their alternatives
         // and accounts.
-        let is_configuration = scope::is_configuration(path)
-            && !is_within(path, "/etc/alternatives")
-            && RecordFormat::for_path(path) != Some(RecordFormat::Accounts);
-        is_configuration || self.linked.iter().any(|directory| is_within(path, directory))
+        let is_configuration = scope::is_config_path(path)
+            && !is_path_within_dir(path, "/etc/alternatives")
+            && SharedFileRecordFormat::for_path(path) != Some(SharedFileRecordFormat::Accounts);
+        is_configuration || self.linked.iter().any(|directory| is_path_within_dir(path, directory))
     }
 
-    pub fn decide(&self, path: &str, now: Option<&FileEntry>) -> PathDecision {
-        let FileHistory { before, start, .. } = self.history;
+    pub fn decide_for_path(
+        &self,
+        path: &str,
+        now: Option<&ManifestFileEntry>,
+    ) -> PathRestoreDecision {
+        let RollbackFileHistory { before, start, .. } = self.history;
         let before = before.files.get(path);
-        let is_moved = self.moved.iter().any(|directory| is_within(path, directory));
+        let is_moved = self.moved.iter().any(|directory| is_path_within_dir(path, directory));
         if is_moved || (self.pass == RestorePass::Configuration && !self.is_in_first_pass(path)) {
-            return PathDecision::Leave;
+            return PathRestoreDecision::Leave;
         }
         if let Some((package, kind)) = database::parse_info_path(path) {
             // Keep a file list that was changed after the update, because a package installed since
             // may have taken over some of its files.
             let has_lost_files =
                 kind == "list" && self.history.is_externally_changed(path) && before.is_some();
-            let is_restored =
-                self.is_record_restored(database::without_architecture(package)) && !has_lost_files;
+            let is_restored = self.is_dpkg_record_restored(database::without_architecture(package))
+                && !has_lost_files;
             return if is_restored {
-                PathDecision::Restore(before.cloned())
+                PathRestoreDecision::Restore(before.cloned())
             } else {
-                PathDecision::Leave
+                PathRestoreDecision::Leave
             };
         }
         match self.paths.get(path) {
-            Some(PackageTreatment::Restore) => {}
-            Some(PackageTreatment::RemoveDropIns) if scope::is_drop_in(path) => {}
-            Some(PackageTreatment::RollbackFailed)
-                if self.is_in_first_pass(path) && is_same_state(now, before) =>
+            Some(PackageRestoreTreatment::Restore) => {}
+            Some(PackageRestoreTreatment::RemoveDropIns) if scope::is_drop_in(path) => {}
+            Some(PackageRestoreTreatment::RollbackFailed)
+                if self.is_in_first_pass(path) && is_same_file_state(now, before) =>
             {
-                return PathDecision::Restore(start.files.get(path).cloned());
+                return PathRestoreDecision::Restore(start.files.get(path).cloned());
             }
-            None if !self.is_partial || path == STATUS_PATH => {}
-            _ => return PathDecision::Leave,
+            None if !self.is_partial || path == DPKG_STATUS_PATH => {}
+            _ => return PathRestoreDecision::Leave,
         }
-        let is_regular = |entry: Option<&FileEntry>| {
+        let is_regular = |entry: Option<&ManifestFileEntry>| {
             entry.is_none_or(|entry| matches!(entry.kind, FileKind::File { .. }))
         };
-        match RecordFormat::for_path(path) {
-            Some(format) if is_regular(before) && is_regular(now) => PathDecision::Merge(format),
-            _ if self.history.is_externally_changed(path) && scope::is_generated(path) => {
-                PathDecision::Leave
+        match SharedFileRecordFormat::for_path(path) {
+            Some(format) if is_regular(before) && is_regular(now) => {
+                PathRestoreDecision::Merge(format)
             }
-            _ => PathDecision::Restore(self.history.target_state(path)),
+            _ if self.history.is_externally_changed(path)
+                && scope::is_generated_from_many_packages(path) =>
+            {
+                PathRestoreDecision::Leave
+            }
+            _ => PathRestoreDecision::Restore(self.history.state_after_rollback(path)),
         }
     }
 }

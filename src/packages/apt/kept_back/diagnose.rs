@@ -4,30 +4,30 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBack},
-    removal::RemovalObstacle,
+    choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    removal::PackageRemovalObstacle,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use crate::apt::{AptError, apt_get, hidden, simulation};
 
 /// The maximum number of kept-back packages to simulate, because each simulation may take a second.
-const MAX_SIMULATIONS: usize = 12;
+const MAX_KEPT_BACK_SIMULATIONS: usize = 12;
 
 /// Refines the reasons of updates that are kept back because of other packages. `use_pins` says
 /// whether the search has hidden any versions from apt. `refused_removals` lists the packages that
 /// must not be removed, with the reason.
-pub(crate) async fn refine_reasons(
-    layout: &Layout,
-    kept: &mut [KeptBack],
+pub(crate) async fn refine_keep_back_reasons(
+    layout: &SystemPathLayout,
+    kept: &mut [KeptBackPackage],
     use_pins: bool,
-    refused_removals: &BTreeMap<String, RemovalObstacle>,
+    refused_removals: &BTreeMap<String, PackageRemovalObstacle>,
 ) -> Result<(), AptError> {
     let indexes: Vec<usize> = (0..kept.len())
         .filter(|index| kept[*index].why.code.is_caused_by_other_packages())
         .collect();
-    for index in indexes.into_iter().take(MAX_SIMULATIONS) {
-        let result = simulate_single_install(layout, &kept[index], use_pins).await?;
+    for index in indexes.into_iter().take(MAX_KEPT_BACK_SIMULATIONS) {
+        let result = simulate_kept_back_install(layout, &kept[index], use_pins).await?;
         if is_wrongly_blamed_for_removals(&kept[index], &result) {
             kept[index].why = unmet_recommends_reason(&kept[index].name);
         } else if let Some(why) = refined_reason(&kept[index], result, kept, refused_removals) {
@@ -38,7 +38,7 @@ pub(crate) async fn refine_reasons(
 }
 
 /// The result of simulating the installation of a single kept-back update.
-enum SingleInstallResult {
+enum KeptBackInstallSimulation {
     /// The installation would remove these packages. The list is empty if nothing blocks it.
     Removes(Vec<String>),
     /// The installation fails because of these unmet dependencies. The list is empty if apt names
@@ -46,47 +46,50 @@ enum SingleInstallResult {
     UnmetDependencies(Vec<String>),
 }
 
-async fn simulate_single_install(
-    layout: &Layout,
-    entry: &KeptBack,
+async fn simulate_kept_back_install(
+    layout: &SystemPathLayout,
+    entry: &KeptBackPackage,
     use_pins: bool,
-) -> Result<SingleInstallResult, AptError> {
+) -> Result<KeptBackInstallSimulation, AptError> {
     let exact = format!("{}:{}={}", entry.name, entry.arch, entry.version);
-    let mut command = apt_get::with_private_lists(layout, "apt-get");
+    let mut command = apt_get::apt_command_with_private_lists(layout, "apt-get");
     if use_pins {
-        command = hidden::with_pins(layout, command);
+        command = hidden::with_private_apt_pins(layout, command);
     }
     let done = command.args(["-s", "install", &exact]).run_unchecked().await?;
     if !done.status.success() {
-        return Ok(SingleInstallResult::UnmetDependencies(parse_unmet_dependencies(
+        return Ok(KeptBackInstallSimulation::UnmetDependencies(parse_unmet_dependencies(
             &done.stdout,
             &entry.name,
         )));
     }
-    Ok(SingleInstallResult::Removes(simulation::parse(&done.stdout)?.removes))
+    Ok(KeptBackInstallSimulation::Removes(simulation::parse_apt_simulation(&done.stdout)?.removes))
 }
 
 /// Returns whether an update was kept back for removing packages, although only another update
 /// would remove them.
-fn is_wrongly_blamed_for_removals(entry: &KeptBack, result: &SingleInstallResult) -> bool {
+fn is_wrongly_blamed_for_removals(
+    entry: &KeptBackPackage,
+    result: &KeptBackInstallSimulation,
+) -> bool {
     entry.why.code == KeepBackCode::Removes
-        && matches!(result, SingleInstallResult::Removes(names) if names.is_empty())
+        && matches!(result, KeptBackInstallSimulation::Removes(names) if names.is_empty())
 }
 
 /// Returns a more specific reason for a kept-back update, or `None` if the simulation does not
 /// agree with the known reason.
 fn refined_reason(
-    entry: &KeptBack,
-    result: SingleInstallResult,
-    others: &[KeptBack],
-    refused_removals: &BTreeMap<String, RemovalObstacle>,
+    entry: &KeptBackPackage,
+    result: KeptBackInstallSimulation,
+    others: &[KeptBackPackage],
+    refused_removals: &BTreeMap<String, PackageRemovalObstacle>,
 ) -> Option<KeepBackReason> {
     let why_not = |name: &String| {
         let name = name.split(':').next().unwrap_or(name);
         refused_removals.get(name).map(|why| format!("; {name} cannot be removed: {why}"))
     };
     match (&entry.why.code, result) {
-        (code, SingleInstallResult::Removes(names)) if !names.is_empty() => {
+        (code, KeptBackInstallSimulation::Removes(names)) if !names.is_empty() => {
             let because: String = names.iter().filter_map(why_not).collect();
             let text = format!("it would remove {}{because}", names.join(", "));
             (*code != KeepBackCode::Needs || !because.is_empty())
@@ -94,9 +97,9 @@ fn refined_reason(
         }
         (
             code @ (KeepBackCode::Needs | KeepBackCode::Unmet),
-            SingleInstallResult::UnmetDependencies(needs),
+            KeptBackInstallSimulation::UnmetDependencies(needs),
         ) if !needs.is_empty() => {
-            Some(KeepBackReason::new(code.clone(), describe_root_cause(&needs, others)))
+            Some(KeepBackReason::new(code.clone(), describe_root_unmet_dependency(&needs, others)))
         }
         _ => None,
     }
@@ -121,7 +124,7 @@ fn parse_unmet_dependencies(text: &str, name: &str) -> Vec<String> {
 
 /// Describes the unmet dependency that is the root cause, and why that dependency is kept back, if
 /// known. apt's newer solver also lists dependencies that are only unmet because another one is.
-fn describe_root_cause(needs: &[String], others: &[KeptBack]) -> String {
+fn describe_root_unmet_dependency(needs: &[String], others: &[KeptBackPackage]) -> String {
     let kept = |needs: &String| {
         let needed = needs.split_once(": ").and_then(|(_, rest)| rest.split([' ', ':']).next());
         others.iter().find(|other| Some(other.name.as_str()) == needed)
@@ -152,13 +155,13 @@ mod tests {
     use super::*;
 
     /// Output that is identical in apt 2.6 and 3.0.
-    const UNMET_OUTPUT: &str = "Some packages could not be installed.\n\n\
+    const UNMET_DEPENDENCIES_OUTPUT: &str = "Some packages could not be installed.\n\n\
                         The following packages have unmet dependencies:\n \
                         beta : Depends: delta (>= 2) but 1.0 is to be installed\n \
                         gamma : Depends: nowhere but it is not installable\nE: Unable\n";
 
-    fn kept(name: &str, code: KeepBackCode, text: &str) -> KeptBack {
-        KeptBack {
+    fn sample_kept_back(name: &str, code: KeepBackCode, text: &str) -> KeptBackPackage {
+        KeptBackPackage {
             name: name.to_owned(),
             arch: "all".to_owned(),
             installed: None,
@@ -170,10 +173,13 @@ mod tests {
 
     #[test]
     fn unmet_dependency_is_reported_with_its_own_reason() {
-        let delta = kept("delta", KeepBackCode::Held, "it is on hold");
-        let beta = kept("beta", KeepBackCode::Needs, "?");
+        let delta = sample_kept_back("delta", KeepBackCode::Held, "it is on hold");
+        let beta = sample_kept_back("beta", KeepBackCode::Needs, "?");
         let result = |name| {
-            SingleInstallResult::UnmetDependencies(parse_unmet_dependencies(UNMET_OUTPUT, name))
+            KeptBackInstallSimulation::UnmetDependencies(parse_unmet_dependencies(
+                UNMET_DEPENDENCIES_OUTPUT,
+                name,
+            ))
         };
         let none = BTreeMap::new();
         assert_eq!(
@@ -198,14 +204,17 @@ mod tests {
         let needs = parse_unmet_dependencies(output, "app");
         assert_eq!(needs.len(), 2, "{needs:?}");
         assert_eq!(
-            describe_root_cause(&needs, &[]),
+            describe_root_unmet_dependency(&needs, &[]),
             "Depends: lib (>= 2) but 1 is to be installed"
         );
         let both = [
-            kept("new", KeepBackCode::Needs, "?"),
-            kept("lib", KeepBackCode::Held, "it is on hold"),
+            sample_kept_back("new", KeepBackCode::Needs, "?"),
+            sample_kept_back("lib", KeepBackCode::Held, "it is on hold"),
         ];
-        assert!(describe_root_cause(&needs, &both).ends_with("lib is kept back: it is on hold"));
+        assert!(
+            describe_root_unmet_dependency(&needs, &both)
+                .ends_with("lib is kept back: it is on hold")
+        );
         assert_eq!(
             parse_unmet_dependencies(output, "other"),
             ["Depends: x but it is not installable"]
@@ -214,31 +223,32 @@ mod tests {
 
     #[test]
     fn reason_is_refined_only_by_a_matching_simulation_result() {
-        let removes = kept("a", KeepBackCode::Removes, "x");
+        let removes = sample_kept_back("a", KeepBackCode::Removes, "x");
         let none = BTreeMap::new();
         assert_eq!(
             refined_reason(
                 &removes,
-                SingleInstallResult::UnmetDependencies(vec!["y".to_owned()]),
+                KeptBackInstallSimulation::UnmetDependencies(vec!["y".to_owned()]),
                 &[],
                 &none
             ),
             None
         );
         assert_eq!(
-            refined_reason(&removes, SingleInstallResult::Removes(Vec::new()), &[], &none),
+            refined_reason(&removes, KeptBackInstallSimulation::Removes(Vec::new()), &[], &none),
             None
         );
-        let unmet = kept("a", KeepBackCode::Unmet, "x");
-        let gone = || SingleInstallResult::Removes(vec!["b:i386".to_owned()]);
+        let unmet = sample_kept_back("a", KeepBackCode::Unmet, "x");
+        let gone = || KeptBackInstallSimulation::Removes(vec!["b:i386".to_owned()]);
         let found = refined_reason(&unmet, gone(), &[], &none).unwrap();
         assert_eq!(
             (found.code, found.text.as_str()),
             (KeepBackCode::Removes, "it would remove b:i386")
         );
-        let needs = kept("a", KeepBackCode::Needs, "x");
+        let needs = sample_kept_back("a", KeepBackCode::Needs, "x");
         assert_eq!(refined_reason(&needs, gone(), &[], &none), None);
-        let refused_removals = BTreeMap::from([("b".to_owned(), RemovalObstacle::Essential)]);
+        let refused_removals =
+            BTreeMap::from([("b".to_owned(), PackageRemovalObstacle::Essential)]);
         let found = refined_reason(&unmet, gone(), &[], &refused_removals).unwrap();
         assert_eq!(found.code, KeepBackCode::Removes);
         assert_eq!(found.text, "it would remove b:i386; b cannot be removed: the system needs it");

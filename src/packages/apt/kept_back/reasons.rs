@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBack, SelectionRules},
+    choice::{KeepBackCode, KeepBackReason, KeptBackPackage, PackageSelectionRules},
     deb_version,
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::diagnose::{self, unmet_recommends_reason};
 use crate::apt::{
     AptError,
     installed::{self, DpkgPackage},
     pinned, releases,
-    search::{DIST_UPGRADE, UpgradeSearch, VersionVisibility, simulate},
+    search::{APT_DIST_UPGRADE_ARGS, UpgradeSearch, VersionVisibility, simulate_apt_get},
     simulation::{SimulatedInstall, Simulation},
 };
 
@@ -24,11 +24,11 @@ type PackageKey = (String, String);
 /// Returns the packages that have a newer version but are not in the search's result, sorted and
 /// each with its reason. `phased` must be the setting that the search used.
 pub(crate) async fn explain_kept_back(
-    layout: &Layout,
-    rules: &SelectionRules,
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     search: &UpgradeSearch,
     phased: PhasedUpdatePolicy,
-) -> Result<Vec<KeptBack>, AptError> {
+) -> Result<Vec<KeptBackPackage>, AptError> {
     let mut kept = kept_back_by_rules(search);
     let name = |install: &SimulatedInstall| (install.name.clone(), install.arch.clone());
     let planned: BTreeSet<PackageKey> = search.proposal.installs.iter().map(name).collect();
@@ -37,7 +37,7 @@ pub(crate) async fn explain_kept_back(
         if !planned.contains(&package) && !kept.contains_key(&package) {
             let why =
                 KeepBackReason::new(KeepBackCode::Needs, "it needs a package that is kept back");
-            let entry = KeptBack {
+            let entry = KeptBackPackage {
                 name: install.name.clone(),
                 arch: install.arch.clone(),
                 installed: install.from.clone(),
@@ -62,15 +62,16 @@ pub(crate) async fn explain_kept_back(
     }
     // Another build of the installed version is not an update.
     kept.retain(|_, entry| entry.installed.as_ref() != Some(&entry.version));
-    let mut kept: Vec<KeptBack> = kept.into_values().collect();
+    let mut kept: Vec<KeptBackPackage> = kept.into_values().collect();
     let use_pins = !(search.refused.is_empty() && search.refused_removals.is_empty());
-    diagnose::refine_reasons(layout, &mut kept, use_pins, &search.refused_removals).await?;
+    diagnose::refine_keep_back_reasons(layout, &mut kept, use_pins, &search.refused_removals)
+        .await?;
     if !kept.is_empty() {
         let names = kept.iter().map(|entry| format!("{}:{}", entry.name, entry.arch));
-        let policy = releases::query_policy(layout, names).await?;
+        let policy = releases::query_apt_policy(layout, names).await?;
         for entry in &mut kept {
-            let from = policy.releases(&entry.name, &entry.arch, &entry.version);
-            entry.security = rules.is_security(from);
+            let from = policy.archives_offering_version(&entry.name, &entry.arch, &entry.version);
+            entry.security = rules.has_security_archive(from);
         }
     }
     Ok(kept)
@@ -78,17 +79,18 @@ pub(crate) async fn explain_kept_back(
 
 /// Returns the updates that the administrator's rules have rejected, with the newest rejected
 /// version of each package.
-fn kept_back_by_rules(search: &UpgradeSearch) -> BTreeMap<PackageKey, KeptBack> {
-    let mut kept: BTreeMap<PackageKey, KeptBack> = BTreeMap::new();
+fn kept_back_by_rules(search: &UpgradeSearch) -> BTreeMap<PackageKey, KeptBackPackage> {
+    let mut kept: BTreeMap<PackageKey, KeptBackPackage> = BTreeMap::new();
     let from = |name: &str, arch: &str| {
         let same = |p: &&SimulatedInstall| p.name == name && p.arch == arch;
         search.unrestricted.installs.iter().find(same).and_then(|install| install.from.clone())
     };
     for ((name, arch, to), why) in &search.refused {
         let package = (name.clone(), arch.clone());
-        let newer = |known: &KeptBack| deb_version::compare(to, &known.version).is_gt();
+        let newer =
+            |known: &KeptBackPackage| deb_version::compare_deb_versions(to, &known.version).is_gt();
         if kept.get(&package).is_none_or(newer) {
-            let entry = KeptBack {
+            let entry = KeptBackPackage {
                 name: name.clone(),
                 arch: arch.clone(),
                 installed: from(name, arch),
@@ -104,19 +106,20 @@ fn kept_back_by_rules(search: &UpgradeSearch) -> BTreeMap<PackageKey, KeptBack> 
 
 /// Explains the updates that apt itself keeps back, regardless of the administrator's rules.
 async fn kept_back_by_apt(
-    layout: &Layout,
-    rules: &SelectionRules,
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     search: &UpgradeSearch,
     phased: PhasedUpdatePolicy,
     names: &[&String],
-) -> Result<Vec<(PackageKey, KeptBack)>, AptError> {
-    let installed = installed::query_packages(layout).await?;
+) -> Result<Vec<(PackageKey, KeptBackPackage)>, AptError> {
+    let installed = installed::query_dpkg_packages(layout).await?;
     let held: BTreeSet<String> = installed::query_held(layout).await?.into_iter().collect();
     let kept_packages: Vec<&DpkgPackage> =
         names.iter().filter_map(|name| installed::find_by_apt_name(&installed, name)).collect();
     let full = |current: &DpkgPackage| format!("{}:{}", current.name, current.arch);
     let policy =
-        releases::query_policy(layout, kept_packages.iter().map(|current| full(current))).await?;
+        releases::query_apt_policy(layout, kept_packages.iter().map(|current| full(current)))
+            .await?;
     let deferred = |current: &DpkgPackage| {
         search.unrestricted.deferred.iter().any(|name| current.matches_apt_name(name))
     };
@@ -124,9 +127,9 @@ async fn kept_back_by_apt(
         kept_packages.iter().any(|current| !held.contains(&full(current)) && !deferred(current));
     let dist_upgrade = if unexplained {
         Some(
-            simulate(
+            simulate_apt_get(
                 layout,
-                DIST_UPGRADE,
+                APT_DIST_UPGRADE_ARGS,
                 PhasedUpdatePolicy::Ignore,
                 VersionVisibility::Everything,
             )
@@ -142,7 +145,10 @@ async fn kept_back_by_apt(
     // apt before 2.7 does not list phased updates as deferred. Detect them by repeating the
     // simulation with phasing.
     let in_phase = if kept_packages.iter().any(|current| is_upgraded(&dist_upgrade, current)) {
-        Some(simulate(layout, DIST_UPGRADE, phased, VersionVisibility::Everything).await?)
+        Some(
+            simulate_apt_get(layout, APT_DIST_UPGRADE_ARGS, phased, VersionVisibility::Everything)
+                .await?,
+        )
     } else {
         None
     };
@@ -153,7 +159,7 @@ async fn kept_back_by_apt(
     let kept_back = |current: &DpkgPackage, why| {
         let candidate =
             policy.candidate(&current.name, &current.arch).unwrap_or_default().to_owned();
-        let kept = KeptBack {
+        let kept = KeptBackPackage {
             name: current.name.clone(),
             arch: current.arch.clone(),
             installed: Some(current.version.clone()),
@@ -165,8 +171,11 @@ async fn kept_back_by_apt(
     };
     let entry = |current: &DpkgPackage| {
         let candidate = policy.candidate(&current.name, &current.arch).unwrap_or_default();
-        let too_new =
-            rules.new_release_reason(policy.releases(&current.name, &current.arch, candidate));
+        let too_new = rules.new_release_keep_back_reason(policy.archives_offering_version(
+            &current.name,
+            &current.arch,
+            candidate,
+        ));
         let why = if let Some(why) = too_new {
             why
         } else if held.contains(&full(current)) {

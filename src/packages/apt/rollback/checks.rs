@@ -1,7 +1,7 @@
 //! Checks before a rollback that it is possible, and afterwards that it is complete.
 
 use lockkeeper_core::packages::plan::PackageChange;
-use lockkeeper_host::{command::HostCommand, layout::Layout};
+use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
 use super::prepared::PreparedRollback;
 use crate::{
@@ -10,7 +10,9 @@ use crate::{
         AptError, apt_get, durable,
         installed::{self, DpkgPackage},
         repair,
-        simulation::{self, Downgrades, SimulatedInstall, Simulation, SimulationDifference},
+        simulation::{
+            self, DowngradeExpectation, SimulatedInstall, Simulation, SimulationDifference,
+        },
         sources, status,
     },
     rollback_plan::RestoreMethod,
@@ -19,26 +21,28 @@ use crate::{
 /// Returns a refusal if apt cannot roll back, for example because a package installed since depends
 /// on the new versions. The check is skipped while dpkg has unfinished work, because apt cannot
 /// simulate anything then.
-pub(super) async fn find_blocker(
-    layout: &Layout,
+pub(super) async fn find_rollback_blocker(
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
 ) -> Result<Option<TransactionRefusal>, AptError> {
-    if repair::has_unfinished_work(layout).await? {
+    if repair::has_unfinished_dpkg_work(layout).await? {
         return Ok(None);
     }
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let status = status_without_holds_option(layout, ready)?;
-    let done = downgrade_command(layout, ready, &installed)
+    let done = apt_rollback_command(layout, ready, &installed)
         .args(["-s", "-o", &status])
         .run_unchecked()
         .await?;
     if done.status.success() {
-        let Some(difference) =
-            compare_simulation(ready, &installed, &simulation::parse(&done.stdout)?)
-        else {
+        let Some(difference) = compare_simulation_with_rollback(
+            ready,
+            &installed,
+            &simulation::parse_apt_simulation(&done.stdout)?,
+        ) else {
             return Ok(None);
         };
-        let by = find_dependents(layout, ready, &installed, &status).await?;
+        let by = find_dependents_of_update(layout, ready, &installed, &status).await?;
         return Ok(Some(TransactionRefusal::UpdateNeeded { by, difference }));
     }
     let unmet = parse_unmet_dependencies(&done.stdout);
@@ -52,18 +56,23 @@ pub(super) async fn find_blocker(
 
 /// Returns the packages that depend on the update: those that apt would remove to install the
 /// previous versions, if it were allowed to.
-async fn find_dependents(
-    layout: &Layout,
+async fn find_dependents_of_update(
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
     installed: &[DpkgPackage],
     status: &str,
 ) -> Result<Vec<String>, AptError> {
-    let exact = ready.pending_installs(installed).into_iter().map(installed::exact_name);
+    let exact =
+        ready.pending_installs(installed).into_iter().map(installed::name_arch_version_spec);
     let options = ["-s", "-o", status, "install", "--allow-downgrades"];
-    let install = apt_get::with_stage(layout, ready.saved.dir(), "apt-get").args(options);
-    let done =
-        install.args(exact).args(removal_arguments(ready, installed)).run_unchecked().await?;
-    let mut names = simulation::parse(&done.stdout)?.removes;
+    let install =
+        apt_get::apt_command_for_staged_repo(layout, ready.saved.dir(), "apt-get").args(options);
+    let done = install
+        .args(exact)
+        .args(rollback_removal_arguments(ready, installed))
+        .run_unchecked()
+        .await?;
+    let mut names = simulation::parse_apt_simulation(&done.stdout)?.removes;
     let to_remove = ready.pending_removals(installed);
     names.retain(|name| !to_remove.iter().any(|added| added.installed.matches_apt_name(name)));
     Ok(names)
@@ -72,11 +81,11 @@ async fn find_dependents(
 /// Returns an apt option that simulates the system without holds, which are only lifted when the
 /// rollback really runs. apt's own option to ignore holds has no effect from apt 3.2 on.
 fn status_without_holds_option(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
 ) -> Result<String, AptError> {
     let copy = ready.saved.dir().join("status");
-    durable::write(&copy, &status::without_holds(layout)?)?;
+    durable::write_world_readable_file(&copy, &status::dpkg_status_without_holds(layout)?)?;
     Ok(format!("Dir::State::status={}", copy.display()))
 }
 
@@ -89,7 +98,7 @@ fn parse_unmet_dependencies(output: &str) -> Vec<String> {
 
 /// Describes the changes in apt's simulation that are not part of the rollback. apt may do less
 /// than the rollback, but never more.
-pub(super) fn find_unexpected_changes(
+pub(super) fn find_changes_outside_rollback(
     ready: &PreparedRollback,
     installed: &[DpkgPackage],
     next: &Simulation,
@@ -113,22 +122,26 @@ pub(super) fn find_unexpected_changes(
 
 /// Compares apt's simulation with the changes that the rollback needs. Returns `None` if they match
 /// exactly.
-fn compare_simulation(
+fn compare_simulation_with_rollback(
     ready: &PreparedRollback,
     installed: &[DpkgPackage],
     next: &Simulation,
 ) -> Option<SimulationDifference> {
-    let wanted = ready.pending_installs(installed).into_iter().map(installed::exact_name).collect();
+    let wanted = ready
+        .pending_installs(installed)
+        .into_iter()
+        .map(installed::name_arch_version_spec)
+        .collect();
     let to_remove = ready.pending_removals(installed);
     let removals: Vec<(&str, &str)> = to_remove
         .iter()
         .map(|added| (added.installed.name.as_str(), added.installed.arch.as_str()))
         .collect();
-    next.difference(&wanted, &removals, Downgrades::Wanted)
+    next.difference_from_expected(&wanted, &removals, DowngradeExpectation::Wanted)
 }
 
 /// Describes the problem of a package that is broken, or is not back at its previous `version`.
-fn describe_mismatch(now: &DpkgPackage, version: Option<&str>) -> Option<String> {
+fn describe_unrestored_package(now: &DpkgPackage, version: Option<&str>) -> Option<String> {
     if now.is_broken() {
         return Some(now.describe_state());
     }
@@ -136,11 +149,11 @@ fn describe_mismatch(now: &DpkgPackage, version: Option<&str>) -> Option<String>
 }
 
 /// Describes each way in which the packages still differ from their state before the plan.
-pub(super) async fn find_remaining_differences(
-    layout: &Layout,
+pub(super) async fn find_differences_after_rollback(
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
 ) -> Result<Vec<String>, AptError> {
-    let installed = installed::query_packages(layout).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
     let unsaved = &ready.retained.unsaved;
     let mut differences = Vec::new();
     if !unsaved.is_empty() {
@@ -151,7 +164,7 @@ pub(super) async fn find_remaining_differences(
     }
     let pairs = ready.plan.packages.iter().zip(&ready.rollback_plan.packages);
     for (package, earlier) in pairs.filter(|(package, _)| !unsaved.contains(&package.name)) {
-        let Some(now) = installed::find_package(&installed, package) else {
+        let Some(now) = installed::find_dpkg_entry_for_change(&installed, package) else {
             differences.extend(
                 package.from.as_ref().map(|_| format!("{} is no longer installed", package.name)),
             );
@@ -165,13 +178,15 @@ pub(super) async fn find_remaining_differences(
                 );
             }
             RestoreMethod::Remove { .. } => {}
-            _ => differences.extend(describe_mismatch(now, package.from.as_deref())),
+            _ => differences.extend(describe_unrestored_package(now, package.from.as_deref())),
         }
     }
     for removal in ready.plan.removes.iter().filter(|removal| !unsaved.contains(&removal.name)) {
         match installed::find_unremoved(&installed, removal) {
             None => differences.push(format!("{} is no longer installed", removal.name)),
-            Some(now) => differences.extend(describe_mismatch(now, Some(&removal.version))),
+            Some(now) => {
+                differences.extend(describe_unrestored_package(now, Some(&removal.version)))
+            }
         }
     }
     let to_remove = ready.pending_removals(&installed);
@@ -185,10 +200,11 @@ pub(super) async fn find_remaining_differences(
         .filter(|text| !ready.rollback_plan.broken.contains(text) && !differences.contains(text))
         .collect();
     differences.extend(others);
-    if repair::journal_is_dirty(layout)? {
+    if repair::is_dpkg_journal_dirty(layout)? {
         differences.push("dpkg was interrupted".to_owned());
     }
-    let check = apt_get::with_stage(layout, ready.saved.dir(), "apt-get").args(["-qq", "check"]);
+    let check = apt_get::apt_command_for_staged_repo(layout, ready.saved.dir(), "apt-get")
+        .args(["-qq", "check"]);
     let check = check.run_unchecked().await?;
     if !check.status.success() {
         differences.push(format!(
@@ -200,19 +216,21 @@ pub(super) async fn find_remaining_differences(
 }
 
 /// Returns the single apt command that performs the complete rollback.
-pub(super) fn downgrade_command(
-    layout: &Layout,
+pub(super) fn apt_rollback_command(
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
     installed: &[DpkgPackage],
 ) -> HostCommand {
-    apt_get::with_stage(layout, ready.saved.dir(), "apt-get")
+    apt_get::apt_command_for_staged_repo(layout, ready.saved.dir(), "apt-get")
         .args(["upgrade", "--allow-downgrades"])
-        .args(removal_arguments(ready, installed))
-        .args(ready.pending_reinstalls(installed).into_iter().map(installed::exact_name))
+        .args(rollback_removal_arguments(ready, installed))
+        .args(
+            ready.pending_reinstalls(installed).into_iter().map(installed::name_arch_version_spec),
+        )
 }
 
 /// Returns the `name:arch-` arguments that make apt remove the packages that the plan has added.
-pub(super) fn removal_arguments(
+pub(super) fn rollback_removal_arguments(
     ready: &PreparedRollback,
     installed: &[DpkgPackage],
 ) -> Vec<String> {

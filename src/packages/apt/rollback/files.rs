@@ -3,8 +3,8 @@
 
 use std::io::Write as _;
 
-use lockkeeper_core::error::chain;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{prepared::PreparedRollback, rounds};
 use crate::apt::{
@@ -14,7 +14,7 @@ use crate::apt::{
 };
 
 pub(super) struct FileRestorer<'a> {
-    layout: &'a Layout,
+    layout: &'a SystemPathLayout,
     ready: &'a PreparedRollback,
     /// `None` if no manifest was recorded before the installation.
     rollback: Option<FileRollback>,
@@ -23,7 +23,10 @@ pub(super) struct FileRestorer<'a> {
 impl<'a> FileRestorer<'a> {
     /// Saves the files that were changed externally since the update. If that fails, the rollback
     /// must not start.
-    pub(super) fn begin(layout: &'a Layout, ready: &'a PreparedRollback) -> Result<Self, AptError> {
+    pub(super) fn begin_by_saving_changed_files(
+        layout: &'a SystemPathLayout,
+        ready: &'a PreparedRollback,
+    ) -> Result<Self, AptError> {
         let rollback = match FileRollback::begin(layout, &ready.plan) {
             // The update may have filled the disk. Delete its staged packages, which can be
             // downloaded again.
@@ -41,10 +44,12 @@ impl<'a> FileRestorer<'a> {
     }
 
     /// Runs a restore pass, and returns a message for each item that it could not restore.
-    pub(super) async fn restore(&self, pass: RestorePass) -> Vec<String> {
+    pub(super) async fn restore_files(&self, pass: RestorePass) -> Vec<String> {
         let Some(rollback) = &self.rollback else { return Vec::new() };
         let failures = self.run_pass(rollback, pass).await;
-        failures.unwrap_or_else(|error| vec![format!("files were not restored: {}", chain(&error))])
+        failures.unwrap_or_else(|error| {
+            vec![format!("files were not restored: {}", format_error_chain(&error))]
+        })
     }
 
     async fn run_pass(
@@ -53,11 +58,12 @@ impl<'a> FileRestorer<'a> {
         pass: RestorePass,
     ) -> Result<Vec<String>, AptError> {
         let (layout, ready) = (self.layout, self.ready);
-        repair::merge_journal(layout).await?;
+        repair::merge_dpkg_journal(layout).await?;
         let _lock = rounds::lock_dpkg(layout).await?;
-        let mut report = rollback.restore(layout, pass, &ready.retained, &ready.log.file).await?;
+        let mut report =
+            rollback.run_restore_pass(layout, pass, &ready.retained, &ready.log.file).await?;
         if pass == RestorePass::Everything {
-            let replaced = layout.plan_dir(&ready.plan.id).join(plans::REPLACED);
+            let replaced = layout.plan_dir(&ready.plan.id).join(plans::REPLACED_ETC_FILES_DIR);
             if replaced.exists() {
                 report.notes.push(format!(
                     "backups of the files replaced in /etc are in {}",
@@ -71,7 +77,7 @@ impl<'a> FileRestorer<'a> {
             if let Err(error) = plans::set_rollback_notes(layout, &ready.plan.id, &report.notes) {
                 tracing::warn!(
                     "cannot store the rollback's notes, so they are only in its log: {}",
-                    chain(&error)
+                    format_error_chain(&error)
                 );
             }
         }
@@ -84,7 +90,7 @@ impl<'a> FileRestorer<'a> {
         if let Err(error) = exact::capture::discard_manifests(self.layout, &self.ready.plan.id) {
             tracing::warn!(
                 "cannot remove the file copies saved for the rollback: {}",
-                chain(&error)
+                format_error_chain(&error)
             );
         }
     }

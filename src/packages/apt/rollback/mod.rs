@@ -17,14 +17,14 @@ use std::{collections::BTreeSet, time::Duration};
 use self::files::FileRestorer;
 pub use self::{prepared::PreparedRollback, preview::preview_rollback};
 use lockkeeper_core::{
-    error::chain,
+    error::format_error_chain,
     packages::plan::{Plan, PlanId},
 };
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError, apt_get,
-    exact::{RestorePass, RetainedPackages},
+    exact::{PackagesKeptAtNewVersion, RestorePass},
     installed::{self, DpkgPackage},
     locks, log_errors,
     plans::{self, TransactionOutcome},
@@ -42,11 +42,11 @@ use crate::{
 ///
 /// After an error or a refusal, no package has been changed.
 pub async fn prepare_rollback(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     id: &PlanId,
     lock_timeout: Duration,
 ) -> Result<Result<PreparedRollback, TransactionRefusal>, AptError> {
-    let plan = plans::load(layout, id)?;
+    let plan = plans::load_stored_plan(layout, id)?;
     let Some(rollback_plan) = plans::load_rollback_plan(layout, id)? else {
         return Ok(Err(TransactionRefusal::NotSaved));
     };
@@ -56,24 +56,24 @@ pub async fn prepare_rollback(
     let saved = LocalRepository::for_rollback(layout, id, rollback_plan.saved_packages());
     repository::verify_debs(&saved).await?;
     let log = TransactionLog::open(layout.plan_dir(id).join("undo.log"))?;
-    let lock = match locks::acquire_daily_lock(layout, lock_timeout).await? {
+    let lock = match locks::acquire_apt_daily_lock(layout, lock_timeout).await? {
         Ok(lock) => lock,
         Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
     };
-    repair::merge_journal(layout).await?;
-    repository::build_index(layout, &saved).await?;
+    repair::merge_dpkg_journal(layout).await?;
+    repository::build_local_repository_index(layout, &saved).await?;
     let (saved, unsaved) = exclude_unsaved(layout, &plan, &rollback_plan, saved).await?;
     if saved.packages().is_empty() && !unsaved.is_empty() {
         return Ok(Err(TransactionRefusal::NoneSaved {
             missing: rollback_plan.unsaved_packages(),
         }));
     }
-    let retained = RetainedPackages {
-        kernel: running_kernel::find_kernel_packages(layout, &plan, &rollback_plan).await?,
+    let retained = PackagesKeptAtNewVersion {
+        kernel: running_kernel::find_running_kernel_packages(layout, &plan, &rollback_plan).await?,
         unsaved,
     };
     let ready = PreparedRollback { plan, rollback_plan, saved, retained, log, _lock: Some(lock) };
-    Ok(match checks::find_blocker(layout, &ready).await? {
+    Ok(match checks::find_rollback_blocker(layout, &ready).await? {
         None => Ok(ready),
         Some(why) => Err(why),
     })
@@ -81,37 +81,39 @@ pub async fn prepare_rollback(
 
 /// Runs a prepared rollback, no matter how far the installation had progressed.
 pub async fn run_rollback(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
 ) -> Result<TransactionOutcome, AptError> {
-    let files = match FileRestorer::begin(layout, ready) {
+    let files = match FileRestorer::begin_by_saving_changed_files(layout, ready) {
         Ok(files) => files,
-        Err(error) => return Ok(TransactionOutcome::Refused { reason: chain(&error) }),
+        Err(error) => {
+            return Ok(TransactionOutcome::Refused { reason: format_error_chain(&error) });
+        }
     };
     let held = load_or_record_holds(layout, ready).await?;
     run_apt_mark(layout, &ready.saved, "unhold", &held).await?;
     // Failures in this pass can be ignored, because the last pass tries those files again.
-    files.restore(RestorePass::Configuration).await;
+    files.restore_files(RestorePass::Configuration).await;
     rounds::roll_back_with_apt(layout, ready).await?;
     rounds::roll_back_with_dpkg(layout, ready).await?;
-    if repair::has_unfinished_work(layout).await? {
+    if repair::has_unfinished_dpkg_work(layout).await? {
         // A maintainer script may have failed because a file was missing, or because a new package
         // had left one behind.
-        files.restore(RestorePass::Everything).await;
+        files.restore_files(RestorePass::Everything).await;
         repair::configure_pending(layout, &ready.log.file).await?;
     }
-    let not_restored = files.restore(RestorePass::Everything).await;
+    let not_restored = files.restore_files(RestorePass::Everything).await;
     run_apt_mark(layout, &ready.saved, "hold", &held).await?;
     if !files.has_manifest() || !ready.retained.unsaved.is_empty() {
         run_apt_mark(layout, &ready.saved, "auto", &ready.rollback_plan.automatic).await?;
     }
     let problems =
-        [checks::find_remaining_differences(layout, ready).await?, not_restored].concat();
+        [checks::find_differences_after_rollback(layout, ready).await?, not_restored].concat();
     if problems.is_empty() {
         files.discard_copies();
         return Ok(TransactionOutcome::Complete);
     }
-    let errors = log_errors::summarize_errors(&ready.log.read_for_errors());
+    let errors = log_errors::summarize_apt_log_errors(&ready.log.read_attempt_or_empty());
     let errors = if errors.is_empty() { errors } else { format!(" ({errors})") };
     Ok(TransactionOutcome::Failed { reason: format!("{}{errors}", problems.join("; ")) })
 }
@@ -120,10 +122,10 @@ pub async fn run_rollback(
 /// hold must not keep the machine on a broken version, so holds are lifted, and set again at the
 /// end.
 async fn load_or_record_holds(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     ready: &PreparedRollback,
 ) -> Result<Vec<String>, AptError> {
-    if let Some(held) = plans::held_packages(layout, &ready.plan.id)? {
+    if let Some(held) = plans::load_holds_before_rollback(layout, &ready.plan.id)? {
         return Ok(held);
     }
     let mut held = installed::query_held(layout).await?;
@@ -131,12 +133,12 @@ async fn load_or_record_holds(
         ready.saved.packages().iter().any(|p| format!("{}:{}", p.name, p.arch) == *name)
     };
     held.retain(is_rolled_back);
-    plans::set_holds(layout, &ready.plan.id, &held)?;
+    plans::store_holds_before_rollback(layout, &ready.plan.id, &held)?;
     Ok(held)
 }
 
 async fn run_apt_mark(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     saved: &LocalRepository,
     subcommand: &str,
     names: &[String],
@@ -144,46 +146,61 @@ async fn run_apt_mark(
     if names.is_empty() {
         return Ok(());
     }
-    let mark = apt_get::with_stage(layout, saved.dir(), "apt-mark").arg(subcommand).args(names);
+    let mark = apt_get::apt_command_for_staged_repo(layout, saved.dir(), "apt-mark")
+        .arg(subcommand)
+        .args(names);
     Ok(mark.output().await.map(|_| ())?)
 }
 
 /// Removes the packages that must stay at their new versions from the rollback repository. Returns
 /// the reduced repository and the names of those packages.
 async fn exclude_unsaved(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
     rollback_plan: &RollbackPlan,
     saved: LocalRepository,
 ) -> Result<(LocalRepository, BTreeSet<String>), AptError> {
-    let unsaved =
-        changed_and_unsaved(plan, rollback_plan, &installed::query_packages(layout).await?);
+    let unsaved = find_changed_unsaved_packages(
+        plan,
+        rollback_plan,
+        &installed::query_dpkg_packages(layout).await?,
+    );
     if unsaved.is_empty() {
         return Ok((saved, unsaved));
     }
-    let now =
-        apt_get::dpkg_query(layout).args(["-W", "-f", unsaved::RELATIONS_FORMAT]).output().await?;
+    let now = apt_get::dpkg_query_command(layout)
+        .args(["-W", "-f", unsaved::DPKG_RELATIONS_QUERY_FORMAT])
+        .output()
+        .await?;
     let names = rollback_plan
         .packages
         .iter()
         .chain(&rollback_plan.removed)
         .map(|earlier| earlier.name.as_str());
-    let retained = unsaved::find_retained(&names.collect(), unsaved, &now, &saved.index()?);
+    let retained = unsaved::find_packages_excluded_from_rollback(
+        &names.collect(),
+        unsaved,
+        &now,
+        &saved.read_packages_index()?,
+    );
     let mut packages = saved.packages().to_vec();
     packages.retain(|package| !retained.contains(&package.name));
     let rest = LocalRepository::for_rollback(layout, &plan.id, packages);
     if !rest.packages().is_empty() {
-        repository::build_index(layout, &rest).await?;
+        repository::build_local_repository_index(layout, &rest).await?;
     }
     Ok((rest, retained))
 }
 
-fn changed_and_unsaved(
+fn find_changed_unsaved_packages(
     plan: &Plan,
     rollback_plan: &RollbackPlan,
     installed: &[DpkgPackage],
 ) -> BTreeSet<String> {
-    let changed = plan.packages.iter().map(|package| installed::find_package(installed, package));
+    let changed = plan
+        .packages
+        .iter()
+        .map(|package| installed::find_dpkg_entry_for_change(installed, package));
     let removed = plan.removes.iter().map(|package| installed::find_unremoved(installed, package));
     let all =
         changed.chain(removed).zip(rollback_plan.packages.iter().chain(&rollback_plan.removed));

@@ -4,7 +4,7 @@ use lockkeeper_core::packages::plan::{PackageChange, Plan};
 
 use crate::{
     apt::{
-        exact::RetainedPackages,
+        exact::PackagesKeptAtNewVersion,
         installed::{self, DpkgPackage},
         locks::DailyLock,
         repository::LocalRepository,
@@ -20,7 +20,7 @@ pub struct PreparedRollback {
     pub(super) plan: Plan,
     pub(super) rollback_plan: RollbackPlan,
     pub(super) saved: LocalRepository,
-    pub(super) retained: RetainedPackages,
+    pub(super) retained: PackagesKeptAtNewVersion,
     pub(super) log: TransactionLog,
     /// The guard for apt's daily lock. It is `None` in a preview, which takes no lock.
     pub(super) _lock: Option<DailyLock>,
@@ -57,7 +57,7 @@ impl PreparedRollback {
         let pairs = self.plan.packages.iter().zip(&self.rollback_plan.packages);
         let to_remove = pairs.filter_map(|(package, earlier)| {
             let RestoreMethod::Remove { .. } = earlier.method else { return None };
-            let have = installed::find_package(installed, package)?;
+            let have = installed::find_dpkg_entry_for_change(installed, package)?;
             let is_absent = matches!(have.status.as_str(), "not-installed" | "config-files");
             (!is_absent && !self.retained.contains(&package.name))
                 .then_some(PackageToRemove { package, installed: have })

@@ -1,14 +1,14 @@
 //! Simulates the rollback of a confirmed plan. It takes no lock, and writes only to the plan's directory.
 
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{PreparedRollback, checks, running_kernel};
 use crate::{
     RollbackLeftovers, TransactionRefusal,
     apt::{
         AptError,
-        exact::{self, RetainedPackages},
+        exact::{self, PackagesKeptAtNewVersion},
         installed, plans, repair,
         repository::{self, LocalRepository},
     },
@@ -18,7 +18,7 @@ use crate::{
 /// Returns the packages and files that a rollback would leave in place, or the reason why it is
 /// impossible.
 pub async fn preview_rollback(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<Result<RollbackLeftovers, TransactionRefusal>, AptError> {
     let Some(rollback_plan) =
@@ -37,34 +37,37 @@ pub async fn preview_rollback(
     if let Err(error) = repository::verify_debs(&saved).await {
         return Ok(Err(TransactionRefusal::SavedUnusable(Box::new(error))));
     }
-    repository::build_index(layout, &saved).await?;
-    let retained = RetainedPackages {
-        kernel: running_kernel::find_kernel_packages(layout, plan, &rollback_plan).await?,
-        ..RetainedPackages::default()
+    repository::build_local_repository_index(layout, &saved).await?;
+    let retained = PackagesKeptAtNewVersion {
+        kernel: running_kernel::find_running_kernel_packages(layout, plan, &rollback_plan).await?,
+        ..PackagesKeptAtNewVersion::default()
     };
     let log = TransactionLog::open(layout.rollback_dir(&plan.id).join("preview.log"))?;
     let ready =
         PreparedRollback { plan: plan.clone(), rollback_plan, saved, retained, log, _lock: None };
-    if let Some(why) = checks::find_blocker(layout, &ready).await? {
+    if let Some(why) = checks::find_rollback_blocker(layout, &ready).await? {
         return Ok(Err(why));
     }
     let packages = ready.retained.kernel.into_iter().collect();
     Ok(Ok(RollbackLeftovers {
         packages,
-        changed_since: exact::changed_since_installation(layout, &plan.id)?,
+        changed_since: exact::etc_paths_changed_since_install(layout, &plan.id)?,
     }))
 }
 
 /// Returns a refusal if packages have changed since the plan was installed, or if dpkg has
 /// unfinished work.
 async fn check_packages_unchanged(
-    layout: &Layout,
+    layout: &SystemPathLayout,
     plan: &Plan,
 ) -> Result<Option<TransactionRefusal>, AptError> {
-    let changed = installed::unapplied_changes(plan, &installed::query_packages(layout).await?);
+    let changed =
+        installed::unapplied_changes(plan, &installed::query_dpkg_packages(layout).await?);
     if !changed.is_empty() {
         return Ok(Some(TransactionRefusal::ChangedSinceUpdate(changed)));
     }
     // apt cannot simulate anything while dpkg has unfinished work.
-    Ok(repair::has_unfinished_work(layout).await?.then_some(TransactionRefusal::DpkgUnfinished))
+    Ok(repair::has_unfinished_dpkg_work(layout)
+        .await?
+        .then_some(TransactionRefusal::DpkgUnfinished))
 }

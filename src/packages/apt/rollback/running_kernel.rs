@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_host::layout::Layout;
+use lockkeeper_host::layout::SystemPathLayout;
 
 use crate::{
     apt::{AptError, apt_get, control},
@@ -14,20 +14,21 @@ use crate::{
 };
 
 /// Returns the names of the plan's new packages that the running kernel consists of or depends on.
-pub(super) async fn find_kernel_packages(
-    layout: &Layout,
+pub(super) async fn find_running_kernel_packages(
+    layout: &SystemPathLayout,
     plan: &Plan,
     rollback_plan: &RollbackPlan,
 ) -> Result<BTreeSet<String>, AptError> {
     let pairs = plan.packages.iter().zip(&rollback_plan.packages);
     let new = pairs.filter(|(_, earlier)| matches!(earlier.method, RestoreMethod::Remove { .. }));
     let new: BTreeSet<&str> = new.map(|(package, _)| &*package.name).collect();
-    let release = kernel::running_release();
+    let release = kernel::running_kernel_release();
     if !new.iter().any(|name| kernel::is_needed_by_kernel(name, &release)) {
         return Ok(BTreeSet::new());
     }
     let format = "${Package}\t${Pre-Depends}, ${Depends}\n";
-    let dependencies = apt_get::dpkg_query(layout).args(["-W", "-f", format]).output().await?;
+    let dependencies =
+        apt_get::dpkg_query_command(layout).args(["-W", "-f", format]).output().await?;
     Ok(kernel_dependency_closure(&new, &release, &dependencies))
 }
 
@@ -44,7 +45,7 @@ fn kernel_dependency_closure(
         let lines = dependencies.lines().filter_map(|line| line.split_once('\t'));
         let retained_lines = lines.filter(|(name, _)| retained.contains(name));
         let needed: BTreeSet<&str> = retained_lines
-            .flat_map(|(_, relation)| control::relation_names(relation))
+            .flat_map(|(_, relation)| control::dependency_package_names(relation))
             .filter(|name| new.contains(name))
             .collect();
         if needed.is_subset(&retained) {

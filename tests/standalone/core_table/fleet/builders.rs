@@ -3,21 +3,21 @@
 use lockkeeper_core::{
     fleet::{
         overview::{Fleet, FleetMachine},
-        record::{NodeRecord, NodeReport, NodeTimings},
+        record::{NodeRecord, NodeTimings, NodeUpdateStatus},
     },
-    lock::semaphore::{GroupView, Halt, Holder},
+    lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
 };
 use support::builders::{NOON, wall};
 
 /// Adds or replaces a machine in the group `web`. Unless `edit` changes that, the machine is up to
 /// date and its cycle takes seven minutes.
-pub fn add_machine(fleet: &mut Fleet, name: &str, edit: impl FnOnce(&mut NodeReport)) {
-    let mut report = NodeReport {
+pub fn add_machine(fleet: &mut Fleet, name: &str, edit: impl FnOnce(&mut NodeUpdateStatus)) {
+    let mut report = NodeUpdateStatus {
         verdict: "up-to-date".into(),
         groups: vec!["web".into()],
         last_check: Some(wall(NOON)),
         timings: NodeTimings { median_cycle_secs: Some(420), ..NodeTimings::default() },
-        ..NodeReport::default()
+        ..NodeUpdateStatus::default()
     };
     edit(&mut report);
     let record = NodeRecord {
@@ -27,15 +27,15 @@ pub fn add_machine(fleet: &mut Fleet, name: &str, edit: impl FnOnce(&mut NodeRep
         report: Some(Box::new(report)),
         ..NodeRecord::default()
     };
-    fleet.machines.insert(name.into(), FleetMachine::reporting(record));
+    fleet.machines.insert(name.into(), FleetMachine::new_reporting(record));
 }
 
-pub fn web_group(fleet: &mut Fleet) -> &mut GroupView {
+pub fn web_group(fleet: &mut Fleet) -> &mut LockGroupView {
     fleet.groups.entry("web".into()).or_default()
 }
 
-pub fn holder(name: &str, overdue: bool) -> Holder {
-    Holder {
+pub fn holder(name: &str, overdue: bool) -> LockSlotHolder {
+    LockSlotHolder {
         node: name.into(),
         name: name.into(),
         nonce: "n".into(),
@@ -48,8 +48,8 @@ pub fn holder(name: &str, overdue: bool) -> Holder {
     }
 }
 
-pub fn halt(by: &str, since: i64) -> Halt {
-    Halt {
+pub fn halt(by: &str, since: i64) -> GroupHalt {
+    GroupHalt {
         reason: "nginx is down".into(),
         by: by.into(),
         since: wall(since),

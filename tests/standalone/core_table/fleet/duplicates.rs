@@ -4,9 +4,9 @@
 use lockkeeper_core::{
     doctor,
     fleet::{
-        duplicates::{duplicate_names, with_earlier_writers},
+        duplicates::{hosts_sharing_machine_id, with_earlier_record_writers},
         overview::{Fleet, FleetMachine},
-        record::{NodeRecord, NodeReport, RecordWriter},
+        record::{NodeRecord, NodeUpdateStatus, RecordWriterId},
     },
 };
 use support::builders::{NOON, wall};
@@ -16,17 +16,17 @@ use support::builders::{NOON, wall};
 fn record_after_writes(writes: &str) -> NodeRecord {
     let write = |previous: Option<NodeRecord>, write: &str| {
         let parts: Vec<&str> = write.split('/').collect();
-        let report = NodeReport {
-            writer: Some(RecordWriter { installation: parts[1].into(), boot: parts[2].into() }),
+        let report = NodeUpdateStatus {
+            writer: Some(RecordWriterId { installation: parts[1].into(), boot: parts[2].into() }),
             last_check: Some(wall(NOON + parts[3].parse::<i64>().unwrap())),
-            ..NodeReport::default()
+            ..NodeUpdateStatus::default()
         };
         let record = NodeRecord {
             name: parts[0].into(),
             report: Some(Box::new(report)),
             ..NodeRecord::default()
         };
-        Some(with_earlier_writers(&record, previous.as_ref()))
+        Some(with_earlier_record_writers(&record, previous.as_ref()))
     };
     writes.split(' ').fold(None, write).unwrap()
 }
@@ -47,19 +47,23 @@ fn duplicate_is_distinguished_from_a_reboot_rename_or_reinstallation() {
         ("two checks without the other", "a/i/1/0 b/j/2/0 b/j/2/1 b/j/2/1 b/j/2/2", "a b"),
         ("three checks without the other", "a/i/1/0 b/j/2/0 b/j/2/1 b/j/2/2 b/j/2/3", ""),
     ] {
-        assert_eq!(duplicate_names(&record_after_writes(writes)).join(" "), expected, "{case}");
+        assert_eq!(
+            hosts_sharing_machine_id(&record_after_writes(writes)).join(" "),
+            expected,
+            "{case}"
+        );
     }
 }
 
 #[test]
 fn node_list_and_doctor_report_the_duplicates_and_the_fix() {
-    let machine = FleetMachine::reporting(record_after_writes("web-1/i/1/0 web\x1b-2/j/2/0"));
+    let machine = FleetMachine::new_reporting(record_after_writes("web-1/i/1/0 web\x1b-2/j/2/0"));
     let sentence = machine.status_line();
     assert!(sentence.contains("duplicate machine id") && sentence.contains("web-1"), "{sentence}");
     assert!(sentence.contains("/etc/machine-id") && !sentence.contains('\x1b'), "{sentence}");
     let mut findings = Vec::new();
     let fleet = Fleet { machines: [("id".to_owned(), machine)].into(), ..Fleet::default() };
-    doctor::duplicates::add_findings(&mut findings, &fleet);
+    doctor::duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
     assert!(doctor::has_trouble(&findings));
     assert_eq!(findings[0].code, "duplicate-machine-id");
     assert!(findings[0].commands[0].contains("/etc/machine-id"));

@@ -3,13 +3,13 @@
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
     fleet::{
-        describe::upcoming_openings,
-        forecast::{EstimateBasis, forecast},
+        describe::upcoming_window_openings,
+        forecast::{CycleEstimateSource, forecast_fleet_outages},
         overview::Fleet,
-        record::{ALWAYS_OPEN, PendingWork},
+        record::{ALWAYS_OPEN_WINDOW, PendingMaintenance},
     },
-    lock::semaphore::{Halt, Ticket},
-    window::{Freeze, Schedule},
+    lock::semaphore::{GroupHalt, LockQueueTicket},
+    window::{MaintenanceFreeze, MaintenanceSchedule},
 };
 use support::builders::{NOON, nightly_schedule, wall};
 
@@ -17,14 +17,16 @@ use super::builders::{add_machine, halt, holder, web_group};
 
 const HOUR: i64 = 3600;
 
-fn pending_work(openings: &[(i64, i64)]) -> Option<PendingWork> {
-    Some(PendingWork { openings: openings.to_vec(), ..PendingWork::default() })
+fn pending_work(openings: &[(i64, i64)]) -> Option<PendingMaintenance> {
+    Some(PendingMaintenance { openings: openings.to_vec(), ..PendingMaintenance::default() })
 }
 
 fn fleet_of_three() -> Fleet {
     let mut fleet = Fleet::default();
     for name in ["a", "b", "c"] {
-        add_machine(&mut fleet, name, |report| report.pending_work = pending_work(&[ALWAYS_OPEN]));
+        add_machine(&mut fleet, name, |report| {
+            report.pending_work = pending_work(&[ALWAYS_OPEN_WINDOW])
+        });
     }
     fleet
 }
@@ -34,7 +36,7 @@ fn fleet_of_three() -> Fleet {
 fn forecast_starts(edit: impl FnOnce(&mut Fleet)) -> String {
     let mut fleet = fleet_of_three();
     edit(&mut fleet);
-    let found = forecast(&fleet, None, wall(NOON), Timestamp::MAX);
+    let found = forecast_fleet_outages(&fleet, None, wall(NOON), Timestamp::MAX);
     let known = found
         .outages
         .iter()
@@ -47,7 +49,7 @@ fn forecast_starts(edit: impl FnOnce(&mut Fleet)) -> String {
 
 #[test]
 fn forecast_accounts_for_slots_queues_halts_and_holders() {
-    let ticket = |name| Ticket::from_claim(&holder(name, false));
+    let ticket = |name| LockQueueTicket::from_claim(&holder(name, false));
     assert_eq!(forecast_starts(|_| ()), "a0 b7 c14");
     assert_eq!(forecast_starts(|f| web_group(f).slots.max = 2), "a0 b0 c7");
     assert_eq!(
@@ -60,7 +62,7 @@ fn forecast_accounts_for_slots_queues_halts_and_holders() {
     );
     assert_eq!(forecast_starts(|f| web_group(f).slots.holders.push(holder("b", true))), "b? a? c?");
     assert_eq!(forecast_starts(|f| web_group(f).slots.halt = Some(halt("a", NOON))), "a? b? c?");
-    let timed = Halt { expires: Some(wall(NOON + HOUR)), ..halt("a", NOON) };
+    let timed = GroupHalt { expires: Some(wall(NOON + HOUR)), ..halt("a", NOON) };
     assert_eq!(forecast_starts(|f| web_group(f).slots.halt = Some(timed)), "a60 b67 c74");
     assert_eq!(
         forecast_starts(|f| {
@@ -75,12 +77,12 @@ fn forecast_accounts_for_slots_queues_halts_and_holders() {
 fn forecast_accounts_for_the_timings_windows_and_blockers_of_each_machine() {
     assert_eq!(
         forecast_starts(|f| add_machine(f, "a", |r| (r.pending_work, r.timings.settle) =
-            (pending_work(&[ALWAYS_OPEN]), 180))),
+            (pending_work(&[ALWAYS_OPEN_WINDOW]), 180))),
         "a0 b10 c17"
     );
     assert_eq!(
         forecast_starts(|f| add_machine(f, "a", |r| (r.pending_work, r.groups) =
-            (pending_work(&[ALWAYS_OPEN]), vec!["db".into()]))),
+            (pending_work(&[ALWAYS_OPEN_WINDOW]), vec!["db".into()]))),
         "a0 b0 c7"
     );
     assert_eq!(
@@ -96,7 +98,8 @@ fn forecast_accounts_for_the_timings_windows_and_blockers_of_each_machine() {
     );
     assert_eq!(
         forecast_starts(|f| add_machine(f, "a", |r| r.pending_work =
-            pending_work(&[ALWAYS_OPEN]).map(|w| PendingWork { blocked: true, ..w }))),
+            pending_work(&[ALWAYS_OPEN_WINDOW])
+                .map(|w| PendingMaintenance { blocked: true, ..w }))),
         "b0 c7 a?"
     );
     assert_eq!(
@@ -108,10 +111,14 @@ fn forecast_accounts_for_the_timings_windows_and_blockers_of_each_machine() {
 #[test]
 fn three_hundred_machines_with_one_slot_need_ten_nights_after_a_freeze() {
     let tomorrow = TimeZone::UTC.to_datetime(wall(NOON + 24 * HOUR)).date();
-    let freeze =
-        Freeze { from: tomorrow, to: tomorrow, zone: TimeZone::UTC, reason: String::new() };
-    let nights = upcoming_openings(
-        &Schedule { freezes: vec![freeze], ..nightly_schedule() },
+    let freeze = MaintenanceFreeze {
+        from: tomorrow,
+        to: tomorrow,
+        zone: TimeZone::UTC,
+        reason: String::new(),
+    };
+    let nights = upcoming_window_openings(
+        &MaintenanceSchedule { freezes: vec![freeze], ..nightly_schedule() },
         0.0,
         wall(NOON),
     );
@@ -122,12 +129,12 @@ fn three_hundred_machines_with_one_slot_need_ten_nights_after_a_freeze() {
                 (pending_work(&nights), (n == 0).then_some(420));
         });
     }
-    let found = forecast(&fleet, None, wall(NOON), wall(NOON + 48 * HOUR));
+    let found = forecast_fleet_outages(&fleet, None, wall(NOON), wall(NOON + 48 * HOUR));
     assert_eq!((found.outages.len(), found.later), (33, 267));
     assert_eq!(found.outages[0].from, wall(NOON + 38 * HOUR));
     assert_eq!(found.done, Some(wall(NOON + (38 + 9 * 24) * HOUR + 3 * 420)));
     assert_eq!(
         [found.outages[0].basis, found.outages[1].basis],
-        [EstimateBasis::Own, EstimateBasis::Group]
+        [CycleEstimateSource::Own, CycleEstimateSource::Group]
     );
 }

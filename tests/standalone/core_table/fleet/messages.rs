@@ -8,17 +8,17 @@ use lockkeeper_core::{
     fleet::{
         attention::DAY,
         messages::{
-            alerts::alarm_text,
+            alerts::dead_mans_switch_alarm_text,
             digest::DigestSchedule,
             mail::format_mail,
             message::Notification,
-            outbox::{NotificationPolicy, NotifyTransport, Outbox},
+            outbox::{NotificationOutbox, NotificationPolicy, NotifyTransport},
             webhook,
         },
         overview::Fleet,
         record::FinishedCycle,
     },
-    migrate::unattended::translate,
+    migrate::unattended::translate_unattended_options,
 };
 use serde_json::Value;
 use support::builders::{NOON, wall};
@@ -33,7 +33,7 @@ const NO_SUBJECTS: [&str; 0] = [];
 /// serialized and reloaded first, as in a restart of the sender. Webhook notifications are never
 /// delivered.
 fn delivered_subjects(
-    outbox: &mut Outbox,
+    outbox: &mut NotificationOutbox,
     fleet: &Fleet,
     policy: NotificationPolicy,
     hours: i64,
@@ -57,7 +57,7 @@ fn delivered_subjects(
 
 #[test]
 fn stalled_script_is_reported_once_even_if_the_machine_is_not_overdue() {
-    let (fleet, outbox) = (&mut Fleet::default(), &mut Outbox::default());
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
     add_machine(fleet, "a", |report| {
         report.other_verdicts =
             vec![Verdict::new(VerdictCode::ScriptStalled, "the postinst of db")];
@@ -65,12 +65,12 @@ fn stalled_script_is_reported_once_even_if_the_machine_is_not_overdue() {
     web_group(fleet).slots.holders.push(holder("a", false));
     assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 0), ["Script stalled: a"]);
     assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 1), NO_SUBJECTS);
-    assert_eq!(alarm_text(fleet, wall(NOON), None), "Script stalled: a");
+    assert_eq!(dead_mans_switch_alarm_text(fleet, wall(NOON), None), "Script stalled: a");
 }
 
 #[test]
 fn lost_machine_is_reported_once_and_unlocking_does_not_count_as_recovery() {
-    let (fleet, outbox) = (&mut Fleet::default(), &mut Outbox::default());
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
     add_machine(fleet, "a", |_| ());
     fleet.machines.get_mut("a").unwrap().silent_secs = Some(60);
     for group in ["web", "rack"] {
@@ -86,7 +86,7 @@ fn lost_machine_is_reported_once_and_unlocking_does_not_count_as_recovery() {
 
 #[test]
 fn each_cause_sends_one_notification_and_a_backlog_is_merged() {
-    let (fleet, outbox) = (&mut Fleet::default(), &mut Outbox::default());
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
     for n in 10..50 {
         add_machine(fleet, &format!("w{n}"), |_| ());
     }
@@ -102,9 +102,9 @@ fn each_cause_sends_one_notification_and_a_backlog_is_merged() {
     }
     let backlog = outbox.next_notification(NotifyTransport::Webhook).unwrap();
     assert_eq!((backlog.event.as_str(), backlog.lines.len()), ("backlog", 21 - 9));
-    assert_eq!(alarm_text(fleet, wall(NOON), None), "Halted: web");
+    assert_eq!(dead_mans_switch_alarm_text(fleet, wall(NOON), None), "Halted: web");
     web_group(fleet).slots.halt = Some(halt("an admin on w10", NOON));
-    assert_eq!(alarm_text(fleet, wall(NOON), None), "");
+    assert_eq!(dead_mans_switch_alarm_text(fleet, wall(NOON), None), "");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn digest_is_sent_on_schedule_and_skipped_if_empty_unless_configured() {
         (true, true, 200, vec![(116, subject_with_updates)]),
     ] {
         let (outbox, policy) = (
-            &mut Outbox::default(),
+            &mut NotificationOutbox::default(),
             NotificationPolicy {
                 digest: Some(DigestSchedule { weekly, at: time(8, 0, 0, 0), always }),
                 ..ALERTS_ONLY
@@ -152,7 +152,7 @@ fn untrusted_names_are_escaped_for_every_transport() {
     assert!(text.lines().all(|line| line.len() < 998));
     let field = |format: WebhookFormat, pointer: &str| {
         let body: Value = serde_json::from_str(
-            &webhook::render_body(format.template(), &message, "ops").unwrap(),
+            &webhook::render_webhook_body(format.template(), &message, "ops").unwrap(),
         )
         .unwrap();
         body.pointer(pointer).unwrap().as_str().unwrap().to_owned()
@@ -178,7 +178,7 @@ fn untrusted_names_are_escaped_for_every_transport() {
         (r#"["{{body"]"#, "without }}"),
     ] {
         assert!(
-            webhook::render_body(template, &message, "")
+            webhook::render_webhook_body(template, &message, "")
                 .unwrap_err()
                 .to_string()
                 .contains(expected)
@@ -200,7 +200,7 @@ fn mail_settings_of_unattended_upgrades_are_migrated() {
         ),
     ] {
         let pairs = options.split(';').filter_map(|option| option.split_once('='));
-        let found = translate(
+        let found = translate_unattended_options(
             &pairs
                 .map(|(name, value)| (format!("Unattended-Upgrade::{name}"), value.to_owned()))
                 .collect(),

@@ -3,18 +3,18 @@
 
 use lockkeeper_core::{
     cycle::{
-        explain::explain,
+        explain::explain_agent_state,
         policy::Policy,
         state::{CycleOutcome, LastCycle, Phase, State},
         verdict::{Verdict, VerdictCode},
     },
     fleet::{
-        attention::{DAY, TroubleKind, find_troubles},
-        describe::{RecordInputs, build_node_record},
+        attention::{DAY, TroubleKind, find_fleet_troubles},
+        describe::{NodeRecordInputs, build_node_record},
         metrics,
         overview::{Fleet, FleetMachine},
         record::{NodeRecord, NodeTimings, RelayedRecord, SoftwareVersions},
-        timeline::Timeline,
+        timeline::CycleTimingHistory,
     },
 };
 use support::builders::{
@@ -23,13 +23,13 @@ use support::builders::{
 
 use super::builders::{add_machine, holder, web_group};
 
-fn record_at(state: &State, timeline: &mut Timeline, secs: i64) -> NodeRecord {
+fn record_at(state: &State, timeline: &mut CycleTimingHistory, secs: i64) -> NodeRecord {
     let (policy, at) =
         (&Policy { schedule: nightly_schedule(), ..policy("a") }, now(NOON + secs, 0));
-    *timeline = timeline.updated(state, policy, at.wall);
-    let explanation = &explain(state, policy, at);
+    *timeline = timeline.updated_for_agent_state(state, policy, at.wall);
+    let explanation = &explain_agent_state(state, policy, at);
     build_node_record(
-        &RecordInputs {
+        &NodeRecordInputs {
             state,
             policy,
             explanation,
@@ -45,7 +45,7 @@ fn record_at(state: &State, timeline: &mut Timeline, secs: i64) -> NodeRecord {
 
 #[test]
 fn node_record_is_stable_while_waiting_and_then_reports_the_cycle_duration() {
-    let (mut state, timeline) = (staged_state(now(NOON, 0)), &mut Timeline::default());
+    let (mut state, timeline) = (staged_state(now(NOON, 0)), &mut CycleTimingHistory::default());
     state.staged.as_mut().unwrap().plan.packages[0].origin = "Debian-Security:12".into();
     let first = record_at(&state, timeline, 0);
     assert_eq!(first, record_at(&state, timeline, 3600));
@@ -118,7 +118,7 @@ fn only_conditions_that_need_an_admin_count_as_trouble() {
         fleet.machines.get_mut(name).unwrap().silent_secs = Some(60);
     }
     web_group(fleet).slots.holders.push(holder("rebooting", false));
-    let found: Vec<_> = find_troubles(fleet, wall(NOON), Some(DAY))
+    let found: Vec<_> = find_fleet_troubles(fleet, wall(NOON), Some(DAY))
         .iter()
         .map(|trouble| (trouble.kind, trouble.name))
         .collect();

@@ -2,72 +2,83 @@
 
 use super::*;
 
-const BOOKWORM: &str = "ID=debian\nVERSION_ID=\"12\"\nVERSION_CODENAME=bookworm\n";
-const TRIXIE: &str = "ID=debian\nVERSION_ID=\"13\"\nVERSION_CODENAME=trixie\n";
+const BOOKWORM_OS_RELEASE: &str = "ID=debian\nVERSION_ID=\"12\"\nVERSION_CODENAME=bookworm\n";
+const TRIXIE_OS_RELEASE: &str = "ID=debian\nVERSION_ID=\"13\"\nVERSION_CODENAME=trixie\n";
 /// Debian's testing and unstable have no version.
-const FORKY: &str = "ID=debian\nVERSION_CODENAME=forky\n";
-const DUKE: &str = "ID=debian\nVERSION_CODENAME=duke\n";
-const JAMMY: &str = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"22.04\"\nVERSION_CODENAME=jammy\n\
+const FORKY_OS_RELEASE: &str = "ID=debian\nVERSION_CODENAME=forky\n";
+const DUKE_OS_RELEASE: &str = "ID=debian\nVERSION_CODENAME=duke\n";
+const JAMMY_OS_RELEASE: &str = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"22.04\"\nVERSION_CODENAME=jammy\n\
                      UBUNTU_CODENAME=jammy\n";
-const NOBLE: &str = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\n\
+const NOBLE_OS_RELEASE: &str = "ID=ubuntu\nID_LIKE=debian\nVERSION_ID=\"24.04\"\nVERSION_CODENAME=noble\n\
                      UBUNTU_CODENAME=noble\n";
-const MINT: &str = "ID=linuxmint\nID_LIKE=\"ubuntu debian\"\nVERSION_ID=\"22\"\n\
+const MINT_OS_RELEASE: &str = "ID=linuxmint\nID_LIKE=\"ubuntu debian\"\nVERSION_ID=\"22\"\n\
                     VERSION_CODENAME=wilma\nUBUNTU_CODENAME=noble\n";
-const DERIVED: &str = "ID=own\nID_LIKE=debian\nVERSION_ID=7\nVERSION_CODENAME=seven\n";
+const DEBIAN_DERIVATIVE_OS_RELEASE: &str =
+    "ID=own\nID_LIKE=debian\nVERSION_ID=7\nVERSION_CODENAME=seven\n";
 
-const DEBIAN_12: &str = "Debian bookworm 12.4 500, Debian bookworm-security 12 500, \
+const DEBIAN_12_APT_SOURCES: &str = "Debian bookworm 12.4 500, Debian bookworm-security 12 500, \
                          Debian bookworm-updates 12-updates 500";
-const DEBIAN_13: &str = "Debian trixie 13.0 500, Debian trixie-security 13 500";
+const DEBIAN_13_APT_SOURCES: &str = "Debian trixie 13.0 500, Debian trixie-security 13 500";
 
 /// Version counts of a stable system that has not been updated for a long time.
-const NEGLECTED: VersionCounts = VersionCounts { current: 300, older: 150, outdated: 40 };
+const NEGLECTED_PACKAGE_COUNTS: UpgradeProgressCounts =
+    UpgradeProgressCounts { current: 300, older: 150, outdated: 40 };
 /// Version counts after the first step of a release upgrade.
-const HALF_UPGRADED: VersionCounts = VersionCounts { current: 220, older: 230, outdated: 180 };
-const FULLY_UPGRADED: VersionCounts = VersionCounts { current: 450, older: 0, outdated: 0 };
+const HALF_UPGRADED_PACKAGE_COUNTS: UpgradeProgressCounts =
+    UpgradeProgressCounts { current: 220, older: 230, outdated: 180 };
+const FULLY_UPGRADED_PACKAGE_COUNTS: UpgradeProgressCounts =
+    UpgradeProgressCounts { current: 450, older: 0, outdated: 0 };
 
 /// Parses comma-separated archives of the form `ORIGIN CODENAME VERSION PRIORITY`. `-` stands for
 /// an empty field.
-fn sources(text: &str) -> Vec<ConfiguredArchive> {
+fn parse_sample_apt_sources(text: &str) -> Vec<ConfiguredArchive> {
     let source = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [origin, codename, version, priority] = words[..] else { panic!("{line}") };
         let word = |word: &str| if word == "-" { String::new() } else { word.to_owned() };
-        let release = ArchiveRelease {
+        let release = AptArchiveIdentity {
             origin: origin.replace('_', " "),
             codename: word(codename),
             suite: "stable".to_owned(),
-            ..ArchiveRelease::default()
+            ..AptArchiveIdentity::default()
         };
         ConfiguredArchive { release, version: word(version), priority: priority.parse().unwrap() }
     };
     text.split(", ").filter(|line| !line.is_empty()).map(source).collect()
 }
 
-fn detect_upgrade(
-    before: Option<ReleaseState>,
+fn detect_distro_upgrade(
+    before: Option<DistroReleaseState>,
     os_release: &str,
     archives: &str,
-    counts: VersionCounts,
-) -> ReleaseState {
-    let comparison =
-        ReleaseComparison::new(before, &Distribution::parse(os_release), &sources(archives));
-    let counts =
-        if comparison.possible_targets().is_some() { counts } else { VersionCounts::default() };
+    counts: UpgradeProgressCounts,
+) -> DistroReleaseState {
+    let comparison = DistroReleaseComparison::new(
+        before,
+        &LinuxDistribution::parse_os_release(os_release),
+        &parse_sample_apt_sources(archives),
+    );
+    let counts = if comparison.possible_upgrade_targets().is_some() {
+        counts
+    } else {
+        UpgradeProgressCounts::default()
+    };
     comparison.into_state(counts, false)
 }
 
-fn upgrade_targets(memory: &ReleaseState) -> String {
-    let to = memory.upgrade().map(|upgrade| upgrade.to.iter().cloned().collect::<Vec<_>>());
+fn upgrade_target_codenames(memory: &DistroReleaseState) -> String {
+    let to =
+        memory.upgrade_in_progress().map(|upgrade| upgrade.to.iter().cloned().collect::<Vec<_>>());
     to.unwrap_or_default().join(" ")
 }
 
 #[test]
 fn a_new_release_is_an_upgrade_but_ordinary_source_changes_are_not() {
-    let both = format!("{DEBIAN_12}, {DEBIAN_13}");
-    let pinned = format!("{DEBIAN_12}, Debian trixie 13.0 100");
+    let both = format!("{DEBIAN_12_APT_SOURCES}, {DEBIAN_13_APT_SOURCES}");
+    let pinned = format!("{DEBIAN_12_APT_SOURCES}, Debian trixie 13.0 100");
     let preferred = "Debian bookworm 12.4 990, Debian trixie 13.0 500";
     let more = format!(
-        "{DEBIAN_12}, Debian_Backports bookworm-backports - 100, Docker bookworm - 500, \
+        "{DEBIAN_12_APT_SOURCES}, Debian_Backports bookworm-backports - 100, Docker bookworm - 500, \
          apt.postgresql.org bookworm-pgdg - 500, Vendor xyz 9 500, Vendor - - 500"
     );
     let ubuntu = |codename: &str, version: &str| {
@@ -78,49 +89,140 @@ fn a_new_release_is_an_upgrade_but_ordinary_source_changes_are_not() {
     let sid = "Debian sid - 500, Debian rc-buggy - 1";
     let testing = "Debian forky - 500";
     for (name, (os, archives), (new_os, new_archives), expected) in [
-        ("nothing changes", (BOOKWORM, DEBIAN_12), (BOOKWORM, DEBIAN_12), ""),
-        ("a point release", (BOOKWORM, DEBIAN_12), (BOOKWORM, "Debian bookworm 12.9 500"), ""),
-        ("third-party archives are added", (BOOKWORM, DEBIAN_12), (BOOKWORM, &more), ""),
-        ("the sources were changed", (BOOKWORM, DEBIAN_12), (BOOKWORM, DEBIAN_13), "trixie"),
-        ("the first step was done", (BOOKWORM, DEBIAN_12), (TRIXIE, DEBIAN_13), "trixie"),
-        ("new sources beside the old", (BOOKWORM, DEBIAN_12), (BOOKWORM, &both), "trixie"),
-        ("both sources, first step done", (BOOKWORM, DEBIAN_12), (TRIXIE, &both), "trixie"),
-        ("the sources were changed back", (BOOKWORM, DEBIAN_12), (TRIXIE, DEBIAN_12), "trixie"),
-        ("another release at low priority", (BOOKWORM, DEBIAN_12), (BOOKWORM, &pinned), ""),
-        ("a preferred release", (BOOKWORM, DEBIAN_12), (BOOKWORM, preferred), ""),
-        ("the pinned release takes over", (BOOKWORM, &pinned), (BOOKWORM, DEBIAN_13), "trixie"),
-        ("an old source comes back", (TRIXIE, DEBIAN_13), (TRIXIE, &both), ""),
-        ("no archive for a while", (BOOKWORM, DEBIAN_12), (BOOKWORM, ""), ""),
-        ("unstable", (FORKY, sid), (DUKE, sid), ""),
-        ("testing, by that name", (FORKY, testing), (DUKE, "Debian duke - 500"), ""),
-        ("from stable to unstable", (BOOKWORM, DEBIAN_12), (BOOKWORM, sid), "sid"),
-        ("Ubuntu", (JAMMY, &jammy), (JAMMY, &jammy), ""),
-        ("the next Ubuntu", (JAMMY, &jammy), (NOBLE, &noble), "noble"),
-        ("a derivative", (MINT, mint), (MINT, mint), ""),
+        (
+            "nothing changes",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            "",
+        ),
+        (
+            "a point release",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, "Debian bookworm 12.9 500"),
+            "",
+        ),
+        (
+            "third-party archives are added",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, &more),
+            "",
+        ),
+        (
+            "the sources were changed",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, DEBIAN_13_APT_SOURCES),
+            "trixie",
+        ),
+        (
+            "the first step was done",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (TRIXIE_OS_RELEASE, DEBIAN_13_APT_SOURCES),
+            "trixie",
+        ),
+        (
+            "new sources beside the old",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, &both),
+            "trixie",
+        ),
+        (
+            "both sources, first step done",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (TRIXIE_OS_RELEASE, &both),
+            "trixie",
+        ),
+        (
+            "the sources were changed back",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (TRIXIE_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            "trixie",
+        ),
+        (
+            "another release at low priority",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, &pinned),
+            "",
+        ),
+        (
+            "a preferred release",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, preferred),
+            "",
+        ),
+        (
+            "the pinned release takes over",
+            (BOOKWORM_OS_RELEASE, &pinned),
+            (BOOKWORM_OS_RELEASE, DEBIAN_13_APT_SOURCES),
+            "trixie",
+        ),
+        (
+            "an old source comes back",
+            (TRIXIE_OS_RELEASE, DEBIAN_13_APT_SOURCES),
+            (TRIXIE_OS_RELEASE, &both),
+            "",
+        ),
+        (
+            "no archive for a while",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, ""),
+            "",
+        ),
+        ("unstable", (FORKY_OS_RELEASE, sid), (DUKE_OS_RELEASE, sid), ""),
+        (
+            "testing, by that name",
+            (FORKY_OS_RELEASE, testing),
+            (DUKE_OS_RELEASE, "Debian duke - 500"),
+            "",
+        ),
+        (
+            "from stable to unstable",
+            (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (BOOKWORM_OS_RELEASE, sid),
+            "sid",
+        ),
+        ("Ubuntu", (JAMMY_OS_RELEASE, &jammy), (JAMMY_OS_RELEASE, &jammy), ""),
+        ("the next Ubuntu", (JAMMY_OS_RELEASE, &jammy), (NOBLE_OS_RELEASE, &noble), "noble"),
+        ("a derivative", (MINT_OS_RELEASE, mint), (MINT_OS_RELEASE, mint), ""),
         (
             "a derivative's base is upgraded",
-            (MINT, mint),
-            (MINT, "Ubuntu plucky 25.04 500"),
+            (MINT_OS_RELEASE, mint),
+            (MINT_OS_RELEASE, "Ubuntu plucky 25.04 500"),
             "plucky",
         ),
         (
             "new base, same own archive",
-            (MINT, mint),
-            (MINT, &mint.replace("noble", "plucky")),
+            (MINT_OS_RELEASE, mint),
+            (MINT_OS_RELEASE, &mint.replace("noble", "plucky")),
             "plucky",
         ),
-        ("a derivative with unknown base", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_12), ""),
-        ("the unknown base is upgraded", (DERIVED, DEBIAN_12), (DERIVED, DEBIAN_13), "trixie"),
+        (
+            "a derivative with unknown base",
+            (DEBIAN_DERIVATIVE_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (DEBIAN_DERIVATIVE_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            "",
+        ),
+        (
+            "the unknown base is upgraded",
+            (DEBIAN_DERIVATIVE_OS_RELEASE, DEBIAN_12_APT_SOURCES),
+            (DEBIAN_DERIVATIVE_OS_RELEASE, DEBIAN_13_APT_SOURCES),
+            "trixie",
+        ),
     ] {
-        let before = detect_upgrade(None, os, archives, NEGLECTED);
-        assert_eq!(upgrade_targets(&before), "", "{name}: at first");
-        let now = detect_upgrade(Some(before.clone()), new_os, new_archives, HALF_UPGRADED);
-        assert_eq!(upgrade_targets(&now), expected, "{name}");
-        let later = detect_upgrade(Some(now), new_os, new_archives, HALF_UPGRADED);
-        assert_eq!(upgrade_targets(&later), expected, "{name}: later");
-        let back = detect_upgrade(Some(later), os, archives, HALF_UPGRADED);
+        let before = detect_distro_upgrade(None, os, archives, NEGLECTED_PACKAGE_COUNTS);
+        assert_eq!(upgrade_target_codenames(&before), "", "{name}: at first");
+        let now = detect_distro_upgrade(
+            Some(before.clone()),
+            new_os,
+            new_archives,
+            HALF_UPGRADED_PACKAGE_COUNTS,
+        );
+        assert_eq!(upgrade_target_codenames(&now), expected, "{name}");
+        let later =
+            detect_distro_upgrade(Some(now), new_os, new_archives, HALF_UPGRADED_PACKAGE_COUNTS);
+        assert_eq!(upgrade_target_codenames(&later), expected, "{name}: later");
+        let back = detect_distro_upgrade(Some(later), os, archives, HALF_UPGRADED_PACKAGE_COUNTS);
         assert_eq!(
-            (upgrade_targets(&back), back.codename),
+            (upgrade_target_codenames(&back), back.codename),
             (String::new(), before.codename),
             "{name}: back"
         );
@@ -129,26 +231,31 @@ fn a_new_release_is_an_upgrade_but_ordinary_source_changes_are_not() {
 
 #[test]
 fn without_stored_state_an_upgrade_is_detected_from_package_versions() {
-    let both = format!("{DEBIAN_13}, Debian bookworm 12.4 500");
-    let few = VersionCounts { current: 2, older: 9, outdated: 9 };
+    let both = format!("{DEBIAN_13_APT_SOURCES}, Debian bookworm 12.4 500");
+    let few = UpgradeProgressCounts { current: 2, older: 9, outdated: 9 };
     for (os, archives, ages, expected) in [
-        (BOOKWORM, DEBIAN_12, NEGLECTED, ""),
-        (BOOKWORM, DEBIAN_13, NEGLECTED, "trixie"),
-        (TRIXIE, DEBIAN_13, HALF_UPGRADED, "trixie"),
-        (TRIXIE, DEBIAN_13, few, ""),
-        (TRIXIE, DEBIAN_13, FULLY_UPGRADED, ""),
-        (TRIXIE, &both, FULLY_UPGRADED, ""),
-        (TRIXIE, DEBIAN_12, NEGLECTED, "bookworm"),
-        (FORKY, "Debian sid - 500", HALF_UPGRADED, ""),
-        ("ID=debian\n", DEBIAN_12, HALF_UPGRADED, ""),
+        (BOOKWORM_OS_RELEASE, DEBIAN_12_APT_SOURCES, NEGLECTED_PACKAGE_COUNTS, ""),
+        (BOOKWORM_OS_RELEASE, DEBIAN_13_APT_SOURCES, NEGLECTED_PACKAGE_COUNTS, "trixie"),
+        (TRIXIE_OS_RELEASE, DEBIAN_13_APT_SOURCES, HALF_UPGRADED_PACKAGE_COUNTS, "trixie"),
+        (TRIXIE_OS_RELEASE, DEBIAN_13_APT_SOURCES, few, ""),
+        (TRIXIE_OS_RELEASE, DEBIAN_13_APT_SOURCES, FULLY_UPGRADED_PACKAGE_COUNTS, ""),
+        (TRIXIE_OS_RELEASE, &both, FULLY_UPGRADED_PACKAGE_COUNTS, ""),
+        (TRIXIE_OS_RELEASE, DEBIAN_12_APT_SOURCES, NEGLECTED_PACKAGE_COUNTS, "bookworm"),
+        (FORKY_OS_RELEASE, "Debian sid - 500", HALF_UPGRADED_PACKAGE_COUNTS, ""),
+        ("ID=debian\n", DEBIAN_12_APT_SOURCES, HALF_UPGRADED_PACKAGE_COUNTS, ""),
     ] {
-        let mut memory = detect_upgrade(None, os, archives, ages);
+        let mut memory = detect_distro_upgrade(None, os, archives, ages);
         for _ in 0..2 {
-            assert_eq!(upgrade_targets(&memory), expected, "{os} {archives} {ages:?}");
-            memory = detect_upgrade(Some(memory), os, archives, ages);
+            assert_eq!(upgrade_target_codenames(&memory), expected, "{os} {archives} {ages:?}");
+            memory = detect_distro_upgrade(Some(memory), os, archives, ages);
         }
         assert_eq!(
-            upgrade_targets(&detect_upgrade(Some(memory), os, archives, FULLY_UPGRADED)),
+            upgrade_target_codenames(&detect_distro_upgrade(
+                Some(memory),
+                os,
+                archives,
+                FULLY_UPGRADED_PACKAGE_COUNTS
+            )),
             "",
             "{os} {archives}: done"
         );
@@ -158,55 +265,121 @@ fn without_stored_state_an_upgrade_is_detected_from_package_versions() {
 #[test]
 fn an_upgrade_ends_when_all_packages_are_upgraded_or_it_is_confirmed() {
     let at = Timestamp::UNIX_EPOCH;
-    let parse = Distribution::parse;
-    let stable = detect_upgrade(None, BOOKWORM, DEBIAN_12, NEGLECTED);
-    let mut begun = detect_upgrade(Some(stable.clone()), BOOKWORM, DEBIAN_13, HALF_UPGRADED);
-    let refused = begun.confirm("trixie", "anna", at, &parse(BOOKWORM)).unwrap_err().to_string();
+    let parse = LinuxDistribution::parse_os_release;
+    let stable = detect_distro_upgrade(
+        None,
+        BOOKWORM_OS_RELEASE,
+        DEBIAN_12_APT_SOURCES,
+        NEGLECTED_PACKAGE_COUNTS,
+    );
+    let mut begun = detect_distro_upgrade(
+        Some(stable.clone()),
+        BOOKWORM_OS_RELEASE,
+        DEBIAN_13_APT_SOURCES,
+        HALF_UPGRADED_PACKAGE_COUNTS,
+    );
+    let refused = begun
+        .confirm_distribution_upgrade("trixie", "anna", at, &parse(BOOKWORM_OS_RELEASE))
+        .unwrap_err()
+        .to_string();
     assert!(refused.starts_with("this machine still runs bookworm"), "{refused}");
-    let text = begun.upgrade().unwrap().keep_back_reason().text;
+    let text = begun.upgrade_in_progress().unwrap().keep_back_reason().text;
     assert!(text.starts_with("the sources name trixie and no longer bookworm"), "{text}");
 
-    let mut half = detect_upgrade(Some(begun), TRIXIE, DEBIAN_13, HALF_UPGRADED);
-    let text = half.upgrade().unwrap().keep_back_reason().text;
+    let mut half = detect_distro_upgrade(
+        Some(begun),
+        TRIXIE_OS_RELEASE,
+        DEBIAN_13_APT_SOURCES,
+        HALF_UPGRADED_PACKAGE_COUNTS,
+    );
+    let text = half.upgrade_in_progress().unwrap().keep_back_reason().text;
     assert!(text.contains("an upgrade from bookworm to trixie"), "{text}");
     assert!(text.ends_with("(`rebootctl allow trixie`)"), "{text}");
-    let unfinished =
-        ReleaseComparison::new(Some(half.clone()), &parse(TRIXIE), &sources(DEBIAN_13));
+    let unfinished = DistroReleaseComparison::new(
+        Some(half.clone()),
+        &parse(TRIXIE_OS_RELEASE),
+        &parse_sample_apt_sources(DEBIAN_13_APT_SOURCES),
+    );
     assert_eq!(
-        upgrade_targets(&unfinished.into_state(FULLY_UPGRADED, true)),
+        upgrade_target_codenames(&unfinished.into_state(FULLY_UPGRADED_PACKAGE_COUNTS, true)),
         "trixie",
         "dpkg has something left to do"
     );
-    let unknown = ReleaseComparison::new(Some(half.clone()), &parse(TRIXIE), &sources(DEBIAN_13));
+    let unknown = DistroReleaseComparison::new(
+        Some(half.clone()),
+        &parse(TRIXIE_OS_RELEASE),
+        &parse_sample_apt_sources(DEBIAN_13_APT_SOURCES),
+    );
     assert_eq!(
-        upgrade_targets(&unknown.into_state(VersionCounts::default(), false)),
+        upgrade_target_codenames(&unknown.into_state(UpgradeProgressCounts::default(), false)),
         "trixie",
         "nothing is known"
     );
-    let complete = detect_upgrade(Some(half.clone()), TRIXIE, DEBIAN_13, FULLY_UPGRADED);
+    let complete = detect_distro_upgrade(
+        Some(half.clone()),
+        TRIXIE_OS_RELEASE,
+        DEBIAN_13_APT_SOURCES,
+        FULLY_UPGRADED_PACKAGE_COUNTS,
+    );
     assert_eq!(
-        (upgrade_targets(&complete), complete.releases()),
+        (upgrade_target_codenames(&complete), complete.codenames_in_use()),
         (String::new(), &["trixie".to_owned()].into())
     );
 
-    assert!(half.confirm("forky", "anna", at, &parse(TRIXIE)).is_err());
-    assert_eq!(half.confirm("trixie", "anna", at, &parse(TRIXIE)), Ok(true));
-    assert_eq!(half.confirm("trixie", "berta", at, &parse(TRIXIE)), Ok(false));
-    let after = detect_upgrade(Some(half), TRIXIE, DEBIAN_13, HALF_UPGRADED);
-    assert_eq!(upgrade_targets(&after), "");
+    assert!(
+        half.confirm_distribution_upgrade("forky", "anna", at, &parse(TRIXIE_OS_RELEASE)).is_err()
+    );
+    assert_eq!(
+        half.confirm_distribution_upgrade("trixie", "anna", at, &parse(TRIXIE_OS_RELEASE)),
+        Ok(true)
+    );
+    assert_eq!(
+        half.confirm_distribution_upgrade("trixie", "berta", at, &parse(TRIXIE_OS_RELEASE)),
+        Ok(false)
+    );
+    let after = detect_distro_upgrade(
+        Some(half),
+        TRIXIE_OS_RELEASE,
+        DEBIAN_13_APT_SOURCES,
+        HALF_UPGRADED_PACKAGE_COUNTS,
+    );
+    assert_eq!(upgrade_target_codenames(&after), "");
     assert_eq!(after.confirmed.map(|confirmation| confirmation.by), Some("anna".to_owned()));
     // A derivative's upgrade is confirmed by the base release's codename, although os-release has a
     // different one.
-    let derived = detect_upgrade(None, DERIVED, DEBIAN_12, NEGLECTED);
-    let mut derived = detect_upgrade(Some(derived), DERIVED, DEBIAN_13, HALF_UPGRADED);
-    let upgrade = derived.upgrade().unwrap();
+    let derived = detect_distro_upgrade(
+        None,
+        DEBIAN_DERIVATIVE_OS_RELEASE,
+        DEBIAN_12_APT_SOURCES,
+        NEGLECTED_PACKAGE_COUNTS,
+    );
+    let mut derived = detect_distro_upgrade(
+        Some(derived),
+        DEBIAN_DERIVATIVE_OS_RELEASE,
+        DEBIAN_13_APT_SOURCES,
+        HALF_UPGRADED_PACKAGE_COUNTS,
+    );
+    let upgrade = derived.upgrade_in_progress().unwrap();
     assert_eq!((upgrade.from.as_str(), upgrade.original_codename.as_str()), ("bookworm", "seven"));
-    assert_eq!(derived.confirm("trixie", "anna", at, &parse(DERIVED)), Ok(true));
+    assert_eq!(
+        derived.confirm_distribution_upgrade(
+            "trixie",
+            "anna",
+            at,
+            &parse(DEBIAN_DERIVATIVE_OS_RELEASE)
+        ),
+        Ok(true)
+    );
     // State that an earlier version of lockkeeper wrote is still readable.
     let old = r#"{"schema": 1, "codename": "bookworm", "releases": ["bookworm"]}"#;
-    let old: ReleaseState = serde_json::from_str(old).unwrap();
+    let old: DistroReleaseState = serde_json::from_str(old).unwrap();
     assert_eq!(
-        upgrade_targets(&detect_upgrade(Some(old), BOOKWORM, DEBIAN_13, HALF_UPGRADED)),
+        upgrade_target_codenames(&detect_distro_upgrade(
+            Some(old),
+            BOOKWORM_OS_RELEASE,
+            DEBIAN_13_APT_SOURCES,
+            HALF_UPGRADED_PACKAGE_COUNTS
+        )),
         "trixie"
     );
 }
@@ -222,8 +395,8 @@ fn upstream_version_ignores_epoch_and_packaging_suffixes() {
     ] {
         assert_eq!(upstream_version(version), expected);
     }
-    let mut ages = VersionCounts::default();
+    let mut ages = UpgradeProgressCounts::default();
     ages.add_older("2.36-9+deb12u1", "2.36-9+deb12u9");
     ages.add_older("2.36-9", "2.41-12");
-    assert_eq!(ages, VersionCounts { current: 0, older: 2, outdated: 1 });
+    assert_eq!(ages, UpgradeProgressCounts { current: 0, older: 2, outdated: 1 });
 }
