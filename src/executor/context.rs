@@ -38,6 +38,10 @@ pub(super) struct RestoreProgress {
 pub(super) struct BaselinePollMemory {
     /// The names of the probed facts that have held, and are not probed again.
     pub(super) proven: BTreeSet<String>,
+    /// The engines whose test container failed at the last poll.
+    pub(super) failing_engines: BTreeSet<ContainerEngine>,
+    /// The engines whose test container failed at the last two polls.
+    pub(super) engines_to_repair: BTreeSet<ContainerEngine>,
     /// The engines that have had their one repair.
     pub(super) repaired: BTreeSet<ContainerEngine>,
     pub(super) streaks: FailureStreaks,

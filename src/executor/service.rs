@@ -38,7 +38,7 @@ use lockkeeper_packages::{
 use tokio::time::timeout;
 
 use super::{
-    channel,
+    baseline, channel,
     container_images::{pull::pull_container_images, recreate, retag},
     context::ExecutorContext,
     conversions::{
@@ -448,6 +448,7 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn restore_again(&self) -> Result<Json<Vec<String>>, Error> {
         let _guard = self.workloads_lock.lock().await;
+        baseline::repair_failing_engines(&self.context).await;
         json_reply(&or_dbus_failed_error(restore::retry_workload_restore(&self.context).await)?)
     }
 

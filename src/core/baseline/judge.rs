@@ -7,9 +7,9 @@ use super::{
     BaselineFact,
     observed::{
         BaselineMeasurements, ListeningSocket, NetworkProbeTargets, NetworkState, TcpReachability,
-        TestContainerOutcome,
+        TestContainerOutcome, TransportProtocol,
     },
-    select::count_tcp_ports,
+    select::{count_tcp_ports, required_workload_of_unit},
 };
 use crate::workloads::record::WorkloadRecord;
 
@@ -30,6 +30,9 @@ pub fn network_probes_for_facts(facts: &[&BaselineFact]) -> NetworkProbeTargets 
     let mut probes = NetworkProbeTargets::default();
     for fact in facts {
         match fact {
+            BaselineFact::Port { port, .. } if port.transport == TransportProtocol::Udp => {
+                probes.udp_ports.insert(port.number);
+            }
             BaselineFact::Ssh { port, .. } => probes.ssh_ports.extend([port]),
             BaselineFact::Dns { name, servers } => {
                 probes.names.push(name.clone());
@@ -64,7 +67,9 @@ impl BaselineComparison<'_> {
                 BaselineFactStatus::Undecided
             }
             BaselineFact::Port { port, owner, public, well_known, owner_ports } => {
-                let mut open = network.listeners.iter().filter(|now| now.port == *port).peekable();
+                let open = network.listeners.iter().filter(|now| now.port == *port);
+                let mut open =
+                    open.filter(|now| !self.is_other_recorded_listener(now, owner)).peekable();
                 if open.peek().is_some() {
                     fact_status_from_condition(
                         !public || open.any(ListeningSocket::is_non_loopback),
@@ -83,7 +88,16 @@ impl BaselineComparison<'_> {
                     })
                 }
             }
-            // Without a listener there is no probe, and the fact about the port reports that.
+            // An update may mask or remove the unit, which excuses any other workload.
+            BaselineFact::Ssh { port, owner }
+                if !network.ssh.contains_key(port) && !self.running.contains(owner) =>
+            {
+                let is_ignored = self.record.units.iter().all(|unit| unit.name != *owner);
+                fact_status_from_condition(is_ignored, || {
+                    format!("sshd no longer answers on port {port}: {owner} is not running")
+                })
+            }
+            // If a running unit has no listener, the fact about its port reports that.
             BaselineFact::Ssh { port, .. } => {
                 fact_status_from_probe(network.ssh.get(port), |error| {
                     format!("sshd no longer answers on port {port}: {error}")
@@ -98,14 +112,12 @@ impl BaselineComparison<'_> {
                     format!("the static address {address} is gone")
                 })
             }
-            BaselineFact::Dns { name, servers } => match network.names.get(name) {
+            BaselineFact::Dns { name, .. } => match network.names.get(name) {
                 None => BaselineFactStatus::Undecided,
                 Some(lookup) => match &lookup.error {
                     None => BaselineFactStatus::Holds,
                     // The name servers are down, or the name was removed.
-                    Some(_) if !servers.is_empty() && lookup.servers.is_empty() => {
-                        BaselineFactStatus::Undecided
-                    }
+                    Some(_) if lookup.servers.is_empty() => BaselineFactStatus::Undecided,
                     Some(error) => {
                         BaselineFactStatus::Violated(format!("{name} no longer resolves: {error}"))
                     }
@@ -144,6 +156,16 @@ impl BaselineComparison<'_> {
         }
     }
 
+    /// Returns whether the socket belongs to another workload that had the same port before, on
+    /// another address. Name servers often share port 53 in this way.
+    fn is_other_recorded_listener(&self, socket: &ListeningSocket, owner: &str) -> bool {
+        let other =
+            required_workload_of_unit(self.record, &socket.unit).filter(|other| other != owner);
+        other.is_some_and(|other| self.record.baseline.iter().any(|fact| {
+            matches!(fact, BaselineFact::Port { port, owner, .. } if *port == socket.port && *owner == other)
+        }))
+    }
+
     /// Returns a clause that names the unit which has taken a port of the stopped workload `owner`.
     #[must_use]
     pub fn describe_port_holder(&self, owner: &str) -> Option<String> {
@@ -151,7 +173,9 @@ impl BaselineComparison<'_> {
             |fact| {
                 let BaselineFact::Port { port, .. } = fact else { return None };
                 let holder = self.now.network.listeners.iter().find(|now| {
-                    now.port == *port && !["", "init.scope", owner].contains(&now.unit.as_str())
+                    now.port == *port
+                        && !["", "init.scope", owner].contains(&now.unit.as_str())
+                        && !self.is_other_recorded_listener(now, owner)
                 })?;
                 Some(format!("{} now holds its port {port}", holder.unit))
             },
@@ -187,8 +211,7 @@ fn judge_connectivity(
             "this machine is cut off: it has no route to the lock store".to_owned(),
         );
     }
-    if store.contains(&&TcpReachability::Answered)
-        || network.answering_witnesses().any(|witness| witnesses.contains(&witness))
+    if store.contains(&&TcpReachability::Answered) || network.answering_witnesses().next().is_some()
     {
         return BaselineFactStatus::Holds;
     }

@@ -130,6 +130,8 @@ pub struct NetworkProbeTargets {
     pub discover: bool,
     /// `verify.ignore`: no connection is made to discover an ignored fact.
     pub ignore: Vec<String>,
+    /// The UDP ports to report. A media server may have tens of thousands of others.
+    pub udp_ports: BTreeSet<u16>,
     pub ssh_ports: BTreeSet<u16>,
     /// The lock store's endpoints, as `HOST:PORT`.
     pub lock: Vec<String>,

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
 };
 
 use super::{
@@ -19,9 +19,9 @@ use crate::{
     workloads::{record::WorkloadRecord, restore_policy::RestoreMode},
 };
 
-/// Units that open ports for jobs, or for workloads that may move to another machine. A container
+/// Units that open ports for jobs, or for roles that may move to another machine. A container
 /// that runs has its published ports, so the engines' own need no check.
-const UNITS_WITH_TRANSIENT_PORTS: [&str; 19] = [
+const UNITS_WITH_TRANSIENT_PORTS: [&str; 21] = [
     "cron.service",
     "anacron.service",
     "atd.service",
@@ -41,7 +41,11 @@ const UNITS_WITH_TRANSIENT_PORTS: [&str; 19] = [
     "pacemaker.service",
     "keepalived.service",
     "patroni*",
+    "*zookeeper*",
+    "ceph*",
 ];
+
+const FIRST_DEFAULT_EPHEMERAL_PORT: u16 = 32768;
 
 /// The ports of DHCP clients, which are open only in some states of a lease.
 const CLIENT_UDP_PORTS: [u16; 2] = [68, 546];
@@ -101,7 +105,11 @@ pub fn select_baseline_facts(
     let addresses =
         network.addresses.iter().filter(|own| is_static_address(own, network, settings));
     facts.extend(addresses.map(|own| BaselineFact::Address { address: own.address }));
-    let name = network.names.iter().find(|(_, lookup)| lookup.error.is_none());
+    // Without a remote server that knows the name, a failure could not be told from an outage.
+    let name = network
+        .names
+        .iter()
+        .find(|(_, lookup)| lookup.error.is_none() && !lookup.servers.is_empty());
     facts.extend(name.map(|(name, lookup)| BaselineFact::Dns {
         name: name.clone(),
         servers: lookup.servers.clone(),
@@ -127,7 +135,7 @@ fn port_facts(
     settings: &PortAndAddressSettings,
 ) -> Vec<BaselineFact> {
     let transient = UNITS_WITH_TRANSIENT_PORTS.map(str::to_owned);
-    let mut ports = BTreeMap::<Port, (String, bool)>::new();
+    let mut ports = BTreeMap::<(Port, String), bool>::new();
     for listener in &network.listeners {
         let socket_unit = settings.socket_units.get(&listener.port);
         let owner = required_workload_of_unit(record, &listener.unit)
@@ -142,11 +150,11 @@ fn port_facts(
             socket_unit.is_some() || is_lasting_server_socket(listener, network, settings)
         };
         if counts {
-            ports.entry(listener.port).or_insert((owner, false)).1 |= listener.is_non_loopback();
+            *ports.entry((listener.port, owner)).or_default() |= listener.is_non_loopback();
         }
     }
     let (mut facts, port_counts) = (Vec::new(), count_tcp_ports(network, record));
-    for (port, (owner, public)) in ports {
+    for ((port, owner), public) in ports {
         if SSH_UNITS.contains(&owner.as_str()) {
             facts.push(BaselineFact::Ssh { port: port.number, owner: owner.clone() });
         }
@@ -162,10 +170,9 @@ pub(super) fn count_tcp_ports(
     network: &NetworkState,
     record: &WorkloadRecord,
 ) -> BTreeMap<String, usize> {
-    let tcp = network
-        .listeners
-        .iter()
-        .filter(|listener| listener.port.transport == TransportProtocol::Tcp);
+    let tcp = network.listeners.iter().filter(|listener| {
+        listener.port.transport == TransportProtocol::Tcp && listener.backlog > 1
+    });
     let open: BTreeSet<_> = tcp.map(|listener| (listener.unit.as_str(), listener.port)).collect();
     let mut counts = BTreeMap::new();
     for owner in open.into_iter().filter_map(|(unit, _)| required_workload_of_unit(record, unit)) {
@@ -175,7 +182,7 @@ pub(super) fn count_tcp_ports(
 }
 
 /// Returns the name of the required workload whose processes run in the cgroup of `unit`.
-fn required_workload_of_unit(record: &WorkloadRecord, unit: &str) -> Option<String> {
+pub(super) fn required_workload_of_unit(record: &WorkloadRecord, unit: &str) -> Option<String> {
     let id = unit.strip_suffix(".scope").and_then(|scope| scope.split_once('-'));
     if let Some(("docker" | "libpod", id)) = id {
         let container = record.containers.iter().find(|container| container.id == id)?;
@@ -193,16 +200,21 @@ fn is_lasting_server_socket(
     settings: &PortAndAddressSettings,
 ) -> bool {
     let Port { number, transport } = listener.port;
-    !network.ephemeral_ports.as_ref().is_some_and(|range| range.contains(&number))
-        && match transport {
-            // A backlog of 1 is for a single connection, such as a transfer of passive FTP.
-            TransportProtocol::Tcp => listener.backlog > 1,
-            // Clients of UDP bind random ports of the whole range.
-            TransportProtocol::Udp => {
-                settings.well_known_ports.contains(&listener.port)
-                    && !CLIENT_UDP_PORTS.contains(&number)
-            }
+    let is_well_known = settings.well_known_ports.contains(&listener.port);
+    let is_ephemeral =
+        network.ephemeral_ports.as_ref().is_some_and(|range| range.contains(&number));
+    match transport {
+        // A backlog of 1 is for a single connection, such as a transfer of passive FTP. Busy
+        // servers widen the ephemeral range until it includes the ports of their databases.
+        TransportProtocol::Tcp => {
+            listener.backlog > 1
+                && (!is_ephemeral || (is_well_known && number < FIRST_DEFAULT_EPHEMERAL_PORT))
         }
+        // Clients of UDP bind random ports of the whole range.
+        TransportProtocol::Udp => {
+            is_well_known && !is_ephemeral && !CLIENT_UDP_PORTS.contains(&number)
+        }
+    }
 }
 
 /// Returns whether an address is statically configured. The kernel does not tell such addresses
@@ -229,6 +241,10 @@ fn connectivity_fact(network: &NetworkState) -> Option<BaselineFact> {
     let lock: Vec<_> = answering_addresses(&network.lock).collect();
     let mut witnesses: Vec<_> = network.answering_witnesses().collect();
     witnesses.retain(|witness| network.lock.keys().all(|store| store.ip() != witness.ip()));
-    (!lock.is_empty() || !witnesses.is_empty())
+    // Without a lock store, silent name servers alone are just an outage of DNS.
+    let is_gateway = |witness: &SocketAddr| {
+        network.routes.iter().any(|route| route.gateway == Some(witness.ip()))
+    };
+    (!lock.is_empty() || witnesses.iter().any(is_gateway))
         .then_some(BaselineFact::Connectivity { lock, witnesses })
 }

@@ -237,3 +237,23 @@ fn a_fact_of_a_later_version_is_read() {
         BaselineFact::Unknown
     );
 }
+
+#[test]
+fn an_ssh_server_that_the_update_has_masked_is_missed() {
+    let (record, mut now) = (
+        workload_record_with_baseline(&sample_server_measurements(), &[]),
+        sample_server_measurements(),
+    );
+    now.network.ssh.clear();
+    let comparison = BaselineComparison { record: &record, now: &now, running: &BTreeSet::new() };
+    assert!(matches!(comparison.judge_fact(&record.baseline[0]), BaselineFactStatus::Violated(_)));
+}
+
+#[test]
+fn a_workload_on_the_same_port_does_not_hide_a_lost_listener() {
+    let mut now = sample_server_measurements();
+    now.network.listeners.push(sample_listening_socket(80, "app.service"));
+    let record = workload_record_with_baseline(&now, &[]);
+    now.network.listeners.pop();
+    assert_eq!(violated_fact_names(&record, &now), ["port 80/tcp"]);
+}

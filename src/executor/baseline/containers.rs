@@ -8,14 +8,17 @@ use lockkeeper_core::{
     baseline::{observed::TestContainerOutcome, select::changes_container_stack},
     error::format_error_chain,
     glob::matches_any_glob,
-    workloads::record::ContainerEngine,
+    workloads::{
+        record::{Container, ContainerEngine, RestartPolicy},
+        restore_policy::RestoreMode,
+    },
 };
 use lockkeeper_packages::plans;
 use lockkeeper_systemd::scripts::{self, ScriptSpec};
 use tracing::warn;
 
 use super::helper;
-use crate::context::ExecutorContext;
+use crate::{context::ExecutorContext, workloads::record_file};
 
 const CONTAINER_NETWORK_REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -82,15 +85,39 @@ async fn restart_docker(context: &ExecutorContext) -> Result<(), String> {
         .await
         .map_err(|error| format_error_chain(&error))?
         .name;
-    if matches_any_glob(&context.services.never, &unit) || matches_any_glob(&context.ignore, &unit)
-    {
+    let exempt = [&context.services.never, &context.services.by_reboot, &context.ignore];
+    if exempt.iter().any(|globs| matches_any_glob(globs, &unit)) {
         return Err(format!("the configuration forbids restarting {unit}"));
+    }
+    if let Some(name) = find_container_lost_in_restart(context).await? {
+        return Err(format!("container {name} would not come back after a restart of {unit}"));
     }
     systemd
         .restart_running_units(&[unit], CONTAINER_NETWORK_REPAIR_TIMEOUT)
         .await
         .map(drop)
         .map_err(|error| format_error_chain(&error))
+}
+
+/// Returns a running container of Docker that neither Docker nor lockkeeper would start again.
+async fn find_container_lost_in_restart(
+    context: &ExecutorContext,
+) -> Result<Option<String>, String> {
+    let record =
+        record_file::load_workload_record(context).map_err(|error| format_error_chain(&error))?;
+    let recorded = record.map(|record| record.containers).unwrap_or_default();
+    let found = containers::list_all_containers(&context.systemd).await;
+    let running = found.map_err(|error| format_error_chain(&error))?.running;
+    let comes_back = |now: &Container| {
+        let is_restored = recorded.iter().any(|own| {
+            own.id == now.id
+                && own.restore != RestoreMode::No
+                && (own.unit.is_some() || !own.removes_itself)
+        });
+        is_restored || matches!(now.policy, RestartPolicy::Always | RestartPolicy::UnlessStopped)
+    };
+    let mut of_docker = running.into_iter().filter(|now| now.engine == ContainerEngine::Docker);
+    Ok(of_docker.find(|now| !comes_back(now)).map(|now| now.name))
 }
 
 async fn reload_podman_networks(context: &ExecutorContext) -> Result<(), String> {

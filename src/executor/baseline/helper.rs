@@ -57,10 +57,19 @@ pub async fn is_address_answering_tcp(address: SocketAddr) -> bool {
     probe_tcp_reachability(address, CONNECT_TIMEOUT).await == TcpReachability::Answered
 }
 
-async fn run_network_probes(state: NetworkState, probes: &NetworkProbeTargets) -> NetworkState {
+async fn run_network_probes(mut state: NetworkState, probes: &NetworkProbeTargets) -> NetworkState {
+    // The response has a size limit, which no local user may be able to exceed.
+    state.listeners.retain(|ListeningSocket { port, unit, .. }| {
+        !unit.starts_with("user@")
+            && !unit.starts_with("session-")
+            && (port.transport == TransportProtocol::Tcp || probes.udp_ports.contains(&port.number))
+    });
     let limit = if probes.discover { GATEWAY_DISCOVERY_TIMEOUT } else { CONNECT_TIMEOUT };
     let mut witnesses: BTreeSet<SocketAddr> = probes.witnesses.iter().copied().collect();
-    if probes.discover && !matches_any_glob(&probes.ignore, BaselineFact::CONNECTIVITY_NAME) {
+    // After an update, DHCP may have assigned another gateway.
+    if !witnesses.is_empty()
+        || (probes.discover && !matches_any_glob(&probes.ignore, BaselineFact::CONNECTIVITY_NAME))
+    {
         let gateways = state.routes.iter().filter_map(|route| route.gateway);
         witnesses.extend(gateways.map(|gateway| SocketAddr::new(gateway, WITNESS_PORT)));
     }
@@ -112,23 +121,30 @@ async fn probe_ssh_ports(
     listeners: &[ListeningSocket],
     probes: &NetworkProbeTargets,
 ) -> BTreeMap<u16, Result<(), String>> {
-    let mut results = BTreeMap::new();
-    for listener in listeners {
+    let is_discovered = |listener: &ListeningSocket| {
+        // Beside a public port, those on loopback are forwarded for sessions.
+        let is_public =
+            |other: &ListeningSocket| other.unit == listener.unit && other.is_non_loopback();
+        probes.discover
+            && SSH_UNITS.contains(&listener.unit.as_str())
+            && (listener.is_non_loopback() || !listeners.iter().any(is_public))
+    };
+    let is_probed = |listener: &&ListeningSocket| {
         let Port { number, transport } = listener.port;
-        let is_ssh = probes.ssh_ports.contains(&number)
-            || (probes.discover && SSH_UNITS.contains(&listener.unit.as_str()));
-        let is_ssh = is_ssh && !matches_any_glob(&probes.ignore, &format!("ssh {number}"));
-        // One address that answers is enough: IPv6 may be disabled on loopback.
-        if is_ssh && transport == TransportProtocol::Tcp && results.get(&number) != Some(&Ok(())) {
-            let banner = timeout(
-                DNS_AND_SSH_RESPONSE_TIMEOUT,
-                read_ssh_banner(listener.local_connect_address()),
-            )
-            .await;
-            results.insert(number, banner.unwrap_or_else(|_| Err("timed out".to_owned())));
-        }
-    }
-    results
+        transport == TransportProtocol::Tcp
+            && (probes.ssh_ports.contains(&number) || is_discovered(listener))
+            && !matches_any_glob(&probes.ignore, &format!("ssh {number}"))
+    };
+    let banners = listeners.iter().filter(is_probed).map(async |listener| {
+        let banner = read_ssh_banner(listener.local_connect_address());
+        let banner = timeout(DNS_AND_SSH_RESPONSE_TIMEOUT, banner).await;
+        (listener.port.number, banner.unwrap_or_else(|_| Err("timed out".to_owned())))
+    });
+    let mut banners = join_all(banners).await;
+    // The last result for a port counts. One address that answers is enough, because IPv6 may be
+    // disabled on loopback.
+    banners.sort_by_key(|(_, banner)| banner.is_ok());
+    banners.into_iter().collect()
 }
 
 async fn read_ssh_banner(address: SocketAddr) -> Result<(), String> {

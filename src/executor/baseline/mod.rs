@@ -106,6 +106,11 @@ pub(crate) async fn check_network_baseline(
     let mut report = BaselineReport::default();
     let now = match measure_baseline_facts(context, &facts).await {
         Ok(now) => now,
+        // The plan has rolled lockkeeper back, to a version that may lack the helper.
+        Err(why) if is_own_executable_replaced() => {
+            warn!("{why}");
+            return report;
+        }
         Err(why) => return BaselineReport { problems: vec![why], ..report },
     };
     let comparison = BaselineComparison { record, now: &now, running };
@@ -124,15 +129,23 @@ pub(crate) async fn check_network_baseline(
         let holder = comparison.describe_port_holder(owner);
         report.port_holders.extend(holder.map(|clause| (owner.to_owned(), clause)));
     }
-    for BaselineViolation { fact, text } in &report.violations {
-        if let Some(engine) = fact.engine()
-            && state.repaired.insert(engine)
-        {
-            warn!("{text}; trying to repair that");
+    let failing: BTreeSet<_> =
+        report.violations.iter().filter_map(|violation| violation.fact.engine()).collect();
+    // One failed test may be due to the load of a boot.
+    state.engines_to_repair = &failing & &state.failing_engines;
+    state.failing_engines = failing;
+    report
+}
+
+/// Repairs the engines whose test container has failed in the last two polls, each only once.
+pub(crate) async fn repair_failing_engines(context: &ExecutorContext) {
+    let mut state = context.baseline_state.lock().await;
+    for engine in std::mem::take(&mut state.engines_to_repair) {
+        if state.repaired.insert(engine) {
+            warn!("{engine} cannot start containers that have a network; trying to repair that");
             containers::repair_container_networking(context, engine).await;
         }
     }
-    report
 }
 
 /// Makes the measurements that `facts` need.
@@ -142,7 +155,10 @@ async fn measure_baseline_facts(
 ) -> Result<BaselineMeasurements, String> {
     let mut now = BaselineMeasurements::default();
     let is_config_test = |fact: &&BaselineFact| matches!(fact, BaselineFact::ConfigTest { .. });
-    if !facts.iter().all(is_config_test) {
+    let is_local = |fact: &&BaselineFact| {
+        is_config_test(fact) || matches!(fact, BaselineFact::ContainerStart { .. })
+    };
+    if !facts.iter().all(is_local) {
         now.network = measure_network(context, &network_probes_for_facts(facts)).await?;
     }
     if facts.iter().any(is_config_test) {
@@ -179,8 +195,16 @@ async fn measure_network(
         let request = serde_json::to_vec(probes).map_err(|error| format_error_chain(&error))?;
         let response = run_helper_as_user(context.systemd.bus(), &unit, &request).await;
         let response = response.map_err(|error| format_error_chain(&error))?;
-        serde_json::from_str::<Result<NetworkState, String>>(&response)
-            .map_err(|error| format_error_chain(&error))?
+        // Standard error comes through the same pipe, and libraries may print warnings.
+        serde_json::from_str::<Result<NetworkState, String>>(
+            response.lines().last().unwrap_or_default(),
+        )
+        .map_err(|error| format_error_chain(&error))?
     };
     run.await.map_err(|why| format!("the network cannot be inspected ({why})"))
+}
+
+fn is_own_executable_replaced() -> bool {
+    std::fs::read_link("/proc/self/exe")
+        .is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }

@@ -96,10 +96,13 @@ pub(super) fn pre_update_network_probes(
     let listed = resolvers.iter().filter_map(|line| line.strip_prefix("nameserver"));
     let name_servers: BTreeSet<IpAddr> = listed.filter_map(|ip| ip.trim().parse().ok()).collect();
     let ssh = settings.socket_units.iter().filter(|(_, unit)| SSH_UNITS.contains(&unit.as_str()));
+    let udp = settings.well_known_ports.iter().chain(settings.socket_units.keys());
+    let udp = udp.filter(|port| port.transport == TransportProtocol::Udp);
     let endpoint =
         |url: &Url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?));
     let mut probes = NetworkProbeTargets {
         discover: true,
+        udp_ports: udp.map(|port| port.number).collect(),
         ssh_ports: ssh.map(|(port, _)| port.number).collect(),
         names,
         ignore: config.verify.ignore.clone(),
@@ -143,15 +146,15 @@ fn parse_etc_services_ports(lines: &[String]) -> BTreeSet<Port> {
     lines.iter().filter_map(parse).collect()
 }
 
-/// Returns every IP address in the lines, whatever the file's format is.
+/// Returns the machine's own addresses in the lines, whatever the file's format is. Unlike gateways
+/// and name servers, they have a prefix length, or follow ifupdown's keyword `address`.
 fn find_ip_addresses_in_lines(lines: &[String]) -> BTreeSet<IpAddr> {
     let is_separator =
-        |character: char| !character.is_ascii_hexdigit() && !".:".contains(character);
-    lines
-        .iter()
-        .flat_map(|line| line.split(is_separator))
-        .filter_map(|word| word.parse().ok())
-        .collect()
+        |character: char| !character.is_ascii_hexdigit() && !".:/".contains(character);
+    let words = lines.iter().flat_map(|line| line.split(is_separator));
+    let with_prefix = words.filter_map(|word| Some(word.split_once('/')?.0));
+    let of_ifupdown = lines.iter().filter_map(|line| line.strip_prefix("address").map(str::trim));
+    with_prefix.chain(of_ifupdown).filter_map(|address| address.parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -161,12 +164,13 @@ mod tests {
     #[test]
     fn addresses_are_found_in_each_configuration_format() {
         let lines = [
-            "address 192.0.2.1/24",
+            "address 192.0.2.1",
+            "DNS=192.0.2.53",
             "Address=2001:db8::2/64",
             "addresses: [192.0.2.3/24, \"2001:db8::4/64\"]",
             "address1=192.0.2.5/24,192.0.2.6",
         ];
-        assert_eq!(find_ip_addresses_in_lines(&lines.map(str::to_owned)).len(), 6);
+        assert_eq!(find_ip_addresses_in_lines(&lines.map(str::to_owned)).len(), 5);
     }
 
     #[test]

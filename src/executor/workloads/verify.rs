@@ -10,6 +10,7 @@ use lockkeeper_core::{
     packages::plan::PlanId,
     workloads::{
         check,
+        fail_fast::FailureStreaks,
         health::{HealthReport, StartingWorkload},
         record::{SystemdUnit, Units, WorkloadRecord},
         restore_policy::RestoreMode,
@@ -144,6 +145,12 @@ pub(crate) async fn verify_workloads_and_health_checks(
         all.failing.extend(restarted.into_iter().map(|(_, sentence)| sentence));
     }
     all.failing.extend(checks);
+    if !all.awaited.is_empty() {
+        // Whatever is still starting is not interrupted, and may be what the others lack.
+        let mut state = context.baseline_state.lock().await;
+        state.engines_to_repair.clear();
+        state.streaks = FailureStreaks::default();
+    }
     let mut report = HealthReport {
         failing: all.failing,
         missing: all.missing,
