@@ -81,9 +81,7 @@ impl TransactionDirection {
             Self::Rollback => "run-undo",
         }
     }
-}
 
-impl TransactionDirection {
     fn attempts_file_name(self) -> &'static str {
         match self {
             Self::Apply => "attempts.json",

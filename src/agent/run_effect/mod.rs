@@ -19,15 +19,12 @@ use lockkeeper_core::{
         state::{CycleOutcome, Phase, State},
     },
     error::format_error_chain,
-    lock::{
-        change::{SemaphoreAdminOp, SemaphoreChange},
-        semaphore::{GroupHalt, LockSlotHolder},
-    },
+    lock::semaphore::LockSlotHolder,
     packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
     reboot::stale::StaleUnitsReport,
     workloads::health::HealthReport,
 };
-use lockkeeper_host::{clock, layout, node};
+use lockkeeper_host::{clock, layout};
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
@@ -36,9 +33,10 @@ use tokio::{
 use tracing::warn;
 
 use self::{
-    context::{EffectContext, EffectResult, LastUpdateResult, ensure_node_record_published},
+    context::{EffectContext, EffectResult, LastUpdateResult},
     disruption::{CycleTimeRestriction, RebootCause},
     error::EffectError,
+    lock::{halt_lock_groups, leave_lock_queue, release_lock_slot},
     packages::query_reboot_needed,
 };
 use super::{
@@ -57,6 +55,7 @@ mod container_images;
 mod context;
 mod disruption;
 mod error;
+mod lock;
 mod packages;
 mod staging;
 
@@ -424,20 +423,6 @@ fn update_check_error(error: ExecutorCallError, fetch_error: Option<EffectError>
     }
 }
 
-async fn leave_lock_queue(
-    context: EffectContext,
-    acquire_task: Option<JoinHandle<()>>,
-) -> EffectResult {
-    if let Some(acquire_task) = acquire_task {
-        acquire_task.abort();
-        // Whether the task was aborted or had already finished, it has stopped after this await.
-        let _ = acquire_task.await;
-    }
-    let left =
-        context.store.leave_queues(&context.lock_groups, &context.node, &context.nonce).await;
-    Ok(EffectOutcome::LeftQueue { held: left?.is_some() })
-}
-
 async fn record_workloads(context: EffectContext) -> EffectResult {
     call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record()).await?;
     Ok(EffectOutcome::Recorded)
@@ -582,37 +567,4 @@ async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectR
         .await?;
     context.publish_canary_versions_or_log(LastUpdateResult::Good).await;
     Ok(EffectOutcome::Confirmed)
-}
-
-/// Publishes that the node is back in service, and only then releases its slot. The next node thus
-/// drains only after this node, and any etcd member it hosts, is back. A node that never went down
-/// skips the wait for etcd.
-async fn release_lock_slot(
-    context: EffectContext,
-    settle: Duration,
-    was_down: bool,
-) -> EffectResult {
-    ensure_node_record_published(&context.publisher).await?;
-    if was_down {
-        let addresses = node::node_ip_addresses()?;
-        context.store.check_voters_healthy(&addresses).await.map_err(EffectError::Quorum)?;
-    }
-    let (groups, node, nonce) = (&context.lock_groups, &context.node, &context.nonce);
-    context.store.release_slots(groups, node, nonce, settle).await?;
-    Ok(EffectOutcome::Released)
-}
-
-async fn halt_lock_groups(context: EffectContext, halt: GroupHalt) -> EffectResult {
-    let (by, reason) = (halt.by.clone(), halt.reason.clone());
-    let change =
-        SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs: None }, by, reason };
-    let mut halted = Ok(EffectOutcome::Halted);
-    for group in &context.groups {
-        if let Err(error) = context.store.halt_after_failure(group, &change).await {
-            halted = Err(error.into());
-            break;
-        }
-    }
-    context.run_failure_hooks().await;
-    halted
 }

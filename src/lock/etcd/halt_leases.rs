@@ -21,7 +21,7 @@ impl TimedHaltLeaseIds {
         TxnOp::get(keys.timed_halt_key(group), Some(options.with_prefix()))
     }
 
-    /// Records the halt leases in the response to [`Self::read_halt_keys_op`].
+    /// Adds the lease id of each timed halt, taken from etcd's response to [`Self::read_halt_keys_op`].
     pub(super) fn add_from_response(&mut self, response: &GetResponse) {
         let found = response.kvs().iter();
         self.0.extend(found.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.lease())));

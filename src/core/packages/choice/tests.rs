@@ -1,0 +1,363 @@
+//! Tests the rules that select packages.
+
+use super::*;
+
+fn debian_distribution() -> LinuxDistribution {
+    LinuxDistribution::parse_os_release(
+        "NAME=\"Debian GNU/Linux\"\nVERSION_CODENAME=bookworm\nID=debian\n",
+    )
+}
+
+fn ubuntu_distribution() -> LinuxDistribution {
+    LinuxDistribution::parse_os_release("ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME='noble'\n")
+}
+
+fn sample_archive_release(
+    origin: &str,
+    suite: &str,
+    codename: &str,
+    label: &str,
+) -> AptArchiveIdentity {
+    AptArchiveIdentity {
+        origin: origin.into(),
+        label: label.into(),
+        suite: suite.into(),
+        codename: codename.into(),
+        component: "main".into(),
+        site: "deb.example.com".into(),
+        base: format!("http://deb.example.com/{}", label.to_lowercase()),
+    }
+}
+
+#[test]
+fn a_version_in_two_archives_is_taken_only_from_the_allowed_one() {
+    let debian =
+        PackageSelectionRules::new(&AllowedOrigins::Distribution, debian_distribution()).unwrap();
+    let mut inside = sample_archive_release("Vendor", "x", "bookworm", "Vendor");
+    inside.base = "http://deb.example.com/debian/vendor/".into();
+    let both = [sample_archive_release("Debian", "stable", "bookworm", "Debian"), inside];
+    assert!(debian.has_disallowed_archive(&both) && !debian.has_disallowed_archive(&both[..1]));
+    let is_accepted =
+        |rules: &PackageSelectionRules, uri| rules.uri_rejection(&both, uri).is_none();
+    assert!(is_accepted(&debian, "http://deb.example.com/debian/pool/a.deb"));
+    for uri in [
+        "http://deb.example.com/debian/vendor/pool/a.deb",
+        "http://deb.example.com/debian-more/a.deb",
+        "http://other.example.com/a.deb",
+        "",
+    ] {
+        assert!(!is_accepted(&debian, uri), "{uri}");
+    }
+    assert!(
+        !PackageSelectionRules::new(&AllowedOrigins::All, LinuxDistribution::default())
+            .unwrap()
+            .has_disallowed_archive(&both)
+    );
+}
+
+fn is_allowed_by_origins(
+    origins: &AllowedOrigins,
+    distribution: LinuxDistribution,
+    releases: &[AptArchiveIdentity],
+) -> bool {
+    let candidate =
+        CandidatePackage { name: "a", arch: "all", version: "1", is_new: false, releases };
+    PackageSelectionRules::new(origins, distribution).unwrap().keep_back_reason(candidate).is_none()
+}
+
+#[test]
+fn debian_and_ubuntu_archives_are_classified_as_distribution_or_security() {
+    let debian_rows = [
+        (sample_archive_release("Debian", "oldstable", "bookworm", "Debian"), true, false),
+        (
+            sample_archive_release("Debian", "oldstable-updates", "bookworm-updates", "Debian"),
+            true,
+            false,
+        ),
+        (
+            sample_archive_release(
+                "Debian",
+                "oldstable-security",
+                "bookworm-security",
+                "Debian-Security",
+            ),
+            true,
+            true,
+        ),
+        (
+            sample_archive_release(
+                "Debian Backports",
+                "x",
+                "bookworm-backports",
+                "Debian Backports",
+            ),
+            false,
+            false,
+        ),
+        (sample_archive_release("Debian", "stable", "trixie", "Debian"), false, false),
+        (sample_archive_release("Docker", "bookworm", "bookworm", "Docker CE"), false, false),
+    ];
+    let ubuntu_rows = [
+        (sample_archive_release("Ubuntu", "noble", "noble", "Ubuntu"), true, false),
+        (sample_archive_release("Ubuntu", "noble-updates", "noble", "Ubuntu"), true, false),
+        (sample_archive_release("Ubuntu", "noble-security", "noble", "Ubuntu"), true, true),
+        (
+            sample_archive_release("UbuntuESM", "noble-infra-security", "noble", "UbuntuESM"),
+            true,
+            true,
+        ),
+        (sample_archive_release("UbuntuESMApps", "noble-apps-security", "noble", "x"), true, true),
+        (
+            sample_archive_release("UbuntuESM", "noble-infra-updates", "noble", "UbuntuESM"),
+            true,
+            false,
+        ),
+        (sample_archive_release("UbuntuESMApps", "noble-apps-updates", "noble", "x"), true, false),
+        (sample_archive_release("UbuntuFIPS", "noble", "noble", "UbuntuFIPS"), true, true),
+        (sample_archive_release("UbuntuFIPSUpdates", "noble-updates", "noble", "x"), true, true),
+        (sample_archive_release("UbuntuFIPS", "jammy", "jammy", "UbuntuFIPS"), false, false),
+        (sample_archive_release("Ubuntu", "noble-proposed", "noble", "Ubuntu"), false, false),
+        (sample_archive_release("Ubuntu", "noble-backports", "noble", "Ubuntu"), false, false),
+    ];
+    for (distribution, rows) in
+        [(debian_distribution(), &debian_rows[..]), (ubuntu_distribution(), &ubuntu_rows[..])]
+    {
+        for (release, own, security) in rows {
+            let accepts = |origins: &AllowedOrigins| {
+                is_allowed_by_origins(origins, distribution.clone(), std::slice::from_ref(release))
+            };
+            assert_eq!(accepts(&AllowedOrigins::Distribution), *own, "{release:?}");
+            assert_eq!(accepts(&AllowedOrigins::Security), *security, "{release:?}");
+            assert!(accepts(&AllowedOrigins::All), "{release:?}");
+        }
+    }
+}
+
+#[test]
+fn is_like_matches_id_and_id_like() {
+    let rocky =
+        LinuxDistribution::parse_os_release("ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n");
+    for (id, expected) in [("rocky", true), ("fedora", true), ("debian", false), ("", false)] {
+        assert_eq!(rocky.is_or_derives_from(id), expected, "{id}");
+    }
+    assert!(
+        debian_distribution().is_or_derives_from("debian")
+            && ubuntu_distribution().is_or_derives_from("debian")
+    );
+}
+
+#[test]
+fn a_version_needs_at_least_one_allowed_archive() {
+    let security = sample_archive_release("Debian", "x", "bookworm-security", "Debian-Security");
+    let other = sample_archive_release("Docker", "x", "y", "z");
+    assert!(is_allowed_by_origins(
+        &AllowedOrigins::Security,
+        debian_distribution(),
+        &[other.clone(), security]
+    ));
+    assert!(!is_allowed_by_origins(&AllowedOrigins::Security, debian_distribution(), &[other]));
+    assert!(!is_allowed_by_origins(&AllowedOrigins::Distribution, debian_distribution(), &[]));
+    assert!(is_allowed_by_origins(&AllowedOrigins::All, debian_distribution(), &[]));
+}
+
+#[test]
+fn a_pattern_list_may_contain_a_keyword() {
+    let origins = AllowedOrigins::Patterns(vec!["security".into(), "o=Docker".into()]);
+    let accepts = |release| is_allowed_by_origins(&origins, debian_distribution(), &[release]);
+    assert!(accepts(sample_archive_release("Debian", "x", "bookworm-security", "Debian-Security")));
+    assert!(accepts(sample_archive_release("Docker", "x", "y", "z")));
+    assert!(!accepts(sample_archive_release("Debian", "x", "bookworm", "Debian")));
+}
+
+#[test]
+fn an_unknown_distribution_needs_patterns() {
+    let mint = LinuxDistribution::parse_os_release("ID=linuxmint\nVERSION_CODENAME=wilma\n");
+    for origins in [AllowedOrigins::Distribution, AllowedOrigins::Security] {
+        let error = PackageSelectionRules::new(&origins, mint.clone()).unwrap_err().to_string();
+        assert!(error.contains("\"linuxmint\"") && error.contains("packages.origins"));
+    }
+    let patterns = AllowedOrigins::Patterns(vec!["o=linuxmint,n=${codename}".into()]);
+    assert!(is_allowed_by_origins(
+        &patterns,
+        mint,
+        &[sample_archive_release("linuxmint", "x", "wilma", "y")]
+    ));
+}
+
+#[test]
+fn a_derivative_uses_its_own_archives_and_those_of_its_base() {
+    let mint = LinuxDistribution::parse_os_release(
+        "ID=linuxmint\nID_LIKE=\"ubuntu debian\"\nVERSION_CODENAME=zara\nUBUNTU_CODENAME=noble\n",
+    );
+    let raspbian = LinuxDistribution::parse_os_release(
+        "ID=raspbian\nID_LIKE=debian\nVERSION_CODENAME=bookworm\n",
+    );
+    for (distribution, release, own, security) in [
+        (&mint, sample_archive_release("linuxmint", "zara", "zara", "linuxmint"), true, false),
+        (&mint, sample_archive_release("Ubuntu", "noble-updates", "noble", "Ubuntu"), true, false),
+        (&mint, sample_archive_release("Ubuntu", "noble-security", "noble", "Ubuntu"), true, true),
+        (
+            &mint,
+            sample_archive_release("Ubuntu", "noble-backports", "noble", "Ubuntu"),
+            false,
+            false,
+        ),
+        (&mint, sample_archive_release("Docker", "noble", "noble", "Docker CE"), false, false),
+        (
+            &raspbian,
+            sample_archive_release("Raspbian", "oldstable", "bookworm", "Raspbian"),
+            true,
+            false,
+        ),
+        // Debian's packages are built for a different CPU than Raspbian's.
+        (
+            &raspbian,
+            sample_archive_release("Debian", "oldstable", "bookworm", "Debian"),
+            false,
+            false,
+        ),
+    ] {
+        let accepts = |origins: &AllowedOrigins| {
+            let rules = PackageSelectionRules::new(origins, distribution.clone());
+            rules.is_ok_and(|rules| rules.allows_archive(&release))
+        };
+        assert_eq!(accepts(&AllowedOrigins::Distribution), own, "{release:?}");
+        assert_eq!(accepts(&AllowedOrigins::Security), security, "{release:?}");
+    }
+    let error = PackageSelectionRules::new(
+        &AllowedOrigins::Distribution,
+        LinuxDistribution::parse_os_release("ID=debian\n"),
+    )
+    .unwrap_err()
+    .to_string();
+    assert!(error.contains("VERSION_CODENAME"), "{error}");
+}
+
+#[test]
+fn an_excluded_kernel_is_reported_with_the_setting_that_allows_it() {
+    let proxmox =
+        sample_archive_release("Proxmox", "stable", "bookworm", "Proxmox Debian, Repository");
+    let rules =
+        PackageSelectionRules::new(&AllowedOrigins::Distribution, debian_distribution()).unwrap();
+    let kept = |name: &str| {
+        let (version, releases) = ("2", std::slice::from_ref(&proxmox));
+        let found = CandidatePackage { name, arch: "amd64", version, is_new: false, releases };
+        KeptBackPackage {
+            name: name.to_owned(),
+            arch: "amd64".to_owned(),
+            installed: Some("1".to_owned()),
+            version: "2".to_owned(),
+            why: rules.keep_back_reason(found).unwrap(),
+            security: false,
+        }
+    };
+    let origins = vec!["o=Debian,n=${codename}".to_owned()];
+    assert_eq!(excluded_kernel_warning(&[kept("pve-manager")], origins.clone()), None);
+    let found =
+        excluded_kernel_warning(&[kept("pve-manager"), kept("proxmox-kernel-6.8")], origins);
+    let text = found.unwrap();
+    let line = r#"packages.origins = ["o=Debian,n=${codename}", "o=Proxmox,n=bookworm"]"#;
+    assert!(text.ends_with(line), "{text}");
+}
+
+#[test]
+fn a_site_pattern_matches_any_mirror_in_a_list() {
+    let mirrored = AptArchiveIdentity {
+        site: "mirror.example.com deb.example.com".into(),
+        ..sample_archive_release("Debian", "x", "bookworm", "Debian")
+    };
+    let is_match =
+        |text| OriginPattern::parse(text).unwrap().matches(&mirrored, &debian_distribution());
+    assert!(is_match("site=deb.example.com") && !is_match("site=example.com"));
+}
+
+#[test]
+fn every_part_of_a_pattern_must_match_and_star_is_a_wildcard() {
+    let docker = sample_archive_release("Docker", "bookworm", "", "Docker CE");
+    for (text, expected) in [
+        ("o=Docker", true),
+        ("origin=Docker, suite=${codename}", true),
+        ("o=Docker,a=${distro_codename},l=Docker*", true),
+        ("o=Docker,site=*.example.com", true),
+        ("o=Docker\\,n=bookworm", false),
+        ("o=Docker,c=test", false),
+        ("o=docker", false),
+        ("o=${distro_id}", false),
+        ("n=*", true),
+    ] {
+        let pattern = OriginPattern::parse(text).unwrap();
+        assert_eq!(pattern.matches(&docker, &debian_distribution()), expected, "{text}");
+    }
+    let inc = sample_archive_release("Docker, Inc.", "bookworm", "", "");
+    let pattern = OriginPattern::parse("o=Docker\\, *,a=${codename}").unwrap();
+    assert!(
+        pattern.matches(&inc, &debian_distribution())
+            && !pattern.matches(&docker, &debian_distribution())
+    );
+    for (text, expected_error) in [
+        ("Docker", "has no \"=\""),
+        ("", "has no \"=\""),
+        ("o=Docker,", "has no \"=\""),
+        ("x=Docker", "is none of"),
+        ("o=", "has no value"),
+        ("o=${release}", "${release} is neither"),
+    ] {
+        let error = OriginPattern::parse(text).unwrap_err().to_string();
+        assert!(error.contains(expected_error), "{text}: {error}");
+    }
+}
+
+#[test]
+fn deny_list_wins_and_new_dependencies_bypass_the_allow_list() {
+    let rules = PackageSelectionRules {
+        allow: vec!["lib*".into(), "a".into()],
+        deny: vec!["libx*".into()],
+        new_dependencies: false,
+        ..PackageSelectionRules::new(&AllowedOrigins::All, debian_distribution()).unwrap()
+    };
+    let code = |rules: &PackageSelectionRules, name: &str, is_new| {
+        let candidate = CandidatePackage { name, arch: "all", version: "1", is_new, releases: &[] };
+        rules.keep_back_reason(candidate).map(|why| why.code.to_string()).unwrap_or_default()
+    };
+    for (name, is_new, expected) in [
+        ("a", false, ""),
+        ("liba", false, ""),
+        ("libx1", false, "denied"),
+        ("b", false, "not-allowed"),
+        ("liba", true, "new"),
+        ("libx1", true, "denied"),
+    ] {
+        assert_eq!(code(&rules, name, is_new), expected, "{name}");
+    }
+    let open = PackageSelectionRules { new_dependencies: true, ..rules };
+    assert_eq!(code(&open, "b", true), "", "a new dependency need not match packages.allow");
+}
+
+#[test]
+fn an_unverified_version_is_kept_back_even_from_an_allowed_archive() {
+    let rules = PackageSelectionRules {
+        canary: Some(("canary".into(), SoakedVersions::default())),
+        ..PackageSelectionRules::new(&AllowedOrigins::All, debian_distribution()).unwrap()
+    };
+    let candidate =
+        CandidatePackage { name: "a", arch: "all", version: "1", is_new: true, releases: &[] };
+    let why = rules.keep_back_reason(candidate).unwrap();
+    assert_eq!(
+        (why.code.as_str(), why.text.as_str()),
+        ("canary", "no node of canary has verified 1")
+    );
+}
+
+#[test]
+fn sid_is_allowed_only_on_debian_without_version_id() {
+    let sid = [sample_archive_release("Debian", "unstable", "sid", "Debian")];
+    let takes = |text| {
+        is_allowed_by_origins(
+            &AllowedOrigins::Distribution,
+            LinuxDistribution::parse_os_release(text),
+            &sid,
+        )
+    };
+    assert!(takes("ID=debian\nVERSION_CODENAME=forky\n"));
+    assert!(!takes("ID=debian\nVERSION_CODENAME=trixie\nVERSION_ID=13\n"));
+}
