@@ -23,7 +23,7 @@ pub(super) fn parse_config_fragment(
 ) -> (Fragment, Vec<ConfigError>) {
     let mut fragment = Fragment::default();
     let errors = parse_and_walk_toml(file, text, zones, |reader, table| {
-        read_table_into_fragment(reader, &mut fragment, table, "")
+        read_table_into_fragment(reader, &mut fragment, table, "");
     });
     (fragment, errors)
 }

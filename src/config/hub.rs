@@ -248,39 +248,39 @@ impl HubConfigFragment {
                     reader.read_with_location(path, node, address::read_etcd_endpoints);
             }
             "etcd.prefix" => {
-                self.prefix = reader.read_with_location(path, node, value::read_etcd_prefix)
+                self.prefix = reader.read_with_location(path, node, value::read_etcd_prefix);
             }
             "etcd.timeout" => {
                 let bounds = duration_reader(Duration::from_millis(100), secs(60));
                 self.timeout = reader.read_with_location(path, node, bounds);
             }
             "etcd.ca_file" => {
-                self.etcd_ca_file = reader.read_with_location(path, node, read_absolute_path)
+                self.etcd_ca_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "etcd.cert_file" => {
                 self.etcd_cert_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "etcd.key_file" => {
-                self.etcd_key_file = reader.read_with_location(path, node, read_absolute_path)
+                self.etcd_key_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "etcd.user" => {
-                self.etcd_user = reader.read_with_location(path, node, value::read_etcd_user)
+                self.etcd_user = reader.read_with_location(path, node, value::read_etcd_user);
             }
             "etcd.password_file" => {
                 self.etcd_password_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "embedded.path" => {
-                self.embedded_path = reader.read_with_location(path, node, read_absolute_path)
+                self.embedded_path = reader.read_with_location(path, node, read_absolute_path);
             }
             "groups" => self.groups = reader.read_with_location(path, node, read_group_slot_counts),
             "auth.token_file" => {
-                self.token_file = reader.read_with_location(path, node, read_absolute_path)
+                self.token_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "tls.cert_file" => {
-                self.cert_file = reader.read_with_location(path, node, read_absolute_path)
+                self.cert_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "tls.key_file" => {
-                self.key_file = reader.read_with_location(path, node, read_absolute_path)
+                self.key_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "tls.client_ca_file" => {
                 self.client_ca_file = reader.read_with_location(path, node, read_absolute_path);
@@ -290,7 +290,7 @@ impl HubConfigFragment {
                     reader.read_with_location(path, node, duration_reader(Duration::ZERO, 7 * DAY));
             }
             "view.listen" => {
-                self.view_listen = reader.read_with_location(path, node, read_listen_address)
+                self.view_listen = reader.read_with_location(path, node, read_listen_address);
             }
             "view.token_file" => {
                 self.view_token_file = reader.read_with_location(path, node, read_absolute_path);

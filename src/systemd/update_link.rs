@@ -63,7 +63,7 @@ pub fn create_system_update_link(root: &Path, update_dir: &Path) -> io::Result<(
     match find_system_update_link_owner(root, update_dir)? {
         SystemUpdateLinkOwner::Lockkeeper => {}
         SystemUpdateLinkOwner::Absent => {
-            symlink(update_dir, root.join(SYSTEM_UPDATE_LINK_PATHS[0]))?
+            symlink(update_dir, root.join(SYSTEM_UPDATE_LINK_PATHS[0]))?;
         }
         SystemUpdateLinkOwner::OtherProgram { target } => {
             return Err(io::Error::other(format!(

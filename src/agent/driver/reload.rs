@@ -120,7 +120,7 @@ impl Agent {
         match tokio::time::timeout(STALE_SLOT_RELEASE_TIMEOUT, release).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                warn!("cannot release the stale slot yet: {}", format_error_chain(&error))
+                warn!("cannot release the stale slot yet: {}", format_error_chain(&error));
             }
             Err(_elapsed) => {
                 warn!(

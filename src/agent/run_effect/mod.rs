@@ -218,10 +218,10 @@ impl EffectRunner {
             }
             Effect::Record => self.spawn_effect_task(effect_name, id, record_workloads(context)),
             Effect::Apply(plan) => {
-                self.spawn_effect_task(effect_name, id, install_update_plan(context, plan))
+                self.spawn_effect_task(effect_name, id, install_update_plan(context, plan));
             }
             Effect::RollBack(plan) => {
-                self.spawn_effect_task(effect_name, id, roll_back_update_plan(context, plan))
+                self.spawn_effect_task(effect_name, id, roll_back_update_plan(context, plan));
             }
             Effect::ReadRebootEvidence => {
                 self.spawn_effect_task(effect_name, id, query_reboot_needed(context));
@@ -275,10 +275,10 @@ impl EffectRunner {
                 );
             }
             Effect::Confirm(plan) => {
-                self.spawn_effect_task(effect_name, id, confirm_update(context, plan))
+                self.spawn_effect_task(effect_name, id, confirm_update(context, plan));
             }
             Effect::Undrain => {
-                self.spawn_effect_task(effect_name, id, disruption::undrain_node(context))
+                self.spawn_effect_task(effect_name, id, disruption::undrain_node(context));
             }
             Effect::Release => {
                 let was_down =
@@ -290,7 +290,7 @@ impl EffectRunner {
                 );
             }
             Effect::Halt(halt) => {
-                self.spawn_effect_task(effect_name, id, halt_lock_groups(context, halt))
+                self.spawn_effect_task(effect_name, id, halt_lock_groups(context, halt));
             }
         }
     }

@@ -179,7 +179,9 @@ fn changes_are_blamed_on_the_update_only_with_local_evidence() {
         (
             "the firewall loses its rules",
             |now| {
-                drop(now.containers.insert(ContainerEngine::Docker, TestContainerOutcome::Isolated))
+                drop(
+                    now.containers.insert(ContainerEngine::Docker, TestContainerOutcome::Isolated),
+                );
             },
             "containers docker",
         ),

@@ -221,7 +221,7 @@ mod tests {
                 .contains("`phase`")
         );
         let wrong = listing_parse_error_after_edit(|_, listing| {
-            listing.releases[0].rollout = Rollout::Share(1.5)
+            listing.releases[0].rollout = Rollout::Share(1.5);
         });
         assert!(wrong.starts_with("the rollout of 2026.9.0: 1.5 is not a valid share"), "{wrong}");
         assert_eq!(

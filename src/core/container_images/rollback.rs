@@ -178,7 +178,7 @@ mod tests {
             rollback_action_after_tries(1, |seen| seen.containers[0].1 = "third".to_owned());
         assert_eq!(fixed, leave("web uses neither the old nor the new image"));
         let dropped = rollback_action_after_tries(1, |seen| {
-            seen.unloaded_units = vec!["web.service".to_owned()]
+            seen.unloaded_units = vec!["web.service".to_owned()];
         });
         assert_eq!(dropped, leave("web.service is no longer loaded"));
     }

@@ -40,11 +40,11 @@ pub fn group_into_waves(
     for (_, member) in all {
         match (member, waves.last_mut()) {
             (StartWaveMember::Unit(name), Some(StartWave::Units(names))) => {
-                names.push(name.clone())
+                names.push(name.clone());
             }
             (StartWaveMember::Unit(name), _) => waves.push(StartWave::Units(vec![name.clone()])),
             (StartWaveMember::Container(at), Some(StartWave::Containers(indices))) => {
-                indices.push(at)
+                indices.push(at);
             }
             (StartWaveMember::Container(at), _) => waves.push(StartWave::Containers(vec![at])),
         }

@@ -50,7 +50,7 @@ pub(super) async fn staged_plan_to_keep(
             Ok(true) => return Ok(Some(plan)),
             Ok(false) => {}
             Err(error) => {
-                warn!("discarding staged plan {}: {}", id.short(), format_error_chain(&error))
+                warn!("discarding staged plan {}: {}", id.short(), format_error_chain(&error));
             }
         }
     }

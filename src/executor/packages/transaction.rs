@@ -105,7 +105,7 @@ impl PackageTransactionUnit<'_> {
             {
                 Ok(TransientUnitStartOutcome::New) => tracing::info!(%unit, "transaction started"),
                 Ok(TransientUnitStartOutcome::AlreadyExists) => {
-                    uncount_transaction_attempt(layout, id, self.direction)?
+                    uncount_transaction_attempt(layout, id, self.direction)?;
                 }
                 // The unit may be running even though the reply was lost, so the attempt stays
                 // counted.

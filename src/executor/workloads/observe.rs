@@ -69,7 +69,7 @@ pub(crate) async fn observe_workloads(
                 }
             }
             Err(error) => {
-                drop(observed.unreachable_engines.insert(*engine, format_error_chain(&error)))
+                drop(observed.unreachable_engines.insert(*engine, format_error_chain(&error)));
             }
         }
     }

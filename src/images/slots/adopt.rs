@@ -319,7 +319,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path.trim_start_matches('/'));
         let put = |path: &str, text: &str| {
-            write_file_creating_parents(&at(path), text.as_bytes(), 0o644).unwrap()
+            write_file_creating_parents(&at(path), text.as_bytes(), 0o644).unwrap();
         };
         for (packaged_name, path, _) in SLOT_BOOT_SUPPORT_FILES {
             put(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"), packaged_name);

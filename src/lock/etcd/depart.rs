@@ -55,7 +55,7 @@ impl EtcdStore {
             {
                 Ok(SemaphoreEditOutcome::Written) => return Ok(true),
                 Ok(SemaphoreEditOutcome::Unchanged | SemaphoreEditOutcome::Conflict) => {
-                    backoff.sleep_and_double().await
+                    backoff.sleep_and_double().await;
                 }
                 Err(LockStoreError::Unreachable { .. })
                     if retries < MAX_UNKNOWN_OUTCOME_RETRIES =>

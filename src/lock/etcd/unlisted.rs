@@ -110,7 +110,7 @@ fn detect_local_etcd_member(
                 match members.iter_mut().find(|member| member.id == *id) {
                     Some(member) => member.location = EtcdMemberLocation::Local,
                     None => {
-                        members.push(member_from_endpoint(url, reports, EtcdMemberLocation::Local))
+                        members.push(member_from_endpoint(url, reports, EtcdMemberLocation::Local));
                     }
                 }
                 return;

@@ -436,7 +436,7 @@ impl World {
                 );
             }
             LockWaiterAction::Wait(on) => {
-                self.set_state(p, WaiterState::Watching(seen.to_vec(), on))
+                self.set_state(p, WaiterState::Watching(seen.to_vec(), on));
             }
             LockWaiterAction::ReleasePartial => {
                 self.release(config, p, delivery, false)?;

@@ -400,8 +400,13 @@ fn remote_diagnosis_has_no_findings_about_the_local_machine() {
 }
 
 /// Source text of the calls that create a finding. The finding's code follows as a string literal.
-const FINDING_CONSTRUCTORS: [&str; 5] =
-    ["trouble(", "warning(", "note(", "healthy(", "DoctorFinding::new(severity, "];
+const FINDING_CONSTRUCTORS: [&str; 5] = [
+    "trouble_finding(",
+    "warning_finding(",
+    "note_finding(",
+    "healthy_finding(",
+    "DoctorFinding::new(severity, ",
+];
 
 /// Returns the finding codes that occur in `src/core/doctor`, outside its tests.
 fn finding_codes_in_source() -> BTreeSet<String> {

@@ -102,7 +102,7 @@ fn assert_effects_are_tracked(before: &State, result: &Step, name: &str) {
     match (effects_of_kind(false).as_slice(), &result.state.task) {
         ([], _) => {}
         ([(id, _)], PhaseEffectStatus::Running { id: awaited, .. }) => {
-            assert_eq!(id, awaited, "{name}")
+            assert_eq!(id, awaited, "{name}");
         }
         (effects, task) => panic!("{name}: {effects:?} with {task:?}"),
     }

@@ -13,7 +13,7 @@ impl StateMachine<'_> {
             RunCommandEvent::Requested(command) => self.handle_run_command_request(command),
             RunCommandEvent::Ended(caller) => self.handle_run_command_caller_exit(&caller, true),
             RunCommandEvent::Disconnected(caller) => {
-                self.handle_run_command_caller_exit(&caller, false)
+                self.handle_run_command_caller_exit(&caller, false);
             }
         }
     }

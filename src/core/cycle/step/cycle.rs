@@ -52,7 +52,7 @@ impl StateMachine<'_> {
             Phase::Confirming { job } => self.handle_confirm_update_outcome(job, outcome),
             Phase::Returning { job, ended } => self.handle_undrain_outcome(job, ended, outcome),
             Phase::Releasing { job, ended } => {
-                self.handle_slot_release_outcome(&job, ended, outcome)
+                self.handle_slot_release_outcome(&job, ended, outcome);
             }
             Phase::Undoing { job, attempts: orders, .. } => {
                 self.handle_rollback_outcome(job, orders, outcome);

@@ -155,7 +155,7 @@ fn every_member_problem_has_a_message() {
         with_changed_member_status(sample_etcd_cluster(3, 1), 1, |s| s.raft_index = Some(5100));
     assert_eq!(near.quorum_risk_if_rebooted(), Evidence::No);
     let sick = with_changed_member_status(sample_etcd_cluster(3, 1), 3, |s| {
-        s.errors = vec!["disk".to_owned()]
+        s.errors = vec!["disk".to_owned()];
     });
     assert!(problems(&sick).contains("m3 is unhealthy (disk)"));
     let new =

@@ -518,7 +518,7 @@ async fn wait_for_container_healthy(
                 return Err(format!("{name} is not healthy after {} s", limit.as_secs()));
             }
             ContainerHealth::Unchecked | ContainerHealth::Starting => {
-                sleep(CONTAINER_POLL_INTERVAL).await
+                sleep(CONTAINER_POLL_INTERVAL).await;
             }
         }
     }

@@ -185,7 +185,7 @@ pub(super) async fn find_differences_after_rollback(
         match installed::find_unremoved(&installed, removal) {
             None => differences.push(format!("{} is no longer installed", removal.name)),
             Some(now) => {
-                differences.extend(describe_unrestored_package(now, Some(&removal.version)))
+                differences.extend(describe_unrestored_package(now, Some(&removal.version)));
             }
         }
     }

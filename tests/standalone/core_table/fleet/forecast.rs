@@ -25,7 +25,7 @@ fn fleet_of_three() -> Fleet {
     let mut fleet = Fleet::default();
     for name in ["a", "b", "c"] {
         add_machine(&mut fleet, name, |report| {
-            report.pending_work = pending_work(&[ALWAYS_OPEN_WINDOW])
+            report.pending_work = pending_work(&[ALWAYS_OPEN_WINDOW]);
         });
     }
     fleet
