@@ -38,9 +38,9 @@ pub(super) struct RestoreProgress {
 pub(super) struct BaselinePollMemory {
     /// The names of the probed facts that have held, and are not probed again.
     pub(super) proven: BTreeSet<String>,
-    /// The engines whose test container failed at the last poll.
+    /// The engines whose test container had no network at the last poll.
     pub(super) failing_engines: BTreeSet<ContainerEngine>,
-    /// The engines whose test container failed at the last two polls.
+    /// The engines whose test container had no network at the last two polls.
     pub(super) engines_to_repair: BTreeSet<ContainerEngine>,
     /// The engines that have had their one repair.
     pub(super) repaired: BTreeSet<ContainerEngine>,

@@ -129,20 +129,24 @@ pub(crate) async fn check_network_baseline(
         let holder = comparison.describe_port_holder(owner);
         report.port_holders.extend(holder.map(|clause| (owner.to_owned(), clause)));
     }
-    let failing: BTreeSet<_> =
-        report.violations.iter().filter_map(|violation| violation.fact.engine()).collect();
+    // If no container can start, a restart of the engine would take down those that still run.
+    let isolated_engine = |violation: &BaselineViolation| match violation.fact {
+        BaselineFact::ContainerNetwork { engine, .. } => Some(engine),
+        _ => None,
+    };
+    let failing: BTreeSet<_> = report.violations.iter().filter_map(isolated_engine).collect();
     // One failed test may be due to the load of a boot.
     state.engines_to_repair = &failing & &state.failing_engines;
     state.failing_engines = failing;
     report
 }
 
-/// Repairs the engines whose test container has failed in the last two polls, each only once.
+/// Repairs the engines whose test container had no network in the last two polls, each only once.
 pub(crate) async fn repair_failing_engines(context: &ExecutorContext) {
     let mut state = context.baseline_state.lock().await;
     for engine in std::mem::take(&mut state.engines_to_repair) {
         if state.repaired.insert(engine) {
-            warn!("{engine} cannot start containers that have a network; trying to repair that");
+            warn!("new containers of {engine} have no network; trying to repair that");
             containers::repair_container_networking(context, engine).await;
         }
     }

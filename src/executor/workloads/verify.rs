@@ -124,13 +124,6 @@ pub(crate) async fn verify_workloads_and_health_checks(
         let all = WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() };
         (all, BaselineReport::default(), Vec::new())
     };
-    for (owner, clause) in &baseline.port_holders {
-        if let Some(text) =
-            all.failing.iter_mut().find(|text| is_message_about_workload(text, owner))
-        {
-            *text = format!("{text}; {clause}");
-        }
-    }
     all.missing.extend(baseline.violations.iter().map(|violation| violation.fact.name()));
     all.failing.extend(baseline.violations.iter().map(|violation| violation.text.clone()));
     all.failing.extend(baseline.problems);
@@ -158,6 +151,13 @@ pub(crate) async fn verify_workloads_and_health_checks(
         ..HealthReport::default()
     };
     append_journal_errors_to_failures(context, &mut report).await;
+    for (owner, clause) in &baseline.port_holders {
+        if let Some(text) =
+            report.failing.iter_mut().find(|text| is_message_about_workload(text, owner))
+        {
+            *text = format!("{text}; {clause}");
+        }
+    }
     Ok((report, baseline.violations))
 }
 
