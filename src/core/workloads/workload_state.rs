@@ -126,9 +126,18 @@ impl ObservedWorkloads {
             )
         } else if now.stop_when_unneeded || now.triggered_by.iter().any(armed) {
             WorkloadState::Healthy // systemd starts the unit on demand.
+        } else if self.is_socket_of_running_service(name) {
+            // systemd refuses to start such a socket. Debian's openssh-server ends up like this
+            // after an update, and the service listens by itself.
+            WorkloadState::Healthy
         } else {
             WorkloadState::Down(self.with_start_error(name, now.describe_not_running()))
         }
+    }
+
+    fn is_socket_of_running_service(&self, name: &str) -> bool {
+        let service = name.strip_suffix(".socket").map(|stem| format!("{stem}.service"));
+        service.and_then(|name| self.units.get(&name)).is_some_and(|unit| unit.active == "active")
     }
 
     /// Appends the error from the last attempt to start `name`, if any, to `text`.

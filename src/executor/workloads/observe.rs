@@ -100,6 +100,10 @@ async fn query_relevant_systemd_units(
         units.values().flat_map(|unit| unit.triggered_by.iter().cloned()).collect();
     let triggers: Vec<String> = triggers.into_iter().filter(|t| !units.contains_key(t)).collect();
     units.extend(context.systemd.read_units(&triggers).await?);
+    let closed_sockets = units.values().filter(|unit| unit.active != "active");
+    let services = closed_sockets.filter_map(|unit| unit.name.strip_suffix(".socket"));
+    let services: Vec<String> = services.map(|name| format!("{name}.service")).collect();
+    units.extend(context.systemd.read_units(&services).await?);
     for mut others in
         [context.systemd.transitioning_units().await?, context.systemd.failing_units().await?]
     {

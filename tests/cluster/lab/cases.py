@@ -83,7 +83,7 @@ class Cases:
         def ended() -> dict | None:
             state = node.state()
             phase = state["phase"]
-            assert not (phase["is"] == "failed" and phase["job"].get("undone")), f"unhealthy after the rollback: {phase['reason']}"
+            assert "failed after the rollback" not in phase.get("reason", ""), phase["reason"]
             return state if phase["is"] == "steady" and state.get("last") != before.get("last") else None
 
         state = until("the cycle ends", ended, timeout, 0.3, lambda: node.state()["phase"])

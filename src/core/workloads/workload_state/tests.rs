@@ -322,3 +322,14 @@ fn containers_of_an_unreachable_engine_are_neither_healthy_nor_gone() {
         ["2 docker container(s) cannot be inspected: docker does not answer"]
     );
 }
+
+#[test]
+fn a_closed_socket_is_not_missed_while_its_service_runs() {
+    let state_with_service = |active| {
+        let socket = sample_systemd_unit("ssh.socket", "inactive", "dead");
+        let service = sample_systemd_unit("ssh.service", active, "");
+        observation_of_units(&[socket, service]).unit_state(&sample_recorded_unit("ssh.socket"))
+    };
+    assert_eq!(state_with_service("active"), WorkloadState::Healthy);
+    assert!(matches!(state_with_service("inactive"), WorkloadState::Down(_)));
+}
