@@ -61,7 +61,7 @@ pub async fn accept_workload_failures(
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let is_failed = matches!(snapshot.state.phase, Phase::Failed { .. });
     let executor = ExecutorProxy::new(bus).await?;
-    let response = executor.verify(plan, is_failed).await?;
+    let response = executor.verify_health_and_versions(plan, is_failed).await?;
     let HealthReport { failing, mut missing, awaited, .. } = response.parse()?;
     let mut accepted = failing;
     accepted.extend(
@@ -72,7 +72,7 @@ pub async fn accept_workload_failures(
         for typed_name in &request.names {
             names.extend(find_missing_by_user_input(&missing, typed_name)?);
         }
-        executor.excuse(names.clone()).await?;
+        executor.excuse_workloads(names.clone()).await?;
         accepted = names.into_iter().map(str::to_owned).collect();
         missing.retain(|name| !accepted.contains(name));
         if !missing.is_empty() {

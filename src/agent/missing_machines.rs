@@ -126,7 +126,7 @@ impl MissingMachineScan<'_> {
         let name = held.first().map_or("", |holder| &holder.name);
         let response = async {
             let executor = ExecutorProxy::new(self.bus).await?;
-            executor.gone(node, name, instance).await
+            executor.ask_if_machine_is_gone(node, name, instance).await
         };
         let response = response.await.map_err(|error| format_error_chain(&error));
         let known =

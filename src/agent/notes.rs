@@ -30,7 +30,8 @@ pub(super) fn load_verdict_notes(state_dir: &Path) -> Vec<Verdict> {
     stored.map(|document| document.notes).unwrap_or_default()
 }
 
-/// Saves the notes. A write error is only logged, because the next check tries again.
+/// Saves the informational verdicts of the last update check, if they changed. A write error is
+/// only logged, because the next check tries again.
 pub(super) fn save_verdict_notes(state_dir: &Path, notes: &[Verdict]) {
     if load_verdict_notes(state_dir) == notes {
         return;

@@ -158,7 +158,9 @@ async fn report_healthy_to_omaha(
     server: &OmahaServer,
 ) -> Result<(), String> {
     let executor = ExecutorProxy::new(bus).await.map_err(|error| format_error_chain(&error))?;
-    let response = tokio::time::timeout(INSTALLED_RELEASE_QUERY_TIMEOUT, executor.releases()).await;
+    let response =
+        tokio::time::timeout(INSTALLED_RELEASE_QUERY_TIMEOUT, executor.channel_release_state())
+            .await;
     let response = response.map_err(|_| "the executor does not answer".to_owned())?;
     let release_state: NodeReleaseState =
         parse_executor_response(&response.map_err(|error| format_error_chain(&error))?)

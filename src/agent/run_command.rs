@@ -20,7 +20,7 @@ use super::{input::DriverInput, snapshot::AgentSnapshot};
 /// How often to check that the `rebootctl run` process is still connected.
 const COMMAND_CALLER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Length limit for `--reason`, which is stored in the lock.
-const MAX_COMMAND_REASON_CHARS: usize = 200;
+const MAX_RUN_COMMAND_REASON_CHARS: usize = 200;
 
 /// Identifies the sender of a D-Bus call. A restarted bus reuses unique names, so the bus id is
 /// included.
@@ -34,11 +34,12 @@ pub(super) fn identify_dbus_caller(
 
 /// Validates the `--reason` of a command, and appends the user's name for display to the fleet.
 pub(super) fn format_command_reason(given: &str, user: &str) -> fdo::Result<String> {
-    if !(1..=MAX_COMMAND_REASON_CHARS).contains(&given.chars().count())
+    if !(1..=MAX_RUN_COMMAND_REASON_CHARS).contains(&given.chars().count())
         || given.contains(char::is_control)
     {
-        let rule =
-            format!("give a --reason of one line, with 1 to {MAX_COMMAND_REASON_CHARS} characters");
+        let rule = format!(
+            "give a --reason of one line, with 1 to {MAX_RUN_COMMAND_REASON_CHARS} characters"
+        );
         return Err(fdo::Error::InvalidArgs(rule));
     }
     Ok(format!("{given}, by {user}"))

@@ -165,28 +165,28 @@ impl AgentCallContext {
 }
 
 impl StatusMethods for AgentCallContext {
-    async fn status(&self) -> fdo::Result<Json<AgentStatusDoc>> {
+    async fn agent_status(&self) -> fdo::Result<Json<AgentStatusDoc>> {
         let nodes = self.refresh_from_lock_store().await;
         to_json_reply(&self.snapshots.borrow().status_doc(&nodes))
     }
 
-    async fn explain(&self) -> fdo::Result<Json<AgentExplanation>> {
+    async fn explain_agent_state(&self) -> fdo::Result<Json<AgentExplanation>> {
         self.refresh_from_lock_store().await;
         to_json_reply(&self.snapshots.borrow().explanation)
     }
 
-    async fn progress(&self) -> fdo::Result<Json<Option<UpdateTaskProgress>>> {
+    async fn plan_progress(&self) -> fdo::Result<Json<Option<UpdateTaskProgress>>> {
         to_json_reply(&self.snapshots.borrow().progress)
     }
 
-    async fn nodes(&self) -> fdo::Result<Json<BTreeMap<String, NodeRecord>>> {
+    async fn node_records(&self) -> fdo::Result<Json<BTreeMap<String, NodeRecord>>> {
         let store = self.snapshots.borrow().store.clone();
         to_json_reply(
             &store.node_records().await.map_err(|error| lock_store_error_to_dbus(&error))?,
         )
     }
 
-    async fn silent(&self) -> fdo::Result<Json<BTreeMap<String, u64>>> {
+    async fn silent_node_durations(&self) -> fdo::Result<Json<BTreeMap<String, u64>>> {
         let store = self.snapshots.borrow().store.clone();
         let fleet = store.read_fleet().await.map_err(|error| lock_store_error_to_dbus(&error))?;
         let silent = fleet
@@ -196,7 +196,7 @@ impl StatusMethods for AgentCallContext {
         to_json_reply(&silent.collect())
     }
 
-    async fn fleet(&self) -> fdo::Result<Json<Fleet>> {
+    async fn fleet_overview(&self) -> fdo::Result<Json<Fleet>> {
         let store = self.snapshots.borrow().store.clone();
         to_json_reply(&store.read_fleet().await.map_err(|error| lock_store_error_to_dbus(&error))?)
     }
@@ -205,7 +205,7 @@ impl StatusMethods for AgentCallContext {
         Ok(metrics::render_machine_metrics(&self.snapshots.borrow().record))
     }
 
-    async fn message_problems(&self) -> fdo::Result<Json<Vec<String>>> {
+    async fn notification_delivery_problems(&self) -> fdo::Result<Json<Vec<String>>> {
         let store = self.snapshots.borrow().store.clone();
         let sends_notifications = !self.snapshots.borrow().notify.transports().is_empty();
         let problems =
@@ -214,9 +214,9 @@ impl StatusMethods for AgentCallContext {
         to_json_reply(&problems.map_err(|error| lock_store_error_to_dbus(&error))?)
     }
 
-    async fn details(&self) -> fdo::Result<Json<Option<StagedPlanDetails>>> {
+    async fn staged_plan_details(&self) -> fdo::Result<Json<Option<StagedPlanDetails>>> {
         let Some(plan) = staged_plan_id(&self.snapshots) else { return to_json_reply(&None) };
-        match ExecutorProxy::new(&self.bus).await?.describe(plan.as_str()).await {
+        match ExecutorProxy::new(&self.bus).await?.describe_staged_plan(plan.as_str()).await {
             // The plan was removed in the meantime.
             Err(error) if is_unknown_plan_error(&error) => to_json_reply(&None),
             response => response
@@ -225,7 +225,7 @@ impl StatusMethods for AgentCallContext {
         }
     }
 
-    async fn history(&self, group: &str) -> fdo::Result<Json<Vec<LockHistoryEntry>>> {
+    async fn lock_group_history(&self, group: &str) -> fdo::Result<Json<Vec<LockHistoryEntry>>> {
         let (store, group) = lock_store_and_group(&self.snapshots, group);
         to_json_reply(
             &store.group_history(&group).await.map_err(|error| lock_store_error_to_dbus(&error))?,
@@ -260,7 +260,7 @@ async fn emit_progress_signals(
 }
 
 impl ControlMethods for AgentCallContext {
-    async fn check(&self) -> fdo::Result<Json<CheckAndStageDoc>> {
+    async fn check_and_stage_updates(&self) -> fdo::Result<Json<CheckAndStageDoc>> {
         let mut snapshots = self.snapshots.clone();
         let stopping = |_| dbus_failure("the agent is stopping");
         let checks_started_before = snapshots.borrow().state.preparation.checks;
@@ -281,20 +281,20 @@ impl ControlMethods for AgentCallContext {
         }
     }
 
-    async fn changelogs(&self, package: &str) -> fdo::Result<Json<Vec<Changelog>>> {
+    async fn staged_changelogs(&self, package: &str) -> fdo::Result<Json<Vec<Changelog>>> {
         let plan =
             staged_plan_id(&self.snapshots).ok_or_else(|| dbus_failure("nothing is staged"))?;
         let response =
-            ExecutorProxy::new(&self.bus).await?.changelogs(plan.as_str(), package).await;
+            ExecutorProxy::new(&self.bus).await?.staged_changelogs(plan.as_str(), package).await;
         response.map_err(|error| dbus_failure(format_error_chain(&error)))
     }
 
-    async fn workloads(&self) -> fdo::Result<Json<RebootOutlook>> {
-        let response = ExecutorProxy::new(&self.bus).await?.workloads().await;
+    async fn predict_reboot_impact(&self) -> fdo::Result<Json<RebootOutlook>> {
+        let response = ExecutorProxy::new(&self.bus).await?.predict_reboot_impact().await;
         response.map_err(|error| dbus_failure(format_error_chain(&error)))
     }
 
-    async fn apply(&self) -> fdo::Result<()> {
+    async fn request_install_now(&self) -> fdo::Result<()> {
         self.send_admin_request(AdminRequest::Apply).await
     }
 
@@ -302,22 +302,22 @@ impl ControlMethods for AgentCallContext {
         to_json_reply(&self.rollback_preview().await?)
     }
 
-    async fn roll_back(&self, plan: &str, now: bool) -> fdo::Result<()> {
+    async fn request_rollback(&self, plan: &str, now: bool) -> fdo::Result<()> {
         let (preview, by) = (self.rollback_preview().await?, self.caller_user_name().await);
         let request = rollback::build_rollback_request(preview, plan, now, &by)
             .map_err(|error| dbus_failure(format_error_chain(&error)))?;
         self.send_event_to_driver(Event::RollBack(request)).await
     }
 
-    async fn reboot(&self, now: bool) -> fdo::Result<()> {
+    async fn request_reboot(&self, now: bool) -> fdo::Result<()> {
         self.send_admin_request(AdminRequest::Reboot { now }).await
     }
 
-    async fn rehearse(&self, now: bool) -> fdo::Result<()> {
+    async fn request_reboot_rehearsal(&self, now: bool) -> fdo::Result<()> {
         self.send_admin_request(AdminRequest::Rehearse { now }).await
     }
 
-    async fn accept(
+    async fn accept_failures(
         &self,
         request: Json<AcceptFailuresRequest>,
     ) -> fdo::Result<Json<AcceptedFailuresDoc>> {
@@ -339,7 +339,7 @@ impl ControlMethods for AgentCallContext {
         })
     }
 
-    async fn begin_turn(&self, reason: &str) -> fdo::Result<()> {
+    async fn begin_command_turn(&self, reason: &str) -> fdo::Result<()> {
         let reason = run_command::format_command_reason(reason, &self.caller_user_name().await)?;
         let caller = self.command_caller()?;
         self.send_event_to_driver(Event::Command(RunCommandEvent::Requested(Command {
@@ -349,20 +349,20 @@ impl ControlMethods for AgentCallContext {
         .await
     }
 
-    async fn turn(&self) -> fdo::Result<Json<CommandTurnDoc>> {
+    async fn command_turn_progress(&self) -> fdo::Result<Json<CommandTurnDoc>> {
         to_json_reply(&run_command::command_turn_status(
             &self.snapshots.borrow(),
             &self.command_caller()?,
         ))
     }
 
-    async fn end_turn(&self) -> fdo::Result<Json<CommandTurnDoc>> {
+    async fn end_command_turn(&self) -> fdo::Result<Json<CommandTurnDoc>> {
         self.send_event_to_driver(Event::Command(RunCommandEvent::Ended(self.command_caller()?)))
             .await?;
-        self.turn().await
+        self.command_turn_progress().await
     }
 
-    async fn notify_test(&self) -> fdo::Result<Json<Vec<TransportTestResult>>> {
+    async fn send_test_notification(&self) -> fdo::Result<Json<Vec<TransportTestResult>>> {
         let snapshot = self.snapshots.borrow().clone();
         let tested = notifications::notification_client(&snapshot)
             .send_test_notification(&snapshot.name)
@@ -370,26 +370,28 @@ impl ControlMethods for AgentCallContext {
         to_json_reply(&tested.map_err(|error| dbus_failure(error.to_string()))?)
     }
 
-    async fn cancel(&self) -> fdo::Result<()> {
+    async fn cancel_requested_cycle(&self) -> fdo::Result<()> {
         self.send_admin_request(AdminRequest::Cancel).await
     }
 
-    async fn allow(&self, name: &str) -> fdo::Result<Json<DenialsToLift>> {
+    async fn allow_denied_updates(&self, name: &str) -> fdo::Result<Json<DenialsToLift>> {
         self.refuse_during_cycle()?;
         let plans = self.snapshots.borrow().state.denied.keys().cloned().collect();
         let executor = ExecutorProxy::new(&self.bus).await?;
-        let response =
-            executor.denied().await.map_err(|error| dbus_failure(format_error_chain(&error)))?;
+        let response = executor
+            .list_denied_updates()
+            .await
+            .map_err(|error| dbus_failure(format_error_chain(&error)))?;
         let denials = response.parse().map_err(|e| dbus_failure(e.to_string()))?;
         let by = self.caller_user_name().await;
         let lift = DenialsToLift {
             by,
             ..denials.find_denials_to_lift(&plans, name).map_err(|e| dbus_failure(e.to_string()))?
         };
-        // Call the executor first, because it may fail. In the other order, a failure would leave
-        // the plans allowed but their release still denied.
+        // Have the executor lift the release's denial first, because that may fail. Allowing the
+        // plans first could leave them allowed while their release is still denied.
         executor
-            .allow(to_json_reply(&lift)?)
+            .allow_denied_updates(to_json_reply(&lift)?)
             .await
             .map_err(|error| dbus_failure(format_error_chain(&error)))?;
         for plan in &lift.plans {
@@ -399,7 +401,7 @@ impl ControlMethods for AgentCallContext {
         to_json_reply(&lift)
     }
 
-    async fn admin(
+    async fn change_lock_group(
         &self,
         group: &str,
         change: Json<SemaphoreChange>,

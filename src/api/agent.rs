@@ -252,28 +252,28 @@ interface! {
     error: fdo::Error, client: Status, methods: StatusMethods, object: StatusObject;
 
     /// Returns the status of this node and of its lock groups.
-    fn status() -> Json<AgentStatusDoc>;
+    fn agent_status as "Status"() -> Json<AgentStatusDoc>;
     /// Returns why the agent is acting or waiting.
-    fn explain() -> Json<AgentExplanation>;
+    fn explain_agent_state as "Explain"() -> Json<AgentExplanation>;
     /// Returns details of the staged plan.
-    fn details() -> Json<Option<StagedPlanDetails>>;
+    fn staged_plan_details as "Details"() -> Json<Option<StagedPlanDetails>>;
     /// Returns the progress of staging or installation. Cheap enough to poll.
-    fn progress() -> Json<Option<UpdateTaskProgress>>;
+    fn plan_progress as "Progress"() -> Json<Option<UpdateTaskProgress>>;
     /// Returns the status record that each node has published, by node id.
-    fn nodes() -> Json<BTreeMap<String, NodeRecord>>;
+    fn node_records as "Nodes"() -> Json<BTreeMap<String, NodeRecord>>;
     /// Returns the nodes that have stopped reporting, each with a lower bound on the seconds since
     /// its last heartbeat.
-    fn silent() -> Json<BTreeMap<String, u64>>;
+    fn silent_node_durations as "Silent"() -> Json<BTreeMap<String, u64>>;
     /// Returns an overview of all machines and lock groups.
-    fn fleet() -> Json<Fleet>;
+    fn fleet_overview as "Fleet"() -> Json<Fleet>;
     /// Returns this machine's metrics in the Prometheus text format.
     fn metrics() -> String;
     /// Returns why notifications are not being delivered, regardless of which machine sends them.
     /// One sentence per problem.
-    fn message_problems() -> Json<Vec<String>>;
+    fn notification_delivery_problems as "MessageProblems"() -> Json<Vec<String>>;
     /// Returns the history of a lock group, oldest entry first. An empty `group` selects this
     /// node's first group.
-    fn history(group: &str) -> Json<Vec<LockHistoryEntry>>;
+    fn lock_group_history as "History"(group: &str) -> Json<Vec<LockHistoryEntry>>;
 
     signals {
         /// Reports the progress of staging or installation, at most once a second. `doing` is empty
@@ -288,40 +288,40 @@ interface! {
 
     /// Returns the new changelog entries of `package` in the staged plan, or of all its packages if
     /// `package` is empty.
-    fn changelogs(package: &str) -> Json<Vec<Changelog>>;
+    fn staged_changelogs as "Changelogs"(package: &str) -> Json<Vec<Changelog>>;
     /// Predicts what a reboot would do to each running workload.
-    fn workloads() -> Json<RebootOutlook>;
+    fn predict_reboot_impact as "Workloads"() -> Json<RebootOutlook>;
     /// Checks for updates and stages them. Returns when both are done.
-    fn check() -> Json<CheckAndStageDoc>;
+    fn check_and_stage_updates as "Check"() -> Json<CheckAndStageDoc>;
     /// Requests immediate installation of the staged plan, with a reboot only if one is needed.
-    fn apply();
+    fn request_install_now as "Apply"();
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
     /// Requests the rollback of the last confirmed update. `plan` is the id from the preview; `now`
     /// skips the wait for a maintenance window.
-    fn roll_back(plan: &str, now: bool);
+    fn request_rollback as "RollBack"(plan: &str, now: bool);
     /// Requests a reboot. `now` skips the wait for a maintenance window.
-    fn reboot(now: bool);
+    fn request_reboot as "Reboot"(now: bool);
     /// Requests a reboot without any update, to test whether all workloads come back.
-    fn rehearse(now: bool);
+    fn request_reboot_rehearsal as "Rehearse"(now: bool);
     /// Accepts this machine's current state after a failed update or reboot.
-    fn accept(request: Json<AcceptFailuresRequest>) -> Json<AcceptedFailuresDoc>;
+    fn accept_failures as "Accept"(request: Json<AcceptFailuresRequest>) -> Json<AcceptedFailuresDoc>;
     /// Requests a lock slot and a drain, so that the caller can run a command. The request is tied
     /// to the caller's D-Bus connection.
-    fn begin_turn(reason: &str);
+    fn begin_command_turn as "BeginTurn"(reason: &str);
     /// Returns the progress of the caller's `BeginTurn` request. Cheap enough to poll.
-    fn turn() -> Json<CommandTurnDoc>;
+    fn command_turn_progress as "Turn"() -> Json<CommandTurnDoc>;
     /// Reports that the caller's command has ended, or will not be started. Returns the same
     /// document as `Turn`.
-    fn end_turn() -> Json<CommandTurnDoc>;
+    fn end_command_turn as "EndTurn"() -> Json<CommandTurnDoc>;
     /// Cancels a requested reboot or rollback.
-    fn cancel();
+    fn cancel_requested_cycle as "Cancel"();
     /// Sends a test notification to every configured destination.
-    fn notify_test() -> Json<Vec<TransportTestResult>>;
+    fn send_test_notification as "NotifyTest"() -> Json<Vec<TransportTestResult>>;
     /// Allows an update that failed on this machine to be tried again, and checks for updates.
     /// `name` is a version, a prefix of a plan's or an image's id, or an image name.
-    fn allow(name: &str) -> Json<DenialsToLift>;
+    fn allow_denied_updates as "Allow"(name: &str) -> Json<DenialsToLift>;
     /// Applies an administrative change to a lock group, and returns the lock's state before and
     /// after. An empty `group` selects this node's first group.
-    fn admin(group: &str, change: Json<SemaphoreChange>) -> Json<(LockGroupDoc, LockGroupDoc)>;
+    fn change_lock_group as "Admin"(group: &str, change: Json<SemaphoreChange>) -> Json<(LockGroupDoc, LockGroupDoc)>;
 }

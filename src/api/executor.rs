@@ -135,7 +135,7 @@ pub enum InstallReport {
     },
 }
 
-/// The reply to `RollBack` and `RollBack`. Version 0.1 sends and reads only the [`RollbackReport`].
+/// The reply to `Undo` and `RollBack`. Version 0.1 sends and reads only the [`RollbackReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackReply {
     #[serde(flatten)]
@@ -264,104 +264,104 @@ interface! {
     /// Refreshes the executor's private package lists, and returns the update to install.
     /// `verified` lists the versions that the canary group allows, if the node follows one. `paced`
     /// is the release that an update server offers next, if one is configured.
-    fn check(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<UpdateCheckReport>;
+    fn check_for_updates as "Check"(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<UpdateCheckReport>;
     /// Returns the executor's stored state about channel releases.
-    fn releases() -> Json<release_state::NodeReleaseState>;
+    fn channel_release_state as "Releases"() -> Json<release_state::NodeReleaseState>;
     /// Returns the updates that failed on this machine and are not retried.
-    fn denied() -> Json<DeniedUpdates>;
+    fn list_denied_updates as "Denied"() -> Json<DeniedUpdates>;
     /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids
     /// in `lift`.
-    fn allow(lift: Json<DenialsToLift>);
+    fn allow_denied_updates as "Allow"(lift: Json<DenialsToLift>);
     /// Stops counting the named workloads and checks as failures of this node. The names are those
     /// that `Verify` reports.
-    fn excuse(names: Vec<&str>);
+    fn excuse_workloads as "Excuse"(names: Vec<&str>);
     /// Returns the details that were gathered while `plan` was staged.
-    fn describe(plan: &str) -> Json<StagedPlanDetails>;
+    fn describe_staged_plan as "Describe"(plan: &str) -> Json<StagedPlanDetails>;
     /// Returns the new changelog entries of `package` in a plan, or of all its packages if
     /// `package` is empty.
-    fn changelogs(plan: &str, package: &str) -> Json<Vec<Changelog>>;
+    fn staged_changelogs as "Changelogs"(plan: &str, package: &str) -> Json<Vec<Changelog>>;
     /// Downloads and verifies a plan that `Check` has returned, and marks it as staged. Idempotent.
-    fn stage(plan: &str);
+    fn stage_plan as "Stage"(plan: &str);
     /// Returns the chunks of an image plan that must be downloaded. Chunks that already exist in an
     /// image slot are copied first, which takes a while.
-    fn lacks(plan: &str) -> Json<MissingImageData>;
+    fn missing_image_chunks as "Lacks"(plan: &str) -> Json<MissingImageData>;
     /// Receives an image's chunks through a pipe, in the format of `lockkeeper_chunks::wire`, and
     /// makes its image slot available.
-    fn take_image(plan: &str, pieces: zbus::OwnedFd);
+    fn receive_image_chunks as "TakeImage"(plan: &str, pieces: zbus::OwnedFd);
     /// Pulls newer images for the running containers, as far as the configuration allows. Local
     /// tags keep pointing to the same images.
-    fn pull_images() -> Json<pull::ImagePullReport>;
+    fn pull_container_images as "PullImages"() -> Json<pull::ImagePullReport>;
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
     /// have stopped. Also waits for `MissingImageData`, and for `TakeImage`, which ends when its pipe is closed.
     fn cancel_downloads();
     /// Returns the progress of staging, installing or rolling back a plan.
-    fn progress(plan: &str) -> Json<Option<UpdateTaskProgress>>;
+    fn plan_progress as "Progress"(plan: &str) -> Json<Option<UpdateTaskProgress>>;
     /// Returns the maintainer script that an installation, a rollback or a repair is currently
     /// running.
-    fn running_script() -> Json<Option<MaintainerScriptSample>>;
+    fn running_maintainer_script as "RunningScript"() -> Json<Option<MaintainerScriptSample>>;
     /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
     /// `plan` is empty, returns why the state of the image slots forbids a reboot. Otherwise
     /// returns the failing configuration tests of the services that the plan or reboot would stop.
-    fn against(plan: &str) -> Json<Option<String>>;
+    fn find_install_or_reboot_blocker as "Against"(plan: &str) -> Json<Option<String>>;
     /// Reports any running package manager, and any half-installed packages.
-    fn unfinished() -> Json<UnfinishedPackages>;
+    fn unfinished_package_work as "Unfinished"() -> Json<UnfinishedPackages>;
     /// Completes an interrupted dpkg run as far as possible, in a transient unit, and waits for the
     /// result.
-    fn repair();
+    fn repair_unfinished_packages as "Repair"();
     /// Installs exactly the staged plan in a transient unit, and waits for the result. A repeated
     /// call attaches to the running installation, or returns the result of the finished one.
-    fn apply(plan: &str) -> Json<InstallReport>;
+    fn install_plan as "Apply"(plan: &str) -> Json<InstallReport>;
     /// Like `Reboot`, but the next boot installs the staged plan offline and then reboots again.
-    fn apply_at_boot(plan: &str, boot_id: &str) -> Json<RebootReport>;
+    fn install_plan_at_boot as "ApplyAtBoot"(plan: &str, boot_id: &str) -> Json<RebootReport>;
     /// Returns the result of an installation during boot. An interrupted installation is first
     /// completed, as by `Apply`.
-    fn finish(plan: &str) -> Json<InstallReport>;
+    fn finish_install_after_boot as "Finish"(plan: &str) -> Json<InstallReport>;
     /// Rolls back a plan to exactly the packages that were installed before it. Runs in a transient
     /// unit, like `Apply`.
-    fn undo(plan: &str) -> Json<RollbackReply>;
+    fn roll_back_failed_plan as "Undo"(plan: &str) -> Json<RollbackReply>;
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
     /// Like `RollBack`, but for the last confirmed update. Also denies the package versions of that
     /// update.
-    fn roll_back(plan: &str) -> Json<RollbackReply>;
+    fn roll_back_confirmed_plan as "RollBack"(plan: &str) -> Json<RollbackReply>;
     /// Returns whether the machine needs a reboot, and why.
     fn reboot_evidence() -> Json<Evidence>;
     /// Warns logged-in users that maintenance starts in `secs` seconds.
-    fn announce(secs: u64);
+    fn warn_logged_in_users as "Announce"(secs: u64);
     /// Predicts what a reboot would do to each running workload.
-    fn workloads() -> Json<RebootOutlook>;
+    fn predict_reboot_impact as "Workloads"() -> Json<RebootOutlook>;
     /// Saves the list of running workloads to disk, replacing the previous workload record.
-    fn record();
+    fn record_workloads as "Record"();
     /// Runs the hooks that are due at a [`HookPoint`](lockkeeper_core::cycle::hook::HookPoint),
     /// each with its own timeout.
     fn run_hooks(point: &str, cycle: Json<HookCycleInfo>) -> Json<HooksReport>;
     /// Asks the administrator's programs in `gone.d` whether a machine that has stopped reporting
     /// is permanently gone. Returns an explanation if it is.
-    fn gone(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
+    fn ask_if_machine_is_gone as "Gone"(node: &str, name: &str, instance: &str) -> Json<Option<String>>;
     /// Restarts the services that use files replaced by `plan`, after an update without a reboot.
     /// Waits for each restart, and restarts the agent last. Returns the services that are still
     /// stale.
-    fn restart_stale(plan: &str) -> Json<StaleUnitsReport>;
+    fn restart_stale_services as "RestartStale"(plan: &str) -> Json<StaleUnitsReport>;
     /// Starts the recorded workloads that are not running, waits for each, and returns their names.
     /// First gives systemd and the container engines `grace_secs` seconds to start them.
-    fn restore(grace_secs: u64) -> Json<Vec<String>>;
+    fn restore_workloads as "Restore"(grace_secs: u64) -> Json<Vec<String>>;
     /// Tries again to start the workloads that were down at the last `Verify`, each with a growing
     /// back-off. Returns the names of those it started.
-    fn restore_again() -> Json<Vec<String>>;
+    fn retry_workload_restore as "RestoreAgain"() -> Json<Vec<String>>;
     /// Checks the node's health against the workload record and, unless `plan` is empty, its
     /// installed versions against the plan. With `or_undone`, a complete rollback to the previous
     /// versions also passes.
-    fn verify(plan: &str, or_undone: bool) -> Json<HealthReport>;
+    fn verify_health_and_versions as "Verify"(plan: &str, or_undone: bool) -> Json<HealthReport>;
     /// Returns the workloads that systemd and the container engines are still starting, which a
     /// rollback or a reboot would interrupt.
-    fn awaited() -> Json<Vec<StartingWorkload>>;
+    fn still_starting_workloads as "Awaited"() -> Json<Vec<StartingWorkload>>;
     /// Returns the running work, including jobs and deployments, that taking the node down now
     /// would interrupt. One sentence each.
-    fn at_work() -> Json<Vec<String>>;
+    fn running_jobs as "AtWork"() -> Json<Vec<String>>;
     /// Confirms that the node is healthy with `plan` (which may be empty), and deletes the staged
     /// files and the workload record.
-    fn confirm(plan: &str);
+    fn confirm_update as "Confirm"(plan: &str);
     /// Reboots through logind, if `boot_id` is still the current boot. `by_hand` marks an
     /// administrator's request, which always gets a full reboot, even if faster kinds are allowed.
-    fn reboot(boot_id: &str, by_hand: bool) -> Json<RebootReport>;
+    fn request_reboot as "Reboot"(boot_id: &str, by_hand: bool) -> Json<RebootReport>;
 }

@@ -2,9 +2,9 @@
 
 use zbus::{Connection, message::Header};
 
-/// The access control of a D-Bus service: every method call passes through [`Gate::admit`].
+/// The access control of a D-Bus service: every method call passes through [`CallAuthorizer::admit`].
 ///
-/// The methods are implemented on [`Gate::Call`], so none of them can run for a caller who was not
+/// The methods are implemented on [`CallAuthorizer::Call`], so none of them can run for a caller who was not
 /// admitted.
 pub trait CallAuthorizer: Send + Sync + 'static {
     /// An authorised method call. It is dropped when the method returns.
@@ -25,12 +25,14 @@ pub trait CallAuthorizer: Send + Sync + 'static {
 ///
 /// - `client: Name` generates `NameProxy`, for callers;
 /// - `methods` names the trait that the service implements;
-/// - `object` names the wrapper that exposes the service's [`Gate`] on the object server.
+/// - `object` names the wrapper that exposes the service's [`CallAuthorizer`] on the object server.
+///
+/// `fn name as "Member"(…)` sets a method's name on the bus. By default it is `name` in camel case.
 macro_rules! interface {
     (
         name: $name:tt, service: $service:tt, path: $path:tt, error: $error:ty,
         client: $client:ident, methods: $methods:ident, object: $object:ident;
-        $($(#[$doc:meta])* fn $method:ident($($arg:ident: $type:ty),*) $(-> $reply:ty)?;)*
+        $($(#[$doc:meta])* fn $method:ident $(as $member:tt)?($($arg:ident: $type:ty),*) $(-> $reply:ty)?;)*
         $(signals {
             $($(#[$signal_doc:meta])* fn $signal:ident($($field:ident: $field_type:ty),*);)*
         })?
@@ -38,7 +40,11 @@ macro_rules! interface {
         #[doc = concat!("The client of `", $name, "`.")]
         #[zbus::proxy(interface = $name, default_service = $service, default_path = $path)]
         pub trait $client {
-            $($(#[$doc])* fn $method(&self, $($arg: $type),*) -> zbus::Result<($($reply)?)>;)*
+            $(
+                $(#[$doc])*
+                $(#[zbus(name = $member)])?
+                fn $method(&self, $($arg: $type),*) -> zbus::Result<($($reply)?)>;
+            )*
         }
 
         #[doc = concat!("The methods of `", $name, "`, as the service implements them.")]
@@ -58,6 +64,7 @@ macro_rules! interface {
         #[zbus::interface(name = $name, introspection_docs = false)]
         impl<G: $crate::CallAuthorizer<Call: $methods, Error = $error>> $object<G> {
             $(
+                $(#[zbus(name = $member)])?
                 async fn $method(
                     &self,
                     $($arg: $type,)*

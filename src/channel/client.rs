@@ -117,7 +117,7 @@ impl ChannelClient {
     where
         T: Transport + Send + Sync + 'static,
     {
-        let root = self.newest_tuf_root()?;
+        let root = self.newer_of_configured_and_stored_root()?;
         let work = self.store.create_working_copy()?;
         let base = |dir: &str| Url::parse(&format!("{PLACEHOLDER_BASE_URL}{dir}/"));
         let (Ok(metadata), Ok(targets)) = (base("metadata"), base("targets")) else {
@@ -139,7 +139,7 @@ impl ChannelClient {
     }
 
     /// Returns the newer of the configured TUF root and the stored one.
-    fn newest_tuf_root(&self) -> Result<Vec<u8>, ChannelError> {
+    fn newer_of_configured_and_stored_root(&self) -> Result<Vec<u8>, ChannelError> {
         let trusted = fs::read(&self.trusted_root).map_err(|error| {
             let detail = format!(
                 "{}: {error}; copy the channel's metadata/1.root.json there",

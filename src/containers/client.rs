@@ -118,7 +118,7 @@ impl EngineClient {
         let options = ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
         match self.api.list_containers(Some(options)).await {
             Err(error @ (ApiError::JsonDataError { .. } | ApiError::JsonSerdeError { .. })) => {
-                let rows = podman_compat::list_podman_containers(
+                let rows = podman_compat::list_containers_translating_podman_states(
                     &self.socket,
                     &serde_json::json!(filters),
                 )

@@ -58,7 +58,7 @@ pub fn has_engine_access(user: &UnixCredentials) -> bool {
 
 /// Lists the running and stopped containers of all active engines.
 pub async fn list_all_containers(systemd: &Systemd) -> Result<ContainerInventory, ContainerError> {
-    let (clients, engine_warnings) = connect_engines_with_warnings(systemd).await?;
+    let (clients, engine_warnings) = connect_engines_skipping_broken_idle_podman(systemd).await?;
     let mut inventory = ContainerInventory { engine_warnings, ..ContainerInventory::default() };
     for client in clients {
         let mut running = client.list_running_containers().await?;
@@ -69,19 +69,19 @@ pub async fn list_all_containers(systemd: &Systemd) -> Result<ContainerInventory
     Ok(inventory)
 }
 
-/// Connects to every active container engine, and logs a warning for each broken engine that is
-/// skipped.
+/// Connects to every active container engine. A broken Podman with no running containers is skipped
+/// with a warning; any other failure is an error.
 pub async fn connect_active_engines(
     systemd: &Systemd,
 ) -> Result<Vec<EngineClient>, ContainerError> {
-    let (clients, engine_warnings) = connect_engines_with_warnings(systemd).await?;
+    let (clients, engine_warnings) = connect_engines_skipping_broken_idle_podman(systemd).await?;
     for warning in engine_warnings {
         warn!("{warning}");
     }
     Ok(clients)
 }
 
-async fn connect_engines_with_warnings(
+async fn connect_engines_skipping_broken_idle_podman(
     systemd: &Systemd,
 ) -> Result<(Vec<EngineClient>, Vec<String>), ContainerError> {
     let (mut clients, mut engine_warnings) = (Vec::new(), Vec::new());

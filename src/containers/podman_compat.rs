@@ -34,7 +34,7 @@ pub(super) async fn inspect_podman_container(
 
 /// Lists the containers that match `filters`, and translates Podman's states to Docker's. Returns
 /// `None` if the request or the parsing fails.
-pub(super) async fn list_podman_containers(
+pub(super) async fn list_containers_translating_podman_states(
     socket: &Path,
     filters: &Value,
 ) -> Option<Vec<ContainerSummary>> {

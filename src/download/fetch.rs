@@ -93,8 +93,8 @@ pub async fn fetch_image_index(
         let spool = SpoolingTransport::new(&dir.join("spool"), remote);
         let read = async {
             let verified = client.fetch_and_verify_metadata(spool.clone()).await?;
-            // Fetch the listing too: the spool must keep everything that the executor has not read
-            // yet.
+            // Also fetch the channel's list of releases, so that the spool has it when the
+            // executor reads the channel.
             verified.fetch_listing(&channel.name).await?;
             Ok((verified.fetch_chunk_index(image).await?, verified.chunk_data_path(image)?))
         };

@@ -63,7 +63,7 @@ const MAX_WORKLOAD_RESTORE_GRACE: Duration = Duration::from_secs(3600);
 const PACKAGE_DOWNLOAD_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl ExecutorMethods for AuthorizedCall {
-    async fn check(
+    async fn check_for_updates(
         &self,
         verified: JsonOrEmpty<SoakedVersions>,
         paced: JsonOrEmpty<PacerResponse>,
@@ -115,16 +115,16 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, because reading the release history changes nothing.
-    async fn releases(&self) -> Result<Json<NodeReleaseState>, Error> {
+    async fn channel_release_state(&self) -> Result<Json<NodeReleaseState>, Error> {
         json_reply(&or_dbus_failed_error(self.context.channel.load_release_history())?)
     }
 
     /// Takes no lock, because listing denied updates changes nothing.
-    async fn denied(&self) -> Result<Json<DeniedUpdates>, Error> {
+    async fn list_denied_updates(&self) -> Result<Json<DeniedUpdates>, Error> {
         json_reply(&or_dbus_failed_error(denied::list_denials(&self.context))?)
     }
 
-    async fn allow(&self, lift: Json<DenialsToLift>) -> Result<(), Error> {
+    async fn allow_denied_updates(&self, lift: Json<DenialsToLift>) -> Result<(), Error> {
         let lift = check_json_argument(lift.parse())?;
         let guard = timeout(PACKAGE_DOWNLOAD_WAIT_TIMEOUT, self.packages_lock.lock()).await;
         let busy = || Error::Failed("packages are being downloaded: try again later".to_owned());
@@ -132,12 +132,12 @@ impl ExecutorMethods for AuthorizedCall {
         or_dbus_failed_error(denied::clear_denials(&self.context, &self.bus, &lift).await)
     }
 
-    async fn excuse(&self, names: Vec<&str>) -> Result<(), Error> {
+    async fn excuse_workloads(&self, names: Vec<&str>) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
         or_dbus_failed_error(record_file::excuse_from_verification(&self.context, &names))
     }
 
-    async fn describe(&self, plan: &str) -> Result<Json<StagedPlanDetails>, Error> {
+    async fn describe_staged_plan(&self, plan: &str) -> Result<Json<StagedPlanDetails>, Error> {
         let plan = parse_plan_id(plan)?;
         let mut details = or_dbus_package_error(
             describe::describe_staged_plan(&self.context.layout, &plan).await,
@@ -149,14 +149,18 @@ impl ExecutorMethods for AuthorizedCall {
         json_reply(&details)
     }
 
-    async fn changelogs(&self, plan: &str, package: &str) -> Result<Json<Vec<Changelog>>, Error> {
+    async fn staged_changelogs(
+        &self,
+        plan: &str,
+        package: &str,
+    ) -> Result<Json<Vec<Changelog>>, Error> {
         let plan = parse_plan_id(plan)?;
         json_reply(&or_dbus_package_error(
             describe::read_plan_changelogs(&self.context.layout, &plan, package).await,
         )?)
     }
 
-    async fn stage(&self, plan: &str) -> Result<(), Error> {
+    async fn stage_plan(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_plan_id(plan)?;
         let stage = async {
             if let Some(image) =
@@ -190,7 +194,7 @@ impl ExecutorMethods for AuthorizedCall {
 
     /// `MissingImageData` and `TakeImage` are never cancelled: their unit writes to an image slot, and
     /// finishes without needing the network.
-    async fn lacks(&self, plan: &str) -> Result<Json<MissingImageData>, Error> {
+    async fn missing_image_chunks(&self, plan: &str) -> Result<Json<MissingImageData>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.lock().await;
         let channel = self.load_settings()?.channel;
@@ -200,13 +204,13 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn take_image(&self, plan: &str, chunks: zbus::OwnedFd) -> Result<(), Error> {
+    async fn receive_image_chunks(&self, plan: &str, chunks: zbus::OwnedFd) -> Result<(), Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.lock().await;
         or_dbus_failed_error(arrival::receive_image_chunks(&self.bus, &plan, chunks.into()).await)
     }
 
-    async fn pull_images(&self) -> Result<Json<pull::ImagePullReport>, Error> {
+    async fn pull_container_images(&self) -> Result<Json<pull::ImagePullReport>, Error> {
         let work = async {
             json_reply(&or_dbus_failed_error(
                 pull_container_images(&self.context, &self.load_settings()?).await,
@@ -225,7 +229,7 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, because progress is queried while another method holds it.
-    async fn progress(&self, plan: &str) -> Result<Json<Option<UpdateTaskProgress>>, Error> {
+    async fn plan_progress(&self, plan: &str) -> Result<Json<Option<UpdateTaskProgress>>, Error> {
         let (layout, plan) = (&self.context.layout, parse_plan_id(plan)?);
         json_reply(
             &arrival::image_download_progress(layout, &plan)
@@ -233,12 +237,17 @@ impl ExecutorMethods for AuthorizedCall {
         )
     }
 
-    async fn running_script(&self) -> Result<Json<Option<MaintainerScriptSample>>, Error> {
+    async fn running_maintainer_script(
+        &self,
+    ) -> Result<Json<Option<MaintainerScriptSample>>, Error> {
         json_reply(&or_dbus_failed_error(running_script::sample_running_script())?)
     }
 
     /// Takes no lock, because checking for blockers changes nothing.
-    async fn against(&self, plan: &str) -> Result<Json<Option<String>>, Error> {
+    async fn find_install_or_reboot_blocker(
+        &self,
+        plan: &str,
+    ) -> Result<Json<Option<String>>, Error> {
         json_reply(&match parse_optional_plan_id(plan)? {
             Some(plan) => {
                 let blocker = apply::find_plan_blocker(&self.context, &plan).await?;
@@ -252,11 +261,11 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, so that the agent can learn which package manager it is waiting for.
-    async fn unfinished(&self) -> Result<Json<UnfinishedPackages>, Error> {
+    async fn unfinished_package_work(&self) -> Result<Json<UnfinishedPackages>, Error> {
         json_reply(&or_dbus_failed_error(unfinished::inspect_package_state(&self.context).await)?)
     }
 
-    async fn repair(&self) -> Result<(), Error> {
+    async fn repair_unfinished_packages(&self) -> Result<(), Error> {
         let _guard = self.packages_lock.preempt().await;
         or_dbus_failed_error(
             repair::repair_interrupted_dpkg_run(
@@ -267,7 +276,7 @@ impl ExecutorMethods for AuthorizedCall {
         )
     }
 
-    async fn apply(&self, plan: &str) -> Result<Json<InstallReport>, Error> {
+    async fn install_plan(&self, plan: &str) -> Result<Json<InstallReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
         if let Some(reason) = apply::find_plan_blocker(&self.context, &plan).await? {
@@ -290,7 +299,11 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn apply_at_boot(&self, plan: &str, boot_id: &str) -> Result<Json<RebootReport>, Error> {
+    async fn install_plan_at_boot(
+        &self,
+        plan: &str,
+        boot_id: &str,
+    ) -> Result<Json<RebootReport>, Error> {
         let (plan, boot_id) = (parse_plan_id(plan)?, validate_boot_id(boot_id)?);
         let _guard = self.packages_lock.preempt().await;
         if let Some(reason) = apply::find_plan_blocker(&self.context, &plan).await? {
@@ -313,7 +326,7 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn finish(&self, plan: &str) -> Result<Json<InstallReport>, Error> {
+    async fn finish_install_after_boot(&self, plan: &str) -> Result<Json<InstallReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
         if let Some(image) = or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))? {
@@ -334,7 +347,7 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn undo(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
+    async fn roll_back_failed_plan(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
         let program = or_dbus_failed_error(own_executable())?;
@@ -355,7 +368,7 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn roll_back(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
+    async fn roll_back_confirmed_plan(&self, plan: &str) -> Result<Json<RollbackReply>, Error> {
         let (plan, program) = (parse_plan_id(plan)?, or_dbus_failed_error(own_executable())?);
         let _guards = (self.packages_lock.preempt().await, self.rollback_lock.lock().await);
         json_reply(
@@ -375,19 +388,19 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn announce(&self, secs: u64) -> Result<(), Error> {
+    async fn warn_logged_in_users(&self, secs: u64) -> Result<(), Error> {
         or_dbus_failed_error(
             announce::warn_terminals_of_update(&self.context, Duration::from_secs(secs)).await,
         )
     }
 
-    async fn record(&self) -> Result<(), Error> {
+    async fn record_workloads(&self) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
         or_dbus_failed_error(record::record_workloads(&self.context).await)
     }
 
     /// Takes no lock, because predicting the effect of a reboot changes nothing.
-    async fn workloads(&self) -> Result<Json<RebootOutlook>, Error> {
+    async fn predict_reboot_impact(&self) -> Result<Json<RebootOutlook>, Error> {
         json_reply(&or_dbus_failed_error(
             outlook::predict_all_workloads_after_reboot(&self.context).await,
         )?)
@@ -408,7 +421,7 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, because querying the `gone.d` programs changes nothing.
-    async fn gone(
+    async fn ask_if_machine_is_gone(
         &self,
         node: &str,
         name: &str,
@@ -424,7 +437,7 @@ impl ExecutorMethods for AuthorizedCall {
         )
     }
 
-    async fn restart_stale(&self, plan: &str) -> Result<Json<StaleUnitsReport>, Error> {
+    async fn restart_stale_services(&self, plan: &str) -> Result<Json<StaleUnitsReport>, Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.workloads_lock.lock().await;
         json_reply(&or_dbus_failed_error(
@@ -432,7 +445,7 @@ impl ExecutorMethods for AuthorizedCall {
         )?)
     }
 
-    async fn restore(&self, grace_secs: u64) -> Result<Json<Vec<String>>, Error> {
+    async fn restore_workloads(&self, grace_secs: u64) -> Result<Json<Vec<String>>, Error> {
         let grace = Duration::from_secs(grace_secs);
         if grace > MAX_WORKLOAD_RESTORE_GRACE {
             return Err(Error::InvalidArgument(format!(
@@ -446,13 +459,17 @@ impl ExecutorMethods for AuthorizedCall {
         json_reply(&restored)
     }
 
-    async fn restore_again(&self) -> Result<Json<Vec<String>>, Error> {
+    async fn retry_workload_restore(&self) -> Result<Json<Vec<String>>, Error> {
         let _guard = self.workloads_lock.lock().await;
         baseline::repair_failing_engines(&self.context).await;
         json_reply(&or_dbus_failed_error(restore::retry_workload_restore(&self.context).await)?)
     }
 
-    async fn verify(&self, plan: &str, or_undone: bool) -> Result<Json<HealthReport>, Error> {
+    async fn verify_health_and_versions(
+        &self,
+        plan: &str,
+        or_undone: bool,
+    ) -> Result<Json<HealthReport>, Error> {
         let plan = parse_optional_plan_id(plan)?;
         let cycle =
             if or_undone { RecreateCycleStatus::Failed } else { RecreateCycleStatus::Running };
@@ -493,17 +510,17 @@ impl ExecutorMethods for AuthorizedCall {
         json_reply(&report)
     }
 
-    async fn awaited(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
+    async fn still_starting_workloads(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
         json_reply(&or_dbus_failed_error(
             verify::list_still_starting_workloads(&self.context).await,
         )?)
     }
 
-    async fn at_work(&self) -> Result<Json<Vec<String>>, Error> {
+    async fn running_jobs(&self) -> Result<Json<Vec<String>>, Error> {
         json_reply(&or_dbus_failed_error(verify::busy_workloads(&self.context).await)?)
     }
 
-    async fn confirm(&self, plan: &str) -> Result<(), Error> {
+    async fn confirm_update(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_optional_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
         if let Some(plan) = &plan {
@@ -527,7 +544,11 @@ impl ExecutorMethods for AuthorizedCall {
         Ok(())
     }
 
-    async fn reboot(&self, boot_id: &str, by_hand: bool) -> Result<Json<RebootReport>, Error> {
+    async fn request_reboot(
+        &self,
+        boot_id: &str,
+        by_hand: bool,
+    ) -> Result<Json<RebootReport>, Error> {
         let boot_id = validate_boot_id(boot_id)?;
         let _guard = self.workloads_lock.lock().await;
         let requester =

@@ -98,7 +98,7 @@ impl SystemPathLayout {
     /// Returns the directory of symlinks to the private package lists, without those of broken
     /// sources. It exists only while a source is broken.
     #[must_use]
-    pub fn working_source_lists_dir(&self) -> PathBuf {
+    pub fn package_lists_without_broken_sources_dir(&self) -> PathBuf {
         self.state.join("current-lists")
     }
 
@@ -112,7 +112,7 @@ impl SystemPathLayout {
     /// Returns the private sources.list, which adds a channel release's repositories to the
     /// system's own. It exists only if the release has any.
     #[must_use]
-    pub fn sources_list_path(&self) -> PathBuf {
+    pub fn channel_sources_list_path(&self) -> PathBuf {
         self.state.join("sources.list")
     }
 

@@ -43,7 +43,7 @@ pub(super) async fn fetch_channel_if_followed(
 ) -> Result<Option<PacerResponse>, EffectError> {
     let Some(channel) = &context.channel else { return Ok(None) };
     let release_state: NodeReleaseState = parse_executor_response(
-        &call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.releases()).await?,
+        &call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.channel_release_state()).await?,
     )?;
     let node = ChannelNodeFacts::from_release_state(
         &release_state,

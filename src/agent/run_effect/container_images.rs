@@ -35,7 +35,7 @@ pub(super) fn start_container_pull(context: &EffectContext, executor: ExecutorPr
     let Ok(guard) = Arc::clone(&context.pull_lock).try_lock_owned() else { return };
     tokio::spawn(async move {
         let _guard = guard;
-        let report = call_with_timeout(CONTAINER_PULL_TIMEOUT, executor.pull_images())
+        let report = call_with_timeout(CONTAINER_PULL_TIMEOUT, executor.pull_container_images())
             .await
             .and_then(|response| parse_executor_response(&response));
         let failed = |error| ImagePullReport {

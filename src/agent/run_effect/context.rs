@@ -156,7 +156,7 @@ impl EffectContext {
         let watch = async {
             loop {
                 tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
-                let response = executor.progress(plan.as_str()).await;
+                let response = executor.plan_progress(plan.as_str()).await;
                 if let Ok(Ok(progress)) = response.map(|response| response.parse()) {
                     let _ = self.inputs.send(DriverInput::Progress(progress));
                 }
@@ -182,7 +182,7 @@ impl EffectContext {
                 tokio::time::sleep((self.stalled_after / 4).min(MAX_HUNG_SCRIPT_POLL_INTERVAL))
                     .await;
                 // An executor from before an upgrade lacks the method.
-                let Ok(response) = executor.running_script().await else { continue };
+                let Ok(response) = executor.running_maintainer_script().await else { continue };
                 let (script, now) = (response.parse().unwrap_or(None), read_clocks());
                 watch = script
                     .map(|script| MaintainerScriptWatch::with_sample(watch.take(), script, now));

@@ -226,7 +226,11 @@ async fn query_plan_or_reboot_refusal(
     plan: &str,
 ) -> Result<Option<String>, ExecutorCallError> {
     parse_executor_response(
-        &call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.against(plan)).await?,
+        &call_with_timeout(
+            QUICK_EXECUTOR_CALL_TIMEOUT,
+            executor.find_install_or_reboot_blocker(plan),
+        )
+        .await?,
     )
 }
 
@@ -247,7 +251,7 @@ async fn find_config_test_refusal(
 /// upgrade may lack the method, which counts as no work.
 async fn find_work_blocking_disruption(context: &EffectContext) -> Evidence {
     let query = async {
-        let call = context.executor_proxy().await?.at_work().await;
+        let call = context.executor_proxy().await?.running_jobs().await;
         if call.as_ref().is_err_and(is_unknown_method) {
             return Ok(Vec::new());
         }
@@ -338,7 +342,11 @@ async fn warn_users(context: &EffectContext, notice: Duration) -> Result<(), Eff
             Evidence::Unknown { why } => warn!("cannot determine who is logged in: {why}"),
         }
         let executor = context.executor_proxy().await?;
-        call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.announce(left.as_secs())).await?;
+        call_with_timeout(
+            QUICK_EXECUTOR_CALL_TIMEOUT,
+            executor.warn_logged_in_users(left.as_secs()),
+        )
+        .await?;
         let pause = if left > FINAL_USER_WARNING_PERIOD {
             left.div_f32(2.0).max(FINAL_USER_WARNING_PERIOD)
         } else {
@@ -378,7 +386,9 @@ async fn hand_over_etcd_leadership(store: &SlotStore) {
 pub(super) async fn postpone_if_workloads_starting(
     executor: &ExecutorProxy<'_>,
 ) -> Result<Option<EffectOutcome>, EffectError> {
-    let call = tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.awaited()).await;
+    let call =
+        tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.still_starting_workloads())
+            .await;
     let starting: Vec<StartingWorkload> = match call {
         Err(_) => return Err(EffectError::StartingWorkloadsUnknown),
         Ok(Err(error)) if is_unknown_method(&error) => return Ok(None),
@@ -412,13 +422,16 @@ pub(super) async fn run_hooks_and_reboot(
         None => {
             call_with_timeout(
                 QUICK_EXECUTOR_CALL_TIMEOUT,
-                executor.reboot(&boot, cause == RebootCause::Admin),
+                executor.request_reboot(&boot, cause == RebootCause::Admin),
             )
             .await?
         }
         Some(plan) => {
-            call_with_timeout(APPLY_AT_BOOT_TIMEOUT, executor.apply_at_boot(plan.as_str(), &boot))
-                .await?
+            call_with_timeout(
+                APPLY_AT_BOOT_TIMEOUT,
+                executor.install_plan_at_boot(plan.as_str(), &boot),
+            )
+            .await?
         }
     };
     let report: RebootReport = parse_executor_response(&response)?;

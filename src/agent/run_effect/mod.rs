@@ -392,7 +392,9 @@ async fn check_for_updates(context: EffectContext, last: LastUpdateResult) -> Ef
     };
     let paced = JsonOrEmpty::new(paced.as_ref())?;
     let response =
-        match call_with_timeout(UPDATE_CHECK_TIMEOUT, executor.check(verified, paced)).await {
+        match call_with_timeout(UPDATE_CHECK_TIMEOUT, executor.check_for_updates(verified, paced))
+            .await
+        {
             Ok(response) => response,
             Err(error) => return Err(update_check_error(error, fetch_error)),
         };
@@ -424,7 +426,8 @@ fn update_check_error(error: ExecutorCallError, fetch_error: Option<EffectError>
 }
 
 async fn record_workloads(context: EffectContext) -> EffectResult {
-    call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record()).await?;
+    call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record_workloads())
+        .await?;
     Ok(EffectOutcome::Recorded)
 }
 
@@ -432,7 +435,7 @@ async fn record_workloads(context: EffectContext) -> EffectResult {
 async fn install_update_plan(context: EffectContext, plan: PlanId) -> EffectResult {
     let executor = context.executor_proxy().await?;
     let outcome = parse_apply_outcome(
-        context.run_with_progress(&executor, &plan, executor.apply(plan.as_str())).await,
+        context.run_with_progress(&executor, &plan, executor.install_plan(plan.as_str())).await,
     )?;
     if matches!(outcome, EffectOutcome::PackagesFailed(_)) {
         // This kind of failure does not halt the group, which is where the on-failure hooks
@@ -447,7 +450,9 @@ async fn install_update_plan(context: EffectContext, plan: PlanId) -> EffectResu
 async fn finish_apply_at_boot(context: EffectContext, plan: PlanId) -> EffectResult {
     let executor = context.executor_proxy().await?;
     parse_apply_outcome(
-        context.run_with_progress(&executor, &plan, executor.finish(plan.as_str())).await,
+        context
+            .run_with_progress(&executor, &plan, executor.finish_install_after_boot(plan.as_str()))
+            .await,
     )
 }
 
@@ -472,11 +477,15 @@ async fn roll_back_update_plan(context: EffectContext, plan: PlanId) -> EffectRe
     // For a requested rollback, the preflight has already waited for services that are still
     // starting.
     let response = if context.cycle.rollback {
-        context.run_with_progress(&executor, &plan, executor.roll_back(plan.as_str())).await
+        context
+            .run_with_progress(&executor, &plan, executor.roll_back_confirmed_plan(plan.as_str()))
+            .await
     } else if let Some(awaited) = disruption::postpone_if_workloads_starting(&executor).await? {
         return Ok(awaited);
     } else {
-        context.run_with_progress(&executor, &plan, executor.undo(plan.as_str())).await
+        context
+            .run_with_progress(&executor, &plan, executor.roll_back_failed_plan(plan.as_str()))
+            .await
     };
     let RollbackReply { report, notes, log } =
         parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?;
@@ -509,7 +518,7 @@ async fn restore_workloads(
     // healthy, and recreating them with newer images.
     let limit = grace + Duration::from_secs(3600);
     let restored = parse_executor_response(
-        &call_with_timeout(limit, executor.restore(grace.as_secs())).await?,
+        &call_with_timeout(limit, executor.restore_workloads(grace.as_secs())).await?,
     )?;
     // A post-boot hook that fails stays pending, and the node counts as unhealthy until it
     // succeeds.
@@ -523,8 +532,11 @@ async fn restart_stale_services(
     executor: &ExecutorProxy<'_>,
     plan: &PlanId,
 ) -> Result<Option<StaleUnitsReport>, ExecutorCallError> {
-    let call =
-        tokio::time::timeout(SERVICE_RESTART_TIMEOUT, executor.restart_stale(plan.as_str())).await;
+    let call = tokio::time::timeout(
+        SERVICE_RESTART_TIMEOUT,
+        executor.restart_stale_services(plan.as_str()),
+    )
+    .await;
     match call {
         Err(_) => Err(ExecutorCallError::Timeout(SERVICE_RESTART_TIMEOUT)),
         Ok(Err(error)) if is_unknown_method(&error) => Ok(None),
@@ -552,10 +564,14 @@ async fn verify_health(
         // Try again to start the workloads that were still down at the last health check. The
         // result is ignored: the check below finds anything that stays down, and an executor from
         // before an upgrade lacks the method.
-        let _ = call_with_timeout(HEALTH_CHECK_TIMEOUT, executor.restore_again()).await;
+        let _ = call_with_timeout(HEALTH_CHECK_TIMEOUT, executor.retry_workload_restore()).await;
     }
     let mut report: HealthReport = parse_executor_response(
-        &call_with_timeout(HEALTH_CHECK_TIMEOUT, executor.verify(plan, accept_rollback)).await?,
+        &call_with_timeout(
+            HEALTH_CHECK_TIMEOUT,
+            executor.verify_health_and_versions(plan, accept_rollback),
+        )
+        .await?,
     )?;
     report.failing.extend(context.run_hooks(HookPoint::PostBoot).await?);
     Ok(EffectOutcome::Verified(report))
@@ -563,8 +579,11 @@ async fn verify_health(
 
 async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectResult {
     let plan = plan.as_ref().map_or("", PlanId::as_str);
-    call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, context.executor_proxy().await?.confirm(plan))
-        .await?;
+    call_with_timeout(
+        QUICK_EXECUTOR_CALL_TIMEOUT,
+        context.executor_proxy().await?.confirm_update(plan),
+    )
+    .await?;
     context.publish_canary_versions_or_log(LastUpdateResult::Good).await;
     Ok(EffectOutcome::Confirmed)
 }

@@ -24,7 +24,8 @@ const EXECUTOR_IDLE_EXIT_WAIT: Duration = Duration::from_secs(35);
 /// half-way.
 pub(super) async fn repair_unfinished_packages(context: EffectContext) -> EffectResult {
     let executor = context.executor_proxy().await?;
-    let repaired = context.run_with_hung_script_watch(&executor, executor.repair()).await;
+    let repaired =
+        context.run_with_hung_script_watch(&executor, executor.repair_unfinished_packages()).await;
     repaired.map_err(ExecutorCallError::Reply)?;
     query_reboot_needed(context).await
 }
@@ -55,7 +56,8 @@ impl EffectContext {
     ) -> Result<zbus::Result<Json<UnfinishedPackages>>, ExecutorCallError> {
         let executor = self.executor_proxy().await?;
         let response =
-            tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.unfinished()).await;
+            tokio::time::timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.unfinished_package_work())
+                .await;
         response.map_err(|_| ExecutorCallError::Timeout(QUICK_EXECUTOR_CALL_TIMEOUT))
     }
 }

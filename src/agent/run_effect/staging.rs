@@ -47,7 +47,7 @@ pub(super) async fn stage_update_plan(
         if let Some(image) = &image {
             download_system_image(&context, &executor, &plan, image).await?;
         }
-        call_with_timeout(UPDATE_STAGING_TIMEOUT, executor.stage(plan.as_str()))
+        call_with_timeout(UPDATE_STAGING_TIMEOUT, executor.stage_plan(plan.as_str()))
             .await
             .map_err(EffectError::Call)
     };
@@ -66,7 +66,11 @@ async fn download_system_image(
     let Some(followed) = &context.channel else { return Ok(()) };
     let (index, path) = channel::fetch_chunk_index(context, followed, image).await?;
     let missing = parse_executor_response(
-        &call_with_timeout(MISSING_CHUNKS_QUERY_TIMEOUT, executor.lacks(plan.as_str())).await?,
+        &call_with_timeout(
+            MISSING_CHUNKS_QUERY_TIMEOUT,
+            executor.missing_image_chunks(plan.as_str()),
+        )
+        .await?,
     )?;
     let MissingImageData::Chunks(runs) = missing else { return Ok(()) };
     let remote = channel::channel_mirror_transport(context, followed)?;
@@ -81,7 +85,7 @@ async fn download_system_image(
     };
     let receiving = call_with_timeout(
         UPDATE_STAGING_TIMEOUT,
-        executor.take_image(plan.as_str(), OwnedFd::from(receiver).into()),
+        executor.receive_image_chunks(plan.as_str(), OwnedFd::from(receiver).into()),
     );
     match tokio::join!(sending, receiving) {
         (Ok(bytes), Ok(())) => {

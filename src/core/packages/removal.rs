@@ -34,7 +34,7 @@ pub enum PackageRemovalObstacle {
     /// The package is lockkeeper itself.
     #[error("it is needed to update this machine")]
     Lockkeeper,
-    /// The package matches a glob in `packages.deny`.
+    /// The package must not be removed, because it matches a glob in `packages.deny`.
     #[error("packages.deny names it")]
     Denied,
     /// `packages.allow` is set, and the package matches none of its globs.

@@ -248,7 +248,8 @@ fn parse_template_pipeline(
     }
 }
 
-/// Parses commands up to the end of the action or a `)`. Also returns whether a `)` ended them.
+/// Parses the `|`-separated commands of a template pipeline, up to the closing `}}` or a `)`. Also
+/// returns whether a `)` ended them.
 fn parse_pipeline_commands(
     tokens: &mut Peekable<impl Iterator<Item = TemplateToken>>,
 ) -> Result<(Pipeline, bool), TemplateErrorKind> {

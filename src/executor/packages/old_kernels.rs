@@ -71,7 +71,7 @@ pub async fn list_obsolete_kernels(
 /// Starts removing old kernels in the background after a successful cycle. Failures are only
 /// logged, because the node is healthy either way.
 pub async fn clean_up_kernels(context: &ExecutorContext, bus: &Connection) {
-    match confirm_running_kernel(&context.layout) {
+    match record_running_kernel_as_known_good(&context.layout) {
         Ok(true) if is_kernel_removal_enabled(context) => start_kernel_removal_unit(bus).await,
         Ok(_) => {}
         Err(error) => tracing::warn!("cannot remove old kernels: {}", format_error_chain(&error)),
@@ -91,7 +91,9 @@ fn is_kernel_removal_enabled(context: &ExecutorContext) -> bool {
 
 /// Records that the node is healthy on the running kernel. Returns whether the previous kernel is
 /// known.
-pub fn confirm_running_kernel(layout: &SystemPathLayout) -> Result<bool, PackageError> {
+pub fn record_running_kernel_as_known_good(
+    layout: &SystemPathLayout,
+) -> Result<bool, PackageError> {
     let running = running_kernel_release();
     let Some(known) = KernelHistory::load(layout)? else {
         KernelHistory::new(&running).store(layout)?;

@@ -185,7 +185,8 @@ pub(crate) async fn attribute_failures_to_packages(
         errors.push((unit.clone(), last_journal_error_of_unit(context, unit).await));
     }
     for BaselineViolation { fact, text } in violations {
-        // A slow service opens its port late, without any error.
+        // Only failed probes count toward `fail_fast`, not closed ports: a slow service may just
+        // open its port late.
         let is_changed =
             fact.is_probed() && changed.iter().any(|unit| fact.owning_workload() == Some(unit));
         if is_changed || fact.engine().is_some() {

@@ -18,7 +18,7 @@ impl ImageSlots {
             return Ok(None);
         };
         if let Err(error) = self.load_slot_kernel(name).await {
-            self.clear_unstarted_trial(name)?;
+            self.clear_trial_record_if_never_booted(name)?;
             return Err(error);
         }
         Ok(Some(format!(
@@ -63,7 +63,7 @@ impl ImageSlots {
             return Ok(());
         }
         HostCommand::new(kexec::KEXEC_PROGRAM).args(kexec::KEXEC_UNLOAD_ARGS).output().await?;
-        self.clear_unstarted_trial(name)
+        self.clear_trial_record_if_never_booted(name)
     }
 }
 

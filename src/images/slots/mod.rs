@@ -179,7 +179,7 @@ impl ImageSlots {
         }
         if let Some(other) = boot_state.one_shot.filter(|other| *other != name) {
             // The other slot was armed but will not boot now, so do not count that as a trial.
-            self.clear_unstarted_trial(other)?;
+            self.clear_trial_record_if_never_booted(other)?;
         }
         self.sync_to_disk()
     }
@@ -234,7 +234,7 @@ impl ImageSlots {
         ])?;
         self.sync_to_disk()?;
         if let Some(name) = one_shot {
-            self.clear_unstarted_trial(name)?;
+            self.clear_trial_record_if_never_booted(name)?;
         }
         Ok("the machine's own system is the default again, starting with the next boot".to_owned())
     }

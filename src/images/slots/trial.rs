@@ -212,14 +212,17 @@ impl ImageSlots {
         if let Some(location) = self.locate_image(image)?
             && !location.is_running
         {
-            self.clear_unstarted_trial(location.name)?;
+            self.clear_trial_record_if_never_booted(location.name)?;
         }
         Ok("the trial boot is cancelled".to_owned())
     }
 
     /// Clears the trial record of a slot that was armed but never booted. The caller must have
     /// disarmed the boot loader first.
-    pub(super) fn clear_unstarted_trial(&self, name: ImageSlotName) -> Result<(), ImageSlotError> {
+    pub(super) fn clear_trial_record_if_never_booted(
+        &self,
+        name: ImageSlotName,
+    ) -> Result<(), ImageSlotError> {
         if self.storage.read_slot(name)?.initrd_log.is_empty() {
             self.storage.clear_trial(name)?;
         }

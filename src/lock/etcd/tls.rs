@@ -48,7 +48,8 @@ pub(super) async fn diagnose_tls_problem(url: &str, config: ClientConfig) -> Opt
     classify_tls_error(&error)
 }
 
-/// Returns whether the server at `url` uses TLS.
+/// Tries a TLS handshake with the server at `url`, whatever the URL's scheme, and returns whether
+/// it answers in TLS.
 pub(super) async fn server_uses_tls(url: &str) -> bool {
     let Ok(builder) = certificates::rustls_config_builder() else { return false };
     let config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();

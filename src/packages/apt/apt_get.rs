@@ -24,7 +24,7 @@ fn with_common_apt_options(command: HostCommand) -> HostCommand {
 /// Returns the directory of the package lists that updates may come from, which excludes the stale
 /// lists of broken sources.
 pub(super) fn usable_package_lists_dir(layout: &SystemPathLayout) -> PathBuf {
-    Some(layout.working_source_lists_dir())
+    Some(layout.package_lists_without_broken_sources_dir())
         .filter(|dir| dir.exists())
         .unwrap_or_else(|| layout.package_lists_dir())
 }
@@ -39,10 +39,10 @@ pub fn apt_command_with_private_lists(layout: &SystemPathLayout, name: &str) -> 
         name,
         &config_path::private_lists_apt_config_path(layout),
     ));
-    if layout.sources_list_path().exists() {
+    if layout.channel_sources_list_path().exists() {
         command = with_apt_options(
             command,
-            &[("Dir::Etc::SourceList", layout.sources_list_path().display().to_string())],
+            &[("Dir::Etc::SourceList", layout.channel_sources_list_path().display().to_string())],
         );
     }
     if layout.valid_sources_dir().exists() {

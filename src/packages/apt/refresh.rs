@@ -32,7 +32,7 @@ pub(super) async fn refresh_private_apt_lists(
     for dir in [layout.package_lists_dir(), layout.empty_archives_dir()] {
         durable::create_dir(&dir)?;
     }
-    durable::remove_file_or_dir(&layout.working_source_lists_dir())?;
+    durable::remove_file_or_dir(&layout.package_lists_without_broken_sources_dir())?;
     let mut broken = BrokenSources::default();
     let sources = read_valid_apt_sources(layout, &mut broken).await?;
     config::write_apt_config_files(layout, &sources).await?;

@@ -21,7 +21,11 @@ pub(super) async fn list_sources_files(
 ) -> Result<Vec<PathBuf>, AptError> {
     let keys = ["Dir::Etc::SourceList/f", "Dir::Etc::SourceParts/d"];
     let [main, parts] = program::query_apt_config_paths(layout, keys).await?;
-    let main = if layout.sources_list_path().exists() { layout.sources_list_path() } else { main };
+    let main = if layout.channel_sources_list_path().exists() {
+        layout.channel_sources_list_path()
+    } else {
+        main
+    };
     let parts =
         if layout.valid_sources_dir().exists() { layout.valid_sources_dir() } else { parts };
     let entries = fs::read_dir(&parts).into_iter().flatten().flatten();
@@ -49,7 +53,7 @@ pub(super) async fn hide_sources_files(
 /// Returns the name under which the administrator knows a sources file, which may be lockkeeper's
 /// link to it or copy of it.
 pub(super) fn original_sources_file_name(layout: &SystemPathLayout, file: &Path) -> String {
-    if file == layout.sources_list_path() {
+    if file == layout.channel_sources_list_path() {
         return "sources.list or the channel's release".to_owned();
     }
     let target = fs::read_link(file).ok().filter(|_| file.starts_with(layout.valid_sources_dir()));

@@ -16,7 +16,7 @@ pub async fn set_extra_sources(
     layout: &SystemPathLayout,
     archives: &[String],
 ) -> Result<(), AptError> {
-    let private_copy = layout.sources_list_path();
+    let private_copy = layout.channel_sources_list_path();
     durable::remove_file_or_dir(&private_copy)?;
     if archives.is_empty() {
         return Ok(());

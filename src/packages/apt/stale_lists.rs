@@ -33,9 +33,11 @@ pub(super) async fn hide_stale_lists(
         let plain = file.with_extension("");
         stale.iter().any(|target| target.list == file || target.list == plain)
     };
-    durable::link_files(&layout.package_lists_dir(), &layout.working_source_lists_dir(), |file| {
-        !is_stale(file)
-    })?;
+    durable::link_files(
+        &layout.package_lists_dir(),
+        &layout.package_lists_without_broken_sources_dir(),
+        |file| !is_stale(file),
+    )?;
     apt_get::remove_private_apt_cache(layout)?;
     Ok(before)
 }

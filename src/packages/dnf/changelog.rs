@@ -68,18 +68,19 @@ pub async fn staged_rpms_depending_on(
     let is_staged = |package: &&PackageChange| changes.rpm_path(package).exists();
     let target = plan.packages.iter().filter(is_staged).filter(|package| package.name == name);
     let provided =
-        query_rpm_files(layout, &changes, "[%{PROVIDENAME}\\n]", target.collect()).await?;
+        query_staged_rpm_metadata(layout, &changes, "[%{PROVIDENAME}\\n]", target.collect())
+            .await?;
     let provided: BTreeSet<&str> = provided.lines().chain([name]).collect();
     let others = plan.packages.iter().filter(is_staged).filter(|package| package.name != name);
     let needs = "[%{=NAME}\\t%{REQUIRENAME}\\n][%{=NAME}\\t%{RECOMMENDNAME}\\n]";
-    let needs = query_rpm_files(layout, &changes, needs, others.collect()).await?;
+    let needs = query_staged_rpm_metadata(layout, &changes, needs, others.collect()).await?;
     let names = needs.lines().filter_map(|line| line.split_once('\t'));
     let names = names.filter(|(_, needed)| provided.contains(needed)).map(|(name, _)| name);
     Ok(names.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect())
 }
 
 /// Queries the staged rpm files of `packages` with the rpm query format `format`.
-async fn query_rpm_files(
+async fn query_staged_rpm_metadata(
     layout: &SystemPathLayout,
     changes: &RpmChangeset,
     format: &str,

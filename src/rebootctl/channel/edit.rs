@@ -85,8 +85,8 @@ pub(super) async fn add_release_to_channel(
     ))
 }
 
-/// Returns the release set of the system that an image is built for, and adds an empty set if there
-/// is none yet.
+/// Returns the release's entry (packages and image) for the distribution, codename and architecture
+/// that the image is built for. Adds an empty entry if there is none.
 async fn find_or_add_release_set_for_image<'a>(
     sets: &'a mut Vec<ReleaseSystemSet>,
     system: Option<&str>,

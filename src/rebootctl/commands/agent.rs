@@ -23,14 +23,14 @@ use crate::{
 };
 
 pub async fn show_agent_explanation(output: OutputFormat) -> Result<u8, CliError> {
-    let doc = agent_status_proxy().await?.explain().await?.parse()?;
+    let doc = agent_status_proxy().await?.explain_agent_state().await?.parse()?;
     output.print(&doc, |doc| render::format_explanation(doc, clock::wall_clock_now()))
 }
 
 pub async fn check_for_updates(output: OutputFormat) -> Result<u8, CliError> {
     let control = agent_control_proxy().await?;
     let response = tokio::select! {
-        response = control.check() => response?,
+        response = control.check_and_stage_updates() => response?,
         never = draw_progress_bar_forever() => return never,
     };
     clear_progress_line();
@@ -69,7 +69,7 @@ pub async fn show_update_plan(output: OutputFormat) -> Result<u8, CliError> {
 async fn with_plan_details(doc: CheckAndStageDoc) -> CheckAndStageDoc {
     let Some(plan) = &doc.staged else { return doc };
     let details = async {
-        let response = agent_status_proxy().await?.details().await?;
+        let response = agent_status_proxy().await?.staged_plan_details().await?;
         Ok::<_, CliError>(response.parse()?)
     };
     let details = details.await.ok().flatten().filter(|details| details.id == plan.id);
@@ -78,7 +78,7 @@ async fn with_plan_details(doc: CheckAndStageDoc) -> CheckAndStageDoc {
 
 /// Prints the changelogs of the staged packages, or only that of `package` if it is not empty.
 pub async fn show_changelogs(package: &str, output: OutputFormat) -> Result<u8, CliError> {
-    let response = agent_control_proxy().await?.changelogs(package).await?;
+    let response = agent_control_proxy().await?.staged_changelogs(package).await?;
     let found = response.parse()?;
     if found.is_empty() {
         return Err(CliError::Failed(format!("{package} is not staged")));
@@ -88,13 +88,13 @@ pub async fn show_changelogs(package: &str, output: OutputFormat) -> Result<u8, 
 
 /// Prints what a reboot would do to each running service and container.
 pub async fn show_workloads(output: OutputFormat) -> Result<u8, CliError> {
-    let doc = agent_control_proxy().await?.workloads().await?.parse()?;
+    let doc = agent_control_proxy().await?.predict_reboot_impact().await?.parse()?;
     output.print(&doc, render::format_workloads)?;
     Ok(u8::from(!doc.blocking.is_empty()))
 }
 
 pub async fn request_update_installation() -> Result<u8, CliError> {
-    agent_control_proxy().await?.apply().await?;
+    agent_control_proxy().await?.request_install_now().await?;
     print_text(
         "installation requested; `rebootctl watch` shows its progress, `rebootctl explain` shows what it is \
             waiting for, `rebootctl cancel` cancels it\n",
@@ -116,7 +116,7 @@ impl RebootTiming {
 }
 
 pub(super) async fn request_reboot(start: RebootTiming) -> Result<u8, CliError> {
-    agent_control_proxy().await?.reboot(start == RebootTiming::Now).await?;
+    agent_control_proxy().await?.request_reboot(start == RebootTiming::Now).await?;
     print_text(
         "reboot requested; `rebootctl explain` shows what it is waiting for, `rebootctl cancel` cancels it\n",
     )
@@ -140,7 +140,7 @@ pub(crate) async fn print_agent_config_notes() -> Result<(), CliError> {
 
 /// Requests a reboot that installs nothing, to test which workloads survive it.
 pub(super) async fn request_rehearsal_reboot(start: RebootTiming) -> Result<u8, CliError> {
-    agent_control_proxy().await?.rehearse(start == RebootTiming::Now).await?;
+    agent_control_proxy().await?.request_reboot_rehearsal(start == RebootTiming::Now).await?;
     print_text(
         "reboot rehearsal requested; `rebootctl explain` shows what it is waiting for and, after the reboot, \
             which workloads did not come back; `rebootctl cancel` cancels it\n",
@@ -152,19 +152,19 @@ pub async fn accept_failed_machine_state(
     request: AcceptFailuresRequest,
     output: OutputFormat,
 ) -> Result<u8, CliError> {
-    let response = agent_control_proxy().await?.accept(Json::new(&request)?).await?;
+    let response = agent_control_proxy().await?.accept_failures(Json::new(&request)?).await?;
     let doc = response.parse()?;
     output.print(&doc, render::format_accepted_failures)
 }
 
 pub(crate) async fn cancel_reboot_or_rollback() -> Result<u8, CliError> {
-    agent_control_proxy().await?.cancel().await?;
+    agent_control_proxy().await?.cancel_requested_cycle().await?;
     Ok(0)
 }
 
 /// Allows a failed or rolled-back update to be tried again.
 pub async fn allow_update_retry(name: &str, output: OutputFormat) -> Result<u8, CliError> {
-    let lift = agent_control_proxy().await?.allow(name).await?.parse()?;
+    let lift = agent_control_proxy().await?.allow_denied_updates(name).await?.parse()?;
     output.print(&lift, |lift| format!("allowed again: {}\n", lift.descriptions().join(", ")))
 }
 
@@ -174,7 +174,7 @@ pub async fn watch_update_progress() -> Result<u8, CliError> {
     let terminal = io::stdout().is_terminal();
     let mut shown = String::new();
     loop {
-        let progress = status.progress().await?.parse()?;
+        let progress = status.plan_progress().await?.parse()?;
         let line = match &progress {
             Some(progress) => render::format_progress_bar(progress),
             None => "nothing is being staged or installed".to_owned(),
@@ -202,7 +202,7 @@ async fn draw_progress_bar_forever() -> Result<u8, CliError> {
     }
     let status = agent_status_proxy().await?;
     loop {
-        let response = status.progress().await;
+        let response = status.plan_progress().await;
         if let Ok(Ok(Some(progress))) = response.map(|response| response.parse()) {
             let _ = write!(
                 io::stderr(),

@@ -102,7 +102,7 @@ impl LockConnection {
         let group = self.group_or_default(group);
         let Self::Store(store) = self else {
             let change = Json::new(change)?;
-            let response = agent_control_proxy().await?.admin(group, change).await;
+            let response = agent_control_proxy().await?.change_lock_group(group, change).await;
             let response = response.map_err(|error| CliError::from(error).on_one_line())?;
             return Ok(response.parse()?);
         };
@@ -120,7 +120,7 @@ impl LockConnection {
     /// Returns the records of all nodes, by node id.
     pub async fn fetch_node_records(&self) -> Result<BTreeMap<String, NodeRecord>, CliError> {
         match self {
-            Self::Agent => Ok(agent_status_proxy().await?.nodes().await?.parse()?),
+            Self::Agent => Ok(agent_status_proxy().await?.node_records().await?.parse()?),
             Self::Store(store) => Ok(store.node_records().await?),
         }
     }
@@ -130,7 +130,7 @@ impl LockConnection {
         if let Self::Store(store) = self {
             return Ok(store.read_fleet().await?);
         }
-        match agent_status_proxy().await?.fleet().await {
+        match agent_status_proxy().await?.fleet_overview().await {
             // The running agent predates the `Fleet` method: it has not been restarted since an
             // upgrade.
             Err(error) if is_unknown_method(&error) => {
@@ -150,9 +150,14 @@ impl LockConnection {
     pub(crate) async fn notification_problems(&self) -> Vec<String> {
         let query = async {
             match self {
-                Self::Agent => {
-                    agent_status_proxy().await.ok()?.message_problems().await.ok()?.parse().ok()
-                }
+                Self::Agent => agent_status_proxy()
+                    .await
+                    .ok()?
+                    .notification_delivery_problems()
+                    .await
+                    .ok()?
+                    .parse()
+                    .ok(),
                 Self::Store(store) => notify::delivery_problems(store, None).await.ok(),
             }
         };
@@ -166,7 +171,9 @@ impl LockConnection {
     ) -> Result<Vec<LockHistoryEntry>, CliError> {
         let group = self.group_or_default(group);
         match self {
-            Self::Agent => Ok(agent_status_proxy().await?.history(group).await?.parse()?),
+            Self::Agent => {
+                Ok(agent_status_proxy().await?.lock_group_history(group).await?.parse()?)
+            }
             Self::Store(store) => Ok(store.group_history(group).await?),
         }
     }
@@ -229,7 +236,7 @@ pub(crate) fn format_etcd_credential_options(
 
 /// Fetches the local agent's status.
 pub async fn fetch_local_agent_status() -> Result<AgentStatusDoc, CliError> {
-    Ok(agent_status_proxy().await?.status().await?.parse()?)
+    Ok(agent_status_proxy().await?.agent_status().await?.parse()?)
 }
 
 fn select_lock_of_group(locks: Vec<LockGroupDoc>, group: &str) -> Result<LockGroupDoc, CliError> {

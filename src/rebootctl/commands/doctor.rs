@@ -316,7 +316,7 @@ async fn query_agent_clock_and_outlook()
 /// `None` on any error: only root and the group `lockkeeper` may call this, and an unresponsive
 /// agent is a separate finding.
 async fn fetch_reboot_outlook(bus: &zbus::Connection) -> Option<RebootOutlook> {
-    let outlook = ControlProxy::new(bus).await.ok()?.workloads().await.ok()?;
+    let outlook = ControlProxy::new(bus).await.ok()?.predict_reboot_impact().await.ok()?;
     outlook.parse().ok()
 }
 
@@ -324,7 +324,7 @@ async fn fetch_reboot_outlook(bus: &zbus::Connection) -> Option<RebootOutlook> {
 /// version could not be saved.
 async fn packages_without_rollback() -> Option<Vec<String>> {
     let bus = zbus::Connection::system().await.ok()?;
-    let details = StatusProxy::new(&bus).await.ok()?.details().await.ok()?;
+    let details = StatusProxy::new(&bus).await.ok()?.staged_plan_details().await.ok()?;
     Some(details.parse().ok()??.without_rollback)
 }
 
@@ -356,7 +356,7 @@ fn unrunnable_health_checks(
 
 async fn fetch_agent_status(bus: &zbus::Connection) -> Result<AgentStatusDoc, String> {
     let proxy = StatusProxy::new(bus).await.map_err(|error| format_error_chain(&error))?;
-    let response = proxy.status().await.map_err(|error| CliError::from(error).to_string())?;
+    let response = proxy.agent_status().await.map_err(|error| CliError::from(error).to_string())?;
     response.parse().map_err(|error| CliError::from(error).to_string())
 }
 

@@ -123,7 +123,7 @@ pub async fn print_metrics() -> Result<u8, CliError> {
 /// Has the agent send a test notification, so that the test runs as the same user and in the same
 /// sandbox as real ones.
 pub async fn send_test_notification() -> Result<u8, CliError> {
-    let results = agent_control_proxy().await?.notify_test().await?.parse()?;
+    let results = agent_control_proxy().await?.send_test_notification().await?.parse()?;
     for result in &results {
         print_text(&format!("{result}\n"))?;
     }

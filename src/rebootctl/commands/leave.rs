@@ -66,7 +66,7 @@ pub async fn run_leave_command(root: &Path) -> Result<u8, CliError> {
     let stop_and_leave = Box::pin(async {
         // An agent that is started again must not continue a cycle whose slot was released here.
         if holds_slot_for_cancellable_cycle(state) {
-            agent_control_proxy().await?.cancel().await?;
+            agent_control_proxy().await?.cancel_requested_cycle().await?;
         }
         stop_agent(&bus).await?;
         if holds_slot_for_cancellable_cycle(load_agent_state_unless_busy(&dir, &id)?) {

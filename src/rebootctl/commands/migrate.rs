@@ -55,7 +55,7 @@ async fn import_foreign_lock(
     if let Some(only) = &args.group {
         found.retain(|group, _| group == only);
     }
-    let local_groups = migrate::read_own_lock_groups(&store, &found).await?;
+    let local_groups = migrate::read_destination_groups_before_import(&store, &found).await?;
     let mut plan = plan_lock_import(source, &found, &local_groups);
     if !args.dry_run {
         migrate::apply_lock_migration(&store, &mut plan, &lock::admin_identity()?).await?;

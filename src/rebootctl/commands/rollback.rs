@@ -29,7 +29,7 @@ pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
     if !args.yes {
         ask_to_confirm_rollback(args)?;
     }
-    control.roll_back(plan.as_str(), args.now).await?;
+    control.request_rollback(plan.as_str(), args.now).await?;
     if args.json {
         return Ok(0);
     }

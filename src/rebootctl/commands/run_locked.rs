@@ -40,7 +40,10 @@ pub async fn run_command_under_lock(
         last_message: String::new(),
     };
     // Arguments may hold secrets, and the whole fleet sees the reason.
-    session.control.begin_turn(&reason.unwrap_or_else(|| program.display().to_string())).await?;
+    session
+        .control
+        .begin_command_turn(&reason.unwrap_or_else(|| program.display().to_string()))
+        .await?;
     let turn = tokio::select! {
         biased;
         _ = signals.recv() => Err(cli_failure("interrupted")),
@@ -49,7 +52,7 @@ pub async fn run_command_under_lock(
     };
     if let Err(error) = turn {
         // If this call does not reach the agent, it notices that we have disconnected from the bus.
-        let _ = timeout(EXIT_DELAY_AFTER_SIGNAL, session.control.end_turn()).await;
+        let _ = timeout(EXIT_DELAY_AFTER_SIGNAL, session.control.end_command_turn()).await;
         return Err(error.with_note("the command was not run"));
     }
 
@@ -148,8 +151,11 @@ impl LockedCommandSession<'_> {
     /// Retries until the agent responds, because the command may have restarted it.
     async fn query_turn(&mut self, ended: bool) -> Result<CommandTurnDoc, CliError> {
         loop {
-            let response =
-                if ended { self.control.end_turn().await } else { self.control.turn().await };
+            let response = if ended {
+                self.control.end_command_turn().await
+            } else {
+                self.control.command_turn_progress().await
+            };
             match response {
                 Ok(response) => return Ok(response.parse()?),
                 Err(error @ zbus::Error::MethodError(..)) => {

@@ -18,7 +18,7 @@ use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::wire};
 
 /// Reads the current state in lockkeeper's store of each valid group in `found`.
-pub async fn read_own_lock_groups(
+pub async fn read_destination_groups_before_import(
     store: &SlotStore,
     found: &ForeignSemaphores,
 ) -> Result<BTreeMap<String, LockGroupBeforeImport>, LockStoreError> {

@@ -13,7 +13,7 @@ mod etcd_v2;
 mod import;
 pub mod unattended;
 
-pub use import::{apply_lock_migration, read_own_lock_groups};
+pub use import::{apply_lock_migration, read_destination_groups_before_import};
 
 /// Reads all etcd keys and values under the prefix of `source`. Finding none is not an error.
 ///

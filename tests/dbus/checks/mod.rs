@@ -101,7 +101,10 @@ impl TestMachine {
         };
         timeout(STEP_TIMEOUT, name_acquired).await.unwrap();
         let executor = ExecutorProxy::new(&self.client).await.unwrap();
-        let response = timeout(STEP_TIMEOUT, executor.verify("", false)).await.unwrap().unwrap();
+        let response = timeout(STEP_TIMEOUT, executor.verify_health_and_versions("", false))
+            .await
+            .unwrap()
+            .unwrap();
         serving.abort();
         let report: HealthReport = response.parse().unwrap();
         let prefix = format!("{}/", self.root.path().display());

@@ -147,15 +147,18 @@ async fn invalid_arguments_are_rejected_before_any_action() {
         assert_eq!(name, "org.lockkeeper1.Error.InvalidArgument", "{text}");
         assert!(text.contains(expected), "{text}");
     };
-    assert_invalid(error_reply(executor.stage("../../etc").await), "../../etc");
-    assert_invalid(error_reply(executor.describe("../../etc").await), "../../etc");
-    assert_invalid(error_reply(executor.changelogs("x", "").await), "\"x\"");
-    assert_invalid(error_reply(executor.apply(&"A".repeat(64)).await), "AAAA");
-    assert_invalid(error_reply(executor.restart_stale("x").await), "\"x\"");
-    assert_invalid(error_reply(executor.verify("x", false).await), "\"x\"");
-    assert_invalid(error_reply(executor.confirm("x").await), "\"x\"");
-    assert_invalid(error_reply(executor.reboot("now", false).await), "\"now\" is not a boot id");
-    assert_invalid(error_reply(executor.restore(1_000_000).await), "1000000 s");
+    assert_invalid(error_reply(executor.stage_plan("../../etc").await), "../../etc");
+    assert_invalid(error_reply(executor.describe_staged_plan("../../etc").await), "../../etc");
+    assert_invalid(error_reply(executor.staged_changelogs("x", "").await), "\"x\"");
+    assert_invalid(error_reply(executor.install_plan(&"A".repeat(64)).await), "AAAA");
+    assert_invalid(error_reply(executor.restart_stale_services("x").await), "\"x\"");
+    assert_invalid(error_reply(executor.verify_health_and_versions("x", false).await), "\"x\"");
+    assert_invalid(error_reply(executor.confirm_update("x").await), "\"x\"");
+    assert_invalid(
+        error_reply(executor.request_reboot("now", false).await),
+        "\"now\" is not a boot id",
+    );
+    assert_invalid(error_reply(executor.restore_workloads(1_000_000).await), "1000000 s");
     assert!(requests.lock().unwrap().is_empty());
 }
 
@@ -166,9 +169,10 @@ async fn missing_plan_gives_the_unknown_plan_error() {
     let client = bus.connect().await;
     let executor = ExecutorProxy::new(&client).await.unwrap();
     let id = "0".repeat(64);
-    for error in
-        [error_reply(executor.describe(&id).await), error_reply(executor.changelogs(&id, "").await)]
-    {
+    for error in [
+        error_reply(executor.describe_staged_plan(&id).await),
+        error_reply(executor.staged_changelogs(&id, "").await),
+    ] {
         assert_eq!(error.0, "org.lockkeeper1.Error.UnknownPlan", "{}", error.1);
     }
 }
@@ -180,7 +184,7 @@ async fn error_message_includes_its_causes() {
     let client = bus.connect().await;
     let executor = ExecutorProxy::new(&client).await.unwrap();
     // There is no systemd on this bus.
-    let (name, text) = error_reply(executor.record().await);
+    let (name, text) = error_reply(executor.record_workloads().await);
     assert_eq!(name, "org.lockkeeper1.Error.Failed");
     assert!(text.starts_with("ListUnitsByPatterns failed: "), "{text}");
     assert!(text.contains("org.freedesktop.systemd1"), "{text}");
@@ -207,7 +211,7 @@ async fn executor_keeps_running_during_a_call() {
     let client = bus.connect().await;
     let executor = ExecutorProxy::new(&client).await.unwrap();
     let served = start_executor(&bus, vec![current_uid()], Duration::from_millis(700)).await;
-    let response = executor.reboot(&boot::boot_id().unwrap(), false).await.unwrap();
+    let response = executor.request_reboot(&boot::boot_id().unwrap(), false).await.unwrap();
     assert_eq!(response.parse().unwrap(), RebootReport::Accepted);
     timeout(STEP_TIMEOUT, served.task).await.expect("the executor should exit").unwrap().unwrap();
 }
@@ -227,7 +231,7 @@ async fn the_call_that_activates_the_program_is_answered() {
     let bus = Bus::start_with(Some((EXECUTOR_BUS_NAME, program)));
     let client = bus.connect().await;
     let executor = ExecutorProxy::new(&client).await.unwrap();
-    let call = timeout(STEP_TIMEOUT, executor.reboot("now", false))
+    let call = timeout(STEP_TIMEOUT, executor.request_reboot("now", false))
         .await
         .expect("the call should get a reply");
     let (name, _) = error_reply(call);
@@ -272,7 +276,7 @@ async fn reboot_request_must_match_the_current_boot_id_and_soft_reboot_count() {
         (format!("{kernel}+1"), RebootReport::AlreadyHappened),
         (format!("{kernel}+2"), RebootReport::Accepted),
     ] {
-        let response = executor.reboot(&boot, false).await.unwrap();
+        let response = executor.request_reboot(&boot, false).await.unwrap();
         assert_eq!(response.parse().unwrap(), report, "{boot}");
     }
     // Soft reboots are disabled by default, so a full reboot is requested.
@@ -463,12 +467,12 @@ async fn allow_lifts_only_the_named_denial() {
     for (name, expected) in
         [("2.0.0", ["release 2.0.0"]), ("web:1", ["image web:1 (docker, 0123456789ab)"])]
     {
-        let denials = executor.denied().await.unwrap().parse().unwrap();
+        let denials = executor.list_denied_updates().await.unwrap().parse().unwrap();
         let lift = denials.find_denials_to_lift(&BTreeSet::new(), name).unwrap();
         assert_eq!(lift.descriptions(), expected);
-        executor.allow(Json::new(&lift).unwrap()).await.unwrap();
+        executor.allow_denied_updates(Json::new(&lift).unwrap()).await.unwrap();
     }
-    let denials = executor.denied().await.unwrap().parse().unwrap();
+    let denials = executor.list_denied_updates().await.unwrap().parse().unwrap();
     assert_eq!(denials.releases.keys().map(ToString::to_string).collect::<Vec<_>>(), ["1.0.0"]);
     assert!(denials.images.is_empty());
 }
@@ -499,7 +503,7 @@ async fn unstaged_plan_is_reported_as_blocked_before_it_starts() {
     let bus = Bus::start();
     let _served = start_executor(&bus, vec![current_uid()], NEVER_IDLE).await;
     let executor = ExecutorProxy::new(&bus.connect().await).await.unwrap();
-    let response = executor.against(&"ab".repeat(32)).await.unwrap();
+    let response = executor.find_install_or_reboot_blocker(&"ab".repeat(32)).await.unwrap();
     let why = response.parse().unwrap();
     assert!(why.unwrap().contains("is not staged"));
 }

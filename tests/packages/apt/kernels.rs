@@ -89,10 +89,10 @@ async fn exactly_the_kernels_listed_for_a_plan_are_removed_once_it_is_confirmed(
 
     // All kernels stay as long as the update can be rolled back.
     assert!(
-        !old_kernels::confirm_running_kernel(layout).unwrap(),
+        !old_kernels::record_running_kernel_as_known_good(layout).unwrap(),
         "the previous kernel is not known yet"
     );
-    assert!(old_kernels::confirm_running_kernel(layout).unwrap());
+    assert!(old_kernels::record_running_kernel_as_known_good(layout).unwrap());
     remove_old_kernels(&system).await.unwrap();
     assert_eq!(installed_kernel_packages(&system), package_names_for(&[1, 2, 3]));
     delete_confirmed_plan_files(layout, &plan.id).unwrap();
@@ -113,7 +113,7 @@ async fn known_good_manually_installed_and_required_kernels_are_kept() {
     check(&system.layout).await.unwrap();
     // apt keeps the newest two kernels. 6.8.0-4 stays because it ran before they were installed.
     KernelHistory::new("6.8.0-4-generic").store(&system.layout).unwrap();
-    assert!(old_kernels::confirm_running_kernel(&system.layout).unwrap());
+    assert!(old_kernels::record_running_kernel_as_known_good(&system.layout).unwrap());
     remove_old_kernels(&system).await.unwrap();
     assert_eq!(installed_kernel_packages(&system), package_names_for(&[2, 3, 4, 5, 6]));
 }

@@ -467,12 +467,13 @@ async fn a_release_can_add_an_archive_for_versions_that_other_archives_have_drop
     fixture.publish_with_archives("1.0.1", vec![wanted], archives).await;
     assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.1"));
     assert_eq!(fixture.installed_versions(), ["1.1", "1.0"]);
-    let mode = fs::metadata(fixture.node.layout.sources_list_path()).unwrap().permissions().mode();
+    let mode =
+        fs::metadata(fixture.node.layout.channel_sources_list_path()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600, "a source URL may contain a password");
     // The added source belongs to release 1.0.1, so the next release removes it.
     fixture.publish_release("1.0.2", &[("alpha", "1.2")]).await;
     assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.2"));
-    assert!(!fixture.node.layout.sources_list_path().exists());
+    assert!(!fixture.node.layout.channel_sources_list_path().exists());
 }
 
 #[tokio::test]

@@ -264,7 +264,7 @@ async fn a_concurrent_lock_stops_the_migration_halfway_and_is_reported() {
     let mut plan = plan_lock_import(
         ForeignLockProgram::Airlock,
         &found,
-        &migrate::read_own_lock_groups(&store, &found).await.unwrap(),
+        &migrate::read_destination_groups_before_import(&store, &found).await.unwrap(),
     );
     let competitor = holder("xy");
     let change = SemaphoreChange {

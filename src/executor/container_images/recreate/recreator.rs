@@ -28,7 +28,7 @@ use super::{ExecutorContext, WorkloadError, journal::write_recreate_journal, rec
 
 /// The way in which a recreated container has failed. Each variant holds the container's name.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ContainerFailure {
+pub(super) enum RecreatedContainerFailure {
     #[error("{0} is gone")]
     Gone(String),
     #[error("{0} was replaced by a new container")]
@@ -310,7 +310,7 @@ impl<'a> ContainerRecreator<'a> {
     }
 
     /// Returns the first failure among the containers of an applied image change, if any.
-    pub(super) async fn find_failure(&self, index: usize) -> Option<ContainerFailure> {
+    pub(super) async fn find_failure(&self, index: usize) -> Option<RecreatedContainerFailure> {
         let ContainerImageChange {
             engine, containers, step: ImageChangeStep::Applied { ids }, ..
         } = self.journal.changes.get(index)?
@@ -321,12 +321,12 @@ impl<'a> ContainerRecreator<'a> {
         let client = self.clients.get(engine)?;
         for (ContainerToRecreate { name, .. }, id) in containers.iter().zip(ids) {
             let failure = match client.inspect_container(name).await.ok()? {
-                None => ContainerFailure::Gone,
-                Some(now) if now.id != *id => ContainerFailure::Replaced,
-                Some(now) if now.restarts > 0 => ContainerFailure::Restarted,
-                Some(now) if !now.running => ContainerFailure::Stopped,
+                None => RecreatedContainerFailure::Gone,
+                Some(now) if now.id != *id => RecreatedContainerFailure::Replaced,
+                Some(now) if now.restarts > 0 => RecreatedContainerFailure::Restarted,
+                Some(now) if !now.running => RecreatedContainerFailure::Stopped,
                 Some(now) if now.health == ContainerHealth::Unhealthy => {
-                    ContainerFailure::Unhealthy
+                    RecreatedContainerFailure::Unhealthy
                 }
                 Some(_) => continue,
             };

@@ -92,7 +92,7 @@ pub async fn run_hooks(
             }
             let report = runner.run_all(&cycle).await?;
             HookState::read(&context.hooks_file)
-                .with_failure_reported(&cycle)
+                .with_on_failure_hooks_done(&cycle)
                 .write(&context.hooks_file)?;
             Ok(report)
         }

@@ -78,7 +78,7 @@ impl HookState {
         self.reported_failure.as_deref() == Some(&*cycle_failure_key(cycle))
     }
 
-    pub fn with_failure_reported(self, cycle: &HookCycleInfo) -> Self {
+    pub fn with_on_failure_hooks_done(self, cycle: &HookCycleInfo) -> Self {
         Self { reported_failure: Some(cycle_failure_key(cycle)), ..self }
     }
 }
@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(HookState::read(&path), HookState::default());
         HookState::drain_started()
             .with_post_boot_due()
-            .with_failure_reported(&sample_failed_cycle_info("a"))
+            .with_on_failure_hooks_done(&sample_failed_cycle_info("a"))
             .write(&path)
             .unwrap();
         let mark = HookState::read(&path);
