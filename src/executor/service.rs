@@ -478,8 +478,9 @@ impl ExecutorMethods for AuthorizedCall {
         let recreated = or_dbus_failed_error(
             recreate::verify_or_roll_back_containers(&self.context, cycle).await,
         )?;
-        let (mut report, violations) =
-            or_dbus_failed_error(verify::verify_workloads_and_health_checks(&self.context).await)?;
+        let (mut report, violations) = or_dbus_failed_error(
+            verify::verify_workloads_and_health_checks(&self.context, plan.as_ref()).await,
+        )?;
         report.failing.extend(recreated);
         if let Some(plan) = plan {
             if !or_undone && !report.missing.is_empty() {

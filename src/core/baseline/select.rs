@@ -233,7 +233,16 @@ fn is_static_address(
     let is_assigned = ["ppp", "tun", "wwan"].iter().any(|kind| own.interface.starts_with(kind));
     !own.expires
         && (settings.configured_addresses.contains(&own.address)
-            || (is_primary && !is_assigned && !settings.has_cluster_manager))
+            || (is_primary
+                && !is_assigned
+                && !settings.has_cluster_manager
+                && !is_renumbered(own.address, &settings.configured_addresses)))
+}
+
+/// Returns whether the network's configuration files now have other addresses instead of `address`.
+#[must_use]
+pub fn is_renumbered(address: IpAddr, configured: &BTreeSet<IpAddr>) -> bool {
+    !configured.is_empty() && !configured.contains(&address)
 }
 
 /// A witness on a machine of the lock store fails together with the store, and so proves nothing.

@@ -94,7 +94,7 @@ fn workload_record_with_baseline(
     let settings = PortAndAddressSettings {
         well_known_ports: [Port::tcp(22), Port::tcp(80), dhcp].into(),
         socket_units: [(Port::tcp(22), "ssh.socket".to_owned())].into(),
-        configured_addresses: ["203.0.113.5".parse().unwrap()].into(),
+        configured_addresses: ["192.0.2.5", "203.0.113.5"].map(|ip| ip.parse().unwrap()).into(),
         has_cluster_manager: false,
     };
     WorkloadRecord { baseline: select_baseline_facts(before, &record, &settings, ignore), ..record }
@@ -258,4 +258,12 @@ fn a_workload_on_the_same_port_does_not_hide_a_lost_listener() {
     let record = workload_record_with_baseline(&now, &[]);
     now.network.listeners.pop();
     assert_eq!(violated_fact_names(&record, &now), ["port 80/tcp"]);
+}
+
+#[test]
+fn an_address_that_is_about_to_be_replaced_is_no_fact() {
+    let mut now = sample_server_measurements();
+    now.network.addresses[0].address = "192.0.2.6".parse().unwrap();
+    let record = workload_record_with_baseline(&now, &[]);
+    assert!(record.baseline.iter().all(|fact| fact.name() != "address 192.0.2.6"));
 }

@@ -13,10 +13,11 @@ use lockkeeper_core::{
         BaselineFact,
         judge::{BaselineComparison, BaselineFactStatus, network_probes_for_facts},
         observed::{BaselineMeasurements, NetworkProbeTargets, NetworkState},
-        select::select_baseline_facts,
+        select::{is_renumbered, select_baseline_facts},
     },
     error::format_error_chain,
     glob::matches_any_glob,
+    packages::plan::PlanId,
     workloads::record::WorkloadRecord,
 };
 use lockkeeper_systemd::helper::{UserHelperSpec, run_helper_as_user};
@@ -95,6 +96,7 @@ pub(crate) async fn check_network_baseline(
     context: &ExecutorContext,
     record: &WorkloadRecord,
     running: &BTreeSet<String>,
+    plan: Option<&PlanId>,
 ) -> BaselineReport {
     let ignore = context.current_verify_settings().ignore;
     let mut state = context.baseline_state.lock().await;
@@ -103,6 +105,11 @@ pub(crate) async fn check_network_baseline(
         let name = fact.name();
         !matches_any_glob(&ignore, &name) && !state.proven.contains(&name)
     });
+    if plan.is_none() {
+        // No package was installed, so an administrator has changed the address on purpose.
+        let configured = settings::read_configured_addresses(&context.config_root);
+        facts.retain(|fact| !matches!(fact, BaselineFact::Address { address } if is_renumbered(*address, &configured)));
+    }
     let mut report = BaselineReport::default();
     let now = match measure_baseline_facts(context, &facts).await {
         Ok(now) => now,

@@ -53,12 +53,14 @@ pub(super) async fn read_network_settings(
             &["etc/services"],
         )),
         socket_units,
-        configured_addresses: find_ip_addresses_in_lines(&read_lines_without_comments(
-            root,
-            &NETWORK_CONFIGURATION,
-        )),
+        configured_addresses: read_configured_addresses(root),
         has_cluster_manager: context.cluster_managers().await != ClusterManagers::default(),
     }
+}
+
+/// Returns the addresses that the network's configuration files give this machine.
+pub(super) fn read_configured_addresses(root: &Path) -> BTreeSet<IpAddr> {
+    find_ip_addresses_in_lines(&read_lines_without_comments(root, &NETWORK_CONFIGURATION))
 }
 
 /// Returns the probes to make before an update. Those of ignored facts are left out, so that

@@ -108,12 +108,13 @@ async fn starting_units_without_record(
 /// Also returns the facts of the baseline that do not hold.
 pub(crate) async fn verify_workloads_and_health_checks(
     context: &ExecutorContext,
+    plan: Option<&PlanId>,
 ) -> Result<(HealthReport, Vec<BaselineViolation>), WorkloadError> {
     let record = record_file::load_workload_record(context)?;
     let (mut all, baseline, known) = if let Some(record) = record {
         let record = context.apply_restore_exemptions(record).await;
         let all = verify_system_and_user_workloads(context, &record).await?;
-        let baseline = baseline::check_network_baseline(context, &record, &all.running).await;
+        let baseline = baseline::check_network_baseline(context, &record, &all.running, plan).await;
         (all, baseline, record.checks)
     } else {
         warn!(
