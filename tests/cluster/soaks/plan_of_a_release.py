@@ -7,7 +7,7 @@ difference. That release has saved nginx with dpkg-repack, and the other package
 import json
 
 from lab import machine_state, monitoring
-from lab.fleet import Lab
+from lab.fleet import CONFIG, Lab
 from lab.real_packages import COMMON_UPDATES
 from lab.server import Server
 from soaks.fleet_with_a_release import BUILT, install
@@ -21,7 +21,10 @@ def scenario(lab: Lab) -> None:
     node, packages = server.node, server.packages
     for package in ("dpkg-repack", "libdpkg-perl"):
         monitoring.unpack(node, package)
+    # That release prompts if a configuration exists already.
+    node.script(f"mv {CONFIG} /root/lockkeeper.toml")
     install(node, released)
+    node.script(f"mv /root/lockkeeper.toml {CONFIG}; systemctl restart lockkeeperd")
     # dpkg-repack passes an edited conffile off as the package's own.
     edited = node.read(NGINX_CONF) + "# edited\n"
     node.write(NGINX_CONF, edited)
