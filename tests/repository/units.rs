@@ -188,10 +188,15 @@ fn assert_exposure_at_most(unit: &Path, tenths: u32) {
 fn executor_has_no_network_and_its_transient_units_are_sandboxed() {
     assert_eq!(unit_values(&read_shipped(EXECUTOR_UNIT), "RestrictAddressFamilies"), ["AF_UNIX"]);
     let directory = tempfile::tempdir().unwrap();
-    for (kind, tenths) in [("fetch", 25), ("ask", 12), ("save", 15)] {
-        let sandbox = read_shipped(&format!(
-            "usr/lib/systemd/system/lockkeeper-{kind}-.service.d/fences.conf"
-        ));
+    let drop_in = |kind: &str, file: &str| {
+        read_shipped(&format!("usr/lib/systemd/system/lockkeeper-{kind}-.service.d/{file}.conf"))
+    };
+    for (kind, sandbox, tenths) in [
+        ("fetch", drop_in("fetch", "fences"), 25),
+        ("ask", drop_in("ask", "fences"), 12),
+        ("inspect", drop_in("ask", "fences") + &drop_in("ask-inspect", "netlink"), 13),
+        ("save", drop_in("save", "fences"), 15),
+    ] {
         let unit = directory.path().join(format!("lockkeeper-{kind}-1.service"));
         fs::write(&unit, format!("{sandbox}ExecStart=/bin/true\n")).unwrap();
         let verify = ["verify", "--recursive-errors=no"];

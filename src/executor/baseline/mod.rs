@@ -196,8 +196,9 @@ async fn measure_network(
     let run = async {
         let program = context.executor_binary_path().map_err(|error| format_error_chain(&error))?;
         let unit = UserHelperSpec {
-            // The drop-in for this prefix sets the user. No probe's name contains a colon.
-            unit: "lockkeeper-ask-baseline:network.service",
+            // Drop-ins for its prefixes set the user and the sandbox. No probe's name contains
+            // a colon.
+            unit: "lockkeeper-ask-inspect-network:baseline.service",
             description: "lockkeeper: inspection of the network",
             argv: &[&program.to_string_lossy(), helper::INSPECT_NETWORK_SUBCOMMAND],
             uid: None,
