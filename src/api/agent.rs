@@ -51,7 +51,7 @@ pub struct AgentStatusDoc {
     pub phase: String,
     /// The main reason why the agent is acting or waiting.
     pub verdict: Verdict,
-    /// Additional verdicts that an administrator should know about.
+    /// Further reasons why the agent is acting or waiting, besides the main verdict.
     pub also: Vec<Verdict>,
     /// The id of the current boot.
     pub boot_id: String,
