@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, Write as _},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
     time::Duration,
 };
@@ -49,7 +49,7 @@ pub async fn main() -> io::Result<()> {
         Ok(state) => Ok(run_network_probes(state, &probes).await),
         Err(why) => Err(why),
     };
-    io::Write::write_all(&mut io::stdout(), &serde_json::to_vec(&state)?)
+    writeln!(io::stdout(), "{}", serde_json::to_string(&state)?)
 }
 
 /// Returns whether `address` accepts or refuses a TCP connection.

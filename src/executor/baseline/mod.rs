@@ -3,6 +3,7 @@
 
 mod containers;
 pub mod helper;
+mod helper_unit;
 mod iproute;
 mod settings;
 
@@ -12,18 +13,17 @@ use lockkeeper_core::{
     baseline::{
         BaselineFact,
         judge::{BaselineComparison, BaselineFactStatus, network_probes_for_facts},
-        observed::{BaselineMeasurements, NetworkProbeTargets, NetworkState},
+        observed::BaselineMeasurements,
         select::{is_renumbered, select_baseline_facts},
     },
-    error::format_error_chain,
     glob::matches_any_glob,
     packages::plan::PlanId,
     workloads::record::WorkloadRecord,
 };
-use lockkeeper_systemd::helper::{UserHelperSpec, run_helper_as_user};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use self::helper_unit::measure_network;
 use crate::{context::ExecutorContext, workloads::config_test};
 
 /// Whether taking the baseline may start test containers.
@@ -61,10 +61,13 @@ pub(crate) async fn add_network_baseline_to_record(
     let config = context.current_settings();
     let _state = context.baseline_state.lock().await;
     let started = Instant::now();
-    let settings = settings::read_network_settings(context, &record).await;
-    let probes = settings::pre_update_network_probes(&context.config_root, &config, &settings);
+    let probes = settings::pre_update_network_probes(context, &config, &record).await;
+    let (network, settings) = tokio::join!(
+        measure_network(context, &probes),
+        settings::read_network_settings(context, &record)
+    );
     let mut now = BaselineMeasurements::default();
-    match measure_network(context, &probes).await {
+    match network {
         Ok(network) => now.network = network,
         Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
     }
@@ -186,34 +189,6 @@ async fn measure_baseline_facts(
             .insert(engine, containers::run_network_test_container(context, engine, witness).await);
     }
     Ok(now)
-}
-
-/// Runs [`helper`] in a unit that has the machine's network, and no privileges.
-async fn measure_network(
-    context: &ExecutorContext,
-    probes: &NetworkProbeTargets,
-) -> Result<NetworkState, String> {
-    let run = async {
-        let program = context.executor_binary_path().map_err(|error| format_error_chain(&error))?;
-        let unit = UserHelperSpec {
-            // Drop-ins for its prefixes set the user and the sandbox. No probe's name contains
-            // a colon.
-            unit: "lockkeeper-ask-inspect-network:baseline.service",
-            description: "lockkeeper: inspection of the network",
-            argv: &[&program.to_string_lossy(), helper::INSPECT_NETWORK_SUBCOMMAND],
-            uid: None,
-            limit: helper::NETWORK_INSPECTION_TIMEOUT,
-        };
-        let request = serde_json::to_vec(probes).map_err(|error| format_error_chain(&error))?;
-        let response = run_helper_as_user(context.systemd.bus(), &unit, &request).await;
-        let response = response.map_err(|error| format_error_chain(&error))?;
-        // Standard error comes through the same pipe, and libraries may print warnings.
-        serde_json::from_str::<Result<NetworkState, String>>(
-            response.lines().last().unwrap_or_default(),
-        )
-        .map_err(|error| format_error_chain(&error))?
-    };
-    run.await.map_err(|why| format!("the network cannot be inspected ({why})"))
 }
 
 fn is_own_executable_replaced() -> bool {

@@ -42,20 +42,32 @@ pub(super) async fn read_network_settings(
     record: &WorkloadRecord,
 ) -> PortAndAddressSettings {
     let root = &context.config_root;
-    let mut socket_units = BTreeMap::new();
-    for unit in record.units.iter().filter(|unit| unit.name.rsplit('.').next() == Some("socket")) {
-        let ports = context.systemd.socket_ports(&unit.name).await.unwrap_or_default();
-        socket_units.extend(ports.into_iter().map(|port| (port, unit.name.clone())));
-    }
+    let socket_units = read_socket_unit_ports(context, record, |_| true).await;
     PortAndAddressSettings {
-        well_known_ports: parse_etc_services_ports(&read_lines_without_comments(
-            root,
-            &["etc/services"],
-        )),
+        well_known_ports: read_well_known_ports(root),
         socket_units,
         configured_addresses: read_configured_addresses(root),
         has_cluster_manager: context.cluster_managers().await != ClusterManagers::default(),
     }
+}
+
+/// Returns the ports of the recorded socket units whose names pass `is_wanted`.
+async fn read_socket_unit_ports(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    is_wanted: fn(&str) -> bool,
+) -> BTreeMap<Port, String> {
+    let sockets = record.units.iter().filter(|unit| unit.name.rsplit('.').next() == Some("socket"));
+    let mut units = BTreeMap::new();
+    for unit in sockets.filter(|unit| is_wanted(&unit.name)) {
+        let ports = context.systemd.socket_ports(&unit.name).await.unwrap_or_default();
+        units.extend(ports.into_iter().map(|port| (port, unit.name.clone())));
+    }
+    units
+}
+
+fn read_well_known_ports(root: &Path) -> BTreeSet<Port> {
+    parse_etc_services_ports(&read_lines_without_comments(root, &["etc/services"]))
 }
 
 /// Returns the addresses that the network's configuration files give this machine.
@@ -65,11 +77,12 @@ pub(super) fn read_configured_addresses(root: &Path) -> BTreeSet<IpAddr> {
 
 /// Returns the probes to make before an update. Those of ignored facts are left out, so that
 /// `verify.ignore` also stops their connections.
-pub(super) fn pre_update_network_probes(
-    root: &Path,
+pub(super) async fn pre_update_network_probes(
+    context: &ExecutorContext,
     config: &Settings,
-    settings: &PortAndAddressSettings,
+    record: &WorkloadRecord,
 ) -> NetworkProbeTargets {
+    let root = &context.config_root;
     let is_wanted = |name: &str| !matches_any_glob(&config.verify.ignore, name);
     let lock = match config.strategy {
         Strategy::EtcdLock => config.etcd.endpoints.clone(),
@@ -97,15 +110,16 @@ pub(super) fn pre_update_network_probes(
     let resolvers = read_lines_without_comments(root, &RESOLVER_FILES);
     let listed = resolvers.iter().filter_map(|line| line.strip_prefix("nameserver"));
     let name_servers: BTreeSet<IpAddr> = listed.filter_map(|ip| ip.trim().parse().ok()).collect();
-    let ssh = settings.socket_units.iter().filter(|(_, unit)| SSH_UNITS.contains(&unit.as_str()));
-    let udp = settings.well_known_ports.iter().chain(settings.socket_units.keys());
-    let udp = udp.filter(|port| port.transport == TransportProtocol::Udp);
+    let ssh = read_socket_unit_ports(context, record, |unit| SSH_UNITS.contains(&unit)).await;
+    let udp = read_well_known_ports(root)
+        .into_iter()
+        .filter(|port| port.transport == TransportProtocol::Udp);
     let endpoint =
         |url: &Url| Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?));
     let mut probes = NetworkProbeTargets {
         discover: true,
         udp_ports: udp.map(|port| port.number).collect(),
-        ssh_ports: ssh.map(|(port, _)| port.number).collect(),
+        ssh_ports: ssh.keys().map(|port| port.number).collect(),
         names,
         ignore: config.verify.ignore.clone(),
         ..NetworkProbeTargets::default()
