@@ -62,15 +62,12 @@ pub(crate) async fn add_network_baseline_to_record(
     let _state = context.baseline_state.lock().await;
     let started = Instant::now();
     let probes = settings::pre_update_network_probes(context, &config, &record).await;
-    let (network, settings) = tokio::join!(
-        measure_network(context, &probes),
-        settings::read_network_settings(context, &record)
-    );
     let mut now = BaselineMeasurements::default();
-    match network {
+    match measure_network(context, &probes).await {
         Ok(network) => now.network = network,
         Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
     }
+    let settings = settings::read_network_settings(context, &record, &now.network).await;
     let millis = started.elapsed().as_millis();
     now.config_tests = config_test::run_config_tests(context).await;
     if purpose == NetworkBaselinePurpose::Update

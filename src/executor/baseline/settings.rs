@@ -12,7 +12,10 @@ use lockkeeper_config::settings::{Settings, Strategy};
 use lockkeeper_core::{
     baseline::{
         BaselineFact,
-        observed::{NetworkProbeTargets, Port, SSH_UNITS, TransportProtocol, WITNESS_PORT},
+        observed::{
+            ListeningSocket, NetworkProbeTargets, NetworkState, Port, SSH_UNITS, TransportProtocol,
+            WITNESS_PORT,
+        },
         select::PortAndAddressSettings,
     },
     glob::matches_any_glob,
@@ -37,17 +40,31 @@ const APT_SOURCES: [&str; 2] = ["etc/apt/sources.list", "etc/apt/sources.list.d"
 /// One name that resolves is enough.
 const MAX_DNS_NAMES_TO_PROBE: usize = 3;
 
+/// Queries to systemd are slow, so they are made only where `network` needs them.
 pub(super) async fn read_network_settings(
     context: &ExecutorContext,
     record: &WorkloadRecord,
+    network: &NetworkState,
 ) -> PortAndAddressSettings {
     let root = &context.config_root;
-    let socket_units = read_socket_unit_ports(context, record, |_| true).await;
+    let mut socket_units =
+        read_socket_unit_ports(context, record, |unit| SSH_UNITS.contains(&unit)).await;
+    let is_unexplained = |listener: &ListeningSocket| {
+        matches!(listener.unit.as_str(), "" | "init.scope")
+            && !socket_units.contains_key(&listener.port)
+    };
+    if network.listeners.iter().any(is_unexplained) {
+        socket_units = read_socket_unit_ports(context, record, |_| true).await;
+    }
+    let configured_addresses = read_configured_addresses(root);
+    // A cluster manager matters only if no file tells the static addresses.
+    let has_cluster_manager = configured_addresses.is_empty()
+        && context.cluster_managers().await != ClusterManagers::default();
     PortAndAddressSettings {
         well_known_ports: read_well_known_ports(root),
         socket_units,
-        configured_addresses: read_configured_addresses(root),
-        has_cluster_manager: context.cluster_managers().await != ClusterManagers::default(),
+        configured_addresses,
+        has_cluster_manager,
     }
 }
 
