@@ -6,6 +6,7 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::Command,
+    time::{Duration, SystemTime},
 };
 
 use tempfile::TempDir;
@@ -131,6 +132,12 @@ impl Package {
     }
 }
 
+/// Dates a rewritten index one second after its `previous` version. apt takes an index for
+/// unchanged if its mtime is in the same second as before.
+fn advance_mtime(index: &Path, previous: SystemTime) {
+    fs::File::open(index).unwrap().set_modified(previous + Duration::from_secs(1)).unwrap();
+}
+
 /// A flat apt repository with its own signing key.
 pub struct Archive {
     dir: TempDir,
@@ -189,6 +196,8 @@ impl Archive {
             }
             run(tool.args([command, "."]).current_dir(self.dir.path()))
         };
+        let signed = self.dir.path().join("InRelease");
+        let previous_mtime = fs::metadata(&signed).and_then(|file| file.modified()).ok();
         for old in ["Release", "InRelease"] {
             let _ = fs::remove_file(self.dir.path().join(old));
         }
@@ -196,15 +205,19 @@ impl Archive {
         let fields: Vec<_> = fields.iter().map(|(name, value)| control_line(name, value)).collect();
         let release = self.dir.path().join("Release");
         fs::write(&release, fields.concat() + &ftparchive("release")).unwrap();
-        let signed = self.dir.path().join("InRelease");
-        run(self.gpg().args(["--yes", "--clearsign", "-o"]).arg(signed).arg(release));
+        run(self.gpg().args(["--yes", "--clearsign", "-o"]).arg(&signed).arg(release));
+        if let Some(previous) = previous_mtime {
+            advance_mtime(&signed, previous);
+        }
     }
 
     /// Edits `InRelease` without signing it again.
     pub fn break_signature(&self) {
         let path = self.dir.path().join("InRelease");
         let text = fs::read_to_string(&path).unwrap();
+        let previous_mtime = fs::metadata(&path).unwrap().modified().unwrap();
         fs::write(&path, text.replace("Label: Lab", "Label: Bad")).unwrap();
+        advance_mtime(&path, previous_mtime);
     }
 
     /// Returns the archive's line for `sources.list`.
