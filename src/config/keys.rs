@@ -178,6 +178,8 @@ keys! {
     "hooks.advisory", hooks_advisory: Vec<String> = Vec::new(), string_list_reader(value::validate_hook_glob);
     "reboot.fast", reboot_fast: FastRebootMode = FastRebootMode::Never, value::read_keyword;
     "reboot.timeout", reboot_timeout: Duration = secs(10 * 60), duration_reader(secs(10), DAY);
+    "reboot.kernel_trial", reboot_kernel_trial: bool = true, value::read_bool;
+    "reboot.kernel_deadline", reboot_kernel_deadline: Duration = secs(10 * 60), duration_reader(secs(30), HOUR);
     "verify.grace", verify_grace: Duration = secs(60), duration_reader(Duration::ZERO, HOUR);
     "verify.settle", verify_settle: Duration = secs(30), duration_reader(Duration::ZERO, HOUR);
     "verify.timeout", verify_timeout: Duration = secs(10 * 60), duration_reader(secs(1), DAY);

@@ -280,6 +280,10 @@ pub struct RebootSettings {
     pub fast: FastRebootMode,
     /// If a requested reboot has not happened after this time, it is requested again (default 10m).
     pub timeout: Duration,
+    /// Whether a new kernel is checked, booted once, and left if it fails (default true).
+    pub kernel_trial: bool,
+    /// A new kernel's trial boot is reset after this long without progress (default 10m).
+    pub kernel_deadline: Duration,
 }
 
 /// `[verify]`: the health check after an update.

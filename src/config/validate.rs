@@ -459,6 +459,8 @@ impl MergedConfig {
             reboot: RebootSettings {
                 fast: self.reboot_fast.value,
                 timeout: self.reboot_timeout.value,
+                kernel_trial: self.reboot_kernel_trial.value,
+                kernel_deadline: self.reboot_kernel_deadline.value,
             },
             verify: HealthVerifySettings {
                 grace: self.verify_grace.value,

@@ -4,11 +4,13 @@
 use lockkeeper_core::{
     cycle::{effect::Effect, event::EffectOutcome},
     packages::plan::{Plan, PlanId},
-    reboot::reboot_kind,
+    reboot::{kernel_trial::TrialStep, reboot_kind},
     time::BootId,
     workloads::health::{Evidence, HealthReport},
 };
 use support::builders;
+
+use crate::kernels::{KernelQuality, Kernels};
 
 /// An update plan, with the consequences of installing it.
 #[derive(Clone, Debug)]
@@ -18,16 +20,23 @@ pub struct SimulatedRelease {
     pub needs_reboot: bool,
     /// A node that runs this release fails its health checks.
     pub bad: bool,
+    /// The new kernel that this release installs.
+    pub kernel: Option<KernelQuality>,
 }
 
 /// Builds the package release with the given version. Versions start at 1.
 pub fn package_release(version: u32, reboots: bool, bad: bool) -> SimulatedRelease {
-    SimulatedRelease { plan: builders::plan(version), needs_reboot: reboots, bad }
+    SimulatedRelease { plan: builders::plan(version), needs_reboot: reboots, bad, kernel: None }
 }
 
 /// Builds the system image release with the given version. Versions start at 1.
 pub fn image_release(version: u32, bad: bool) -> SimulatedRelease {
-    SimulatedRelease { plan: builders::image_plan(version), needs_reboot: false, bad }
+    SimulatedRelease { plan: builders::image_plan(version), needs_reboot: false, bad, kernel: None }
+}
+
+/// Builds the package release with the given version, which installs a new kernel.
+pub fn kernel_release(version: u32, quality: KernelQuality) -> SimulatedRelease {
+    SimulatedRelease { kernel: Some(quality), ..package_release(version, true, false) }
 }
 
 /// A download that holds the executor's lock. It continues when the agent drops its call or
@@ -107,6 +116,7 @@ pub struct Machine {
     pub reboot_requested: bool,
     /// An admin requested a reboot, and the machine has not booted since for any reason.
     pub awaits_requested_boot: bool,
+    pub kernels: Kernels,
 }
 
 impl Machine {
@@ -144,6 +154,7 @@ impl Machine {
             force_unlocked: false,
             reboot_requested: false,
             awaits_requested_boot: false,
+            kernels: Kernels::default(),
         }
     }
 
@@ -161,6 +172,10 @@ impl Machine {
                 self.is_busy() || self.interrupted || self.apply_failed || self.rollback_failed,
             ),
             ("the system from before does not run yet", self.image_rejected),
+            (
+                "the kernel is bad",
+                kernel_quality(releases, self.kernels.running) != KernelQuality::Good,
+            ),
             ("the workload does not run", !self.workload_running),
             ("something is not healthy", self.unhealthy || (runs_bad_release && !self.fixed)),
             (
@@ -178,7 +193,8 @@ impl Machine {
         if self.needs_reboot {
             Evidence::Yes { reasons: vec![format!("release {} wants it", self.installed)] }
         } else {
-            Evidence::No
+            let reason = self.kernels.reboot_reason();
+            reason.map_or(Evidence::No, |reason| Evidence::Yes { reasons: vec![reason] })
         }
     }
 
@@ -225,6 +241,8 @@ impl Machine {
         self.awaits_requested_boot = false;
         self.in_update_boot = false;
         self.image_rejected = false;
+        self.kernels.boot(|version| kernel_quality(releases, version));
+        self.tried_bad |= self.kernels.bad_starts > 0;
         if std::mem::take(&mut self.on_trial) {
             (self.installed, self.fell_back) = (self.previous, true);
         }
@@ -259,6 +277,9 @@ impl Machine {
     /// Ends the running apply or rollback unit. Returns true if the machine reboots afterwards.
     pub fn finish_unit(&mut self, releases: &[SimulatedRelease], success: bool) -> bool {
         self.record_unit_result(releases, success);
+        if self.in_update_boot && success {
+            self.kernels.take_step(&TrialStep::Reboot);
+        }
         std::mem::take(&mut self.in_update_boot)
     }
 
@@ -282,6 +303,7 @@ impl Machine {
             self.rollback_failed = true;
             return;
         }
+        self.kernels.roll_back();
         let removed = std::mem::replace(&mut self.installed, self.previous);
         self.needs_reboot |= release_by_version(releases, removed).is_some_and(|r| r.needs_reboot);
         (self.interrupted, self.apply_failed, self.rolled_back) = (false, false, true);
@@ -331,6 +353,7 @@ impl Machine {
                 Some(EffectOutcome::RebootEvidenceRead(self.reboot_evidence()))
             }
             Effect::Reboot(boot) if *boot == self.boot_id() => {
+                self.kernels.take_step(&TrialStep::Reboot);
                 self.reboot_pending = true;
                 Some(EffectOutcome::RebootAccepted)
             }
@@ -351,15 +374,23 @@ impl Machine {
                 self.finish_apply_at_boot(releases, version_of_plan(releases, plan))
             }
             Effect::Restore => {
+                self.kernels.take_step(&TrialStep::Observe);
                 self.workload_running = true;
                 Some(EffectOutcome::Restored(Vec::new()))
             }
             Effect::Verify(plan) => {
+                self.kernels.observe_new_boot();
                 let failing = self.health_failures(releases, plan.as_ref());
+                let kernel = self.kernels.status();
                 self.down &= !failing.is_empty();
-                Some(EffectOutcome::Verified(HealthReport { failing, ..HealthReport::default() }))
+                Some(EffectOutcome::Verified(HealthReport {
+                    failing,
+                    kernel,
+                    ..HealthReport::default()
+                }))
             }
             Effect::Confirm(_) => {
+                self.kernels.confirm();
                 self.workload_recorded = false;
                 self.on_trial &= self.image_rejected;
                 Some(EffectOutcome::Confirmed)
@@ -390,6 +421,9 @@ impl Machine {
     }
 
     fn start_apply_unit(&mut self, releases: &[SimulatedRelease], version: u32) {
+        if release_by_version(releases, version).is_some_and(|release| release.kernel.is_some()) {
+            self.kernels.install(version);
+        }
         self.applying_version = Some(version);
         self.previous = self.installed;
         self.rolled_back = false;
@@ -447,6 +481,12 @@ impl Machine {
 pub fn version_of_plan(releases: &[SimulatedRelease], id: &PlanId) -> u32 {
     let index = releases.iter().position(|release| release.plan.id == *id).unwrap();
     u32::try_from(index + 1).unwrap()
+}
+
+fn kernel_quality(releases: &[SimulatedRelease], version: u32) -> KernelQuality {
+    release_by_version(releases, version)
+        .and_then(|release| release.kernel)
+        .unwrap_or(KernelQuality::Good)
 }
 
 fn is_image(releases: &[SimulatedRelease], version: u32) -> bool {

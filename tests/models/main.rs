@@ -10,6 +10,7 @@
 mod channel_rollout;
 mod core_model;
 mod core_properties;
+mod kernels;
 mod lock_model;
 mod windows;
 

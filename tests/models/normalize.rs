@@ -205,6 +205,9 @@ pub fn normalize_boot_numbers(node: &mut Node) {
     if let Phase::Rebooting { boot, .. } = &mut state.phase {
         mark_as_earlier(boot);
     }
+    if let Some(boot) = job_mut(&mut state.phase).and_then(|job| job.failed_kernel_boot.as_mut()) {
+        mark_as_earlier(boot);
+    }
 }
 
 /// Forgets which effects a crashed agent was running, because it issues them again when it

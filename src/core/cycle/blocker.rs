@@ -46,6 +46,8 @@ pub enum CycleBlockerKind {
     PackagesChanged,
     /// The cycle would stop a service whose configuration test fails.
     ConfigTest,
+    /// The kernel that the next boot starts would not boot.
+    Kernel,
 }
 
 impl CycleBlockerKind {
@@ -63,6 +65,7 @@ impl CycleBlockerKind {
                 Verdict::new(VerdictCode::RollbackRefused, format!("cannot roll back: {text}"))
             }
             Self::ConfigTest => Verdict::new(VerdictCode::ConfigTestFailed, text),
+            Self::Kernel => Verdict::new(VerdictCode::KernelNotReady, text),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
             Self::Power => Verdict::new(VerdictCode::OnBattery, format!("on battery: {text}")),
@@ -91,6 +94,7 @@ impl CycleBlockerKind {
             Self::Plan => "whether the staged update can be installed",
             Self::Rollback => "whether the update can be rolled back",
             Self::ConfigTest => "whether all services could start again",
+            Self::Kernel => "whether the next kernel can boot",
             Self::Clock => "whether the clock is synchronised",
             Self::Trial => "whether an image is being tried manually",
             Self::Power => "whether the machine runs on battery",
@@ -163,8 +167,10 @@ pub fn ensure_job_not_blocked(job: &Job, blockers: &[BlockerProbeResult]) -> Res
         CycleBlockerKind::Users => !job.immediate,
         // The clock matters only for maintenance windows, which an immediate job ignores.
         CycleBlockerKind::Clock => !job.immediate,
-        // These two only forbid a reboot, and the administrator's command may be meant to fix them.
-        CycleBlockerKind::PackagesBroken | CycleBlockerKind::PackagesChanged
+        // These only forbid a reboot, and the administrator's command may be meant to fix them.
+        CycleBlockerKind::PackagesBroken
+        | CycleBlockerKind::PackagesChanged
+        | CycleBlockerKind::Kernel
             if job.run_command_caller().is_some() =>
         {
             false
@@ -221,6 +227,7 @@ mod tests {
             (CycleBlockerKind::Plan, yes(), Err("plan-refused".to_owned())),
             (CycleBlockerKind::Trial, yes(), Err("image-tried".to_owned())),
             (CycleBlockerKind::ConfigTest, yes(), Err("config-test-failed".to_owned())),
+            (CycleBlockerKind::Kernel, yes(), Err("kernel-not-ready".to_owned())),
             (CycleBlockerKind::Work, yes(), Err("at-work".to_owned())),
         ] {
             assert_eq!(

@@ -42,12 +42,14 @@ impl AgentExplanation {
     pub fn add_note(&mut self, note: Verdict) {
         let up_to_date = self.verdict.has_code(VerdictCode::UpToDate);
         let idle = up_to_date || self.verdict.has_code(VerdictCode::CanaryWaits);
+        let contradicts_up_to_date = note.has_code(VerdictCode::SourceSilent)
+            || note.has_code(VerdictCode::KernelFailed)
+            || note.has_code(VerdictCode::KernelNotReady);
         if (note.has_code(VerdictCode::CanarySilent) && idle)
-            || (note.has_code(VerdictCode::SourceSilent) && up_to_date)
+            || (contradicts_up_to_date && up_to_date)
         {
             self.verdict = note;
-        } else if !(note.has_code(VerdictCode::ConfigTestFailed) && note.code == self.verdict.code)
-        {
+        } else if !(note.is_reported_by_checks() && note.code == self.verdict.code) {
             self.also.push(note);
         }
     }
@@ -393,8 +395,7 @@ fn last_blocked_start_verdict(state: &State, policy: &Policy, now: Now) -> Optio
     let hold_off_expired =
         *until <= now.mono && matches!(state.phase, Phase::Steady | Phase::Probing { .. });
     let matters = why.known_code().is_none_or(|word| word.concern() != ConcernLevel::None)
-        // Every check reports failing configuration tests, and notices when they pass again.
-        && !why.has_code(VerdictCode::ConfigTestFailed)
+        && !why.is_reported_by_checks()
         && !state.refused.as_ref().is_some_and(|refused| why.text.contains(&refused.why))
         && gate::pending_job(state, policy).is_some();
     let text = format!("the last attempt was aborted: {}", why.text);

@@ -195,11 +195,13 @@ pub fn needs_package_repair_step(state: &State, job: &Job) -> bool {
     job.plan.is_none() && state.repairs.is_repair_due()
 }
 
-/// Applies the reboot rate limit to `job`. An administrator's requests are exempt. So are updates,
-/// unless an installation during boot is being retried after an aborted cycle.
+/// Applies the reboot rate limit to `job`. An administrator's requests are exempt. So are the return
+/// from a failed kernel, and updates, unless an installation during boot is being retried after an
+/// aborted cycle.
 pub(crate) fn check_reboot_rate_limit(state: &State, now: Now, job: &Job) -> Result<(), Verdict> {
     let retries_boot_install = job.at_boot && state.aborted_cycles > 0;
     if job.always_reboot
+        || job.must_leave_kernel(&state.boot_id)
         || job.run_command_caller().is_some()
         || (job.plan.is_some() && !retries_boot_install)
     {

@@ -122,7 +122,7 @@ pub(crate) fn only_boot_id_proves_reboot(before: &State, after: &State) -> Invar
 }
 
 /// Checks that no reboot is issued outside a maintenance window, unless an administrator asked to
-/// ignore the windows.
+/// ignore the windows or a kernel has failed its trial.
 pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -> InvariantResult {
     let issues_reboot = step
         .effects

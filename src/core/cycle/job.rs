@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::command::RunCommandCallerId;
-use crate::packages::plan::PlanId;
+use crate::{packages::plan::PlanId, time::BootId};
 
 /// The work of one cycle: an update, a reboot, a rollback or an administrator's command.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -17,7 +17,8 @@ pub struct Job {
     pub reason: String,
     /// Reboot even if nothing requires it, because an administrator requested a reboot.
     pub always_reboot: bool,
-    /// Do not wait for a maintenance window, because an administrator asked for immediate action.
+    /// Do not wait for a maintenance window, because an administrator asked for immediate action,
+    /// or the machine has to leave a failed kernel.
     pub immediate: bool,
     /// The plan is installed offline during a dedicated boot, whose result is not known yet.
     pub at_boot: bool,
@@ -32,6 +33,8 @@ pub struct Job {
     /// The failed cycle that this job tries to recover from. The machine has been out of service
     /// since that failure.
     pub recovers_from: Option<Box<FailedCycle>>,
+    /// The boot in which the machine was unhealthy with a kernel on trial.
+    pub failed_kernel_boot: Option<BootId>,
 }
 
 /// The kind of work that a cycle does while the machine is out of service.
@@ -91,6 +94,8 @@ struct StoredJob {
     rollback: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cures: Option<Box<FailedCycle>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failed_kernel_boot: Option<BootId>,
 }
 
 impl From<StoredJob> for Job {
@@ -114,6 +119,7 @@ impl From<StoredJob> for Job {
             halting: if stored.alone { HaltPolicy::IfRollbackFails } else { HaltPolicy::Always },
             accepted: stored.accepted,
             recovers_from: stored.cures,
+            failed_kernel_boot: stored.failed_kernel_boot,
         }
     }
 }
@@ -135,6 +141,7 @@ impl From<Job> for StoredJob {
             missing: job.missing,
             accepted: job.accepted,
             cures: job.recovers_from,
+            failed_kernel_boot: job.failed_kernel_boot,
         }
     }
 }
@@ -222,6 +229,12 @@ impl Job {
     /// Returns the `rebootctl run` caller, if this job runs a command.
     pub(crate) fn run_command_caller(&self) -> Option<&RunCommandCallerId> {
         if let JobPurpose::Command(caller) = &self.purpose { Some(caller) } else { None }
+    }
+
+    /// Returns whether a kernel that has failed its trial still runs in `boot`.
+    #[must_use]
+    pub fn must_leave_kernel(&self, boot: &BootId) -> bool {
+        self.failed_kernel_boot.as_ref() == Some(boot)
     }
 
     /// Returns whether this job has a system image that is, or will be, on trial and has not been

@@ -49,8 +49,8 @@ pub(super) fn rollback_refused_verdict(state: &State) -> Option<Verdict> {
     state.rollback.as_ref()?.refusal_verdict()
 }
 
-/// Reports package versions that `rebootctl rollback` has removed, and that the archive still
-/// offers.
+/// Reports package versions that `rebootctl rollback` or a failed kernel trial has removed, and that
+/// the archive still offers.
 pub(super) fn rolled_back_packages_verdict(state: &State) -> Option<Verdict> {
     Some(Verdict::new(
         VerdictCode::RolledBack,

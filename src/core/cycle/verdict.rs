@@ -70,6 +70,10 @@ verdict_codes! {
     SourceSilent = "source-silent", Transient;
     NoRoom = "no-room", NeedsAction;
     ConfigTestFailed = "config-test-failed", NeedsAction;
+    KernelNotReady = "kernel-not-ready", NeedsAction;
+    KernelFailed = "kernel-failed", Warning;
+    KernelPinned = "kernel-pinned", None;
+    NoKernelTrial = "no-kernel-trial", None;
     PackagesBroken = "packages-broken", Warning;
     NewRelease = "new-release", NeedsAction;
     RebootUnknown = "reboot-unknown", NeedsAction;
@@ -177,6 +181,12 @@ impl Verdict {
     #[must_use]
     pub fn has_code(&self, code: VerdictCode) -> bool {
         self.code == code.code()
+    }
+
+    /// Returns whether every update check reports this blocker too, and notices when it is gone.
+    #[must_use]
+    pub fn is_reported_by_checks(&self) -> bool {
+        self.has_code(VerdictCode::ConfigTestFailed) || self.has_code(VerdictCode::KernelNotReady)
     }
 
     /// Sets the time since which the verdict has applied.

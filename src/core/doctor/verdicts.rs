@@ -12,11 +12,15 @@ use crate::{
     lock::semaphore::GroupHalt,
 };
 
+/// Verdicts that keep no update from being installed, but change what a reboot does.
+const KERNEL_NOTES: [VerdictCode; 2] = [VerdictCode::KernelPinned, VerdictCode::NoKernelTrial];
+
 /// Returns a finding for each verdict that is severe or persistent enough to need attention.
 pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorFinding> {
     verdicts.iter().filter_map(|AgedVerdict { verdict, persistent: long }| {
         let verdict_code = verdict.known_code()?;
         let severity = match verdict_code.concern() {
+            ConcernLevel::None if KERNEL_NOTES.contains(&verdict_code) => FindingSeverity::Note,
             ConcernLevel::None => return None,
             // The severity of a halt depends on its cause; see `halt_findings`.
             ConcernLevel::NeedsAction if verdict_code == VerdictCode::Halted => return None,
@@ -78,6 +82,9 @@ fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
         ],
         VerdictCode::CanarySilent => &["rebootctl nodes  # shows which machines are reporting"],
         VerdictCode::DuplicateMachineId => return duplicates::machine_id_fix_commands(),
+        VerdictCode::KernelPinned => &["rebootctl reboot  # tries the new kernel"],
+        VerdictCode::KernelFailed => &["journalctl -u lockkeeper-executor -g kernel"],
+        VerdictCode::NoKernelTrial => &["rebootctl plan    # shows whether a kernel is waiting"],
         VerdictCode::DiskFull => &["df -h"],
         VerdictCode::SourceSilent => &["apt-get update  # shows the source's error"],
         VerdictCode::RebootLimit => {
@@ -119,6 +126,7 @@ mod tests {
             };
             let expected = match word.concern() {
                 _ if word == VerdictCode::Halted => [None, None],
+                _ if KERNEL_NOTES.contains(&word) => [Some(FindingSeverity::Note); 2],
                 ConcernLevel::None => [None, None],
                 ConcernLevel::Transient => [None, Some(FindingSeverity::Trouble)],
                 ConcernLevel::Warning => {

@@ -1,5 +1,7 @@
-//! Reboot decisions: whether a reboot is needed, which kind to use, and how often one is allowed.
+//! Reboot decisions: whether a reboot is needed, which kind to use, how often one is allowed,
+//! and how a new kernel is tried.
 
+pub mod kernel_trial;
 pub mod kexec;
 pub mod rate_limit;
 pub mod reason;

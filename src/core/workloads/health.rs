@@ -4,6 +4,8 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::reboot::kernel_trial::KernelTrialStatus;
+
 /// The yes, no or unknown result of a probe. `Unknown` is never treated as permission to proceed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "answer")]
@@ -59,6 +61,9 @@ pub struct HealthReport {
     /// waiting for `verify.timeout` is pointless.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub conclusive: bool,
+    /// Set if a new kernel is on trial, or has just failed its trial.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kernel: Option<KernelTrialStatus>,
 }
 
 /// A workload that systemd or a container engine is still starting. lockkeeper does not interrupt

@@ -1,5 +1,4 @@
-//! The `Verify` method: checks that the node's workloads and health checks are as healthy as before
-//! the update.
+//! Checks that the node's workloads and health checks are as healthy as before the update.
 
 use std::collections::BTreeSet;
 
@@ -140,7 +139,7 @@ pub(crate) async fn verify_workloads_and_health_checks(
     }
     all.failing.extend(checks);
     if !all.awaited.is_empty() {
-        // Whatever is still starting is not interrupted, and may be what the others lack.
+        // A workload that is still starting may be the reason why the others fail.
         let mut state = context.baseline_state.lock().await;
         state.engines_to_repair.clear();
         state.streaks = FailureStreaks::default();

@@ -14,6 +14,7 @@
 )]
 
 mod explore;
+mod kernel_scopes;
 mod liveness;
 mod mutants;
 mod scopes;

@@ -122,7 +122,7 @@ fn adjusted_fault_budget(usual: u8) -> u8 {
     usual + u8::from(is_set("MODEL_DEEPER")) - u8::from(is_set("MODEL_QUICK") && usual > 1)
 }
 
-fn assert_no_violation(label: &str, scope: SearchScope) {
+pub fn assert_no_violation(label: &str, scope: SearchScope) {
     let scope = &SearchScope { fault_budget: adjusted_fault_budget(scope.fault_budget), ..scope };
     let found = search_scope(scope, Implementation::production());
     println!("{label}: {} states, {} steps", found.states, found.steps);
@@ -132,7 +132,7 @@ fn assert_no_violation(label: &str, scope: SearchScope) {
     assert!(found.states > 50, "{label}: only {} states", found.states);
 }
 
-fn faults_without_admins() -> FaultKinds {
+pub fn faults_without_admins() -> FaultKinds {
     FaultKinds { admin_requests: false, admin_overrides: false, ..FaultKinds::all() }
 }
 

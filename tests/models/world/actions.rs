@@ -189,7 +189,8 @@ impl World {
             return violation(format!("{} reboots in {phase}", node_name(n)));
         }
         let updates = node.agent.state.phase.job_holding_slot().is_some_and(|job| job.at_boot);
-        if !node.machine.needs_reboot && !node.machine.reboot_requested && !updates {
+        let has_reason = node.machine.needs_reboot || node.machine.kernels.trial.is_some();
+        if !has_reason && !node.machine.reboot_requested && !updates {
             return violation(format!("{} reboots for no reason", node_name(n)));
         }
         Ok(true)

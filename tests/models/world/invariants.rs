@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper_core::cycle::{gate, invariants, state::Phase};
+use lockkeeper_core::{
+    cycle::{gate, invariants, state::Phase},
+    reboot::kernel_trial::KernelTrialStatus,
+};
 
 use super::{Action, ModelResult, Violation, World, WorldConfig, node_name, violation};
 
@@ -34,8 +37,14 @@ impl World {
                     node_name(n)
                 ));
             }
-            if node.machine.on_trial && !held && !node.machine.force_unlocked {
+            let kernels = &node.machine.kernels;
+            let is_on_trial = node.machine.on_trial
+                || matches!(kernels.status(), Some(KernelTrialStatus::Running { .. }));
+            if is_on_trial && !held && !node.machine.force_unlocked {
                 return violation(format!("{} runs what was never confirmed", node_name(n)));
+            }
+            if kernels.bad_starts > 1 {
+                return violation(format!("{} starts a bad kernel again", node_name(n)));
             }
             if halted && self.slots.halt.is_none() && !self.admin_intervened {
                 return violation(format!("{} failed and the group goes on", node_name(n)));

@@ -62,7 +62,7 @@ fn every_key_sets_its_settings_field() {
          balancer.address = \"2001:db8::7\"\n\
          hooks = { timeout = \"15m\", timeouts = [\"pre-apply/10-*=1h 5m\", \"*/10-pool=2m\"], \
          advisory = [\"post-boot/*\"] }\n\
-         reboot = { fast = \"kexec\", timeout = \"7m\" }\n\
+         reboot = { fast = \"kexec\", timeout = \"7m\", kernel_trial = false, kernel_deadline = \"3m\" }\n\
          verify = { grace = \"8s\", settle = \"9s\", timeout = \"10s\", check_timeout = \"15s\", foreign_checks = false, boot_complete = \"require\" }\n\
          schedule = { spread = \"11m\", min_remaining = \"12m\" }\n\
          packages = { apply = \"offline\", on_failure = \"stay\", without_way_back = \"refuse\", lock_wait = \"13m\", stalled_after = \"14m\", \
@@ -127,6 +127,8 @@ fn every_key_sets_its_settings_field() {
     assert_eq!(alerts.token_file.as_deref(), Some(Path::new("/etc/lockkeeper/token")));
     assert_eq!(settings.reboot.fast, FastRebootMode::Kexec);
     assert_eq!(settings.reboot.timeout, secs(7 * 60));
+    assert!(!settings.reboot.kernel_trial);
+    assert_eq!(settings.reboot.kernel_deadline, secs(3 * 60));
     assert_eq!(settings.verify.grace, secs(8));
     assert_eq!(settings.verify.settle, secs(9));
     assert_eq!(settings.verify.timeout, secs(10));

@@ -16,7 +16,7 @@ use crate::{
 
 impl StateMachine<'_> {
     /// Re-evaluates the pending work against the gate: starts a cycle, leaves the queue, or starts
-    /// the recovery of a failed node.
+    /// the recovery of a failed node with the previous kernel or a newer update.
     pub(super) fn reevaluate_pending_work(&mut self) {
         match &self.state.phase {
             Phase::Steady => self.start_cycle_if_allowed(),
@@ -45,7 +45,10 @@ impl StateMachine<'_> {
             | Phase::Returning { .. }
             | Phase::Releasing { .. }
             | Phase::Undoing { .. } => {}
-            Phase::Failed { .. } => self.start_recovery_update(),
+            Phase::Failed { .. } => {
+                self.leave_failed_kernel();
+                self.start_recovery_update();
+            }
         }
     }
 

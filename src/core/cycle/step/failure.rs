@@ -7,6 +7,7 @@ use crate::{
         failure_reason, gate,
         state::{FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
     },
+    reboot::kernel_trial::KernelTrialStatus,
     workloads::health::HealthReport,
 };
 
@@ -19,7 +20,11 @@ impl StateMachine<'_> {
     /// Fails the cycle because the node did not become healthy in time. If the update was not the
     /// cause, its plan is allowed again.
     pub(super) fn fail_unhealthy(&mut self, mut job: Job, report: HealthReport) {
-        if !self.is_failure_unrelated_to_update(&job, &report.missing) {
+        let is_kernel_on_trial = matches!(report.kernel, Some(KernelTrialStatus::Running { .. }));
+        if is_kernel_on_trial {
+            self.note_failed_kernel(&mut job);
+        }
+        if is_kernel_on_trial || !self.is_failure_unrelated_to_update(&job, &report.missing) {
             let reason = health_failure_reason(&report, "");
             // A failure that names no workload cannot be compared with the failures after the
             // rollback.
@@ -135,8 +140,8 @@ impl StateMachine<'_> {
     }
 }
 
-/// Builds the reason for a failed health verification: the first failures, their links to the
-/// update, the command that shows the first unit's log, and the `conclusion`.
+/// Builds the reason for a failed health verification: the kernel on trial, the first failures,
+/// their links to the update, the command that shows the first unit's log, and the `conclusion`.
 fn health_failure_reason(report: &HealthReport, conclusion: &str) -> String {
     let ties = (!report.suspect_packages.is_empty()).then(|| {
         failure_reason::join_sentences_within_limit(
@@ -147,10 +152,17 @@ fn health_failure_reason(report: &HealthReport, conclusion: &str) -> String {
     let log = report.missing_units().next().map(|unit| format!("log: journalctl -u {unit}"));
     let end =
         ties.iter().chain(&log).flat_map(|clause| ["; ", clause]).collect::<String>() + conclusion;
-    failure_reason::join_sentences_within_limit(
+    let start = match &report.kernel {
+        Some(KernelTrialStatus::Running { release }) => {
+            format!("kernel {release} failed its trial: ")
+        }
+        Some(KernelTrialStatus::FellBack { .. }) | None => String::new(),
+    };
+    let failures = failure_reason::join_sentences_within_limit(
         &report.failing,
-        failure_reason::MAX_FAILURE_REASON_BYTES.saturating_sub(end.len()),
-    ) + &end
+        failure_reason::MAX_FAILURE_REASON_BYTES.saturating_sub(start.len() + end.len()),
+    );
+    format!("{start}{failures}{end}")
 }
 
 /// Sends a recovery cycle that a reboot interrupted before it changed anything back to the `Failed`

@@ -6,6 +6,7 @@ mod command;
 mod cycle;
 mod dispatch;
 pub(crate) mod failure;
+mod kernel;
 mod preparation;
 mod reboot;
 mod rollback;

@@ -11,12 +11,15 @@ use crate::{
         invariants::MAX_REBOOT_REQUESTS,
         state::{FailureCause, Job},
     },
-    reboot::rate_limit::already_rebooted_for,
+    reboot::{kernel_trial::boot_check, rate_limit::already_rebooted_for},
     workloads::health::Evidence,
 };
 
 impl StateMachine<'_> {
     pub(super) fn handle_reboot_evidence(&mut self, job: Job, outcome: EffectOutcome) {
+        if job.must_leave_kernel(&self.state.boot_id) {
+            return self.reboot_from_failed_kernel(job);
+        }
         let evidence = match outcome {
             EffectOutcome::RebootEvidenceRead(evidence) => evidence,
             EffectOutcome::Failed(error) if self.effect_failure_count() < MAX_EFFECT_ATTEMPTS => {
@@ -74,7 +77,12 @@ impl StateMachine<'_> {
                 self.abort_and_restage(job, why);
             }
             EffectOutcome::RebootRefused(why) if requests <= 1 => {
-                self.continue_without_reboot(job, Verdict::new(VerdictCode::Inhibited, why));
+                let code = if boot_check::is_boot_refusal(&why) {
+                    VerdictCode::KernelNotReady
+                } else {
+                    VerdictCode::Inhibited
+                };
+                self.continue_without_reboot(job, Verdict::new(code, why));
             }
             EffectOutcome::HookFailed(why) if requests <= 1 => {
                 self.continue_without_reboot(job, Verdict::new(VerdictCode::HookFailed, why));
@@ -99,7 +107,8 @@ impl StateMachine<'_> {
             return self.abort_cycle(job, why);
         }
         self.back_off_after_abort(why);
-        self.enter_phase(Phase::Restoring { job });
+        // If a failed kernel still runs, the next verification fails and requests the reboot again.
+        self.enter_phase(Phase::Restoring { job: Job { failed_kernel_boot: None, ..job } });
     }
 
     /// Fails, postpones or skips the reboot if the request limit is reached or the maintenance

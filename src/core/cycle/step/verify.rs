@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{EffectOutcome, Phase, StateMachine, cycle::MAX_EFFECT_ATTEMPTS};
 use crate::{
     cycle::state::{FailureCause, Job, PhaseEffectStatus},
+    reboot::kernel_trial::KernelTrialStatus,
     time::MonotonicTime,
     workloads::health::{HealthReport, StartingWorkload},
 };
@@ -45,6 +46,11 @@ impl StateMachine<'_> {
         };
         if job.accepted.is_some() {
             return self.enter_phase(Phase::Confirming { job });
+        }
+        if let (Some(KernelTrialStatus::FellBack { reason }), None) =
+            (&report.kernel, &job.rollback_result)
+        {
+            return self.fail_after_kernel_fallback(job, reason.clone());
         }
         let (healthy, failing) = (report.is_healthy(), report.failing.clone());
         self.state.startup_wait.record_poll(report.awaited.clone(), self.now.mono);

@@ -40,7 +40,7 @@ pub enum KeepBackCode {
     Release,
     /// The update would remove another package.
     Removes,
-    /// An administrator has rolled the version back on this machine.
+    /// An administrator or a failed kernel trial has rolled the version back on this machine.
     RolledBack,
     /// There is not enough disk space for the update.
     Space,

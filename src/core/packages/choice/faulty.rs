@@ -1,4 +1,4 @@
-//! Tracks package versions that failed to install on this machine, or that an administrator rolled
+//! Tracks package versions that failed to install on this machine, or that were rolled
 //! back. Later plans leave out exactly these versions and still install other updates.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +20,11 @@ pub(crate) struct FaultyVersion {
     /// Debian architecture.
     pub arch: String,
     pub version: String,
-    /// The package manager's error message, or a note that an administrator rolled the version
-    /// back.
+    /// The package manager's error message, or why the version was rolled back.
     pub why: String,
     /// When the version failed or was rolled back.
     pub at: Timestamp,
-    /// The plan that an administrator rolled back. `None` if the installation failed.
+    /// The plan that was rolled back. `None` if the installation failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_of: Option<PlanId>,
 }
@@ -68,6 +67,16 @@ impl FaultyVersions {
     pub fn with_rollback(mut self, plan: &Plan, at: Timestamp) -> Self {
         for package in plan.packages.iter().filter(|package| package.from.is_some()) {
             self.add(package, "an administrator has rolled it back", at, Some(&plan.id));
+        }
+        self
+    }
+
+    /// Adds the packages of `plan` that belong to the kernel `release`, which has failed its trial.
+    #[must_use]
+    pub fn with_failed_kernel(mut self, plan: &Plan, release: &str, at: Timestamp) -> Self {
+        let why = format!("kernel {release} failed its trial here");
+        for package in plan.packages.iter().filter(|package| package.name.ends_with(release)) {
+            self.add(package, &why, at, Some(&plan.id));
         }
         self
     }

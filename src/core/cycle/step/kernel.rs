@@ -1,0 +1,66 @@
+//! The transitions for a new kernel that fails its [trial](crate::reboot::kernel_trial). The
+//! executor keeps the boot loader pinned to the previous kernel, so the cycle only has to halt the
+//! group, roll back, and reboot.
+
+use super::StateMachine;
+use crate::cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus, RollbackResult};
+
+impl StateMachine<'_> {
+    /// Fails the cycle because the machine has fallen back to the previous kernel by itself.
+    pub(super) fn fail_after_kernel_fallback(&mut self, job: Job, reason: String) {
+        self.fail_cycle(job, FailureCause::Health, reason);
+        if let Phase::Failed { job: job @ Job { plan: None, .. }, reason, .. } =
+            &mut self.state.phase
+        {
+            job.rollback_result = Some(kernel_only_rollback(job, reason, false));
+        }
+    }
+
+    /// Notes in `job` that the running kernel has failed. The reboot that leaves it ignores
+    /// maintenance windows, because the machine is out of service until then.
+    pub(super) fn note_failed_kernel(&self, job: &mut Job) {
+        job.failed_kernel_boot = Some(self.state.boot_id.clone());
+        job.immediate = true;
+    }
+
+    /// Reboots a failed machine that still runs the failed kernel, once the halt and any rollback
+    /// have been attempted. The halt need not have succeeded: the kernel may have lost the network.
+    pub(super) fn leave_failed_kernel(&mut self) {
+        let Phase::Failed { job, cause: cause @ FailureCause::Health, reason, halted, .. } =
+            &self.state.phase
+        else {
+            return;
+        };
+        let is_halt_attempted =
+            *halted || matches!(self.state.task, PhaseEffectStatus::Later { .. });
+        if !job.must_leave_kernel(&self.state.boot_id)
+            || !is_halt_attempted
+            || self.can_roll_back(job, *cause)
+        {
+            return;
+        }
+        let mut job = job.clone();
+        // The result carries an unpublished halt across the reboot.
+        job.rollback_result = match job.rollback_result.take() {
+            Some(result) => Some(RollbackResult { halted: *halted, ..result }),
+            None => Some(kernel_only_rollback(&job, reason, *halted)),
+        };
+        self.reboot_from_failed_kernel(job);
+    }
+
+    pub(super) fn reboot_from_failed_kernel(&mut self, job: Job) {
+        let (boot, reasons) =
+            (self.state.boot_id.clone(), vec!["the kernel has failed".to_owned()]);
+        self.enter_phase(Phase::Rebooting { job, boot, reasons, requests: 0 });
+    }
+}
+
+/// Returns the result of going back to the previous kernel without rolling packages back.
+fn kernel_only_rollback(job: &Job, reason: &str, halted: bool) -> RollbackResult {
+    RollbackResult {
+        cause: FailureCause::Health,
+        reason: reason.to_owned(),
+        complete: job.plan.is_none(),
+        halted,
+    }
+}
