@@ -96,6 +96,13 @@ impl Mount {
         text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
     }
 
+    /// Returns the directory of the mounted block device in `/sys/devices`.
+    #[must_use]
+    pub fn sysfs_device_dir(&self, layout: &SystemPathLayout) -> Option<PathBuf> {
+        let number = self.block_device_number(layout)?;
+        layout.path_under_root("sys/dev/block").join(number).canonicalize().ok()
+    }
+
     /// Returns the `major:minor` number of the block device behind this mount.
     fn block_device_number(&self, layout: &SystemPathLayout) -> Option<String> {
         if !self.device.starts_with("0:") {

@@ -2,7 +2,7 @@
 //! that persist across boots. The file is exactly 1024 bytes long, because GRUB overwrites it in
 //! place at boot.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
 use lockkeeper_host::state_file;
 
@@ -32,7 +32,8 @@ pub fn set_grub_variables(file: &Path, values: &[(&str, &str)]) -> io::Result<()
     for (name, value) in values {
         text = grub_env_with_variable(&text, name, value);
     }
-    state_file::replace_file_atomically(file, pad_to_grub_env_size(&text)?.as_bytes(), 0o600)?;
+    let mode = fs::metadata(file).map_or(0o600, |old| old.permissions().mode() & 0o777);
+    state_file::replace_file_atomically(file, pad_to_grub_env_size(&text)?.as_bytes(), mode)?;
     let written = read_grub_env_block(file)?;
     match values.iter().find(|(name, wanted)| lookup_grub_variable(&written, name) != *wanted) {
         None => Ok(()),

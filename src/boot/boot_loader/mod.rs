@@ -1,5 +1,6 @@
 //! Determines what GRUB or systemd-boot will start next by parsing its files. Nothing is executed,
 //! and a configuration that is not fully understood yields no result rather than a guess.
+//! lockkeeper's own [`pin`] is left out of the result.
 
 use std::{
     fs,
@@ -8,12 +9,12 @@ use std::{
 
 use lockkeeper_host::{layout::SystemPathLayout, mounts, trust::resolve_trusted_file};
 
-pub use self::error::BootDetectionError;
 use self::{
     boot_variables::BootVariableStore,
     efi_variables::{LOADER_VENDOR_GUID, decode_efi_string},
     systemd_boot::SystemdBootSettings,
 };
+pub use self::{error::BootDetectionError, grub::without_kernel_pin_block};
 
 pub mod boot_variables;
 mod efi_variables;
@@ -22,7 +23,10 @@ mod grub;
 mod grub_entry;
 pub(crate) mod grub_env;
 mod grub_line;
+mod grub_pin;
+pub mod pin;
 mod systemd_boot;
+mod systemd_boot_pin;
 
 /// The possible mount points of the EFI system partition or the boot loader's partition.
 const BOOT_MOUNT_POINTS: [&str; 3] = ["efi", "boot", "boot/efi"];
@@ -91,7 +95,9 @@ fn systemd_boot_spec(layout: &SystemPathLayout) -> Result<KernelBootSpec, BootDe
     let partition = partition.ok_or(BootDetectionError::NoPartition)?;
     let files = systemd_boot_mount_point(layout)
         .and_then(|mount_point| Some((mount_point, read_systemd_boot_files(layout, mount_point)?)));
-    let (mount_point, (entries, settings)) = files.ok_or(BootDetectionError::EntriesUnreadable)?;
+    let (mount_point, (mut entries, settings)) =
+        files.ok_or(BootDetectionError::EntriesUnreadable)?;
+    entries.retain(|entry| !systemd_boot::is_pin_entry(entry));
     let systemd_boot::SystemdBootEntry { kernel, initrd, command_line: options } =
         systemd_boot::next_systemd_boot_entry(&entries, &settings)?;
     let (partition, mount_point) = (partition.to_lowercase(), Path::new("/").join(mount_point));
@@ -226,8 +232,7 @@ pub fn next_boot_kernel_release(layout: &SystemPathLayout) -> Option<String> {
 
 fn next_grub_kernel_release(layout: &SystemPathLayout) -> Option<String> {
     let (menu, variables) = read_grub_files(layout)?;
-    let path = grub::next_grub_kernel_path(&menu, &variables)?;
-    path.rsplit('/').next()?.strip_prefix("vmlinuz-").map(str::to_owned)
+    grub::release_in_kernel_path(&grub::next_grub_kernel_path(&menu, &variables)?)
 }
 
 /// Reads GRUB's menu and environment block.
@@ -248,7 +253,9 @@ fn read_grub_files(layout: &SystemPathLayout) -> Option<(String, String)> {
 }
 
 fn next_systemd_boot_kernel(layout: &SystemPathLayout) -> Option<String> {
-    let (entries, settings) = read_systemd_boot_files(layout, systemd_boot_mount_point(layout)?)?;
+    let (mut entries, settings) =
+        read_systemd_boot_files(layout, systemd_boot_mount_point(layout)?)?;
+    entries.retain(|entry| !systemd_boot::is_pin_entry(entry));
     systemd_boot::next_systemd_boot_kernel_release(&entries, &settings)
 }
 

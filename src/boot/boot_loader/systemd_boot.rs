@@ -29,6 +29,13 @@ pub(super) struct SystemdBootEntry {
     pub command_line: String,
 }
 
+/// Part of the file names of the entries with which lockkeeper pins a kernel.
+pub(super) const PIN_ENTRY_MARKER: &str = "lockkeeper-kernel-";
+
+pub(super) fn is_pin_entry((name, _): &(String, String)) -> bool {
+    name.contains(PIN_ENTRY_MARKER)
+}
+
 /// Entry fields that serve only for display or menu order.
 const IGNORED_BOOT_ENTRY_FIELDS: [&str; 5] =
     ["title", "version", "machine-id", "sort-key", "architecture"];
@@ -88,6 +95,14 @@ pub(super) fn next_systemd_boot_entry(
 pub(super) fn first_boot_entry_file_name(files: &[(String, String)]) -> Option<String> {
     let entries = files.iter().map(|(name, text)| BootEntryFile { name, text });
     entries.min_by(BootEntryFile::cmp_menu_order).map(|entry| entry.name.to_owned())
+}
+
+/// Returns the file name of the entry that systemd-boot starts on an unattended boot.
+pub(super) fn selected_entry_file_name<'a>(
+    files: &'a [(String, String)],
+    settings: &SystemdBootSettings,
+) -> Option<&'a str> {
+    selected_systemd_boot_entry(files, settings).map(|entry| entry.name)
 }
 
 fn selected_systemd_boot_entry<'a>(
@@ -152,7 +167,7 @@ impl BootEntryFile<'_> {
 }
 
 /// Returns the value of a field in a file with one `name value` pair per line.
-fn find_conf_field_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn find_conf_field_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let pairs = text.lines().filter_map(|line| line.trim().split_once(char::is_whitespace));
     pairs.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value.trim())
 }

@@ -5,13 +5,13 @@ use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
 use lockkeeper_boot::boot_loader::boot_variables::{BootVariable, BootVariableStore};
 use lockkeeper_core::images::{self, ImageSlotName, ImageSlotState, TrialBootMethod};
-use lockkeeper_host::command::HostCommand;
+use lockkeeper_host::{command::HostCommand, digest::sha256_hex_of_reader};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
     files::{
-        GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, INITRD_SUPPORT_FILES, SLOT_BOOT_SUPPORT_FILES,
-        grub_default_entry,
+        COMPATIBLE_INITRD_DIGESTS, GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, INITRD_SUPPORT_FILES,
+        SLOT_BOOT_SUPPORT_FILES, grub_default_entry,
     },
     kernel::running_kernel_release,
     obstacles,
@@ -86,7 +86,7 @@ impl ImageSlots {
         let is_complete = before.as_ref().is_some_and(|adopted| adopted.complete);
         if is_complete
             && self.find_slot_on_changed_file_system()?.is_none()
-            && self.find_outdated_support_file()?.is_none()
+            && self.find_outdated_support_file(&[])?.is_none()
         {
             return Ok("this machine is already ready for slots".to_owned());
         }
@@ -232,14 +232,28 @@ impl ImageSlots {
             let dir = self.storage.slot_dir(name);
             return Err(ImageSlotRefusal::Moved(dir).into());
         }
-        match self.find_outdated_support_file()? {
+        let exempt: &[&str] =
+            if self.has_compatible_initrd_files() { &INITRD_SUPPORT_FILES } else { &[] };
+        match self.find_outdated_support_file(exempt)? {
             None => Ok(()),
             Some(path) => Err(ImageSlotRefusal::Outdated(path).into()),
         }
     }
 
-    /// Returns the first installed support file that differs from the packaged version.
-    fn find_outdated_support_file(&self) -> Result<Option<&'static str>, ImageSlotError> {
+    fn has_compatible_initrd_files(&self) -> bool {
+        INITRD_SUPPORT_FILES.iter().zip(COMPATIBLE_INITRD_DIGESTS).all(|(path, expected)| {
+            fs::File::open(self.storage.base_system_path(path))
+                .and_then(|mut file| sha256_hex_of_reader(&mut file, |_| Ok(())))
+                .is_ok_and(|digest| digest == expected)
+        })
+    }
+
+    /// Returns the first installed support file, apart from `exempt`, that differs from the packaged
+    /// version.
+    fn find_outdated_support_file(
+        &self,
+        exempt: &[&str],
+    ) -> Result<Option<&'static str>, ImageSlotError> {
         let read = |path: &Path| match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             read => read.map(Some),
@@ -249,8 +263,9 @@ impl ImageSlots {
                 .map_err(ImageSlotError::io(format!("read {path}")))
         };
         for (packaged_name, path, _) in self.boot_support_files() {
-            if installed(path)?
-                != installed(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"))?
+            if !exempt.contains(path)
+                && installed(path)?
+                    != installed(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"))?
             {
                 return Ok(Some(path));
             }
@@ -345,9 +360,22 @@ mod tests {
         put(&format!("{PACKAGED_SUPPORT_FILES_DIR}/initramfs-script"), "newer");
         let why = slots.ensure_setup_is_current().unwrap_err().to_string();
         assert!(why.contains("local-bottom") && why.contains("adopt --yes"), "{why}");
-        put(SLOT_BOOT_SUPPORT_FILES[1].1, "newer");
+        put(
+            INITRD_SUPPORT_FILES[1],
+            include_str!("../../../tests/fixtures/slots/bd3603d/initramfs-script.txt"),
+        );
+        slots.ensure_setup_is_current().unwrap_err();
+        put(
+            INITRD_SUPPORT_FILES[0],
+            include_str!("../../../tests/fixtures/slots/bd3603d/initramfs-hook.txt"),
+        );
+        slots.ensure_setup_is_current().unwrap();
+        assert!(slots.find_outdated_support_file(&[]).unwrap().is_some(), "adopt replaces them");
         fs::remove_file(at(GRUB_DROP_IN_PATH)).unwrap();
-        assert_eq!(slots.find_outdated_support_file().unwrap(), Some(GRUB_DROP_IN_PATH));
+        assert_eq!(
+            slots.find_outdated_support_file(&INITRD_SUPPORT_FILES).unwrap(),
+            Some(GRUB_DROP_IN_PATH)
+        );
     }
 
     #[test]

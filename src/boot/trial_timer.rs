@@ -1,0 +1,67 @@
+//! The executor's side of the timer that resets a new kernel's trial boot. The timer itself is
+//! `units/usr/lib/lockkeeper/boot/kernel-timer`, and the two share a directory in `/run`.
+
+use std::{fs, io, time::Duration};
+
+use lockkeeper_host::{clock, layout::SystemPathLayout};
+
+const DEADLINE_ARGUMENT: &str = "lockkeeper.deadline=";
+const CONFIRMED_PATH: &str = "run/lockkeeper-kernel-trial/confirmed";
+const HEARTBEAT_PATH: &str = "run/lockkeeper-kernel-trial/heartbeat";
+const PANIC_SYSCTL: &str = "proc/sys/kernel/panic";
+/// How many seconds after a panic a kernel on trial reboots.
+const TRIAL_PANIC_DELAY: i32 = 10;
+
+/// Returns the kernel arguments of a trial boot. `panic=` also makes the initrd of initramfs-tools
+/// reboot instead of opening a shell, and the `rd.` arguments do that for dracut.
+#[must_use]
+pub fn trial_arguments(deadline: Duration) -> String {
+    let seconds = deadline.as_secs();
+    format!(
+        "panic={TRIAL_PANIC_DELAY} rd.shell=0 rd.emergency=reboot rd.timeout={seconds} {DEADLINE_ARGUMENT}{seconds}"
+    )
+}
+
+/// Returns whether this boot has a timer that has not been stopped.
+#[must_use]
+pub fn is_timer_running(layout: &SystemPathLayout) -> bool {
+    let cmdline = fs::read_to_string(layout.path_under_root("proc/cmdline")).unwrap_or_default();
+    cmdline.split_whitespace().any(|word| word.starts_with(DEADLINE_ARGUMENT))
+        && !layout.path_under_root(CONFIRMED_PATH).exists()
+}
+
+pub fn stop_timer(layout: &SystemPathLayout) -> io::Result<()> {
+    if is_timer_running(layout) {
+        fs::write(layout.path_under_root(CONFIRMED_PATH), "")?;
+    }
+    Ok(())
+}
+
+/// Tells the timer that lockkeeper is working, and will decide by itself.
+pub fn send_heartbeat(layout: &SystemPathLayout) -> io::Result<()> {
+    let uptime = clock::time_since_boot().as_millis();
+    fs::write(layout.path_under_root(HEARTBEAT_PATH), format!("{uptime}\n"))
+}
+
+/// Returns `kernel.panic`: the seconds until the reboot after a panic, or 0 for no reboot.
+#[must_use]
+pub fn read_panic_delay(layout: &SystemPathLayout) -> Option<i32> {
+    fs::read_to_string(layout.path_under_root(PANIC_SYSCTL)).ok()?.trim().parse().ok()
+}
+
+/// Makes the kernel reboot after a panic, also where `sysctl.d` has overridden the kernel argument.
+pub fn ensure_reboot_after_panic(layout: &SystemPathLayout) -> io::Result<()> {
+    replace_panic_delay(layout, 0, TRIAL_PANIC_DELAY)
+}
+
+/// Sets `kernel.panic` to its value from `before` the trial, unless another program has changed it.
+pub fn restore_panic_delay(layout: &SystemPathLayout, before: i32) -> io::Result<()> {
+    replace_panic_delay(layout, TRIAL_PANIC_DELAY, before)
+}
+
+fn replace_panic_delay(layout: &SystemPathLayout, old: i32, new: i32) -> io::Result<()> {
+    if read_panic_delay(layout) == Some(old) {
+        fs::write(layout.path_under_root(PANIC_SYSCTL), new.to_string())?;
+    }
+    Ok(())
+}
