@@ -67,6 +67,9 @@ pub struct StagedPlanDetails {
     /// Obsolete kernel packages, which are removed once the update is confirmed.
     #[serde(default)]
     pub old_kernels: Vec<String>,
+    /// Whether the plan's kernel gets a trial boot, or why not, as a sentence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kernel_trial: Option<String>,
 }
 
 /// The details of one package in a staged plan.
@@ -300,7 +303,7 @@ interface! {
     /// running.
     fn running_maintainer_script as "RunningScript"() -> Json<Option<MaintainerScriptSample>>;
     /// Returns why the current selection rules or the plan's release forbid installing `plan`. If
-    /// `plan` is empty, returns why the state of the image slots forbids a reboot. Otherwise
+    /// `plan` is empty, returns why the image slots or the next kernel forbid a reboot. Otherwise
     /// returns the failing configuration tests of the services that the plan or reboot would stop.
     fn find_install_or_reboot_blocker as "Against"(plan: &str) -> Json<Option<String>>;
     /// Reports any running package manager, and any half-installed packages.

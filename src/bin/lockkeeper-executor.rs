@@ -26,6 +26,7 @@ use lockkeeper_executor::{
     ExecutorContext, UpdateSettings,
     baseline::helper,
     packages::{at_boot, old_kernels, repair, transaction},
+    reboot::kernel_trial::helper::{self as kernel_helper, HelperVerb, KERNEL_SUBCOMMAND},
     serve,
     workloads::{as_user, network_probe},
 };
@@ -114,13 +115,17 @@ fn dispatch_subcommand(args: &[String]) -> anyhow::Result<()> {
             .block_on(repair::main(&system_path_layout(), package_manager_lock_timeout()))?),
         [old_kernels::REMOVE_OLD_KERNELS_SUBCOMMAND] => Ok(runtime
             .block_on(old_kernels::main(&system_path_layout(), package_manager_lock_timeout()))?),
+        [KERNEL_SUBCOMMAND, verb] => {
+            let verb = HelperVerb::parse(verb).context("unknown kernel subcommand")?;
+            Ok(runtime.block_on(kernel_helper::main(&system_path_layout(), verb))?)
+        }
         ["link-update"] => Ok(at_boot::create_update_link(&system_path_layout())?),
         ["unlink-update"] => Ok(at_boot::remove_update_link(&system_path_layout())?),
         ["system-update"] => Ok(runtime
             .block_on(at_boot::main(&system_path_layout(), package_manager_lock_timeout()))?),
         _ => bail!(
             "usage: lockkeeper-executor [run-apply PLAN | run-undo PLAN | save-packages PLAN | run-repair | run-old-kernels | \
-             system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | slots VERB] (started by D-Bus and systemd)"
+             system-update | link-update | unlink-update | as-user | ask PROBE | inspect-network | connect [ADDRESS] | kernel VERB | slots VERB] (started by D-Bus and systemd)"
         ),
     }
 }

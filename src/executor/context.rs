@@ -102,6 +102,8 @@ pub struct ExecutorContext {
     pub(super) baseline_state: tokio::sync::Mutex<BaselinePollMemory>,
     /// Held while per-user helper processes run, so that each user has only one at a time.
     pub(super) user_helper_lock: tokio::sync::Mutex<()>,
+    /// Held while the kernel trial's helper runs, because it has a fixed unit name.
+    pub(super) kernel_helper_lock: tokio::sync::Mutex<()>,
     /// Held while container image tags are being changed.
     pub(super) retag_lock: WorkLock,
 }
@@ -134,6 +136,7 @@ impl ExecutorContext {
             health_check_lock: tokio::sync::Mutex::default(),
             baseline_state: tokio::sync::Mutex::default(),
             user_helper_lock: tokio::sync::Mutex::default(),
+            kernel_helper_lock: tokio::sync::Mutex::default(),
             retag_lock: WorkLock::default(),
         }
     }

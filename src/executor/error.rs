@@ -1,4 +1,4 @@
-//! The general error type of the executor's D-Bus methods.
+//! The error types of the executor's D-Bus methods.
 
 use lockkeeper_boot::kexec::KexecError;
 use lockkeeper_containers::ContainerError;
@@ -6,7 +6,10 @@ use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileE
 use lockkeeper_images::{image_plan::ImagePlanError, slots::ImageSlotError};
 use lockkeeper_packages::PackageError;
 use lockkeeper_stale::StaleProcessCheckError;
-use lockkeeper_systemd::{SystemdError, this_boot::CurrentBootIdError};
+use lockkeeper_systemd::{
+    SystemdError, own_unit::ExecutorUnitError, scripts::ScriptFailure,
+    this_boot::CurrentBootIdError,
+};
 
 /// A failure to record, restore or verify workloads, or to reboot.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +22,8 @@ pub enum WorkloadError {
     Systemd(#[from] SystemdError),
     #[error(transparent)]
     Kexec(#[from] KexecError),
+    #[error(transparent)]
+    KernelTrial(#[from] KernelTrialError),
     /// The scan for processes that use replaced files failed.
     #[error(transparent)]
     Stale(#[from] StaleProcessCheckError),
@@ -57,4 +62,27 @@ pub enum WorkloadError {
     /// Some configured health checks cannot be run, so the update must not start.
     #[error("{}", .0.join("; "))]
     Checks(Vec<String>),
+}
+
+/// A step of a kernel trial could not be carried out.
+#[derive(Debug, thiserror::Error)]
+pub enum KernelTrialError {
+    #[error(transparent)]
+    StateFile(#[from] StateFileError),
+    #[error(transparent)]
+    BootId(#[from] BootIdError),
+    #[error(transparent)]
+    Packages(#[from] PackageError),
+    #[error("cannot {action}")]
+    Io { action: &'static str, source: std::io::Error },
+    #[error(transparent)]
+    Unit(#[from] ExecutorUnitError),
+    #[error("the kernel trial's helper {0}")]
+    Helper(ScriptFailure),
+}
+
+impl KernelTrialError {
+    pub(crate) fn io(action: &'static str) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| Self::Io { action, source }
+    }
 }

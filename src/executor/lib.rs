@@ -2,7 +2,11 @@
 //! through which the unprivileged agent requests everything that needs root. `service` dispatches
 //! each method to the module that implements it.
 
-pub use self::{context::ExecutorContext, error::WorkloadError, rules::UpdateSettings};
+pub use self::{
+    context::ExecutorContext,
+    error::{KernelTrialError, WorkloadError},
+    rules::UpdateSettings,
+};
 
 pub mod baseline;
 pub mod channel;

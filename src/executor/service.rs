@@ -14,7 +14,7 @@ use lockkeeper_api::{
 };
 use lockkeeper_core::{
     channel::{pacing::PacerResponse, release_state::NodeReleaseState},
-    container_images::{pull, recreate::RecreateCycleStatus},
+    container_images::pull,
     cycle::{
         config_test::config_test_failure_verdicts, hook::HookPoint, progress::UpdateTaskProgress,
     },
@@ -45,14 +45,14 @@ use super::{
         check_json_argument, json_reply, or_dbus_failed_error, or_dbus_package_error,
         parse_optional_plan_id, parse_plan_id, validate_boot_id,
     },
-    cycle::{announce, confirm, hooks},
+    cycle::{announce, confirm, health, hooks},
     lock::gone,
     object::AuthorizedCall,
     packages::{
         apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
         unfinished,
     },
-    reboot::{evidence, request, soft, stale},
+    reboot::{evidence, kernel_trial, request, soft, stale},
     workloads::{config_test, outlook, record, record_file, restore, verify},
 };
 use crate::image_arrival as arrival;
@@ -90,6 +90,7 @@ impl ExecutorMethods for AuthorizedCall {
                 or_dbus_failed_error(following.save_allowed_release(places))?;
             }
             old_kernels::record_kernel_and_resume_removal(layout, &self.bus).await;
+            let kernel_notes = kernel_trial::advance_and_describe(&self.context).await;
             let layout = rules.with_download_limit(layout);
             let report =
                 check::check_for_package_updates(&layout, &rules, verified, offer.as_mut()).await;
@@ -100,7 +101,7 @@ impl ExecutorMethods for AuthorizedCall {
                 )?);
             }
             let failures = config_test::failing_config_tests(&self.context).await;
-            report.notes.extend(config_test_failure_verdicts(&failures));
+            report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
             let stale = stale::report_stale_services(&self.context).await;
             let way = soft::predict_reboot_method(&self.context, &report.reboot, &stale).await;
             report.reboot = or_dbus_failed_error(
@@ -453,6 +454,7 @@ impl ExecutorMethods for AuthorizedCall {
             )));
         }
         let _guard = self.workloads_lock.lock().await;
+        kernel_trial::observe(&self.context).await;
         let mut restored =
             or_dbus_failed_error(restore::restore_workloads(&self.context, grace).await)?;
         restored.extend(or_dbus_failed_error(recreate::recreate_containers(&self.context).await)?);
@@ -471,44 +473,12 @@ impl ExecutorMethods for AuthorizedCall {
         or_undone: bool,
     ) -> Result<Json<HealthReport>, Error> {
         let plan = parse_optional_plan_id(plan)?;
-        let cycle =
-            if or_undone { RecreateCycleStatus::Failed } else { RecreateCycleStatus::Running };
-        // Check recreated containers first, so that the health check sees the result of any
-        // container rollback.
-        let recreated = or_dbus_failed_error(
-            recreate::verify_or_roll_back_containers(&self.context, cycle).await,
-        )?;
-        let (mut report, violations) = or_dbus_failed_error(
-            verify::verify_workloads_and_health_checks(&self.context, plan.as_ref()).await,
-        )?;
-        report.failing.extend(recreated);
-        if let Some(plan) = plan {
-            if !or_undone && !report.missing.is_empty() {
-                let cache = &mut self.attribution_cache.lock().await;
-                verify::attribute_failures_to_packages(
-                    &self.context,
-                    cache,
-                    &plan,
-                    &mut report,
-                    &violations,
-                )
-                .await;
-            }
-            let expected = if or_undone {
-                ExpectedPlanState::InstalledOrRolledBack
-            } else {
-                ExpectedPlanState::Installed
-            };
-            report.failing.extend(
-                match or_dbus_package_error(ImagePlan::load(&self.context.layout, &plan))? {
-                    Some(image) => or_dbus_failed_error(image.running_image_mismatches(expected))?,
-                    None => or_dbus_package_error(
-                        apply::verify_plan_packages(&self.context.layout, &plan, expected).await,
-                    )?,
-                },
-            );
-        }
-        json_reply(&report)
+        let expected = if or_undone {
+            ExpectedPlanState::InstalledOrRolledBack
+        } else {
+            ExpectedPlanState::Installed
+        };
+        json_reply(&health::check_health(self, plan.as_ref(), expected).await?)
     }
 
     async fn still_starting_workloads(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
@@ -524,6 +494,8 @@ impl ExecutorMethods for AuthorizedCall {
     async fn confirm_update(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_optional_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
+        // The next check lifts a pin that is left, so a failure must not skip the rest.
+        let kernel = or_dbus_failed_error(kernel_trial::confirm(&self.context).await);
         if let Some(plan) = &plan {
             if let Some(image) = or_dbus_package_error(ImagePlan::load(&self.context.layout, plan))?
             {
@@ -542,7 +514,7 @@ impl ExecutorMethods for AuthorizedCall {
         }
         self.clean_up_cycle(plan.as_ref())?;
         old_kernels::clean_up_kernels(&self.context, &self.bus).await;
-        Ok(())
+        kernel
     }
 
     async fn request_reboot(

@@ -4,7 +4,9 @@
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
 use lockkeeper_core::{
-    packages::deb_version, reboot::reason::RebootReason, workloads::health::Evidence,
+    packages::{deb_version, plan::Plan},
+    reboot::reason::RebootReason,
+    workloads::health::Evidence,
 };
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 
@@ -136,6 +138,12 @@ pub fn kernel_release_from_package_name(package: &str) -> Option<&str> {
     let rest = rest.strip_prefix("unsigned-").unwrap_or(rest);
     let rest = rest.strip_suffix("-unsigned").unwrap_or(rest);
     rest.starts_with(|c: char| c.is_ascii_digit()).then_some(rest)
+}
+
+/// Returns the releases of the kernels that `plan` installs for the first time.
+pub fn added_kernel_releases(plan: &Plan) -> impl Iterator<Item = &str> {
+    let added = plan.packages.iter().filter(|package| package.from.is_none());
+    added.filter_map(|package| kernel_release_from_package_name(&package.name))
 }
 
 /// Extracts the kernel's package version from `uname -v` (Debian: `… Debian 6.1.192-2

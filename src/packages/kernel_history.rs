@@ -4,11 +4,14 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_core::packages::old_kernels::updated_known_good_kernels;
+use lockkeeper_core::packages::{old_kernels::updated_known_good_kernels, plan::Plan};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
-use super::PackageError;
+use super::{
+    PackageError,
+    kernel::{is_needed_by_kernel, running_kernel_release},
+};
 
 const KERNEL_HISTORY_SCHEMA_VERSION: u32 = 1;
 
@@ -26,6 +29,9 @@ pub struct KernelHistory {
     /// How often the removal of the old kernel packages has been started.
     #[serde(default)]
     pub tries: u32,
+    /// The packages of a kernel that a rollback had to leave installed, because it was running.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rolled_back: Vec<String>,
 }
 
 /// A kernel removal that was interrupted this many times is left until the next update.
@@ -44,7 +50,24 @@ impl KernelHistory {
             known_good: vec![running.to_owned()],
             being_removed: Vec::new(),
             tries: 0,
+            rolled_back: Vec::new(),
         }
+    }
+
+    /// Notes that the packages with which `plan` installed the `running` kernel are to be removed.
+    #[must_use]
+    pub fn with_rolled_back(self, plan: &Plan, running: &str) -> Self {
+        let added = plan.packages.iter().filter(|package| package.from.is_none());
+        let names =
+            added.map(|package| &package.name).filter(|name| is_needed_by_kernel(name, running));
+        Self { rolled_back: names.cloned().collect(), tries: 0, ..self }
+    }
+
+    /// Returns the packages of a rolled-back kernel, once another kernel runs.
+    pub(crate) fn removable_after_rollback(&self) -> &[String] {
+        let running = running_kernel_release();
+        let is_running = self.rolled_back.iter().any(|name| is_needed_by_kernel(name, &running));
+        if is_running { &[] } else { &self.rolled_back }
     }
 
     /// Records the `running` kernel as known good, and resets the count of removal attempts.
@@ -57,10 +80,19 @@ impl KernelHistory {
         }
     }
 
-    /// Returns whether a kernel removal was interrupted and should be resumed.
+    /// Returns whether a kernel removal was interrupted, or completes a rollback.
     #[must_use]
     pub fn should_resume_removal(&self) -> bool {
-        !self.being_removed.is_empty() && self.tries < MAX_KERNEL_REMOVAL_ATTEMPTS
+        (!self.being_removed.is_empty() || !self.removable_after_rollback().is_empty())
+            && self.tries < MAX_KERNEL_REMOVAL_ATTEMPTS
+    }
+
+    pub(crate) fn with_removal_finished(mut self) -> Self {
+        self.being_removed.clear();
+        if !self.removable_after_rollback().is_empty() {
+            self.rolled_back.clear();
+        }
+        self
     }
 
     /// Loads the kernel history, or returns `None` if none is stored.

@@ -75,6 +75,9 @@ fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> Strin
     if !reboot.is_empty() {
         let _ = writeln!(text, "a reboot is expected because of {}", reboot.join(", "));
     }
+    if let Some(trial) = details.and_then(|details| details.kernel_trial.as_ref()) {
+        let _ = writeln!(text, "{trial}");
+    }
     for missing in details.iter().flat_map(|details| &details.without_rollback) {
         let _ = writeln!(text, "cannot roll back {missing}");
     }
@@ -222,6 +225,7 @@ mod tests {
             ],
             without_rollback: vec!["web 1: gone".to_owned()],
             old_kernels: vec!["linux-image-1".to_owned(), "linux-modules-1".to_owned()],
+            kernel_trial: None,
         };
         let text = super::format_update_plan(&plan, Some(&details));
         let lines: Vec<_> = text.lines().collect();

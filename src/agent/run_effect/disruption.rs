@@ -21,6 +21,7 @@ use lockkeeper_core::{
     lock::quorum::EtcdLeadershipHandover,
     packages::plan::PlanId,
     packages::unfinished::BrokenPackagePolicy,
+    reboot::kernel_trial::boot_check,
     workloads::health::{Evidence, StartingWorkload},
 };
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
@@ -213,6 +214,10 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerPr
                 }
             };
             return BlockerProbeResult::new(CycleBlockerKind::ConfigTest, evidence);
+        }
+        Ok(Some(why)) if boot_check::is_boot_refusal(&why) => {
+            let evidence = Evidence::Yes { reasons: vec![why] };
+            return BlockerProbeResult::new(CycleBlockerKind::Kernel, evidence);
         }
         Ok(Some(why)) => Evidence::Yes { reasons: vec![why] },
         Err(error) => Evidence::Unknown { why: format_error_chain(&error) },

@@ -2,4 +2,5 @@
 
 pub(crate) mod announce;
 pub mod confirm;
+pub(crate) mod health;
 pub(crate) mod hooks;

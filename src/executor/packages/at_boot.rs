@@ -30,7 +30,14 @@ use super::{
     apply,
     transaction::{self, PackageTransactionUnit, TransactionRunError},
 };
-use crate::{context::ExecutorContext, error::WorkloadError, reboot::request};
+use crate::{
+    context::ExecutorContext,
+    error::WorkloadError,
+    reboot::{
+        kernel_trial::{self, helper::HelperVerb},
+        request,
+    },
+};
 
 const SCHEDULED_UPDATE_SCHEMA_VERSION: u32 = 1;
 /// The unit that creates or removes `/system-update`. Its fixed name prevents concurrent runs.
@@ -131,6 +138,7 @@ pub async fn reboot_into_offline_update(
     if let Some(refused) = request::refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
     }
+    kernel_trial::prepare_offline_update(context).await.map_err(WorkloadError::from)?;
     let order = ScheduledOfflineUpdate {
         schema: SCHEDULED_UPDATE_SCHEMA_VERSION,
         plan: transaction.id.clone(),
@@ -264,13 +272,19 @@ async fn install_scheduled_plan(
     let begun = begin_offline_update_attempt(layout);
     remove_update_link(layout)?;
     let Some(id) = begun? else { return Ok(()) };
-    transaction::run_and_record_package_transaction(
+    let outcome = transaction::run_and_record_package_transaction(
         layout,
         &id,
         TransactionDirection::Apply,
         lock_timeout,
     )
     .await?;
+    // The reboot that ends the offline update is also the trial boot of a new kernel.
+    if outcome == TransactionOutcome::Complete {
+        kernel_trial::helper::main(layout, HelperVerb::Reboot)
+            .await
+            .map_err(WorkloadError::from)?;
+    }
     Ok(())
 }
 

@@ -11,7 +11,10 @@ use tokio::time::timeout;
 use tracing::info;
 use zbus::Connection;
 
-use crate::{container_images::recreate, context::ExecutorContext, error::WorkloadError};
+use crate::{
+    container_images::recreate, context::ExecutorContext, error::WorkloadError,
+    reboot::kernel_trial,
+};
 
 /// How long the `Allow` method waits for a running container image pull.
 const IMAGE_PULL_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,8 +32,9 @@ pub fn list_denials(context: &ExecutorContext) -> Result<DeniedUpdates, Workload
         memory.codenames_in_use().clone(),
     );
     let faulty = faulty::load_faulty_versions(&context.layout)?;
+    let kernel = kernel_trial::failed_kernel_package(&context.layout);
     let (packages, rollbacks) =
-        (faulty.names().cloned().collect(), faulty.rolled_back_packages_by_plan());
+        (faulty.names().cloned().chain(kernel).collect(), faulty.rolled_back_packages_by_plan());
     Ok(DeniedUpdates { releases, images, upgrades, packages, rollbacks, current_releases: own })
 }
 
@@ -51,6 +55,11 @@ pub async fn clear_denials(
             &faulty::load_faulty_versions(&context.layout)?.without_packages(&names),
         )?;
         info!("packages allowed again: {}", names.join(", "));
+    }
+    if kernel_trial::failed_kernel_package(&context.layout)
+        .is_some_and(|name| lift.packages.contains(&name))
+    {
+        kernel_trial::allow_failed_kernel(context).await?;
     }
     for id in &lift.plans {
         if let Some(plan) = ImagePlan::load(&context.layout, id)? {

@@ -11,6 +11,8 @@ use lockkeeper_packages::{
     rollback_plan::{RestoreMethod, RollbackEntry},
 };
 
+use crate::reboot::kernel_trial;
+
 /// Returns the details of a staged plan: why each package is included and how it would be rolled
 /// back.
 pub async fn describe_staged_plan(
@@ -47,6 +49,7 @@ pub async fn describe_staged_plan(
         packages,
         without_rollback: without_way_back,
         old_kernels,
+        kernel_trial: kernel_trial::describe_plan(layout, &plan),
     })
 }
 

@@ -18,7 +18,11 @@ use super::{
     transaction::{self, TransactionRunError},
     unfinished,
 };
-use crate::{context::ExecutorContext, rules::UpdateSettings};
+use crate::{
+    context::ExecutorContext,
+    reboot::kernel_trial::helper::{self, HelperVerb},
+    rules::UpdateSettings,
+};
 
 /// The `lockkeeper-executor` subcommand that removes old kernels.
 pub const REMOVE_OLD_KERNELS_SUBCOMMAND: &str = "run-old-kernels";
@@ -26,7 +30,8 @@ pub const REMOVE_OLD_KERNELS_SUBCOMMAND: &str = "run-old-kernels";
 const KERNEL_REMOVAL_UNIT: &str = "lockkeeper-old-kernels.service";
 
 /// Records the running kernel if none is recorded yet, so that it is known as the previous kernel
-/// after the next update. Also resumes an interrupted kernel removal.
+/// after the next update. Also resumes an interrupted kernel removal, and removes a kernel that was
+/// rolled back.
 pub(crate) async fn record_kernel_and_resume_removal(layout: &SystemPathLayout, bus: &Connection) {
     let result = match KernelHistory::load(layout) {
         Ok(None) => KernelHistory::new(&running_kernel_release()).store(layout),
@@ -73,7 +78,7 @@ pub async fn list_obsolete_kernels(
 pub async fn clean_up_kernels(context: &ExecutorContext, bus: &Connection) {
     match record_running_kernel_as_known_good(&context.layout) {
         Ok(true) if is_kernel_removal_enabled(context) => start_kernel_removal_unit(bus).await,
-        Ok(_) => {}
+        Ok(_) => record_kernel_and_resume_removal(&context.layout, bus).await,
         Err(error) => tracing::warn!("cannot remove old kernels: {}", format_error_chain(&error)),
     }
 }
@@ -134,6 +139,10 @@ pub async fn main(
     let removed =
         package_manager::detect_package_manager(layout)?.remove_old_kernels(lock_timeout).await;
     unfinished::record_own_package_change(layout).await;
+    // The pin is not needed any more if a failed kernel was removed.
+    if let Err(error) = helper::main(layout, HelperVerb::Observe).await {
+        tracing::warn!("cannot lift the boot loader's pin: {}", format_error_chain(&error));
+    }
     drop(signal_guard);
     Ok(removed?)
 }

@@ -19,7 +19,7 @@ use lockkeeper_packages::{
 };
 
 use super::{transaction::PackageTransactionUnit, undo};
-use crate::{context::ExecutorContext, conversions::or_dbus_package_error};
+use crate::{context::ExecutorContext, conversions::or_dbus_package_error, reboot::kernel_trial};
 
 /// The first lockkeeper version whose agent can resume a requested rollback. An older agent would
 /// install the plan again.
@@ -67,7 +67,10 @@ pub async fn preview_kept_rollback(
         manager.preview_rollback(&plan).await?.map_err(|why| why.to_string())
     };
     let refused = simulated.as_ref().err().cloned();
-    let RollbackLeftovers { packages: staying, changed_since } = simulated.unwrap_or_default();
+    let RollbackLeftovers { packages: mut staying, changed_since } = simulated.unwrap_or_default();
+    if kernel_trial::can_leave_running_kernel(layout, &plan) {
+        staying.retain(|name| !name.starts_with("linux-"));
+    }
     let mut changes = RollbackPackageChange::for_plan(&plan);
     changes.retain(|change| !staying.contains(&change.name));
     let changes_package = |name: &&str| changes.iter().any(|change| change.name == *name);

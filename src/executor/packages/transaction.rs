@@ -6,7 +6,7 @@ use std::{path::Path, time::Duration};
 use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
-    PackageError, package_manager,
+    PackageError, PackageManager, package_manager,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_systemd::transient::{
@@ -16,6 +16,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use zbus::Connection;
 
 use super::unfinished;
+use crate::{error::KernelTrialError, reboot::kernel_trial::helper as kernel_trial};
 
 /// How often a package transaction may be started before it counts as failed.
 const MAX_PACKAGE_TRANSACTION_ATTEMPTS: u32 = 2;
@@ -266,13 +267,41 @@ async fn attempt_transaction(
         TransactionDirection::Rollback => Ok(true),
     };
     match (may_begin, package_manager::detect_package_manager(layout)) {
-        (Ok(true), Ok(manager)) => manager.attempt_transaction(id, direction, lock_timeout).await,
+        (Ok(true), Ok(manager)) => {
+            attempt_with_kernel_pin(layout, manager.as_ref(), id, direction, lock_timeout).await
+        }
         (Ok(false), _) => refused(
             "its rollback would restore other versions than the plan replaces: stage it again"
                 .to_owned(),
         ),
         (Err(error), _) | (_, Err(error)) => refused(format_error_chain(&error)),
     }
+}
+
+/// Pins the working kernel before an installation, and returns to it after a rollback.
+async fn attempt_with_kernel_pin(
+    layout: &SystemPathLayout,
+    manager: &dyn PackageManager,
+    id: &PlanId,
+    direction: TransactionDirection,
+    lock_timeout: Duration,
+) -> TransactionOutcome {
+    let reason = |error: KernelTrialError| format_error_chain(&error);
+    // The transaction itself reports an unreadable plan.
+    let plan = plans::load_stored_plan(layout, id).ok();
+    if let (TransactionDirection::Apply, Some(plan)) = (direction, &plan)
+        && let Err(error) = kernel_trial::pin_before_install(layout, plan).await
+    {
+        return TransactionOutcome::Refused { reason: reason(error) };
+    }
+    let outcome = manager.attempt_transaction(id, direction, lock_timeout).await;
+    if let (TransactionDirection::Rollback, TransactionOutcome::Complete, Some(plan)) =
+        (direction, &outcome, &plan)
+        && let Err(error) = kernel_trial::leave_kernel_after_rollback(layout, plan).await
+    {
+        return TransactionOutcome::Failed { reason: reason(error) };
+    }
+    outcome
 }
 
 /// Returns whether the staged rollback, if any, restores the versions that the plan replaces. The

@@ -14,7 +14,7 @@ use crate::{
     container_images::recreate,
     context::ExecutorContext,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
-    reboot::stale,
+    reboot::{kernel_trial, stale},
     workloads::failed_units,
 };
 
@@ -40,6 +40,8 @@ pub(crate) async fn roll_back_failed_plan(
         transaction.layout,
         transaction.id,
     ));
+    let _ =
+        or_dbus_failed_error(kernel_trial::deny_failed_kernel(transaction.layout, transaction.id));
     // Ignore errors: containers that cannot be rolled back now will fail the node's health check.
     let _ = or_dbus_failed_error(
         recreate::verify_or_roll_back_containers(context, RecreateCycleStatus::Failed).await,
@@ -86,6 +88,7 @@ pub(super) fn do_post_rollback_bookkeeping(
             format_error_chain(&error)
         ));
     }
+    notes.extend(kernel_trial::describe_kernel_that_stays(transaction.layout, transaction.id));
     notes.extend(plans::rollback_notes(transaction.layout, transaction.id));
     // Log the notes too, because the systemd journal outlives the plan's directory.
     for note in &notes {

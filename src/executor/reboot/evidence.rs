@@ -1,11 +1,15 @@
-//! The `RebootEvidence` method: determines whether installed packages, a snapshot rollback or a
-//! system image need a reboot to take effect.
+//! The `RebootEvidence` method: determines whether installed packages, a kernel trial, a snapshot
+//! rollback or a system image need a reboot to take effect.
 
 pub use lockkeeper_core::workloads::health::combine_evidence;
-use lockkeeper_core::{error::format_error_chain, workloads::health::Evidence};
+use lockkeeper_core::{
+    error::format_error_chain, reboot::reason::RebootReason, workloads::health::Evidence,
+};
 use lockkeeper_host::{layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{package_manager, snapshot};
+
+use super::kernel_trial;
 
 /// Determines whether a reboot is needed. Queries the package manager, and compares the running
 /// root file system and system image with those of the next boot.
@@ -19,11 +23,27 @@ pub async fn reboot_evidence(layout: &SystemPathLayout) -> Evidence {
         Ok(manager) => manager.reboot_evidence().await,
         Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
     };
+    let kernel_trial = kernel_trial_evidence(layout, &packages);
     combine_evidence([
         packages,
+        kernel_trial,
         snapshot_rollback_evidence(layout).await,
         image_plan::pending_rollback_reboot_evidence(layout),
     ])
+}
+
+/// Reports a reboot that a kernel trial needs, unless the `packages` already name the new kernel.
+fn kernel_trial_evidence(layout: &SystemPathLayout, packages: &Evidence) -> Evidence {
+    let is_kernel =
+        |reason: &String| matches!(RebootReason::parse(reason), RebootReason::Kernel { .. });
+    if matches!(packages, Evidence::Yes { reasons } if reasons.iter().any(is_kernel)) {
+        return Evidence::No;
+    }
+    match kernel_trial::reboot_reason(layout) {
+        Ok(None) => Evidence::No,
+        Ok(Some(reason)) => Evidence::Yes { reasons: vec![reason] },
+        Err(error) => Evidence::Unknown { why: format_error_chain(&error) },
+    }
 }
 
 /// Returns whether the next boot starts another root snapshot or system image. The state of the

@@ -14,6 +14,7 @@ use lockkeeper_host::{boot, state_file};
 use lockkeeper_systemd::login::LogindRebootResponse;
 use tracing::{info, warn};
 
+use super::kernel_trial;
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// Loads the kexec state, updates it with the outcome of the last attempt, and returns it with the
@@ -54,6 +55,8 @@ pub(crate) enum KexecUnavailable {
     StateFile(WorkloadError),
     #[error(transparent)]
     EarlierAttempt(KexecObstacle),
+    #[error("the boot loader is pinned to the previous kernel")]
+    Pinned,
 }
 
 /// Returns the kernel that a kexec reboot would start, or why kexec cannot be used.
@@ -61,7 +64,12 @@ pub fn next_kexec_kernel(context: &ExecutorContext) -> Result<KernelBootSpec, Ke
     if let Some(why) = kexec::find_kexec_obstacle(&context.layout) {
         return Err(KexecUnavailable::Machine(why));
     }
-    let next = boot_loader::next_boot_spec(&context.layout).map_err(KexecUnavailable::Loader)?;
+    let mut next =
+        boot_loader::next_boot_spec(&context.layout).map_err(KexecUnavailable::Loader)?;
+    let trial = kernel_trial::kexec_arguments(&context.layout).ok_or(KexecUnavailable::Pinned)?;
+    if !trial.is_empty() {
+        next.command_line = format!("{} {trial}", next.command_line);
+    }
     let (note, now) = refresh_kexec_state(context).map_err(KexecUnavailable::StateFile)?;
     match note.obstacle_for(&now, &next.kernel.to_string_lossy()) {
         Some(why) => Err(KexecUnavailable::EarlierAttempt(why)),

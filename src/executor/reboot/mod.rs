@@ -1,7 +1,8 @@
 //! Determines whether the node needs a reboot, and performs it as a full reboot, a kexec or a
-//! soft-reboot.
+//! soft-reboot. A new kernel gets a trial boot.
 
 pub mod evidence;
+pub mod kernel_trial;
 pub(crate) mod kexec;
 pub(crate) mod request;
 pub(crate) mod soft;

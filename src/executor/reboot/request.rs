@@ -12,7 +12,7 @@ use lockkeeper_systemd::login::LogindRebootResponse;
 use tracing::{info, warn};
 
 use super::{
-    evidence, kexec,
+    evidence, kernel_trial, kexec,
     soft::{self, RebootRequester},
 };
 use crate::{
@@ -41,6 +41,10 @@ pub async fn reboot_if_boot_id_is_current(
     if let Some(refused) = refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
     }
+    if let Some(reason) = kernel_trial::prepare_reboot(context).await? {
+        warn!("refusing to reboot: {reason}");
+        return Ok(RebootReport::Refused { reason });
+    }
     record::refresh_workload_record(context, record::StepAfterRecordRefresh::Reboot).await;
     Ok(match request_reboot(context, requester).await? {
         LogindRebootResponse::Accepted => {
@@ -54,8 +58,8 @@ pub async fn reboot_if_boot_id_is_current(
     })
 }
 
-/// Returns why a cycle should not reboot: an image is on trial, or a service would not start again.
-/// [`reboot`] does not enforce the latter, because only the agent knows whether it is rolling back.
+/// Returns why a cycle should not reboot: an image is on trial, the next kernel would not boot, or a
+/// service would not start again. [`reboot_if_boot_id_is_current`] does not enforce the last, because only the agent knows whether it is rolling back.
 pub(crate) async fn find_reboot_refusal(
     context: &ExecutorContext,
 ) -> Result<Option<String>, WorkloadError> {
@@ -67,7 +71,7 @@ pub(crate) async fn find_reboot_refusal(
     let failures = config_test::failing_config_tests(context).await;
     // The tests say nothing about the system that a rollback returns to.
     if failures.is_empty() || evidence::next_boot_switches_root(&context.layout).await {
-        return Ok(None);
+        return Ok(kernel_trial::find_boot_refusal(context).await?);
     }
     Ok(describe_config_test_refusal(&failures))
 }

@@ -20,7 +20,7 @@ use lockkeeper_images::{image_plan, storage as image_slots};
 use lockkeeper_packages::apt::reboot_flag;
 use serde::{Deserialize, Serialize};
 
-use super::{evidence, kexec, stale};
+use super::{evidence, kernel_trial, kexec, stale};
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 const SOFT_REBOOT_ATTEMPT_SCHEMA_VERSION: u32 = 1;
@@ -226,6 +226,9 @@ async fn soft_reboot_blocker(context: &ExecutorContext) -> Option<String> {
     }
     if image_plan::pending_rollback_reboot_evidence(&context.layout) != Evidence::No {
         return Some("the next boot starts another system image".to_owned());
+    }
+    if kernel_trial::is_pinned(&context.layout) {
+        return Some("the boot loader is pinned for a kernel trial".to_owned());
     }
     match context.systemd.soft_reboot_count().await {
         Ok(Some(_)) => {}

@@ -76,17 +76,22 @@ pub(super) fn autoremove_simulation(layout: &SystemPathLayout) -> HostCommand {
 }
 
 /// Returns the kernel packages that can be removed now. Packages of an interrupted removal are
-/// added, because apt then treats them as manually installed.
+/// added, because apt then treats them as manually installed. A rolled-back kernel is removed by
+/// itself, because `packages.old_kernels` does not apply to it.
 async fn find_removable_kernels(
     layout: &SystemPathLayout,
     kernels: &KernelHistory,
 ) -> Result<Vec<String>, AptError> {
-    let mut names =
-        parse_removal_simulation(&autoremove_simulation(layout).run_unchecked().await?)?.removes;
     let installed = installed::query_dpkg_packages(layout).await?;
     let is_present = |name: &&String| {
         installed::find_by_apt_name(&installed, name).is_some_and(|p| !p.is_absent())
     };
+    let rolled_back = kernels.removable_after_rollback();
+    if !rolled_back.is_empty() {
+        return Ok(rolled_back.iter().filter(is_present).cloned().collect());
+    }
+    let mut names =
+        parse_removal_simulation(&autoremove_simulation(layout).run_unchecked().await?)?.removes;
     let interrupted =
         kernels.being_removed.iter().filter(is_present).filter(|name| !names.contains(name));
     names.extend(interrupted.cloned().collect::<Vec<_>>());
@@ -132,8 +137,7 @@ pub async fn remove_old_kernels(
     }
     let removable = find_removable_kernels(layout, &kernels).await?;
     if removable.is_empty() {
-        kernels.being_removed.clear();
-        return kernels.store(layout);
+        return kernels.with_removal_finished().store(layout);
     }
     let call = || {
         let call = apt_get::apt_command_with_private_lists(layout, "apt-get");
@@ -142,6 +146,8 @@ pub async fn remove_old_kernels(
     let found =
         parse_removal_simulation(&call().arg("-s").args(&removable).run_unchecked().await?)?;
     if !found.installs.is_empty() || found.removes.iter().any(|name| !removable.contains(name)) {
+        // Another package needs the kernel now, so a rollback no longer has a claim to it.
+        kernels.with_removal_finished().store(layout)?;
         let message = format!("apt would change other packages besides {}", removable.join(", "));
         return Err(AptError::Failed { operation: KERNEL_REMOVAL_ERROR_CONTEXT, message });
     }
@@ -156,10 +162,7 @@ pub async fn remove_old_kernels(
         installed::find_by_apt_name(&installed, name).is_some_and(|current| !current.is_absent())
     };
     match removable.iter().find(is_still_installed) {
-        None => {
-            kernels.being_removed.clear();
-            kernels.store(layout)
-        }
+        None => kernels.with_removal_finished().store(layout),
         Some(name) => {
             let message = format!("{name} is still installed ({status}): see old-kernels.log");
             Err(AptError::Failed { operation: KERNEL_REMOVAL_ERROR_CONTEXT, message })

@@ -173,7 +173,7 @@ pub(super) async fn find_differences_after_rollback(
         match &earlier.method {
             RestoreMethod::Remove { .. } if ready.retained.kernel.contains(&package.name) => {
                 tracing::warn!(
-                    "{} belongs to the running kernel, so it stays installed: boot the previous kernel before removing it",
+                    "{} belongs to the running kernel, so it stays installed until another kernel runs",
                     now.name
                 );
             }

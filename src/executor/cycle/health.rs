@@ -1,0 +1,66 @@
+//! The `Verify` method: combines the health of the workloads, of the plan's packages or image, and
+//! of a kernel on trial into one report.
+
+use lockkeeper_api::error::Error;
+use lockkeeper_core::{
+    container_images::recreate::RecreateCycleStatus, packages::plan::PlanId,
+    workloads::health::HealthReport,
+};
+use lockkeeper_images::image_plan::ImagePlan;
+use lockkeeper_packages::ExpectedPlanState;
+
+use crate::{
+    container_images::recreate,
+    conversions::{or_dbus_failed_error, or_dbus_package_error},
+    object::SharedExecutorState,
+    packages::apply,
+    reboot::kernel_trial,
+    workloads::verify,
+};
+
+pub(crate) async fn check_health(
+    executor: &SharedExecutorState,
+    plan: Option<&PlanId>,
+    expected: ExpectedPlanState,
+) -> Result<HealthReport, Error> {
+    let kernel = or_dbus_failed_error(kernel_trial::status(&executor.context).await)?;
+    let report = match check_workloads_and_plan(executor, plan, expected).await {
+        // The kernel may be what breaks the check, and the agent has to know that it can leave it.
+        Err(Error::Failed(why)) if kernel.is_some() => HealthReport {
+            failing: vec![format!("cannot check the machine's health: {why}")],
+            ..HealthReport::default()
+        },
+        report => report?,
+    };
+    Ok(HealthReport { kernel, ..report })
+}
+
+async fn check_workloads_and_plan(
+    executor: &SharedExecutorState,
+    plan: Option<&PlanId>,
+    expected: ExpectedPlanState,
+) -> Result<HealthReport, Error> {
+    let context = &executor.context;
+    let has_failed = expected == ExpectedPlanState::InstalledOrRolledBack;
+    let cycle = if has_failed { RecreateCycleStatus::Failed } else { RecreateCycleStatus::Running };
+    // Check recreated containers first, so that the health check sees the result of any container
+    // rollback.
+    let recreated =
+        or_dbus_failed_error(recreate::verify_or_roll_back_containers(context, cycle).await)?;
+    let (mut report, violations) =
+        or_dbus_failed_error(verify::verify_workloads_and_health_checks(context, plan).await)?;
+    report.failing.extend(recreated);
+    let Some(plan) = plan else { return Ok(report) };
+    if !has_failed && !report.missing.is_empty() {
+        let cache = &mut executor.attribution_cache.lock().await;
+        verify::attribute_failures_to_packages(context, cache, plan, &mut report, &violations)
+            .await;
+    }
+    report.failing.extend(match or_dbus_package_error(ImagePlan::load(&context.layout, plan))? {
+        Some(image) => or_dbus_failed_error(image.running_image_mismatches(expected))?,
+        None => or_dbus_package_error(
+            apply::verify_plan_packages(&context.layout, plan, expected).await,
+        )?,
+    });
+    Ok(report)
+}

@@ -1,0 +1,248 @@
+//! Gives a new kernel one trial boot, as [`lockkeeper_core::reboot::kernel_trial`] decides. These
+//! are the hooks for the executor's methods. They read the state inside the sandbox, and start the
+//! [`helper`] only if there is a new kernel or a pin.
+
+use std::time::Duration;
+
+use lockkeeper_boot::trial_timer;
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    error::format_error_chain,
+    packages::plan::{Plan, PlanId},
+    reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
+};
+use lockkeeper_host::{boot, clock, layout::SystemPathLayout};
+use lockkeeper_packages::{
+    faulty,
+    kernel::{self, running_kernel_release},
+    plans,
+};
+use lockkeeper_systemd::own_unit::ExecutorUnit;
+use tracing::{info, warn};
+
+use self::helper::HelperVerb;
+use crate::{context::ExecutorContext, error::KernelTrialError};
+
+mod check;
+pub mod helper;
+mod store;
+
+const HELPER_UNIT: &str = "lockkeeper-kernel.service";
+const HELPER_TIMEOUT: Duration = Duration::from_secs(600);
+/// A third of the shortest `reboot.kernel_deadline`.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+async fn run_helper(context: &ExecutorContext, verb: HelperVerb) -> Result<(), KernelTrialError> {
+    let _guard = context.kernel_helper_lock.lock().await;
+    let unit = ExecutorUnit {
+        unit: HELPER_UNIT,
+        description: "Manage the trial of a new kernel",
+        arguments: &[helper::KERNEL_SUBCOMMAND, verb.word()],
+        limit: HELPER_TIMEOUT,
+    };
+    let result = unit.run(context.systemd.bus(), None).await?;
+    if let Some(failure) = result.failure() {
+        return Err(KernelTrialError::Helper(failure));
+    }
+    for line in result.output.lines().map(str::trim_start) {
+        if let Some(message) = line.strip_prefix("INFO ") {
+            info!("{message}");
+        } else {
+            warn!("{}", line.strip_prefix("WARN ").unwrap_or(line));
+        }
+    }
+    Ok(())
+}
+
+/// Runs the helper if there is a trial or a kernel to check. Returns the reason against a reboot
+/// that its check has found.
+async fn run_helper_if_needed(
+    context: &ExecutorContext,
+    verb: HelperVerb,
+) -> Result<Option<String>, KernelTrialError> {
+    let layout = &context.layout;
+    if !store::has_own_kernel(layout) {
+        return Ok(None);
+    }
+    let has_pin = is_pinned(layout) || store::read_facts(layout)?.0.pinned.is_some();
+    if !has_pin && check::find_unproven_kernel(layout)?.is_none() {
+        return Ok(None);
+    }
+    run_helper(context, verb).await?;
+    check::load_refusal(layout)
+}
+
+/// Returns whether a trial is stored, so that the boot loader does not behave as stock.
+pub(crate) fn is_pinned(layout: &SystemPathLayout) -> bool {
+    store::has_own_kernel(layout) && store::trial_path(layout).exists()
+}
+
+fn load_own_trial(layout: &SystemPathLayout) -> Result<Option<KernelTrial>, KernelTrialError> {
+    Ok(if store::has_own_kernel(layout) { store::load_trial(layout)? } else { None })
+}
+
+/// Advances the trial during an update check, and returns what administrators should know.
+pub(crate) async fn advance_and_describe(context: &ExecutorContext) -> Vec<Verdict> {
+    let described = async {
+        let refusal = run_helper_if_needed(context, HelperVerb::Check).await?;
+        let trial = load_own_trial(&context.layout)?;
+        let obstacle =
+            find_obstacle(&context.layout).filter(|found| *found != TrialObstacle::SwitchedOff);
+        let verdicts = [
+            refusal.map(|text| Verdict::new(VerdictCode::KernelNotReady, text)),
+            trial.as_ref().map(KernelTrial::verdict),
+            obstacle.as_ref().map(TrialObstacle::verdict),
+        ];
+        Ok::<_, KernelTrialError>(verdicts.into_iter().flatten().collect())
+    };
+    described.await.unwrap_or_else(|error| {
+        let text = format!("cannot manage the boot loader's pin: {}", format_error_chain(&error));
+        vec![Verdict::new(VerdictCode::KernelNotReady, text)]
+    })
+}
+
+fn find_obstacle(layout: &SystemPathLayout) -> Option<TrialObstacle> {
+    store::has_own_kernel(layout).then(|| store::read_facts(layout).ok()?.0.obstacle).flatten()
+}
+
+/// Says for `rebootctl plan` whether the kernel of a staged plan gets a trial.
+pub(crate) fn describe_plan(layout: &SystemPathLayout, plan: &Plan) -> Option<String> {
+    let running = store::has_own_kernel(layout).then(running_kernel_release)?;
+    let Some(new) = kernel::added_kernel_releases(plan).next() else {
+        let replaces_running = plan.packages.iter().any(|package| {
+            kernel::kernel_release_from_package_name(&package.name) == Some(&running)
+        });
+        return replaces_running.then(|| TrialObstacle::SameName.verdict().text);
+    };
+    Some(match find_obstacle(layout) {
+        Some(obstacle) => obstacle.verdict().text,
+        None => format!(
+            "kernel {new} gets one trial boot: if it fails, the machine returns to {running}"
+        ),
+    })
+}
+
+/// Returns whether a rollback of `plan` would return from the running kernel to the previous one.
+pub(crate) fn can_leave_running_kernel(layout: &SystemPathLayout, plan: &Plan) -> bool {
+    store::has_installed_running_kernel(layout, plan)
+        && find_obstacle(layout).is_none_or(|obstacle| obstacle.allows_pin())
+}
+
+/// Returns a note if the rollback of a plan has left the machine on that plan's kernel.
+pub(crate) fn describe_kernel_that_stays(layout: &SystemPathLayout, id: &PlanId) -> Option<String> {
+    let (plan, running) = (plans::load_stored_plan(layout, id).ok()?, running_kernel_release());
+    let stays = store::has_installed_running_kernel(layout, &plan) && !is_pinned(layout);
+    stays.then(|| format!("kernel {running} stays installed, and the next boot may start it again"))
+}
+
+/// Returns why the trial needs a reboot.
+pub(crate) fn reboot_reason(layout: &SystemPathLayout) -> Result<Option<String>, KernelTrialError> {
+    let Some(trial) = load_own_trial(layout)? else { return Ok(None) };
+    Ok(trial.reboot_reason(&store::read_facts(layout)?.0))
+}
+
+/// Returns why the machine must not reboot into its next kernel.
+pub(crate) async fn find_boot_refusal(
+    context: &ExecutorContext,
+) -> Result<Option<String>, KernelTrialError> {
+    run_helper_if_needed(context, HelperVerb::Inspect).await
+}
+
+/// Prepares the boot loader for a reboot, or returns why the machine must not reboot.
+pub(crate) async fn prepare_reboot(
+    context: &ExecutorContext,
+) -> Result<Option<String>, KernelTrialError> {
+    run_helper_if_needed(context, HelperVerb::Reboot).await
+}
+
+/// Keeps the running kernel for the boot that installs an offline update.
+pub(crate) async fn prepare_offline_update(
+    context: &ExecutorContext,
+) -> Result<(), KernelTrialError> {
+    run_helper_if_needed(context, HelperVerb::Pin).await.map(drop)
+}
+
+/// Returns the arguments to add if the menu's default kernel is started by kexec, or `None` if the
+/// pin requires another kernel.
+pub(crate) fn kexec_arguments(layout: &SystemPathLayout) -> Option<String> {
+    match load_own_trial(layout).ok()? {
+        Some(trial) if trial.is_running_or_failed() => None,
+        Some(trial) if trial.one_shot_kernel().is_some() => {
+            Some(trial_timer::trial_arguments(store::load_settings(layout).kernel_deadline))
+        }
+        _ => Some(String::new()),
+    }
+}
+
+/// Records how a trial boot went, or withdraws a trial whose reboot has not happened.
+pub(crate) async fn observe(context: &ExecutorContext) {
+    if (is_pinned(&context.layout) || trial_timer::is_timer_running(&context.layout))
+        && let Err(error) = run_helper(context, HelperVerb::Observe).await
+    {
+        warn!("cannot record the state of the kernel trial: {}", format_error_chain(&error));
+    }
+}
+
+/// Returns the state of the trial for a health report.
+pub(crate) async fn status(
+    context: &ExecutorContext,
+) -> Result<Option<KernelTrialStatus>, KernelTrialError> {
+    let Some(trial) = load_own_trial(&context.layout)? else { return Ok(None) };
+    let (boot, running) = (boot::boot_id()?, running_kernel_release());
+    if trial.has_unobserved_boot(&boot, &running) {
+        run_helper(context, HelperVerb::Observe).await?;
+    }
+    Ok(load_own_trial(&context.layout)?.and_then(|trial| trial.status(&boot, &running)))
+}
+
+/// Confirms the kernel on trial, and lifts a pin that has no purpose any more.
+pub(crate) async fn confirm(context: &ExecutorContext) -> Result<(), KernelTrialError> {
+    let layout = &context.layout;
+    if !is_pinned(layout) {
+        return Ok(());
+    }
+    // Done here, so that a helper that cannot be started does not leave the timer running.
+    let lock = store::lock_trial(layout)?;
+    let trial = store::load_trial(layout)?.map(|trial| trial.confirmed(&running_kernel_release()));
+    if let Some(trial @ KernelTrial { stage: TrialStage::Confirmed, .. }) = &trial {
+        store::store_trial(layout, Some(trial))?;
+        trial_timer::stop_timer(layout)
+            .map_err(KernelTrialError::io("stop the trial boot's timer"))?;
+    }
+    drop(lock);
+    run_helper(context, HelperVerb::Check).await
+}
+
+/// Denies the kernel of a failed plan if it had been started, so that later plans leave it out.
+pub(crate) fn deny_failed_kernel(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<(), KernelTrialError> {
+    let Some(trial) = load_own_trial(layout)?.filter(KernelTrial::is_running_or_failed) else {
+        return Ok(());
+    };
+    let (plan, now) = (plans::load_stored_plan(layout, id)?, clock::wall_clock_now());
+    let denied = faulty::load_faulty_versions(layout)?.with_failed_kernel(&plan, &trial.new, now);
+    Ok(faulty::store_faulty_versions(layout, &denied)?)
+}
+
+/// Returns the name under which `rebootctl allow` knows a failed kernel that is still installed.
+pub(crate) fn failed_kernel_package(layout: &SystemPathLayout) -> Option<String> {
+    let trial = load_own_trial(layout).ok()??;
+    matches!(trial.stage, TrialStage::Failed { .. }).then(|| format!("linux-image-{}", trial.new))
+}
+
+pub(crate) async fn allow_failed_kernel(context: &ExecutorContext) -> Result<(), KernelTrialError> {
+    run_helper(context, HelperVerb::Allow).await
+}
+
+/// Holds off the timer of a trial boot for as long as the executor serves the agent. Never returns.
+pub(crate) async fn send_heartbeats(layout: &SystemPathLayout) -> std::convert::Infallible {
+    while trial_timer::is_timer_running(layout) {
+        if let Err(error) = trial_timer::send_heartbeat(layout) {
+            warn!("cannot extend the trial boot's timer: {error}");
+        }
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+    }
+    std::future::pending().await
+}
