@@ -34,15 +34,20 @@ pub fn read_kernel_files(
     let dkms =
         module_names(running_modules.lines().filter(|line| line.starts_with("updates/dkms/")));
     // File systems and sysfs also have names that are no module's.
-    let known =
-        module_names(running_modules.lines().chain(index(running, "modules.builtin").lines()));
+    let known = &module_names(running_modules.lines()) | &read_built_in_modules(layout, running);
     KernelFiles {
         initrd,
-        built_in: module_names(index(next, "modules.builtin").lines()),
+        built_in: read_built_in_modules(layout, next),
         installed: module_names(index(next, "modules.dep").lines()),
         root_drivers: &find_root_drivers(layout) & &known,
         loaded_dkms: dkms.into_iter().filter(is_loaded).collect(),
     }
+}
+
+#[must_use]
+pub fn read_built_in_modules(layout: &SystemPathLayout, release: &str) -> ModuleNames {
+    let path = layout.path_under_root(&format!("lib/modules/{release}/modules.builtin"));
+    module_names(fs::read_to_string(path).unwrap_or_default().lines())
 }
 
 /// Returns the root's file system type, and the drivers of all devices beneath it.

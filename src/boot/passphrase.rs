@@ -5,24 +5,30 @@ use std::fs;
 use lockkeeper_host::layout::SystemPathLayout;
 
 /// Options of crypttab(5) with which a volume does not hold up the boot for a passphrase.
-const UNATTENDED_OPTIONS: [&str; 4] = ["noauto", "nofail", "headless", "tpm2-device"];
+const UNATTENDED_OPTIONS: [&str; 3] = ["noauto", "nofail", "headless"];
 
 /// Returns the name of an encrypted volume that may need a person at boot.
 #[must_use]
 pub fn find_volume_with_passphrase(layout: &SystemPathLayout) -> Option<String> {
     let read = |path| fs::read_to_string(layout.path_under_root(path)).unwrap_or_default();
-    find_in_crypttab(&read("etc/crypttab")).or_else(|| find_in_cmdline(&read("proc/cmdline")))
+    // The initrd of initramfs-tools cannot use a TPM, and asks instead.
+    let tpm_option = layout.path_under_root("usr/bin/dracut").exists().then_some("tpm2-device");
+    find_in_crypttab(&read("etc/crypttab"), tpm_option)
+        .or_else(|| find_in_cmdline(&read("proc/cmdline")))
 }
 
-fn find_in_crypttab(table: &str) -> Option<String> {
+fn find_in_crypttab(table: &str, tpm_option: Option<&str>) -> Option<String> {
     table.lines().find_map(|line| {
         let mut fields = line.split_whitespace();
         let name = fields.next().filter(|name| !name.starts_with('#'))?;
         let has_key = fields.nth(1).is_some_and(|key| !["none", "-"].contains(&key));
-        let mut options = fields.next().unwrap_or_default().split(',');
-        let is_unattended = options
-            .any(|option| UNATTENDED_OPTIONS.contains(&option.split('=').next().unwrap_or(option)));
-        (!has_key && !is_unattended).then(|| name.to_owned())
+        let options = fields.next().unwrap_or_default().split(',');
+        let has_option =
+            |wanted| options.clone().any(|option| option.split('=').next() == Some(wanted));
+        let is_unattended = UNATTENDED_OPTIONS.into_iter().chain(tpm_option).any(has_option);
+        // A script such as `decrypt_keyctl` may ask, too.
+        let may_ask = !has_key || has_option("keyscript");
+        (may_ask && !is_unattended).then(|| name.to_owned())
     })
 }
 
@@ -42,9 +48,12 @@ mod tests {
         let unattended = "# <name> <device> <key>\n\nswap /dev/a /dev/urandom swap\n\
                           data UUID=1 /etc/key luks\nusb UUID=2 none luks,noauto\n\
                           tpm UUID=3 - tpm2-device=auto\n";
-        assert_eq!(find_in_crypttab(unattended), None);
-        for line in ["root UUID=4 none luks,discard", "root UUID=4 -", "root UUID=4"] {
-            assert_eq!(find_in_crypttab(&format!("{unattended}{line}")).as_deref(), Some("root"));
+        let with_dracut = |table: &str| find_in_crypttab(table, Some("tpm2-device"));
+        assert_eq!(with_dracut(unattended), None);
+        assert_eq!(find_in_crypttab(unattended, None).as_deref(), Some("tpm"));
+        let script = "root UUID=4 disks luks,keyscript=decrypt_keyctl";
+        for line in ["root UUID=4 none luks,discard", "root UUID=4 -", "root UUID=4", script] {
+            assert_eq!(with_dracut(&format!("{unattended}{line}")).as_deref(), Some("root"));
         }
         assert_eq!(find_in_cmdline("ro rd.luks.uuid=luks-4").as_deref(), Some("luks-4"));
         assert_eq!(find_in_cmdline("rd.luks.uuid=luks-4 rd.luks.key=/key"), None);

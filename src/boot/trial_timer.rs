@@ -7,7 +7,6 @@ use lockkeeper_host::{clock, layout::SystemPathLayout};
 
 const DEADLINE_ARGUMENT: &str = "lockkeeper.deadline=";
 const CONFIRMED_PATH: &str = "run/lockkeeper-kernel-trial/confirmed";
-const HEARTBEAT_PATH: &str = "run/lockkeeper-kernel-trial/heartbeat";
 const PANIC_SYSCTL: &str = "proc/sys/kernel/panic";
 /// How many seconds after a panic a kernel on trial reboots.
 const TRIAL_PANIC_DELAY: i32 = 10;
@@ -37,10 +36,22 @@ pub fn stop_timer(layout: &SystemPathLayout) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells the timer that lockkeeper is working, and will decide by itself.
-pub fn send_heartbeat(layout: &SystemPathLayout) -> io::Result<()> {
+/// What a heartbeat tells the timer.
+#[derive(Clone, Copy, Debug)]
+pub enum Heartbeat {
+    /// lockkeeper will decide within its own time limits.
+    Working,
+    /// lockkeeper waits for something that may never happen, so only busy disks count as progress.
+    Waiting,
+}
+
+pub fn send_heartbeat(layout: &SystemPathLayout, heartbeat: Heartbeat) -> io::Result<()> {
+    let path = match heartbeat {
+        Heartbeat::Working => "run/lockkeeper-kernel-trial/heartbeat",
+        Heartbeat::Waiting => "run/lockkeeper-kernel-trial/waiting",
+    };
     let uptime = clock::time_since_boot().as_millis();
-    fs::write(layout.path_under_root(HEARTBEAT_PATH), format!("{uptime}\n"))
+    fs::write(layout.path_under_root(path), format!("{uptime}\n"))
 }
 
 /// Returns `kernel.panic`: the seconds until the reboot after a panic, or 0 for no reboot.

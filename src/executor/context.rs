@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
 };
 
 use jiff::Timestamp;
@@ -104,6 +104,8 @@ pub struct ExecutorContext {
     pub(super) user_helper_lock: tokio::sync::Mutex<()>,
     /// Held while the kernel trial's helper runs, because it has a fixed unit name.
     pub(super) kernel_helper_lock: tokio::sync::Mutex<()>,
+    /// Whether the agent was last told that workloads are still starting.
+    pub(super) has_starting_workloads: AtomicBool,
     /// Held while container image tags are being changed.
     pub(super) retag_lock: WorkLock,
 }
@@ -137,6 +139,7 @@ impl ExecutorContext {
             baseline_state: tokio::sync::Mutex::default(),
             user_helper_lock: tokio::sync::Mutex::default(),
             kernel_helper_lock: tokio::sync::Mutex::default(),
+            has_starting_workloads: AtomicBool::default(),
             retag_lock: WorkLock::default(),
         }
     }

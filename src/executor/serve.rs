@@ -48,17 +48,20 @@ pub async fn serve_dbus_until_idle(
     if let Some(dir) = context.record_file.parent() {
         state_file::reserve_emergency_disk_space(dir);
     }
-    let (calls, config, layout) =
-        (CallCounter::default(), context.config_root.clone(), context.layout.clone());
+    let (calls, config) = (CallCounter::default(), context.config_root.clone());
     let executor = Arc::new(SharedExecutorState::new(bus.clone(), context));
-    let gate = CallerUidGate { executor, allowed_uids: allowed, calls: calls.clone() };
+    let gate = CallerUidGate {
+        executor: Arc::clone(&executor),
+        allowed_uids: allowed,
+        calls: calls.clone(),
+    };
     bus.object_server().at(EXECUTOR_OBJECT_PATH, ExecutorObject(gate)).await?;
     bus.request_name(EXECUTOR_BUS_NAME).await?;
     tokio::select! {
         () = calls.wait_until_idle(idle) => debug!("idle, exiting"),
         () = wait_for_config_change(&calls, &config) => info!("the configuration has changed, exiting"),
         () = stop => info!("received a stop request, exiting"),
-        never = kernel_trial::send_heartbeats(&layout) => match never {},
+        never = kernel_trial::send_heartbeats(&executor.context) => match never {},
         () = bus.closed() => return Err(DbusServiceError::Closed),
     }
     // Once the name is released, the bus starts a new process for further calls. Finish the calls

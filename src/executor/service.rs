@@ -102,6 +102,10 @@ impl ExecutorMethods for AuthorizedCall {
             }
             let failures = config_test::failing_config_tests(&self.context).await;
             report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
+            let plan = report.plan.as_ref();
+            report
+                .notes
+                .extend(plan.and_then(|plan| kernel_trial::same_name_verdict(&layout, plan)));
             let stale = stale::report_stale_services(&self.context).await;
             let way = soft::predict_reboot_method(&self.context, &report.reboot, &stale).await;
             report.reboot = or_dbus_failed_error(
@@ -482,9 +486,10 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     async fn still_starting_workloads(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
-        json_reply(&or_dbus_failed_error(
-            verify::list_still_starting_workloads(&self.context).await,
-        )?)
+        let starting =
+            or_dbus_failed_error(verify::list_still_starting_workloads(&self.context).await)?;
+        kernel_trial::note_starting_workloads(&self.context, &starting);
+        json_reply(&starting)
     }
 
     async fn running_jobs(&self) -> Result<Json<Vec<String>>, Error> {

@@ -12,7 +12,7 @@ use std::{
 
 use lockkeeper_boot::boot_loader::{
     next_boot_kernel_release,
-    pin::{KernelMenu, KernelPin, write_pin},
+    pin::{KernelMenu, KernelPin, read_kernel_menu, write_pin},
 };
 use lockkeeper_core::reboot::kernel_trial::{DefaultKernel, OneShot, TrialObstacle};
 use lockkeeper_host::layout::SystemPathLayout;
@@ -125,7 +125,7 @@ impl Machine {
     }
 
     fn menu(&self) -> KernelMenu {
-        KernelMenu::read(&self.layout, OLD)
+        read_kernel_menu(&self.layout, OLD)
     }
 
     fn assert_ready_for_trial(&self) {
@@ -204,7 +204,7 @@ fn grub_setups_that_rule_out_a_trial_are_recognised() {
     ]);
     assert_eq!((machine.menu().obstacle, machine.menu().one_shot), (None, OneShot::Admin));
 
-    let removed_kernel = KernelMenu::read(&machine.layout, "6.1.0-9-cloud-amd64");
+    let removed_kernel = read_kernel_menu(&machine.layout, "6.1.0-9-cloud-amd64");
     assert_eq!(removed_kernel.obstacle, Some(TrialObstacle::RunningKernelUnlisted));
     machine.mount_root_as("btrfs", "rw");
     assert_eq!(machine.menu().obstacle, Some(TrialObstacle::GrubCannotWrite("btrfs".to_owned())));
@@ -258,7 +258,7 @@ fn ubuntus_menus_are_understood() {
             fs::read(in_repository("tests/fixtures/kernel/ubuntu-24.04").join(name)).unwrap();
         machine.write("boot/grub/grub.cfg", menu);
         let newest = next_boot_kernel_release(&machine.layout).unwrap();
-        let menu = KernelMenu::read(&machine.layout, &newest);
+        let menu = read_kernel_menu(&machine.layout, &newest);
         assert!(menu.entry(&newest).unwrap().initrd.is_some(), "{name}");
         assert_eq!((menu.default, menu.obstacle), (DefaultKernel::First(newest), None), "{name}");
     }

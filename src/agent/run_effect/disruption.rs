@@ -73,6 +73,8 @@ pub(super) enum RebootCause {
     Admin,
     /// The update cycle needs the reboot.
     Cycle,
+    /// The machine has to leave a failed kernel, which may be why a hook or a configuration test fails.
+    FailedKernel,
 }
 
 /// Checks for blockers before the node queues for a slot.
@@ -414,11 +416,16 @@ pub(super) async fn run_hooks_and_reboot(
     if let Some(outcome) = postpone_if_workloads_starting(&executor).await? {
         return Ok(outcome);
     }
-    if let Some(why) = find_config_test_refusal(&context, &executor).await? {
+    if cause != RebootCause::FailedKernel
+        && let Some(why) = find_config_test_refusal(&context, &executor).await?
+    {
         return Ok(EffectOutcome::RebootRefused(why));
     }
     if let Some(why) = context.run_hooks(HookPoint::PreReboot).await? {
-        return Ok(EffectOutcome::HookFailed(why));
+        if cause != RebootCause::FailedKernel {
+            return Ok(EffectOutcome::HookFailed(why));
+        }
+        warn!("rebooting despite a failed hook, to leave the failed kernel: {why}");
     }
     if let Err(error) = ensure_lock_slot_held(&context).await {
         return Ok(EffectOutcome::RebootRefused(format_error_chain(&error)));
@@ -427,7 +434,7 @@ pub(super) async fn run_hooks_and_reboot(
         None => {
             call_with_timeout(
                 QUICK_EXECUTOR_CALL_TIMEOUT,
-                executor.request_reboot(&boot, cause == RebootCause::Admin),
+                executor.request_reboot(&boot, cause != RebootCause::Cycle),
             )
             .await?
         }

@@ -232,8 +232,11 @@ impl EffectRunner {
                 packages::repair_unfinished_packages(context),
             ),
             Effect::Reboot(boot) => {
-                let by_hand = state.phase.job_holding_slot().is_none_or(|job| job.always_reboot);
-                let cause = if by_hand { RebootCause::Admin } else { RebootCause::Cycle };
+                let cause = match state.phase.job_holding_slot() {
+                    Some(job) if job.must_leave_kernel(&boot) => RebootCause::FailedKernel,
+                    Some(job) if !job.always_reboot => RebootCause::Cycle,
+                    _ => RebootCause::Admin,
+                };
                 self.spawn_effect_task(
                     effect_name,
                     id,

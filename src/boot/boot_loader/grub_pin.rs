@@ -10,7 +10,7 @@ use super::{
     boot_variables::BootVariableStore,
     grub,
     grub_env::{self, NEXT_ENTRY_VARIABLE, lookup_grub_variable},
-    pin::{KernelEntry, KernelMenu, KernelPin},
+    kernel_menu::{KernelEntry, KernelMenu, KernelPin},
     read_grub_files, was_probably_booted_by_grub,
 };
 

@@ -24,6 +24,7 @@ mod grub_entry;
 pub(crate) mod grub_env;
 mod grub_line;
 mod grub_pin;
+mod kernel_menu;
 pub mod pin;
 mod systemd_boot;
 mod systemd_boot_pin;

@@ -12,7 +12,7 @@ use lockkeeper_core::reboot::kernel_trial::{DefaultKernel, OneShot, TrialObstacl
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
 
 use super::{
-    pin::{KernelEntry, KernelMenu, KernelPin},
+    kernel_menu::{KernelEntry, KernelMenu, KernelPin},
     read_systemd_boot_files,
     systemd_boot::{self, PIN_ENTRY_MARKER, find_conf_field_value, is_pin_entry},
     systemd_boot_mount_point,

@@ -43,6 +43,7 @@ impl AgentExplanation {
         let up_to_date = self.verdict.has_code(VerdictCode::UpToDate);
         let idle = up_to_date || self.verdict.has_code(VerdictCode::CanaryWaits);
         let contradicts_up_to_date = note.has_code(VerdictCode::SourceSilent)
+            || note.has_code(VerdictCode::KernelPinned)
             || note.has_code(VerdictCode::KernelFailed)
             || note.has_code(VerdictCode::KernelNotReady);
         if (note.has_code(VerdictCode::CanarySilent) && idle)

@@ -32,6 +32,7 @@ pub(crate) async fn check_health(
         },
         report => report?,
     };
+    kernel_trial::note_starting_workloads(&executor.context, &report.awaited);
     Ok(HealthReport { kernel, ..report })
 }
 

@@ -38,8 +38,11 @@ impl World {
                 ));
             }
             let kernels = &node.machine.kernels;
+            // If the reboot from a failed kernel is refused and the node recovers, it goes back into
+            // service, and that reboot stays due.
             let is_on_trial = node.machine.on_trial
-                || matches!(kernels.status(), Some(KernelTrialStatus::Running { .. }));
+                || (matches!(kernels.status(), Some(KernelTrialStatus::Running { .. }))
+                    && kernels.reboot_reason().is_none());
             if is_on_trial && !held && !node.machine.force_unlocked {
                 return violation(format!("{} runs what was never confirmed", node_name(n)));
             }

@@ -387,6 +387,10 @@ impl KernelTrial {
         if self.stage == TrialStage::Running {
             return Some(self.failed(facts, "the machine was not healthy with it"));
         }
+        // No trial can be armed any more, so the pin would stay for good.
+        if self.stage == TrialStage::Waiting && facts.default == DefaultKernel::Unknown {
+            return None;
+        }
         if self.stage != TrialStage::Waiting
             || facts.one_shot == OneShot::Admin
             || facts.other_default() != Some(&self.new)

@@ -105,6 +105,13 @@ fn a_reboot_starts_an_untried_kernel_and_leaves_an_unconfirmed_one() {
 }
 
 #[test]
+fn a_reboot_lifts_the_pin_if_the_menu_has_become_unreadable() {
+    let unknown = BootFacts { default: DefaultKernel::Unknown, ..facts("old", "new") };
+    assert_eq!(next_trial(waiting(), &TrialStep::Check, &unknown), waiting());
+    assert_eq!(next_trial(waiting(), &TrialStep::Reboot, &unknown), None);
+}
+
+#[test]
 fn the_running_kernel_shows_how_the_trial_went() {
     let (on_old, on_new) = (|| facts("old", "new"), || facts("new", "new"));
     let once = || armed("1", TrialStart::Once);

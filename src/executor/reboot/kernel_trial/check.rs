@@ -84,7 +84,20 @@ pub(super) async fn check_next_kernel(
         (None, _) if initrd_of(&facts.running).is_some() => InitrdContents::Missing,
         (None, _) => InitrdContents::NotUsed,
     };
-    let files = modules::read_kernel_files(layout, &facts.running, &next, initrd);
+    let mut files = modules::read_kernel_files(layout, &facts.running, &next, initrd);
+    if find_boot_refusal(&next, &files).is_some() {
+        // Only now, because listing the working initrd takes seconds.
+        if let Some(path) = initrd_of(&facts.running)
+            && let InitrdContents::Modules(working) = modules::inspect_initrd(path).await
+        {
+            let built_in = modules::read_built_in_modules(layout, &facts.running);
+            files.root_drivers = &files.root_drivers & &(&working | &built_in);
+        }
+        // A driver that the new kernel does not have at all may have been renamed. The trial tells.
+        if facts.obstacle.is_none() && !files.installed.is_empty() {
+            files.root_drivers = &files.root_drivers & &files.installed;
+        }
+    }
     let refusal = find_boot_refusal(&next, &files);
     let check =
         KernelCheck { schema: KERNEL_CHECK_SCHEMA, fingerprint, initrd: files.initrd, refusal };

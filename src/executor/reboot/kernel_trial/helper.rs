@@ -4,13 +4,14 @@
 use std::fs;
 
 use lockkeeper_boot::{
-    boot_loader::pin::{self, KernelMenu, KernelPin},
+    boot_loader::pin::{self, KernelPin},
     crash_log, trial_timer,
 };
 use lockkeeper_core::{
     packages::plan::Plan,
     reboot::kernel_trial::{
-        BootFacts, KernelTrial, KernelTrialStatus, TrialStage, TrialStep, kernel_log, next_trial,
+        BootFacts, DefaultKernel, KernelTrial, KernelTrialStatus, TrialStage, TrialStep,
+        kernel_log, next_trial,
     },
 };
 use lockkeeper_host::layout::SystemPathLayout;
@@ -31,7 +32,7 @@ pub enum HelperVerb {
     Observe,
     /// Advances the trial outside a cycle, and checks the next kernel.
     Check,
-    /// Only checks the next kernel.
+    /// Checks the next kernel before a cycle, and keeps the running one if it fails.
     Inspect,
     /// Checks the next kernel, and prepares the boot loader for a reboot if it passes.
     Reboot,
@@ -79,17 +80,22 @@ pub async fn main(layout: &SystemPathLayout, verb: HelperVerb) -> Result<(), Ker
             take_step(layout, &TrialStep::Check).await?;
             check().await.map(drop)
         }
-        HelperVerb::Inspect => check().await.map(drop),
-        HelperVerb::Reboot => match check().await? {
-            None => take_step(layout, &TrialStep::Reboot).await,
-            Some(_) => Ok(()),
-        },
-        HelperVerb::Pin => match store::read_facts(layout)?.0.other_default() {
-            Some(new) => take_step(layout, &TrialStep::Install(new.to_owned())).await,
+        HelperVerb::Inspect | HelperVerb::Reboot => match check().await? {
+            // A power cut must not start that kernel either.
+            Some(_) => pin_running_kernel(layout).await,
+            None if verb == HelperVerb::Reboot => take_step(layout, &TrialStep::Reboot).await,
             None => Ok(()),
         },
+        HelperVerb::Pin => pin_running_kernel(layout).await,
         HelperVerb::Allow => take_step(layout, &TrialStep::Allow).await,
         HelperVerb::Unpin => take_step(layout, &TrialStep::Unpin).await,
+    }
+}
+
+async fn pin_running_kernel(layout: &SystemPathLayout) -> Result<(), KernelTrialError> {
+    match store::read_facts(layout)?.0.other_default() {
+        Some(new) => take_step(layout, &TrialStep::Install(new.to_owned())).await,
+        None => Ok(()),
     }
 }
 
@@ -115,7 +121,7 @@ pub(crate) async fn leave_kernel_after_rollback(
     }
     let running = running_kernel_release();
     let history = KernelHistory::load(layout)?.unwrap_or_else(|| KernelHistory::new(&running));
-    let menu = KernelMenu::read(layout, &running);
+    let menu = pin::read_kernel_menu(layout, &running);
     let previous = history
         .known_good
         .iter()
@@ -164,7 +170,7 @@ async fn take_step(layout: &SystemPathLayout, step: &TrialStep) -> Result<(), Ke
     update_timer(layout, before.as_ref(), after.as_ref(), &facts)?;
     if after != before {
         store::store_trial(layout, after.as_ref())?;
-        log_change(before.as_ref(), after.as_ref());
+        log_change(before.as_ref(), after.as_ref(), &facts.default);
     }
     Ok(())
 }
@@ -201,7 +207,7 @@ async fn read_boot_failure(layout: &SystemPathLayout, release: &str) -> String {
     )
 }
 
-fn log_change(before: Option<&KernelTrial>, after: Option<&KernelTrial>) {
+fn log_change(before: Option<&KernelTrial>, after: Option<&KernelTrial>, default: &DefaultKernel) {
     match (before, after) {
         (_, Some(KernelTrial { kept, new, stage, .. })) => match stage {
             TrialStage::Waiting => {
@@ -211,10 +217,10 @@ fn log_change(before: Option<&KernelTrial>, after: Option<&KernelTrial>) {
             TrialStage::Running | TrialStage::Confirmed => info!("kernel {new} is on trial"),
             TrialStage::Failed { reason, .. } => warn!("kernel {new} is left for {kept}: {reason}"),
         },
-        (Some(KernelTrial { new, stage: TrialStage::Failed { .. }, .. }), None) => {
-            warn!(
-                "the boot loader is no longer pinned: it starts the failed kernel {new} if that is still installed"
-            );
+        (Some(KernelTrial { new, stage: TrialStage::Failed { .. }, .. }), None)
+            if *default == DefaultKernel::First(new.clone()) =>
+        {
+            warn!("the boot loader is no longer pinned, and starts the failed kernel {new}");
         }
         (_, None) => info!("the boot loader is no longer pinned"),
     }

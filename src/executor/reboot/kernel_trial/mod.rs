@@ -2,14 +2,15 @@
 //! are the hooks for the executor's methods. They read the state inside the sandbox, and start the
 //! [`helper`] only if there is a new kernel or a pin.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
-use lockkeeper_boot::trial_timer;
+use lockkeeper_boot::trial_timer::{self, Heartbeat};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     error::format_error_chain,
     packages::plan::{Plan, PlanId},
     reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
+    workloads::health::StartingWorkload,
 };
 use lockkeeper_host::{boot, clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
@@ -109,10 +110,7 @@ fn find_obstacle(layout: &SystemPathLayout) -> Option<TrialObstacle> {
 pub(crate) fn describe_plan(layout: &SystemPathLayout, plan: &Plan) -> Option<String> {
     let running = store::has_own_kernel(layout).then(running_kernel_release)?;
     let Some(new) = kernel::added_kernel_releases(plan).next() else {
-        let replaces_running = plan.packages.iter().any(|package| {
-            kernel::kernel_release_from_package_name(&package.name) == Some(&running)
-        });
-        return replaces_running.then(|| TrialObstacle::SameName.verdict().text);
+        return same_name_verdict(layout, plan).map(|verdict| verdict.text);
     };
     Some(match find_obstacle(layout) {
         Some(obstacle) => obstacle.verdict().text,
@@ -120,6 +118,17 @@ pub(crate) fn describe_plan(layout: &SystemPathLayout, plan: &Plan) -> Option<St
             "kernel {new} gets one trial boot: if it fails, the machine returns to {running}"
         ),
     })
+}
+
+/// Reports a plan that replaces the running kernel under the same name, and adds no other.
+pub(crate) fn same_name_verdict(layout: &SystemPathLayout, plan: &Plan) -> Option<Verdict> {
+    let running = store::has_own_kernel(layout).then(running_kernel_release)?;
+    let replaces_running = plan
+        .packages
+        .iter()
+        .any(|package| kernel::kernel_release_from_package_name(&package.name) == Some(&running));
+    (replaces_running && kernel::added_kernel_releases(plan).next().is_none())
+        .then(|| TrialObstacle::SameName.verdict())
 }
 
 /// Returns whether a rollback of `plan` would return from the running kernel to the previous one.
@@ -198,16 +207,15 @@ pub(crate) async fn status(
 /// Confirms the kernel on trial, and lifts a pin that has no purpose any more.
 pub(crate) async fn confirm(context: &ExecutorContext) -> Result<(), KernelTrialError> {
     let layout = &context.layout;
+    // The machine goes back into service whatever fails below, and even on a failed kernel.
+    trial_timer::stop_timer(layout).map_err(KernelTrialError::io("stop the trial boot's timer"))?;
     if !is_pinned(layout) {
         return Ok(());
     }
-    // Done here, so that a helper that cannot be started does not leave the timer running.
     let lock = store::lock_trial(layout)?;
     let trial = store::load_trial(layout)?.map(|trial| trial.confirmed(&running_kernel_release()));
     if let Some(trial @ KernelTrial { stage: TrialStage::Confirmed, .. }) = &trial {
         store::store_trial(layout, Some(trial))?;
-        trial_timer::stop_timer(layout)
-            .map_err(KernelTrialError::io("stop the trial boot's timer"))?;
     }
     drop(lock);
     run_helper(context, HelperVerb::Check).await
@@ -236,10 +244,20 @@ pub(crate) async fn allow_failed_kernel(context: &ExecutorContext) -> Result<(),
     run_helper(context, HelperVerb::Allow).await
 }
 
-/// Holds off the timer of a trial boot for as long as the executor serves the agent. Never returns.
-pub(crate) async fn send_heartbeats(layout: &SystemPathLayout) -> std::convert::Infallible {
+/// Notes for [`send_heartbeats`] which workloads the agent is told to wait for.
+pub(crate) fn note_starting_workloads(context: &ExecutorContext, starting: &[StartingWorkload]) {
+    context.has_starting_workloads.store(!starting.is_empty(), Ordering::Relaxed);
+}
+
+/// Holds off the timer of a trial boot while the executor serves the agent. A service may be starting
+/// forever, and the reboot from a failed kernel may be refused, so those waits do not. Never returns.
+pub(crate) async fn send_heartbeats(context: &ExecutorContext) -> std::convert::Infallible {
+    let layout = &context.layout;
     while trial_timer::is_timer_running(layout) {
-        if let Err(error) = trial_timer::send_heartbeat(layout) {
+        let is_waiting = context.has_starting_workloads.load(Ordering::Relaxed)
+            || failed_kernel_package(layout).is_some();
+        let heartbeat = if is_waiting { Heartbeat::Waiting } else { Heartbeat::Working };
+        if let Err(error) = trial_timer::send_heartbeat(layout, heartbeat) {
             warn!("cannot extend the trial boot's timer: {error}");
         }
         tokio::time::sleep(HEARTBEAT_INTERVAL).await;

@@ -7,7 +7,9 @@ use std::{
 };
 
 use lockkeeper_boot::{
-    boot_loader::pin::KernelMenu, kexec::kexec_replaces_all_reboots, passphrase, trial_timer,
+    boot_loader::pin::{KernelMenu, read_kernel_menu},
+    kexec::kexec_replaces_all_reboots,
+    passphrase, trial_timer,
 };
 use lockkeeper_config::settings::RebootSettings;
 use lockkeeper_core::{
@@ -79,7 +81,7 @@ pub(super) fn read_facts(
     layout: &SystemPathLayout,
 ) -> Result<(BootFacts, KernelMenu), BootIdError> {
     let running = running_kernel_release();
-    let menu = KernelMenu::read(layout, &running);
+    let menu = read_kernel_menu(layout, &running);
     let obstacles = [
         (!load_settings(layout).kernel_trial).then_some(TrialObstacle::SwitchedOff),
         menu.obstacle.clone(),
