@@ -117,6 +117,7 @@ cluster: needs-cluster $(DEB)
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)
 VM = btrfs
 VMS := btrfs lvm zfs kexec slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
+VMS += kernels kernels-secure-boot kernels-systemd kernels-btrfs
 # A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
 BOOT_btrfs := run
 BOOT_lvm := run --root lvm-thin
@@ -135,6 +136,11 @@ BOOT_cycle := cycle --root pair
 BOOT_fleet := fleet
 # Twenty power cuts between an image's first byte and its confirmation.
 BOOT_cuts := cuts
+# A new kernel package is tried once: with Ubuntu's GRUB settings, Secure Boot and dracut, systemd-boot, and on btrfs.
+BOOT_kernels := kernels
+BOOT_kernels-secure-boot := kernels --machine secure-boot
+BOOT_kernels-systemd := kernels --machine systemd-boot
+BOOT_kernels-btrfs := kernels --machine btrfs
 boot: $(addprefix boot-,$(or $(VM),btrfs))
 
 .PHONY: $(VMS:%=boot-%)
