@@ -115,7 +115,6 @@ SCRIPTS = {
     "etc/kernel/preinst.d/lab": f"{POINT} before-unpacking",
     "etc/kernel/postinst.d/00-lab": f"{POINT} before-initrd",
     "etc/kernel/postinst.d/zzz-lab": f"{POINT} kernel-configured",
-    "etc/kernel/prerm.d/lab": f"{POINT} before-removal",
     "etc/lockkeeper/hooks.d/pre-reboot/lab": f"{POINT} pre-reboot\nwhile [ -e /run/lab-hold ]; do sleep 1; done",
     "etc/lockkeeper/hooks.d/post-boot/lab": f"{POINT} post-boot",
     "etc/lockkeeper/hooks.d/in-service/lab": f"{POINT} in-service",
@@ -123,6 +122,7 @@ SCRIPTS = {
 INITRAMFS_TEXT_FILES = {"etc/initramfs-tools/conf.d/lab": "MODULES=list\nCOMPRESS=zstd\nCOMPRESSLEVEL=1\nRESUME=none\n"}
 INITRAMFS_SCRIPTS = {
     "etc/initramfs-tools/hooks/lab": '[ "$1" != prereqs ] || exit 0\n. /usr/share/initramfs-tools/hook-functions\n'
+    "[ ! -x /usr/bin/btrfs ] || manual_add_modules btrfs crc32c_generic\n"
     "manual_add_modules virtio_pci virtio_blk\ncopy_file script /usr/local/sbin/lab-fault",
     # It runs after lockkeeper's script, and before udev loads any driver.
     "usr/share/initramfs-tools/scripts/init-top/lockkeeper-lab": '[ "$1" = prereqs ] || /usr/local/sbin/lab-fault initrd',

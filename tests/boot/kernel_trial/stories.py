@@ -160,13 +160,13 @@ def check_not_blamed(guest: Guest) -> None:
 
 def no_single_try(guest: Guest) -> None:
     """GRUB cannot write to btrfs. `doctor` says so, and an unhealthy kernel is still left."""
-    findings = {finding["code"]: finding["text"] for finding in guest.query("doctor")["findings"]}
-    assert "btrfs" in findings.get("no-kernel-trial", ""), findings
     drop_in = "/etc/lockkeeper/conf.d/off.toml"
     guest.run(f"""echo 'strategy = "off"' > {drop_in} && systemctl reload lockkeeperd""")
     steps.start_update(guest, guest.new)
     plan = guest.wait_until("the update is staged", lambda: (text := guest.run("rebootctl plan")).count(guest.new.package) and text)
     assert "btrfs" in plan, plan
+    findings = {finding["code"]: finding["text"] for finding in guest.query("doctor")["findings"]}
+    assert "btrfs" in findings.get("no-kernel-trial", ""), findings
     guest.run(f"rm {drop_in} && systemctl reload lockkeeperd")
     steps.expect_boot(guest, 1, guest.new, is_trial=False)
     steps.expect_boot(guest, 2, guest.old, is_trial=False)
@@ -182,37 +182,38 @@ def cut_power_at(guest: Guest, text: str, delay: float = 0.0) -> None:
     guest.say(f"the machine boots: {guest.run('uname -r')}")
 
 
-def cuts_while_unpacking(guest: Guest) -> None:
-    """Three cuts before the new kernel is configured. lockkeeper gives up after two retries, and rolls back."""
+def cuts_while_installing(guest: Guest, first_point: str, second_point: str, delay: float = 0.0) -> None:
+    """lockkeeper continues the installation after the first cut, and rolls it back after the second."""
     steps.start_update(guest, guest.new)
-    cut_power_at(guest, "lab-point: before-unpacking")
-    cut_power_at(guest, "lab-point: before-unpacking", delay=8)
-    cut_power_at(guest, "lab-point: before-initrd")
+    cut_power_at(guest, f"lab-point: {first_point}")
+    cut_power_at(guest, f"lab-point: {second_point}", delay)
     steps.wait_for_cycle_end(guest)
     steps.check_in_service(guest, guest.old, "rolled-back")
     steps.wait_for_unpin(guest)
     assert {boot.release for boot in guest.boots()} == {guest.old.release}, guest.boots()
 
 
-def cuts_while_configuring(guest: Guest) -> None:
-    """Cuts in and after update-grub, before and after the trial is armed, and at the end. The kernel is confirmed."""
-    steps.start_update(guest, guest.new)
-    for point in ("update-grub", "kernel-configured", "pre-reboot"):
-        cut_power_at(guest, f"lab-point: {point}")
-        assert guest.boots()[-1].release == guest.old.release, guest.boots()
+def cuts_around_trial(guest: Guest) -> None:
+    """Cuts before and after the trial is armed, and right after the confirmation. The kernel still gets its try."""
+    guest.cut_power()
+    steps.expect_boot(guest, 1, guest.old, is_trial=False)
+    untried = steps.wait_for_cycle_end(guest)
+    guest.run("rebootctl check")
+    # The cut counts as a reboot, so lockkeeper would wait an hour before the next one.
+    assert {"kernel-pinned", "reboot-too-soon"} <= steps.explain(guest).keys(), steps.explain(guest)
+    guest.run("rebootctl reboot --now")
     cut_power_at(guest, "lab-point: shutdown")
-    steps.expect_boot(guest, 4, guest.new, is_trial=True)
+    steps.expect_boot(guest, 2, guest.new, is_trial=True)
     cut_power_at(guest, "lab-point: in-service")
-    steps.expect_boot(guest, 5, guest.new, is_trial=False)
-    steps.wait_for_cycle_end(guest)
+    steps.expect_boot(guest, 3, guest.new, is_trial=False)
+    steps.wait_for_cycle_end(guest, untried)
     steps.check_confirmed(guest, guest.new)
 
 
 def cuts_in_grub_and_rollback(guest: Guest) -> None:
-    """A cut in GRUB uses up the try, and leaves no record. Two more cuts interrupt the removal of the kernel."""
+    """A cut in GRUB uses up the try, and leaves no record. Another cut interrupts the removal of the kernel."""
     steps.allow_reboot(guest)
     cut_power_at(guest, f"Loading Linux {guest.new.release}")
-    cut_power_at(guest, "lab-point: before-removal")
     cut_power_at(guest, steps.UPDATE_GRUB)
     steps.wait_for_cycle_end(guest)
     steps.check_fallback(guest, "it panicked, found no root file system or hung")
@@ -242,8 +243,9 @@ STORIES = {
     "grub-reboot": Story(grub_reboot),
     "chosen-default": Story(chosen_default),
     "no-single-try": Story(no_single_try, "service", Snapshot.IDLE),
-    "cuts-unpacking": Story(cuts_while_unpacking, start=Snapshot.IDLE),
-    "cuts-configuring": Story(cuts_while_configuring, start=Snapshot.IDLE),
+    "cuts-unpacking": Story(lambda guest: cuts_while_installing(guest, "before-unpacking", "before-unpacking", 8), start=Snapshot.IDLE),
+    "cuts-configuring": Story(lambda guest: cuts_while_installing(guest, "update-grub", "kernel-configured"), start=Snapshot.IDLE),
+    "cuts-trial": Story(cuts_around_trial),
     "cuts-rollback": Story(cuts_in_grub_and_rollback),
     "cut-initrd": Story(lambda guest: cut_in_trial(guest, "the initrd has started")),
     "cut-verifying": Story(lambda guest: cut_in_trial(guest, "lab-point: post-boot")),
