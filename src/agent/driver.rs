@@ -47,9 +47,11 @@ use tracing::{debug, info, warn};
 use super::{
     disk::{self, PersistentStateChange, StateFileWriter},
     error::AgentError,
+    fleet_report::FleetReport,
+    history::UpdateHistory,
     identity,
     input::{DriverInput, read_clocks},
-    last_good, lock_switch, notes, notifications,
+    last_good, lock_switch, notes,
     paths::AgentPaths,
     policy,
     publisher::NodeRecordPublisher,
@@ -90,6 +92,8 @@ pub struct Agent {
     runner: EffectRunner,
     publisher: NodeRecordPublisher,
     reporter: TimelineAndMetricsWriter,
+    history: UpdateHistory,
+    fleet_report: Option<FleetReport>,
     stale_report: StaleUnitsReport,
     pull_report: pull::ImagePullReport,
     channel_report: release_state::ChannelCheckReport,
@@ -127,7 +131,7 @@ impl Agent {
         policy.may_act &= pending_settings.is_none();
         let store = Arc::new(configured::lock_store_from_settings(&settings, &paths.state_dir));
         let (sender, inputs) = mpsc::unbounded_channel();
-        let publisher = NodeRecordPublisher::start(node.clone(), sender.clone());
+        let publisher = NodeRecordPublisher::start(node.clone(), &paths.state_dir, sender.clone());
         let runner = EffectRunner::new(
             bus.clone(),
             sender.clone(),
@@ -151,9 +155,16 @@ impl Agent {
             &store,
         ));
         let state_writer = StateFileWriter::new(state_file_path(&paths));
-        let outbox = paths.state_dir.join(notifications::NOTIFICATION_OUTBOX_FILE);
+        let state_dir = paths.state_dir.clone();
         let mut agent = Self {
             reporter: TimelineAndMetricsWriter::new(&paths.state_dir),
+            history: UpdateHistory::open(&paths.state_dir, now.wall),
+            fleet_report: FleetReport::for_settings(
+                None,
+                &settings,
+                (&policy.node, &paths.state_dir),
+                &sender,
+            ),
             notes: notes::load_verdict_notes(&paths.state_dir),
             paths,
             bus: bus.clone(),
@@ -181,7 +192,7 @@ impl Agent {
             sender: sender.clone(),
         };
         agent.commit_state_machine_step(resumed, now)?;
-        serve_dbus(&bus, snapshot_rx, sender, outbox).await?;
+        serve_dbus(&bus, snapshot_rx, sender, state_dir).await?;
         Ok(agent)
     }
 
@@ -232,6 +243,7 @@ impl Agent {
                         self.notes = notes;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
+                    Some(DriverInput::Packages(news)) => self.history.record_news(*news, read_clocks().wall),
                     Some(DriverInput::DuplicateNodeId(names)) => {
                         let text = duplicates::duplicate_machine_id_message(&names);
                         self.duplicate_id = text.map(|text| Verdict::new(VerdictCode::DuplicateMachineId, text));
@@ -331,10 +343,18 @@ impl Agent {
             if same { PersistentStateChange::Unchanged } else { PersistentStateChange::Changed };
         self.state_writer.save(&self.state, change)?;
         self.runner.report_progress_to_omaha(&old, &self.state, &self.settings);
+        self.history.record_state(&self.state, now.wall);
         self.publish_snapshot(&old, now);
         for (id, effect) in self.state_writer.take_ready_effects(&self.state, step.effects) {
             debug!("effect {}: {}", id.0, effect.name());
-            self.runner.start_effect(id, effect, &self.settings, &self.store, &self.state);
+            self.runner.start_effect(
+                id,
+                effect,
+                &self.settings,
+                &self.store,
+                &self.state,
+                self.history.pending(),
+            );
         }
         Ok(())
     }
@@ -361,8 +381,18 @@ impl Agent {
         )
         .with_informational_verdicts(self.stalled_script.iter())
         .with_progress(self.progress.clone());
-        snapshot.record =
-            self.reporter.write_and_build_node_record(&snapshot, &self.policy, &self.settings, now);
+        snapshot.record = self.reporter.write_and_build_node_record(
+            &snapshot,
+            &self.policy,
+            &self.settings,
+            &self.history,
+            now,
+        );
+        if let Some(report) = &self.fleet_report {
+            report.queue_record(&snapshot.record);
+            snapshot.fleet_store = Arc::clone(&report.store);
+            snapshot.explanation.also.extend(report.failure_verdict());
+        }
         let before = self.snapshots.borrow().explanation.verdict.clone();
         let verdict = &snapshot.explanation.verdict;
         if old.phase.name() != self.state.phase.name() {

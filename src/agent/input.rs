@@ -12,6 +12,8 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 use tokio::sync::oneshot;
 
+use super::history::PackageNews;
+
 /// A message to the driver's main loop.
 #[derive(Debug)]
 pub(super) enum DriverInput {
@@ -28,6 +30,8 @@ pub(super) enum DriverInput {
     ChannelStatus(release_state::ChannelCheckReport),
     /// Informational verdicts from an update check, which affect no decision.
     CheckNotes(Vec<Verdict>),
+    /// Installed or available packages, for the update log and the fleet.
+    Packages(Box<PackageNews>),
     /// The host names of all machines that use this node id, if there is more than one.
     DuplicateNodeId(Vec<String>),
     /// The progress of the running effect, or `None` when the effect has ended.

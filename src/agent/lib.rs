@@ -12,6 +12,8 @@ mod disk;
 mod driver;
 pub mod error;
 mod executor_calls;
+mod fleet_report;
+mod history;
 mod hooks;
 mod identity;
 mod input;
@@ -31,6 +33,7 @@ mod run_command;
 mod run_effect;
 mod service;
 mod snapshot;
+mod update_log;
 
 pub use self::error::AgentError;
 pub use self::paths::AgentPaths;

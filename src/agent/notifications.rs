@@ -4,7 +4,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use lockkeeper_core::fleet::overview::{Fleet, FleetMachine};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_notify::{DeliveryClient, NotificationSender};
 use tokio::sync::watch;
 
@@ -19,7 +19,7 @@ pub(super) fn notification_client(snapshot: &AgentSnapshot) -> DeliveryClient {
 
 /// Sends notifications until the agent exits.
 pub(super) async fn run_notification_sender(
-    file: PathBuf,
+    state_dir: PathBuf,
     mut snapshots: watch::Receiver<AgentSnapshot>,
 ) {
     let newest = snapshots.clone();
@@ -39,7 +39,8 @@ pub(super) async fn run_notification_sender(
         let sender = NotificationSender {
             store: SlotStore::clone(&initial.store),
             delivery: notification_client(&initial),
-            outbox_file: file.clone(),
+            outbox_file: state_dir.join(NOTIFICATION_OUTBOX_FILE),
+            own_documents: Some(configured::own_documents(&state_dir)),
             name: initial.name.clone(),
         };
         let needs_restart = |now: &AgentSnapshot| {

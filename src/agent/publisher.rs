@@ -1,14 +1,22 @@
 //! Publishes this node's status record to the lock store from a background task. Only the newest
 //! record is written, and failed writes are retried.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
+use lockkeeper_core::fleet::documents::DocumentId;
 use lockkeeper_host::node;
-use lockkeeper_lock::{NodeRecord, SlotStore};
-use tokio::sync::{mpsc::UnboundedSender, watch};
+use lockkeeper_lock::{DocumentDir, NodeRecord, SlotStore, configured};
+use tokio::{
+    sync::{mpsc::UnboundedSender, watch},
+    time::Instant,
+};
 use tracing::{debug, info};
 
 use super::input::DriverInput;
+
+/// Unchanged documents are looked for again after this long, in case the store has lost one.
+const DOCUMENT_RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const DOCUMENT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// A node record that is waiting to be published.
 #[derive(Clone, Debug)]
@@ -40,11 +48,19 @@ pub struct NodeRecordPublisher {
 
 impl NodeRecordPublisher {
     /// Starts the background task that publishes the record of `node`.
-    pub(super) fn start(node: String, inputs: UnboundedSender<DriverInput>) -> Self {
+    pub(super) fn start(
+        node: String,
+        state_dir: &Path,
+        inputs: UnboundedSender<DriverInput>,
+    ) -> Self {
         let (pending, pending_rx) = watch::channel(None);
         let (status_tx, status) = watch::channel(NodeRecordPublishStatus::default());
         let (losses_tx, losses) = watch::channel(0);
-        tokio::spawn(run_node_record_publisher(node, pending_rx, status_tx, losses_tx, inputs));
+        let documents =
+            DocumentPublisher { own: configured::own_documents(state_dir), published: None };
+        tokio::spawn(run_node_record_publisher(
+            node, documents, pending_rx, status_tx, losses_tx, inputs,
+        ));
         Self { instance: node::cloud_instance_id(), pending, status, losses }
     }
 
@@ -86,8 +102,38 @@ impl NodeRecordPublisher {
     }
 }
 
+/// Publishes the documents that the record refers to, whenever they have changed.
+struct DocumentPublisher {
+    own: DocumentDir,
+    published: Option<(Vec<DocumentId>, Arc<SlotStore>, Instant)>,
+}
+
+impl DocumentPublisher {
+    /// Retries until the store has the documents of `item`, and then waits forever. Cancel-safe.
+    async fn publish(&mut self, node: &str, item: &PendingNodeRecord) -> Infallible {
+        let ids: Vec<_> =
+            item.record.report.iter().flat_map(|report| report.documents.ids()).collect();
+        let is_published = self.published.as_ref().is_some_and(|(known, store, at)| {
+            *known == ids
+                && Arc::ptr_eq(store, &item.store)
+                && at.elapsed() < DOCUMENT_RECHECK_INTERVAL
+        });
+        if !is_published && !ids.is_empty() {
+            while let Err(error) =
+                Box::pin(item.store.publish_documents(node, &ids, &self.own)).await
+            {
+                debug!("publishing this node's documents failed: {error}");
+                tokio::time::sleep(DOCUMENT_RETRY_DELAY).await;
+            }
+            self.published = Some((ids, Arc::clone(&item.store), Instant::now()));
+        }
+        std::future::pending().await
+    }
+}
+
 async fn run_node_record_publisher(
     node: String,
+    mut documents: DocumentPublisher,
     mut pending: watch::Receiver<Option<PendingNodeRecord>>,
     status: watch::Sender<NodeRecordPublishStatus>,
     losses: watch::Sender<u64>,
@@ -122,11 +168,18 @@ async fn run_node_record_publisher(
                 )
             }
         };
+        // Such a record is the machine's only sign of life, and failing checks do not change it.
+        let is_relayed =
+            item.record.takes_no_slot() || matches!(*item.store, SlotStore::FleetLock(_));
+        let interval = item.record.report.as_ref().map_or(0, |report| report.timings.check);
         let changed = match pause {
             None => tokio::select! {
                 changed = pending.changed() => changed,
+                () = tokio::time::sleep(Duration::from_secs(interval.max(60).into())), if is_relayed => Ok(()),
+                never = documents.publish(&node, &item) => match never {},
                 () = item.store.wait_until_node_record_stale() => {
                     info!("this node's record in the lock store is lost or out of date; publishing it again");
+                    documents.published = None;
                     losses.send_modify(|count| *count += 1);
                     Ok(())
                 }

@@ -16,7 +16,7 @@ use lockkeeper_core::{
     fleet::{
         describe::{NodeRecordInputs, build_node_record},
         metrics,
-        record::{NodeRecord, NodeTimings},
+        record::{NodeRecord, NodeTimings, SoftwareVersions},
         timeline::{CYCLE_TIMING_HISTORY_SCHEMA, CycleTimingHistory},
     },
     time::Now,
@@ -24,10 +24,9 @@ use lockkeeper_core::{
 use lockkeeper_host::{node, state_file};
 use tracing::debug;
 
-use super::snapshot::AgentSnapshot;
+use super::{history::UpdateHistory, snapshot::AgentSnapshot};
 
-/// The metrics file is in the service's `RuntimeDirectory`, so it disappears when the agent stops
-/// instead of going stale.
+/// The service empties this file when the agent stops, so that it does not go stale.
 const METRICS_PATH: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
 
 /// The name of the timeline in the state directory.
@@ -59,9 +58,15 @@ impl TimelineAndMetricsWriter {
         snapshot: &AgentSnapshot,
         policy: &Policy,
         settings: &Settings,
+        history: &UpdateHistory,
         now: Now,
     ) -> NodeRecord {
-        let timeline = self.timeline.updated_for_agent_state(&snapshot.state, policy, now.wall);
+        let timeline = self.timeline.updated_for_agent_state(
+            &snapshot.state,
+            policy,
+            &snapshot.explanation,
+            now.wall,
+        );
         if timeline != self.timeline {
             self.timeline = timeline;
             if let Err(error) =
@@ -71,6 +76,7 @@ impl TimelineAndMetricsWriter {
             }
         }
         let secs = |time: Duration| u32::try_from(time.as_secs()).unwrap_or(u32::MAX);
+        let security = history.pending().security_wait();
         let source = NodeRecordInputs {
             state: &snapshot.state,
             policy,
@@ -78,7 +84,13 @@ impl TimelineAndMetricsWriter {
             timeline: &self.timeline,
             kept_back: &snapshot.kept_back_packages(),
             groups: &snapshot.groups,
-            versions: &node::running_software_versions(),
+            versions: &SoftwareVersions {
+                release: snapshot.release.clone(),
+                ..node::running_software_versions()
+            },
+            security: security.as_ref(),
+            security_limit: settings.security_limit,
+            documents: history.documents(),
             pace: NodeTimings {
                 median_cycle_secs: None,
                 expected: secs(settings.lock.expected),
@@ -92,7 +104,12 @@ impl TimelineAndMetricsWriter {
             address: settings.balancer.address.clone(),
             ..build_node_record(&source, now)
         };
-        let metrics = metrics::render_machine_metrics(&record);
+        let metrics = metrics::render_machine_metrics(
+            &snapshot.node,
+            &record,
+            now.wall,
+            settings.notify.policy.unchecked_after,
+        );
         if metrics != self.metrics {
             match write_world_readable(Path::new(METRICS_PATH), &metrics) {
                 Ok(()) => self.metrics = metrics,

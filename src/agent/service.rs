@@ -8,7 +8,7 @@ use lockkeeper_api::{
     agent::{
         AcceptFailuresRequest, AcceptedFailuresDoc, AgentStatusDoc, CheckAndStageDoc,
         CommandTurnDoc, ControlMethods, ControlObject, LockGroupDoc, StatusMethods, StatusObject,
-        StatusObjectSignals as _,
+        StatusObjectSignals as _, UpdateLogDoc,
     },
     executor::{Changelog, ExecutorProxy, StagedPlanDetails},
     rollback::RollbackPreview,
@@ -21,7 +21,12 @@ use lockkeeper_core::{
         progress::UpdateTaskProgress,
     },
     error::format_error_chain,
-    fleet::{messages::outbox::TransportTestResult, metrics, overview::Fleet},
+    fleet::{
+        documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents},
+        messages::outbox::TransportTestResult,
+        metrics,
+        overview::Fleet,
+    },
     lock::{change::SemaphoreChange, history::LockHistoryEntry},
     packages::{denied::DenialsToLift, plan::PlanId},
     workloads::outlook::RebootOutlook,
@@ -38,6 +43,7 @@ use super::{
     input::{DriverInput, read_clocks},
     missing_machines, notifications, rollback, run_command,
     snapshot::AgentSnapshot,
+    update_log::UpdateLogFiles,
 };
 
 /// How long `Status` waits for the lock store.
@@ -49,10 +55,11 @@ pub(super) async fn serve_dbus(
     bus: &Connection,
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
-    outbox: PathBuf,
+    state_dir: PathBuf,
 ) -> zbus::Result<()> {
-    tokio::spawn(notifications::run_notification_sender(outbox.clone(), snapshots.clone()));
-    let server = AgentDbusService { snapshots: snapshots.clone(), inputs: inputs.clone(), outbox };
+    tokio::spawn(notifications::run_notification_sender(state_dir.clone(), snapshots.clone()));
+    let server =
+        AgentDbusService { snapshots: snapshots.clone(), inputs: inputs.clone(), state_dir };
     bus.object_server().at(AGENT_OBJECT_PATH, StatusObject(server.clone())).await?;
     bus.object_server().at(AGENT_OBJECT_PATH, ControlObject(server)).await?;
     tokio::spawn(emit_progress_signals(bus.clone(), snapshots.clone()));
@@ -67,7 +74,7 @@ pub(super) async fn serve_dbus(
 struct AgentDbusService {
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
-    outbox: PathBuf,
+    state_dir: PathBuf,
 }
 
 impl CallAuthorizer for AgentDbusService {
@@ -78,9 +85,9 @@ impl CallAuthorizer for AgentDbusService {
     /// (`org.lockkeeper1.conf`) opens `Status` to everyone, and `Control` to root and the group
     /// `lockkeeper`.
     async fn admit(&self, bus: &Connection, header: &Header<'_>) -> fdo::Result<AgentCallContext> {
-        let Self { snapshots, inputs, outbox } = self.clone();
+        let Self { snapshots, inputs, state_dir } = self.clone();
         let sender = header.sender().map(UniqueName::to_owned);
-        Ok(AgentCallContext { snapshots, inputs, outbox, bus: bus.clone(), sender })
+        Ok(AgentCallContext { snapshots, inputs, state_dir, bus: bus.clone(), sender })
     }
 }
 
@@ -88,7 +95,7 @@ impl CallAuthorizer for AgentDbusService {
 struct AgentCallContext {
     snapshots: watch::Receiver<AgentSnapshot>,
     inputs: UnboundedSender<DriverInput>,
-    outbox: PathBuf,
+    state_dir: PathBuf,
     bus: Connection,
     sender: Option<UniqueName<'static>>,
 }
@@ -197,19 +204,38 @@ impl StatusMethods for AgentCallContext {
     }
 
     async fn fleet_overview(&self) -> fdo::Result<Json<Fleet>> {
-        let store = self.snapshots.borrow().store.clone();
+        let store = self.snapshots.borrow().fleet_store.clone();
         to_json_reply(&store.read_fleet().await.map_err(|error| lock_store_error_to_dbus(&error))?)
     }
 
     async fn metrics(&self) -> fdo::Result<String> {
-        Ok(metrics::render_machine_metrics(&self.snapshots.borrow().record))
+        let AgentSnapshot { node, record, notify, .. } = &*self.snapshots.borrow();
+        Ok(metrics::render_machine_metrics(
+            node,
+            record,
+            read_clocks().wall,
+            notify.policy.unchecked_after,
+        ))
+    }
+
+    async fn update_log(&self) -> fdo::Result<Json<UpdateLogDoc>> {
+        // Any user may call this, so it must neither hold up the driver nor multiply threads.
+        static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+        let (_guard, files) = (ONE_AT_A_TIME.lock().await, UpdateLogFiles::new(&self.state_dir));
+        let reply = tokio::task::spawn_blocking(move || to_json_reply(&files.read_all())).await;
+        reply.map_err(|error| dbus_failure(error.to_string()))?
+    }
+
+    async fn own_record(&self) -> fdo::Result<Json<NodeRecord>> {
+        to_json_reply(&self.snapshots.borrow().record)
     }
 
     async fn notification_delivery_problems(&self) -> fdo::Result<Json<Vec<String>>> {
         let store = self.snapshots.borrow().store.clone();
-        let sends_notifications = !self.snapshots.borrow().notify.transports().is_empty();
+        let sends_notifications = !self.snapshots.borrow().notify.destinations().is_empty();
+        let outbox = self.state_dir.join(notifications::NOTIFICATION_OUTBOX_FILE);
         let problems =
-            notify::delivery_problems(&store, sends_notifications.then_some(self.outbox.as_path()))
+            notify::delivery_problems(&store, sends_notifications.then_some(outbox.as_path()))
                 .await;
         to_json_reply(&problems.map_err(|error| lock_store_error_to_dbus(&error))?)
     }
@@ -289,6 +315,16 @@ impl ControlMethods for AgentCallContext {
         response.map_err(|error| dbus_failure(format_error_chain(&error)))
     }
 
+    async fn fleet_documents(&self, ids: Json<Vec<DocumentId>>) -> fdo::Result<Json<Documents>> {
+        let ids = ids.parse().ok().filter(|ids| ids.len() <= DOCUMENTS_PER_REQUEST);
+        let ids =
+            ids.ok_or_else(|| fdo::Error::InvalidArgs("invalid list of documents".to_owned()))?;
+        let store = self.snapshots.borrow().fleet_store.clone();
+        to_json_reply(
+            &store.read_documents(&ids).await.map_err(|error| lock_store_error_to_dbus(&error))?,
+        )
+    }
+
     async fn predict_reboot_impact(&self) -> fdo::Result<Json<RebootOutlook>> {
         let response = ExecutorProxy::new(&self.bus).await?.predict_reboot_impact().await;
         response.map_err(|error| dbus_failure(format_error_chain(&error)))
@@ -364,8 +400,12 @@ impl ControlMethods for AgentCallContext {
 
     async fn send_test_notification(&self) -> fdo::Result<Json<Vec<TransportTestResult>>> {
         let snapshot = self.snapshots.borrow().clone();
+        let outbox = self.state_dir.join(notifications::NOTIFICATION_OUTBOX_FILE);
+        let alarm = notify::current_alarm(Some(&snapshot.store), &outbox)
+            .await
+            .map_err(|error| error.to_string());
         let tested = notifications::notification_client(&snapshot)
-            .send_test_notification(&snapshot.name)
+            .send_test_notification(&snapshot.name, alarm.as_deref().map_err(String::as_str))
             .await;
         to_json_reply(&tested.map_err(|error| dbus_failure(error.to_string()))?)
     }

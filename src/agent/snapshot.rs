@@ -56,6 +56,10 @@ pub struct AgentSnapshot {
     pub config_problem: Option<String>,
     /// The active lock store.
     pub store: Arc<SlotStore>,
+    /// The store that lists this machine's fleet: the lock store, or the one of `fleet.report_to`.
+    pub fleet_store: Arc<SlotStore>,
+    /// The release of its channel that this machine runs.
+    pub release: Option<String>,
     /// The progress of staging or installing.
     pub progress: Option<UpdateTaskProgress>,
 }
@@ -88,6 +92,8 @@ impl AgentSnapshot {
             fleet: settings.fleet,
             config_problem: config_problem.map(str::to_owned),
             store: Arc::clone(store),
+            fleet_store: Arc::clone(store),
+            release: None,
             progress: None,
         }
     }
@@ -112,6 +118,7 @@ impl AgentSnapshot {
         mut self,
         report: &release_state::ChannelCheckReport,
     ) -> Self {
+        self.release = report.current.as_ref().map(ToString::to_string);
         self.explanation.also.extend(report.verdicts());
         self
     }

@@ -11,7 +11,13 @@ use lockkeeper_core::{
         command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
         state::LastCycle, verdict::Verdict,
     },
-    fleet::{messages::outbox::TransportTestResult, overview::Fleet, record::NodeRecord},
+    fleet::{
+        documents::{DocumentId, Documents},
+        messages::outbox::TransportTestResult,
+        overview::Fleet,
+        record::NodeRecord,
+        update_log::UpdateLogEntry,
+    },
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
@@ -79,6 +85,15 @@ pub struct AgentStatusDoc {
     /// The lock of each group, in the order of `groups`. The lock for etcd members comes last, if
     /// it is in use.
     pub locks: Vec<LockGroupDoc>,
+}
+
+/// The reply to `UpdateLog`, which `rebootctl log --json` prints.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct UpdateLogDoc {
+    /// Oldest first.
+    pub entries: Vec<UpdateLogEntry>,
+    /// An error for each entry that cannot be read.
+    pub unreadable: Vec<String>,
 }
 
 /// The reply to `Turn`: the progress of a `rebootctl run` request.
@@ -274,6 +289,10 @@ interface! {
     /// Returns the history of a lock group, oldest entry first. An empty `group` selects this
     /// node's first group.
     fn lock_group_history as "History"(group: &str) -> Json<Vec<LockHistoryEntry>>;
+    /// Returns the record that this machine publishes.
+    fn own_record as "Record"() -> Json<NodeRecord>;
+    /// Returns this machine's update log.
+    fn update_log() -> Json<UpdateLogDoc>;
 
     signals {
         /// Reports the progress of staging or installation, at most once a second. `doing` is empty
@@ -289,6 +308,8 @@ interface! {
     /// Returns the new changelog entries of `package` in the staged plan, or of all its packages if
     /// `package` is empty.
     fn staged_changelogs as "Changelogs"(package: &str) -> Json<Vec<Changelog>>;
+    /// Returns those of up to 64 documents of the fleet's machines that the fleet's store has.
+    fn fleet_documents as "Documents"(ids: Json<Vec<DocumentId>>) -> Json<Documents>;
     /// Predicts what a reboot would do to each running workload.
     fn predict_reboot_impact as "Workloads"() -> Json<RebootOutlook>;
     /// Checks for updates and stages them. Returns when both are done.

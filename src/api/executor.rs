@@ -7,6 +7,7 @@ use lockkeeper_core::{
     channel::{pacing::PacerResponse, release_state},
     container_images::pull,
     cycle::{progress::UpdateTaskProgress, state::FailureCause, verdict::Verdict},
+    fleet::pending::CvesByPackage,
     images::ImageSlotName,
     packages::{
         canary::SoakedVersions,
@@ -283,6 +284,8 @@ interface! {
     /// Returns the new changelog entries of `package` in a plan, or of all its packages if
     /// `package` is empty.
     fn staged_changelogs as "Changelogs"(plan: &str, package: &str) -> Json<Vec<Changelog>>;
+    /// Returns the CVE ids in the new changelog entries of these `packages` of a staged plan.
+    fn staged_cves as "Cves"(plan: &str, packages: Vec<&str>) -> Json<CvesByPackage>;
     /// Downloads and verifies a plan that `Check` has returned, and marks it as staged. Idempotent.
     fn stage_plan as "Stage"(plan: &str);
     /// Returns the chunks of an image plan that must be downloaded. Chunks that already exist in an

@@ -14,7 +14,7 @@ use lockkeeper_host::{accounts::UnixCredentials, node};
 use lockkeeper_hub::{
     CachedFleetReader, FleetLockRequestHandler, HubServer, ListenerSecrets, QueueTimingPolicy,
     ServerLimits,
-    background::{notification_delivery_client, spawn_background_tasks},
+    background::{send_test_notifications, spawn_background_tasks},
     database, open_configured_lock_store,
 };
 use lockkeeper_logging as logging;
@@ -87,13 +87,9 @@ async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
         // Limit connections to the status page, so that visitors cannot use up the file descriptors
         // that the lock needs.
         let limits = ServerLimits { max_connections: 128, ..ServerLimits::default() };
-        let page = HubServer::bind(
-            view.listen,
-            CachedFleetReader::new(store, hub.notification_outbox_path()),
-            viewers,
-            limits,
-        )
-        .await;
+        let page =
+            HubServer::bind(view.listen, CachedFleetReader::new(store, &hub), viewers, limits)
+                .await;
         let page = page.with_context(|| format!("cannot listen at {}", view.listen))?;
         info!("serving the page at {}", page.local_addr()?);
         tokio::spawn(page.serve_until_stopped(std::future::pending()));
@@ -135,8 +131,7 @@ fn check_configured_files_readable(args: &HubArgs, hub: &HubSettings) -> anyhow:
 }
 
 async fn send_test_notification(hub: &HubSettings) -> anyhow::Result<()> {
-    let tested =
-        notification_delivery_client(hub).send_test_notification(&node::host_name()?).await?;
+    let tested = send_test_notifications(hub, &node::host_name()?).await?;
     for result in &tested {
         eprintln!("{result}");
     }

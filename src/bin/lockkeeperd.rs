@@ -63,5 +63,5 @@ fn check_config(root: &Path) -> ExitCode {
 }
 
 async fn run_agent(paths: AgentPaths) -> Result<(), AgentError> {
-    Box::pin(Agent::start(paths)).await?.run().await
+    Box::pin(Box::pin(Agent::start(paths)).await?.run()).await
 }

@@ -177,6 +177,16 @@ choices! {
         Zfs = "zfs",
     }
 
+    /// Where a machine without a fleet's lock sends its record.
+    ReportTarget, "report target": {
+        /// Nowhere. The default.
+        None = "none",
+        /// To the etcd of `[etcd]`.
+        Etcd = "etcd",
+        /// To the hub of `[fleet_lock]`.
+        Hub = "hub",
+    }
+
     /// The format of a webhook's request body.
     WebhookFormat, "webhook format": {
         /// lockkeeper's own JSON format. The default.

@@ -260,6 +260,7 @@ pub(super) fn read_required_key<T>(
         "start" => "add start = \"02:00\"",
         "length" => "add length = \"4h\"",
         "name" => "add name = \"shop\"",
+        "url_file" => "add url_file = \"/etc/lockkeeper/webhook\"",
         _ => "set both from and to; both dates are inclusive",
     };
     reader.report_error(ConfigErrorKind::MissingKey, &path, node, "is missing", help.to_owned());

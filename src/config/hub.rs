@@ -76,7 +76,7 @@ impl HubSettings {
     /// notifications are configured.
     #[must_use]
     pub fn notification_outbox_path(&self) -> Option<PathBuf> {
-        (!self.notify.transports().is_empty())
+        (!self.notify.destinations().is_empty())
             .then(|| self.embedded_path.with_extension("outbox.json"))
     }
 }

@@ -5,6 +5,10 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use jiff::civil::Time;
 use lockkeeper_core::{
+    fleet::{
+        problems::{DEFAULT_UNCHECKED_AFTER, Severity},
+        record::DEFAULT_SECURITY_LIMIT_SECS,
+    },
     packages::choice::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
 };
@@ -13,7 +17,7 @@ use serde_json::Value;
 
 use super::{
     address,
-    choices::{DigestInterval, WebhookFormat},
+    choices::{DigestInterval, ReportTarget, WebhookFormat},
     entries::{FreezeEntry, MaintenanceWindowEntry},
     image_slots, notify,
     origin::{FileLocation, ValueOrigin, ValueWithOrigin},
@@ -27,6 +31,7 @@ use super::{
     },
     show::EffectiveValue,
     value::{self, duration_reader, string_list_reader},
+    webhooks::{self, WebhookSettings},
 };
 
 const fn secs(count: u64) -> Duration {
@@ -140,7 +145,11 @@ keys! {
         duration_reader(Duration::ZERO, 3650 * DAY);
     "fleet.free_slots_after", fleet_free_slots_after: Duration = Duration::ZERO,
         duration_reader(Duration::ZERO, 3650 * DAY);
+    "fleet.report_to", fleet_report_to: ReportTarget = ReportTarget::None, value::read_keyword;
+    "fleet.security_limit", fleet_security_limit: Duration = secs(DEFAULT_SECURITY_LIMIT_SECS),
+        duration_reader(Duration::ZERO, 365 * DAY);
     "fleet_lock.url", fleet_lock_url: String = String::new(), address::read_fleet_lock_url;
+    "fleet_lock.proxy", fleet_lock_proxy: String = String::new(), address::full_url_reader("http://proxy.example.com:3128");
     "fleet_lock.token_file", fleet_lock_token_file: Option<PathBuf> = None, value::read_optional_path;
     "fleet_lock.ca_file", fleet_lock_ca_file: Option<PathBuf> = None, value::read_optional_path;
     "fleet_lock.cert_file", fleet_lock_cert_file: Option<PathBuf> = None, value::read_optional_path;
@@ -151,12 +160,18 @@ keys! {
     "notify.webhook_format", notify_webhook_format: WebhookFormat = WebhookFormat::Json, value::read_keyword;
     "notify.webhook_template_file", notify_webhook_template_file: Option<PathBuf> = None, value::read_optional_path;
     "notify.webhook_token_file", notify_webhook_token_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.webhook_headers_file", notify_webhook_headers_file: Option<PathBuf> = None, value::read_optional_path;
+    "notify.webhook_min_severity", notify_webhook_min_severity: Severity = Severity::Info, value::read_keyword;
+    "notify.webhooks", notify_webhooks: Vec<WebhookSettings> = Vec::new(), webhooks::read_webhooks;
+    "notify.proxy", notify_proxy: String = String::new(), notify::read_proxy;
+    "notify.fleet_name", notify_fleet_name: String = String::new(), value::read_string;
     "notify.ping_url_file", notify_ping_url_file: Option<PathBuf> = None, value::read_optional_path;
     "notify.ca_file", notify_ca_file: Option<PathBuf> = None, value::read_optional_path;
     "notify.mail_to", notify_mail_to: Vec<String> = Vec::new(), string_list_reader(notify::validate_mail_address);
     "notify.mail_from", notify_mail_from: String = String::new(), notify::read_mail_from;
     "notify.page_url", notify_page_url: String = String::new(), address::read_base_url;
-    "notify.unchecked_after", notify_unchecked_after: Duration = 2 * DAY, duration_reader(Duration::ZERO, 365 * DAY);
+    "notify.unchecked_after", notify_unchecked_after: Duration = DEFAULT_UNCHECKED_AFTER,
+        duration_reader(Duration::ZERO, 365 * DAY);
     "notify.digest", notify_digest: DigestInterval = DigestInterval::Daily, value::read_keyword;
     "notify.digest_at", notify_digest_at: Time = jiff::civil::time(8, 0, 0, 0), notify::read_clock_time;
     "notify.digest_always", notify_digest_always: bool = false, value::read_bool;

@@ -32,6 +32,7 @@ mod times;
 pub mod unused;
 mod validate;
 mod value;
+mod webhooks;
 mod zones;
 
 use std::path::{Path, PathBuf};

@@ -4,14 +4,15 @@ use std::path::PathBuf;
 
 use jiff::civil::Time;
 
-pub use super::choices::WebhookFormat;
+pub use super::{choices::WebhookFormat, webhooks::WebhookSettings};
 use lockkeeper_core::fleet::messages::{
     mail::is_safe_mail_address,
-    outbox::{NotificationPolicy, NotifyTransport},
+    outbox::{Destination, NotificationPolicy, NotifyTransport},
     webhook,
 };
 
 use super::{
+    address,
     reader::{ConfigFileReader, TomlNode},
     times,
     value::{ValueProblem, read_and_parse_string},
@@ -20,14 +21,11 @@ use super::{
 /// `[notify]`: which notifications are sent, and where to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotifySettings {
-    /// A file with the webhook's URL, which is a secret.
-    pub webhook_url_file: Option<PathBuf>,
-    /// Selects the built-in template for the webhook's body.
-    pub webhook_format: WebhookFormat,
-    /// A file with a custom template for the webhook's body, which overrides `webhook_format`.
-    pub webhook_template_file: Option<PathBuf>,
-    /// A file with a bearer token for the webhook.
-    pub webhook_token_file: Option<PathBuf>,
+    pub webhooks: Vec<WebhookSettings>,
+    /// The URL of an HTTP proxy; `none` for none, or empty to follow the environment.
+    pub proxy: String,
+    /// The start of each subject; may be empty.
+    pub fleet_name: String,
     /// A file with the URL of a dead man's switch.
     pub ping_url_file: Option<PathBuf>,
     /// CA certificates for the webhook and ping servers, used instead of the system's.
@@ -43,15 +41,17 @@ pub struct NotifySettings {
 }
 
 impl NotifySettings {
-    /// Returns the notification transports (webhook, mail, ping) that are configured.
+    /// Returns the webhooks, the mail and the ping that are configured.
     #[must_use]
-    pub fn transports(&self) -> Vec<NotifyTransport> {
-        let all = [
-            (NotifyTransport::Webhook, self.webhook_url_file.is_some()),
-            (NotifyTransport::Mail, !self.mail_to.is_empty()),
-            (NotifyTransport::Ping, self.ping_url_file.is_some()),
-        ];
-        all.into_iter().filter_map(|(transport, set)| set.then_some(transport)).collect()
+    pub fn destinations(&self) -> Vec<Destination> {
+        let webhooks = self.webhooks.iter().map(|webhook| Destination {
+            transport: NotifyTransport::Webhook,
+            name: webhook.name.clone(),
+            min_severity: webhook.min_severity,
+        });
+        let mail = (!self.mail_to.is_empty()).then_some(NotifyTransport::Mail);
+        let ping = self.ping_url_file.is_some().then_some(NotifyTransport::Ping);
+        webhooks.chain(mail.into_iter().chain(ping).map(Destination::only)).collect()
     }
 }
 
@@ -91,6 +91,17 @@ pub(super) fn read_mail_from(
             validate_mail_address(text).map(|()| text.to_owned())
         }
     })
+}
+
+pub(super) fn read_proxy(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<String> {
+    if node.get_ref().as_str() == Some("none") {
+        return Some("none".to_owned());
+    }
+    address::full_url_reader("http://proxy.example.com:3128")(reader, key, node)
 }
 
 pub(super) fn read_clock_time(

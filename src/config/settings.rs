@@ -10,7 +10,7 @@ use url::Url;
 pub use super::choices::{
     ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
     NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
-    PhasedUpdatePolicy, RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
+    PhasedUpdatePolicy, RemovalPolicy, ReportTarget, ResurrectedPolicy, SnapshotBackend, Strategy,
 };
 use lockkeeper_core::{
     digest::encode_hex,
@@ -38,6 +38,10 @@ pub struct Settings {
     /// keys are `forget_after` (default 30d) and `free_slots_after` (default never); 0s means
     /// never.
     pub fleet: MissingMachinePolicy,
+    /// `fleet.report_to`; see [`Settings::report_target`].
+    pub report_to: ReportTarget,
+    /// `fleet.security_limit`: how long a security update may wait; zero for no limit.
+    pub security_limit: Duration,
     pub fleet_lock: FleetLockSettings,
     pub notify: NotifySettings,
     pub blockers: BlockerSettings,
@@ -185,6 +189,9 @@ pub struct FleetLockSettings {
     /// The FleetLock server's base URL, without the protocol's paths. Required with strategy
     /// `fleet-lock`.
     pub url: String,
+    /// The URL of an HTTP proxy; empty for none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub proxy: String,
     /// A file with a bearer token for the FleetLock server.
     pub token_file: Option<PathBuf>,
     /// CA certificates for verifying the FleetLock server (default: the system's trust store).
@@ -468,6 +475,16 @@ pub struct ImageSlotSettings {
 }
 
 impl Settings {
+    /// Returns where the machine reports without taking part in a lock. With a fleet's strategy, it
+    /// reports to its lock.
+    #[must_use]
+    pub fn report_target(&self) -> ReportTarget {
+        match self.strategy {
+            Strategy::Off | Strategy::Reboot => self.report_to,
+            Strategy::EtcdLock | Strategy::FleetLock => ReportTarget::None,
+        }
+    }
+
     /// Returns a hash of all settings that affect package selection. A plan is not applied if this
     /// hash has changed since the plan was made.
     #[must_use]

@@ -22,6 +22,7 @@ pub fn unused_key_warnings(
     strategy: Strategy,
     keys: &[EffectiveValue],
 ) -> impl Iterator<Item = String> {
+    let reports_to_hub = keys.iter().any(|key| key.key == "fleet.report_to" && key.value == "hub");
     keys.iter().filter_map(move |EffectiveValue { key, origin, .. }| {
         let reason = match strategy {
             _ if origin
@@ -33,6 +34,7 @@ pub fn unused_key_warnings(
             Strategy::FleetLock => {
                 KEYS_IGNORED_WITH_FLEET_LOCK.iter().find(|(name, _)| name == key)?.1
             }
+            Strategy::Reboot if reports_to_hub => return None,
             Strategy::Reboot | Strategy::EtcdLock if key == "fleet_lock.url" => {
                 "it needs \"fleet-lock\""
             }

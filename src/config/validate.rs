@@ -25,7 +25,7 @@ use super::{
     error::{ConfigError, ConfigErrorKind},
     image_slots,
     keys::MergedConfig,
-    notify::NotifySettings,
+    notify::{NotifySettings, WebhookSettings},
     origin::{FileLocation, ValueWithOrigin},
     probes::ProbeEntry,
     settings::{
@@ -181,6 +181,11 @@ fn check_fleet_lock_settings(merged: &MergedConfig) -> Vec<ConfigError> {
     let mut errors = check_keys_set_together(&[(cert, key)]);
     if !url.value.starts_with("https://") {
         errors.extend(reject_unused_tls_files(&[ca, cert], "fleet_lock.url is not https"));
+    }
+    if merged.fleet_report_to.value == super::choices::ReportTarget::Hub && url.value.is_empty() {
+        let place = ("fleet.report_to", merged.fleet_report_to.origin.location());
+        let help = "add [fleet_lock] and url = \"https://hub.example.com:3333\"";
+        errors.extend(key_conflict_error(place, "\"hub\" needs fleet_lock.url", help));
     }
     if merged.strategy.value == Strategy::FleetLock {
         let strategy = ("strategy", merged.strategy.origin.location());
@@ -353,15 +358,23 @@ impl MergedConfig {
             at: self.notify_digest_at.value,
             always: self.notify_digest_always.value,
         };
+        let first = self.notify_webhook_url_file.value.clone().map(|url_file| WebhookSettings {
+            name: None,
+            url_file,
+            format: self.notify_webhook_format.value,
+            template_file: self.notify_webhook_template_file.value.clone(),
+            token_file: self.notify_webhook_token_file.value.clone(),
+            headers_file: self.notify_webhook_headers_file.value.clone(),
+            min_severity: self.notify_webhook_min_severity.value,
+        });
         NotifySettings {
-            webhook_url_file: self.notify_webhook_url_file.value.clone(),
-            webhook_template_file: self.notify_webhook_template_file.value.clone(),
-            webhook_token_file: self.notify_webhook_token_file.value.clone(),
+            webhooks: first.into_iter().chain(self.notify_webhooks.value.clone()).collect(),
+            proxy: self.notify_proxy.value.clone(),
+            fleet_name: text::sanitize_and_truncate_line(&self.notify_fleet_name.value, 60),
             ping_url_file: self.notify_ping_url_file.value.clone(),
             ca_file: self.notify_ca_file.value.clone(),
             mail_to: self.notify_mail_to.value.clone(),
             page_url: self.notify_page_url.value.clone(),
-            webhook_format: self.notify_webhook_format.value,
             mail_from: Some(self.notify_mail_from.value.clone()).filter(|from| !from.is_empty()),
             policy: NotificationPolicy {
                 unchecked_after: Some(self.notify_unchecked_after.value)
@@ -417,8 +430,11 @@ impl MergedConfig {
                 free_slots_after: Some(self.fleet_free_slots_after.value)
                     .filter(|time| !time.is_zero()),
             },
+            report_to: self.fleet_report_to.value,
+            security_limit: self.fleet_security_limit.value,
             fleet_lock: FleetLockSettings {
                 url: self.fleet_lock_url.value,
+                proxy: self.fleet_lock_proxy.value,
                 token_file: self.fleet_lock_token_file.value,
                 ca_file: self.fleet_lock_ca_file.value,
                 cert_file: self.fleet_lock_cert_file.value,

@@ -18,6 +18,7 @@ use lockkeeper_core::{
     cycle::{
         config_test::config_test_failure_verdicts, hook::HookPoint, progress::UpdateTaskProgress,
     },
+    fleet::pending::CvesByPackage,
     packages::{
         canary::SoakedVersions,
         denied::{DenialsToLift, DeniedUpdates},
@@ -162,6 +163,17 @@ impl ExecutorMethods for AuthorizedCall {
         let plan = parse_plan_id(plan)?;
         json_reply(&or_dbus_package_error(
             describe::read_plan_changelogs(&self.context.layout, &plan, package).await,
+        )?)
+    }
+
+    async fn staged_cves(
+        &self,
+        plan: &str,
+        packages: Vec<&str>,
+    ) -> Result<Json<CvesByPackage>, Error> {
+        let plan = parse_plan_id(plan)?;
+        json_reply(&or_dbus_package_error(
+            describe::read_plan_cves(&self.context.layout, &plan, &packages).await,
         )?)
     }
 

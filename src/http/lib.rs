@@ -8,7 +8,9 @@ use std::{
 };
 
 use lockkeeper_core::error::format_error_chain;
-use reqwest::{Certificate, Client, ClientBuilder, Identity, Response, redirect};
+use reqwest::{Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, Response, redirect};
+
+mod tls;
 
 /// A server that does not accept a connection within this time counts as unreachable.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,6 +30,8 @@ pub enum HttpError {
     InvalidCaFile { path: PathBuf, error: reqwest::Error },
     #[error("{} and {}: {}", cert.display(), key.display(), format_error_chain(error))]
     InvalidClientCertificate { cert: PathBuf, key: PathBuf, error: reqwest::Error },
+    #[error("{}: {source}", path.display())]
+    Tls { path: PathBuf, source: rustls::Error },
     #[error("{}", format_error_chain(.0))]
     Build(reqwest::Error),
     /// An HTTP request failed. The message comes from [`describe_request_error`].
@@ -48,53 +52,88 @@ pub struct HttpClientOptions<'a> {
     pub timeout: Duration,
 }
 
-/// Builds an HTTP client for one server. It does not follow redirects, because a redirected POST
-/// becomes a GET. It ignores proxy environment variables, because lock servers are expected to be
-/// nearby.
+/// How a client reaches its server.
+#[derive(Clone, Copy, Debug)]
+pub enum HttpProxy<'a> {
+    Direct,
+    /// As `https_proxy`, `http_proxy`, `all_proxy` and `no_proxy` say.
+    FromEnvironment,
+    /// Through this proxy, unless `no_proxy` names the server.
+    Url(&'a str),
+}
+
+/// Builds an HTTP client for one nearby server, such as a lock server. It uses no proxy.
 pub fn build_single_server_client(options: &HttpClientOptions<'_>) -> Result<Client, HttpError> {
-    let mut builder = base_http_client_builder(options.ca_file)?
+    build_client_with_proxy(options, HttpProxy::Direct)
+}
+
+/// Builds an HTTP client for one server. It does not follow redirects, because a redirected POST
+/// becomes a GET.
+pub fn build_client_with_proxy(
+    options: &HttpClientOptions<'_>,
+    proxy: HttpProxy<'_>,
+) -> Result<Client, HttpError> {
+    let builder = client_builder(options.ca_file, options.identity)?
         .redirect(redirect::Policy::none())
-        .no_proxy()
         .connect_timeout(CONNECT_TIMEOUT.min(options.timeout))
         .timeout(options.timeout);
-    if let Some((cert, key)) = options.identity {
-        builder = builder.identity(load_tls_client_identity(cert, key)?);
-    }
+    let builder = match proxy {
+        HttpProxy::Direct => builder.no_proxy(),
+        HttpProxy::FromEnvironment => builder,
+        HttpProxy::Url(url) => {
+            builder.proxy(Proxy::all(url).map_err(HttpError::Build)?.no_proxy(NoProxy::from_env()))
+        }
+    };
     builder.build().map_err(HttpError::Build)
+}
+
+fn read_identity_pem(cert: &Path, key: &Path) -> Result<Vec<u8>, HttpError> {
+    Ok([read_file(cert)?, b"\n".to_vec(), read_file(key)?].concat())
 }
 
 /// Loads a client certificate and its private key from PEM files.
 pub fn load_tls_client_identity(cert: &Path, key: &Path) -> Result<Identity, HttpError> {
-    let pem = [read_file(cert)?, b"\n".to_vec(), read_file(key)?].concat();
-    Identity::from_pem(&pem).map_err(|error| HttpError::InvalidClientCertificate {
-        cert: cert.into(),
-        key: key.into(),
-        error,
+    Identity::from_pem(&read_identity_pem(cert, key)?).map_err(|error| {
+        HttpError::InvalidClientCertificate { cert: cert.into(), key: key.into(), error }
     })
 }
 
 /// Returns a builder with the settings that all of lockkeeper's HTTP clients share. `ca_file` is a
 /// PEM file with the certificate authorities to trust instead of the system's.
 pub fn base_http_client_builder(ca_file: Option<&Path>) -> Result<ClientBuilder, HttpError> {
+    client_builder(ca_file, None)
+}
+
+fn client_builder(
+    ca_file: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+) -> Result<ClientBuilder, HttpError> {
     // Only the first call installs the crypto provider. Later calls fail harmlessly, since all
     // callers choose the same one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let builder = Client::builder()
+    let mut builder = Client::builder()
         // Stay below servers' keep-alive timeouts, so that no connection is closed just as it is
         // reused.
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
         .user_agent(concat!("lockkeeper/", env!("CARGO_PKG_VERSION")));
+    if let Some((cert, key)) = identity {
+        builder = builder.identity(load_tls_client_identity(cert, key)?);
+    }
     let Some(path) = ca_file else {
         // A minimal system may have no CA certificates, but must still be able to use plain HTTP.
         let has_no_system_cas = rustls_native_certs::load_native_certs().certs.is_empty();
         return Ok(if has_no_system_cas { builder.tls_certs_only([]) } else { builder });
     };
-    let bundle = Certificate::from_pem_bundle(&read_file(path)?)
+    let pem = read_file(path)?;
+    let bundle = Certificate::from_pem_bundle(&pem)
         .map_err(|error| HttpError::InvalidCaFile { path: path.into(), error })?;
     if bundle.is_empty() {
         return Err(HttpError::NoCertificate(path.into()));
     }
-    Ok(builder.tls_certs_only(bundle))
+    let identity = identity.map(|(cert, key)| read_identity_pem(cert, key)).transpose()?;
+    let config = tls::client_config(&pem, identity.as_deref())
+        .map_err(|source| HttpError::Tls { path: path.into(), source })?;
+    Ok(builder.tls_backend_preconfigured(config))
 }
 
 /// Reads a response body, and fails if it exceeds `limit` bytes.

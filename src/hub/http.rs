@@ -9,12 +9,15 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     header::AUTHORIZATION,
 };
-use lockkeeper_core::text::{DurationPrecision, format_duration};
+use lockkeeper_core::{
+    fleet::documents::MAX_DOCUMENT_BYTES,
+    text::{DurationPrecision, format_duration},
+};
 use lockkeeper_lock::fleetlock::wire::{
-    CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_FLEET_URL_PATH, HUB_GROUP_URL_PATH,
-    HUB_NODE_RECORD_URL_PATH, MAX_CLIENT_ID_BYTES, NOTIFICATION_PROBLEMS_URL_PATH,
-    PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest,
-    STEADY_STATE_UNLOCK_URL_PATH,
+    CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH,
+    HUB_GROUP_URL_PATH, HUB_NODE_RECORD_URL_PATH, MAX_CLIENT_ID_BYTES,
+    NOTIFICATION_PROBLEMS_URL_PATH, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER,
+    PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, STEADY_STATE_UNLOCK_URL_PATH,
 };
 use tokio::time::timeout;
 use tracing::debug;
@@ -27,6 +30,8 @@ use super::{
 
 /// Maximum size of a request body. A FleetLock request has about a hundred bytes.
 const MAX_REQUEST_BODY_BYTES: usize = 16 * 1024;
+/// Leaves room for the escapes of a document in a JSON string.
+const MAX_DOCUMENTS_REQUEST_BYTES: usize = 2 * MAX_DOCUMENT_BYTES;
 
 /// The lock operation that a request's path selects.
 #[derive(Clone, Copy, Debug)]
@@ -59,7 +64,10 @@ async fn route_fleetlock_request(
         PRE_REBOOT_LOCK_URL_PATH => LockRoute::Lock,
         STEADY_STATE_UNLOCK_URL_PATH => LockRoute::Unlock,
         HUB_GROUP_URL_PATH => LockRoute::Group,
-        HUB_NODE_RECORD_URL_PATH | HUB_FLEET_URL_PATH | NOTIFICATION_PROBLEMS_URL_PATH => {
+        HUB_NODE_RECORD_URL_PATH
+        | HUB_FLEET_URL_PATH
+        | HUB_DOCUMENTS_URL_PATH
+        | NOTIFICATION_PROBLEMS_URL_PATH => {
             return handle_non_lock_request(&handler, secrets, read_timeout, request)
                 .await
                 .unwrap_or_else(|refusal| refusal);
@@ -104,10 +112,15 @@ async fn handle_non_lock_request(
 ) -> Result<HubResponse, HubResponse> {
     validate_method_and_headers(secrets, &request)?;
     let (head, rest) = request.into_parts();
-    let body = read_request_body(read_timeout, rest).await?;
+    let limit = match head.uri.path() {
+        HUB_DOCUMENTS_URL_PATH => MAX_DOCUMENTS_REQUEST_BYTES,
+        _ => MAX_REQUEST_BODY_BYTES,
+    };
+    let body = read_request_body(read_timeout, rest, limit).await?;
     Ok(match head.uri.path() {
         HUB_NODE_RECORD_URL_PATH => handler.store_or_delete_node_record(&body).await,
         HUB_FLEET_URL_PATH => handler.respond_with_fleet(secrets).await,
+        HUB_DOCUMENTS_URL_PATH => Box::pin(handler.handle_documents_request(&body, secrets)).await,
         _ => handler.handle_notification_problems().await,
     })
 }
@@ -157,7 +170,7 @@ async fn parse_lock_request(
     };
     let (nonce, name) =
         (optional_header(CLIENT_NONCE_HEADER), optional_header(CLIENT_HOST_NAME_HEADER));
-    let body = read_request_body(read_timeout, request.into_body()).await?;
+    let body = read_request_body(read_timeout, request.into_body(), MAX_REQUEST_BODY_BYTES).await?;
     let request: QueryOrChangeGroupRequest = serde_json::from_slice(&body).map_err(|error| {
         bad_request(
             "invalid_body",
@@ -173,15 +186,19 @@ async fn parse_lock_request(
     }
 }
 
-async fn read_request_body(read_timeout: Duration, body: Incoming) -> Result<Bytes, HubResponse> {
+async fn read_request_body(
+    read_timeout: Duration,
+    body: Incoming,
+    limit: usize,
+) -> Result<Bytes, HubResponse> {
     let too_large = || {
-        let value = format!("the body has more than {MAX_REQUEST_BODY_BYTES} bytes");
+        let value = format!("the body has more than {limit} bytes");
         HubResponse::error_with_status(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", value)
     };
-    if body.size_hint().lower() > MAX_REQUEST_BODY_BYTES as u64 {
+    if body.size_hint().lower() > limit as u64 {
         return Err(too_large());
     }
-    match timeout(read_timeout, Limited::new(body, MAX_REQUEST_BODY_BYTES).collect()).await {
+    match timeout(read_timeout, Limited::new(body, limit).collect()).await {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => {

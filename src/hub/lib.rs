@@ -10,6 +10,7 @@
 
 pub mod background;
 pub mod database;
+mod documents;
 mod group;
 mod handler;
 mod http;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 use lockkeeper_core::{
-    fleet::record::RelayedRecord,
+    fleet::{documents::DOCUMENTS_PER_REQUEST, record::RelayedRecord},
     lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
 };
 use lockkeeper_host::clock;
@@ -19,6 +19,13 @@ use super::{
     response::HubResponse,
     secrets::ListenerSecrets,
 };
+
+/// Refuses to reveal which machines lack which updates, unless clients have to authenticate.
+pub(super) fn refuse_unless_authenticated(secrets: &ListenerSecrets) -> Option<HubResponse> {
+    let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
+    (!secrets.requires_authentication())
+        .then(|| HubResponse::error_with_status(StatusCode::FORBIDDEN, "not_for_clients", why))
+}
 
 impl FleetLockRequestHandler {
     /// Stores the node record in `body`, or deletes the stored one if the request has no record.
@@ -40,6 +47,9 @@ impl FleetLockRequestHandler {
                 return bad(format!(
                     "groups must be at most {MAX_GROUPS_PER_NODE} valid group names"
                 ));
+            }
+            if report.documents.ids().count() > DOCUMENTS_PER_REQUEST {
+                return bad(format!("a record may refer to {DOCUMENTS_PER_REQUEST} documents"));
             }
             // The hub, not the client, decides the settle time of its clients' groups.
             report.timings.settle = u32::try_from(self.policy.settle.as_secs()).unwrap_or(u32::MAX);
@@ -67,12 +77,9 @@ impl FleetLockRequestHandler {
         )
     }
 
-    /// Responds with the whole fleet. This reveals which machines lack which updates, so only
-    /// authenticated clients get it.
     pub(super) async fn respond_with_fleet(&self, secrets: &ListenerSecrets) -> HubResponse {
-        if !secrets.requires_authentication() {
-            let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
-            return HubResponse::error_with_status(StatusCode::FORBIDDEN, "not_for_clients", why);
+        if let Some(refusal) = refuse_unless_authenticated(secrets) {
+            return refusal;
         }
         self.store.read_fleet().await.map_or_else(
             |error| store_error_response(&error),

@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
-use lockkeeper_config::settings::{Settings, Strategy};
+use lockkeeper_config::settings::{ReportTarget, Settings, Strategy};
 use lockkeeper_host::node;
 
 use super::{
     SlotStore,
+    document_dir::DocumentDir,
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::{FleetLockServer, FleetLockStore},
-    local::LocalStore,
+    local::{LocalStore, OWN_DOCUMENTS_DIR},
 };
 
 /// Creates the lock store for the configured strategy. `dir` is the directory for local state
@@ -17,24 +18,11 @@ use super::{
 #[must_use]
 pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
     match settings.strategy {
-        Strategy::EtcdLock => {
-            let store = EtcdStore::new(
-                &EtcdConnectionSettings::from(&settings.etcd),
-                &settings.etcd.prefix,
-            );
-            SlotStore::Etcd(store.with_max_ignored_overdue(settings.lock.quarantine_limit()))
-        }
+        Strategy::EtcdLock => SlotStore::Etcd(
+            etcd_store(settings).with_max_ignored_overdue(settings.lock.quarantine_limit()),
+        ),
         Strategy::FleetLock => {
-            let server = settings.fleet_lock.clone();
-            let store = FleetLockStore::new(&FleetLockServer {
-                url: server.url,
-                token_file: server.token_file,
-                ca_file: server.ca_file,
-                identity: server.cert_file.zip(server.key_file),
-                timeout: server.timeout,
-                interval: server.interval,
-            });
-            let store = store.with_state_dir(dir);
+            let store = fleet_lock_store(settings).with_state_dir(dir);
             // The Zincati id is derived from the machine id, without which the agent does not
             // start.
             SlotStore::FleetLock(match node::zincati_id() {
@@ -46,4 +34,37 @@ pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
             SlotStore::Local(LocalStore::new(dir.join("local-slots.json")))
         }
     }
+}
+
+/// Creates the store to which a machine without a fleet's lock reports, if it does.
+#[must_use]
+pub fn report_store_from_settings(settings: &Settings) -> Option<SlotStore> {
+    match settings.report_target() {
+        ReportTarget::None => None,
+        ReportTarget::Etcd => Some(SlotStore::Etcd(etcd_store(settings))),
+        ReportTarget::Hub => Some(SlotStore::FleetLock(fleet_lock_store(settings))),
+    }
+}
+
+/// Returns an agent's own documents, in the directory for local state files.
+#[must_use]
+pub fn own_documents(dir: &Path) -> DocumentDir {
+    DocumentDir::new(dir.join(OWN_DOCUMENTS_DIR))
+}
+
+fn etcd_store(settings: &Settings) -> EtcdStore {
+    EtcdStore::new(&EtcdConnectionSettings::from(&settings.etcd), &settings.etcd.prefix)
+}
+
+fn fleet_lock_store(settings: &Settings) -> FleetLockStore {
+    let server = settings.fleet_lock.clone();
+    FleetLockStore::new(&FleetLockServer {
+        url: server.url,
+        proxy: server.proxy,
+        token_file: server.token_file,
+        ca_file: server.ca_file,
+        identity: server.cert_file.zip(server.key_file),
+        timeout: server.timeout,
+        interval: server.interval,
+    })
 }

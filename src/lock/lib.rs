@@ -11,13 +11,17 @@ use std::{
 };
 
 pub use self::{
+    document_dir::DocumentDir,
     error::LockStoreError,
     stored::{FencingToken, parse_stored_semaphore},
 };
 use self::{etcd::QuorumError, poll::PollOutcome};
 pub use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_core::{
-    fleet::missing::{MachineSilence, MissingMachines},
+    fleet::{
+        missing::{MachineSilence, MissingMachines},
+        record::RelayedRecord,
+    },
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
@@ -29,6 +33,8 @@ use lockkeeper_core::{
 };
 
 pub mod configured;
+mod document_dir;
+mod documents;
 mod error;
 pub mod etcd;
 pub mod fleetlock;
@@ -237,6 +243,13 @@ impl SlotStore {
         record: &NodeRecord,
     ) -> Result<Vec<String>, LockStoreError> {
         match self {
+            // Stored as a hub would, without the keys that load balancers and the lock read.
+            Self::Etcd(_) if record.takes_no_slot() => {
+                let (node, record) = (node.to_owned(), std::sync::Arc::new(record.clone()));
+                let received_at = lockkeeper_host::clock::wall_clock_now();
+                Box::pin(self.store_client_record(RelayedRecord { node, received_at, record }))
+                    .await
+            }
             Self::Etcd(store) => store.publish_node_record(node, record).await,
             Self::Local(store) => store.publish_node_record(node, record).map(|()| Vec::new()),
             Self::FleetLock(store) => store.publish_node_record(node, Some(record)).await,

@@ -13,7 +13,7 @@ use lockkeeper_config::{
     hub::{HubLockStoreKind, HubSettings},
     notify::NotifySettings,
     probes::ProbeTarget,
-    settings::{EtcdSettings, Strategy},
+    settings::{EtcdSettings, ReportTarget, Strategy},
 };
 use lockkeeper_host::{accounts::UnixCredentials, node, readable};
 use lockkeeper_http as http;
@@ -74,9 +74,11 @@ pub fn find_agent_file_problems(
                 checker.check_file(CONFIG_FILE_PROBLEM_LABEL, Some(file), &|_| Ok(()));
             }
         }
-        match settings.strategy {
-            Strategy::EtcdLock => checker.check_etcd_files(&settings.etcd),
-            Strategy::FleetLock => {
+        match (settings.strategy, settings.report_target()) {
+            (Strategy::EtcdLock, _) | (_, ReportTarget::Etcd) => {
+                checker.check_etcd_files(&settings.etcd);
+            }
+            (Strategy::FleetLock, _) | (_, ReportTarget::Hub) => {
                 let lock = &settings.fleet_lock;
                 checker.check_file(
                     "fleet_lock.token_file",
@@ -99,7 +101,7 @@ pub fn find_agent_file_problems(
                     checker.check_file("fleet_lock.cert_file", Some(cert), &pair);
                 }
             }
-            Strategy::Off | Strategy::Reboot => {}
+            (Strategy::Off | Strategy::Reboot, ReportTarget::None) => {}
         }
         if let Some(channel) = &settings.channel {
             checker.check_file("channel.root", Some(&channel.root), &|_| Ok(()));
@@ -200,17 +202,26 @@ impl NamedFileChecker {
         let url = |path: &Path| {
             notify::read_url_from_file(path).map(drop).map_err(|error| error.to_string())
         };
-        self.check_file("notify.webhook_url_file", settings.webhook_url_file.as_deref(), &url);
-        let template = settings.webhook_template_file.as_deref();
-        let valid = |path: &Path| {
+        let template = |path: &Path| {
             notify::validate_webhook_template(path).map_err(|error| error.to_string())
         };
-        self.check_file("notify.webhook_template_file", template, &valid);
-        self.check_file(
-            "notify.webhook_token_file",
-            settings.webhook_token_file.as_deref(),
-            &validate_token_file,
-        );
+        let headers = |path: &Path| {
+            notify::read_headers_from_file(path).map(drop).map_err(|error| error.to_string())
+        };
+        for webhook in &settings.webhooks {
+            let key = |field: &str| match &webhook.name {
+                None => format!("notify.webhook_{field}"),
+                Some(name) => format!("{field} of webhook {name}"),
+            };
+            self.check_file(&key("url_file"), Some(&webhook.url_file), &url);
+            self.check_file(&key("template_file"), webhook.template_file.as_deref(), &template);
+            self.check_file(
+                &key("token_file"),
+                webhook.token_file.as_deref(),
+                &validate_token_file,
+            );
+            self.check_file(&key("headers_file"), webhook.headers_file.as_deref(), &headers);
+        }
         self.check_file("notify.ping_url_file", settings.ping_url_file.as_deref(), &url);
         self.check_file("notify.ca_file", settings.ca_file.as_deref(), &validate_ca_file);
     }

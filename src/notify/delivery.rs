@@ -1,48 +1,52 @@
 //! Makes single attempts to deliver a notification. Webhook and ping URLs are secrets, so they
 //! never appear in errors.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use lockkeeper_config::{
     self as config,
-    notify::{NotifySettings, WebhookFormat},
+    notify::{NotifySettings, WebhookFormat, WebhookSettings},
 };
 use lockkeeper_core::{
     fleet::messages::{
         mail::format_mail,
         message::Notification,
-        outbox::{NotifyTransport, TransportTestResult},
-        webhook,
+        outbox::{DeliveryFault, Destination, NotifyTransport, TransportTestResult},
     },
     text,
 };
 use lockkeeper_host::clock;
-use lockkeeper_http::{self as http, HttpClientOptions, HttpError};
-use reqwest::{
-    RequestBuilder, StatusCode, Url,
-    header::{CONTENT_TYPE, RETRY_AFTER},
-};
+use lockkeeper_http::{self as http, HttpClientOptions, HttpError, HttpProxy};
+use reqwest::{RequestBuilder, StatusCode, Url, header::RETRY_AFTER};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixStream,
     time::timeout,
 };
 
+use super::webhook::{NotifyFileError, WebhookRequest, read_url_from_file};
+
 /// The timeout for one delivery attempt. It is well below the lease time of an elected sender.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// Why a delivery attempt failed.
 #[derive(Debug, Default)]
 pub(super) struct DeliveryFailure {
     pub message: String,
-    pub retry_after: Duration,
+    pub fault: DeliveryFault,
+    retry_after: Duration,
     status: Option<StatusCode>,
     /// The server's response body. It may repeat the secret URL, so it is shown only in an
     /// administrator's test.
     response_body: String,
+}
+
+impl DeliveryFailure {
+    /// Returns how long the receiver has asked to be left alone.
+    pub(super) fn retry_after(&self) -> Duration {
+        self.retry_after.min(MAX_RETRY_AFTER)
+    }
 }
 
 impl From<String> for DeliveryFailure {
@@ -63,19 +67,6 @@ impl From<NotifyFileError> for DeliveryFailure {
     }
 }
 
-/// A file that the notification settings name is unreadable or invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum NotifyFileError {
-    #[error(transparent)]
-    Read(#[from] HttpError),
-    /// The file does not contain exactly one HTTP or HTTPS URL.
-    #[error("{} must hold one http:// or https:// URL", .0.display())]
-    InvalidUrl(PathBuf),
-    /// The file does not contain a valid webhook template.
-    #[error("{}: {}", .0.display(), .1)]
-    Template(PathBuf, #[source] webhook::WebhookTemplateError),
-}
-
 /// A test notification was requested, but no transport is configured.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -83,8 +74,7 @@ pub enum NotifyFileError {
 )]
 pub struct NoTransportConfigured;
 
-/// Delivers notifications through the configured transports. It reads the URL and token files at
-/// each attempt, so changing them needs no reload.
+/// Delivers notifications to the configured destinations.
 #[derive(Clone, Debug)]
 pub struct DeliveryClient {
     /// The `[notify]` settings.
@@ -94,19 +84,31 @@ pub struct DeliveryClient {
 }
 
 impl DeliveryClient {
-    /// Sends a test notification from `host` through every configured transport.
+    /// Sends a test notification from `host` to every destination. The dead man's switch gets the
+    /// current `alarm`, so that a test cannot call off a real one; `Err` says why that is not known.
     pub async fn send_test_notification(
         &self,
         host: &str,
+        alarm: Result<&str, &str>,
     ) -> Result<Vec<TransportTestResult>, NoTransportConfigured> {
         let message = Notification::new_test_message(host, clock::wall_clock_now());
         let mut results = Vec::new();
-        for transport in self.notify.transports() {
-            let failure = self.deliver(transport, &message).await.err();
-            let error = failure.map(|failure| {
+        for destination in self.notify.destinations() {
+            let sent = match (destination.transport, alarm) {
+                (NotifyTransport::Ping, Ok(alarm)) => self.ping_dead_mans_switch(alarm).await,
+                (NotifyTransport::Ping, Err(why)) => {
+                    Err(format!("not sent, because the fleet's state is unknown: {why}").into())
+                }
+                _ => self.deliver(&destination, &message).await,
+            };
+            let error = sent.err().map(|failure| {
                 format!("{} {}", failure.message, failure.response_body).trim_end().to_owned()
             });
-            results.push(TransportTestResult { transport, error });
+            results.push(TransportTestResult {
+                transport: destination.transport,
+                name: destination.name,
+                error,
+            });
         }
         if results.is_empty() {
             return Err(NoTransportConfigured);
@@ -114,20 +116,26 @@ impl DeliveryClient {
         Ok(results)
     }
 
+    /// Delivers `message` to a webhook or by mail.
     pub(super) async fn deliver(
         &self,
-        transport: NotifyTransport,
+        destination: &Destination,
         message: &Notification,
     ) -> Result<(), DeliveryFailure> {
         let zone = config::system_time_zone(Path::new("/")).zone;
         let lines = message.lines.iter().map(|line| text::localize_timestamps(line, &zone));
-        let link = Some(self.notify.page_url.clone()).filter(|url| !url.is_empty());
-        let message = Notification { lines: lines.chain(link).collect(), ..message.clone() };
-        match transport {
-            NotifyTransport::Webhook => self.send_webhook(&message).await,
-            NotifyTransport::Mail => Ok(self.send_mail(&message).await?),
-            NotifyTransport::Ping => self.ping_dead_mans_switch("").await,
+        let mut message = Notification { lines: lines.collect(), ..message.clone() };
+        if !self.notify.fleet_name.is_empty() {
+            message.subject = format!("{}: {}", self.notify.fleet_name, message.subject);
         }
+        let is_target = |webhook: &&WebhookSettings| {
+            destination.transport == NotifyTransport::Webhook && webhook.name == destination.name
+        };
+        if let Some(webhook) = self.notify.webhooks.iter().find(is_target) {
+            return self.send_webhook(webhook, &message).await;
+        }
+        message.lines.extend(Some(self.notify.page_url.clone()).filter(|url| !url.is_empty()));
+        self.send_mail(&message).await
     }
 
     /// Pings the dead man's switch. If `alarm` is not empty, posts it to the switch's `/fail` URL
@@ -135,11 +143,12 @@ impl DeliveryClient {
     pub(super) async fn ping_dead_mans_switch(&self, alarm: &str) -> Result<(), DeliveryFailure> {
         let Some(file) = &self.notify.ping_url_file else { return Ok(()) };
         let mut url = read_url_from_file(file)?;
+        let client = self.http_client(&url)?;
         if alarm.is_empty() {
-            return send_http_request(self.http_client()?.get(url)).await;
+            return send_http_request(client.get(url)).await;
         }
         url.set_path(&format!("{}/fail", url.path().trim_end_matches('/')));
-        match send_http_request(self.http_client()?.post(url).body(alarm.to_owned())).await {
+        match send_http_request(client.post(url).body(alarm.to_owned())).await {
             // A switch without a `/fail` URL still triggers, because the regular pings have
             // stopped.
             Err(DeliveryFailure { status: Some(StatusCode::NOT_FOUND), .. }) => Ok(()),
@@ -147,29 +156,25 @@ impl DeliveryClient {
         }
     }
 
-    async fn send_webhook(&self, message: &Notification) -> Result<(), DeliveryFailure> {
-        let Some(file) = &self.notify.webhook_url_file else { return Ok(()) };
-        let mut url = read_url_from_file(file)?;
-        let path = url.path().trim_end_matches('/').to_owned();
-        let (root, topic) = path.rsplit_once('/').unwrap_or_default();
-        if self.notify.webhook_format == WebhookFormat::Ntfy {
-            url.set_path(&format!("{root}/"));
-        }
-        let template = match &self.notify.webhook_template_file {
-            Some(file) => String::from_utf8_lossy(&http::read_file(file)?).into_owned(),
-            None => self.notify.webhook_format.template().to_owned(),
-        };
-        let body = webhook::render_webhook_body(&template, message, topic)
-            .map_err(|error| error.to_string())?;
-        let mut request =
-            self.http_client()?.post(url).header(CONTENT_TYPE, "application/json").body(body);
-        if let Some(file) = &self.notify.webhook_token_file {
-            request = request.bearer_auth(http::read_newest_bearer_token(file)?);
-        }
-        send_http_request(request).await
+    async fn send_webhook(
+        &self,
+        webhook: &WebhookSettings,
+        message: &Notification,
+    ) -> Result<(), DeliveryFailure> {
+        let WebhookRequest { url, headers, body } =
+            WebhookRequest::new(webhook, message, &self.notify.page_url)?;
+        // Discord's API counts in milliseconds unless the URL names a newer version of it.
+        let is_in_millis =
+            webhook.format == WebhookFormat::Discord && !url.path().starts_with("/api/v");
+        let sent =
+            send_http_request(self.http_client(&url)?.post(url).headers(headers).body(body)).await;
+        sent.map_err(|failure| DeliveryFailure {
+            retry_after: failure.retry_after / if is_in_millis { 1000 } else { 1 },
+            ..failure
+        })
     }
 
-    async fn send_mail(&self, message: &Notification) -> Result<(), String> {
+    async fn send_mail(&self, message: &Notification) -> Result<(), DeliveryFailure> {
         let text = format_mail(message, &self.notify.mail_to, self.notify.mail_from.as_deref());
         let exchange = async {
             let mut stream = UnixStream::connect(self.mail_socket).await?;
@@ -180,49 +185,43 @@ impl DeliveryClient {
         };
         let output = timeout(DELIVERY_TIMEOUT, exchange)
             .await
-            .map_err(|_| "sendmail did not finish in time")?;
+            .map_err(|_| "sendmail did not finish in time".to_owned())?;
         let output = output.map_err(|error| {
             format!("{}: {}", self.mail_socket, http::error_as_sentence_fragment(&error))
         })?;
         match String::from_utf8_lossy(&output).trim() {
             output if output.ends_with("exit status 0") => Ok(()),
             output if output.ends_with("exit status 127") => {
-                Err("/usr/sbin/sendmail is missing: install a mail transport agent".to_owned())
+                Err("/usr/sbin/sendmail is missing: install a mail transport agent"
+                    .to_owned()
+                    .into())
             }
-            output => Err(format!("sendmail failed: {output}")),
+            output => {
+                let has_timed_out = output.ends_with("exit status 124");
+                let fault =
+                    if has_timed_out { DeliveryFault::Unavailable } else { DeliveryFault::Refused };
+                Err(DeliveryFailure { fault, ..format!("sendmail failed: {output}").into() })
+            }
         }
     }
 
-    fn http_client(&self) -> Result<reqwest::Client, HttpError> {
-        http::build_single_server_client(&HttpClientOptions {
+    fn http_client(&self, url: &Url) -> Result<reqwest::Client, HttpError> {
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let is_loopback = host == "localhost"
+            || host.parse().is_ok_and(|address: std::net::IpAddr| address.is_loopback());
+        let proxy = match self.notify.proxy.as_str() {
+            "none" => HttpProxy::Direct,
+            "" if is_loopback => HttpProxy::Direct,
+            "" => HttpProxy::FromEnvironment,
+            url => HttpProxy::Url(url),
+        };
+        let options = HttpClientOptions {
             ca_file: self.notify.ca_file.as_deref(),
             identity: None,
             timeout: DELIVERY_TIMEOUT,
-        })
+        };
+        http::build_client_with_proxy(&options, proxy)
     }
-}
-
-/// Validates the webhook template in `file` by rendering a test notification with it.
-pub fn validate_webhook_template(file: &Path) -> Result<(), NotifyFileError> {
-    let template = String::from_utf8_lossy(&http::read_file(file)?).into_owned();
-    let body = webhook::render_webhook_body(
-        &template,
-        &Notification::new_test_message("", clock::wall_clock_now()),
-        "",
-    );
-    body.map(drop).map_err(|error| NotifyFileError::Template(file.to_owned(), error))
-}
-
-/// Reads the single HTTP or HTTPS URL that `file` must contain.
-pub fn read_url_from_file(file: &Path) -> Result<Url, NotifyFileError> {
-    let text = String::from_utf8_lossy(&http::read_file(file)?).trim().to_owned();
-    let is_valid = |url: &Url| {
-        ["http", "https"].contains(&url.scheme()) && !text.contains(char::is_whitespace)
-    };
-    Url::parse(&text)
-        .ok()
-        .filter(is_valid)
-        .ok_or_else(|| NotifyFileError::InvalidUrl(file.to_owned()))
 }
 
 async fn send_http_request(request: RequestBuilder) -> Result<(), DeliveryFailure> {
@@ -239,7 +238,12 @@ async fn send_http_request(request: RequestBuilder) -> Result<(), DeliveryFailur
     let body = http::read_size_limited_body(response, 64 * 1024).await.unwrap_or_default();
     Err(DeliveryFailure {
         message: format!("the server answered {status}"),
-        retry_after: Duration::from_secs(secs.unwrap_or(0).min(3600)),
+        fault: match status.as_u16() {
+            400 | 413 | 422 => DeliveryFault::BadContent,
+            408 | 429 | 502..=504 => DeliveryFault::Unavailable,
+            _ => DeliveryFault::Refused,
+        },
+        retry_after: Duration::from_secs(secs.unwrap_or(0)),
         status: Some(status),
         response_body: text::sanitize_and_truncate_line(&String::from_utf8_lossy(&body), 300),
     })

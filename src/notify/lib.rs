@@ -5,12 +5,13 @@ mod delivery;
 mod outbox_lease;
 mod poller;
 mod sender;
+mod webhook;
 
 pub use self::{
-    delivery::{
-        DeliveryClient, NoTransportConfigured, NotifyFileError, read_url_from_file,
-        validate_webhook_template,
-    },
-    outbox_lease::delivery_problems,
+    delivery::{DeliveryClient, NoTransportConfigured},
+    outbox_lease::{current_alarm, delivery_problems},
     sender::NotificationSender,
+    webhook::{
+        NotifyFileError, read_headers_from_file, read_url_from_file, validate_webhook_template,
+    },
 };

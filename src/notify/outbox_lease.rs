@@ -98,6 +98,24 @@ pub async fn delivery_problems(
     }
 }
 
+/// Returns what the sender last had to tell the dead man's switch. `store` is needed only with etcd.
+pub async fn current_alarm(
+    store: Option<&SlotStore>,
+    file: &Path,
+) -> Result<String, LockStoreError> {
+    let outbox = match store {
+        Some(SlotStore::Etcd(etcd)) => etcd.read_notification_outbox().await?,
+        Some(SlotStore::FleetLock(hub)) if hub.hub_sends_notifications() => {
+            let message =
+                "the hub sends the pings; test them there with lockkeeper-hub --notify-test"
+                    .to_owned();
+            return Err(LockStoreError::Unusable { message });
+        }
+        _ => read_outbox(file),
+    };
+    Ok(outbox.alarm().to_owned())
+}
+
 fn read_outbox(file: &Path) -> NotificationOutbox {
     let read = state_file::read_state_file(file, OUTBOX_SCHEMA)
         .inspect_err(|error| warn!("starting with an empty outbox: {}", format_error_chain(error)));

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 /// Interval between reads of all node records while the halts and overdue holders are unchanged.
 const FULL_FLEET_READ_INTERVAL: Duration = Duration::from_secs(300);
+/// That interval while a machine of a halted group holds a slot: it is about to be back, or down.
+const READ_INTERVAL_AFTER_FAILURE: Duration = Duration::from_secs(20);
 
 /// Polls the lock store, and remembers enough of the last poll to detect changes.
 #[derive(Default)]
@@ -46,7 +48,13 @@ impl FleetPoller {
         }
         // Node records may lag behind the lock, so after a change, read everything again at the
         // next poll.
-        let pause = if unchanged.is_some() { FULL_FLEET_READ_INTERVAL } else { Duration::ZERO };
+        let has_failure =
+            views.values().any(|view| view.slots.halt.is_some() && !view.slots.holders.is_empty());
+        let pause = match unchanged {
+            None => Duration::ZERO,
+            Some(_) if has_failure => READ_INTERVAL_AFTER_FAILURE,
+            Some(_) => FULL_FLEET_READ_INTERVAL,
+        };
         let fleet = store.read_fleet().await?;
         self.last_full_read =
             Some((halts_and_overdue_holders(&fleet.groups, outbox), Instant::now() + pause));
@@ -90,11 +98,9 @@ fn halts_and_overdue_holders(
         alarms.extend(view.slots.halt.iter().map(|halt| (group.clone(), halt.since)));
         // A machine that returns may take a new slot at once, and counts as back only when it has
         // released that slot too.
-        let overdue = view
-            .slots
-            .holders
-            .iter()
-            .filter(|holder| holder.overdue || outbox.is_reported_overdue(&holder.node));
+        let overdue = view.slots.holders.iter().filter(|holder| {
+            holder.overdue || view.slots.halt.is_some() || outbox.is_reported_away(&holder.node)
+        });
         alarms.extend(overdue.map(|holder| (holder.node.clone(), holder.since)));
     }
     alarms

@@ -10,11 +10,14 @@ use std::{
 
 use lockkeeper_config as config;
 use lockkeeper_core::fleet::{
-    messages::{alerts::dead_mans_switch_alarm_text, outbox::NotifyTransport},
+    messages::{
+        digest::DigestCycles,
+        outbox::{DeliveryFault, Destination, NotifyTransport},
+    },
     overview::Fleet,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::{LockStoreError, SlotStore};
+use lockkeeper_lock::{DocumentDir, LockStoreError, SlotStore};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
@@ -22,8 +25,9 @@ use super::{delivery::DeliveryClient, outbox_lease::OutboxLease, poller::FleetPo
 
 /// Interval between two polls of the locks.
 const LOCK_STORE_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between pings of the dead man's switch, and the upper limit of the retry back-off.
-const DEAD_MANS_SWITCH_PING_INTERVAL: Duration = Duration::from_secs(300);
+/// Interval between pings of the dead man's switch, which leaves a margin to a period of five
+/// minutes. Also the upper limit of the retry back-off.
+const DEAD_MANS_SWITCH_PING_INTERVAL: Duration = Duration::from_secs(240);
 
 /// The background task that sends the notifications of a machine or a fleet.
 #[derive(Debug)]
@@ -36,24 +40,33 @@ pub struct NotificationSender {
     /// The name under which this process stands for election as the sender and marks overdue
     /// holders.
     pub name: String,
+    /// An agent's own documents, for a digest about its machine alone.
+    pub own_documents: Option<DocumentDir>,
 }
 
 /// The state that a sender keeps for as long as it holds the right to send.
 struct SenderState<'a> {
     lease: OutboxLease<'a>,
     poller: FleetPoller,
-    /// The alarm text for the dead man's switch; empty if the fleet is healthy.
-    alarm: String,
-    /// For each transport, the earliest time of the next attempt and the number of consecutive
-    /// failures.
-    backoff: BTreeMap<NotifyTransport, (Instant, u32)>,
+    /// By [`Destination::label`].
+    pauses: BTreeMap<String, Pause>,
+}
+
+/// When a destination is tried next.
+#[derive(Clone, Copy)]
+struct Pause {
+    until: Instant,
+    /// Consecutive failures.
+    failures: u32,
+    /// The receiver has only refused what was queued, so a new notification need not wait.
+    ends_early: bool,
 }
 
 impl NotificationSender {
     /// Runs until the future is dropped. `own_fleet` returns a fleet of only this machine, for
     /// stores that do not list the other machines.
     pub async fn run(self, own_fleet: impl Fn() -> Fleet) -> Infallible {
-        if self.delivery.notify.transports().is_empty() {
+        if self.delivery.notify.destinations().is_empty() {
             return std::future::pending().await;
         }
         if matches!(self.store, SlotStore::FleetLock(_)) {
@@ -72,12 +85,8 @@ impl NotificationSender {
 
     /// Sends notifications until another sender takes over.
     async fn run_while_elected(&self, lease: OutboxLease<'_>, own_fleet: &impl Fn() -> Fleet) {
-        let mut state = SenderState {
-            lease,
-            poller: FleetPoller::default(),
-            alarm: String::new(),
-            backoff: BTreeMap::new(),
-        };
+        let mut state =
+            SenderState { lease, poller: FleetPoller::default(), pauses: BTreeMap::new() };
         while !matches!(state.lease.renew().await, Ok(false)) {
             let next = sleep(LOCK_STORE_POLL_INTERVAL);
             if let Err(error) = Box::pin(self.poll_and_deliver(&mut state, own_fleet)).await {
@@ -92,7 +101,7 @@ impl NotificationSender {
         state: &mut SenderState<'_>,
         own_fleet: &impl Fn() -> Fleet,
     ) -> Result<(), LockStoreError> {
-        let (transports, policy) = (self.delivery.notify.transports(), self.delivery.notify.policy);
+        let destinations = self.delivery.notify.destinations();
         let fleet = match &self.store {
             SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => return Ok(()),
             SlotStore::FleetLock(_) => {
@@ -109,73 +118,113 @@ impl NotificationSender {
                 // record.
                 fleet.machines = own_machines;
             }
-            let (now, zone) =
-                (clock::wall_clock_now(), config::system_time_zone(Path::new("/")).zone);
-            state.lease.outbox.queue_due_notifications(&fleet, policy, &transports, now, &zone);
-            let alarm = dead_mans_switch_alarm_text(&fleet, now, policy.unchecked_after);
-            if alarm != state.alarm {
-                state.alarm = alarm;
-                state.backoff.remove(&NotifyTransport::Ping);
-            }
+            Box::pin(self.queue_due_notifications(state, &fleet, &destinations)).await;
         }
         state.lease.save_outbox_if_changed().await;
-        for transport in transports {
-            while Box::pin(self.attempt_delivery(state, transport)).await? {}
+        for destination in &destinations {
+            Box::pin(self.deliver_if_due(state, destination)).await?;
         }
         Ok(())
     }
 
-    /// Makes one delivery attempt on `transport` if one is due, and returns whether it did.
-    async fn attempt_delivery(
+    async fn queue_due_notifications(
         &self,
         state: &mut SenderState<'_>,
-        transport: NotifyTransport,
-    ) -> Result<bool, LockStoreError> {
-        let (due, failures) = state.backoff.get(&transport).copied().unwrap_or((Instant::now(), 0));
-        let message = state.lease.outbox.next_notification(transport);
-        if due > Instant::now()
-            || (message.is_none() && transport != NotifyTransport::Ping)
-            || !state.lease.renew().await?
-        {
-            return Ok(false);
+        fleet: &Fleet,
+        destinations: &[Destination],
+    ) {
+        let (policy, outbox) = (self.delivery.notify.policy, &mut state.lease.outbox);
+        let (now, zone) = (clock::wall_clock_now(), config::system_time_zone(Path::new("/")).zone);
+        let alarm = outbox.alarm().to_owned();
+        outbox.queue_problems(fleet, policy, destinations, now);
+        if outbox.alarm() != alarm {
+            state.pauses.remove(NotifyTransport::Ping.name());
         }
-        let sent = match message {
-            Some(message) => self
-                .delivery
-                .deliver(transport, message)
-                .await
-                .map(|()| info!("sent by {}: {}", transport.name(), message.subject)),
-            None => self.delivery.ping_dead_mans_switch(&state.alarm).await,
-        };
-        let (pause, failures) = match sent {
-            Ok(()) => {
-                state.lease.outbox.mark_delivered(transport);
-                (
-                    if transport == NotifyTransport::Ping {
-                        DEAD_MANS_SWITCH_PING_INTERVAL
-                    } else {
-                        Duration::ZERO
-                    },
-                    0,
-                )
+        let Some(since) = outbox.digest_due_since(policy, now, &zone) else { return };
+        let mut cycles = DigestCycles::new(fleet, since, now);
+        let logs = cycles.logs_to_read();
+        match (&self.store, &self.own_documents) {
+            (SlotStore::FleetLock(_), Some(own)) => {
+                for (id, log) in own.read_all(&logs) {
+                    cycles.add_log(id, &log);
+                }
             }
-            Err(failure) => {
-                warn!(
-                    "delivery by {} failed and will be retried: {}",
-                    transport.name(),
-                    failure.message
-                );
-                state.lease.outbox.mark_failed(transport, failure.message, clock::wall_clock_now());
+            (store, _) => {
+                if let Err(error) =
+                    store.visit_documents(logs, |id, log| cycles.add_log(id, log)).await
+                {
+                    return debug!("cannot read the logs for the digest: {error}");
+                }
+            }
+        }
+        outbox.queue_digest(fleet, &cycles, policy, destinations);
+    }
+
+    /// Pings, or tries each queued notification in turn. One that is refused does not hold up the next.
+    async fn deliver_if_due(
+        &self,
+        state: &mut SenderState<'_>,
+        destination: &Destination,
+    ) -> Result<(), LockStoreError> {
+        let (label, is_ping) =
+            (destination.label(), destination.transport == NotifyTransport::Ping);
+        let pause = state.pauses.get(&label).copied();
+        let has_news = state.lease.outbox.queued(destination).any(|queued| queued.refusals == 0);
+        if pause
+            .is_some_and(|pause| pause.until > Instant::now() && !(pause.ends_early && has_news))
+        {
+            return Ok(());
+        }
+        let (mut index, mut last_failure) = (0, None);
+        loop {
+            let message = state.lease.outbox.queued(destination).nth(index).cloned();
+            if (message.is_none() && !is_ping) || !state.lease.renew().await? {
+                break;
+            }
+            let sent = match &message {
+                Some(message) => self
+                    .delivery
+                    .deliver(destination, message)
+                    .await
+                    .map(|()| info!("sent by {label}: {}", message.subject)),
+                None => self.delivery.ping_dead_mans_switch(state.lease.outbox.alarm()).await,
+            };
+            let mut goes_on = !is_ping;
+            match sent {
+                Ok(()) => index = state.lease.outbox.mark_delivered(destination, index),
+                Err(failure) => {
+                    warn!("delivery by {label} failed and will be retried: {}", failure.message);
+                    goes_on &= failure.fault != DeliveryFault::Unavailable
+                        && failure.retry_after().is_zero();
+                    last_failure = Some((failure.retry_after(), goes_on));
+                    state.lease.outbox.mark_failed(
+                        destination,
+                        index,
+                        (failure.fault, failure.message),
+                        clock::wall_clock_now(),
+                    );
+                    index += 1;
+                }
+            }
+            state.lease.save_outbox_if_changed().await;
+            if !goes_on {
+                break;
+            }
+        }
+        let failures = pause.map_or(0, |pause| pause.failures);
+        let (wait, failures, ends_early) = match last_failure {
+            Some((retry_after, ends_early)) => {
+                let backoff = LOCK_STORE_POLL_INTERVAL / 2 * (1 << failures.min(6));
                 (
-                    (LOCK_STORE_POLL_INTERVAL / 2 * (1 << failures.min(6)))
-                        .min(DEAD_MANS_SWITCH_PING_INTERVAL)
-                        .max(failure.retry_after),
+                    backoff.min(DEAD_MANS_SWITCH_PING_INTERVAL).max(retry_after),
                     failures + 1,
+                    ends_early,
                 )
             }
+            None if is_ping => (DEAD_MANS_SWITCH_PING_INTERVAL, 0, false),
+            None => (Duration::ZERO, 0, false),
         };
-        state.lease.save_outbox_if_changed().await;
-        state.backoff.insert(transport, (Instant::now() + pause, failures));
-        Ok(true)
+        state.pauses.insert(label, Pause { until: Instant::now() + wait, failures, ends_early });
+        Ok(())
     }
 }

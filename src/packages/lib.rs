@@ -219,6 +219,17 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         package: &'a PackageChange,
     ) -> PackageFuture<'a, Option<PackageChangelog>>;
 
+    /// Returns the new changelog entries in a package's staged file, without using the network.
+    fn staged_changelog_text<'a>(
+        &'a self,
+        id: &'a PlanId,
+        package: &'a PackageChange,
+    ) -> PackageFuture<'a, String> {
+        Box::pin(async move {
+            Ok(self.changelog(id, package).await?.map(|news| news.text).unwrap_or_default())
+        })
+    }
+
     /// Makes one attempt to install or roll back a plan, without network access. First finishes the
     /// work of an interrupted attempt. Waits up to `lock_timeout` for other package managers.
     fn attempt_transaction<'a>(

@@ -6,6 +6,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Parser, Subcommand, ValueEnum};
 
 use super::{
+    audit_args::{PatchReportArgs, UpdateLogArgs},
     channel::args::ChannelArgs,
     config::ConfigArgs,
     fleet_args::{ForecastEnd, NodeListArgs},
@@ -256,6 +257,18 @@ pub enum CliCommand {
         /// Print JSON.
         #[arg(long)]
         json: bool,
+        /// Options that select the lock.
+        #[command(flatten)]
+        target: LockSelectorArgs,
+    },
+    /// Show this machine's updates and reboots of the last year, with versions, CVE ids and outcomes.
+    Log(UpdateLogArgs),
+    /// Report each machine's patch status, and how long its security updates took. Needs root or the
+    /// group lockkeeper.
+    Report {
+        /// The period and the format.
+        #[command(flatten)]
+        report: PatchReportArgs,
         /// Options that select the lock.
         #[command(flatten)]
         target: LockSelectorArgs,

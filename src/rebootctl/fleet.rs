@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
-    fleet::{forecast::OutageForecast, overview::FleetMachine},
+    fleet::{forecast::OutageForecast, overview::FleetMachine, search::SearchResult},
     text::{TimeStyle, format_local_time, format_time_ago, sanitize_and_truncate_line},
 };
 
@@ -20,6 +20,19 @@ pub fn format_nodes(machines: &[(&String, &FleetMachine)]) -> String {
             .map(|text| format_table_cell(text))
     });
     format_table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
+}
+
+/// Formats the table that `rebootctl nodes --package` and `--cve` print.
+#[must_use]
+pub fn format_search_result(
+    machines: &[(&String, &FleetMachine)],
+    result: &SearchResult<'_>,
+) -> String {
+    let rows = machines.iter().map(|(id, machine)| {
+        let found = result.found.get(id.as_str()).map_or("", String::as_str);
+        [&machine.record.name, found, machine.verdict()].map(format_table_cell)
+    });
+    format_table(["NODE", "FOUND", "VERDICT"], rows)
 }
 
 /// Formats the table that `rebootctl nodes --long` prints.

@@ -8,6 +8,7 @@ use lockkeeper_core::{
     cycle::verdict::VerdictCode,
     fleet::{
         overview::{NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+        search::FleetSearch,
         select::MachineSortOrder,
     },
 };
@@ -19,6 +20,20 @@ pub struct NodeListArgs {
     /// are not reporting, or "unknown" for old agents.
     #[arg(long, value_name = "CODE", value_parser = parse_verdict_code)]
     pub verdict: Option<String>,
+    /// List only machines that have this package, with its version. Needs root or the group lockkeeper.
+    #[arg(long, value_name = "NAME", conflicts_with = "long")]
+    pub package: Option<String>,
+    /// List only machines on which a fix for this CVE waits to be installed. Needs root or the group
+    /// lockkeeper.
+    #[arg(long, value_name = "ID", value_parser = FleetSearch::for_cve, conflicts_with_all = ["long", "package"])]
+    pub cve: Option<FleetSearch>,
+    /// List only machines whose running kernel's release contains this text.
+    #[arg(long, value_name = "TEXT")]
+    pub kernel: Option<String>,
+    /// List only machines that run this release of their channel, or whose distribution's name contains
+    /// this text ("24.04", "bookworm").
+    #[arg(long, value_name = "TEXT")]
+    pub release: Option<String>,
     /// Sort by name, verdict, group, staged (most first), checked (oldest first) or waiting (longest first).
     #[arg(long, value_name = "KEY", default_value = "name")]
     pub sort: MachineSortOrder,

@@ -9,9 +9,12 @@ use crate::args::Args;
 /// The headings of `--help` with their commands, everyday commands first. Every visible command
 /// must be listed.
 const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
-    ("Everyday commands", &["status", "explain", "check", "plan", "apply", "reboot", "cancel"]),
+    (
+        "Everyday commands",
+        &["status", "explain", "check", "plan", "apply", "reboot", "cancel", "log"],
+    ),
     ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
-    ("Fleet commands", &["nodes", "forecast", "queue", "history", "halt", "resume"]),
+    ("Fleet commands", &["nodes", "report", "forecast", "queue", "history", "halt", "resume"]),
     ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave"]),
     ("Inspection commands", &["watch", "healthy", "workloads", "stale", "rehearse", "metrics"]),
     ("Setup commands", &["config", "windows", "hooks", "notify", "migrate"]),

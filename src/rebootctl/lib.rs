@@ -2,6 +2,7 @@
 //! the local agent over D-Bus; with `--endpoint`, the lock commands talk to etcd directly.
 
 mod args;
+mod audit_args;
 mod brief;
 mod channel;
 mod commands;

@@ -21,7 +21,7 @@ use lockkeeper_core::{
     },
     fleet::{
         messages::{
-            digest::{EmptyDigestPolicy, build_digest_notification},
+            digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
             message::Notification,
             webhook,
         },
@@ -191,8 +191,8 @@ pub fn fleetlock(data: &[u8]) {
         };
         let message = build_digest_notification(
             &fleet,
-            Timestamp::MIN,
-            Timestamp::UNIX_EPOCH,
+            &DigestCycles::new(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH),
+            Some(std::time::Duration::ZERO),
             EmptyDigestPolicy::Send,
         )
         .unwrap();
@@ -255,12 +255,16 @@ pub fn upstream(data: &[u8]) {
     }
 }
 
-/// Fuzzes an administrator's template. Rendering must terminate with either text or an error.
+/// Fuzzes an administrator's template, and the same text as a changelog. Rendering must terminate with either text or an error.
 pub fn template(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
+    assert!(
+        lockkeeper_core::fleet::pending::find_cve_ids(&text).iter().all(|id| text.contains(id))
+    );
     if let Ok(body) = webhook::render_webhook_body(
         &text,
         &Notification::new_test_message(&text, Timestamp::UNIX_EPOCH),
+        "",
         "topic",
     ) {
         serde_json::from_str::<serde_json::Value>(&body).unwrap();

@@ -48,6 +48,7 @@ pub async fn serve_with_config(
 pub fn client_settings(url: &str) -> Reach {
     Reach {
         url: url.to_owned(),
+        proxy: String::new(),
         token_file: None,
         ca_file: None,
         identity: None,

@@ -21,7 +21,10 @@ use lockkeeper_lock::configured;
 use tracing::{error, info, warn};
 
 use super::Agent;
-use crate::{error::AgentError, input::read_clocks, last_good, lock_switch, policy};
+use crate::{
+    error::AgentError, fleet_report::FleetReport, input::read_clocks, last_good, lock_switch,
+    policy,
+};
 
 /// Timeout for releasing a stale lock slot. A failed release is retried later.
 const STALE_SLOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -177,6 +180,9 @@ impl Agent {
 
     fn activate_settings(&mut self, settings: Settings) -> Result<(), AgentError> {
         self.settings = settings;
+        let own = (self.policy.node.as_str(), self.paths.state_dir.as_path());
+        self.fleet_report =
+            FleetReport::for_settings(self.fleet_report.take(), &self.settings, own, &self.sender);
         self.policy =
             policy::policy_from_settings(&self.settings, &self.policy.node, &self.policy.name);
         info!("the configuration was reloaded");

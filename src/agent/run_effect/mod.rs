@@ -4,9 +4,9 @@
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
 use lockkeeper_api::{
-    Json, JsonOrEmpty,
+    Json,
     error::is_unknown_method,
-    executor::{ExecutorProxy, InstallReport, RollbackReply, RollbackReport, UpdateCheckReport},
+    executor::{ExecutorProxy, InstallReport, RollbackReply, RollbackReport},
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
@@ -19,28 +19,27 @@ use lockkeeper_core::{
         state::{CycleOutcome, Phase, State},
     },
     error::format_error_chain,
+    fleet::pending::PendingUpdates,
     lock::semaphore::LockSlotHolder,
     packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
     reboot::stale::StaleUnitsReport,
     workloads::health::HealthReport,
 };
-use lockkeeper_host::{clock, layout};
+use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
     task::{AbortHandle, JoinHandle},
 };
-use tracing::warn;
 
 use self::{
     context::{EffectContext, EffectResult, LastUpdateResult},
     disruption::{CycleTimeRestriction, RebootCause},
-    error::EffectError,
     lock::{halt_lock_groups, leave_lock_queue, release_lock_slot},
     packages::query_reboot_needed,
 };
 use super::{
-    canary::{self, CanaryPublisher},
+    canary::CanaryPublisher,
     executor_calls::{
         ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
     },
@@ -51,6 +50,7 @@ use super::{
 };
 
 mod channel;
+mod check;
 mod container_images;
 mod context;
 mod disruption;
@@ -62,8 +62,6 @@ mod staging;
 /// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
 /// most.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
-/// Timeout for an update check, long enough to download all package lists from a slow mirror.
-const UPDATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Timeout for restarting the services that use replaced files.
 const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_secs(900);
 /// The most bytes of a rollback's notes that `rebootctl explain` shows.
@@ -130,6 +128,7 @@ impl EffectRunner {
         settings: &Settings,
         store: &Arc<SlotStore>,
         state: &State,
+        pending: &PendingUpdates,
     ) {
         let context = EffectContext {
             bus: self.bus.clone(),
@@ -173,14 +172,19 @@ impl EffectRunner {
                     .phase
                     .job_holding_slot()
                     .map_or(LastUpdateResult::Good, |_| LastUpdateResult::Failed);
-                self.spawn_effect_task(effect_name, id, check_for_updates(context, last));
-            }
-            Effect::Stage(plan) => {
-                let image = staging::system_image_to_stage(state, &plan);
+                let staged = staging::StagingContents::of_staged(state, pending);
                 self.spawn_effect_task(
                     effect_name,
                     id,
-                    staging::stage_update_plan(context, plan, image),
+                    check::check_for_updates(context, last, staged),
+                );
+            }
+            Effect::Stage(plan) => {
+                let contents = staging::StagingContents::of(state, &plan, pending);
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    staging::stage_update_plan(context, plan, contents),
                 );
             }
             Effect::Probe | Effect::Preflight => {
@@ -375,59 +379,6 @@ impl EffectRunner {
     }
 }
 
-async fn check_for_updates(context: EffectContext, last: LastUpdateResult) -> EffectResult {
-    if let Err(why) = context.scan_unfinished_packages().await {
-        warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
-    }
-    if let Some(metered) = context.defer_download_if_metered().await {
-        return Ok(metered);
-    }
-    context.publish_canary_versions_or_log(last).await;
-    let (soaked, no_canary_verdict) =
-        canary::load_soaked_versions(&context.store, &context.canary, &context.state_dir)
-            .await?
-            .unzip();
-    let verified = JsonOrEmpty::new(soaked.as_ref())?;
-    let executor = context.executor_proxy().await?;
-    let (paced, fetch_error) = match channel::fetch_channel_if_followed(&context, &executor).await {
-        Ok(paced) => (paced, None),
-        Err(why) => (None, Some(why)),
-    };
-    let paced = JsonOrEmpty::new(paced.as_ref())?;
-    let response =
-        match call_with_timeout(UPDATE_CHECK_TIMEOUT, executor.check_for_updates(verified, paced))
-            .await
-        {
-            Ok(response) => response,
-            Err(error) => return Err(update_check_error(error, fetch_error)),
-        };
-    let UpdateCheckReport { plan, kept_back, reboot, choice, stale, release, notes } =
-        parse_executor_response(&response)?;
-    context.send_stale_process_report(stale);
-    let _ = context.inputs.send(DriverInput::CheckNotes(
-        notes.into_iter().chain(no_canary_verdict.flatten()).collect(),
-    ));
-    context.omaha.report_channel_check(context.channel.as_ref(), release.as_ref());
-    let again = channel::send_channel_report_to_driver(&context, release, fetch_error.as_ref());
-    container_images::start_container_pull(&context, executor);
-    Ok(EffectOutcome::Checked { plan, kept_back, reboot, choice, again })
-}
-
-/// Builds the error for a failed update check. `fetch_error` is set if fetching the release channel
-/// had already failed before the check.
-fn update_check_error(error: ExecutorCallError, fetch_error: Option<EffectError>) -> EffectError {
-    let error = layout::detect_state_dir_symlink()
-        .map_or(EffectError::Call(error), EffectError::StateIsLink);
-    match fetch_error {
-        // Report the fetch error first: the executor only failed because the fetched files are
-        // missing.
-        Some(cause) if !format_error_chain(&error).contains(&format_error_chain(&cause)) => {
-            EffectError::ChannelNotFetched { cause: Box::new(cause), then: Box::new(error) }
-        }
-        Some(_) | None => error,
-    }
-}
-
 async fn record_workloads(context: EffectContext) -> EffectResult {
     call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record_workloads())
         .await?;
@@ -587,6 +538,7 @@ async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectR
         context.executor_proxy().await?.confirm_update(plan),
     )
     .await?;
+    context.send_installed_packages().await;
     context.publish_canary_versions_or_log(LastUpdateResult::Good).await;
     Ok(EffectOutcome::Confirmed)
 }

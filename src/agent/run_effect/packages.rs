@@ -1,13 +1,17 @@
-//! Asks the executor about half-installed packages, has it repair them, and reads whether a reboot
-//! is needed.
+//! Lists the installed packages, asks the executor about half-installed ones, has it repair them, and
+//! reads whether a reboot is needed.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use lockkeeper_api::{Json, error::is_unknown_method};
 use lockkeeper_core::{
     cycle::event::{EffectOutcome, Event},
     packages::unfinished::UnfinishedPackages,
 };
+
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_packages::database::PackageDatabase;
+use tracing::debug;
 
 use super::{
     DriverInput,
@@ -16,6 +20,7 @@ use super::{
 use crate::executor_calls::{
     ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
 };
+use crate::history::PackageNews;
 
 /// An idle executor has exited after this long without a call.
 const EXECUTOR_IDLE_EXIT_WAIT: Duration = Duration::from_secs(35);
@@ -31,6 +36,21 @@ pub(super) async fn repair_unfinished_packages(context: EffectContext) -> Effect
 }
 
 impl EffectContext {
+    pub(super) fn send_package_news(&self, news: PackageNews) {
+        let _ = self.inputs.send(DriverInput::Packages(Box::new(news)));
+    }
+
+    pub(super) async fn send_installed_packages(&self) {
+        // Only the package database is read, so the state directory is not needed.
+        let layout = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
+        let installed =
+            async { PackageDatabase::detect(&layout)?.installed_versions(&layout).await };
+        let installed = installed
+            .await
+            .inspect_err(|error| debug!("cannot list the installed packages: {error}"));
+        self.send_package_news(PackageNews::Installed(installed.ok()));
+    }
+
     /// Asks the executor for half-installed packages, and also passes the result to the state
     /// machine.
     pub(super) async fn scan_unfinished_packages(

@@ -10,26 +10,66 @@ use lockkeeper_core::{
         event::EffectOutcome,
         state::{PreparationTask, State},
     },
-    packages::plan::{PlanId, SystemImage},
+    fleet::pending::PendingUpdates,
+    packages::plan::{Plan, PlanId, SystemImage},
 };
 use lockkeeper_download::chunks::{self, ChunkDownloadError};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
     channel,
     context::{EffectContext, EffectResult},
     error::EffectError,
 };
-use crate::executor_calls::{call_with_timeout, parse_executor_response};
+use crate::{
+    executor_calls::{call_with_timeout, parse_executor_response},
+    history::PackageNews,
+};
 
 /// Timeout for finding out which chunks are missing, which reads two images and writes one.
 const MISSING_CHUNKS_QUERY_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Returns the system image of the plan being staged, or `None` if the plan has no image.
-pub(super) fn system_image_to_stage(state: &State, id: &PlanId) -> Option<SystemImage> {
-    match &state.preparation.task {
-        PreparationTask::Staging { plan, .. } if plan.id == *id => plan.image.as_deref().cloned(),
-        _ => None,
+/// Timeout for reading the changelogs, which unpacks each package once.
+const CHANGELOG_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The plan that is being staged, and its packages whose changelogs have not been read.
+pub(super) struct StagingContents {
+    plan: Plan,
+    unread_changelogs: Vec<String>,
+}
+
+impl StagingContents {
+    pub(super) fn of(state: &State, id: &PlanId, pending: &PendingUpdates) -> Option<Self> {
+        match &state.preparation.task {
+            PreparationTask::Staging { plan, .. } if plan.id == *id => Some(Self {
+                plan: plan.clone(),
+                unread_changelogs: pending.unread_changelogs(plan),
+            }),
+            _ => None,
+        }
+    }
+
+    /// Returns the plan that is staged already, whose changelogs may not all have been read.
+    pub(super) fn of_staged(state: &State, pending: &PendingUpdates) -> Option<Self> {
+        let plan = &state.staged.as_ref()?.plan;
+        Some(Self { plan: plan.clone(), unread_changelogs: pending.unread_changelogs(plan) })
+    }
+
+    /// Tells the driver which CVEs the staged packages fix. A failure must not hold up the update.
+    pub(super) async fn send_cves(self, context: &EffectContext, executor: &ExecutorProxy<'_>) {
+        if self.unread_changelogs.is_empty() {
+            return;
+        }
+        let names = self.unread_changelogs.iter().map(String::as_str).collect();
+        let response = call_with_timeout(
+            CHANGELOG_TIMEOUT,
+            executor.staged_cves(self.plan.id.as_str(), names),
+        )
+        .await;
+        match response.and_then(|response| parse_executor_response(&response)) {
+            Ok(cves) => context.send_package_news(PackageNews::Cves(self.plan, cves)),
+            Err(error) => warn!("cannot read the CVE ids in the staged changelogs: {error}"),
+        }
     }
 }
 
@@ -37,14 +77,14 @@ pub(super) fn system_image_to_stage(state: &State, id: &PlanId) -> Option<System
 pub(super) async fn stage_update_plan(
     context: EffectContext,
     plan: PlanId,
-    image: Option<SystemImage>,
+    contents: Option<StagingContents>,
 ) -> EffectResult {
     if let Some(metered) = context.defer_download_if_metered().await {
         return Ok(metered);
     }
     let executor = context.executor_proxy().await?;
     let staging = async {
-        if let Some(image) = &image {
+        if let Some(image) = contents.as_ref().and_then(|contents| contents.plan.image.as_deref()) {
             download_system_image(&context, &executor, &plan, image).await?;
         }
         call_with_timeout(UPDATE_STAGING_TIMEOUT, executor.stage_plan(plan.as_str()))
@@ -52,6 +92,9 @@ pub(super) async fn stage_update_plan(
             .map_err(EffectError::Call)
     };
     context.run_with_progress(&executor, &plan, staging).await?;
+    if let Some(contents) = contents {
+        contents.send_cves(&context, &executor).await;
+    }
     Ok(EffectOutcome::Staged)
 }
 

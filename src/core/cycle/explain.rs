@@ -12,7 +12,7 @@ use super::{
         canary_wait_verdict, denied_plan_verdicts, distribution_upgrade_verdict,
         failed_packages_verdict, no_space_verdict, refused_update_verdict,
         rollback_refused_verdict, rolled_back_packages_verdict, security_kept_back_verdict,
-        verdict_mentions_refused_update,
+        security_pending_verdict, verdict_mentions_refused_update,
     },
     policy::Policy,
     state::{CycleStartDelay, Job, JobPurpose, Phase, PhaseEffectStatus, PreparationTask, State},
@@ -40,7 +40,8 @@ impl AgentExplanation {
     /// Adds a verdict that does not derive from the agent's state. Canaries that stopped reporting,
     /// or a broken package source, replace an `up-to-date` verdict, which would be misleading.
     pub fn add_note(&mut self, note: Verdict) {
-        let up_to_date = self.verdict.has_code(VerdictCode::UpToDate);
+        let up_to_date = self.verdict.has_code(VerdictCode::UpToDate)
+            || self.verdict.has_code(VerdictCode::SecurityPending);
         let idle = up_to_date || self.verdict.has_code(VerdictCode::CanaryWaits);
         let contradicts_up_to_date = note.has_code(VerdictCode::SourceSilent)
             || note.has_code(VerdictCode::KernelPinned)
@@ -159,6 +160,9 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
                 VerdictCode::NotHealthy,
                 format!("not healthy yet: {}", failing.join("; ")),
             )
+        }
+        Phase::Verifying { healthy_since: None, .. } => {
+            phase_verdict(VerdictCode::Verifying, "checking the machine's health".to_owned())
         }
         Phase::Verifying { .. } => phase_verdict(
             VerdictCode::Verifying,
@@ -312,6 +316,9 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     }
     if let Some(behind) = canary_wait_verdict(state) {
         return behind;
+    }
+    if let Some(pending) = security_pending_verdict(state) {
+        return pending;
     }
     match state.preparation.last_ok {
         // A separate verdict covers the reboot, so do not claim that none is pending.

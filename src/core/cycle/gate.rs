@@ -195,6 +195,14 @@ pub fn needs_package_repair_step(state: &State, job: &Job) -> bool {
     job.plan.is_none() && state.repairs.is_repair_due()
 }
 
+/// Returns whether a failure of `job` is rolled back automatically.
+pub(crate) fn can_roll_back(policy: &Policy, job: &Job, cause: super::job::FailureCause) -> bool {
+    (policy.roll_back || job.is_system_image_update())
+        && job.plan.is_some()
+        && job.rollback_result.is_none()
+        && cause != super::job::FailureCause::Reboot
+}
+
 /// Applies the reboot rate limit to `job`. An administrator's requests are exempt. So are the return
 /// from a failed kernel, and updates, unless an installation during boot is being retried after an
 /// aborted cycle.

@@ -3,7 +3,7 @@
 
 use super::{
     failure_reason,
-    state::State,
+    state::{LastCycle, State},
     verdict::{Verdict, VerdictCode},
 };
 use crate::packages::{choice::KeepBackCode, plan::PlanId};
@@ -63,7 +63,11 @@ pub(super) fn verdict_mentions_refused_update(verdict: &Verdict, state: &State) 
 }
 
 pub(super) fn denied_plan_verdicts(state: &State) -> impl Iterator<Item = Verdict> {
-    state.preparation.offered.iter().filter_map(|offered: &PlanId| {
+    // Until the next check, the plan that has just been rolled back still counts as offered.
+    let is_unchecked =
+        |last: &&LastCycle| state.preparation.last_ok.is_none_or(|checked| checked <= last.at);
+    let rolled_back = state.last.as_ref().filter(is_unchecked).and_then(|last| last.plan.as_ref());
+    state.preparation.offered.as_ref().or(rolled_back).into_iter().filter_map(|offered: &PlanId| {
         let denied = state.denied.get(offered)?;
         let (id, why) = (offered.short(), &denied.reason);
         let text = format!(
@@ -128,4 +132,19 @@ pub(super) fn security_kept_back_verdict(state: &State) -> Option<Verdict> {
     let text = format!("security updates are kept back: {entries}{more}");
     (!kept_back.is_empty())
         .then(|| Verdict::new(VerdictCode::SecurityWaits, text).with_start_time(since))
+}
+
+/// Reports security updates that the configuration leaves out, so that the machine is not called
+/// up to date.
+pub(super) fn security_pending_verdict(state: &State) -> Option<Verdict> {
+    let kept: Vec<_> = state.preparation.kept_back.iter().filter(|kept| kept.security).collect();
+    let names = crate::text::abbreviated_list(
+        kept.iter().map(|kept| kept.name.as_str()),
+        MAX_NAMED_PACKAGES,
+    );
+    let text = format!(
+        "nothing will be installed, but security updates are kept back ({names}): {}",
+        kept.first()?.why.text
+    );
+    Some(Verdict::new(VerdictCode::SecurityPending, text))
 }

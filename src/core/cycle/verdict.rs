@@ -63,6 +63,7 @@ verdict_codes! {
     RollbackRefused = "rollback-refused", Warning;
     UpdateWaits = "update-waits", Warning;
     SecurityWaits = "security-waits", Warning;
+    SecurityPending = "security-pending", None;
     CheckSlow = "check-slow", Warning;
     CanaryWaits = "canary-waits", None;
     CanarySilent = "canary-silent", Warning;
@@ -99,6 +100,7 @@ verdict_codes! {
     Rehearsed = "rehearsed", None;
     Restarted = "restarted", None;
     ConfigurationPending = "configuration-pending", NeedsAction;
+    ReportFailed = "report-failed", Warning;
     StrategyOff = "strategy-off", None;
     WindowClosed = "window-closed", None;
     WindowTooShort = "window-too-short", None;
@@ -181,6 +183,11 @@ impl Verdict {
     #[must_use]
     pub fn has_code(&self, code: VerdictCode) -> bool {
         self.code == code.code()
+    }
+
+    #[must_use]
+    pub fn may_block_updates(&self) -> bool {
+        self.known_code().is_some_and(|code| code.concern() != ConcernLevel::None)
     }
 
     /// Returns whether every update check reports this blocker too, and notices when it is gone.

@@ -21,6 +21,7 @@ mod finding;
 mod lock;
 mod machine;
 pub mod messages;
+pub mod problems;
 mod restart_exemptions;
 mod updater_conflicts;
 pub(crate) mod updaters;

@@ -85,6 +85,7 @@ fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
         VerdictCode::KernelPinned => &["rebootctl reboot  # tries the new kernel"],
         VerdictCode::KernelFailed => &["journalctl -u lockkeeper-executor -g kernel"],
         VerdictCode::NoKernelTrial => &["rebootctl plan    # shows whether a kernel is waiting"],
+        VerdictCode::ReportFailed => &["rebootctl nodes  # tries to reach the fleet"],
         VerdictCode::DiskFull => &["df -h"],
         VerdictCode::SourceSilent => &["apt-get update  # shows the source's error"],
         VerdictCode::RebootLimit => {

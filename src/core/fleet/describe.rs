@@ -1,13 +1,16 @@
 //! Builds the record that a machine publishes to the fleet from the state of its agent.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 
 use super::{
+    documents::DocumentRefs,
     record::{
         ALWAYS_OPEN_WINDOW, NodeRecord, NodeTimings, NodeUpdateStatus, PackageCount,
-        PendingMaintenance, RecordWriterId, SoftwareVersions,
+        PendingMaintenance, RecordWriterId, SecurityWait, SoftwareVersions,
     },
-    timeline::{CycleTimingHistory, describe_job_packages_or_reason},
+    timeline::{CycleTimingHistory, describe_job_packages_or_reason, will_roll_back},
 };
 use crate::{
     cycle::{
@@ -16,7 +19,7 @@ use crate::{
         job::Job,
         policy::Policy,
         state::State,
-        verdict::{ConcernLevel, Verdict, VerdictCode},
+        verdict::{Verdict, VerdictCode},
     },
     packages::{
         choice::KeptBackPackage,
@@ -51,6 +54,10 @@ pub struct NodeRecordInputs<'a> {
     pub versions: &'a SoftwareVersions,
     /// The machine's configured lock and check intervals.
     pub pace: NodeTimings,
+    pub security: Option<&'a SecurityWait>,
+    /// The setting `fleet.security_limit`.
+    pub security_limit: Duration,
+    pub documents: &'a DocumentRefs,
 }
 
 /// Builds the machine's record. The record does not contain `now`, so an idle agent has nothing new
@@ -74,21 +81,22 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         blocked: gate::may_stay_queued(state, policy, now, &Job { immediate: true, ..job })
             .is_err(),
     };
-    let is_concerning = |also: &&Verdict| {
-        also.known_code().is_some_and(|word| word.concern() != ConcernLevel::None)
-    };
     let shorten = |also: &Verdict| Verdict {
         text: text::sanitize_and_truncate_line(&also.text, MAX_NODE_RECORD_ENTRY_BYTES),
+        since: timeline.start_of(also),
         ..also.clone()
     };
     let verdicts = explanation.also.iter().chain([&explanation.verdict]);
     let broken_sources = verdicts.filter(|verdict| verdict.has_code(VerdictCode::SourceSilent));
     let report = NodeUpdateStatus {
         verdict: explanation.verdict.code.clone(),
+        verdict_since: timeline
+            .start_of(&explanation.verdict)
+            .filter(|_| explanation.verdict.may_block_updates()),
         other_verdicts: explanation
             .also
             .iter()
-            .filter(is_concerning)
+            .filter(|also| also.may_block_updates())
             .take(2 * MAX_NODE_RECORD_LIST_ENTRIES)
             .map(shorten)
             .collect(),
@@ -129,6 +137,12 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
             boot: state.boot_id.0.clone(),
         }),
         earlier_writers: Vec::new(),
+        failed_since: timeline.failed_since,
+        will_roll_back: will_roll_back(state, policy),
+        security: inputs.security.cloned(),
+        security_limit: Some(inputs.security_limit.as_secs()),
+        documents: inputs.documents.clone(),
+        takes_no_slot: false,
     };
     NodeRecord {
         name: policy.name.clone(),

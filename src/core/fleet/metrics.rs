@@ -3,12 +3,14 @@
 use std::{
     collections::BTreeMap,
     fmt::{Display, Write as _},
+    time::Duration,
 };
 
 use jiff::Timestamp;
 
 use super::{
-    overview::{Fleet, NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+    overview::{Fleet, FleetMachine, NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+    problems::{Problem, find_problems},
     record::{NodeRecord, NodeUpdateStatus},
 };
 use crate::{
@@ -24,7 +26,12 @@ pub const PROMETHEUS_ALERT_PREFIX: &str = "Lockkeeper";
 
 /// Renders the Prometheus metrics of one machine.
 #[must_use]
-pub fn render_machine_metrics(record: &NodeRecord) -> String {
+pub fn render_machine_metrics(
+    node: &str,
+    record: &NodeRecord,
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> String {
     let Some(report) = &record.report else { return String::new() };
     let has_verdict = |word: VerdictCode| {
         report.verdict == word.code()
@@ -96,12 +103,52 @@ pub fn render_machine_metrics(record: &NodeRecord) -> String {
         "Since when an update or reboot has been pending",
         report.pending_work.as_ref().map(|wanted| wanted.since),
     );
+    out.write_timestamp(
+        "security_pending",
+        "Since when a security update has been waiting",
+        report.security_wait().map(|wait| wait.since),
+    );
+    let machines = [(node.to_owned(), FleetMachine::new_reporting(record.clone()))].into();
+    let alone = Fleet { machines, ..Fleet::default() };
+    write_problems(&mut out, &find_problems(&alone, now, unchecked_after));
     out.0
+}
+
+fn write_problems(out: &mut PrometheusGaugeWriter, problems: &[Problem<'_>]) {
+    fn labels<'a>(problem: &'a Problem<'_>) -> [(&'a str, &'a str); 6] {
+        let only = problem.machines.first().filter(|_| problem.kind.is_outage());
+        [
+            ("id", &problem.id),
+            ("kind", problem.kind.code()),
+            ("severity", problem.severity.name()),
+            ("alarm", if problem.alarm { "true" } else { "false" }),
+            ("group", problem.group.unwrap_or_default()),
+            ("name", only.map_or("", |machine| machine.name)),
+        ]
+    }
+    out.write_value("problems", "Open problems.", problems.len());
+    out.write_series(
+        "problem_machines",
+        "Machines that have this open problem.",
+        problems.iter().map(|problem| (labels(problem), problem.machines.len())),
+    );
+    out.write_series(
+        "problem_since_timestamp_seconds",
+        "When the problem began; 0 if unknown.",
+        problems
+            .iter()
+            .map(|problem| (labels(problem), problem.since.map_or(0, Timestamp::as_second))),
+    );
 }
 
 /// Renders the Prometheus metrics of a fleet. `fleet` is `None` if the lock store cannot be read.
 #[must_use]
-pub fn render_fleet_metrics(fleet: Option<&Fleet>, message_problems: &[String]) -> String {
+pub fn render_fleet_metrics(
+    fleet: Option<&Fleet>,
+    message_problems: &[String],
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> String {
     let mut out = PrometheusGaugeWriter::default();
     out.write_flag("hub_store_up", "Whether the hub can read the lock store.", fleet.is_some());
     if let Some(fleet) = fleet {
@@ -112,6 +159,7 @@ pub fn render_fleet_metrics(fleet: Option<&Fleet>, message_problems: &[String]) 
         );
         write_group_metrics(&mut out, fleet);
         write_machine_counts(&mut out, fleet);
+        write_problems(&mut out, &find_problems(fleet, now, unchecked_after));
     }
     out.0
 }
@@ -193,10 +241,12 @@ fn write_machine_counts(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
         "Machines with a pending reboot.",
         count(|report| !report.reboot.is_empty()),
     );
-    let insecure = count(|report| report.staged.security > 0 || report.kept_back.security > 0);
+    let insecure = count(|report| {
+        report.security.is_some() || report.staged.security > 0 || report.kept_back.security > 0
+    });
     out.write_value(
         "nodes_security_pending",
-        "Machines with security updates staged or kept back.",
+        "Machines with security updates that are not installed.",
         insecure,
     );
 }

@@ -2,9 +2,10 @@
 //! page, `rebootctl nodes`, metrics, forecast and notifications are pure functions of these records
 //! and the locks.
 
-pub mod attention;
 pub mod balancer_list;
+pub mod cycle_recorder;
 pub mod describe;
+pub mod documents;
 pub mod duplicates;
 pub mod forecast;
 pub mod messages;
@@ -12,6 +13,12 @@ pub mod metrics;
 pub mod missing;
 pub(crate) mod outage;
 pub mod overview;
+pub mod pending;
+pub mod problems;
 pub mod record;
+pub mod report;
+pub mod search;
 pub mod select;
+pub mod table;
 pub mod timeline;
+pub mod update_log;

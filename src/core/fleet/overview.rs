@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -13,6 +13,7 @@ use super::{
     record::{NodeRecord, NodeUpdateStatus, RelayedRecord, shared},
 };
 use crate::{
+    cycle::verdict::VerdictCode,
     lock::semaphore::{GroupViews, LockSlotHolder},
     text,
 };
@@ -111,6 +112,56 @@ impl FleetMachine {
             NOT_REPORTING_LABEL
         } else {
             self.report().map_or(UNKNOWN_VERDICT, |report| &report.verdict)
+        }
+    }
+
+    /// Returns the machine's verdicts that this build knows, each with its text and start.
+    pub fn verdicts(&self) -> impl Iterator<Item = (VerdictCode, &str, Option<Timestamp>)> {
+        let report = self.report();
+        let main = report.map(|report| (&report.verdict, &self.record.text, report.verdict_since));
+        let others = report.into_iter().flat_map(|report| &report.other_verdicts);
+        let all = main.into_iter().chain(others.map(|also| (&also.code, &also.text, also.since)));
+        all.filter_map(|(code, text, since)| {
+            Some((
+                *VerdictCode::ALL.iter().find(|known| known.code() == code)?,
+                text.as_str(),
+                since,
+            ))
+        })
+    }
+
+    /// Returns the text and the start of the machine's verdict with this code.
+    #[must_use]
+    pub fn find_verdict(&self, wanted: VerdictCode) -> Option<(&str, Option<Timestamp>)> {
+        self.verdicts().find_map(|(code, text, since)| (code == wanted).then_some((text, since)))
+    }
+
+    /// Returns whether the machine reports, is in service, and says that its checks succeed.
+    #[must_use]
+    pub fn are_checks_working(&self) -> bool {
+        use VerdictCode::{CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent};
+        self.service() == crate::cycle::state::SERVICE_STATUS_IN_SERVICE
+            && self.report().is_some_and(|report| report.last_check.is_some())
+            && !self.verdicts().any(|(code, ..)| {
+                [CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent].contains(&code)
+            })
+    }
+
+    /// Estimates the time on the machine's own clock, against which the times in its record have to be
+    /// measured. That is `now`, unless the time of its last check rules that out.
+    #[must_use]
+    pub fn own_time(&self, now: Timestamp) -> Timestamp {
+        let Some((report, checked)) =
+            self.report().and_then(|report| Some((report, report.last_check?)))
+        else {
+            return now;
+        };
+        let longest_gap = SignedDuration::from_secs(2 * i64::from(report.timings.check) + 3600);
+        let latest = checked.checked_add(longest_gap).unwrap_or(checked);
+        if now > latest && report.timings.check > 0 && self.are_checks_working() {
+            latest
+        } else {
+            now.max(checked)
         }
     }
 

@@ -4,7 +4,11 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::cycle::verdict::Verdict;
+use super::documents::DocumentRefs;
+use crate::cycle::verdict::{Verdict, VerdictCode};
+
+/// The default of `fleet.security_limit`, which also applies to agents that publish none.
+pub const DEFAULT_SECURITY_LIMIT_SECS: u64 = 7 * 24 * 3600;
 
 /// The status that a machine publishes to the fleet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,12 +33,32 @@ pub struct NodeRecord {
     pub report: Option<Box<NodeUpdateStatus>>,
 }
 
+impl NodeRecord {
+    /// Returns whether the machine only reports to the fleet, and takes no part in its lock.
+    #[must_use]
+    pub fn takes_no_slot(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.takes_no_slot)
+    }
+
+    /// Returns the record for a fleet to which the machine only reports.
+    #[must_use]
+    pub fn without_slot(mut self) -> Self {
+        if let Some(report) = &mut self.report {
+            (report.takes_no_slot, report.groups) = (true, Vec::new());
+        }
+        self
+    }
+}
+
 /// The update status of a machine. All times are by the machine's own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeUpdateStatus {
     /// The code of the machine's main verdict.
     pub verdict: String,
+    /// Since when the main verdict has applied, if it may block updates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict_since: Option<Timestamp>,
     /// The other verdicts from `rebootctl explain` that may block updates.
     #[serde(rename = "also")]
     pub other_verdicts: Vec<Verdict>,
@@ -73,6 +97,58 @@ pub struct NodeUpdateStatus {
     /// stored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier_writers: Vec<EarlierRecordWriter>,
+    /// When a failure left the machine out of service, until it is in service again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_since: Option<Timestamp>,
+    /// The cycle has failed, and the machine is about to roll it back by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub will_roll_back: bool,
+    /// The security updates that are not installed, for whatever reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub security: Option<SecurityWait>,
+    /// The setting `fleet.security_limit` in seconds; 0 for no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub security_limit: Option<u64>,
+    #[serde(skip_serializing_if = "DocumentRefs::is_empty")]
+    pub documents: DocumentRefs,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_no_slot: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecurityWait {
+    /// When the oldest of the updates was found.
+    pub since: Timestamp,
+    pub count: usize,
+    /// The first few names.
+    pub packages: String,
+}
+
+impl NodeUpdateStatus {
+    /// Returns the pending security updates. For an agent that does not track them, their age is
+    /// that of its pending work or of its verdict about them.
+    #[must_use]
+    pub fn security_wait(&self) -> Option<SecurityWait> {
+        let count = self.staged.security.saturating_add(self.kept_back.security);
+        if self.security.is_some() || count == 0 {
+            return self.security.clone();
+        }
+        let staged = self.pending_work.as_ref().filter(|_| self.staged.security > 0);
+        let kept =
+            self.other_verdicts.iter().filter(|also| also.has_code(VerdictCode::SecurityWaits));
+        let since = kept.filter_map(|also| also.since).chain(staged.map(|work| work.since)).min();
+        Some(SecurityWait {
+            since: since.or(self.last_check)?,
+            count,
+            packages: format!("{count} package(s)"),
+        })
+    }
+
+    /// Returns how long a security update may wait, if that is limited.
+    #[must_use]
+    pub fn security_limit_secs(&self) -> Option<u64> {
+        Some(self.security_limit.unwrap_or(DEFAULT_SECURITY_LIMIT_SECS)).filter(|secs| *secs > 0)
+    }
 }
 
 /// Identifies the agent that wrote a record, so that machines with the same machine id can be
@@ -112,6 +188,9 @@ pub struct SoftwareVersions {
     pub system: String,
     /// The version of the running kernel.
     pub kernel: String,
+    /// The release of the machine's channel that it runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
 }
 
 /// A number of packages, and how many of them are security updates.

@@ -60,6 +60,11 @@ pub struct MachineSelection {
     pub group: String,
     /// Matches machines whose host name contains this text, ignoring case.
     pub name: String,
+    /// Matches machines whose running kernel's release contains this text.
+    pub kernel: String,
+    /// Matches machines that run this release of their channel, or whose distribution's name
+    /// contains this text, ignoring case.
+    pub release: String,
     pub sort: MachineSortOrder,
 }
 
@@ -68,11 +73,17 @@ impl MachineSelection {
     #[must_use]
     pub fn select_machines<'a>(&self, fleet: &'a Fleet) -> Vec<(&'a String, &'a FleetMachine)> {
         let part = self.name.to_lowercase();
+        let release = self.release.to_lowercase();
         let matches = |machine: &FleetMachine| {
+            let versions = machine.report().map(|report| &report.versions);
             (self.verdict.is_empty() || machine.verdict() == self.verdict)
                 // An old agent does not publish its groups, so it may be in the requested one.
                 && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
                 && (part.is_empty() || machine.record.name.to_lowercase().contains(&part))
+                && (self.kernel.is_empty() || versions.is_some_and(|runs| runs.kernel.contains(&self.kernel)))
+                && (release.is_empty() || versions.is_some_and(|runs| {
+                    runs.release.as_ref() == Some(&self.release) || runs.system.to_lowercase().contains(&release)
+                }))
         };
         let mut found: Vec<_> =
             fleet.machines.iter().filter(|(_, machine)| matches(machine)).collect();

@@ -1,16 +1,20 @@
 //! Timing data that an agent keeps only for its published record: since when work has been pending,
 //! and how long its cycles took.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::record::FinishedCycle;
 use crate::{
     cycle::{
+        explain::AgentExplanation,
         gate,
         job::{CycleOutcome, Job},
         policy::Policy,
-        state::State,
+        state::{Phase, SERVICE_STATUS_IN_SERVICE, State},
+        verdict::Verdict,
     },
     text,
 };
@@ -31,14 +35,35 @@ pub struct CycleTimingHistory {
     running: Option<(Timestamp, String)>,
     /// How long the recent cycles held their lock slot, in seconds.
     took: Vec<u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) failed_since: Option<Timestamp>,
+    /// When each verdict that may block updates was first seen, by code.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    concerns: BTreeMap<String, Timestamp>,
 }
 
 impl CycleTimingHistory {
     /// Returns the timeline after the agent has reached `state`.
     #[must_use]
-    pub fn updated_for_agent_state(&self, state: &State, policy: &Policy, now: Timestamp) -> Self {
+    pub fn updated_for_agent_state(
+        &self,
+        state: &State,
+        policy: &Policy,
+        explanation: &AgentExplanation,
+        now: Timestamp,
+    ) -> Self {
         let mut next = Self { schema: CYCLE_TIMING_HISTORY_SCHEMA, ..self.clone() };
         next.known_since.get_or_insert(now);
+        if state.phase.load_balancer_status() == SERVICE_STATUS_IN_SERVICE {
+            next.failed_since = None;
+        } else if matches!(state.phase, Phase::Failed { .. }) && !will_roll_back(state, policy) {
+            next.failed_since.get_or_insert(now);
+        }
+        let verdicts = explanation.also.iter().chain([&explanation.verdict]);
+        next.concerns = verdicts
+            .filter(|verdict| verdict.may_block_updates())
+            .map(|verdict| (verdict.code.clone(), self.start_of(verdict).unwrap_or(now)))
+            .collect();
         // Ignore cycles that run an administrator's command: they say nothing about how long
         // updates take.
         if let Some(job) =
@@ -69,6 +94,12 @@ impl CycleTimingHistory {
         next
     }
 
+    /// Returns since when a verdict with this code has applied. A blocker that is found again at
+    /// each attempt has a later start of its own.
+    pub(super) fn start_of(&self, verdict: &Verdict) -> Option<Timestamp> {
+        self.concerns.get(&verdict.code).copied().into_iter().chain(verdict.since).min()
+    }
+
     /// Returns the median time for which this machine holds its lock slot, in seconds.
     #[must_use]
     pub fn median_cycle_secs(&self) -> Option<u32> {
@@ -76,8 +107,14 @@ impl CycleTimingHistory {
     }
 }
 
+/// Returns whether the machine has failed, and its next step is to go back by itself.
+pub(super) fn will_roll_back(state: &State, policy: &Policy) -> bool {
+    matches!(&state.phase, Phase::Failed { job, cause, .. }
+        if gate::can_roll_back(policy, job, *cause) || job.must_leave_kernel(&state.boot_id))
+}
+
 /// Returns the median; for an even number of values, the larger of the two middle ones.
-pub(super) fn median(mut values: Vec<u32>) -> Option<u32> {
+pub(super) fn median<T: Ord + Copy>(mut values: Vec<T>) -> Option<T> {
     values.sort_unstable();
     values.get(values.len() / 2).copied()
 }

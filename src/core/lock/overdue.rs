@@ -1,9 +1,13 @@
 //! Detects nodes that hold their lock slot for longer than they expected.
 //!
 //! Clocks of different machines are never compared: each observer measures, on its own monotonic
-//! clock, how long it has seen the same holder. An observer that restarts counts from zero again.
+//! clock, how long it has seen the same holder. A hub stores these times across its restarts;
+//! an agent that restarts counts from zero again.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::semaphore::{GroupViews, LockSlotHolder};
 use crate::time::MonotonicTime;
@@ -12,10 +16,44 @@ use crate::time::MonotonicTime;
 #[derive(Clone, Debug, Default)]
 pub struct OverdueHolderTracker {
     first_seen: BTreeMap<AcquisitionKey, MonotonicTime>,
+    /// How long an earlier run of this observer had already seen each holder.
+    seen_earlier: BTreeMap<AcquisitionKey, Duration>,
+}
+
+/// The newest schema version of [`HoldersFirstSeen`] that this build can read.
+pub const HOLDERS_FIRST_SEEN_SCHEMA: u32 = 1;
+
+/// When an observer first saw each holder, by its own wall clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldersFirstSeen {
+    schema: u32,
+    holders: Vec<(AcquisitionKey, Timestamp)>,
+}
+
+impl HoldersFirstSeen {
+    /// Returns the times for the holders that `tracker` follows, with `now` for new ones.
+    #[must_use]
+    pub fn updated(&self, tracker: &OverdueHolderTracker, now: Timestamp) -> Self {
+        let known: BTreeMap<_, _> = self.holders.iter().map(|(key, at)| (key, *at)).collect();
+        let holders = tracker
+            .first_seen
+            .keys()
+            .map(|key| (key.clone(), known.get(key).copied().unwrap_or(now)));
+        Self { schema: HOLDERS_FIRST_SEEN_SCHEMA, holders: holders.collect() }
+    }
+
+    /// Returns a tracker that counts on from these times.
+    #[must_use]
+    pub fn resume(&self, now: Timestamp) -> OverdueHolderTracker {
+        let elapsed = |at: &Timestamp| now.duration_since(*at).try_into().unwrap_or_default();
+        let seen_earlier =
+            self.holders.iter().map(|(key, at)| (key.clone(), elapsed(at))).collect();
+        OverdueHolderTracker { first_seen: BTreeMap::new(), seen_earlier }
+    }
 }
 
 /// Identifies one acquisition of a lock slot: group, node id, nonce and time of acquisition.
-type AcquisitionKey = (String, String, String, jiff::Timestamp);
+type AcquisitionKey = (String, String, String, Timestamp);
 
 impl OverdueHolderTracker {
     /// Records the current holders, and returns those that are overdue but not yet marked, with
@@ -31,8 +69,9 @@ impl OverdueHolderTracker {
             for holder in &view.slots.holders {
                 let key = (group.clone(), holder.node.clone(), holder.nonce.clone(), holder.since);
                 let since = *self.first_seen.get(&key).unwrap_or(&now);
+                let earlier = self.seen_earlier.get(&key).copied().unwrap_or_default();
                 seen.insert(key, since);
-                let late = now.since(since).as_secs() >= holder.expected_secs;
+                let late = (now.since(since) + earlier).as_secs() >= holder.expected_secs;
                 if holder.expected_secs > 0 && late && !holder.overdue {
                     found.push((group.clone(), holder.clone()));
                 }

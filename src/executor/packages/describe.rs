@@ -1,10 +1,15 @@
-//! The `Describe` and `Changelogs` methods: details of a staged plan for display to administrators.
+//! The `Describe`, `Changelogs` and `Cves` methods: details of a staged plan for display to administrators.
 //! No decision depends on them.
+
+use std::collections::BTreeSet;
 
 use lockkeeper_api::executor::{
     Changelog, PackageDetails, PackageRollbackMethod, StagedPlanDetails,
 };
-use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_core::{
+    fleet::pending::{CvesByPackage, find_cve_ids},
+    packages::plan::PlanId,
+};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, package_manager, plans,
@@ -81,6 +86,35 @@ pub async fn read_plan_changelogs(
             urgency: urgency.flatten(),
             text,
         });
+    }
+    Ok(found)
+}
+
+/// Returns the CVE ids in the new changelog entries of the staged plan's packages with these `names`.
+/// A package without a changelog is left out.
+pub async fn read_plan_cves(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    names: &[&str],
+) -> Result<CvesByPackage, PackageError> {
+    let mut found = CvesByPackage::new();
+    if !plans::is_staged(layout, id) {
+        return Ok(found);
+    }
+    let plan = plans::load_stored_plan(layout, id)?;
+    let manager = package_manager::detect_package_manager(layout)?;
+    let wanted = || plan.packages.iter().filter(|package| names.contains(&package.name.as_str()));
+    let mut read_versions = BTreeSet::new();
+    for package in wanted() {
+        let text = manager.staged_changelog_text(id, package).await?;
+        if !text.is_empty() {
+            found.insert(package.name.clone(), find_cve_ids(&text));
+            read_versions.insert(&package.to);
+        }
+    }
+    // A package may link to the changelog of another one from the same source.
+    for package in wanted().filter(|package| read_versions.contains(&package.to)) {
+        found.entry(package.name.clone()).or_default();
     }
     Ok(found)
 }

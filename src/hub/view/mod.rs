@@ -1,6 +1,7 @@
 //! The fleet's read-only web page and Prometheus metrics, served on a listener of their own.
 
 mod clock;
+mod exports;
 mod pages;
 mod query;
 mod routes;

@@ -5,9 +5,11 @@ use std::{collections::BTreeSet, time::Duration};
 use askama::Template;
 use lockkeeper_core::{
     fleet::{
-        attention::{DAY, FleetTrouble, TroubleKind, find_fleet_troubles},
-        forecast::{OutageForecast, forecast_fleet_outages},
+        forecast::{DAY, OutageForecast, forecast_fleet_outages},
         overview::{Fleet, FleetMachine},
+        problems::{Problem, ProblemKind, Severity, find_problems},
+        search::SearchResult,
+        update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
     },
     lock::history::LockHistoryEntry,
     text::{DurationPrecision, format_duration, machine_count},
@@ -29,12 +31,11 @@ struct TruncatedList<T> {
     more: usize,
 }
 
-impl<T: Clone> TruncatedList<T> {
-    fn new(all: &[T]) -> Self {
-        Self {
-            first: all.iter().take(MAX_PAGE_LIST_ENTRIES).cloned().collect(),
-            more: all.len().saturating_sub(MAX_PAGE_LIST_ENTRIES),
-        }
+impl<T> TruncatedList<T> {
+    fn new(mut all: Vec<T>) -> Self {
+        let more = all.len().saturating_sub(MAX_PAGE_LIST_ENTRIES);
+        all.truncate(MAX_PAGE_LIST_ENTRIES);
+        Self { first: all, more }
     }
 }
 
@@ -44,10 +45,10 @@ pub(super) struct FleetPage<'a> {
     clock: &'a PageClock,
     address: &'a PageQuery,
     fleet: &'a Fleet,
-    problems: &'a [String],
-    /// The fleet's problems, grouped by kind.
-    troubles: Vec<(TroubleKind, TruncatedList<FleetTrouble<'a>>)>,
-    trouble_count: usize,
+    delivery_problems: &'a [String],
+    open_problems: TruncatedList<Problem<'a>>,
+    problem_count: usize,
+    search: SearchResult<'a>,
     groups: BTreeSet<&'a String>,
     rows: Vec<(&'a String, &'a FleetMachine)>,
     selected: usize,
@@ -61,11 +62,11 @@ impl<'a> FleetPage<'a> {
     pub(super) fn new(
         snapshot: &'a FleetSnapshot,
         address: &'a PageQuery,
+        (selected, search): (Vec<(&'a String, &'a FleetMachine)>, SearchResult<'a>),
         clock: &'a PageClock,
     ) -> Self {
-        let FleetSnapshot { fleet, problems } = snapshot;
-        let troubles = find_fleet_troubles(fleet, clock.now, Some(DAY));
-        let selected = address.selection.select_machines(fleet);
+        let fleet = &snapshot.fleet;
+        let open_problems = find_problems(fleet, clock.now, snapshot.unchecked_after);
         let pages = selected.len().div_ceil(ROWS_PER_PAGE).max(1);
         let page = address.page.min(pages);
         let group = Some(address.get("group")).filter(|group| !group.is_empty());
@@ -79,12 +80,10 @@ impl<'a> FleetPage<'a> {
             clock,
             address,
             fleet,
-            problems,
-            trouble_count: troubles.len() + problems.len(),
-            troubles: troubles
-                .chunk_by(|a, b| a.kind == b.kind)
-                .map(|chunk| (chunk[0].kind, TruncatedList::new(chunk)))
-                .collect(),
+            delivery_problems: &snapshot.problems,
+            problem_count: open_problems.len() + snapshot.problems.len(),
+            open_problems: TruncatedList::new(open_problems),
+            search,
             groups: fleet.machines.values().flat_map(FleetMachine::groups).collect(),
             rows: selected
                 .iter()
@@ -95,9 +94,17 @@ impl<'a> FleetPage<'a> {
             selected: selected.len(),
             page,
             pages,
-            doubts: TruncatedList::new(&forecast.unpredictable_reasons()),
+            doubts: TruncatedList::new(forecast.unpredictable_reasons()),
             forecast,
         }
+    }
+
+    fn found(&self, node: &str) -> &str {
+        self.search.found.get(node).map_or("", String::as_str)
+    }
+
+    fn unknown_note(&self) -> Option<String> {
+        self.address.search.as_ref()?.describe_unknown(&self.search)
     }
 
     fn page_link(&self, offset: isize) -> String {
@@ -116,7 +123,9 @@ pub(super) struct MachinePage<'a> {
     id: &'a str,
     name: &'a str,
     machine: Option<&'a FleetMachine>,
-    troubles: Vec<FleetTrouble<'a>>,
+    address: &'a PageQuery,
+    problems: Vec<Problem<'a>>,
+    log: Option<PublishedLog>,
     forecast: OutageForecast,
     history: &'a [(String, LockHistoryEntry)],
 }
@@ -124,11 +133,13 @@ pub(super) struct MachinePage<'a> {
 impl<'a> MachinePage<'a> {
     /// Builds a machine's detail page, or returns `None` if nothing is known about the machine.
     pub(super) fn new(
-        fleet: &'a Fleet,
-        id: &'a str,
+        snapshot: &'a FleetSnapshot,
+        address: &'a PageQuery,
         history: &'a [(String, LockHistoryEntry)],
+        log: Option<PublishedLog>,
         clock: &'a PageClock,
     ) -> Option<Self> {
+        let (fleet, id) = (&snapshot.fleet, address.get("id"));
         let machine = fleet.machines.get(id);
         let ticket =
             fleet.groups.values().flat_map(|view| &view.queue).find(|ticket| ticket.node == id);
@@ -139,16 +150,21 @@ impl<'a> MachinePage<'a> {
             history.first().map(|(_, entry)| &entry.name),
         ];
         let name = names.into_iter().flatten().next().filter(|_| !id.is_empty())?;
-        let mut troubles = find_fleet_troubles(fleet, clock.now, Some(DAY));
-        troubles.retain(|trouble| match trouble.kind {
-            TroubleKind::Halted => machine
-                .is_some_and(|machine| machine.groups().iter().any(|group| group == trouble.id)),
-            _ => trouble.id == id,
+        let mut problems = find_problems(fleet, clock.now, snapshot.unchecked_after);
+        problems.retain_mut(|problem| {
+            if problem.kind == ProblemKind::Halted {
+                return machine.is_some_and(|machine| {
+                    machine.groups().iter().any(|group| Some(&**group) == problem.group)
+                });
+            }
+            problem.machines.retain(|affected| affected.id == id);
+            problem.since = problem.machines.first().and_then(|affected| affected.since);
+            !problem.machines.is_empty()
         });
         let mut forecast = forecast_fleet_outages(fleet, None, clock.now, jiff::Timestamp::MAX);
         forecast.outages.retain(|outage| outage.node == id);
         forecast.unknown.retain(|unknown| unknown.node == id);
-        Some(Self { clock, id, name, machine, troubles, forecast, history })
+        Some(Self { clock, id, name, machine, address, problems, log, forecast, history })
     }
 
     fn typical_duration(&self) -> Option<String> {
@@ -163,6 +179,23 @@ pub(super) struct ErrorPage<'a> {
     pub clock: &'a PageClock,
     pub title: &'a str,
     pub text: &'a str,
+}
+
+fn severity_css_class(problem: &Problem<'_>) -> &'static str {
+    match problem.severity {
+        Severity::Critical => "bad",
+        Severity::Warning => "warn",
+        Severity::Info => "plain",
+    }
+}
+
+fn outcome_css_class(entry: &UpdateLogEntry) -> &'static str {
+    match entry.outcome {
+        LoggedOutcome::Done => "good",
+        LoggedOutcome::Running | LoggedOutcome::Aborted => "plain",
+        LoggedOutcome::RolledBack | LoggedOutcome::Accepted => "warn",
+        LoggedOutcome::Failed => "bad",
+    }
 }
 
 /// Returns the CSS class that colours a verdict. The page also shows the verdict's code, so colour

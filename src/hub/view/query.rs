@@ -1,12 +1,17 @@
 //! The URL query of the web page: filter, sort order and page number. Links are relative, so the
 //! page works behind a proxy at any path.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper_core::fleet::select::{MachineSelection, MachineSortOrder, UnknownSortOrder};
+use lockkeeper_config::duration::parse_duration;
+use lockkeeper_core::fleet::{
+    search::{BadCveId, FleetSearch},
+    select::{MachineSelection, MachineSortOrder, UnknownSortOrder},
+};
 use url::form_urlencoded::{Serializer, parse};
 
-const PAGE_URL_QUERY_KEYS: [&str; 6] = ["q", "verdict", "group", "sort", "page", "id"];
+const PAGE_URL_QUERY_KEYS: [&str; 11] =
+    ["q", "verdict", "group", "kernel", "release", "package", "cve", "since", "sort", "page", "id"];
 
 /// An invalid value in the web page's URL query.
 #[derive(Debug, thiserror::Error)]
@@ -15,12 +20,21 @@ pub(super) enum PageQueryError {
     Sort(#[from] UnknownSortOrder),
     #[error("page must be a number, starting at 1")]
     Page,
+    #[error(transparent)]
+    Cve(#[from] BadCveId),
+    #[error("search for a package or for a CVE, not for both")]
+    TwoSearches,
+    #[error("since must be a duration, such as 30d")]
+    Since,
 }
 
 /// The parsed URL query of a request for the web page.
 #[derive(Debug)]
 pub(super) struct PageQuery {
     pub selection: MachineSelection,
+    pub search: Option<FleetSearch>,
+    /// How far back the patch report looks.
+    pub period: Duration,
     /// The page number, starting at 1.
     pub page: usize,
     pairs: BTreeMap<String, String>,
@@ -32,15 +46,29 @@ impl PageQuery {
         let pairs: BTreeMap<_, _> = pairs
             .filter(|(key, value)| PAGE_URL_QUERY_KEYS.contains(&key.as_str()) && !value.is_empty())
             .collect();
-        let [name, verdict, group] =
-            ["q", "verdict", "group"].map(|key| pairs.get(key).cloned().unwrap_or_default());
+        let [name, verdict, group, kernel, release] =
+            ["q", "verdict", "group", "kernel", "release"]
+                .map(|key| pairs.get(key).cloned().unwrap_or_default());
+        let search = match (pairs.get("package"), pairs.get("cve")) {
+            (Some(_), Some(_)) => return Err(PageQueryError::TwoSearches),
+            (Some(name), None) => Some(FleetSearch::Package(name.trim().to_owned())),
+            (None, cve) => cve.map(|id| FleetSearch::for_cve(id)).transpose()?,
+        };
+        let period = parse_duration(pairs.get("since").map_or("30d", String::as_str))
+            .map_err(|_| PageQueryError::Since)?;
         let sort = pairs.get("sort").map_or(Ok(MachineSortOrder::Name), |word| word.parse())?;
         let page = pairs
             .get("page")
             .map_or(Some(1), |number| number.parse().ok())
             .filter(|page| *page > 0);
         let page = page.ok_or(PageQueryError::Page)?;
-        Ok(Self { selection: MachineSelection { verdict, group, name, sort }, page, pairs })
+        Ok(Self {
+            selection: MachineSelection { verdict, group, name, kernel, release, sort },
+            search,
+            period,
+            page,
+            pairs,
+        })
     }
 
     pub(super) fn get(&self, key: &str) -> &str {
@@ -53,6 +81,11 @@ impl PageQuery {
 
     pub(super) fn sorts_by(&self, word: &str) -> bool {
         word.parse() == Ok(self.selection.sort)
+    }
+
+    /// Returns a link to `path` with the same filter.
+    pub(super) fn link_to(&self, path: &str) -> String {
+        format!("{path}?{}", Serializer::new(String::new()).extend_pairs(&self.pairs).finish())
     }
 
     /// Returns a link to the first page of the machine list, with one query parameter changed.

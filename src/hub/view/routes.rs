@@ -11,11 +11,13 @@ use hyper::{
     http::request::Parts,
 };
 use lockkeeper_config as config;
-use lockkeeper_core::fleet::metrics;
+use lockkeeper_core::fleet::{metrics, update_log::PublishedLog};
 use lockkeeper_host::clock;
+use lockkeeper_lock::LockStoreError;
 
 use super::{
     clock::PageClock,
+    exports::{EXPORT_PATHS, render_export},
     pages::{ErrorPage, FleetPage, MachinePage},
     query::PageQuery,
     viewer::CachedFleetReader,
@@ -24,6 +26,9 @@ use crate::secrets::ListenerSecrets;
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+/// The patch report is one self-contained file, without scripts.
+const REPORT_SECURITY_POLICY: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
 const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 /// The URL path, content type and content of each static file.
 const STATIC_FILES: [(&str, &str, &str); 3] = [
@@ -72,8 +77,14 @@ pub(crate) async fn serve_page_or_metrics(
     if path == "/metrics" {
         let snapshot = viewer.snapshot().await.ok();
         let problems = snapshot.as_ref().map(|seen| seen.problems.as_slice()).unwrap_or_default();
-        let text =
-            metrics::render_fleet_metrics(snapshot.as_ref().map(|seen| &seen.fleet), problems);
+        let (fleet, unchecked_after) =
+            snapshot.as_ref().map(|seen| (&seen.fleet, seen.unchecked_after)).unzip();
+        let text = metrics::render_fleet_metrics(
+            fleet,
+            problems,
+            clock::wall_clock_now(),
+            unchecked_after.flatten(),
+        );
         return build_page_response(
             StatusCode::OK,
             "text/plain; version=0.0.4; charset=utf-8",
@@ -99,25 +110,55 @@ async fn render_page(
     let not_found = |text: &str| (StatusCode::NOT_FOUND, "Not found", text.to_owned());
     let unavailable =
         |why: String| (StatusCode::SERVICE_UNAVAILABLE, "The lock store cannot be read", why);
-    if !["/", "/machine"].contains(&path) {
+    let store_failed = |error: LockStoreError| unavailable(error.to_string());
+    let no_machine = || not_found("No machine has this id. It may have left the fleet.");
+    if !["/", "/machine"].contains(&path) && !EXPORT_PATHS.contains(&path) {
         return Err(not_found("There is no such page."));
     }
     let address = PageQuery::parse(query)
         .map_err(|error| (StatusCode::BAD_REQUEST, "Bad address", error.to_string()))?;
     let snapshot = viewer.snapshot().await.map_err(|error| unavailable(error.to_string()))?;
     if path == "/" {
-        return Ok(html_response(StatusCode::OK, &FleetPage::new(&snapshot, &address, clock)));
+        let selected =
+            viewer.select_machines(&snapshot.fleet, &address).await.map_err(store_failed)?;
+        return Ok(html_response(
+            StatusCode::OK,
+            &FleetPage::new(&snapshot, &address, selected, clock),
+        ));
     }
-    let id = address.get("id");
+    if path != "/machine" {
+        let body = Box::pin(render_export(viewer, &snapshot, path, &address, clock)).await;
+        return Ok(export_response(path, body.map_err(store_failed)?.ok_or_else(no_machine)?));
+    }
     let history = viewer
-        .lock_history_of_node(&snapshot.fleet, id)
+        .lock_history_of_node(&snapshot.fleet, address.get("id"))
         .await
-        .map_err(|error| unavailable(error.to_string()))?;
-    let page = MachinePage::new(&snapshot.fleet, id, &history, clock);
-    Ok(html_response(
-        StatusCode::OK,
-        &page.ok_or_else(|| not_found("No machine has this id. It may have left the fleet."))?,
-    ))
+        .map_err(store_failed)?;
+    let machine = snapshot.fleet.machines.get(address.get("id"));
+    let (log_id, mut log) = (machine.and_then(|machine| machine.report()?.documents.log), None);
+    viewer
+        .store()
+        .visit_documents(log_id, |_, text| log = PublishedLog::parse(text))
+        .await
+        .map_err(store_failed)?;
+    let page = MachinePage::new(&snapshot, &address, &history, log, clock);
+    Ok(html_response(StatusCode::OK, &page.ok_or_else(no_machine)?))
+}
+
+fn export_response(path: &str, body: String) -> PageResponse {
+    match path.rsplit_once('.') {
+        Some((_, "json")) => build_page_response(StatusCode::OK, "application/json", body),
+        Some(_) => build_page_response(StatusCode::OK, "text/csv; charset=utf-8", body),
+        None => {
+            let mut response =
+                build_page_response(StatusCode::OK, "text/html; charset=utf-8", body);
+            response.headers_mut().insert(
+                "content-security-policy",
+                HeaderValue::from_static(REPORT_SECURITY_POLICY),
+            );
+            response
+        }
+    }
 }
 
 fn html_response(status: StatusCode, page: &impl Template) -> PageResponse {

@@ -1,10 +1,21 @@
 //! Reads the fleet for the web page. All visitors share one cached snapshot, so their number does
 //! not add load on the lock store.
 
-use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
+use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::{
-    fleet::overview::Fleet,
+    fleet::{
+        documents::Documents,
+        overview::{Fleet, FleetMachine},
+        search::SearchResult,
+    },
     lock::history::LockHistoryEntry,
     text::{DurationPrecision, format_duration},
 };
@@ -14,6 +25,8 @@ use tokio::{
     sync::Mutex,
     time::{Instant, timeout},
 };
+
+use super::query::PageQuery;
 
 /// How long a fleet snapshot is reused before the lock store is read again.
 const FLEET_SNAPSHOT_TTL: Duration = Duration::from_secs(2);
@@ -27,6 +40,8 @@ pub(super) struct FleetSnapshot {
     pub fleet: Fleet,
     /// The reasons why notifications cannot be delivered.
     pub problems: Vec<String>,
+    /// The setting `notify.unchecked_after`.
+    pub unchecked_after: Option<Duration>,
 }
 
 /// Why the fleet could not be read from the lock store.
@@ -45,15 +60,45 @@ type SnapshotResult = Result<Arc<FleetSnapshot>, FleetReadError>;
 pub struct CachedFleetReader {
     store: SlotStore,
     outbox: Option<PathBuf>,
+    unchecked_after: Option<Duration>,
     last: Mutex<Option<(Instant, SnapshotResult)>>,
 }
 
 impl CachedFleetReader {
-    /// Creates a viewer. `outbox` is the path of the hub's outbox file, if the hub sends
-    /// notifications.
     #[must_use]
-    pub fn new(store: SlotStore, outbox: Option<PathBuf>) -> Self {
-        Self { store, outbox, last: Mutex::default() }
+    pub fn new(store: SlotStore, hub: &HubSettings) -> Self {
+        let (outbox, unchecked_after) =
+            (hub.notification_outbox_path(), hub.notify.policy.unchecked_after);
+        Self { store, outbox, unchecked_after, last: Mutex::default() }
+    }
+
+    pub(super) fn store(&self) -> &SlotStore {
+        &self.store
+    }
+
+    /// Returns the machines that match the filter and the search of `query`.
+    pub(super) async fn select_machines<'a>(
+        &self,
+        fleet: &'a Fleet,
+        query: &PageQuery,
+    ) -> Result<(Vec<(&'a String, &'a FleetMachine)>, SearchResult<'a>), LockStoreError> {
+        let mut machines = query.selection.select_machines(fleet);
+        let Some(search) = &query.search else { return Ok((machines, SearchResult::default())) };
+        let mut answers = BTreeMap::new();
+        let answer =
+            |id, document: &str| drop(answers.insert(id, search.search_document(document)));
+        self.store.visit_documents(search.documents_of(&machines), answer).await?;
+        let result = search.retain_matches(&mut machines, &answers);
+        Ok((machines, result))
+    }
+
+    pub(super) async fn read_documents_of(
+        &self,
+        machine: &FleetMachine,
+    ) -> Result<Documents, LockStoreError> {
+        let ids: Vec<_> =
+            machine.report().iter().flat_map(|report| report.documents.ids()).collect();
+        Box::pin(self.store.read_documents(&ids)).await
     }
 
     pub(super) async fn snapshot(&self) -> SnapshotResult {
@@ -73,7 +118,11 @@ impl CachedFleetReader {
 
     async fn read_snapshot(&self) -> Result<FleetSnapshot, LockStoreError> {
         let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await?;
-        Ok(FleetSnapshot { fleet: self.store.read_fleet().await?, problems })
+        Ok(FleetSnapshot {
+            fleet: self.store.read_fleet().await?,
+            problems,
+            unchecked_after: self.unchecked_after,
+        })
     }
 
     /// Returns the lock history entries of one machine with their group names, newest first.

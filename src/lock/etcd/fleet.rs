@@ -32,6 +32,8 @@ impl EtcdStore {
         let mut puts = vec![
             TxnOp::put(self.keys.in_service_key(node), record.service.as_str(), None),
             TxnOp::put(self.keys.host_name_key(node), record.name.as_str(), None),
+            // The machine may have used a hub before, or only reported.
+            TxnOp::delete(self.keys.hub_client_record_key(node), None),
         ];
         let own = match &record.address {
             Some(address) => Some(address.clone()),

@@ -1,6 +1,6 @@
 //! The layout of lockkeeper's keys in etcd.
 
-use lockkeeper_core::lock::turn::LockWatchTarget;
+use lockkeeper_core::{fleet::documents::DocumentId, lock::turn::LockWatchTarget};
 
 /// Builds the etcd key names for one fleet.
 #[derive(Clone, Debug)]
@@ -158,6 +158,19 @@ impl KeyLayout {
     /// Returns the key of the status record that a hub stores for its client `node`.
     pub(super) fn hub_client_record_key(&self, node: &str) -> String {
         self.hub_client_records_prefix() + &encode_node_id(node)
+    }
+
+    pub(super) fn documents_prefix(&self) -> String {
+        format!("{}/documents/", self.prefix)
+    }
+
+    pub(super) fn document_key(&self, id: DocumentId) -> String {
+        format!("{}{id}", self.documents_prefix())
+    }
+
+    /// Returns the key that exists until the next search for unused documents is due.
+    pub(super) fn recent_document_sweep_key(&self) -> String {
+        format!("{}/documents-swept", self.prefix)
     }
 
     /// Returns the key that names the elected notification sender. It is attached to the sender's

@@ -145,7 +145,8 @@ impl EtcdStore {
 
     pub(crate) async fn deregister_node(&self, node: &str) -> Result<(), LockStoreError> {
         let alive = TxnOp::delete(self.keys.heartbeat_key(node), None);
-        self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().and_then([alive])).await?;
+        let reported = TxnOp::delete(self.keys.hub_client_record_key(node), None);
+        self.pool.txn(EtcdCallRetrySafety::Write, Txn::new().and_then([alive, reported])).await?;
         loop {
             let key = self.keys.node_record_key(node);
             let found = self.pool.get_key_range(&key, GetOptions::new().with_keys_only()).await?;

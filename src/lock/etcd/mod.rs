@@ -47,6 +47,7 @@ mod backoff;
 mod certificates;
 mod client;
 mod depart;
+mod documents;
 pub mod election;
 mod failure;
 pub mod feed;

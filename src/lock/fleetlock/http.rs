@@ -12,7 +12,7 @@ use lockkeeper_core::{
     lock::{change::SemaphoreChange, history::LockHistoryEntry, semaphore::LockGroupView},
     text::{ControlCharReplacement, sanitized_prefix},
 };
-use lockkeeper_http::{self as http, HttpClientOptions};
+use lockkeeper_http::{self as http, HttpClientOptions, HttpProxy};
 use reqwest::{
     Client, StatusCode,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RETRY_AFTER},
@@ -315,12 +315,14 @@ impl FleetLockClient {
         if let Some(client) = cached.as_ref() {
             return Ok(client.clone());
         }
-        let FleetLockServer { ca_file, identity, timeout, .. } = &*self.server;
-        let client = http::build_single_server_client(&HttpClientOptions {
+        let FleetLockServer { ca_file, identity, timeout, proxy, .. } = &*self.server;
+        let options = HttpClientOptions {
             ca_file: ca_file.as_deref(),
             identity: identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())),
             timeout: *timeout,
-        })?;
+        };
+        let proxy = if proxy.is_empty() { HttpProxy::Direct } else { HttpProxy::Url(proxy) };
+        let client = http::build_client_with_proxy(&options, proxy)?;
         *cached = Some(client.clone());
         Ok(client)
     }
@@ -379,6 +381,8 @@ fn sanitize_server_text(text: &str) -> String {
 pub struct FleetLockServer {
     /// The server's base URL (`http://` or `https://`), to which the protocol's paths are appended.
     pub url: String,
+    /// The URL of an HTTP proxy; empty for none.
+    pub proxy: String,
     /// A file with a bearer token. It is read again for each request.
     pub token_file: Option<PathBuf>,
     /// PEM file with the CAs to trust for the server's certificate. Defaults to the system's CAs.

@@ -3,14 +3,18 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::fleet::{overview::Fleet, record::NodeRecord};
+use lockkeeper_core::fleet::{
+    documents::{DocumentId, Documents},
+    overview::Fleet,
+    record::NodeRecord,
+};
 use tokio::time::Instant;
 
 use super::{
     FleetLockStore,
     wire::{
-        HUB_FLEET_URL_PATH, HUB_NODE_RECORD_URL_PATH, NOTIFICATION_PROBLEMS_URL_PATH,
-        PublishNodeRecordRequest, PublishNodeRecordResponse,
+        DocumentsRequest, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH, HUB_NODE_RECORD_URL_PATH,
+        NOTIFICATION_PROBLEMS_URL_PATH, PublishNodeRecordRequest, PublishNodeRecordResponse,
     },
 };
 use crate::error::LockStoreError;
@@ -48,6 +52,31 @@ impl FleetLockStore {
             .request_from_hub(HUB_FLEET_URL_PATH, &())
             .await?
             .ok_or_else(|| self.unsupported_operation_error("list other machines"))
+    }
+
+    pub(crate) async fn read_documents(
+        &self,
+        ids: &[DocumentId],
+    ) -> Result<Documents, LockStoreError> {
+        let request = DocumentsRequest::Read(ids.to_vec());
+        Ok(self.http.request_from_hub(HUB_DOCUMENTS_URL_PATH, &request).await?.unwrap_or_default())
+    }
+
+    /// A server that keeps no documents lacks none.
+    pub(crate) async fn missing_documents(
+        &self,
+        ids: &[DocumentId],
+    ) -> Result<Vec<DocumentId>, LockStoreError> {
+        if self.response_cache().records_unsupported_since.is_some() {
+            return Ok(Vec::new());
+        }
+        let request = DocumentsRequest::Missing(ids.to_vec());
+        Ok(self.http.request_from_hub(HUB_DOCUMENTS_URL_PATH, &request).await?.unwrap_or_default())
+    }
+
+    pub(crate) async fn put_document(&self, node: &str, text: &str) -> Result<(), LockStoreError> {
+        let request = DocumentsRequest::Put { node: node.to_owned(), text: text.to_owned() };
+        self.http.request_from_hub::<()>(HUB_DOCUMENTS_URL_PATH, &request).await.map(drop)
     }
 
     /// Returns whether the hub has reported that it sends the fleet's notifications.

@@ -2,7 +2,7 @@
 //! it. Shared by the client and the hub.
 
 use lockkeeper_core::{
-    fleet::record::NodeRecord,
+    fleet::{documents::DocumentId, record::NodeRecord},
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
@@ -22,6 +22,8 @@ pub const HUB_GROUP_URL_PATH: &str = "/v1/group";
 pub const HUB_NODE_RECORD_URL_PATH: &str = "/v1/node";
 /// Hub extension: the path that lists all machines and groups.
 pub const HUB_FLEET_URL_PATH: &str = "/v1/fleet";
+/// Hub extension: the path for the documents that records refer to. See [`DocumentsRequest`].
+pub const HUB_DOCUMENTS_URL_PATH: &str = "/v1/documents";
 /// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
 pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
@@ -109,6 +111,18 @@ pub struct PublishNodeRecordRequest {
     pub id: String,
     /// The node's status record, or `None` when the node leaves the fleet.
     pub record: Option<NodeRecord>,
+}
+
+/// The body of a request to [`HUB_DOCUMENTS_URL_PATH`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DocumentsRequest {
+    /// Asks which of these documents the hub lacks.
+    Missing(Vec<DocumentId>),
+    /// Stores a document that the record of `node` refers to.
+    Put { node: String, text: String },
+    /// Asks for these documents, by id.
+    Read(Vec<DocumentId>),
 }
 
 /// The hub's response to a [`PublishNodeRecordRequest`].

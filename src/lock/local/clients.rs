@@ -9,6 +9,7 @@ use std::{
     fs, io,
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use jiff::{SignedDuration, Timestamp};
@@ -17,18 +18,21 @@ use lockkeeper_core::{
     fleet::{overview::FleetMachine, record::RelayedRecord},
 };
 use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
 
-use crate::error::LockStoreError;
+use crate::{document_dir::DocumentDir, error::LockStoreError};
 
 const HUB_CLIENT_RECORD_RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// Limits the number of records, so that clients that invent ids cannot fill memory and disk.
 const MAX_HUB_CLIENT_RECORDS: usize = 20_000;
+const DOCUMENT_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The status records of a hub's clients, by node id.
 #[derive(Debug)]
 pub(crate) struct HubClientRecords {
     dir: PathBuf,
     records: Mutex<BTreeMap<String, RelayedRecord>>,
+    last_document_sweep: Mutex<Option<Instant>>,
 }
 
 impl HubClientRecords {
@@ -39,7 +43,7 @@ impl HubClientRecords {
         };
         let records =
             files.filter_map(read).map(|relayed| (relayed.node.clone(), relayed)).collect();
-        Self { dir, records: Mutex::new(records) }
+        Self { dir, records: Mutex::new(records), last_document_sweep: Mutex::default() }
     }
 
     pub fn insert(&self, relayed: RelayedRecord) -> Result<(), LockStoreError> {
@@ -65,6 +69,18 @@ impl HubClientRecords {
         });
         records.insert(relayed.node.clone(), relayed);
         written.map_err(|error| self.write_error(&error))
+    }
+
+    /// Stores a client's document in `dir`, and occasionally deletes those that no record refers to.
+    pub fn put_document(&self, dir: &DocumentDir, text: &str) -> Result<(), LockStoreError> {
+        let mut last = self.last_document_sweep.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_none_or(|at| at.elapsed() > DOCUMENT_SWEEP_INTERVAL) {
+            *last = Some(Instant::now());
+            let records = self.lock_records();
+            let reports = records.values().filter_map(|relayed| relayed.record.report.as_ref());
+            dir.retain(&reports.flat_map(|report| report.documents.ids()).collect());
+        }
+        dir.put(text).map(drop).map_err(|error| self.write_error(&error))
     }
 
     pub fn forget(&self, node: &str) -> Result<(), LockStoreError> {

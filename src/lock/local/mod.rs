@@ -39,6 +39,7 @@ pub use self::{
     storage::{LockDataEdit, LockDatabase},
 };
 use super::{
+    document_dir::DocumentDir,
     error::LockStoreError,
     poll::PollOutcome,
     stored::{FencingToken, with_admission_time},
@@ -48,6 +49,9 @@ mod clients;
 mod file;
 mod queue;
 mod storage;
+
+/// The directory beside a machine's lock file in which its agent keeps its documents.
+pub(super) const OWN_DOCUMENTS_DIR: &str = "documents";
 
 /// How often a waiter reads the file again, because another process, such as an administrator's
 /// command, may have changed it.
@@ -59,6 +63,7 @@ pub struct LocalStore {
     storage: LocalLockStorage,
     shared: Arc<SharedQueueState>,
     clients: Option<Arc<HubClientRecords>>,
+    documents: DocumentDir,
 }
 
 /// The in-memory state of a local lock store, shared by its clones.
@@ -89,7 +94,9 @@ impl LocalStore {
     /// times are in memory, and are shared only between clones of the store.
     #[must_use]
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self::from_storage(LocalLockStorage::File(path.into()), WaitQueue::default())
+        let path = path.into();
+        let documents = DocumentDir::new(path.with_file_name(OWN_DOCUMENTS_DIR));
+        Self::from_storage(LocalLockStorage::File(path), WaitQueue::default(), documents)
     }
 
     /// Creates a store in `database`, with the status records of the hub's clients in the directory
@@ -104,8 +111,12 @@ impl LocalStore {
         for (group, ticket) in &database.read_data()?.pollers {
             queue.join_as_poller(group, ticket.clone(), until)?;
         }
+        let documents = DocumentDir::new(clients.with_extension("documents"));
         let clients = Some(Arc::new(HubClientRecords::open(clients)));
-        Ok(Self { clients, ..Self::from_storage(LocalLockStorage::Database(database), queue) })
+        Ok(Self {
+            clients,
+            ..Self::from_storage(LocalLockStorage::Database(database), queue, documents)
+        })
     }
 
     /// Returns the status records of a hub's clients, or `None` for a file-backed store.
@@ -119,9 +130,13 @@ impl LocalStore {
         self.storage.check_writable()
     }
 
-    fn from_storage(storage: LocalLockStorage, queue: WaitQueue) -> Self {
+    fn from_storage(storage: LocalLockStorage, queue: WaitQueue, documents: DocumentDir) -> Self {
         let shared = SharedQueueState { queue: Mutex::new(queue), changes: watch::Sender::new(0) };
-        Self { storage, shared: Arc::new(shared), clients: None }
+        Self { storage, shared: Arc::new(shared), clients: None, documents }
+    }
+
+    pub(super) fn document_dir(&self) -> &DocumentDir {
+        &self.documents
     }
 
     pub(super) async fn acquire_slots(

@@ -23,8 +23,41 @@ pub async fn read_new_changelog_entries(
             None => return Ok(None),
         },
     };
-    Ok(Some(changelog_entries_newer_than(&text, package.from.as_deref()))
+    let from = installed_source_version(layout, package).await?;
+    Ok(Some(changelog_entries_newer_than(&text, from.as_deref(), MAX_CHANGELOG_BYTES))
         .filter(|text| !text.trim().is_empty()))
+}
+
+/// Returns all new changelog entries in a package's staged .deb, without using the network.
+pub async fn read_staged_changelog_entries(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    package: &PackageChange,
+) -> Result<String, AptError> {
+    let Some(text) = extract_changelog_from_deb(layout, id, package).await? else {
+        return Ok(String::new());
+    };
+    let from = installed_source_version(layout, package).await?;
+    Ok(changelog_entries_newer_than(&text, from.as_deref(), usize::MAX))
+}
+
+/// Returns the version under which the changelog lists the installed package. That of the binary
+/// package may differ, as with `bsdutils` and `libdevmapper`.
+async fn installed_source_version(
+    layout: &SystemPathLayout,
+    package: &PackageChange,
+) -> Result<Option<String>, AptError> {
+    let Some(from) = &package.from else { return Ok(None) };
+    let query = apt_get::dpkg_query_command(layout).args([
+        "-W",
+        "-f=${Version} ${source:Version}\\n",
+        "--",
+        &package.name,
+    ]);
+    let listed = query.run_unchecked().await?.stdout;
+    let source =
+        listed.lines().find_map(|line| line.strip_prefix(from.as_str())?.strip_prefix(' '));
+    Ok(Some(source.unwrap_or(from).to_owned()))
 }
 
 /// Extracts the changelog from the staged .deb, at the paths of Debian Policy 12.7.
@@ -64,7 +97,7 @@ async fn download_changelog(
 }
 
 /// Returns the changelog entries that are newer than the version `from`.
-fn changelog_entries_newer_than(text: &str, from: Option<&str>) -> String {
+fn changelog_entries_newer_than(text: &str, from: Option<&str>, max_bytes: usize) -> String {
     let mut kept = String::new();
     for line in text.lines() {
         let version = line.split_once(" (").and_then(|(_, rest)| rest.split_once(')'));
@@ -74,7 +107,7 @@ fn changelog_entries_newer_than(text: &str, from: Option<&str>) -> String {
                 lockkeeper_core::packages::deb_version::compare_deb_versions(version, from).is_le()
             })
         });
-        if (is_heading && old) || kept.len() > MAX_CHANGELOG_BYTES {
+        if (is_heading && old) || kept.len() > max_bytes {
             break;
         }
         kept.push_str(line);
@@ -117,13 +150,15 @@ web (1:2-1) unstable; urgency=critical
 
     #[test]
     fn only_entries_newer_than_the_installed_version_are_returned() {
-        let found = changelog_entries_newer_than(SAMPLE_CHANGELOG, Some("1:2-1"));
+        let newer =
+            |installed| changelog_entries_newer_than(SAMPLE_CHANGELOG, installed, usize::MAX);
+        let found = newer(Some("1:2-1"));
         assert!(found.contains("Older") && !found.contains("Oldest"), "{found}");
         assert_eq!(highest_changelog_urgency(&found).as_deref(), Some("high"));
-        assert_eq!(changelog_entries_newer_than(SAMPLE_CHANGELOG, Some("1:2-1+deb12u2")), "");
+        assert_eq!(newer(Some("1:2-1+deb12u2")), "");
         // The changelog need not have an entry for the installed version.
-        assert_eq!(changelog_entries_newer_than(SAMPLE_CHANGELOG, Some("1:2-1+deb12u1~x")), found);
-        assert!(changelog_entries_newer_than(SAMPLE_CHANGELOG, None).contains("Oldest"));
+        assert_eq!(newer(Some("1:2-1+deb12u1~x")), found);
+        assert!(newer(None).contains("Oldest"));
         assert_eq!(highest_changelog_urgency(""), None);
     }
 }

@@ -146,6 +146,14 @@ impl PackageManager for Apt<'_> {
         .boxed()
     }
 
+    fn staged_changelog_text<'a>(
+        &'a self,
+        id: &'a PlanId,
+        package: &'a PackageChange,
+    ) -> PackageFuture<'a, String> {
+        changelog::read_staged_changelog_entries(self.layout, id, package).boxed()
+    }
+
     fn attempt_transaction<'a>(
         &'a self,
         id: &'a PlanId,

@@ -9,10 +9,13 @@ use lockkeeper_api::{
     error::is_unknown_method,
 };
 use lockkeeper_core::{
-    fleet::overview::{Fleet, FleetMachine},
+    fleet::{
+        documents::{DOCUMENTS_PER_REQUEST, DocumentId},
+        overview::{Fleet, FleetMachine},
+    },
     lock::{change::SemaphoreChange, history::LockHistoryEntry},
 };
-use lockkeeper_host::clock;
+use lockkeeper_host::{clock, node};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
@@ -143,6 +146,32 @@ impl LockConnection {
             }
             response => Ok(response?.parse()?),
         }
+    }
+
+    /// Returns a fleet of only this machine, for when the whole one cannot be read.
+    pub async fn fetch_own_machine(&self) -> Option<Fleet> {
+        let Self::Agent = self else { return None };
+        let record = agent_status_proxy().await.ok()?.own_record().await.ok()?.parse().ok()?;
+        let own = (node::read_own_node_id().ok()?, FleetMachine::new_reporting(record));
+        Some(Fleet { machines: [own].into(), ..Fleet::default() })
+    }
+
+    /// Passes each of these documents of the fleet's machines to `visit`, if the store has it.
+    pub async fn visit_documents(
+        &self,
+        ids: impl IntoIterator<Item = DocumentId>,
+        mut visit: impl FnMut(DocumentId, &str),
+    ) -> Result<(), CliError> {
+        if let Self::Store(store) = self {
+            return Ok(store.visit_documents(ids, visit).await?);
+        }
+        let agent = agent_control_proxy().await?;
+        for batch in Vec::from_iter(ids).chunks(DOCUMENTS_PER_REQUEST) {
+            for (id, text) in agent.fleet_documents(Json::new(&batch.to_vec())?).await?.parse()? {
+                visit(id, &text);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the reasons why notifications are not delivered. Returns none if the agent or the

@@ -13,9 +13,10 @@ use lockkeeper_core::{
     doctor::{
         AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts,
         DoctorMachineFacts, DoctorNodeFacts, UpdateStrategyKind, diagnose_machine_and_lock_store,
-        duplicates, has_trouble, messages,
+        duplicates, has_trouble, messages, problems,
     },
     error::format_error_chain,
+    fleet::problems::{DEFAULT_UNCHECKED_AFTER, find_problems},
     lock::semaphore::{ETCD_MEMBERS_GROUP, LockGroupView},
     workloads::outlook::RebootOutlook,
 };
@@ -78,15 +79,25 @@ pub async fn run_doctor_command(
         &mut findings,
         &LockConnection::from_target(target).notification_problems().await,
     );
-    // If the fleet cannot be read, the other findings already explain why.
-    if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok())
-        && let Ok(Ok(fleet)) = tokio::time::timeout(
-            FLEET_READ_TIMEOUT,
-            LockConnection::from_target(target).fetch_fleet(),
-        )
-        .await
-    {
+    let connection = LockConnection::from_target(target);
+    let mut fleet = None;
+    if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok()) {
+        let read = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_fleet()).await;
+        fleet = read.ok().and_then(Result::ok);
+    }
+    if fleet.is_none() {
+        let read = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_own_machine()).await;
+        fleet = read.ok().flatten();
+    }
+    if let Some(fleet) = fleet {
         duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
+        let own = config::load_config(root).ok().filter(|_| facts.machine.is_some());
+        let unchecked_after = own.map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| {
+            own.settings.notify.policy.unchecked_after
+        });
+        let own_node = facts.machine.as_ref().and_then(|_| node::read_own_node_id().ok());
+        let open = find_problems(&fleet, clock::wall_clock_now(), unchecked_after);
+        problems::add_fleet_problem_findings(&mut findings, open, own_node.as_deref());
     }
     let trouble = has_trouble(&findings);
     if output == OutputFormat::Json {

@@ -1,6 +1,7 @@
 //! The subcommands for monitoring the fleet: `nodes`, `forecast`, `metrics` and `notify`.
 
 use std::{
+    collections::BTreeMap,
     io::{self, IsTerminal as _},
     path::Path,
     time::Duration,
@@ -9,7 +10,8 @@ use std::{
 use lockkeeper_config as config;
 use lockkeeper_core::fleet::{
     forecast,
-    overview::{Fleet, FleetMachine},
+    overview::FleetMachine,
+    search::{FleetSearch, SearchResult},
     select::MachineSelection,
 };
 use lockkeeper_host::clock;
@@ -29,12 +31,25 @@ use crate::{
 /// Interval between polls of the fleet in `nodes --watch`.
 const FLEET_WATCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Serializes machines as a JSON object keyed by node id, keeping the requested sort order.
-struct MachinesById<'a>(&'a [(&'a String, &'a FleetMachine)]);
+/// Serializes machines as a JSON object keyed by node id, keeping the requested sort order. A
+/// machine that a search has found also has the field `found`.
+struct MachinesById<'a>(&'a [(&'a String, &'a FleetMachine)], &'a SearchResult<'a>);
 
 impl Serialize for MachinesById<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.iter().copied())
+        #[derive(Serialize)]
+        struct Listed<'a> {
+            #[serde(flatten)]
+            machine: &'a FleetMachine,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            found: Option<&'a String>,
+        }
+        let found = &self.1.found;
+        serializer.collect_map(
+            self.0
+                .iter()
+                .map(|(id, machine)| (id, Listed { machine, found: found.get(id.as_str()) })),
+        )
     }
 }
 
@@ -44,31 +59,47 @@ pub async fn list_nodes(
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
     let connection = LockConnection::from_target(&target);
-    let NodeListArgs { verdict, sort, long, watch } = listing;
+    let NodeListArgs { verdict, package, cve, kernel, release, sort, long, watch } = listing;
+    let search = package.map(FleetSearch::Package).or(cve);
     let selection = MachineSelection {
         verdict: verdict.unwrap_or_default(),
         group: target.group.unwrap_or_default(),
         name: String::new(),
+        kernel: kernel.unwrap_or_default(),
+        release: release.unwrap_or_default(),
         sort,
     };
-    let show = |snapshot: &Fleet| -> Result<String, CliError> {
-        let machines = selection.select_machines(snapshot);
-        Ok(match (output, watch) {
-            (OutputFormat::Json, true) => {
-                escape_json_for_terminal(&serde_json::to_string(&MachinesById(&machines))?)
+    // Returns the list, and a note on the machines that a search could not judge.
+    let show = async || -> Result<(String, Option<String>), CliError> {
+        let snapshot = connection.fetch_fleet().await?;
+        let (mut machines, mut result) =
+            (selection.select_machines(&snapshot), SearchResult::default());
+        if let Some(search) = &search {
+            let mut answers = BTreeMap::new();
+            let answer =
+                |id, document: &str| drop(answers.insert(id, search.search_document(document)));
+            connection.visit_documents(search.documents_of(&machines), answer).await?;
+            result = search.retain_matches(&mut machines, &answers);
+        }
+        let json = MachinesById(&machines, &result);
+        let list = match output {
+            OutputFormat::Json if watch => escape_json_for_terminal(&serde_json::to_string(&json)?),
+            OutputFormat::Json => escape_json_for_terminal(&serde_json::to_string_pretty(&json)?),
+            OutputFormat::Text if search.is_some() => {
+                format_for_terminal(&fleet::format_search_result(&machines, &result))
             }
-            (OutputFormat::Json, false) => {
-                escape_json_for_terminal(&serde_json::to_string_pretty(&MachinesById(&machines))?)
-            }
-            (OutputFormat::Text, _) if long => {
+            OutputFormat::Text if long => {
                 format_for_terminal(&fleet::format_nodes_long(&machines, clock::wall_clock_now()))
             }
-            (OutputFormat::Text, _) => format_for_terminal(&fleet::format_nodes(&machines)),
-        })
+            OutputFormat::Text => format_for_terminal(&fleet::format_nodes(&machines)),
+        };
+        Ok((list, search.as_ref().and_then(|search| search.describe_unknown(&result))))
     };
-    let mut shown = show(&connection.fetch_fleet().await?)?;
+    let (mut shown, unknown) = show().await?;
     if !watch {
-        return print_unescaped(&shown);
+        print_unescaped(&shown)?;
+        // An incomplete answer must not pass for an all-clear.
+        return unknown.map_or(Ok(0), |note| Err(CliError::Failed(note)));
     }
     let clear = if output == OutputFormat::Text && io::stdout().is_terminal() {
         "\x1b[H\x1b[2J"
@@ -80,7 +111,7 @@ pub async fn list_nodes(
         tokio::time::sleep(FLEET_WATCH_POLL_INTERVAL).await;
         // Keep going after errors: agents and etcd members restart during the very updates that are
         // being watched.
-        match connection.fetch_fleet().await.and_then(|snapshot| show(&snapshot)) {
+        match show().await.map(|(list, _)| list) {
             Ok(text) if text != shown => {
                 print_unescaped(&format!("{clear}{text}"))?;
                 shown = text;

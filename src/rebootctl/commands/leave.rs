@@ -11,7 +11,9 @@ use std::{path::Path, time::Duration};
 use lockkeeper_api::AGENT_BUS_NAME;
 use lockkeeper_config::{
     self as config,
-    settings::{LOCK_SELECTION_FILE, LOCK_SELECTION_SCHEMA, LockSelection, Settings, Strategy},
+    settings::{
+        LOCK_SELECTION_FILE, LOCK_SELECTION_SCHEMA, LockSelection, ReportTarget, Settings, Strategy,
+    },
 };
 use lockkeeper_core::{
     cycle::{
@@ -51,7 +53,9 @@ pub async fn run_leave_command(root: &Path) -> Result<u8, CliError> {
                 .to_owned(),
         ));
     }
-    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
+    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock)
+        && settings.report_target() == ReportTarget::None
+    {
         return print_text("this machine does not share a lock with other machines\n");
     }
     let id = node::read_own_node_id().map_err(|error| CliError::from_error(&error))?;
@@ -114,7 +118,7 @@ async fn remove_node_from_lock_store(
         (configured::lock_store_from_settings(settings, dir), settings.lock_groups());
     store.leave_queues(&groups, id, &state.nonce).await?;
     store.release_slots(&groups, id, &state.nonce, settings.lock.settle).await?;
-    store.deregister_node(id).await?;
+    configured::report_store_from_settings(settings).unwrap_or(store).deregister_node(id).await?;
     Ok(0)
 }
 

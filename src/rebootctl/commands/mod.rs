@@ -1,6 +1,7 @@
 //! Dispatches the parsed command line to the function that implements each subcommand.
 
 mod agent;
+mod audit;
 mod balancer;
 mod connection;
 mod doctor;
@@ -107,6 +108,8 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::Nodes { json, listing, target } => {
             fleet::list_nodes(OutputFormat::from_json_flag(json), listing, target).await
         }
+        CliCommand::Log(args) => audit::show_update_log(args).await,
+        CliCommand::Report { report, target } => audit::show_patch_report(report, target).await,
         CliCommand::Forecast { until, json, target } => {
             fleet::show_fleet_forecast(until, OutputFormat::from_json_flag(json), target).await
         }

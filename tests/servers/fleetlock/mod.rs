@@ -6,7 +6,9 @@
 mod clones;
 mod concurrency;
 mod config;
+mod documents;
 mod halt;
+mod monitoring;
 mod other_servers;
 mod program;
 mod protocol;

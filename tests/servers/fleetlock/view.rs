@@ -28,16 +28,16 @@ use super::{
     wire::{HttpResponse, PROTOCOL_HEADER, body, lock, request, send_once, unlock},
 };
 
-const VIEW_CONFIG: &str = "view.listen = \"127.0.0.1:0\"\n";
+pub(super) const VIEW_CONFIG: &str = "view.listen = \"127.0.0.1:0\"\n";
 const HOSTILE_TEXT: &str = "<b x='\"\\'>\n&../é";
 
 /// Writes `text` to a file, and returns the configuration line that sets `key` to that file's path.
-fn write_setting_file(dir: &Path, key: &str, text: &str) -> String {
+pub(super) fn write_setting_file(dir: &Path, key: &str, text: &str) -> String {
     fs::write(dir.join(key), text).unwrap();
     format!("{key} = \"{}\"\n", dir.join(key).display())
 }
 
-async fn get(hub: &RunningHub, path: &str) -> HttpResponse {
+pub(super) async fn get(hub: &RunningHub, path: &str) -> HttpResponse {
     send_once(&hub.2, &request("GET", path, "", "")).await
 }
 
@@ -56,7 +56,7 @@ fn record(name: &str) -> NodeRecord {
     }
 }
 
-fn promtool(args: &[&str], input: impl Into<Stdio>) {
+pub(super) fn promtool(args: &[&str], input: impl Into<Stdio>) {
     let output = Command::new("promtool")
         .args(args)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -92,12 +92,21 @@ async fn a_viewer_token_is_read_only() {
     assert_eq!((before.machines.len(), before.holders().len()), (1, 1));
 
     for viewer in ["Bearer token-of-a-viewer", "Basic eDp0b2tlbi1vZi1hLXZpZXdlcg=="] {
-        for path in ["/", "/metrics", "/machine?id=a"] {
+        for path in [
+            "/",
+            "/metrics",
+            "/machine?id=a",
+            "/machine.json?id=a",
+            "/machines.json",
+            "/problems.json",
+            "/report.csv",
+        ] {
             assert_eq!(status(&hub.2, "GET", path, viewer).await, 200);
             assert_eq!(status(&hub.2, "GET", path, "Bearer token-of-the-lock").await, 401);
             assert_eq!(get(&hub, path).await.status, 401);
         }
-        for path in ["/v1/pre-reboot", "/v1/steady-state", "/v1/group", "/v1/node"] {
+        for path in ["/v1/pre-reboot", "/v1/steady-state", "/v1/group", "/v1/node", "/v1/documents"]
+        {
             assert_eq!(status(&hub.1, "POST", path, viewer).await, 401);
             for (method, refusal) in [("GET", 404), ("POST", 405), ("PUT", 405), ("DELETE", 405)] {
                 assert_eq!(status(&hub.2, method, path, viewer).await, refusal);
@@ -153,9 +162,15 @@ async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
     {
         assert_eq!(get(&hub, path).await.status, status, "{path}");
     }
-    for text in
-        [get(&hub, "/metrics").await.body, metrics::render_machine_metrics(&record(HOSTILE_TEXT))]
-    {
+    for text in [
+        get(&hub, "/metrics").await.body,
+        metrics::render_machine_metrics(
+            "a",
+            &record(HOSTILE_TEXT),
+            jiff::Timestamp::UNIX_EPOCH,
+            None,
+        ),
+    ] {
         assert!(text.contains("<b x"), "{text}");
         fs::write(dir.path().join("metrics"), text).unwrap();
         promtool(&["check", "metrics"], File::open(dir.path().join("metrics")).unwrap());
@@ -163,7 +178,16 @@ async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
 }
 
 /// Accepts one HTTP request and responds with `status`. Returns the request line and the body.
-async fn receive(listener: &TcpListener, status: u16) -> (String, String) {
+pub(super) async fn receive(listener: &TcpListener, status: u16) -> (String, String) {
+    let (head, body) = receive_with_headers(listener, |_| status).await;
+    (head.lines().next().unwrap().to_owned(), body)
+}
+
+/// Accepts one HTTP request, and responds with the `status` for its body. Returns its head and body.
+pub(super) async fn receive_with_headers(
+    listener: &TcpListener,
+    status: impl Fn(&str) -> u16,
+) -> (String, String) {
     let (mut stream, _) = within("a request", listener.accept()).await.unwrap();
     let mut bytes = Vec::new();
     loop {
@@ -177,10 +201,12 @@ async fn receive(listener: &TcpListener, status: u16) -> (String, String) {
                 || head.lines().any(|line| line == format!("content-length: {}", body.len())))
         {
             stream
-                .write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n").as_bytes())
+                .write_all(
+                    format!("HTTP/1.1 {} X\r\ncontent-length: 0\r\n\r\n", status(body)).as_bytes(),
+                )
                 .await
                 .unwrap();
-            return (head.lines().next().unwrap().to_owned(), body.to_owned());
+            return (head.to_owned(), body.to_owned());
         }
     }
 }

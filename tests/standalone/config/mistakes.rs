@@ -729,3 +729,21 @@ fn incomplete_or_invalid_channels_are_rejected() {
         assert!(found.contains(expected), "{found}");
     }
 }
+
+#[test]
+fn mistakes_in_webhooks_and_reporting_are_named() {
+    let pager = "[[notify.webhooks]]\nname = \"pager\"\nurl_file = \"/etc/url\"\n";
+    for (text, expected) in [
+        (format!("{pager}{pager}"), "two entries with the same name"),
+        (format!("{pager}min_severity = \"urgent\""), "unknown severity \"urgent\""),
+        (format!("{pager}url = \"https://example.com\""), "unknown key"),
+        (pager.replace("/etc/url", ""), "is empty"),
+        (pager.replace("pager", "a b"), "is not a valid name"),
+        ("[[notify.webhooks]]\nname = \"pager\"".to_owned(), "url_file"),
+        ("fleet.report_to = \"hub\"".to_owned(), "needs fleet_lock.url"),
+        ("notify.proxy = \"proxy:3128\"".to_owned(), "http://proxy.example.com:3128"),
+    ] {
+        let errors = error_messages(&text);
+        assert!(errors.len() == 1 && errors[0].contains(expected), "{text}: {errors:?}");
+    }
+}

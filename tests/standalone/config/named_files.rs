@@ -19,7 +19,16 @@ fn root_with_file(config: &str, content: &str, mode: u32) -> TestRoot {
     let machine = TestRoot(tempfile::tempdir_in("/run").unwrap());
     fs::set_permissions(machine.0.path(), fs::Permissions::from_mode(0o755)).unwrap();
     let file = machine.path("file");
-    machine.write(ETC_CONFIG, config.replace('@', &format!("\"{}\"", file.display())));
+    let mut config = config.replace('@', &format!("\"{}\"", file.display()));
+    // A webhook's other files are used only if it has a URL.
+    if config.contains("webhook_") && !config.contains("webhook_url_file") {
+        machine.write("url", "http://127.0.0.1:1/hook\n");
+        config = format!(
+            "notify.webhook_url_file = {:?}\n{config}",
+            machine.path("url").to_str().unwrap()
+        );
+    }
+    machine.write(ETC_CONFIG, config);
     machine.write("file", content);
     fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
     machine
@@ -51,6 +60,7 @@ fn every_named_file_must_be_readable_and_usable() {
         ("", "notify.ping_url_file", url),
         ("", "notify.webhook_token_file", "secret\n"),
         ("", "notify.webhook_template_file", r#"{"text": "{{subject}}"}"#),
+        ("", "notify.webhook_headers_file", "X-Api-Key: secret\n"),
         ("", "notify.ca_file", &certificate),
         (probe, "ca_file", &certificate),
     ] {

@@ -16,7 +16,8 @@ use lockkeeper_core::{
         policy::Policy,
         resume::resume_from_stored_state,
         state::{
-            CycleStartDelay, FailureCause, Job, Phase, PhaseEffectStatus, PreparationTask, State,
+            CycleOutcome, CycleStartDelay, FailureCause, Job, LastCycle, Phase, PhaseEffectStatus,
+            PreparationTask, State,
         },
         step::step,
         verdict::{ConcernLevel, Verdict, VerdictCode},
@@ -157,7 +158,21 @@ fn idle_cases() -> Vec<VerdictCase> {
     security_kept_back.preparation.kept_back =
         vec![KeptBackPackage { why, security: true, ..kept_back_release_upgrade() }];
     security_kept_back.preparation.security_kept_back_since = Some(wall(NIGHT));
+    let mut denied_security = checked.clone();
+    let why = KeepBackReason::new(KeepBackCode::Denied, "packages.deny has it");
+    denied_security.preparation.kept_back =
+        vec![KeptBackPackage { why, security: true, ..kept_back_release_upgrade() }];
+    let mut just_rolled_back = State { denied: denied_plans(plan(0).id), ..checked.clone() };
+    just_rolled_back.last = Some(LastCycle {
+        ended: CycleOutcome::RolledBack,
+        at: wall(NIGHT),
+        plan: Some(plan(0).id),
+        accepted: None,
+        rehearsal: false,
+    });
     vec![
+        case("security-pending", "packages.deny", denied_security),
+        case("denied", "it broke", just_rolled_back),
         case("security-waits", "php7", security_kept_back),
         case("canary-waits", "base-files is kept back: no node of canary", behind),
         case("packages-broken", "lab-a", broken),
@@ -294,19 +309,15 @@ fn phase_cases() -> Vec<VerdictCase> {
         case("deciding", "reboot", Phase::Deciding { job: p() }),
         case("rebooting", "kernel", rebooting),
         case("restoring", "starting", Phase::Restoring { job: p() }),
-        case("verifying", "stays healthy", verifying(&[])),
+        case("verifying", "checking the machine", verifying(&[])),
         case("not-healthy", "web.service", verifying(&["web.service is failed"])),
         with_starting_unit(case("still-starting", "db.service", verifying(&[]))),
         case("confirming", "new state", Phase::Confirming { job: p() }),
-        case(
-            "returning",
-            "into service",
-            Phase::Returning { job: p(), ended: lockkeeper_core::cycle::state::CycleOutcome::Done },
-        ),
+        case("returning", "into service", Phase::Returning { job: p(), ended: CycleOutcome::Done }),
         case(
             "releasing",
             "releasing the slot",
-            Phase::Releasing { job: p(), ended: lockkeeper_core::cycle::state::CycleOutcome::Done },
+            Phase::Releasing { job: p(), ended: CycleOutcome::Done },
         ),
         case("undoing", "web.service", undoing),
         case("failed", "is being halted", failed(false)),
@@ -356,7 +367,7 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
                 at_boot: false,
                 ..Job::default()
             },
-            ended: lockkeeper_core::cycle::state::CycleOutcome::Done,
+            ended: CycleOutcome::Done,
         },
     );
     retrying.task = PhaseEffectStatus::Later {
@@ -425,7 +436,7 @@ fn manual_lists_exactly_the_existing_verdict_codes() {
 const ORDINARY_VERDICT_CODES: &str = "not-checked up-to-date rules-changed checking staging reboot-too-soon ready strategy-off \
                         window-closed window-too-short frozen spread queued probing leaving preflight draining \
                         recording applying deciding rebooting restoring verifying not-healthy still-starting \
-                        canary-waits confirming returning releasing undoing";
+                        canary-waits security-pending confirming returning releasing undoing";
 
 /// Returns the findings of `doctor` for an otherwise healthy machine whose agent reports
 /// `explanation`.

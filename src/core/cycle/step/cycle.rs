@@ -312,10 +312,7 @@ impl StateMachine<'_> {
     /// was attempted yet, and no reboot is outstanding. An unconfirmed image is rolled back even if
     /// the policy disables rollbacks.
     pub(super) fn can_roll_back(&self, job: &Job, cause: FailureCause) -> bool {
-        (self.policy.roll_back || job.is_system_image_update())
-            && job.plan.is_some()
-            && job.rollback_result.is_none()
-            && cause != FailureCause::Reboot
+        crate::cycle::gate::can_roll_back(self.policy, job, cause)
     }
 
     fn handle_rollback_outcome(&mut self, job: Job, attempts: u32, outcome: EffectOutcome) {

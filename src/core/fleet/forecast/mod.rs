@@ -22,6 +22,9 @@ use self::{
 use super::overview::Fleet;
 use crate::text;
 
+/// How far the forecast on the page and in a digest looks ahead.
+pub const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+
 /// The note on assumptions that accompanies every forecast.
 pub(crate) const FORECAST_ASSUMPTIONS: &str = "This forecast is based on what is staged now, each machine's windows, freezes and spread, the groups' slots, \
     queues and settle times, and how long earlier updates took. New updates, blockers and failures will change it. \

@@ -1,150 +1,215 @@
-//! Urgent notifications that cannot wait for the digest. Each problem is reported once, and
-//! problems of the same kind share one notification.
+//! The notifications that say when a [problem](crate::fleet::problems) opens and when it closes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
-use super::message::Notification;
+use super::message::{Notification, NotifiedProblem, ProblemStatus};
 use crate::{
-    cycle::state::SERVICE_STATUS_IN_SERVICE,
+    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     fleet::{
-        attention::{FleetTrouble, TroubleKind, find_fleet_troubles},
         overview::Fleet,
+        problems::{Problem, ProblemKind, Severity},
     },
-    lock::semaphore::GroupHalt,
-    text,
 };
 
-/// The problems that have already been notified and are still unresolved.
+/// The problems that have been notified as open, and not yet as closed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredReportedProblems")]
+pub(crate) struct ReportedProblems {
+    open: BTreeMap<String, ReportedProblem>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct ReportedProblem {
+    kind: ProblemKind,
+    severity: Severity,
+    /// The machines or the group, as the last subject named them.
+    names: String,
+    /// Hashes of the machines' ids, which are short enough for 10,000 of them to fit into etcd.
+    machines: BTreeSet<u32>,
+    /// Tells a new halt of the same group from the reported one.
+    halted_at: Option<Timestamp>,
+}
+
+/// The stored form, with the fields in which earlier versions kept four kinds of problem.
+#[derive(Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct ReportedTroubles {
-    /// Host names of the machines that were reported as overdue, by node id.
-    pub(super) missing: BTreeMap<String, String>,
-    /// The start time of each group's reported halt.
+struct StoredReportedProblems {
+    open: BTreeMap<String, ReportedProblem>,
+    missing: BTreeMap<String, String>,
     halts: BTreeMap<String, Timestamp>,
     unchecked: BTreeSet<String>,
-    /// Node ids of machines with a stalled maintainer script.
     stalled: BTreeSet<String>,
 }
 
-impl ReportedTroubles {
-    /// Returns the notifications that are due, and marks their problems as reported.
+impl From<StoredReportedProblems> for ReportedProblems {
+    fn from(stored: StoredReportedProblems) -> Self {
+        let StoredReportedProblems { mut open, missing, halts, unchecked, stalled } = stored;
+        let problem = |kind, names: &str, machines: BTreeSet<u32>| ReportedProblem {
+            kind,
+            severity: if kind == ProblemKind::NotBack {
+                Severity::Critical
+            } else {
+                Severity::Warning
+            },
+            names: names.to_owned(),
+            machines,
+            halted_at: None,
+        };
+        let late = missing.iter().map(|(node, name)| (ProblemKind::NotBack, node, name));
+        for (kind, node, name) in
+            late.chain(stalled.iter().map(|node| (ProblemKind::ScriptStalled, node, node)))
+        {
+            open.insert(
+                format!("{}/{node}", kind.code()),
+                problem(kind, name, [hash_node_id(node)].into()),
+            );
+        }
+        for (group, since) in halts {
+            let halt = problem(ProblemKind::Halted, &group, BTreeSet::new());
+            open.insert(
+                format!("halted/{group}"),
+                ReportedProblem { halted_at: Some(since), ..halt },
+            );
+        }
+        if !unchecked.is_empty() {
+            let names = crate::text::machine_count(unchecked.len());
+            let machines = unchecked.iter().map(|node| hash_node_id(node)).collect();
+            open.insert("unchecked".to_owned(), problem(ProblemKind::Unchecked, &names, machines));
+        }
+        Self { open }
+    }
+}
+
+fn hash_node_id(node: &str) -> u32 {
+    let digest = Sha256::digest(node);
+    u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
+}
+
+/// Returns the machines whose cycle, check or staging hides their other verdicts for the moment.
+fn find_busy_machines(fleet: &Fleet) -> BTreeSet<u32> {
+    let hiding = [VerdictCode::Checking.code(), VerdictCode::Staging.code()];
+    let busy = fleet.machines.iter().filter(|(_, machine)| {
+        machine.silent_secs.is_none()
+            && (!["", "steady"].contains(&&*machine.record.phase)
+                || hiding.contains(&machine.verdict()))
+    });
+    busy.map(|(id, _)| hash_node_id(id)).collect()
+}
+
+impl ReportedProblem {
+    fn new(problem: &Problem<'_>) -> Self {
+        let is_halt = problem.kind == ProblemKind::Halted;
+        let machines =
+            problem.machines.iter().filter(|one| !is_halt && one.severity > Severity::Info);
+        Self {
+            kind: problem.kind,
+            severity: problem.severity,
+            names: problem.names(),
+            machines: machines.map(|machine| hash_node_id(machine.id)).collect(),
+            halted_at: problem.since.filter(|_| is_halt),
+        }
+    }
+
+    /// Returns those of the problem's machines that may still have it, because they are `busy`.
+    fn undecided<'a>(&'a self, busy: &'a BTreeSet<u32>) -> impl Iterator<Item = &'a u32> {
+        self.machines.intersection(busy).filter(|_| !self.kind.is_outage())
+    }
+}
+
+impl ReportedProblems {
+    /// Returns the notifications that are due, and notes their problems as reported. A problem is
+    /// notified again when further machines get it.
     pub fn take_due_notifications(
         &mut self,
         fleet: &Fleet,
+        problems: &[Problem<'_>],
         now: Timestamp,
-        unchecked_after: Option<Duration>,
     ) -> Vec<Notification> {
-        let troubles = find_fleet_troubles(fleet, now, unchecked_after);
-        let of_kind =
-            |kind: TroubleKind| troubles.iter().filter(move |trouble| trouble.kind == kind);
-        let halts = fleet
-            .groups
-            .iter()
-            .filter_map(|(group, view)| Some((group.clone(), view.slots.halt.as_ref()?.since)));
-        let halts: BTreeMap<_, _> = halts.collect();
-
-        let overdue: Vec<_> = of_kind(TroubleKind::Overdue)
-            .filter(|late| !self.missing.contains_key(late.id))
-            .collect();
-        let halted: Vec<_> = of_kind(TroubleKind::Halted)
-            .filter(|group| self.halts.get(group.id) != halts.get(group.id))
-            .collect();
-        let known = |id: &str| self.unchecked.contains(id) || self.missing.contains_key(id);
-        let unchecked: Vec<_> =
-            of_kind(TroubleKind::Unchecked).filter(|machine| !known(machine.id)).collect();
-        let stalled: Vec<_> = of_kind(TroubleKind::ScriptStalled)
-            .filter(|machine| !self.stalled.contains(machine.id))
-            .collect();
-
-        let back = self.take_recovered_machines(fleet, now);
-        self.missing.extend(overdue.iter().map(|late| (late.id.to_owned(), late.name.to_owned())));
-        self.halts = halts;
-        self.unchecked =
-            of_kind(TroubleKind::Unchecked).map(|machine| machine.id.to_owned()).collect();
-        self.stalled =
-            of_kind(TroubleKind::ScriptStalled).map(|machine| machine.id.to_owned()).collect();
-        let each = [
-            ("not-back", overdue),
-            ("script-stalled", stalled),
-            ("halted", halted),
-            ("unchecked", unchecked),
-        ];
-        each.into_iter()
-            .filter_map(|(event, troubles)| build_trouble_notification(event, &troubles, now))
-            .chain(back)
-            .collect()
+        let (mut due, mut before) = (Vec::new(), std::mem::take(&mut self.open));
+        let busy = find_busy_machines(fleet);
+        for problem in problems {
+            let (mut current, known) = (ReportedProblem::new(problem), before.remove(&problem.id));
+            current.machines.extend(known.iter().flat_map(|known| known.undecided(&busy)));
+            if problem.severity == Severity::Info {
+                self.open.extend(known.map(|known| (problem.id.clone(), known)));
+                continue;
+            }
+            if known.is_none_or(|known| {
+                known.halted_at != current.halted_at || !current.machines.is_subset(&known.machines)
+            }) {
+                due.push(opening_notification(problem, now));
+            }
+            self.open.insert(problem.id.clone(), current);
+        }
+        for (id, reported) in before {
+            let is_decided = reported.undecided(&busy).next().is_none();
+            match closing_notification(fleet, &id, &reported, now).filter(|_| is_decided) {
+                Some(notification) => due.push(notification),
+                None => drop(self.open.insert(id, reported)),
+            }
+        }
+        due
     }
 
-    /// Removes the overdue machines that are back in service from `missing`, and returns a
-    /// notification about them. A machine does not count as back just because an administrator has
-    /// released its slot.
-    fn take_recovered_machines(&mut self, fleet: &Fleet, now: Timestamp) -> Option<Notification> {
-        let (holders, mut names, mut lines) = (fleet.holders(), Vec::new(), Vec::new());
-        let mut title = "Back";
-        self.missing.retain(|node, name| {
-            let status = match fleet.machines.get(node) {
-                _ if holders.contains_key(node.as_str()) => return true,
-                Some(machine) if machine.service() != SERVICE_STATUS_IN_SERVICE => return true,
-                Some(machine) => format!("in service again; {}", machine.status_line()),
-                None => {
-                    title = "No longer overdue";
-                    "its slot is free again; it publishes no status".to_owned()
-                }
-            };
-            lines.push(format!("{name}: {status}"));
-            names.push(name.clone());
-            false
-        });
-        let subject =
-            format!("{title}: {}", text::abbreviated_list(names.iter().map(String::as_str), 3));
-        (!names.is_empty()).then(|| Notification::new("back", now, &subject, lines))
+    /// Returns whether `node` has been notified as down or overdue, and not as back.
+    pub fn is_reported_away(&self, node: &str) -> bool {
+        [ProblemKind::Down, ProblemKind::NotBack]
+            .iter()
+            .any(|kind| self.open.contains_key(&format!("{}/{node}", kind.code())))
     }
 }
 
-fn build_trouble_notification(
-    event: &str,
-    troubles: &[&FleetTrouble<'_>],
+fn opening_notification(problem: &Problem<'_>, now: Timestamp) -> Notification {
+    let since = problem.since.map(|since| format!("Since {since}"));
+    let advice = format!("{}: {}", problem.advice, problem.command);
+    let lines = problem.describe().into_iter().chain(since).chain([advice]);
+    let about = NotifiedProblem {
+        id: problem.id.clone(),
+        severity: problem.severity,
+        status: ProblemStatus::Open,
+    };
+    Notification {
+        problem: Some(about),
+        ..Notification::new(problem.kind.code(), now, &problem.headline(), lines)
+    }
+}
+
+/// Returns `None` for a machine that is no longer listed as down or overdue, but is not back either:
+/// an administrator has released its slot, or it has taken another.
+fn closing_notification(
+    fleet: &Fleet,
+    id: &str,
+    reported: &ReportedProblem,
     now: Timestamp,
 ) -> Option<Notification> {
-    let names = text::abbreviated_list(troubles.iter().map(|trouble| trouble.name), 3);
-    let subject = format!("{}: {names}", troubles.first()?.kind.title());
-    let lines = troubles.iter().flat_map(|trouble| {
-        let advice = trouble.advice.as_ref().map(|(when, command)| format!("  {when}: {command}"));
-        std::iter::once(format!("{}: {}", trouble.name, trouble.text)).chain(advice)
-    });
-    Some(Notification::new(event, now, &subject, lines))
-}
-
-/// Returns the problems that should trigger the dead man's switch, one per line; empty if there are
-/// none. A halt by an administrator does not count.
-#[must_use]
-pub fn dead_mans_switch_alarm_text(
-    fleet: &Fleet,
-    now: Timestamp,
-    unchecked_after: Option<Duration>,
-) -> String {
-    let halt = |group: &str| fleet.groups.get(group)?.slots.halt.as_ref();
-    let urgent =
-        find_fleet_troubles(fleet, now, unchecked_after).into_iter().filter(
-            |trouble| match trouble.kind {
-                TroubleKind::Overdue | TroubleKind::ScriptStalled | TroubleKind::Unchecked => true,
-                TroubleKind::Halted => {
-                    !halt(trouble.id).is_some_and(GroupHalt::is_by_administrator)
-                }
-                TroubleKind::SecurityKeptBack | TroubleKind::Stuck | TroubleKind::NotReporting => {
-                    false
-                }
-            },
-        );
-    let lines = urgent.take(50).map(|trouble| {
-        format!("{}: {}", trouble.kind.title(), text::sanitize_and_truncate_line(trouble.name, 80))
-    });
-    lines.collect::<Vec<_>>().join("\n")
+    let ReportedProblem { kind, names, severity, .. } = reported;
+    let (event, subject, line) = match (kind, id.split_once('/')) {
+        (ProblemKind::Down | ProblemKind::NotBack, Some((_, node))) => {
+            let (title, status) = match fleet.machines.get(node) {
+                _ if fleet.holders().contains_key(node) => return None,
+                Some(machine) if machine.service() != SERVICE_STATUS_IN_SERVICE => return None,
+                Some(machine) => ("Back", format!("in service again; {}", machine.status_line())),
+                None => (
+                    "No longer overdue",
+                    "its slot is free again; it publishes no status".to_owned(),
+                ),
+            };
+            ("back", format!("{title}: {names}"), format!("{names}: {status}"))
+        }
+        (ProblemKind::Halted, _) => {
+            ("resolved", format!("Resumed: {names}"), "The group is no longer halted.".to_owned())
+        }
+        _ => (
+            "resolved",
+            format!("Resolved: {}: {names}", kind.title()),
+            "No machine has this problem any more.".to_owned(),
+        ),
+    };
+    let about =
+        NotifiedProblem { id: id.to_owned(), severity: *severity, status: ProblemStatus::Closed };
+    Some(Notification { problem: Some(about), ..Notification::new(event, now, &subject, [line]) })
 }

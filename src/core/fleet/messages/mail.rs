@@ -5,7 +5,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use super::message::Notification;
 use crate::text;
 
-/// Returns whether `text` is safe to use in a `RollBackTo` or `From` header, such as `root`,
+/// Returns whether `text` is safe to use in a `To` or `From` header, such as `root`,
 /// `ops@example.com` or `Ops <ops@example.com>`.
 #[must_use]
 pub fn is_safe_mail_address(text: &str) -> bool {
@@ -17,9 +17,14 @@ pub fn is_safe_mail_address(text: &str) -> bool {
 }
 
 /// Formats `message` as a mail with headers. If `from` is `None`, sendmail fills in the sender.
+/// Otherwise the first line has the envelope sender, which `lockkeeper-mail@.service` passes on.
 #[must_use]
 pub fn format_mail(message: &Notification, to: &[String], from: Option<&str>) -> String {
-    let from = from.map(|from| format!("From: {from}\n")).unwrap_or_default();
+    let from = from.map(|from| {
+        let address = from.rsplit_once('<').map_or(from, |(_, address)| address);
+        format!("Return-Path: {}\nFrom: {from}\n", address.trim_matches([' ', '>']))
+    });
+    let from = from.unwrap_or_default();
     format!(
         "{from}To: {}\nSubject: [lockkeeper] {}\nAuto-Submitted: auto-generated\nMIME-Version: 1.0\n\
          Content-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\n{}\n",

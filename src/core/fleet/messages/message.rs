@@ -3,16 +3,16 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::text;
+use crate::{fleet::problems::Severity, text};
 
 /// Maximum number of lines in a notification's body.
-const MAX_NOTIFICATION_BODY_LINES: usize = 50;
+const MAX_NOTIFICATION_BODY_LINES: usize = 80;
 
 /// A plain-text notification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notification {
-    /// The event type: `not-back`, `script-stalled`, `halted`, `back`, `unchecked`, `digest`,
-    /// `backlog` or `test`.
+    /// The kind of a problem that has opened; `back` or `resolved` for one that has closed; or
+    /// `digest`, `backlog` or `test`.
     pub event: String,
     /// When the notification was created.
     pub at: Timestamp,
@@ -20,6 +20,26 @@ pub struct Notification {
     pub subject: String,
     /// The lines of the notification's body.
     pub lines: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<NotifiedProblem>,
+    /// How often the receiver has refused this notification.
+    #[serde(default)]
+    pub refusals: u8,
+}
+
+/// The problem that a notification opens or closes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotifiedProblem {
+    pub id: String,
+    pub severity: Severity,
+    pub status: ProblemStatus,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProblemStatus {
+    Open,
+    Closed,
 }
 
 impl Notification {
@@ -45,7 +65,18 @@ impl Notification {
             at,
             subject: text::sanitize_and_truncate_line(subject, 200),
             lines,
+            problem: None,
+            refusals: 0,
         }
+    }
+
+    /// Cuts the body down to the start of its first line.
+    pub(super) fn shorten(&mut self) {
+        let first = self.lines.first().map(|line| text::truncate_with_ellipsis(line, 160));
+        self.lines = first
+            .into_iter()
+            .chain(["(shortened, because the full text was refused)".to_owned()])
+            .collect();
     }
 
     /// Creates the test notification that `rebootctl notify --test` sends.
@@ -59,13 +90,26 @@ impl Notification {
         )
     }
 
-    /// Returns the notification's severity: `critical`, `warning` or `info`.
+    /// Returns the notification's severity. The end of a problem is only information.
     #[must_use]
-    pub fn severity(&self) -> &'static str {
-        match self.event.as_str() {
-            "not-back" => "critical",
-            "halted" | "unchecked" | "backlog" => "warning",
-            _ => "info",
+    pub fn severity(&self) -> Severity {
+        if self.is_closing() { Severity::Info } else { self.problem_severity() }
+    }
+
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.problem.as_ref().is_some_and(|problem| problem.status == ProblemStatus::Closed)
+    }
+
+    /// Returns the severity that selects the receivers, so that whoever hears of a problem also
+    /// hears of its end.
+    pub(super) fn problem_severity(&self) -> Severity {
+        match (&self.problem, self.event.as_str()) {
+            (Some(problem), _) => problem.severity,
+            // An earlier version may have queued the notification.
+            (None, "not-back") => Severity::Critical,
+            (None, "halted" | "unchecked" | "backlog") => Severity::Warning,
+            (None, _) => Severity::Info,
         }
     }
 
@@ -73,6 +117,7 @@ impl Notification {
     /// duplicates.
     #[must_use]
     pub fn deduplication_id(&self) -> String {
-        format!("{}-{}", self.event, self.at.as_millisecond())
+        let problem = self.problem.as_ref().map(|problem| format!("-{}", problem.id));
+        format!("{}-{}{}", self.event, self.at.as_millisecond(), problem.unwrap_or_default())
     }
 }

@@ -6,10 +6,11 @@
 use serde_json::Value;
 
 use super::message::Notification;
-use crate::text::truncate_with_ellipsis;
+use crate::{fleet::problems::Severity, text::truncate_with_ellipsis};
 
 /// The generic webhook template, for programs that process notifications.
 pub const JSON_WEBHOOK_TEMPLATE: &str = r#"{"schema": 1, "id": "{{id}}", "event": "{{event}}", "severity": "{{severity}}",
+    "problem_id": "{{problem_id}}", "status": "{{status}}",
     "at": "{{at}}", "subject": "{{subject}}", "body": "{{body}}", "text": "{{chat}}"}"#;
 /// The template for Slack's incoming webhooks.
 pub const SLACK_WEBHOOK_TEMPLATE: &str =
@@ -27,7 +28,8 @@ pub const TEAMS_WEBHOOK_TEMPLATE: &str = r#"{"type": "message", "attachments": [
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "weight": "Bolder", "text": "{{subject}}"}]},
         {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": "{{body}}"}]}]}}]}"#;
 /// The template for ntfy, which must be posted to the server's root URL.
-pub const NTFY_WEBHOOK_TEMPLATE: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "message": "{{body}}", "tags": ["{{severity}}"]}"#;
+pub const NTFY_WEBHOOK_TEMPLATE: &str = r#"{"topic": "{{topic}}", "title": "{{subject}}", "message": "{{body}}",
+    "priority": "{{priority}}", "tags": ["{{severity}}"]}"#;
 
 /// Size limits for the text of a webhook: ntfy accepts 4096 bytes, Discord 2000 characters.
 const MAX_WEBHOOK_BODY_BYTES: usize = 3500;
@@ -50,26 +52,52 @@ pub enum WebhookTemplateError {
     },
 }
 
-/// Renders the webhook body for `message`. `topic` is the last path segment of the webhook's URL.
-/// Fails if the template is not JSON or has an invalid placeholder.
+/// Renders the webhook body for `message`. `link` ends the text even if that is cut, and may be empty.
+/// `topic` is the last path segment of the webhook's URL. Fails if the template is not JSON or has an invalid placeholder.
 pub fn render_webhook_body(
     template: &str,
     message: &Notification,
+    link: &str,
     topic: &str,
 ) -> Result<String, WebhookTemplateError> {
     let mut document: Value = serde_json::from_str(template)?;
-    let body = truncate_with_ellipsis(&message.lines.join("\n"), MAX_WEBHOOK_BODY_BYTES);
+    let link = if link.is_empty() { String::new() } else { format!("\n{link}") };
+    let cut = |text: &str, limit: usize| {
+        truncate_with_ellipsis(text, limit.saturating_sub(link.len()).max(200))
+    };
+    let lines = message.lines.join("\n");
+    let body = cut(&lines, MAX_WEBHOOK_BODY_BYTES) + &link;
     let full_text = format!("{}\n{body}", message.subject);
     // A code block keeps Markdown and @mentions inert, but not <!channel> and <url|label>.
-    let inert = full_text.replace('`', "ˋ").replace('<', "‹");
+    let inert = format!("{}\n{lines}", message.subject).replace('`', "ˋ").replace('<', "‹");
+    let (status, action) = match message.problem {
+        None => ("", "trigger"),
+        Some(_) if message.is_closing() => ("closed", "resolve"),
+        Some(_) => ("open", "trigger"),
+    };
+    let priority = match message.severity() {
+        Severity::Critical => "5",
+        Severity::Warning => "4",
+        Severity::Info => "3",
+    };
     let values = [
         ("id", message.deduplication_id()),
         ("event", message.event.clone()),
-        ("severity", message.severity().to_owned()),
+        ("severity", message.severity().name().to_owned()),
+        ("priority", priority.to_owned()),
+        (
+            "problem_id",
+            message
+                .problem
+                .as_ref()
+                .map_or_else(|| message.deduplication_id(), |problem| problem.id.clone()),
+        ),
+        ("status", status.to_owned()),
+        ("action", action.to_owned()),
         ("at", message.at.to_string()),
         ("subject", message.subject.clone()),
         ("body", body),
-        ("chat", format!("```\n{}\n```", truncate_with_ellipsis(&inert, MAX_CHAT_MESSAGE_BYTES))),
+        ("chat", format!("```\n{}\n```{link}", cut(&inert, MAX_CHAT_MESSAGE_BYTES))),
         ("slack", full_text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")),
         ("topic", topic.to_owned()),
     ];
@@ -100,7 +128,9 @@ fn fill_webhook_placeholders(
                 };
                 filled.extend([value.as_str(), rest]);
             }
-            *text = filled;
+            // ntfy wants a number.
+            let number = filled.parse::<u8>().ok().filter(|_| text == "{{priority}}");
+            *document = number.map_or(Value::String(filled), Value::from);
             Ok(())
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),

@@ -6,16 +6,18 @@ use lockkeeper_config::notify::WebhookFormat;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     fleet::{
-        attention::DAY,
+        forecast::DAY,
         messages::{
-            alerts::dead_mans_switch_alarm_text,
-            digest::DigestSchedule,
+            digest::{DigestCycles, DigestSchedule},
             mail::format_mail,
             message::Notification,
-            outbox::{NotificationOutbox, NotificationPolicy, NotifyTransport},
+            outbox::{
+                DeliveryFault, Destination, NotificationOutbox, NotificationPolicy, NotifyTransport,
+            },
             webhook,
         },
         overview::Fleet,
+        problems::Severity,
         record::FinishedCycle,
     },
     migrate::unattended::translate_unattended_options,
@@ -29,30 +31,136 @@ const ALERTS_ONLY: NotificationPolicy =
     NotificationPolicy { unchecked_after: Some(DAY), digest: None };
 const NO_SUBJECTS: [&str; 0] = [];
 
-/// Returns the subjects of the mails that are delivered `hours` after noon. The outbox is
-/// serialized and reloaded first, as in a restart of the sender. Webhook notifications are never
-/// delivered.
+fn mail() -> Destination {
+    Destination::only(NotifyTransport::Mail)
+}
+
+/// Receives only critical problems, and accepts nothing.
+fn pager() -> Destination {
+    Destination {
+        transport: NotifyTransport::Webhook,
+        name: Some("pager".into()),
+        min_severity: Severity::Critical,
+    }
+}
+
+/// Returns the mails that are delivered `hours` after noon. The outbox is serialized and reloaded
+/// first, as in a restart of the sender. Webhook notifications are never delivered.
+fn delivered(
+    outbox: &mut NotificationOutbox,
+    fleet: &Fleet,
+    policy: NotificationPolicy,
+    hours: i64,
+) -> Vec<Notification> {
+    *outbox = serde_json::from_str(&serde_json::to_string(outbox).unwrap()).unwrap();
+    let (destinations, now) =
+        ([mail(), Destination::only(NotifyTransport::Webhook), pager()], wall(NOON + hours * 3600));
+    outbox.queue_problems(fleet, policy, &destinations, now);
+    if let Some(since) = outbox.digest_due_since(policy, now, &TimeZone::UTC) {
+        outbox.queue_digest(fleet, &DigestCycles::new(fleet, since, now), policy, &destinations);
+    }
+    let mails: Vec<_> = outbox.queued(&mail()).cloned().collect();
+    for _ in &mails {
+        outbox.mark_delivered(&mail(), 0);
+    }
+    mails
+}
+
 fn delivered_subjects(
     outbox: &mut NotificationOutbox,
     fleet: &Fleet,
     policy: NotificationPolicy,
     hours: i64,
 ) -> Vec<String> {
-    *outbox = serde_json::from_str(&serde_json::to_string(outbox).unwrap()).unwrap();
-    outbox.queue_due_notifications(
-        fleet,
-        policy,
-        &[NotifyTransport::Mail, NotifyTransport::Webhook],
-        wall(NOON + hours * 3600),
-        &TimeZone::UTC,
+    delivered(outbox, fleet, policy, hours).into_iter().map(|mail| mail.subject).collect()
+}
+
+fn json_body(message: &Notification) -> Value {
+    let body = webhook::render_webhook_body(WebhookFormat::Json.template(), message, "", "");
+    serde_json::from_str(&body.unwrap()).unwrap()
+}
+
+#[test]
+fn a_problem_opens_and_closes_under_one_id_at_each_receiver_that_wants_it() {
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
+    add_machine(fleet, "a", |report| report.failed_since = Some(wall(NOON)));
+    web_group(fleet).slots.halt = Some(halt("a", NOON));
+    let mut all = delivered(outbox, fleet, ALERTS_ONLY, 0);
+    web_group(fleet).slots.halt = None;
+    all.extend(delivered(outbox, fleet, ALERTS_ONLY, 1));
+    assert_eq!(outbox.alarm(), "Down after a failure: a", "a resume repairs nothing");
+    add_machine(fleet, "a", |_| ());
+    all.extend(delivered(outbox, fleet, ALERTS_ONLY, 2));
+    let fields = |message| {
+        ["problem_id", "status", "severity", "subject"]
+            .map(|field| json_body(message)[field].as_str().unwrap().to_owned())
+    };
+    assert_eq!(
+        all.iter().map(fields).collect::<Vec<_>>(),
+        [
+            ["down/a", "open", "critical", "Down after a failure: a"],
+            ["halted/web", "open", "warning", "Halted: web, by a"],
+            ["halted/web", "closed", "info", "Resumed: web, by a"],
+            ["down/a", "closed", "info", "Back: a"],
+        ]
     );
-    std::iter::from_fn(|| {
-        outbox
-            .next_notification(NotifyTransport::Mail)
-            .map(|message| message.subject.clone())
-            .inspect(|_| outbox.mark_delivered(NotifyTransport::Mail))
-    })
-    .collect()
+    assert_eq!(
+        outbox.queued(&pager()).map(|message| &*message.event).collect::<Vec<_>>(),
+        ["down", "back"]
+    );
+    let ids: std::collections::BTreeSet<_> =
+        all.iter().map(Notification::deduplication_id).collect();
+    assert_eq!((ids.len(), outbox.alarm()), (4, ""));
+}
+
+#[test]
+fn problems_that_an_earlier_version_has_reported_are_not_repeated() {
+    let stored = serde_json::json!({"schema": 1, "reported": {
+        "missing": {"a": "a"}, "halts": {"web": wall(NOON)}, "unchecked": ["b"], "stalled": [],
+    }});
+    let (fleet, outbox) = (&mut Fleet::default(), &mut serde_json::from_value(stored).unwrap());
+    add_machine(fleet, "b", |_| ());
+    web_group(fleet).slots.holders.push(holder("a", true));
+    web_group(fleet).slots.halt = Some(halt("a", NOON));
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 30), NO_SUBJECTS);
+    web_group(fleet).slots.holders.clear();
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 31), ["No longer overdue: a"]);
+}
+
+#[test]
+fn a_refused_opening_is_not_delivered_after_its_closing() {
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
+    web_group(fleet).slots.holders.push(holder("a", true));
+    delivered(outbox, fleet, ALERTS_ONLY, 0);
+    outbox.mark_failed(&pager(), 0, (DeliveryFault::BadContent, "400".into()), wall(NOON));
+    assert!(outbox.queued(&pager()).next().unwrap().lines[1].contains("shortened"));
+    assert!(outbox.delivery_problems()[0].contains("webhook pager"));
+    fleet.groups.clear();
+    delivered(outbox, fleet, ALERTS_ONLY, 1);
+    outbox.mark_delivered(&pager(), 1);
+    assert_eq!((outbox.queued(&pager()).count(), outbox.delivery_problems().len()), (0, 0));
+}
+
+#[test]
+fn the_link_survives_a_cut_and_mail_has_an_envelope_sender() {
+    let message = Notification::new("halted", wall(NOON), "s", vec!["x".repeat(400); 40]);
+    let body = |format: WebhookFormat| -> Value {
+        serde_json::from_str(
+            &webhook::render_webhook_body(format.template(), &message, "https://hub/", "ops")
+                .unwrap(),
+        )
+        .unwrap()
+    };
+    let (ntfy, discord) = (body(WebhookFormat::Ntfy), body(WebhookFormat::Discord));
+    assert_eq!(ntfy["priority"], 4);
+    for text in [&ntfy["message"], &discord["content"]] {
+        assert!(text.as_str().unwrap().ends_with("\nhttps://hub/"), "{text}");
+    }
+    let mail = format_mail(&message, &["root".into()], Some("Ops <ops@example.com>"));
+    assert!(
+        mail.starts_with("Return-Path: ops@example.com\nFrom: Ops <ops@example.com>\n"),
+        "{mail}"
+    );
 }
 
 #[test]
@@ -65,7 +173,7 @@ fn stalled_script_is_reported_once_even_if_the_machine_is_not_overdue() {
     web_group(fleet).slots.holders.push(holder("a", false));
     assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 0), ["Script stalled: a"]);
     assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 1), NO_SUBJECTS);
-    assert_eq!(dead_mans_switch_alarm_text(fleet, wall(NOON), None), "Script stalled: a");
+    assert_eq!(outbox.alarm(), "Script stalled: a");
 }
 
 #[test]
@@ -77,11 +185,35 @@ fn lost_machine_is_reported_once_and_unlocking_does_not_count_as_recovery() {
         fleet.groups.entry(group.into()).or_default().slots.holders.push(holder("a", true));
     }
     assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 0), ["Not back: a"]);
-    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 100), NO_SUBJECTS);
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 1), NO_SUBJECTS);
     fleet.groups.clear();
-    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 101), NO_SUBJECTS);
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 2), NO_SUBJECTS);
     add_machine(fleet, "a", |_| ());
-    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 102), ["Back: a"]);
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 3), ["Back: a"]);
+}
+
+#[test]
+fn neither_a_cycle_nor_a_short_silence_repeats_a_notification() {
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
+    let set_verdict = |fleet: &mut Fleet, code: &str| {
+        add_machine(fleet, "a", |report| report.verdict = code.into());
+    };
+    set_verdict(fleet, "no-room");
+    for (name, silent_secs) in [("b", Some(3600)), ("c", None)] {
+        add_machine(fleet, name, |_| ());
+        fleet.machines.get_mut(name).unwrap().silent_secs = silent_secs;
+    }
+    assert_eq!(
+        delivered_subjects(outbox, fleet, ALERTS_ONLY, 0),
+        ["Blocked: a", "Not reporting: b"]
+    );
+    fleet.machines.get_mut("c").unwrap().silent_secs = Some(60);
+    for code in ["checking", "no-room"] {
+        set_verdict(fleet, code);
+        assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 1), NO_SUBJECTS, "{code}");
+    }
+    set_verdict(fleet, "up-to-date");
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 2), ["Resolved: Blocked: a"]);
 }
 
 #[test]
@@ -91,20 +223,23 @@ fn each_cause_sends_one_notification_and_a_backlog_is_merged() {
         add_machine(fleet, &format!("w{n}"), |_| ());
     }
     assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 23), NO_SUBJECTS);
-    assert_eq!(
-        delivered_subjects(outbox, fleet, ALERTS_ONLY, 25),
-        ["No successful check: w10, w11, w12 and 37 more"]
+    let [unchecked] = &delivered(outbox, fleet, ALERTS_ONLY, 25)[..] else { panic!() };
+    assert_eq!(unchecked.subject, "No successful check: w10, w11, w12 and 37 more");
+    assert!(
+        unchecked.lines[0].ends_with("w17 and 32 more: its sentence") && unchecked.lines.len() == 3,
+        "{unchecked:?}"
     );
-    for n in 0..20 {
+    for n in 0..210 {
         web_group(fleet).slots.halt = Some(halt("w10", NOON + n));
-        assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 26), ["Halted: web"]);
+        assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 26), ["Halted: web, by w10"]);
         assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 26), NO_SUBJECTS);
     }
-    let backlog = outbox.next_notification(NotifyTransport::Webhook).unwrap();
-    assert_eq!((backlog.event.as_str(), backlog.lines.len()), ("backlog", 21 - 9));
-    assert_eq!(dead_mans_switch_alarm_text(fleet, wall(NOON), None), "Halted: web");
+    let backlog = outbox.queued(&Destination::only(NotifyTransport::Webhook)).next().unwrap();
+    assert_eq!((backlog.event.as_str(), backlog.lines.len()), ("backlog", 211 - 199));
+    assert!(outbox.alarm().starts_with("Halted: web, by w10\n"));
     web_group(fleet).slots.halt = Some(halt("an admin on w10", NOON));
-    assert_eq!(dead_mans_switch_alarm_text(fleet, wall(NOON), None), "");
+    delivered(outbox, fleet, ALERTS_ONLY, 27);
+    assert!(!outbox.alarm().contains("Halted"));
 }
 
 #[test]
@@ -152,7 +287,7 @@ fn untrusted_names_are_escaped_for_every_transport() {
     assert!(text.lines().all(|line| line.len() < 998));
     let field = |format: WebhookFormat, pointer: &str| {
         let body: Value = serde_json::from_str(
-            &webhook::render_webhook_body(format.template(), &message, "ops").unwrap(),
+            &webhook::render_webhook_body(format.template(), &message, "", "ops").unwrap(),
         )
         .unwrap();
         body.pointer(pointer).unwrap().as_str().unwrap().to_owned()
@@ -178,7 +313,7 @@ fn untrusted_names_are_escaped_for_every_transport() {
         (r#"["{{body"]"#, "without }}"),
     ] {
         assert!(
-            webhook::render_webhook_body(template, &message, "")
+            webhook::render_webhook_body(template, &message, "", "")
                 .unwrap_err()
                 .to_string()
                 .contains(expected)

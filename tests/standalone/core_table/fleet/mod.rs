@@ -1,7 +1,10 @@
-//! Tests the fleet overview: node records, duplicate machine ids, forecasts and notifications.
+//! Tests the fleet overview: node records, duplicate machine ids, forecasts, problems, notifications
+//! and the update log.
 
 mod builders;
 mod duplicates;
 mod forecast;
 mod messages;
+mod problems;
 mod record;
+mod update_log;

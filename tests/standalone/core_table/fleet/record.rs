@@ -1,16 +1,14 @@
-//! Tests the node record that a machine publishes, and which conditions need an administrator's
-//! attention.
+//! Tests the node record that a machine publishes.
 
 use lockkeeper_core::{
     cycle::{
         explain::explain_agent_state,
         policy::Policy,
         state::{CycleOutcome, LastCycle, Phase, State},
-        verdict::{Verdict, VerdictCode},
     },
     fleet::{
-        attention::{DAY, TroubleKind, find_fleet_troubles},
         describe::{NodeRecordInputs, build_node_record},
+        documents::DocumentRefs,
         metrics,
         overview::{Fleet, FleetMachine},
         record::{NodeRecord, NodeTimings, RelayedRecord, SoftwareVersions},
@@ -21,13 +19,13 @@ use support::builders::{
     NOON, idle_state, job, nightly_schedule, now, policy, staged_state, wall, with_running_effect,
 };
 
-use super::builders::{add_machine, holder, web_group};
+use super::builders::add_machine;
 
-fn record_at(state: &State, timeline: &mut CycleTimingHistory, secs: i64) -> NodeRecord {
+pub(super) fn record_at(state: &State, timeline: &mut CycleTimingHistory, secs: i64) -> NodeRecord {
     let (policy, at) =
         (&Policy { schedule: nightly_schedule(), ..policy("a") }, now(NOON + secs, 0));
-    *timeline = timeline.updated_for_agent_state(state, policy, at.wall);
     let explanation = &explain_agent_state(state, policy, at);
+    *timeline = timeline.updated_for_agent_state(state, policy, explanation, at.wall);
     build_node_record(
         &NodeRecordInputs {
             state,
@@ -38,6 +36,9 @@ fn record_at(state: &State, timeline: &mut CycleTimingHistory, secs: i64) -> Nod
             groups: &[],
             versions: &SoftwareVersions::default(),
             pace: NodeTimings::default(),
+            security: None,
+            security_limit: std::time::Duration::ZERO,
+            documents: &DocumentRefs::default(),
         },
         at,
     )
@@ -49,7 +50,7 @@ fn node_record_is_stable_while_waiting_and_then_reports_the_cycle_duration() {
     state.staged.as_mut().unwrap().plan.packages[0].origin = "Debian-Security:12".into();
     let first = record_at(&state, timeline, 0);
     assert_eq!(first, record_at(&state, timeline, 3600));
-    let text = metrics::render_machine_metrics(&first);
+    let text = metrics::render_machine_metrics("a", &first, wall(NOON), None);
     for line in [
         "verdict{code=\"window-closed\"} 1",
         "staged_security_packages 1",
@@ -98,39 +99,4 @@ fn old_and_unreporting_agents_never_count_as_up_to_date() {
     };
     assert_eq!(FleetMachine::from_relayed(&relayed, wall(NOON + 6000)).verdict(), "up-to-date");
     assert_eq!(FleetMachine::from_relayed(&relayed, wall(NOON + 6100)).verdict(), "not-heard");
-}
-
-#[test]
-fn only_conditions_that_need_an_admin_count_as_trouble() {
-    let (fleet, long_ago) = (&mut Fleet::default(), Some(wall(NOON - 90_000)));
-    add_machine(fleet, "stale", |r| r.last_check = long_ago);
-    add_machine(fleet, "never", |r| (r.last_check, r.known_since) = (None, long_ago));
-    add_machine(fleet, "new", |r| (r.last_check, r.known_since) = (None, Some(wall(NOON))));
-    add_machine(fleet, "weekly", |r| (r.last_check, r.timings.check) = (long_ago, 7 * 86_400));
-    add_machine(fleet, "source", |r| r.source_broken_since = long_ago);
-    add_machine(fleet, "outage", |r| r.source_broken_since = Some(wall(NOON - 60)));
-    add_machine(fleet, "held", |r| {
-        r.other_verdicts.push(Verdict::new(VerdictCode::SecurityWaits, "openssl is held"));
-    });
-    add_machine(fleet, "full", |r| r.verdict = "no-room".into());
-    for name in ["silent", "rebooting"] {
-        add_machine(fleet, name, |_| ());
-        fleet.machines.get_mut(name).unwrap().silent_secs = Some(60);
-    }
-    web_group(fleet).slots.holders.push(holder("rebooting", false));
-    let found: Vec<_> = find_fleet_troubles(fleet, wall(NOON), Some(DAY))
-        .iter()
-        .map(|trouble| (trouble.kind, trouble.name))
-        .collect();
-    assert_eq!(
-        found,
-        [
-            (TroubleKind::Unchecked, "never"),
-            (TroubleKind::Unchecked, "source"),
-            (TroubleKind::Unchecked, "stale"),
-            (TroubleKind::SecurityKeptBack, "held"),
-            (TroubleKind::Stuck, "full"),
-            (TroubleKind::NotReporting, "silent")
-        ]
-    );
 }

@@ -1,0 +1,86 @@
+//! The update check: gathers what canaries and the channel allow, and asks the executor for a plan.
+
+use std::time::Duration;
+
+use lockkeeper_api::{JsonOrEmpty, executor::UpdateCheckReport};
+use lockkeeper_core::{cycle::event::EffectOutcome, error::format_error_chain};
+use lockkeeper_host::layout;
+use tracing::warn;
+
+use super::{
+    channel, container_images,
+    context::{EffectContext, EffectResult, LastUpdateResult},
+    error::EffectError,
+    staging::StagingContents,
+};
+use crate::{
+    canary,
+    executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response},
+    history::PackageNews,
+    input::DriverInput,
+};
+
+/// Timeout for an update check, long enough to download all package lists from a slow mirror.
+const UPDATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
+
+pub(super) async fn check_for_updates(
+    context: EffectContext,
+    last: LastUpdateResult,
+    staged: Option<StagingContents>,
+) -> EffectResult {
+    if let Err(why) = context.scan_unfinished_packages().await {
+        warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
+    }
+    context.send_installed_packages().await;
+    if let Some(metered) = context.defer_download_if_metered().await {
+        return Ok(metered);
+    }
+    context.publish_canary_versions_or_log(last).await;
+    let (soaked, no_canary_verdict) =
+        canary::load_soaked_versions(&context.store, &context.canary, &context.state_dir)
+            .await?
+            .unzip();
+    let verified = JsonOrEmpty::new(soaked.as_ref())?;
+    let executor = context.executor_proxy().await?;
+    let (paced, fetch_error) = match channel::fetch_channel_if_followed(&context, &executor).await {
+        Ok(paced) => (paced, None),
+        Err(why) => (None, Some(why)),
+    };
+    let paced = JsonOrEmpty::new(paced.as_ref())?;
+    let response =
+        match call_with_timeout(UPDATE_CHECK_TIMEOUT, executor.check_for_updates(verified, paced))
+            .await
+        {
+            Ok(response) => response,
+            Err(error) => return Err(update_check_error(error, fetch_error)),
+        };
+    let UpdateCheckReport { plan, kept_back, reboot, choice, stale, release, notes } =
+        parse_executor_response(&response)?;
+    context.send_package_news(PackageNews::Available(plan.clone(), kept_back.clone()));
+    if let Some(staged) = staged {
+        staged.send_cves(&context, &executor).await;
+    }
+    context.send_stale_process_report(stale);
+    let _ = context.inputs.send(DriverInput::CheckNotes(
+        notes.into_iter().chain(no_canary_verdict.flatten()).collect(),
+    ));
+    context.omaha.report_channel_check(context.channel.as_ref(), release.as_ref());
+    let again = channel::send_channel_report_to_driver(&context, release, fetch_error.as_ref());
+    container_images::start_container_pull(&context, executor);
+    Ok(EffectOutcome::Checked { plan, kept_back, reboot, choice, again })
+}
+
+/// Builds the error for a failed update check. `fetch_error` is set if fetching the release channel
+/// had already failed before the check.
+fn update_check_error(error: ExecutorCallError, fetch_error: Option<EffectError>) -> EffectError {
+    let error = layout::detect_state_dir_symlink()
+        .map_or(EffectError::Call(error), EffectError::StateIsLink);
+    match fetch_error {
+        // Report the fetch error first: the executor only failed because the fetched files are
+        // missing.
+        Some(cause) if !format_error_chain(&error).contains(&format_error_chain(&cause)) => {
+            EffectError::ChannelNotFetched { cause: Box::new(cause), then: Box::new(error) }
+        }
+        Some(_) | None => error,
+    }
+}

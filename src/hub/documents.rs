@@ -1,0 +1,62 @@
+//! Our extensions to the FleetLock protocol through which agents publish and read the
+//! [documents](lockkeeper_core::fleet::documents) that node records refer to.
+
+use hyper::StatusCode;
+use lockkeeper_core::fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, MAX_DOCUMENT_BYTES};
+use lockkeeper_lock::{LockStoreError, fleetlock::wire::DocumentsRequest};
+
+use super::{
+    handler::{FleetLockRequestHandler, store_error_response},
+    records::refuse_unless_authenticated,
+    response::HubResponse,
+    secrets::ListenerSecrets,
+};
+
+fn invalid_body(why: impl Into<String>) -> HubResponse {
+    HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why.into())
+}
+
+impl FleetLockRequestHandler {
+    pub(super) async fn handle_documents_request(
+        &self,
+        body: &[u8],
+        secrets: &ListenerSecrets,
+    ) -> HubResponse {
+        let response = match serde_json::from_slice(body) {
+            Err(error) => Ok(invalid_body(error.to_string())),
+            Ok(DocumentsRequest::Missing(ids) | DocumentsRequest::Read(ids))
+                if ids.len() > DOCUMENTS_PER_REQUEST =>
+            {
+                Ok(invalid_body(format!("a request may name {DOCUMENTS_PER_REQUEST} documents")))
+            }
+            Ok(DocumentsRequest::Missing(ids)) => {
+                self.store.missing_documents(&ids).await.map(|ids| HubResponse::ok_with_json(&ids))
+            }
+            Ok(DocumentsRequest::Read(ids)) => match refuse_unless_authenticated(secrets) {
+                Some(refusal) => Ok(refusal),
+                None => self
+                    .store
+                    .read_documents(&ids)
+                    .await
+                    .map(|found| HubResponse::ok_with_json(&found)),
+            },
+            Ok(DocumentsRequest::Put { node, text }) => self.put_document(&node, &text).await,
+        };
+        response.unwrap_or_else(|error| store_error_response(&error))
+    }
+
+    /// Accepts only documents that the client's record refers to, which limits their number.
+    async fn put_document(&self, node: &str, text: &str) -> Result<HubResponse, LockStoreError> {
+        let (client, id) = (self.store.client_record(node).await?, DocumentId::of(text));
+        let report = client.as_ref().and_then(|client| client.record.report.as_ref());
+        if text.len() > MAX_DOCUMENT_BYTES
+            || !report.is_some_and(|report| report.documents.ids().any(|used| used == id))
+        {
+            return Ok(invalid_body(
+                "the document is too large, or the node's record does not refer to it",
+            ));
+        }
+        self.store.put_document(node, text).await?;
+        Ok(HubResponse::ok_with_json(&()))
+    }
+}

@@ -1,0 +1,106 @@
+//! The subcommands that say what was installed and when: `log` and `report`.
+
+use std::{collections::BTreeMap, fmt::Write as _, path::Path};
+
+use jiff::{Timestamp, tz::TimeZone};
+use lockkeeper_config as config;
+use lockkeeper_core::{
+    fleet::{
+        report::{PatchReport, PeriodSummary, log_documents},
+        select::MachineSelection,
+        table::Table,
+        update_log::{LoggedPackage, UpdateLogEntry, update_log_table},
+    },
+    text::sanitize_to_one_line,
+};
+use lockkeeper_host::clock;
+
+use super::connection::{LockConnection, agent_status_proxy};
+use crate::{
+    args::LockSelectorArgs,
+    audit_args::{PatchReportArgs, PeriodStart, UpdateLogArgs},
+    error::CliError,
+    output::{print_json, print_text, print_unescaped},
+    render::format_table,
+};
+
+fn resolve_since(since: PeriodStart, zone: &TimeZone) -> Result<Timestamp, CliError> {
+    since
+        .resolve(clock::wall_clock_now(), zone)
+        .ok_or_else(|| CliError::Failed("--since must be in the past".to_owned()))
+}
+
+pub async fn show_update_log(args: UpdateLogArgs) -> Result<u8, CliError> {
+    let zone = config::system_time_zone(Path::new("/")).zone;
+    let since = args.since.map(|since| resolve_since(since, &zone)).transpose()?;
+    let mut log = agent_status_proxy().await?.update_log().await?.parse()?;
+    log.entries.retain_mut(|entry| {
+        since.is_none_or(|since| entry.ended.is_none_or(|ended| ended >= since))
+            && args.package.as_ref().is_none_or(|name| entry.retain_package(name))
+    });
+    if args.json {
+        print_json(&log)?;
+    } else if args.csv {
+        print_unescaped(&update_log_table(&log.entries).to_csv())?;
+    } else {
+        print_text(&format_update_log(&log.entries))?;
+    }
+    match log.unreadable.first() {
+        Some(why) => Err(CliError::Failed(format!(
+            "{} of the log's entries cannot be read: {why}",
+            log.unreadable.len()
+        ))),
+        None => Ok(0),
+    }
+}
+
+fn format_update_log(entries: &[UpdateLogEntry]) -> String {
+    if entries.is_empty() {
+        return "the log has no such entry\n".to_owned();
+    }
+    let mut text = String::new();
+    for entry in entries {
+        let head = format!("{}  {}: {}", entry.began, entry.outcome.name(), entry.describe());
+        let reason = Some(format!("reason: {}", entry.reason)).filter(|_| !entry.reason.is_empty());
+        let _ = writeln!(text, "{}", sanitize_to_one_line(&head));
+        for line in reason.into_iter().chain(entry.packages.iter().map(LoggedPackage::describe)) {
+            let _ = writeln!(text, "  {}", sanitize_to_one_line(&line));
+        }
+    }
+    text
+}
+
+pub async fn show_patch_report(
+    args: PatchReportArgs,
+    target: LockSelectorArgs,
+) -> Result<u8, CliError> {
+    let zone = config::system_time_zone(Path::new("/")).zone;
+    let (since, connection) =
+        (resolve_since(args.since, &zone)?, LockConnection::from_target(&target));
+    let fleet = connection.fetch_fleet().await?;
+    let selection =
+        MachineSelection { group: target.group.unwrap_or_default(), ..MachineSelection::default() };
+    let (machines, mut periods) = (selection.select_machines(&fleet), BTreeMap::new());
+    let summarize = |id, log: &str| {
+        periods.insert(id, PeriodSummary::from_log(log, since));
+    };
+    connection.visit_documents(log_documents(&machines), summarize).await?;
+    let report = PatchReport::new(&machines, &periods, since, clock::wall_clock_now());
+    match args {
+        PatchReportArgs { json: true, .. } => print_json(&report),
+        PatchReportArgs { csv: true, .. } => print_unescaped(&report.to_csv()),
+        PatchReportArgs { html: true, .. } => print_unescaped(&report.to_html(&zone)),
+        _ => {
+            let (Table { columns, rows }, [totals, note]) =
+                (report.to_table(&zone), report.summary(&zone));
+            let heads: [String; 10] = std::array::from_fn(|index| columns[index].to_uppercase());
+            let rows = rows
+                .iter()
+                .map(|row| std::array::from_fn(|index| sanitize_to_one_line(&row[index])));
+            print_text(&format!(
+                "{totals}\n\n{}\n{note}\n",
+                format_table(heads.each_ref().map(String::as_str), rows)
+            ))
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Tests the ages of pending updates, the entries of the update log, and what the digest, the report
+//! and a search make of them.
+
+use std::collections::BTreeMap;
+
+use lockkeeper_core::{
+    cycle::state::{CycleOutcome, FailureCause, Phase, State},
+    fleet::{
+        cycle_recorder::CycleRecorder,
+        documents::{DocumentId, split_inventory},
+        messages::digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
+        overview::Fleet,
+        pending::{PendingUpdates, find_cve_ids},
+        report::{PatchReport, PeriodSummary},
+        search::FleetSearch,
+        select::MachineSelection,
+        update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
+    },
+    packages::{
+        choice::{KeepBackCode, KeepBackReason},
+        plan::{Plan, testing::sample_package_change},
+    },
+};
+use support::builders::{NOON, boot, job, now, staged_state, wall};
+
+use super::builders::add_machine;
+
+const HOUR: i64 = 3600;
+
+/// Returns a plan that updates `acl`, and `sudo` to `version` from the archive `origin`.
+fn plan_with_sudo(version: &str, origin: &str) -> Plan {
+    let mut sudo = sample_package_change("sudo", "amd64", Some("1"), version);
+    sudo.origin = origin.into();
+    Plan::new(vec![sample_package_change("acl", "amd64", Some("1"), "2"), sudo]).unwrap()
+}
+
+/// Returns the plan and the pending updates of a machine that staged a fix at noon.
+fn staged_fix() -> (Plan, PendingUpdates) {
+    let (plan, mut pending) = (plan_with_sudo("2", "Debian-Security"), PendingUpdates::default());
+    pending.record_check(Some(&plan), &[], wall(NOON));
+    let cves = [("acl", ""), ("sudo", "CVE-2026-1234")]
+        .map(|(name, text)| (name.to_owned(), find_cve_ids(text)));
+    pending.record_cves(&plan, &cves.into());
+    (plan, pending)
+}
+
+#[test]
+fn a_security_update_keeps_its_age_until_it_is_installed() {
+    let (plan, mut pending) = staged_fix();
+    let since = |pending: &PendingUpdates| pending.security_wait().map(|wait| wait.since);
+    assert!(pending.unread_changelogs(&plan).is_empty());
+
+    let held = plan.all_packages_as_kept_back(&KeepBackReason::new(KeepBackCode::Held, "held"));
+    pending.record_check(None, &held, wall(NOON + HOUR));
+    assert_eq!(since(&pending), Some(wall(NOON)));
+
+    let point_release = plan_with_sudo("3", "Debian");
+    pending.record_check(Some(&point_release), &[], wall(NOON + 2 * HOUR));
+    assert_eq!(
+        (since(&pending), pending.unread_changelogs(&point_release)),
+        (Some(wall(NOON)), vec!["sudo".to_owned()])
+    );
+
+    pending.record_check(Some(&plan_with_sudo("2", "Debian")), &[], wall(NOON + 3 * HOUR));
+    pending.remove_installed("sudo", "amd64", "2");
+    assert_eq!(since(&pending), None);
+
+    // The wait of an ordinary update does not count.
+    pending.record_check(Some(&plan_with_sudo("4", "Debian")), &[], wall(NOON + 4 * HOUR));
+    pending.record_check(Some(&plan_with_sudo("5", "Debian-Security")), &[], wall(NOON + 5 * HOUR));
+    assert_eq!(since(&pending), Some(wall(NOON + 5 * HOUR)));
+}
+
+/// Runs a cycle through the named phases, a minute each, from `hours` after noon. The recorder is
+/// reloaded at each step, as in a restart of the agent. Returns the last entry that it writes.
+fn record_cycle(phases: &str, ended: CycleOutcome, hours: i64) -> Option<UpdateLogEntry> {
+    let ((plan, pending), mut recorder, mut last) = (staged_fix(), CycleRecorder::default(), None);
+    let mut state: State = staged_state(now(NOON, 0));
+    state.staged.as_mut().unwrap().plan = plan.clone();
+    for (phase, minute) in phases.split(' ').chain(["releasing", "steady"]).zip(0..) {
+        let (job, cause, reason) =
+            (job(Some(plan.id.clone())), FailureCause::Health, "nginx is down".to_owned());
+        state.phase = match phase {
+            "draining" => Phase::Draining { job },
+            "applying" => Phase::Applying { job, attempts: 1 },
+            "rebooted" => {
+                state.boot_id = boot(9);
+                Phase::Restoring { job }
+            }
+            "failed" => Phase::Failed { job, cause, reason, halted: true, healthy_since: None },
+            "releasing" => Phase::Releasing { job, ended },
+            _ => Phase::Steady,
+        };
+        recorder = serde_json::from_str(&serde_json::to_string(&recorder).unwrap()).unwrap();
+        last = recorder
+            .observe(&state, &pending, wall(NOON + hours * HOUR + minute * 60))
+            .pop()
+            .or(last);
+    }
+    last
+}
+
+#[test]
+fn each_cycle_that_changes_the_machine_is_logged_with_its_outcome() {
+    let good = record_cycle("draining applying rebooted", CycleOutcome::Done, 2).unwrap();
+    assert_eq!(
+        (good.outcome, good.rebooted, good.out_of_service_secs),
+        (LoggedOutcome::Done, true, Some(180))
+    );
+    assert_eq!(good.packages[0].describe(), "sudo 1 → 2 (security, waited 2 h: CVE-2026-1234)");
+    assert_eq!(good.time_to_patch_secs(), Some(2 * 3600 + 180));
+
+    let bad = record_cycle("draining applying failed", CycleOutcome::RolledBack, 2).unwrap();
+    assert_eq!(
+        (bad.outcome, bad.rebooted, &*bad.reason),
+        (LoggedOutcome::RolledBack, false, "nginx is down")
+    );
+    assert_eq!(bad.time_to_patch_secs(), None);
+
+    let repaired = record_cycle("applying failed", CycleOutcome::Done, 2).unwrap();
+    assert_eq!(repaired.reason, "repaired after a failure: nginx is down");
+    assert_eq!(record_cycle("draining", CycleOutcome::Aborted, 2), None);
+}
+
+#[test]
+fn the_published_log_has_a_size_limit_and_says_what_it_lacks() {
+    let mut entry = record_cycle("applying", CycleOutcome::Done, 2).unwrap();
+    entry.packages.extend(vec![entry.packages[1].clone(); 300]);
+    let entries = |count: i64| {
+        (0..count)
+            .rev()
+            .map(|hours| UpdateLogEntry { began: wall(NOON + hours * HOUR), ..entry.clone() })
+            .collect()
+    };
+    for (count, is_complete) in [(20, true), (200, false)] {
+        let log = PublishedLog::new(entries(count), wall(0));
+        assert!(serde_json::to_string(&log).unwrap().len() < 17_000);
+        assert_eq!(log.complete_since == wall(0), is_complete);
+        for short in &log.entries {
+            assert!(short.began > log.complete_since);
+            assert_eq!(
+                (short.packages.len() + short.omitted_packages, short.time_to_patch_secs()),
+                (302, entry.time_to_patch_secs())
+            );
+        }
+    }
+}
+
+#[test]
+fn the_digest_and_the_report_cover_every_cycle() {
+    let mut ordinary = record_cycle("applying", CycleOutcome::Done, 3).unwrap();
+    ordinary.packages.remove(0);
+    let earlier = [
+        ("applying", CycleOutcome::Done, 2),
+        ("applying failed", CycleOutcome::RolledBack, 1),
+        ("applying", CycleOutcome::Done, -5),
+    ];
+    let entries = [ordinary]
+        .into_iter()
+        .chain(earlier.map(|(phases, ended, hours)| record_cycle(phases, ended, hours).unwrap()));
+    let log = serde_json::to_string(&PublishedLog::new(entries.collect(), wall(0))).unwrap();
+    let (id, mut fleet, until) = (DocumentId::of(&log), Fleet::default(), wall(NOON + 9 * HOUR));
+    add_machine(&mut fleet, "=a", |report| report.documents.log = Some(id));
+
+    let mut cycles = DigestCycles::new(&fleet, wall(NOON), until);
+    assert_eq!(cycles.logs_to_read(), [id]);
+    cycles.add_log(id, &log);
+    let digest = build_digest_notification(&fleet, &cycles, None, EmptyDigestPolicy::Skip).unwrap();
+    assert_eq!(digest.subject, "=a: 1 rolled back, 1 updated for security, 1 updated");
+    assert_eq!(digest.lines[3..5], ["Updated for security:", "  =a: sudo 2 (security), acl 2"]);
+
+    let periods = [(id, PeriodSummary::from_log(&log, wall(NOON)))].into();
+    let csv = PatchReport::new(
+        &MachineSelection::default().select_machines(&fleet),
+        &periods,
+        wall(NOON),
+        until,
+    )
+    .to_csv();
+    assert!(csv.contains("\r\n'=a,'=a,") && csv.ends_with(",2,1,1,7260,7260,240\r\n"), "{csv}");
+}
+
+#[test]
+fn a_search_names_the_machines_that_it_cannot_judge() {
+    let (mut fleet, mut documents) = (Fleet::default(), BTreeMap::new());
+    let mut store = |text: String| {
+        let id = DocumentId::of(&text);
+        documents.insert(id, text);
+        id
+    };
+    let mut unstaged = PendingUpdates::default();
+    unstaged.record_check(Some(&plan_with_sudo("2", "Debian-Security")), &[], wall(NOON));
+    for (name, version, pending) in [
+        ("held", "1", unstaged),
+        ("patched", "2", PendingUpdates::default()),
+        ("waits", "1", staged_fix().1),
+    ] {
+        let installed = [("sudo:amd64", version), ("sudo-ldap:amd64", "7")]
+            .map(|(name, version)| (name.to_owned(), version.to_owned()));
+        add_machine(&mut fleet, name, |report| {
+            report.documents.inventory =
+                split_inventory(&installed.into()).into_iter().map(&mut store).collect();
+            report.documents.pending =
+                Some(store(serde_json::to_string(&pending.updates()).unwrap()));
+        });
+    }
+    add_machine(&mut fleet, "old", |_| ());
+    let search = |search: FleetSearch| {
+        let mut machines = MachineSelection::default().select_machines(&fleet);
+        let answers = search
+            .documents_of(&machines)
+            .into_iter()
+            .map(|id| (id, search.search_document(&documents[&id])));
+        let result = search.retain_matches(&mut machines, &answers.collect());
+        format!("{:?} {:?}", result.found, result.unknown.keys().collect::<Vec<_>>())
+    };
+    assert_eq!(
+        search(FleetSearch::Package("sudo".into())),
+        r#"{"held": "sudo:amd64 1", "patched": "sudo:amd64 2", "waits": "sudo:amd64 1"} ["old"]"#
+    );
+    assert_eq!(
+        search(FleetSearch::for_cve("cve-2026-1234").unwrap()),
+        r#"{"waits": "sudo 2"} ["held", "old"]"#
+    );
+    assert!(FleetSearch::for_cve("CVE-2026-12").is_err());
+}
