@@ -17,7 +17,10 @@ use super::{
     reader::{ConfigFileReader, TomlNode},
     show::{EffectiveValue, ToConfigValue},
     suggest,
-    times::{WindowDays, parse_clock_time, parse_window_days, parse_window_end_time},
+    times::{
+        WindowDays, WindowMonths, parse_clock_time, parse_window_days, parse_window_end_time,
+        parse_window_months,
+    },
     value::{self, ValueProblem, duration_reader, read_and_parse_string},
     zones::time_zone_name,
 };
@@ -26,6 +29,7 @@ use super::{
 #[derive(Clone)]
 pub(super) struct MaintenanceWindowEntry {
     days: ValueWithOrigin<WindowDays>,
+    months: Option<ValueWithOrigin<WindowMonths>>,
     start: ValueWithOrigin<Time>,
     end: Option<ValueWithOrigin<Time>>,
     pub(super) length: ValueWithOrigin<Duration>,
@@ -42,8 +46,14 @@ pub(super) struct FreezeEntry {
 }
 
 impl MaintenanceWindowEntry {
-    pub(super) const KEYS: &[&str] =
-        &["window.days", "window.start", "window.length", "window.end", "window.time_zone"];
+    pub(super) const KEYS: &[&str] = &[
+        "window.days",
+        "window.months",
+        "window.start",
+        "window.length",
+        "window.end",
+        "window.time_zone",
+    ];
 
     pub(super) fn effective_values(&self, prefix: &str) -> impl Iterator<Item = EffectiveValue> {
         let end = self.end.as_ref().map(|end| EffectiveValue::new(&format!("{prefix}.end"), end));
@@ -53,13 +63,18 @@ impl MaintenanceWindowEntry {
             EffectiveValue::new(&format!("{prefix}.length"), &self.length),
         ];
         let zone = EffectiveValue::new(&format!("{prefix}.time_zone"), &self.zone);
-        first.into_iter().chain(end).chain([zone])
+        let months = self
+            .months
+            .as_ref()
+            .map(|months| EffectiveValue::new(&format!("{prefix}.months"), months));
+        first.into_iter().chain(end).chain(months).chain([zone])
     }
 
     pub(super) fn into_window(self) -> MaintenanceWindow {
         MaintenanceWindow {
             days: self.days.value.weekly,
             monthly: self.days.value.monthly,
+            months: self.months.map(|months| months.value.0).unwrap_or_default(),
             start: self.start.value,
             length: self.length.value,
             end: self.end.map(|end| end.value),
@@ -103,6 +118,12 @@ pub(super) fn read_window_entry(
     let every_day =
         |_: &ConfigFileReader<'_>| ValueWithOrigin::built_in_default(WindowDays::daily());
     let days = read_optional_key(reader, key, table, "days", read_window_days, every_day);
+    let months = match table.get("months") {
+        None => Some(None),
+        Some(value) => {
+            reader.read_with_location(&format!("{key}.months"), value, read_window_months).map(Some)
+        }
+    };
     let start = read_required_key(reader, key, node, table, "start", read_window_start);
     let (end, length) = match table.get("end") {
         None => (Some(None), read_required_key(reader, key, node, table, "length", length)),
@@ -128,6 +149,7 @@ pub(super) fn read_window_entry(
         read_optional_key(reader, key, table, "time_zone", read_time_zone, default_time_zone);
     let entry = MaintenanceWindowEntry {
         days: days?,
+        months: months?,
         start: start?,
         length: length?,
         end: end?,
@@ -295,21 +317,38 @@ fn read_window_days(
     key: &str,
     node: &TomlNode<'_>,
 ) -> Option<WindowDays> {
+    read_calendar_list(reader, key, node, "day", parse_window_days).map(WindowDays::merge)
+}
+
+fn read_window_months(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+) -> Option<WindowMonths> {
+    read_calendar_list(reader, key, node, "month", parse_window_months).map(WindowMonths::merge)
+}
+
+/// Parses a string, or each string of a list that is not empty. `unit` is "day" or "month".
+fn read_calendar_list<T>(
+    reader: &mut ConfigFileReader<'_>,
+    key: &str,
+    node: &TomlNode<'_>,
+    unit: &str,
+    parse: fn(&str) -> Result<T, ValueProblem>,
+) -> Option<Vec<T>> {
     let parts: Vec<&TomlNode<'_>> = match node.get_ref() {
         DeValue::Array(array) => array.iter().collect(),
         _ => vec![node],
     };
     if parts.is_empty() {
-        let help = "remove the key to select every day".to_owned();
+        let help = format!("remove the key to select every {unit}");
         reader.report_error(ConfigErrorKind::BadValue, key, node, "is empty", help);
         return None;
     }
     // Read every element before failing, so that all errors are reported.
-    let read: Vec<_> = parts
-        .into_iter()
-        .map(|part| read_and_parse_string(reader, key, part, parse_window_days))
-        .collect();
-    Some(WindowDays::merge(read.into_iter().collect::<Option<Vec<_>>>()?))
+    let read: Vec<_> =
+        parts.into_iter().map(|part| read_and_parse_string(reader, key, part, parse)).collect();
+    read.into_iter().collect()
 }
 
 /// Reads a window's `start`, given as a string such as `"02:00"` or as a TOML local time.

@@ -1,5 +1,5 @@
-//! Parses the days (`mon-fri`, `2nd tue`) and clock times (`02:00`, `2am`) used in maintenance
-//! windows.
+//! Parses the days (`mon-fri`, `2nd tue`), months (`nov-feb`) and clock times (`02:00`, `2am`) used
+//! in maintenance windows.
 
 use jiff::civil::{Time, Weekday};
 use lockkeeper_core::window::MonthlyWeekday;
@@ -41,6 +41,25 @@ const WEEK_OF_MONTH_ORDINALS: [(i8, &str, &str); 6] = [
     (5, "5th", "fifth"),
     (-1, "last", "last"),
 ];
+/// The numbers from one that may be spelled out, as in `two days after 2nd tue`.
+const NUMBER_WORDS: [&str; 10] =
+    ["one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
+/// Four weeks later, the next month's weekday may already have come.
+const MAX_DAYS_AFTER_WEEKDAY: u8 = 27;
+const MONTH_NAMES: [&str; 12] = [
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
+];
 
 /// The days on which a maintenance window starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,8 +80,11 @@ impl WindowDays {
             named.extend(part.weekly);
             monthly.extend(part.monthly);
         }
-        monthly.retain(|entry: &MonthlyWeekday| !named.contains(&entry.day));
-        monthly.sort_by_key(|entry| (entry.nth.rem_euclid(7), entry.day.to_monday_zero_offset()));
+        monthly
+            .retain(|entry: &MonthlyWeekday| entry.days_after > 0 || !named.contains(&entry.day));
+        monthly.sort_by_key(|entry| {
+            (entry.nth.rem_euclid(7), entry.day.to_monday_zero_offset(), entry.days_after)
+        });
         monthly.dedup();
         let weekly = EVERY_DAY.into_iter().filter(|day| named.contains(day)).collect();
         Self { weekly, monthly }
@@ -70,7 +92,7 @@ impl WindowDays {
 }
 
 /// Parses a comma-separated list of days, such as `mon`, `mon-fri`, `fri-mon`, `sat,sun`, `daily`,
-/// `weekdays` or `2nd tue`.
+/// `weekdays`, `2nd tue` or `2 days after 2nd tue`.
 pub(super) fn parse_window_days(text: &str) -> Result<WindowDays, ValueProblem> {
     let parts = text.split(',').map(|part| parse_window_days_item(part.trim_ascii()));
     Ok(WindowDays::merge(parts.collect::<Result<Vec<_>, _>>()?))
@@ -85,13 +107,8 @@ fn parse_window_days_item(part: &str) -> Result<WindowDays, ValueProblem> {
     {
         return weekly(days.to_vec());
     }
-    if let Some((first, rest)) = lower.split_once(' ')
-        && let Some((which, ..)) =
-            WEEK_OF_MONTH_ORDINALS.iter().find(|(_, short, long)| [*short, *long].contains(&first))
-    {
-        let rest = rest.trim_end_matches(" of the month").trim_end_matches(" of every month");
-        let monthly = vec![MonthlyWeekday { nth: *which, day: parse_weekday(rest)? }];
-        return Ok(WindowDays { weekly: Vec::new(), monthly });
+    if let Some(day) = parse_monthly_day(&lower)? {
+        return Ok(WindowDays { weekly: Vec::new(), monthly: vec![day] });
     }
     if let Some((first, last)) = part.split_once("..").or_else(|| part.split_once('-')) {
         return weekly(weekday_range(parse_weekday(first)?, parse_weekday(last)?).collect());
@@ -99,6 +116,44 @@ fn parse_window_days_item(part: &str) -> Result<WindowDays, ValueProblem> {
     let words = part.split_ascii_whitespace().filter(|word| !word.eq_ignore_ascii_case("and"));
     let named = words.map(parse_weekday).collect::<Result<Vec<_>, _>>()?;
     if named.is_empty() { weekly(vec![parse_weekday(part)?]) } else { weekly(named) }
+}
+
+/// Parses lower-case text such as `2nd tue` or `two days after the second tuesday`. Returns `None`
+/// if the text is another kind of day.
+fn parse_monthly_day(text: &str) -> Result<Option<MonthlyWeekday>, ValueProblem> {
+    let words: Vec<&str> = text.split_ascii_whitespace().filter(|word| *word != "the").collect();
+    let invalid = || {
+        let help = format!(
+            "write it like \"2 days after 2nd tue\", with 1 to {MAX_DAYS_AFTER_WEEKDAY} days"
+        );
+        (format!("{text:?} is not a day of the month"), Some(help))
+    };
+    let (days_after, weekday) = match words.as_slice() {
+        ["day", "after", rest @ ..] => (1, rest),
+        [count, "day" | "days", "after", rest @ ..] => {
+            (parse_day_count(count).ok_or_else(invalid)?, rest)
+        }
+        all if all.contains(&"after") || all.contains(&"before") => return Err(invalid()),
+        all => (0, all),
+    };
+    if let [ordinal, rest @ ..] = weekday
+        && !rest.is_empty()
+        && let Some((nth, ..)) = WEEK_OF_MONTH_ORDINALS
+            .iter()
+            .find(|(_, short, long)| short == ordinal || long == ordinal)
+    {
+        let rest = rest.join(" ");
+        let day =
+            parse_weekday(rest.trim_end_matches(" of month").trim_end_matches(" of every month"))?;
+        return Ok(Some(MonthlyWeekday { nth: *nth, day, days_after }));
+    }
+    if days_after == 0 { Ok(None) } else { Err(invalid()) }
+}
+
+fn parse_day_count(word: &str) -> Option<u8> {
+    let spelled = (1_u8..).zip(NUMBER_WORDS).find(|(_, name)| *name == word);
+    let count = spelled.map(|(count, _)| count).or_else(|| word.parse().ok())?;
+    (1..=MAX_DAYS_AFTER_WEEKDAY).contains(&count).then_some(count)
 }
 
 /// Returns the days from `first` to `last` inclusive, wrapping around after Sunday.
@@ -127,6 +182,45 @@ fn parse_weekday(text: &str) -> Result<Weekday, ValueProblem> {
             }
         };
         (format!("{text:?} is not a day of the week"), Some(help))
+    })
+}
+
+/// The months in which a maintenance window opens, from 1 to 12.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct WindowMonths(pub(super) Vec<i8>);
+
+impl WindowMonths {
+    /// Merges several sets of months into one, sorted and without duplicates.
+    pub(super) fn merge(parts: impl IntoIterator<Item = Self>) -> Self {
+        let named: Vec<i8> = parts.into_iter().flat_map(|part| part.0).collect();
+        Self((1..=12).filter(|month| named.contains(month)).collect())
+    }
+}
+
+/// Parses a comma-separated list of months and ranges, such as `jan,apr,jul,oct` or `nov-feb`.
+pub(super) fn parse_window_months(text: &str) -> Result<WindowMonths, ValueProblem> {
+    let mut months = Vec::new();
+    for part in text.split(',') {
+        let range = part.split_once("..").or_else(|| part.split_once('-'));
+        let (first, last) = range.unwrap_or((part, part));
+        let (first, last) = (parse_month(first)?, parse_month(last)?);
+        months.extend((0..=(last - first).rem_euclid(12)).map(|step| (first - 1 + step) % 12 + 1));
+    }
+    Ok(WindowMonths(months))
+}
+
+/// Parses a month from at least its first three letters.
+fn parse_month(text: &str) -> Result<i8, ValueProblem> {
+    let word = text.trim_ascii().to_ascii_lowercase();
+    let found =
+        (1_i8..).zip(MONTH_NAMES).find(|(_, name)| word.len() >= 3 && name.starts_with(&word));
+    found.map(|(month, _)| month).ok_or_else(|| {
+        let names = MONTH_NAMES.into_iter().flat_map(|name| [&name[..3], name]);
+        let help = match suggest::closest_spelling_match(&word, names) {
+            Some(known) => format!("did you mean \"{known}\"?"),
+            None => "write months such as \"jan,apr,jul,oct\" or \"nov-feb\"".to_owned(),
+        };
+        (format!("{:?} is not a month", text.trim_ascii()), Some(help))
     })
 }
 
@@ -179,21 +273,34 @@ pub(super) fn parse_window_end_time(text: &str) -> Result<Time, ValueProblem> {
 /// Shows the days by their short names, or as `daily` if all seven are included.
 impl ToConfigValue for WindowDays {
     fn to_config_value(&self) -> Value {
-        if self.weekly.len() == DAY_NAMES.len() {
-            return vec!["daily".to_owned()].to_config_value();
-        }
         let short = |day: Weekday| {
             DAY_NAMES.iter().find(|(known, ..)| *known == day).map_or("", |day| day.1)
         };
-        let weekly = self.weekly.iter().map(|day| short(*day).to_owned());
+        let weekly: Vec<String> = if self.weekly.len() == DAY_NAMES.len() {
+            vec!["daily".to_owned()]
+        } else {
+            self.weekly.iter().map(|day| short(*day).to_owned()).collect()
+        };
         let monthly = self.monthly.iter().map(|entry| {
             let which = WEEK_OF_MONTH_ORDINALS
                 .iter()
                 .find(|(known, ..)| *known == entry.nth)
                 .map_or("", |ordinal| ordinal.1);
-            format!("{which} {}", short(entry.day))
+            let day = short(entry.day);
+            match entry.days_after {
+                0 => format!("{which} {day}"),
+                1 => format!("1 day after {which} {day}"),
+                count => format!("{count} days after {which} {day}"),
+            }
         });
-        weekly.chain(monthly).collect::<Vec<_>>().to_config_value()
+        weekly.into_iter().chain(monthly).collect::<Vec<_>>().to_config_value()
+    }
+}
+
+impl ToConfigValue for WindowMonths {
+    fn to_config_value(&self) -> Value {
+        let named = (1_i8..).zip(MONTH_NAMES).filter(|(month, _)| self.0.contains(month));
+        named.map(|(_, name)| name[..3].to_owned()).collect::<Vec<_>>().to_config_value()
     }
 }
 

@@ -9,7 +9,10 @@ use jiff::{
     tz::{AmbiguousOffset, AmbiguousTimestamp, TimeZone},
 };
 
-use super::definition::{MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow, MonthlyWeekday};
+use super::definition::{
+    MAX_WINDOW_LENGTH, MaintenanceFreeze, MaintenanceWindow, MonthlyWeekday,
+    SCHEDULE_SEARCH_HORIZON,
+};
 
 /// One concrete occurrence of a window or freeze, from `opens` (inclusive) to `closes` (exclusive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +43,12 @@ impl MaintenanceWindow {
             .any(|found| found.opens <= instant && instant < found.closes)
     }
 
-    /// Returns when the window next opens, strictly after `instant`.
+    /// Returns when the window next opens, strictly after `instant`. Returns `None` if it does not
+    /// open within [`SCHEDULE_SEARCH_HORIZON`], as "the fifth Monday of February" rarely does.
     pub(super) fn next_opening_after(&self, instant: Timestamp) -> Option<Timestamp> {
         let first = self.date_at(instant).saturating_sub(day_span(2));
-        // A monthly rule such as "the fifth Monday" can recur up to seventeen weeks apart.
-        let search_days = if self.monthly.is_empty() { 11 } else { 17 * 7 + 4 };
-        let last = first.saturating_add(day_span(search_days));
+        let horizon = timestamp_add_saturating(instant, SCHEDULE_SEARCH_HORIZON);
+        let last = self.date_at(horizon).saturating_add(day_span(1));
         date_range(first, last)
             .filter_map(|date| self.occurrence_on(date))
             .map(|found| found.opens)
@@ -54,9 +57,7 @@ impl MaintenanceWindow {
 
     /// Returns the occurrence that starts on `date`, if the window opens on that day.
     fn occurrence_on(&self, date: Date) -> Option<WindowOccurrence> {
-        if !self.days.contains(&date.weekday())
-            && !self.monthly.iter().any(|day| day.matches_date(date))
-        {
+        if !self.opens_on(date) {
             return None;
         }
         let opens = first_instant_of_local_time(&self.zone, date.to_datetime(self.start));
@@ -72,6 +73,13 @@ impl MaintenanceWindow {
         (opens < closes).then_some(WindowOccurrence { opens, closes })
     }
 
+    fn opens_on(&self, date: Date) -> bool {
+        let is_in_months =
+            |date: Date| self.months.is_empty() || self.months.contains(&date.month());
+        (self.days.contains(&date.weekday()) && is_in_months(date))
+            || self.monthly.iter().filter_map(|day| day.weekday_for(date)).any(is_in_months)
+    }
+
     fn length(&self) -> Duration {
         self.length.min(MAX_WINDOW_LENGTH)
     }
@@ -82,8 +90,12 @@ impl MaintenanceWindow {
 }
 
 impl MonthlyWeekday {
-    fn matches_date(self, date: Date) -> bool {
-        date.nth_weekday_of_month(self.nth, self.day).is_ok_and(|day| day == date)
+    /// Returns the date of the weekday from which this rule leads to `date`, if there is one.
+    fn weekday_for(self, date: Date) -> Option<Date> {
+        let start = date.checked_sub(day_span(i64::from(self.days_after))).ok()?;
+        let matches = start.weekday() == self.day
+            && start.nth_weekday_of_month(self.nth, self.day).is_ok_and(|day| day == start);
+        matches.then_some(start)
     }
 }
 

@@ -14,13 +14,15 @@ pub const SCHEDULE_SEARCH_HORIZON: Duration = Duration::from_secs(400 * 24 * 60 
 /// The maximum length of a maintenance window. Longer windows are truncated.
 pub const MAX_WINDOW_LENGTH: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// A day that recurs every month, such as the second Tuesday.
+/// A day that recurs every month, such as the second Tuesday, or two days after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonthlyWeekday {
     /// Which occurrence of the weekday in the month, counted from 1; −1 is the last. Not every
     /// month has a fifth.
     pub nth: i8,
     pub day: Weekday,
+    /// How many days after that weekday the window opens, which may be in the next month.
+    pub days_after: u8,
 }
 
 /// A recurring maintenance window.
@@ -31,6 +33,9 @@ pub struct MaintenanceWindow {
     pub days: Vec<Weekday>,
     /// Additional days of each month on which the window opens.
     pub monthly: Vec<MonthlyWeekday>,
+    /// The months in which the window opens, from 1 to 12; empty for all. A day that follows a
+    /// monthly weekday belongs to the month of that weekday.
+    pub months: Vec<i8>,
     /// The local time at which the window opens.
     pub start: Time,
     /// The window's length in elapsed time: more than zero, and at most [`MAX_WINDOW_LENGTH`].

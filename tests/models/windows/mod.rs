@@ -10,6 +10,7 @@
     reason = "test helpers may panic like the tests themselves, and their numbers are small"
 )]
 
+mod months;
 mod oracle;
 mod properties;
 mod tables;
@@ -55,7 +56,15 @@ fn time_of_day(text: &str) -> Time {
 
 fn window(days: &[Weekday], start: &str, length: Duration, zone_name: &str) -> MaintenanceWindow {
     let (days, start, zone) = (days.to_vec(), time_of_day(start), zone(zone_name));
-    MaintenanceWindow { days, monthly: Vec::new(), start, length, end: None, zone }
+    MaintenanceWindow {
+        days,
+        monthly: Vec::new(),
+        months: Vec::new(),
+        start,
+        length,
+        end: None,
+        zone,
+    }
 }
 
 fn freeze(from: &str, to: &str, zone_name: &str) -> MaintenanceFreeze {

@@ -1,7 +1,11 @@
 //! A slow but obviously correct reference implementation of `MaintenanceSchedule`, which evaluates each minute
 //! of a few weeks separately.
 
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{
+    Timestamp,
+    civil::{Date, DateTime},
+    tz::TimeZone,
+};
 use lockkeeper_core::window::{
     MaintenanceFreeze, MaintenanceSchedule, MaintenanceWindow, MaintenanceWindowStatus,
     WindowWaitReason,
@@ -197,7 +201,7 @@ fn mark_window(covered: &mut [bool], window: &MaintenanceWindow, shown: &[DateTi
         let mut date = latest.date();
         while latest < *now && date <= now.date() {
             let start = date.to_datetime(window.start);
-            if latest < start && start <= *now && window.days.contains(&date.weekday()) {
+            if latest < start && start <= *now && opens_on(window, date) {
                 let end = (minute + length).min(shown.len());
                 covered[minute.max(LOOKBACK_MINUTES) - LOOKBACK_MINUTES
                     ..end.max(LOOKBACK_MINUTES) - LOOKBACK_MINUTES]
@@ -207,6 +211,19 @@ fn mark_window(covered: &mut [bool], window: &MaintenanceWindow, shown: &[DateTi
         }
         latest = latest.max(*now);
     }
+}
+
+/// Returns whether `date` is one of the window's days, by counting days one at a time.
+pub fn opens_on(window: &MaintenanceWindow, date: Date) -> bool {
+    let is_in_months =
+        |date: Date| window.months.is_empty() || window.months.contains(&date.month());
+    let is_monthly = window.monthly.iter().any(|rule| {
+        let start = (0..rule.days_after).fold(date, |date, _| date.yesterday().unwrap());
+        let is_last = start.day() + 7 > start.days_in_month();
+        let is_nth = (start.day() + 6) / 7 == rule.nth || (rule.nth == -1 && is_last);
+        start.weekday() == rule.day && is_nth && is_in_months(start)
+    });
+    is_monthly || (window.days.contains(&date.weekday()) && is_in_months(date))
 }
 
 /// Marks as frozen all minutes from the first to the last one whose local date is within the

@@ -6,13 +6,14 @@ use std::time::Duration;
 use jiff::{Timestamp, civil::Time};
 use lockkeeper_core::window::{
     MaintenanceFreeze, MaintenanceSchedule, MaintenanceWindow, MaintenanceWindowStatus,
+    MonthlyWeekday,
 };
 use proptest::{collection::vec, prelude::*};
 
 use super::{
     DAILY, minutes,
-    oracle::{ExpectedStatus, MinuteOracle},
-    utc, zone,
+    oracle::{ExpectedStatus, MinuteOracle, opens_on},
+    schedule, utc, window, zone,
 };
 
 /// Time zones, each with an instant near one of its clock changes, or at a calendar edge if it has
@@ -43,6 +44,17 @@ const DAY: usize = 24 * 60;
 const MINUTES_BEFORE_CHANGE: usize = 9 * DAY;
 const MINUTES_AFTER_CHANGE: usize = 12 * DAY;
 
+fn monthly_days() -> impl Strategy<Value = MonthlyWeekday> {
+    let nth = prop_oneof![1_i8..=5, Just(-1)];
+    let days_after = prop_oneof![Just(0_u8), 1_u8..=27];
+    (nth, proptest::sample::select(DAILY.to_vec()), days_after)
+        .prop_map(|(nth, day, days_after)| MonthlyWeekday { nth, day, days_after })
+}
+
+fn months() -> impl Strategy<Value = Vec<i8>> {
+    prop_oneof![2 => Just(Vec::new()), 1 => proptest::sample::subsequence((1..=12).collect::<Vec<i8>>(), 1..12)]
+}
+
 fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<MaintenanceWindow>> {
     let days =
         prop_oneof![Just(DAILY.to_vec()), proptest::sample::subsequence(DAILY.to_vec(), 1..7),];
@@ -57,16 +69,17 @@ fn windows(zone_name: &'static str) -> impl Strategy<Value = Vec<MaintenanceWind
     ];
     let zone_names =
         prop_oneof![4 => Just(zone_name), 1 => Just("UTC"), 1 => Just("Asia/Kathmandu")];
-    let window = (days, start, length, zone_names).prop_map(|(days, start, length, zone_name)| {
-        MaintenanceWindow {
+    let window = (days, vec(monthly_days(), 0..3), months(), start, length, zone_names).prop_map(
+        |(days, monthly, months, start, length, zone_name)| MaintenanceWindow {
             days,
-            monthly: Vec::new(),
+            monthly,
+            months,
             start,
             length,
             end: None,
             zone: zone(zone_name),
-        }
-    });
+        },
+    );
     vec(window, 0..4)
 }
 
@@ -154,6 +167,21 @@ proptest! {
                 prop_assert!(found == expected || (blind && same), "{now}: {found:?} {expected:?}");
             }
         }
+    }
+
+    #[test]
+    fn rare_openings_are_found_up_to_the_horizon(
+        day in monthly_days(),
+        months in months(),
+        offset in 0_u64..3000,
+    ) {
+        let rare = MaintenanceWindow { monthly: vec![day], months, ..window(&[], "02:00", minutes(60), "UTC") };
+        let now = utc("2026-01-01T00:00:00Z") + minutes(24 * 60 * offset);
+        let date_at = |instant: Timestamp| rare.zone.to_datetime(instant).date();
+        let dates = std::iter::successors(Some(date_at(now)), |date| date.tomorrow().ok());
+        let expected: Vec<_> = dates.take(400).filter(|date| opens_on(&rare, *date)).collect();
+        let found: Vec<_> = schedule([rare.clone()]).openings(now).map(|span| date_at(span.opens.unwrap())).collect();
+        prop_assert_eq!(found, expected);
     }
 
     #[test]

@@ -518,14 +518,14 @@ fn a_window_may_open_once_a_month() {
             .map(|(opens, _)| opens.to_string())
             .collect::<Vec<_>>()
     };
-    window.monthly = vec![MonthlyWeekday { nth: 2, day: Weekday::Tuesday }];
+    window.monthly = vec![MonthlyWeekday { nth: 2, day: Weekday::Tuesday, days_after: 0 }];
     let expected = ["2026-10-13T02:00:00Z", "2026-11-10T02:00:00Z", "2026-12-08T02:00:00Z"];
     assert_eq!(opens(&window, "2026-09-08T06:00:00Z"), expected);
-    window.monthly = vec![MonthlyWeekday { nth: -1, day: Weekday::Friday }];
+    window.monthly = vec![MonthlyWeekday { nth: -1, day: Weekday::Friday, days_after: 0 }];
     let expected = ["2026-10-30T02:00:00Z", "2026-11-27T02:00:00Z", "2026-12-25T02:00:00Z"];
     assert_eq!(opens(&window, "2026-10-01T00:00:00Z"), expected);
     // Months with five Mondays can be several months apart.
-    window.monthly = vec![MonthlyWeekday { nth: 5, day: Weekday::Monday }];
+    window.monthly = vec![MonthlyWeekday { nth: 5, day: Weekday::Monday, days_after: 0 }];
     let expected = ["2026-11-30T02:00:00Z", "2027-03-29T02:00:00Z", "2027-05-31T02:00:00Z"];
     assert_eq!(opens(&window, "2026-09-01T00:00:00Z"), expected);
 }
