@@ -77,6 +77,7 @@ async fn run_step(layout: &SystemPathLayout, args: &[&str]) -> Result<String, St
             let (follow, choice) = (None, String::new());
             let rules = UpdateSettings {
                 packages,
+                only: Vec::new(),
                 canary_group: follow,
                 selection_fingerprint: choice,
                 containers,

@@ -66,13 +66,15 @@ impl CanaryPublisher {
         loss_count: u64,
     ) -> Result<(), CanaryError> {
         let publication = (groups.to_vec(), verified, loss_count);
-        if self.last_published().as_ref() == Some(&publication) {
+        // A hub does not tell its clients when it has lost its data, so it gets the record each time.
+        let uses_hub = matches!(store, SlotStore::FleetLock(_));
+        if !uses_hub && self.last_published().as_ref() == Some(&publication) {
             return Ok(());
         }
         for group in groups {
             store.publish_canary_record(group, node, &publication.1).await?;
         }
-        *self.last_published() = Some(publication);
+        *self.last_published() = (!uses_hub).then_some(publication);
         Ok(())
     }
 

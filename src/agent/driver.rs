@@ -51,7 +51,7 @@ use super::{
     history::UpdateHistory,
     identity,
     input::{DriverInput, read_clocks},
-    last_good, lock_switch, notes,
+    last_good, lock_switch, notes, orders,
     paths::AgentPaths,
     policy,
     publisher::NodeRecordPublisher,
@@ -99,7 +99,7 @@ pub struct Agent {
     channel_report: release_state::ChannelCheckReport,
     notes: Vec<Verdict>,
     duplicate_id: Option<Verdict>,
-    stalled_script: Option<Verdict>,
+    effect_note: Option<Verdict>,
     state_writer: StateFileWriter,
     progress: Option<UpdateTaskProgress>,
     snapshots: watch::Sender<AgentSnapshot>,
@@ -184,7 +184,7 @@ impl Agent {
             pull_report: pull::ImagePullReport::default(),
             channel_report: release_state::ChannelCheckReport::default(),
             duplicate_id: None,
-            stalled_script: None,
+            effect_note: None,
             state_writer,
             progress: None,
             snapshots,
@@ -253,8 +253,8 @@ impl Agent {
                         self.progress = progress;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
-                    Some(DriverInput::StalledScript(verdict)) => {
-                        self.stalled_script = verdict;
+                    Some(DriverInput::EffectNote(verdict)) => {
+                        self.effect_note = verdict;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::StorePolled(views, reply)) => {
@@ -314,6 +314,7 @@ impl Agent {
             Event::Admin(
                 AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } | AdminRequest::Apply
             ) | Event::RollBack(_)
+                | Event::Install(_)
         );
         if starts_cycle && self.pending_settings.is_some() {
             return Ok(Some(
@@ -321,7 +322,7 @@ impl Agent {
             ));
         }
         let stalled =
-            self.stalled_script.clone().filter(|_| event == Event::Admin(AdminRequest::Cancel));
+            self.effect_note.clone().filter(|_| event == Event::Admin(AdminRequest::Cancel));
         let hint = stalled.map(|verdict| format!("; {}", verdict.text)).unwrap_or_default();
         Ok(self.handle_event(event)?.map(|refusal| refusal + &hint))
     }
@@ -343,6 +344,7 @@ impl Agent {
             if same { PersistentStateChange::Unchanged } else { PersistentStateChange::Changed };
         self.state_writer.save(&self.state, change)?;
         self.runner.report_progress_to_omaha(&old, &self.state, &self.settings);
+        orders::withdraw_order_after_failure(&old, &self.state, &self.store, &self.policy.name);
         self.history.record_state(&self.state, now.wall);
         self.publish_snapshot(&old, now);
         for (id, effect) in self.state_writer.take_ready_effects(&self.state, step.effects) {
@@ -379,7 +381,7 @@ impl Agent {
                 .chain(&self.notes)
                 .chain(&self.duplicate_id),
         )
-        .with_informational_verdicts(self.stalled_script.iter())
+        .with_informational_verdicts(self.effect_note.iter())
         .with_progress(self.progress.clone());
         snapshot.record = self.reporter.write_and_build_node_record(
             &snapshot,
@@ -435,16 +437,20 @@ impl Agent {
         let at = read_clocks().mono;
         let due =
             self.last_store_poll.is_none_or(|last| at.since(last) >= LOCK_STORE_POLL_INTERVAL);
-        // Without etcd, poll only after a failure, to notice when the group is resumed.
-        let has_failed = matches!(self.state.phase, Phase::Failed { .. });
-        if (self.settings.strategy == Strategy::EtcdLock || has_failed) && due {
+        // Without etcd, poll only for orders, and after a failure to notice when the group is resumed.
+        let needs_store = self.settings.strategy == Strategy::EtcdLock
+            || matches!(self.state.phase, Phase::Failed { .. });
+        let wants_orders = self.settings.strategy == Strategy::FleetLock;
+        if (needs_store || wants_orders) && due {
             self.last_store_poll = Some(at);
             let (store, sender) = (Arc::clone(&self.store), self.sender.clone());
             let groups = self.settings.lock_groups();
             tokio::spawn(async move {
                 let views =
                     store.view_groups(&groups).await.map_err(|error| format_error_chain(&error));
-                let _ = sender.send(DriverInput::Event(Event::Store(views)));
+                if needs_store || views.is_ok() {
+                    let _ = sender.send(DriverInput::Event(Event::Store(views)));
+                }
             });
         }
     }

@@ -24,6 +24,7 @@ pub mod network;
 mod notes;
 mod notifications;
 mod omaha;
+mod orders;
 mod paths;
 mod policy;
 mod publisher;

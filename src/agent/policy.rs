@@ -17,6 +17,7 @@ pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Poli
         selection_rules_id: settings.package_selection_hash(),
         at_boot: settings.packages.apply == ApplyMode::Offline,
         roll_back: settings.packages.on_failure == OnFailure::RollBack,
+        accepts_orders: settings.accept_orders,
         node: node.to_owned(),
         name: name.to_owned(),
     }

@@ -7,8 +7,8 @@ use lockkeeper_api::{
     AGENT_BUS_NAME, AGENT_OBJECT_PATH, CallAuthorizer, Json,
     agent::{
         AcceptFailuresRequest, AcceptedFailuresDoc, AgentStatusDoc, CheckAndStageDoc,
-        CommandTurnDoc, ControlMethods, ControlObject, LockGroupDoc, StatusMethods, StatusObject,
-        StatusObjectSignals as _, UpdateLogDoc,
+        CommandTurnDoc, ControlMethods, ControlObject, LockGroupDoc, RequestProgressDoc,
+        StatusMethods, StatusObject, StatusObjectSignals as _, UpdateLogDoc,
     },
     executor::{Changelog, ExecutorProxy, StagedPlanDetails},
     rollback::RollbackPreview,
@@ -19,6 +19,7 @@ use lockkeeper_core::{
         event::{AdminRequest, Event},
         explain::AgentExplanation,
         progress::UpdateTaskProgress,
+        request::InstallRequest,
     },
     error::format_error_chain,
     fleet::{
@@ -226,6 +227,10 @@ impl StatusMethods for AgentCallContext {
         reply.map_err(|error| dbus_failure(error.to_string()))?
     }
 
+    async fn request_progress(&self) -> fdo::Result<Json<RequestProgressDoc>> {
+        to_json_reply(&self.snapshots.borrow().request_progress())
+    }
+
     async fn own_record(&self) -> fdo::Result<Json<NodeRecord>> {
         to_json_reply(&self.snapshots.borrow().record)
     }
@@ -332,6 +337,11 @@ impl ControlMethods for AgentCallContext {
 
     async fn request_install_now(&self) -> fdo::Result<()> {
         self.send_admin_request(AdminRequest::Apply).await
+    }
+
+    async fn request_install_after_check(&self, packages: Vec<&str>) -> fdo::Result<()> {
+        let packages = packages.into_iter().map(str::to_owned).collect();
+        self.send_event_to_driver(Event::Install(InstallRequest { packages, order: None })).await
     }
 
     async fn preview_rollback(&self) -> fdo::Result<Json<RollbackPreview>> {

@@ -4,7 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use lockkeeper_api::agent::{
-    AgentStatusDoc, CheckAndStageDoc, LockGroupDoc, LockStoreReadFailure, STATUS_DOC_SCHEMA,
+    AgentStatusDoc, CheckAndStageDoc, LockGroupDoc, LockStoreReadFailure, RequestProgressDoc,
+    STATUS_DOC_SCHEMA,
 };
 use lockkeeper_config::{notify::NotifySettings, settings::Settings};
 use lockkeeper_core::{
@@ -15,6 +16,7 @@ use lockkeeper_core::{
         gate,
         policy::Policy,
         progress::UpdateTaskProgress,
+        request::RequestStatus,
         state::{PreparationTask, State},
         verdict::{Verdict, VerdictCode},
     },
@@ -34,6 +36,8 @@ pub struct AgentSnapshot {
     pub state: State,
     /// The verdicts that `rebootctl explain` shows.
     pub explanation: AgentExplanation,
+    /// How far the latest request of an administrator has got.
+    pub request: Option<RequestStatus>,
     /// Whether a maintenance window is open and when the next one starts, as text.
     pub window: String,
     /// The name of the configured strategy.
@@ -81,6 +85,7 @@ impl AgentSnapshot {
         Self {
             state: state.clone(),
             explanation,
+            request: gate::request_status(state, policy),
             window: describe_maintenance_window(state, policy, now),
             strategy: settings.strategy.name(),
             groups: settings.lock.groups.clone(),
@@ -142,6 +147,21 @@ impl AgentSnapshot {
     pub(crate) fn finished_update_check_count(&self) -> u64 {
         let running = self.state.preparation.task != PreparationTask::Idle;
         self.state.preparation.checks.saturating_sub(running.into())
+    }
+
+    /// Builds the response to the D-Bus method `Request`.
+    pub(crate) fn request_progress(&self) -> RequestProgressDoc {
+        let state = &self.state;
+        RequestProgressDoc {
+            request: self.request.clone(),
+            is_preparing: state.install_request.is_some()
+                && state.immediate_apply_since.is_none()
+                && state.phase.job_holding_slot().is_none(),
+            can_cancel: gate::has_pending_request(state)
+                || state.command.is_some()
+                || state.phase.job_holding_slot().is_some(),
+            verdict: self.explanation.verdict.clone(),
+        }
     }
 
     /// Builds the response to the D-Bus method `Check`.

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
         command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
-        state::LastCycle, verdict::Verdict,
+        request::RequestStatus, state::LastCycle, verdict::Verdict,
     },
     fleet::{
         documents::{DocumentId, Documents},
@@ -94,6 +94,17 @@ pub struct UpdateLogDoc {
     pub entries: Vec<UpdateLogEntry>,
     /// An error for each entry that cannot be read.
     pub unreadable: Vec<String>,
+}
+
+/// The reply to `Request`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RequestProgressDoc {
+    /// The latest request for an update, reboot or rollback.
+    pub request: Option<RequestStatus>,
+    /// The request waits for its check or its staging.
+    pub is_preparing: bool,
+    pub can_cancel: bool,
+    pub verdict: Verdict,
 }
 
 /// The reply to `Turn`: the progress of a `rebootctl run` request.
@@ -289,6 +300,8 @@ interface! {
     /// Returns the history of a lock group, oldest entry first. An empty `group` selects this
     /// node's first group.
     fn lock_group_history as "History"(group: &str) -> Json<Vec<LockHistoryEntry>>;
+    /// Returns how far the latest request has got. Cheap enough to poll.
+    fn request_progress as "Request"() -> Json<RequestProgressDoc>;
     /// Returns the record that this machine publishes.
     fn own_record as "Record"() -> Json<NodeRecord>;
     /// Returns this machine's update log.
@@ -316,6 +329,9 @@ interface! {
     fn check_and_stage_updates as "Check"() -> Json<CheckAndStageDoc>;
     /// Requests immediate installation of the staged plan, with a reboot only if one is needed.
     fn request_install_now as "Apply"();
+    /// Like `Apply`, but checks first if nothing is staged. With `packages`, checks for and installs
+    /// only those.
+    fn request_install_after_check as "Install"(packages: Vec<&str>);
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
     /// Requests the rollback of the last confirmed update. `plan` is the id from the preview; `now`

@@ -18,6 +18,7 @@ use lockkeeper_core::{
         unfinished::UnfinishedPackages,
     },
     reboot::stale::StaleUnitsReport,
+    workloads::remote_commands::Callers,
     workloads::{
         health::{Evidence, HealthReport, StartingWorkload},
         outlook::RebootOutlook,
@@ -48,6 +49,9 @@ pub struct UpdateCheckReport {
     /// Informational verdicts for administrators. They affect no decision.
     #[serde(default)]
     pub notes: Vec<Verdict>,
+    /// The check was for named packages, of which none is installed.
+    #[serde(default)]
+    pub none_installed: bool,
 }
 
 /// The reply to `Describe`: the details that were gathered while a plan was staged.
@@ -269,6 +273,10 @@ interface! {
     /// `verified` lists the versions that the canary group allows, if the node follows one. `paced`
     /// is the release that an update server offers next, if one is configured.
     fn check_for_updates as "Check"(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>) -> Json<UpdateCheckReport>;
+    /// Like `Check`, but the update has only the packages named in `only`, and skips soak times.
+    fn check_for_named_updates as "CheckNamed"(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>, only: Vec<&str>) -> Json<UpdateCheckReport>;
+    /// Returns who waits for a cycle, and the commands over SSH that are younger than `limit_secs`.
+    fn find_callers as "Callers"(limit_secs: u64) -> Json<Callers>;
     /// Returns the executor's stored state about channel releases.
     fn channel_release_state as "Releases"() -> Json<release_state::NodeReleaseState>;
     /// Returns the updates that failed on this machine and are not retried.

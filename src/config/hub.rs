@@ -55,12 +55,17 @@ pub struct HubSettings {
     pub etcd: super::settings::EtcdSettings,
     /// The database file of the embedded store (default `/var/lib/lockkeeper-hub/slots.redb`).
     pub embedded_path: PathBuf,
-    /// The number of lock slots of each group, applied to the embedded store at every start. With
-    /// etcd, an admin sets the numbers with `rebootctl set-max` instead.
+    /// The number of lock slots of each group, applied to the embedded store at every start. For
+    /// other groups, and with etcd, an admin sets the numbers with `rebootctl set-max`.
     pub groups: BTreeMap<String, u32>,
-    /// `auth.token_file`: the tokens that clients must present. If unset, any client that can reach
-    /// the hub may use it.
+    /// `auth.token_file`: tokens that any number of clients share. Without this and
+    /// `join_token_file`, clients need no token.
     pub token_file: Option<PathBuf>,
+    /// `auth.join_token_file`: the secrets from which each machine's own token is derived.
+    pub join_token_file: Option<PathBuf>,
+    /// `auth.admin_token_file`: the administrators' tokens, from which machine tokens can be
+    /// derived, too.
+    pub admin_token_file: Option<PathBuf>,
     /// The TLS settings. If unset, the hub serves plain HTTP.
     pub tls: Option<HubTlsSettings>,
     /// A client that does not state how long it needs its slot is overdue after this time (default
@@ -121,6 +126,8 @@ pub const HUB_KEYS_WITHOUT_NOTIFY: &[&str] = &[
     "embedded.path",
     "groups",
     "auth.token_file",
+    "auth.join_token_file",
+    "auth.admin_token_file",
     "tls.cert_file",
     "tls.key_file",
     "tls.client_ca_file",
@@ -159,6 +166,8 @@ struct HubConfigFragment {
     embedded_path: Option<ValueWithOrigin<PathBuf>>,
     groups: Option<ValueWithOrigin<BTreeMap<String, u32>>>,
     token_file: Option<ValueWithOrigin<PathBuf>>,
+    join_token_file: Option<ValueWithOrigin<PathBuf>>,
+    admin_token_file: Option<ValueWithOrigin<PathBuf>>,
     cert_file: Option<ValueWithOrigin<PathBuf>>,
     key_file: Option<ValueWithOrigin<PathBuf>>,
     client_ca_file: Option<ValueWithOrigin<PathBuf>>,
@@ -176,16 +185,22 @@ pub fn load_hub_settings(path: &Path) -> Result<HubSettings, ConfigErrors> {
     let missing = std::fs::symlink_metadata(path)
         .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
     let layer = if missing { None } else { layers::read_config_layer(path, &mut errors) };
+    if !errors.is_empty() {
+        return Err(ConfigErrors(errors));
+    }
+    parse_hub_settings(path, &layer.map(|layer| layer.text).unwrap_or_default())
+}
+
+/// Parses `text` as the hub's configuration. `path` is only used in errors.
+pub fn parse_hub_settings(path: &Path, text: &str) -> Result<HubSettings, ConfigErrors> {
     let file: Arc<Path> = Arc::from(path);
     let mut fragment = HubConfigFragment::default();
-    if let Some(layer) = layer {
-        errors.extend(reader::parse_and_walk_toml(
-            &file,
-            &layer.text,
-            &TimeZoneResolver::new(Path::new("/")),
-            |reader, table| read_hub_config_table(reader, &mut fragment, table, ""),
-        ));
-    }
+    let mut errors = reader::parse_and_walk_toml(
+        &file,
+        text,
+        &TimeZoneResolver::new(Path::new("/")),
+        |reader, table| read_hub_config_table(reader, &mut fragment, table, ""),
+    );
     errors.extend(fragment.find_conflicts(&file));
     if errors.is_empty() { Ok(fragment.into_settings()) } else { Err(ConfigErrors(errors)) }
 }
@@ -275,6 +290,12 @@ impl HubConfigFragment {
             "groups" => self.groups = reader.read_with_location(path, node, read_group_slot_counts),
             "auth.token_file" => {
                 self.token_file = reader.read_with_location(path, node, read_absolute_path);
+            }
+            "auth.join_token_file" => {
+                self.join_token_file = reader.read_with_location(path, node, read_absolute_path);
+            }
+            "auth.admin_token_file" => {
+                self.admin_token_file = reader.read_with_location(path, node, read_absolute_path);
             }
             "tls.cert_file" => {
                 self.cert_file = reader.read_with_location(path, node, read_absolute_path);
@@ -399,6 +420,8 @@ impl HubConfigFragment {
             ),
             groups: configured_or_default(self.groups, BTreeMap::new()),
             token_file: self.token_file.map(|file| file.value),
+            join_token_file: self.join_token_file.map(|file| file.value),
+            admin_token_file: self.admin_token_file.map(|file| file.value),
             tls,
         }
     }

@@ -146,6 +146,7 @@ keys! {
     "fleet.free_slots_after", fleet_free_slots_after: Duration = Duration::ZERO,
         duration_reader(Duration::ZERO, 3650 * DAY);
     "fleet.report_to", fleet_report_to: ReportTarget = ReportTarget::None, value::read_keyword;
+    "fleet.accept_orders", fleet_accept_orders: bool = true, value::read_bool;
     "fleet.security_limit", fleet_security_limit: Duration = secs(DEFAULT_SECURITY_LIMIT_SECS),
         duration_reader(Duration::ZERO, 365 * DAY);
     "fleet_lock.url", fleet_lock_url: String = String::new(), address::read_fleet_lock_url;
@@ -177,6 +178,7 @@ keys! {
     "notify.digest_always", notify_digest_always: bool = false, value::read_bool;
     "blockers.users", blockers_users: LoggedInUsersPolicy = LoggedInUsersPolicy::Warn, value::read_keyword;
     "blockers.notice", blockers_notice: Duration = secs(60), duration_reader(Duration::ZERO, HOUR);
+    "blockers.ssh_commands", blockers_ssh_commands: Duration = secs(900), duration_reader(Duration::ZERO, 2 * HOUR);
     "blockers.units", blockers_units: Vec<String> =
         vec!["apt-daily.service".to_owned(), "apt-daily-upgrade.service".to_owned()],
         string_list_reader(value::validate_systemd_unit_glob);
@@ -214,6 +216,9 @@ keys! {
         NewDependencyPolicy::Allow, value::read_keyword;
     "packages.removals", packages_removals: RemovalPolicy = RemovalPolicy::Refuse, value::read_keyword;
     "packages.phased", packages_phased: PhasedUpdatePolicy = PhasedUpdatePolicy::Respect, value::read_keyword;
+    "packages.min_age", packages_min_age: Duration = Duration::ZERO, duration_reader(Duration::ZERO, 90 * DAY);
+    "packages.min_security_age", packages_min_security_age: Duration = Duration::ZERO,
+        duration_reader(Duration::ZERO, 90 * DAY);
     "packages.apply", packages_apply: ApplyMode = ApplyMode::Online, value::read_keyword;
     "packages.on_failure", packages_on_failure: OnFailure = OnFailure::RollBack, value::read_keyword;
     "packages.without_way_back", packages_without_way_back: NoRollbackPolicy = NoRollbackPolicy::Allow,

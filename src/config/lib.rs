@@ -147,3 +147,14 @@ impl LoadedConfig {
         self.keys.iter().find(|effective| effective.key == key).map(|effective| &effective.origin)
     }
 }
+
+/// Like [`load_config_with_drop_in`], with the text of the file `candidate`.
+pub fn load_config_with_candidate(
+    root: &Path,
+    name: &str,
+    candidate: &Path,
+) -> Result<LoadedConfig, ConfigErrors> {
+    let mut errors = Vec::new();
+    let layer = layers::read_config_layer(candidate, &mut errors).ok_or(ConfigErrors(errors))?;
+    load_config_with_drop_in(root, name, &layer.text)
+}

@@ -17,6 +17,7 @@ use lockkeeper_core::{
     fleet::missing::MissingMachinePolicy,
     glob::{matches_any_glob, matches_glob},
     lock::semaphore::ETCD_MEMBERS_GROUP,
+    packages::age::MinimumAge,
     packages::choice::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
     window::MaintenanceSchedule,
@@ -40,6 +41,8 @@ pub struct Settings {
     pub fleet: MissingMachinePolicy,
     /// `fleet.report_to`; see [`Settings::report_target`].
     pub report_to: ReportTarget,
+    /// `fleet.accept_orders`.
+    pub accept_orders: bool,
     /// `fleet.security_limit`: how long a security update may wait; zero for no limit.
     pub security_limit: Duration,
     pub fleet_lock: FleetLockSettings,
@@ -214,6 +217,8 @@ pub struct BlockerSettings {
     pub users: LoggedInUsersPolicy,
     /// How long before the disruption logged-in users are warned (default 1m).
     pub notice: Duration,
+    /// How long after its start a command over SSH is waited for (default 15m).
+    pub ssh_commands: Duration,
     /// No cycle starts while a unit that matches one of these globs is running (default: apt's
     /// daily services).
     pub units: Vec<String>,
@@ -332,6 +337,8 @@ pub struct PackageSettings {
     pub removals: RemovalPolicy,
     /// Whether this machine waits for its turn in a phased update (default `respect`).
     pub phased: PhasedUpdatePolicy,
+    /// `min_age` and `min_security_age` (default 0s).
+    pub min_age: MinimumAge,
     /// Whether packages are installed while services run or in a dedicated boot (default `online`).
     pub apply: ApplyMode,
     /// Whether to roll back after a failed update (default `roll-back`).
@@ -498,7 +505,10 @@ impl Settings {
         let packages = (origins, allow, deny, new_dependencies, removals, phased);
         let all = (packages, follow, soak, channel);
         // The hash covers `Debug` output: renaming a variant or field of these values changes it.
-        encode_hex(&Sha256::digest(format!("{all:?}")))
+        // Without a minimum age it is the same as in earlier versions, so staged plans stay valid.
+        let age = Some(self.packages.min_age).filter(|age| *age != MinimumAge::default());
+        let age = age.map(|age| format!("{age:?}")).unwrap_or_default();
+        encode_hex(&Sha256::digest(format!("{all:?}{age}")))
     }
 
     /// Returns every lock group in which this node may hold a slot.

@@ -12,6 +12,7 @@ use lockkeeper_core::{
         messages::{digest::DigestSchedule, outbox::NotificationPolicy},
         missing::MissingMachinePolicy,
     },
+    packages::age::MinimumAge,
     text::{self, DurationPrecision},
     window::MaintenanceSchedule,
 };
@@ -221,15 +222,15 @@ fn check_alert_settings(merged: &MergedConfig) -> Vec<ConfigError> {
     }
 }
 
-/// Checks that canaries are used only with strategy `etcd-lock`, and that a node does not follow
+/// Checks that canaries are used only with a lock that is shared, and that a node does not follow
 /// one of its own groups.
 fn check_canary_settings(merged: &MergedConfig) -> Vec<ConfigError> {
     let follow = locate_key_if_set("canary.follow", &merged.canary_follow);
     let publish = merged.canary_publish.value;
     let publish = ("canary.publish", merged.canary_publish.origin.location().filter(|_| publish));
     let mut errors = Vec::new();
-    if merged.strategy.value != Strategy::EtcdLock {
-        let help = "canaries publish verified versions in etcd: set strategy = \"etcd-lock\"";
+    if !matches!(merged.strategy.value, Strategy::EtcdLock | Strategy::FleetLock) {
+        let help = "canaries need etcd or the hub: set strategy = \"etcd-lock\" or \"fleet-lock\"";
         let wrong_strategy = |key| key_conflict_error(key, "needs another strategy", help);
         errors.extend([follow, publish].into_iter().filter_map(wrong_strategy));
     }
@@ -431,6 +432,7 @@ impl MergedConfig {
                     .filter(|time| !time.is_zero()),
             },
             report_to: self.fleet_report_to.value,
+            accept_orders: self.fleet_accept_orders.value,
             security_limit: self.fleet_security_limit.value,
             fleet_lock: FleetLockSettings {
                 url: self.fleet_lock_url.value,
@@ -449,6 +451,7 @@ impl MergedConfig {
             blockers: BlockerSettings {
                 users: self.blockers_users.value,
                 notice: self.blockers_notice.value,
+                ssh_commands: self.blockers_ssh_commands.value,
                 units: self.blockers_units.value,
                 battery: self.blockers_battery.value,
                 alerts: Some(self.blockers_alerts_url.value).filter(|url| !url.is_empty()).map(
@@ -507,6 +510,10 @@ impl MergedConfig {
                 new_dependencies: self.packages_new_dependencies.value,
                 removals: self.packages_removals.value,
                 phased: self.packages_phased.value,
+                min_age: MinimumAge {
+                    normal: self.packages_min_age.value,
+                    security: self.packages_min_security_age.value,
+                },
                 apply: self.packages_apply.value,
                 on_failure: self.packages_on_failure.value,
                 without_way_back: self.packages_without_way_back.value,

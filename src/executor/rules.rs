@@ -15,6 +15,8 @@ pub struct UpdateSettings {
     pub packages: PackageSettings,
     /// `canary.follow`: the canary group whose verified versions this node installs.
     pub canary_group: Option<String>,
+    /// The only packages that this check is for; empty for all.
+    pub only: Vec<String>,
     /// A fingerprint of all settings that affect package selection.
     pub selection_fingerprint: String,
     pub containers: ContainerSettings,
@@ -43,6 +45,7 @@ impl UpdateSettings {
             Ok(config::LoadedConfig { settings, .. }) => Some(Self {
                 selection_fingerprint: settings.package_selection_hash(),
                 canary_group: settings.canary.follow,
+                only: Vec::new(),
                 packages: settings.packages,
                 containers: settings.containers,
                 channel: settings.channel,

@@ -26,6 +26,7 @@ use lockkeeper_core::{
         unfinished::UnfinishedPackages,
     },
     reboot::stale::StaleUnitsReport,
+    workloads::remote_commands::Callers,
     workloads::{
         health::{Evidence, HealthReport, StartingWorkload},
         outlook::RebootOutlook,
@@ -69,11 +70,22 @@ impl ExecutorMethods for AuthorizedCall {
         verified: JsonOrEmpty<SoakedVersions>,
         paced: JsonOrEmpty<PacerResponse>,
     ) -> Result<Json<UpdateCheckReport>, Error> {
+        self.check_for_named_updates(verified, paced, Vec::new()).await
+    }
+
+    async fn check_for_named_updates(
+        &self,
+        verified: JsonOrEmpty<SoakedVersions>,
+        paced: JsonOrEmpty<PacerResponse>,
+        only: Vec<&str>,
+    ) -> Result<Json<UpdateCheckReport>, Error> {
         let (verified, paced) =
             (check_json_argument(verified.parse())?, check_json_argument(paced.parse())?);
         let check = async {
             let ExecutorContext { layout, channel: places, .. } = &self.context;
-            let rules = self.load_settings()?;
+            // The names are only compared with those of installed packages.
+            let only = only.into_iter().map(str::to_owned).collect();
+            let rules = super::rules::UpdateSettings { only, ..self.load_settings()? };
             let mut offer = match &rules.channel {
                 Some(channel) => Some(or_dbus_failed_error(
                     channel::evaluate_channel(
@@ -502,6 +514,10 @@ impl ExecutorMethods for AuthorizedCall {
             or_dbus_failed_error(verify::list_still_starting_workloads(&self.context).await)?;
         kernel_trial::note_starting_workloads(&self.context, &starting);
         json_reply(&starting)
+    }
+
+    async fn find_callers(&self, limit_secs: u64) -> Result<Json<Callers>, Error> {
+        json_reply(&or_dbus_failed_error(verify::find_callers(Duration::from_secs(limit_secs)))?)
     }
 
     async fn running_jobs(&self) -> Result<Json<Vec<String>>, Error> {

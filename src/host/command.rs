@@ -123,6 +123,13 @@ impl HostCommand {
         self
     }
 
+    /// Sets the program's standard input.
+    #[must_use]
+    pub fn with_stdin(mut self, input: impl Into<Stdio>) -> Self {
+        self.inner.stdin(input);
+        self
+    }
+
     /// Sets the program's working directory.
     #[must_use]
     pub fn current_dir(mut self, dir: &Path) -> Self {

@@ -142,6 +142,12 @@ impl SystemPathLayout {
         self.state.join("pkgcache.bin")
     }
 
+    /// Returns the file that says when each available version was first found.
+    #[must_use]
+    pub fn version_ages_file(&self) -> PathBuf {
+        self.state.join("ages.json")
+    }
+
     /// Returns the directory where a canary follower saves packages during their soak period.
     #[must_use]
     pub fn soaking_packages_dir(&self) -> PathBuf {

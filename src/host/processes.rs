@@ -9,7 +9,9 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::workloads::{engine_commands, running_jobs::ComposeDeploymentProcess};
+use lockkeeper_core::workloads::{
+    engine_commands, remote_commands::Process, running_jobs::ComposeDeploymentProcess,
+};
 
 use super::accounts::UnixCredentials;
 use crate::boot;
@@ -28,17 +30,7 @@ pub fn find_running_compose_deployments(
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let proc_dir = entry?.path();
-        let mut command = Vec::new();
-        let read = File::open(proc_dir.join("cmdline"))
-            .and_then(|file| file.take(MAX_CMDLINE_BYTES).read_to_end(&mut command));
-        if read.is_err() {
-            continue;
-        }
-        let command: Vec<String> = command
-            .split(|byte| *byte == 0)
-            .filter(|word| !word.is_empty())
-            .map(|word| String::from_utf8_lossy(word).into_owned())
-            .collect();
+        let command = read_command_line(&proc_dir);
         if engine_commands::is_compose_deployment(&command)
             && UnixCredentials::from_process(&proc_dir).is_some_and(|user| trusted(&user))
             && let Some(started) = process_start_time(&proc_dir)?
@@ -47,6 +39,41 @@ pub fn find_running_compose_deployments(
         }
     }
     Ok(found)
+}
+
+/// Returns the program and its arguments; empty for a kernel thread or a process that has ended.
+fn read_command_line(proc_dir: &Path) -> Vec<String> {
+    let mut command = Vec::new();
+    let _ = File::open(proc_dir.join("cmdline"))
+        .and_then(|file| file.take(MAX_CMDLINE_BYTES).read_to_end(&mut command));
+    let words = command.split(|byte| *byte == 0).filter(|word| !word.is_empty());
+    words.map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+}
+
+/// Lists the running processes, without kernel threads.
+pub fn list_processes() -> io::Result<Vec<Process>> {
+    let booted = Timestamp::from_second(boot::kernel_boot_time()?).map_err(io::Error::other)?;
+    let read = |proc_dir: &Path| {
+        let pid = proc_dir.file_name()?.to_str()?.parse().ok()?;
+        let command = Some(read_command_line(proc_dir)).filter(|command| !command.is_empty())?;
+        let stat = String::from_utf8_lossy(&fs::read(proc_dir.join("stat")).ok()?).into_owned();
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+        let age = std::time::Duration::from_secs(parse_process_start_ticks(&stat)? / USER_HZ);
+        // The owner of the directory is the effective user; this spares most processes a stat(2) of
+        // their executable, which may be on a dead network mount.
+        let is_root = fs::metadata(proc_dir).is_ok_and(|dir| dir.uid() == 0)
+            && UnixCredentials::from_process(proc_dir).is_some_and(|user| user.uid == 0);
+        Some(Process {
+            pid,
+            parent: fields.split_whitespace().nth(1)?.parse().ok()?,
+            name: name.to_owned(),
+            command,
+            is_root,
+            started: booted.checked_add(age).ok()?,
+            unit: crate::cgroup::systemd_unit_of_process(proc_dir),
+        })
+    };
+    Ok(fs::read_dir("/proc")?.flatten().filter_map(|entry| read(&entry.path())).collect())
 }
 
 /// Returns whether a process owned by root holds a flock(2) on `file`.

@@ -17,6 +17,7 @@ use lockkeeper_core::{
     channel::allowed::AllowedPackages,
     cycle::verdict::Verdict,
     packages::{
+        age::{AgeRule, YoungVersion},
         canary::SoakedVersions,
         choice::{KeptBackPackage, LinuxDistribution, PackageSelectionRules},
         plan::{PackageChange, Plan, PlanId},
@@ -58,6 +59,9 @@ pub struct SelectionCriteria {
     pub packages: PackageSettings,
     /// The canary group that this node follows, and the versions that the group has verified.
     pub canary: Option<(String, SoakedVersions)>,
+    pub min_age: Option<AgeRule>,
+    /// The only packages to update, with what they need; empty for all.
+    pub only: Vec<String>,
     /// The versions that the channel's release allows, if this node follows a release channel.
     pub release: Option<AllowedPackages>,
 }
@@ -82,9 +86,19 @@ impl SelectionCriteria {
         rules.new_dependencies = packages.new_dependencies == NewDependencyPolicy::Allow;
         rules.removals = packages.removals == RemovalPolicy::Allow;
         rules.canary.clone_from(&self.canary);
+        rules.min_age.clone_from(&self.min_age);
         rules.release.clone_from(&self.release);
         rules.faulty = faulty::load_faulty_versions(layout)?;
         Ok(rules)
+    }
+
+    /// Returns the versions that wait for a canary's soak time or for their minimum age, or have.
+    fn soaking_versions(&self) -> Option<SoakedVersions> {
+        let by_age = self.min_age.as_ref().map(|rule| &rule.known);
+        match (self.canary.clone(), by_age) {
+            (Some((_, verified)), Some(by_age)) => Some(verified.also_waiting_for(by_age)),
+            (verified, by_age) => verified.map(|(_, verified)| verified).or(by_age.cloned()),
+        }
     }
 }
 
@@ -96,12 +110,16 @@ pub async fn distribution_and_arch() -> Result<(LinuxDistribution, String), Pack
 }
 
 /// The result of an update check: the plan to install, and the updates that are kept back.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResolvedUpdates {
     /// The plan to install, or `None` if there is nothing to install.
     pub plan: Option<Plan>,
     /// Packages that are not updated although a newer version is available.
     pub kept_back: Vec<KeptBackPackage>,
+    /// All versions that were rejected for their age, not only the newest.
+    pub too_young: Vec<YoungVersion>,
+    /// Packages were named, of which none is installed.
+    pub none_installed: bool,
 }
 
 /// The packages and files that the rollback of a confirmed plan would leave in place.
@@ -256,6 +274,15 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         &'a self,
         files: &'a [String],
     ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>>;
+
+    /// Returns the files and directories of installed `packages`, each given as `name:arch`, or
+    /// `None` if this package manager cannot list them.
+    fn installed_files<'a>(
+        &'a self,
+        _packages: &'a [String],
+    ) -> PackageFuture<'a, Option<Vec<String>>> {
+        Box::pin(ready(Ok(None)))
+    }
 
     /// Reports whether a package manager is running, and which packages are half installed.
     fn db_status(&self) -> PackageFuture<'_, PackageDbStatus>;

@@ -21,6 +21,7 @@ use rustix::fs::{StatxFlags, major, makedev};
 
 use self::stat::statx_cached;
 
+pub mod in_use;
 mod maps;
 pub mod restarted;
 mod script;

@@ -22,11 +22,9 @@ const SCRIPT_CHANGE_TIME_TOLERANCE: Duration = Duration::from_secs(2);
 /// Directories whose scripts do not come from packages. needrestart(1) ignores them too.
 const IGNORED_SCRIPT_DIRS: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
 
-/// Returns the path of an interpreter's script if the script changed after the process started.
-///
-/// Only services are checked, because users control where paths in their sessions lead. The
-/// comparison uses the ctime, because dpkg preserves the mtime that files have in the package.
-pub(super) fn find_changed_script(proc_dir: &Path, program: &Path) -> Option<String> {
+/// Returns the path of the script that a service's interpreter runs. Only services are checked,
+/// because users control where paths in their sessions lead.
+pub(super) fn find_service_script(proc_dir: &Path, program: &Path) -> Option<PathBuf> {
     let options = interpreter_options(program.file_name()?.to_str()?)?;
     let unit = cgroup::systemd_unit_of_process(proc_dir)?;
     if !unit.ends_with(".service") || unit.starts_with("user@") {
@@ -34,9 +32,14 @@ pub(super) fn find_changed_script(proc_dir: &Path, program: &Path) -> Option<Str
     }
     let line = fs::read(proc_dir.join("cmdline")).ok()?;
     let script = absolute_script_path(proc_dir, find_script_argument(&line, &options)?)?;
-    if IGNORED_SCRIPT_DIRS.iter().any(|dir| script.starts_with(dir)) {
-        return None;
-    }
+    let is_ignored = IGNORED_SCRIPT_DIRS.iter().any(|dir| script.starts_with(dir));
+    (!is_ignored).then_some(script)
+}
+
+/// Returns the path of a service's script if the script changed after the process started. The
+/// comparison uses the ctime, because dpkg preserves the mtime that files have in the package.
+pub(super) fn find_changed_script(proc_dir: &Path, program: &Path) -> Option<String> {
+    let script = find_service_script(proc_dir, program)?;
     let inside = script.strip_prefix("/").ok()?;
     let found = statx_cached(&proc_dir.join("root").join(inside), StatxFlags::CTIME).ok()?;
     let started = parse_process_start_time(&fs::read_to_string(proc_dir.join("stat")).ok()?)?;

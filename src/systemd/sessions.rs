@@ -23,6 +23,8 @@ pub struct LoginSession {
     pub tty: String,
     /// The remote host. Empty for a local session.
     pub host: String,
+    /// The unit that has the session's processes.
+    pub scope: String,
 }
 
 impl LoginSession {
@@ -48,9 +50,17 @@ impl LoginSession {
 }
 
 impl Systemd {
-    /// Checks whether any user is logged in. Needs no privileges.
-    pub async fn check_logged_in_users(&self) -> Evidence {
-        match self.human_login_sessions().await {
+    /// Checks whether any user is logged in, apart from the sessions in the `ignored` scopes. Needs no
+    /// privileges.
+    pub async fn check_logged_in_users(
+        &self,
+        ignored: &std::collections::BTreeSet<String>,
+    ) -> Evidence {
+        let mut sessions = self.human_login_sessions().await;
+        if let Ok(sessions) = &mut sessions {
+            sessions.retain(|session| !ignored.contains(&session.scope));
+        }
+        match sessions {
             Ok(sessions) if sessions.is_empty() => Evidence::No,
             Ok(sessions) => {
                 Evidence::Yes { reasons: sessions.iter().map(LoginSession::describe).collect() }
@@ -96,6 +106,7 @@ fn parse_user_session(user: String, properties: &DbusPropertyMap) -> Option<Logi
         user,
         tty: text("TTY"),
         host: text("RemoteHost"),
+        scope: text("Scope"),
     })
 }
 
@@ -151,6 +162,7 @@ mod tests {
             user: "anna".into(),
             tty: tty.into(),
             host: host.into(),
+            scope: String::new(),
         };
         assert_eq!(session("pts/12", "").terminal_path(), Some(PathBuf::from("/dev/pts/12")));
         for tty in ["", "tty1", "pts/", "pts/../sda", "pts/1/2", "../pts/1"] {

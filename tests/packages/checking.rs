@@ -22,6 +22,7 @@ pub async fn check_with(
     change(&mut packages);
     let rules = UpdateSettings {
         packages,
+        only: Vec::new(),
         canary_group: None,
         selection_fingerprint: "of the test".to_owned(),
         containers: Settings::default().containers,

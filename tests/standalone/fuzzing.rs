@@ -104,6 +104,11 @@ fn fuzz_fleetlock_requests_and_responses() {
 }
 
 #[test]
+fn fuzz_join_strings() {
+    run_fuzz_target("join", 20_000);
+}
+
+#[test]
 fn fuzz_prometheus_responses() {
     run_fuzz_target("prometheus", 20_000);
 }

@@ -76,6 +76,7 @@ pub fn nightly_schedule() -> MaintenanceSchedule {
     let window = MaintenanceWindow {
         days: days.to_vec(),
         monthly: Vec::new(),
+        months: Vec::new(),
         start: Time::constant(2, 0, 0, 0),
         length: Duration::from_secs(4 * 3600),
         end: None,
@@ -106,6 +107,7 @@ pub fn policy(node: &str) -> Policy {
         selection_rules_id: SELECTION_RULES_ID.to_owned(),
         at_boot: false,
         roll_back: true,
+        accepts_orders: true,
         node: node.to_owned(),
         name: node.to_owned(),
     }

@@ -156,6 +156,7 @@ pub(super) fn send_channel_report_to_driver(
         wait: report.wait.map(Duration::from_secs),
         at: report.next_change.into_iter().chain(next_query_at).min(),
         fetch_failed,
+        source_broken: false,
     };
     let _ = context.inputs.send(DriverInput::ChannelStatus(report));
     again

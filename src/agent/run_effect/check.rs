@@ -3,7 +3,13 @@
 use std::time::Duration;
 
 use lockkeeper_api::{JsonOrEmpty, executor::UpdateCheckReport};
-use lockkeeper_core::{cycle::event::EffectOutcome, error::format_error_chain};
+use lockkeeper_core::{
+    cycle::{
+        event::{EffectOutcome, RecheckHint},
+        verdict::VerdictCode,
+    },
+    error::format_error_chain,
+};
 use lockkeeper_host::layout;
 use tracing::warn;
 
@@ -27,6 +33,7 @@ pub(super) async fn check_for_updates(
     context: EffectContext,
     last: LastUpdateResult,
     staged: Option<StagingContents>,
+    only: Vec<String>,
 ) -> EffectResult {
     if let Err(why) = context.scan_unfinished_packages().await {
         warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
@@ -47,15 +54,33 @@ pub(super) async fn check_for_updates(
         Err(why) => (None, Some(why)),
     };
     let paced = JsonOrEmpty::new(paced.as_ref())?;
-    let response =
-        match call_with_timeout(UPDATE_CHECK_TIMEOUT, executor.check_for_updates(verified, paced))
+    // An executor from before an upgrade has only the first method.
+    let call = async {
+        if only.is_empty() {
+            return executor.check_for_updates(verified, paced).await;
+        }
+        executor
+            .check_for_named_updates(verified, paced, only.iter().map(String::as_str).collect())
             .await
-        {
-            Ok(response) => response,
-            Err(error) => return Err(update_check_error(error, fetch_error)),
-        };
-    let UpdateCheckReport { plan, kept_back, reboot, choice, stale, release, notes } =
-        parse_executor_response(&response)?;
+    };
+    let response = match call_with_timeout(UPDATE_CHECK_TIMEOUT, call).await {
+        Ok(response) => response,
+        Err(error) => return Err(update_check_error(error, fetch_error)),
+    };
+    let UpdateCheckReport {
+        plan,
+        kept_back,
+        reboot,
+        choice,
+        stale,
+        release,
+        notes,
+        none_installed,
+    } = parse_executor_response(&response)?;
+    if none_installed {
+        return Ok(EffectOutcome::NotInstalled);
+    }
+    let source_broken = notes.iter().any(|note| note.has_code(VerdictCode::SourceSilent));
     context.send_package_news(PackageNews::Available(plan.clone(), kept_back.clone()));
     if let Some(staged) = staged {
         staged.send_cves(&context, &executor).await;
@@ -67,7 +92,13 @@ pub(super) async fn check_for_updates(
     context.omaha.report_channel_check(context.channel.as_ref(), release.as_ref());
     let again = channel::send_channel_report_to_driver(&context, release, fetch_error.as_ref());
     container_images::start_container_pull(&context, executor);
-    Ok(EffectOutcome::Checked { plan, kept_back, reboot, choice, again })
+    Ok(EffectOutcome::Checked {
+        plan,
+        kept_back,
+        reboot,
+        choice,
+        again: RecheckHint { source_broken, ..again },
+    })
 }
 
 /// Builds the error for a failed update check. `fetch_error` is set if fetching the release channel

@@ -67,6 +67,7 @@ pub(super) struct EffectContext {
     pub(super) config_test_scope: ConfigTestScope,
     /// How long a maintainer script may be idle before it is reported (`packages.stalled_after`).
     pub(super) stalled_after: Duration,
+    pub(super) ssh_command_limit: Duration,
     /// The groups this node is in.
     pub(super) groups: Vec<String>,
     /// Every group in which this node may hold a slot, including the group for etcd members.
@@ -190,7 +191,7 @@ impl EffectContext {
                     watch.as_ref().and_then(|watch| watch.stall_verdict(self.stalled_after, now));
                 if verdict != reported {
                     reported.clone_from(&verdict);
-                    let _ = self.inputs.send(DriverInput::StalledScript(verdict));
+                    let _ = self.inputs.send(DriverInput::EffectNote(verdict));
                 }
             }
         };
@@ -198,7 +199,7 @@ impl EffectContext {
             done = work => done,
             never = poll => never,
         };
-        let _ = self.inputs.send(DriverInput::StalledScript(None));
+        let _ = self.inputs.send(DriverInput::EffectNote(None));
         done
     }
 

@@ -22,7 +22,10 @@ use lockkeeper_core::{
     packages::plan::PlanId,
     packages::unfinished::BrokenPackagePolicy,
     reboot::kernel_trial::boot_check,
-    workloads::health::{Evidence, StartingWorkload},
+    workloads::{
+        health::{Evidence, StartingWorkload},
+        remote_commands::Callers,
+    },
 };
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
 use lockkeeper_lock::SlotStore;
@@ -143,7 +146,8 @@ async fn find_blockers(
 ) -> EffectResult {
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.check_inhibitors().await;
-    let mut blockers = check_configured_blockers(&systemd, config).await;
+    let callers = context.find_callers().await?;
+    let mut blockers = check_configured_blockers(&systemd, config, &callers).await;
     blockers.extend(match context.scan_unfinished_packages().await {
         Ok(unfinished) => unfinished.blockers(broken).to_vec(),
         Err(error) => {
@@ -276,15 +280,20 @@ async fn find_work_blocking_disruption(context: &EffectContext) -> Evidence {
 async fn check_configured_blockers(
     systemd: &Systemd,
     config: &BlockerSettings,
+    callers: &Callers,
 ) -> Vec<BlockerProbeResult> {
     let mut blockers = vec![BlockerProbeResult::new(
         CycleBlockerKind::Units,
         systemd.check_busy_units(&config.units).await,
     )];
+    if !callers.remote_commands.is_empty() {
+        let reasons = callers.remote_commands.clone();
+        blockers.push(BlockerProbeResult::new(CycleBlockerKind::Work, Evidence::Yes { reasons }));
+    }
     if config.users == LoggedInUsersPolicy::Wait {
         blockers.push(BlockerProbeResult::new(
             CycleBlockerKind::Users,
-            systemd.check_logged_in_users().await,
+            systemd.check_logged_in_users(&callers.waiting_units).await,
         ));
     }
     if config.battery == BatteryPolicy::Wait {
@@ -342,7 +351,7 @@ async fn warn_users(context: &EffectContext, notice: Duration) -> Result<(), Eff
     let systemd = Systemd::new(context.bus.clone());
     let mut left = notice;
     while !left.is_zero() {
-        match systemd.check_logged_in_users().await {
+        match systemd.check_logged_in_users(&context.find_callers().await?.waiting_units).await {
             Evidence::No => return Ok(()),
             Evidence::Yes { .. } => {}
             // Users may not receive the warning, but they still get the full notice period.
@@ -420,6 +429,10 @@ pub(super) async fn run_hooks_and_reboot(
         && let Some(why) = find_config_test_refusal(&context, &executor).await?
     {
         return Ok(EffectOutcome::RebootRefused(why));
+    }
+    if cause != RebootCause::FailedKernel && context.wait_for_remote_commands().await {
+        // The state machine checks the window again, and repeats this effect.
+        return Ok(EffectOutcome::StillStarting(Vec::new()));
     }
     if let Some(why) = context.run_hooks(HookPoint::PreReboot).await? {
         if cause != RebootCause::FailedKernel {

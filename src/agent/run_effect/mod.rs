@@ -49,6 +49,7 @@ use super::{
     publisher::NodeRecordPublisher,
 };
 
+mod callers;
 mod channel;
 mod check;
 mod container_images;
@@ -149,6 +150,7 @@ impl EffectRunner {
             cycle: hooks::build_hook_cycle_info(state),
             config_test_scope: ConfigTestScope::for_current_job(state),
             stalled_after: settings.packages.stalled_after,
+            ssh_command_limit: settings.blockers.ssh_commands,
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
         };
@@ -172,11 +174,16 @@ impl EffectRunner {
                     .phase
                     .job_holding_slot()
                     .map_or(LastUpdateResult::Good, |_| LastUpdateResult::Failed);
+                let only = if last == LastUpdateResult::Good {
+                    state.named_packages().to_vec()
+                } else {
+                    Vec::new()
+                };
                 let staged = staging::StagingContents::of_staged(state, pending);
                 self.spawn_effect_task(
                     effect_name,
                     id,
-                    check::check_for_updates(context, last, staged),
+                    check::check_for_updates(context, last, staged, only),
                 );
             }
             Effect::Stage(plan) => {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     blocker::BlockerProbeResult, command::RunCommandEvent, effect::EffectId,
-    job::FailureAcceptance, rollback::RollbackRequest,
+    job::FailureAcceptance, request::InstallRequest, rollback::RollbackRequest,
 };
 use crate::{
     lock::semaphore::GroupViews,
@@ -31,6 +31,8 @@ pub enum Event {
     Store(Result<GroupViews, String>),
     /// An administrator requests a check, a reboot, an installation or a cancellation.
     Admin(AdminRequest),
+    /// An administrator requests a check, and the installation of what it finds.
+    Install(InstallRequest),
     /// An administrator allows a failed plan to be tried again.
     Allow(PlanId),
     /// An administrator requests the rollback of the last confirmed update.
@@ -78,6 +80,9 @@ pub struct RecheckHint {
     #[serde(default)]
     #[serde(rename = "unseen")]
     pub fetch_failed: bool,
+    /// The check had to leave out a package source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub source_broken: bool,
 }
 
 /// The result of an effect. Each variant's comment names the effects that can produce it.
@@ -96,6 +101,8 @@ pub enum EffectOutcome {
         choice: String,
         again: RecheckHint,
     },
+    /// `Check` was limited to named packages, of which none is installed.
+    NotInstalled,
     /// `Stage` has downloaded and verified the plan.
     Staged,
     /// `Check` or `Stage` was postponed because the network connection is metered. The text says
@@ -173,6 +180,7 @@ impl EffectOutcome {
     pub fn name(&self) -> &'static str {
         match self {
             Self::Checked { .. } => "checked",
+            Self::NotInstalled => "not-installed",
             Self::Staged => "staged",
             Self::Metered(_) => "metered",
             Self::Probed { .. } => "probed",

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     gate,
     package_verdicts::{
-        canary_wait_verdict, denied_plan_verdicts, distribution_upgrade_verdict,
-        failed_packages_verdict, no_space_verdict, refused_update_verdict,
-        rollback_refused_verdict, rolled_back_packages_verdict, security_kept_back_verdict,
-        security_pending_verdict, verdict_mentions_refused_update,
+        denied_plan_verdicts, distribution_upgrade_verdict, failed_packages_verdict,
+        no_space_verdict, refused_update_verdict, rollback_refused_verdict,
+        rolled_back_packages_verdict, security_kept_back_verdict, security_pending_verdict,
+        soak_wait_verdict, verdict_mentions_refused_update,
     },
     policy::Policy,
     state::{CycleStartDelay, Job, JobPurpose, Phase, PhaseEffectStatus, PreparationTask, State},
@@ -314,7 +314,7 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(hole) = security_kept_back_verdict(state) {
         return hole;
     }
-    if let Some(behind) = canary_wait_verdict(state) {
+    if let Some(behind) = soak_wait_verdict(state) {
         return behind;
     }
     if let Some(pending) = security_pending_verdict(state) {

@@ -3,8 +3,9 @@
 
 use super::{
     policy::Policy,
+    request::{RequestOutcome, RequestStatus},
     rollback::RollbackRequest,
-    state::{Job, JobPurpose, State},
+    state::{Job, JobPurpose, Phase, State},
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
@@ -79,6 +80,41 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         at_boot: image || (plan.is_some() && policy.at_boot),
         ..Job::default()
     })
+}
+
+/// Returns whether an administrator's request still waits for a cycle.
+#[must_use]
+pub fn has_pending_request(state: &State) -> bool {
+    state.request.is_some()
+        || state.immediate_apply_since.is_some()
+        || state.install_request.is_some()
+        || pending_rollback(state).is_some()
+}
+
+/// Returns the status of the latest request, if there has been one. A failed machine and an aborted
+/// cycle count as outcomes, although a repair or a retry may yet fulfil the request.
+#[must_use]
+pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
+    let tracked = state.tracked_request.as_ref()?;
+    let delay = state.hold_off.as_ref().filter(|_| state.aborted_cycles > 0);
+    let (outcome, reason) = match (&state.phase, delay) {
+        _ if tracked.has_ended => (tracked.outcome, tracked.reason.clone()),
+        (Phase::Failed { reason, halted: true, .. }, _) if !will_roll_back(state, policy) => {
+            (Some(RequestOutcome::Failed), reason.clone())
+        }
+        (Phase::Steady, Some(delay)) => (
+            tracked.outcome.max(Some(RequestOutcome::Aborted)),
+            format!("{}; it will be tried again, unless you cancel it", delay.why.text),
+        ),
+        _ => (None, String::new()),
+    };
+    Some(RequestStatus { outcome, reason, order: tracked.order })
+}
+
+/// Returns whether the machine has failed, and its next step is to go back by itself.
+pub(crate) fn will_roll_back(state: &State, policy: &Policy) -> bool {
+    matches!(&state.phase, Phase::Failed { job, cause, .. }
+        if can_roll_back(policy, job, *cause) || job.must_leave_kernel(&state.boot_id))
 }
 
 /// Returns the requested rollback, unless the executor has refused it.

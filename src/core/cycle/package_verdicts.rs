@@ -92,12 +92,13 @@ pub(super) fn no_space_verdict(state: &State) -> Option<Verdict> {
     ))
 }
 
-/// Reports updates that the canary group has not verified yet, or whose soak time has not passed.
-pub(super) fn canary_wait_verdict(state: &State) -> Option<Verdict> {
-    Some(Verdict::new(
-        VerdictCode::CanaryWaits,
-        describe_kept_back_updates(state, &KeepBackCode::Canary)?,
-    ))
+/// Reports updates that the canary group has not verified yet, or that are too young.
+pub(super) fn soak_wait_verdict(state: &State) -> Option<Verdict> {
+    [(VerdictCode::CanaryWaits, KeepBackCode::Canary), (VerdictCode::AgeWaits, KeepBackCode::Age)]
+        .into_iter()
+        .find_map(|(code, kept)| {
+            Some(Verdict::new(code, describe_kept_back_updates(state, &kept)?))
+        })
 }
 
 /// Names the first update that is kept back with `code`, and counts the others.

@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 use crate::window::MaintenanceSchedule;
 
 /// The settings that the state machine bases its decisions on.
+#[allow(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     /// False with `strategy = "off"`: the agent then only checks and stages, and never installs or
@@ -34,6 +35,8 @@ pub struct Policy {
     /// Whether updates are installed offline during a dedicated boot, instead of while services are
     /// running.
     pub at_boot: bool,
+    /// Whether the fleet's orders for urgent fixes are carried out.
+    pub accepts_orders: bool,
     /// This node's id, which also seeds its check jitter and its staggered start time.
     pub node: String,
     /// This node's host name, for messages.

@@ -16,6 +16,7 @@ use super::{
     event::RecheckHint,
     identity::MachineIdentity,
     job::is_false,
+    request::{InstallRequest, TrackedRequest},
     rollback::RollbackRequest,
     startup_wait::WorkloadStartupWait,
     verdict::Verdict,
@@ -88,6 +89,14 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "at_once")]
     pub immediate_apply_since: Option<Timestamp>,
+    /// A request to install that waits for its check, or that names packages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub install_request: Option<InstallRequest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracked_request: Option<TrackedRequest>,
+    /// The ids of the fleet's latest orders that this machine has answered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub seen_orders: Vec<Timestamp>,
     /// The `rebootctl run` command that is waiting for a lock slot or running. Cleared when its
     /// caller disconnects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -396,6 +405,9 @@ impl State {
             repairs: PackageRepairTracker::default(),
             request: None,
             immediate_apply_since: None,
+            install_request: None,
+            tracked_request: None,
+            seen_orders: Vec::new(),
             command: None,
             rollback: None,
             outage: None,
@@ -427,6 +439,12 @@ impl State {
             _ if holds => RunCommandProgress::Ending,
             _ => RunCommandProgress::Over,
         }
+    }
+
+    /// Returns the only packages that the next update may have; empty for all.
+    #[must_use]
+    pub fn named_packages(&self) -> &[String] {
+        self.install_request.as_ref().map_or(&[], |request| &request.packages)
     }
 
     /// Returns the outage to record when the agent starts with this state in `boot`. A reboot

@@ -66,6 +66,7 @@ verdict_codes! {
     SecurityPending = "security-pending", None;
     CheckSlow = "check-slow", Warning;
     CanaryWaits = "canary-waits", None;
+    AgeWaits = "age-waits", None;
     CanarySilent = "canary-silent", Warning;
     DiskFull = "disk-full", NeedsAction;
     SourceSilent = "source-silent", Transient;

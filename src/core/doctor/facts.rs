@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{restart_exemptions::ForeignRestartExemptions, updaters::OtherUpdaters};
+use super::{
+    drains::HalfLinkedDrain, restart_exemptions::ForeignRestartExemptions, updaters::OtherUpdaters,
+};
 use crate::{
     cycle::verdict::Verdict,
     fleet::{overview, record::RelayedRecord},
@@ -42,6 +44,7 @@ pub struct DoctorMachineFacts {
     pub unrunnable_checks: Vec<String>,
     /// One message for each hook that cannot be run.
     pub unrunnable_hooks: Vec<String>,
+    pub half_linked_drains: Vec<HalfLinkedDrain>,
     /// One message for each configured file that the agent or a probe cannot read or use.
     pub unusable_files: Vec<String>,
     /// A message if the executor's state directory is a symlink, which keeps systemd from starting

@@ -2,6 +2,7 @@
 //! updaters.
 
 use super::{
+    drains::HalfLinkedDrain,
     facts::{DoctorMachineFacts, UpdateStrategyKind},
     finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
     restart_exemptions, updater_conflicts, verdicts,
@@ -36,6 +37,7 @@ pub(super) fn diagnose_local_machine(
     .chain(file_findings)
     .flatten()
     .chain(machine.credential_denied.as_deref().map(credential_denied_finding))
+    .chain(machine.half_linked_drains.iter().map(HalfLinkedDrain::diagnose))
     .chain(machine.unusable_files.iter().map(unusable_file_finding))
     .chain(verdicts::diagnose(explained))
     .chain(verdicts::unplanned_outage_finding(explained))

@@ -14,6 +14,7 @@ pub use self::{
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
+pub mod drains;
 pub mod duplicates;
 mod etcd;
 mod facts;
@@ -63,6 +64,7 @@ mod testing {
             other_updaters: Ok(OtherUpdaters::default()),
             unrunnable_checks: Vec::new(),
             unrunnable_hooks: Vec::new(),
+            half_linked_drains: Vec::new(),
             failing_checks: Vec::new(),
             executor_dir_symlink: None,
             volatile_root: None,

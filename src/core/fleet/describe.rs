@@ -10,7 +10,7 @@ use super::{
         ALWAYS_OPEN_WINDOW, NodeRecord, NodeTimings, NodeUpdateStatus, PackageCount,
         PendingMaintenance, RecordWriterId, SecurityWait, SoftwareVersions,
     },
-    timeline::{CycleTimingHistory, describe_job_packages_or_reason, will_roll_back},
+    timeline::{CycleTimingHistory, describe_job_packages_or_reason},
 };
 use crate::{
     cycle::{
@@ -18,6 +18,7 @@ use crate::{
         gate,
         job::Job,
         policy::Policy,
+        request::RequestStatus,
         state::State,
         verdict::{Verdict, VerdictCode},
     },
@@ -138,7 +139,13 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         }),
         earlier_writers: Vec::new(),
         failed_since: timeline.failed_since,
-        will_roll_back: will_roll_back(state, policy),
+        will_roll_back: gate::will_roll_back(state, policy),
+        order: gate::request_status(state, policy).filter(|request| request.order.is_some()).map(
+            |request| RequestStatus {
+                reason: text::sanitize_and_truncate_line(&request.reason, 300),
+                ..request
+            },
+        ),
         security: inputs.security.cloned(),
         security_limit: Some(inputs.security_limit.as_secs()),
         documents: inputs.documents.clone(),

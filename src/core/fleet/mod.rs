@@ -11,6 +11,7 @@ pub mod forecast;
 pub mod messages;
 pub mod metrics;
 pub mod missing;
+pub mod order_progress;
 pub(crate) mod outage;
 pub mod overview;
 pub mod pending;

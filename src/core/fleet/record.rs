@@ -5,7 +5,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::documents::DocumentRefs;
-use crate::cycle::verdict::{Verdict, VerdictCode};
+use crate::cycle::{
+    request::RequestStatus,
+    verdict::{Verdict, VerdictCode},
+};
 
 /// The default of `fleet.security_limit`, which also applies to agents that publish none.
 pub const DEFAULT_SECURITY_LIMIT_SECS: u64 = 7 * 24 * 3600;
@@ -113,6 +116,9 @@ pub struct NodeUpdateStatus {
     pub documents: DocumentRefs,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub takes_no_slot: bool,
+    /// How far the machine has got with the fleet's latest order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<RequestStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

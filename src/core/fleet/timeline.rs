@@ -56,7 +56,9 @@ impl CycleTimingHistory {
         next.known_since.get_or_insert(now);
         if state.phase.load_balancer_status() == SERVICE_STATUS_IN_SERVICE {
             next.failed_since = None;
-        } else if matches!(state.phase, Phase::Failed { .. }) && !will_roll_back(state, policy) {
+        } else if matches!(state.phase, Phase::Failed { .. })
+            && !gate::will_roll_back(state, policy)
+        {
             next.failed_since.get_or_insert(now);
         }
         let verdicts = explanation.also.iter().chain([&explanation.verdict]);
@@ -105,12 +107,6 @@ impl CycleTimingHistory {
     pub fn median_cycle_secs(&self) -> Option<u32> {
         median(self.took.clone())
     }
-}
-
-/// Returns whether the machine has failed, and its next step is to go back by itself.
-pub(super) fn will_roll_back(state: &State, policy: &Policy) -> bool {
-    matches!(&state.phase, Phase::Failed { job, cause, .. }
-        if gate::can_roll_back(policy, job, *cause) || job.must_leave_kernel(&state.boot_id))
 }
 
 /// Returns the median; for an even number of values, the larger of the two middle ones.

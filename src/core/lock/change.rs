@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     halts::halts_lifted_by_resume,
     history::{LockHistoryAction, LockHistoryEntry},
+    order::FleetOrder,
     semaphore::{GroupHalt, GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
 };
 
@@ -40,6 +41,10 @@ pub enum SemaphoreAdminOp {
     Resume,
     /// Removes exactly this halt, because its time limit has expired.
     EndHalt(GroupHalt),
+    /// Orders an urgent fix, in place of any earlier order.
+    Order(FleetOrder),
+    /// Removes the order if it still is this one.
+    WithdrawOrder { id: Timestamp },
     /// Marks a holder as having held its lock slot for longer than it expected.
     MarkOverdue {
         /// Node id.
@@ -74,6 +79,13 @@ impl SemaphoreChange {
                 Ok(slots.retain_halts(|halt| !lifted.contains(&halt)))
             }
             SemaphoreAdminOp::EndHalt(ended) => Ok(slots.retain_halts(|halt| halt != ended)),
+            SemaphoreAdminOp::Order(order) => {
+                Ok(GroupSemaphore { order: Some(Box::new(order.clone())), ..slots.clone() })
+            }
+            SemaphoreAdminOp::WithdrawOrder { id } => Ok(GroupSemaphore {
+                order: slots.order.clone().filter(|order| order.id != *id),
+                ..slots.clone()
+            }),
             SemaphoreAdminOp::MarkOverdue { node, nonce } => {
                 Ok(slots.with_holder_marked_overdue(node, nonce))
             }
@@ -90,6 +102,8 @@ impl SemaphoreChange {
             | SemaphoreAdminOp::Unlock(_)
             | SemaphoreAdminOp::Resume
             | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::Order(_)
+            | SemaphoreAdminOp::WithdrawOrder { .. }
             | SemaphoreAdminOp::MarkOverdue { .. } => None,
         }
     }
@@ -120,6 +134,12 @@ impl SemaphoreChange {
                     if halted { "still halted" } else { "" }.to_owned(),
                 )
             }
+            SemaphoreAdminOp::Order(_) => {
+                (LockHistoryAction::Ordered, String::new(), String::new())
+            }
+            SemaphoreAdminOp::WithdrawOrder { .. } => {
+                (LockHistoryAction::OrderEnded, String::new(), String::new())
+            }
             SemaphoreAdminOp::MarkOverdue { node, .. } => {
                 (LockHistoryAction::Overdue, node.clone(), holder_name(node))
             }
@@ -131,6 +151,8 @@ impl SemaphoreChange {
             | SemaphoreAdminOp::Unlock(_)
             | SemaphoreAdminOp::Resume
             | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::Order(_)
+            | SemaphoreAdminOp::WithdrawOrder { .. }
             | SemaphoreAdminOp::MarkOverdue { .. } => None,
         };
         let (by, reason) = (self.by.clone(), self.reason.clone());

@@ -46,6 +46,9 @@ pub enum LockHistoryAction {
     MaxSet,
     /// A node was seen to hold its lock slot for longer than it expected.
     Overdue,
+    /// An urgent fix was ordered.
+    Ordered,
+    OrderEnded,
 }
 
 impl LockHistoryAction {
@@ -61,6 +64,8 @@ impl LockHistoryAction {
             Self::Resumed => "resumed",
             Self::MaxSet => "max-set",
             Self::Overdue => "overdue",
+            Self::Ordered => "ordered",
+            Self::OrderEnded => "order-ended",
         }
     }
 }

@@ -5,6 +5,7 @@ pub mod change;
 pub mod halts;
 pub mod history;
 pub mod node_lookup;
+pub mod order;
 pub mod overdue;
 pub mod quorum;
 mod quorum_error;

@@ -47,6 +47,9 @@ pub struct GroupSemaphore {
     /// when it writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_halts: Vec<GroupHalt>,
+    /// The latest order for an urgent fix. Version 0.1 ignores and drops this, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<Box<super::order::FleetOrder>>,
 }
 
 /// A node that holds a lock slot. The same type describes a claim, that is, a request for a slot.
@@ -166,6 +169,7 @@ impl Default for GroupSemaphore {
             holders: Vec::new(),
             halt: None,
             more_halts: Vec::new(),
+            order: None,
         }
     }
 }

@@ -162,6 +162,17 @@ fn check_room_for_imported_holders(
 }
 
 impl LockImportPlan {
+    #[must_use]
+    pub fn has_changes(&self) -> bool {
+        self.groups.values().any(|group| match group {
+            LockImportGroupOutcome::Go(changes) => {
+                changes.created || changes.max.is_some() || !changes.take.is_empty()
+            }
+            LockImportGroupOutcome::Refused(_) => false,
+            LockImportGroupOutcome::Stopped(_) => true,
+        })
+    }
+
     /// Returns whether any group was refused or only partly migrated.
     #[must_use]
     pub fn is_incomplete(&self) -> bool {

@@ -180,17 +180,7 @@ impl CanarySoakTracker {
         let mut soaked = SoakedVersions::default();
         for (package, versions) in &self.since {
             for (version, since) in versions {
-                // If the end of the soak time overflows, the version soaks forever.
-                let at = since.checked_add(soak).unwrap_or(Timestamp::MAX);
-                if at <= now {
-                    soaked.allowed.entry(package.clone()).or_default().insert(version.clone());
-                } else {
-                    soaked
-                        .soaking_until
-                        .entry(package.clone())
-                        .or_default()
-                        .insert(version.clone(), at);
-                }
+                soaked.add(package, version, (*since, soak), now);
             }
         }
         soaked
@@ -202,6 +192,51 @@ impl SoakedVersions {
     #[must_use]
     pub fn for_halted_canary_group(why: String) -> Self {
         Self { halted: Some(why), ..Self::default() }
+    }
+
+    /// Adds a version that soaks for `soak` from `since`.
+    pub(super) fn add(
+        &mut self,
+        package: &str,
+        version: &str,
+        (since, soak): (Timestamp, Duration),
+        now: Timestamp,
+    ) {
+        // If the end of the soak time overflows, the version soaks forever.
+        let (package, end) =
+            (package.to_owned(), since.checked_add(soak).unwrap_or(Timestamp::MAX));
+        if end <= now {
+            self.allowed.entry(package).or_default().insert(version.to_owned());
+        } else {
+            self.soaking_until.entry(package).or_default().insert(version.to_owned(), end);
+        }
+    }
+
+    #[must_use]
+    pub fn is_allowed(&self, package: &str, version: &str) -> bool {
+        self.allowed.get(package).is_some_and(|versions| versions.contains(version))
+    }
+
+    /// Returns when a version that is still soaking will be allowed.
+    #[must_use]
+    pub fn soak_end(&self, package: &str, version: &str) -> Option<Timestamp> {
+        self.soaking_until.get(package)?.get(version).copied()
+    }
+
+    /// Lets those allowed versions soak on that are still soaking in `other`.
+    #[must_use]
+    pub fn also_waiting_for(mut self, other: &Self) -> Self {
+        for (package, versions) in &other.soaking_until {
+            for (version, end) in versions {
+                if self.allowed.get_mut(package).is_some_and(|allowed| allowed.remove(version)) {
+                    self.soaking_until
+                        .entry(package.clone())
+                        .or_default()
+                        .insert(version.clone(), *end);
+                }
+            }
+        }
+        self
     }
 
     /// Treats every version that is still soaking as allowed.
@@ -224,12 +259,11 @@ impl SoakedVersions {
         if let Some(reason) = &self.halted {
             return Some(CanaryKeepBackReason::Halted { group, reason });
         }
-        if self.allowed.get(package).is_some_and(|versions| versions.contains(version)) {
+        if self.is_allowed(package, version) {
             return None;
         }
-        let at = self.soaking_until.get(package).and_then(|versions| versions.get(version));
-        Some(match at {
-            Some(&until) => CanaryKeepBackReason::Soaking { group, version, until },
+        Some(match self.soak_end(package, version) {
+            Some(until) => CanaryKeepBackReason::Soaking { group, version, until },
             None => CanaryKeepBackReason::Unknown { group, version },
         })
     }

@@ -1,6 +1,7 @@
 //! Pure decisions about packages: which versions are installed, kept back or removed. The crate
 //! `packages` feeds these functions with data from apt or dnf and acts on the results.
 
+pub mod age;
 pub mod canary;
 pub mod choice;
 pub mod deb_version;

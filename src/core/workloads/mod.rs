@@ -21,6 +21,7 @@ pub mod orphan;
 pub mod outlook;
 pub mod owner;
 pub mod record;
+pub mod remote_commands;
 pub(crate) mod restart_loop;
 pub mod restore_policy;
 pub mod risk;

@@ -14,7 +14,7 @@ use lockkeeper_packages::{
     PackageError, ResolvedUpdates, SelectionCriteria, package_manager, plans,
 };
 
-use super::{follower, rollback};
+use super::{ages, follower, rollback};
 use crate::{
     channel::ChannelOffer,
     image_arrival::{self as arrival, SystemImageDecision},
@@ -41,12 +41,16 @@ pub async fn check_for_package_updates(
     ) {
         tracing::warn!("an expired rollback cannot be deleted: {}", format_error_chain(&error));
     }
+    if offer.is_some() && !settings.only.is_empty() {
+        let message = "this machine follows a channel, whose releases it takes whole".to_owned();
+        return Err(PackageError::Failed { operation: "choosing the named packages", message });
+    }
     let by_image = match &mut offer {
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { plan, kept_back } = match by_image {
-        ControlFlow::Break(plan) => ResolvedUpdates { plan, kept_back: Vec::new() },
+    let ResolvedUpdates { plan, kept_back, none_installed, .. } = match by_image {
+        ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
         ControlFlow::Continue(()) => {
             resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
         }
@@ -61,6 +65,7 @@ pub async fn check_for_package_updates(
         kept_back,
         reboot,
         choice: settings.selection_fingerprint.clone(),
+        none_installed,
         stale: None,
         release: None,
         notes: package_manager::detect_package_manager(layout)?.update_check_warnings(),
@@ -84,12 +89,14 @@ async fn resolve_update_plan(
     let manager = package_manager::detect_package_manager(layout)?;
     let release_allows_nothing =
         criteria.release.as_ref().is_some_and(|allowed| allowed.blocked_reason().is_some());
-    let mut found = match manager.resolve_available_updates(&criteria).await {
+    let mut found = match ages::resolve_old_enough_updates(manager.as_ref(), layout, &criteria)
+        .await
+    {
         Err(error) if release_allows_nothing => {
             // The channel allows nothing, so the staged plan must be dropped even if the
             // repositories are unreachable.
             tracing::warn!("cannot check the package repositories: {}", format_error_chain(&error));
-            ResolvedUpdates { plan: None, kept_back: Vec::new() }
+            ResolvedUpdates::default()
         }
         found => found?,
     };
@@ -104,10 +111,10 @@ async fn resolve_update_plan(
         );
         found.plan = kept.await?.or(found.plan);
     }
-    let ResolvedUpdates { plan, kept_back } = found;
     if let Some(offer) = &mut offer
-        && let Err(error) =
-            offer.record_missing_packages(manager.as_ref(), plan.as_ref(), &kept_back).await
+        && let Err(error) = offer
+            .record_missing_packages(manager.as_ref(), found.plan.as_ref(), &found.kept_back)
+            .await
     {
         let why = format_error_chain(&error);
         tracing::warn!("cannot determine whether the release is completely installed: {why}");
@@ -115,8 +122,11 @@ async fn resolve_update_plan(
     }
     // A manually offered image applies only without a channel, because a channel decides what its
     // nodes run.
-    let offered =
-        if offer.is_none() { image_plan::plan_for_offered_image(layout) } else { Ok(None) };
+    let offered = if offer.is_none() && criteria.only.is_empty() {
+        image_plan::plan_for_offered_image(layout)
+    } else {
+        Ok(None)
+    };
     let offered = offered.unwrap_or_else(|error| {
         tracing::warn!(
             "cannot determine whether an image is offered for the next cycle: {}",
@@ -124,7 +134,7 @@ async fn resolve_update_plan(
         );
         None
     });
-    Ok(ResolvedUpdates { plan: offered.or(plan), kept_back })
+    Ok(ResolvedUpdates { plan: offered.or(found.plan), ..found })
 }
 
 /// Decides on the release's system image. Returns `Break` with the image plan, if any, or
@@ -174,5 +184,9 @@ fn package_selection_criteria(
                 .to_owned());
         }
     };
-    Ok(SelectionCriteria { packages: settings.packages.clone(), canary, release })
+    // Named packages skip the canaries, unless an update has failed there.
+    let canary =
+        canary.filter(|(_, verified)| settings.only.is_empty() || verified.halted.is_some());
+    let (packages, only) = (settings.packages.clone(), settings.only.clone());
+    Ok(SelectionCriteria { packages, canary, min_age: None, only, release })
 }

@@ -1,6 +1,7 @@
 //! The executor's package methods: checking for updates, and staging, installing and rolling back
 //! packages. The apt and dnf specifics are in `lockkeeper_packages`.
 
+mod ages;
 pub mod apply;
 pub mod at_boot;
 pub mod blocker;

@@ -1,12 +1,13 @@
 //! Checks that the node's workloads and health checks are as healthy as before the update.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
     cycle::failure_reason,
     glob::matches_any_glob,
     packages::plan::PlanId,
+    workloads::remote_commands::{self, Callers},
     workloads::{
         check,
         fail_fast::FailureStreaks,
@@ -57,7 +58,8 @@ pub async fn list_still_starting_workloads(
 /// Describes the running jobs and deployments that a drain would interrupt.
 pub async fn busy_workloads(context: &ExecutorContext) -> Result<Vec<String>, WorkloadError> {
     let mut units = context.systemd.transitioning_units().await?;
-    units.retain(|name, _| !matches_any_glob(&context.ignore, name));
+    let waiting = find_callers(Duration::ZERO)?.waiting_units;
+    units.retain(|name, _| !matches_any_glob(&context.ignore, name) && !waiting.contains(name));
     // A user from a directory service is not in `/etc/passwd`, but logind knows the names of users
     // with lingering enabled.
     let lingering = if context.users.is_empty() {
@@ -289,4 +291,10 @@ async fn workload_restart_counts(
         now.insert(format!("container {name} ({engine})"), container.restarts);
     }
     Ok(now)
+}
+
+/// Finds who waits for a cycle, and the commands over SSH that are younger than `limit`.
+pub fn find_callers(limit: Duration) -> Result<Callers, WorkloadError> {
+    let all = processes::list_processes().map_err(WorkloadError::Processes)?;
+    Ok(remote_commands::find_callers(&all, limit, clock::wall_clock_now()))
 }

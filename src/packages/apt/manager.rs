@@ -184,6 +184,13 @@ impl PackageManager for Apt<'_> {
         owners::find_packages_owning_files(self.layout, files).boxed()
     }
 
+    fn installed_files<'a>(
+        &'a self,
+        packages: &'a [String],
+    ) -> PackageFuture<'a, Option<Vec<String>>> {
+        async move { owners::list_package_files(self.layout, packages).await.map(Some) }.boxed()
+    }
+
     fn db_status(&self) -> PackageFuture<'_, PackageDbStatus> {
         repair::inspect_dpkg_db_status(self.layout).boxed()
     }
@@ -227,12 +234,16 @@ async fn check_for_updates(
     let mut rules = request.selection_rules(layout)?;
     // With a channel, the release alone decides which versions are available, so soaking packages
     // are not saved.
-    let store = if let (Some((_, ripe)), None) = (&request.canary, &request.release) {
+    let soaking = request.soaking_versions().filter(|_| request.release.is_none());
+    let store = if let Some(ripe) = &soaking {
         rules.saved_packages_uri =
             Some(format!("file:{}/", layout.soaking_packages_dir().display()));
         Some(soaking::SoakingPackageStore::open(layout, ripe, &request.packages.origins).await?)
     } else {
-        durable::remove_file_or_dir(&layout.soaking_packages_dir())?;
+        // A check for named packages ignores the soak times, but the next one needs the saved packages.
+        if request.only.is_empty() {
+            durable::remove_file_or_dir(&layout.soaking_packages_dir())?;
+        }
         None
     };
     let release_archives = request.release.iter().flat_map(|release| &release.archives);
@@ -246,17 +257,24 @@ async fn check_for_updates(
     let policy_with_stale = stale_lists::hide_stale_lists(layout, &stale).await?;
     let (phased, without_rollback) =
         (request.packages.phased, request.packages.policy_if_rollback_impossible());
-    let mut found =
-        resolve::resolve_plan(layout, &rules, phased, without_rollback, policy_with_stale.clone())
-            .await?;
+    let mut found = resolve::resolve_plan(
+        layout,
+        &rules,
+        &request.only,
+        phased,
+        without_rollback,
+        policy_with_stale.clone(),
+    )
+    .await?;
     let Some(store) = store else { return Ok(found) };
     if let Some(plan) = &mut found.plan {
         store.restore_origins(plan);
     }
     if store.has_unsaved_versions(&found.kept_back) {
         rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.with_soak_assumed_over()));
+        rules.min_age = None;
         let future =
-            resolve::resolve_plan(layout, &rules, phased, without_rollback, policy_with_stale)
+            resolve::resolve_plan(layout, &rules, &[], phased, without_rollback, policy_with_stale)
                 .await;
         store.save_soaking_packages(future.map(|future| future.plan)).await;
     }

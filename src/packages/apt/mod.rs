@@ -32,6 +32,7 @@ pub mod kernel;
 pub(crate) mod locks;
 mod log_errors;
 mod manager;
+mod named;
 pub mod old_kernels;
 mod owners;
 mod pinned;

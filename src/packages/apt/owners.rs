@@ -1,4 +1,4 @@
-//! Looks up which packages own a file, with `dpkg-query -S`.
+//! Looks up which packages own a file, and which files a package has, with `dpkg-query`.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,16 @@ pub async fn find_packages_owning_files(
     let patterns = files.iter().map(|file| format!("*{}", escape_glob(without_usr(file))));
     let done = apt_get::dpkg_query_command(layout).arg("-S").args(patterns).run_unchecked().await?;
     Ok(parse_dpkg_search_output(&done.stdout, files))
+}
+
+/// Returns the files and directories of installed packages. Fails if one is not installed.
+pub(super) async fn list_package_files(
+    layout: &SystemPathLayout,
+    packages: &[String],
+) -> Result<Vec<String>, AptError> {
+    let listed = apt_get::dpkg_query_command(layout).arg("-L").args(packages).output().await?;
+    // A diversion adds a line such as "diverted by dash to: /bin/sh.distrib".
+    Ok(listed.lines().filter_map(|line| Some(line[line.find('/')?..].to_owned())).collect())
 }
 
 fn without_usr(file: &str) -> &str {

@@ -2,6 +2,7 @@
 
 use lockkeeper_config::settings::{NoRollbackPolicy, PhasedUpdatePolicy};
 use lockkeeper_core::packages::{
+    age::YoungVersion,
     choice::PackageSelectionRules,
     plan::{PackageChange, Plan},
 };
@@ -10,6 +11,7 @@ use lockkeeper_host::layout::SystemPathLayout;
 use super::{
     AptError,
     kept_back::reasons,
+    named,
     releases::PolicyTable,
     removals,
     search::{UpgradeSearch, find_download, simulated_install_spec},
@@ -23,11 +25,12 @@ use crate::ResolvedUpdates;
 /// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
 /// release requests it. If plans without a rollback are refused, the rollback must fit on disk too.
 ///
-/// `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
+/// `only` limits the plan to named packages. `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
 /// sources were hidden.
 pub async fn resolve_plan(
     layout: &SystemPathLayout,
     rules: &PackageSelectionRules,
+    only: &[String],
     phased: PhasedUpdatePolicy,
     without_rollback: NoRollbackPolicy,
     policy_with_stale: PolicyTable,
@@ -49,10 +52,18 @@ pub async fn resolve_plan(
         search.simulate_again(layout, phased).await?;
         max_dropped *= 2;
     };
-    Ok(ResolvedUpdates {
-        plan,
-        kept_back: reasons::explain_kept_back(layout, rules, &search, phased).await?,
-    })
+    let too_young = search.refused.iter().filter_map(|((name, arch, version), why)| {
+        YoungVersion::from_rejection(name, arch, version, &why.code)
+    });
+    let too_young = too_young.collect();
+    let kept_back = reasons::explain_kept_back(layout, rules, &search, phased).await?;
+    let found = ResolvedUpdates { plan, kept_back, too_young, none_installed: false };
+    if only.is_empty() {
+        return Ok(found);
+    }
+    // This also writes the constraints, if no version has been rejected.
+    search.simulate_again(layout, phased).await?;
+    named::keep_only_named(layout, found, only, phased).await
 }
 
 async fn plan_from_simulation(

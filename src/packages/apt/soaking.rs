@@ -1,6 +1,6 @@
-//! Saves the packages that a canary has verified while they soak, because most repositories keep
-//! only the newest version. A machine that follows the canary would otherwise never get a package
-//! that is released more often than `canary.soak`.
+//! Saves packages while they wait for `canary.soak` or `packages.min_age`, because most repositories
+//! keep only the newest version. A machine would otherwise never get a package that is released more
+//! often than that.
 //!
 //! Each update check saves its new packages as one batch: a flat repository below
 //! [`SystemPathLayout::soaking`]. Later checks add the batches with a version that has finished soaking to
@@ -117,19 +117,28 @@ impl<'a> SoakingPackageStore<'a> {
         }
     }
 
-    /// Returns whether a package that waits for the canary has a soaking version that is not saved
+    /// Returns whether a package that waits has a soaking version that is not saved
     /// yet.
     pub(super) fn has_unsaved_versions(&self, kept_back: &[KeptBackPackage]) -> bool {
-        kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Canary).any(|kept| {
-            let name = format!("{}:{}", kept.name, kept.arch);
-            let is_saved = |version: &String| {
-                self.saved_packages().any(|p| package_name_with_arch(p) == name && p.to == *version)
-            };
-            self.verified
-                .soaking_until
-                .get(&name)
-                .is_some_and(|soaking| !soaking.keys().all(is_saved))
-        })
+        kept_back
+            .iter()
+            .filter(|kept| {
+                matches!(
+                    kept.why.code,
+                    KeepBackCode::Canary | KeepBackCode::Age | KeepBackCode::SecurityAge
+                )
+            })
+            .any(|kept| {
+                let name = format!("{}:{}", kept.name, kept.arch);
+                let is_saved = |version: &String| {
+                    self.saved_packages()
+                        .any(|p| package_name_with_arch(p) == name && p.to == *version)
+                };
+                self.verified
+                    .soaking_until
+                    .get(&name)
+                    .is_some_and(|soaking| !soaking.keys().all(is_saved))
+            })
     }
 
     /// Saves the soaking packages of `future`, the plan that will apply once all versions have
@@ -138,7 +147,8 @@ impl<'a> SoakingPackageStore<'a> {
         let saved = async {
             let mut packages = future?.map(|plan| plan.packages).unwrap_or_default();
             packages.retain(|package| {
-                self.is_soaking(package)
+                (self.is_soaking(package)
+                    || (package.from.is_none() && !self.has_finished_soaking(package)))
                     && self.saved_packages().all(|saved| saved.sha256 != package.sha256)
             });
             let Some(plan) = Plan::new(packages) else { return Ok(()) };
@@ -172,17 +182,11 @@ impl<'a> SoakingPackageStore<'a> {
     }
 
     fn has_finished_soaking(&self, package: &PackageChange) -> bool {
-        self.verified
-            .allowed
-            .get(&package_name_with_arch(package))
-            .is_some_and(|all| all.contains(&package.to))
+        self.verified.is_allowed(&package_name_with_arch(package), &package.to)
     }
 
     fn is_soaking(&self, package: &PackageChange) -> bool {
-        self.verified
-            .soaking_until
-            .get(&package_name_with_arch(package))
-            .is_some_and(|all| all.contains_key(&package.to))
+        self.verified.soak_end(&package_name_with_arch(package), &package.to).is_some()
     }
 }
 

@@ -37,6 +37,11 @@ impl PackageManager for Dnf<'_> {
         &'a self,
         criteria: &'a SelectionCriteria,
     ) -> PackageFuture<'a, ResolvedUpdates> {
+        if !criteria.only.is_empty() {
+            let message = "single packages can be installed only with apt".to_owned();
+            let refused = PackageError::Failed { operation: "choosing packages", message };
+            return std::future::ready(Err(refused)).boxed();
+        }
         if criteria.release.is_some() {
             let message =
                 "release channels provide only Debian packages: unset channel.name".to_owned();

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_config::settings::RemovalPolicy;
+use lockkeeper_core::packages::age::YoungVersion;
 use lockkeeper_core::packages::{
     choice::{
         AllowedOrigins, AptArchiveIdentity, CandidatePackage, KeepBackCode, KeepBackReason,
@@ -61,7 +62,10 @@ pub async fn resolve_dnf_updates(
     let resolution = resolve_with_rules(layout, &rules, security, &current).await?;
     let plan = plan_from_transaction_table(layout, &resolution.selected, &current).await?;
     let kept_back = list_kept_back(layout, &resolution, plan.as_ref(), &current).await?;
-    Ok(ResolvedUpdates { plan, kept_back })
+    let too_young = kept_back.iter().filter_map(|kept| {
+        YoungVersion::from_rejection(&kept.name, &kept.arch, &kept.version, &kept.why.code)
+    });
+    Ok(ResolvedUpdates { too_young: too_young.collect(), plan, kept_back, none_installed: false })
 }
 
 /// Refreshes the private metadata. Fails if any repository is unavailable.

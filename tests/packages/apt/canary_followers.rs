@@ -33,6 +33,7 @@ async fn follower_plan_with(
     let Settings { packages, containers, download, .. } = Settings::default();
     let rules = UpdateSettings {
         packages: PackageSettings { origins, ..packages },
+        only: Vec::new(),
         canary_group: Some("canary".to_owned()),
         selection_fingerprint: "of the test".to_owned(),
         containers,

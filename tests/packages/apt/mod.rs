@@ -25,6 +25,7 @@ mod removals;
 mod requested_rollback;
 mod rollback;
 mod rollback_edge_cases;
+mod rollouts;
 mod selection;
 mod snapshots;
 mod space;

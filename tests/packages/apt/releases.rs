@@ -163,6 +163,7 @@ impl ChannelFixture {
             PackageSettings { origins: AllowedOrigins::All, ..Settings::default().packages };
         let rules = UpdateSettings {
             packages,
+            only: Vec::new(),
             canary_group: None,
             selection_fingerprint: RULES_ID.to_owned(),
             containers: Settings::default().containers,

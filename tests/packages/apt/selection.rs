@@ -387,6 +387,7 @@ async fn a_follower_plans_only_versions_that_the_canary_has_verified() {
     let follow = Some("canary".to_owned());
     let rules = UpdateSettings {
         packages,
+        only: Vec::new(),
         canary_group: follow,
         selection_fingerprint: "of the test".to_owned(),
         containers: lockkeeper_config::settings::Settings::default().containers,

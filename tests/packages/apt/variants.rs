@@ -150,6 +150,7 @@ async fn a_follower_plans_a_version_that_its_canary_installed_as_a_variant_build
     let defaults = Settings::default();
     let rules = UpdateSettings {
         packages: PackageSettings { origins: AllowedOrigins::All, ..defaults.packages },
+        only: Vec::new(),
         canary_group: Some("canary".to_owned()),
         selection_fingerprint: "of the test".to_owned(),
         containers: defaults.containers,

@@ -144,6 +144,7 @@ async fn a_follower_plans_only_versions_that_its_canary_has_verified() {
     };
     let rules = UpdateSettings {
         packages,
+        only: Vec::new(),
         canary_group: Some("canary".to_owned()),
         selection_fingerprint: String::new(),
         containers: lockkeeper_config::settings::Settings::default().containers,

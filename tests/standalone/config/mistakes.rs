@@ -49,7 +49,7 @@ fn unknown_keys_are_rejected_with_a_suggestion() {
         ),
         (
             "[[window]]\nstart = \"02:00\"\nlength = \"1h\"\nuntil = \"03:00\"",
-            "4:1: window[0].until: unknown key; expected one of \"days\", \"start\", \"length\", \"end\" or \"time_zone\"",
+            "4:1: window[0].until: unknown key; expected one of \"days\", \"months\", \"start\", \"length\", \"end\" or \"time_zone\"",
         ),
         (
             "[[freeze]]\nfrom = \"2026-01-01\"\nto = \"2026-01-02\"\nreasons = \"x\"",
@@ -582,7 +582,7 @@ fn invalid_origins_and_package_names_are_rejected() {
 }
 
 #[test]
-fn a_canary_needs_etcd_and_another_group_to_follow() {
+fn a_canary_needs_a_fleet_and_another_group_to_follow() {
     let joined_errors = |text: &str| error_messages(text).join("\n");
     for key in ["follow = \"canary\"", "publish = true"] {
         let found = joined_errors(&format!("[canary]\n{key}"));
@@ -596,6 +596,8 @@ fn a_canary_needs_etcd_and_another_group_to_follow() {
         "{}",
         joined_errors(own)
     );
+    let hub = own.replace("etcd-lock", "fleet-lock") + "\nfleet_lock.url = \"http://hub:3333\"";
+    assert!(!joined_errors(&hub).contains("needs another strategy"));
     assert!(joined_errors("[canary]\npublish = 1").contains("true or false"));
 }
 

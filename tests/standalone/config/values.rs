@@ -221,7 +221,10 @@ fn informal_spellings_of_values_are_accepted() {
     let night = window("start = \"22:00\"\nend = \"06:00\"\ndays = [\"last fri\", \"2nd tue\"]");
     assert_eq!((night.length, night.end), (Duration::from_secs(8 * 3600), Some(time(6, 0, 0, 0))));
     let monthly = [(2, Weekday::Tuesday), (-1, Weekday::Friday)];
-    assert_eq!(night.monthly, monthly.map(|(which, day)| MonthlyWeekday { nth: which, day }));
+    assert_eq!(
+        night.monthly,
+        monthly.map(|(which, day)| MonthlyWeekday { nth: which, day, days_after: 0 })
+    );
     assert_eq!(
         window("start = \"20:00\"\nend = \"24:00\"\nlength = \"4h\"").length.as_secs(),
         4 * 3600

@@ -56,6 +56,7 @@ fn event_index(event: &Event) -> usize {
         Event::Admin(AdminRequest::Apply) => 13,
         Event::Command(_) => 14,
         Event::RollBack(_) => 15,
+        Event::Install(_) => 16,
     }
 }
 
@@ -89,6 +90,7 @@ fn outcome_index(outcome: &EffectOutcome) -> usize {
         EffectOutcome::Metered(_) => 25,
         EffectOutcome::StillStarting(_) => 26,
         EffectOutcome::PackagesFailed(_) => 27,
+        EffectOutcome::NotInstalled => 28,
     }
 }
 
@@ -127,7 +129,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        16,
+        17,
     );
-    assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 28);
+    assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 29);
 }

@@ -95,6 +95,7 @@ pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
         other_updaters: Ok(OtherUpdaters::default()),
         unrunnable_checks: Vec::new(),
         unrunnable_hooks: Vec::new(),
+        half_linked_drains: Vec::new(),
         failing_checks: Vec::new(),
         executor_dir_symlink: None,
         volatile_root: None,

@@ -23,6 +23,7 @@ mod golden;
 mod invariants;
 mod manual;
 mod reboots;
+mod requests;
 mod retries;
 mod rollback;
 mod situations;

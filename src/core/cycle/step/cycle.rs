@@ -12,6 +12,7 @@ use crate::{
         blocker::{self, BlockerProbeResult},
         failure_reason, gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
+        request::RequestOutcome,
         state::{
             CycleOutcome, DeniedPlan, FailureCause, HaltPolicy, Job, JobPurpose, LastCycle,
             RefusedUpdate, RollbackResult,
@@ -272,7 +273,8 @@ impl StateMachine<'_> {
                 self.abort_and_restage(job, reason);
             }
             EffectOutcome::PackagesFailed(reason)
-                if self.can_roll_back(&job, FailureCause::Apply) =>
+                if self.can_roll_back(&job, FailureCause::Apply)
+                    && self.current_order().is_none() =>
             {
                 self.roll_back_without_halt(job, reason);
             }
@@ -421,6 +423,7 @@ impl StateMachine<'_> {
                 if ended != CycleOutcome::Aborted {
                     self.clear_completed_job(job);
                 }
+                self.note_cycle_for_request(job, ended);
                 self.state.last = Some(LastCycle {
                     ended,
                     at: self.now.wall,
@@ -474,6 +477,8 @@ impl StateMachine<'_> {
                 cancelled("cancelled by an administrator"),
             );
         }
+        self.note_request_outcome(RequestOutcome::Cancelled, "");
+        self.drop_install_request();
         self.state.request = None;
         self.state.immediate_apply_since = None;
         self.state.command = None;
@@ -522,6 +527,7 @@ impl StateMachine<'_> {
             }
         };
         self.deny_plan(&job, &reason);
+        self.disarm_install_request();
         job.halting = HaltPolicy::Always;
         self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
     }

@@ -9,6 +9,7 @@ pub(crate) mod failure;
 mod kernel;
 mod preparation;
 mod reboot;
+mod request;
 mod rollback;
 mod verify;
 
@@ -34,6 +35,8 @@ const BLOCKER_REPROBE_DELAY: Duration = Duration::from_secs(30);
 const MAX_CYCLE_BACKOFF: Duration = Duration::from_secs(3600);
 /// The count of aborted cycles saturates here, because the back-off has reached its maximum.
 const MAX_COUNTED_ABORTS: u32 = 8;
+const NAMED_PACKAGES_FIRST: &str = "single packages are being installed: `rebootctl wait` waits for that, \
+    `rebootctl cancel` cancels it";
 
 /// The result of one transition of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +102,7 @@ impl<'a> StateMachine<'a> {
                 self.state.outage = self.state.outage.and_then(|outage| {
                     outage.confirm_unless_manually_locked(&view, &self.policy.node)
                 });
+                self.follow_fleet_orders(&view);
                 self.state.store.view = Some(view);
                 self.state.store.at = Some(self.now.wall);
                 self.state.store.error = None;
@@ -109,6 +113,7 @@ impl<'a> StateMachine<'a> {
                 self.state.store.error = Some((text, since));
             }
             Event::Admin(request) => self.handle_admin_request(request),
+            Event::Install(request) => self.request_installation(request),
             // A rollback relies on its plan being denied, so the denial must stay until the cycle
             // ends.
             Event::Allow(_) if self.state.phase.job_holding_slot().is_some() => {
@@ -148,13 +153,15 @@ impl<'a> StateMachine<'a> {
             AdminRequest::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore_event(
                 "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl cancel` cancels it",
             ),
+            AdminRequest::Apply if !self.state.named_packages().is_empty() => {
+                self.ignore_event(NAMED_PACKAGES_FIRST);
+            }
             AdminRequest::Apply if gate::pending_job(&self.state, self.policy).is_none() => self.ignore_event(
                 "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates",
             ),
             AdminRequest::Apply => {
                 self.state.immediate_apply_since = Some(self.now.wall);
-                self.state.hold_off = None;
-                self.state.aborted_cycles = 0;
+                self.track_new_request();
             }
             AdminRequest::Reboot { now } => self.request_reboot(now, false),
             AdminRequest::Rehearse { .. } if self.state.phase.job_holding_slot().is_some() => {
@@ -167,8 +174,7 @@ impl<'a> StateMachine<'a> {
 
     fn request_reboot(&mut self, now: bool, rehearsal: bool) {
         self.state.request = Some(RebootRequest { at: self.now.wall, now, rehearsal });
-        self.state.hold_off = None;
-        self.state.aborted_cycles = 0;
+        self.track_new_request();
     }
 
     fn handle_effect_outcome(&mut self, id: EffectId, outcome: EffectOutcome) {
@@ -188,8 +194,10 @@ impl<'a> StateMachine<'a> {
 
     /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance_without_event(&mut self) {
+        self.expire_install_request();
         self.start_update_check_if_due();
         self.reevaluate_pending_work();
+        self.end_request_if_over();
         if let PhaseEffectStatus::Later { at, tries, since, .. } = self.state.task
             && at <= self.now.mono
         {

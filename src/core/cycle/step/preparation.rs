@@ -10,6 +10,7 @@ use crate::{
     cycle::{
         event::RecheckHint,
         policy::Policy,
+        request::RequestOutcome,
         state::StagedPlan,
         verdict::{Verdict, VerdictCode},
     },
@@ -83,6 +84,10 @@ impl StateMachine<'_> {
                 self.state.preparation.kept_back = kept_back;
                 self.state.preparation.recheck_hint = again;
                 self.handle_update_check_result(plan, reboot, choice);
+            }
+            (PreparationTask::Checking { .. }, EffectOutcome::NotInstalled) => {
+                self.state.preparation.task = PreparationTask::Idle;
+                self.end_install_request(RequestOutcome::NotInstalled, "");
             }
             (PreparationTask::Checking { .. }, EffectOutcome::Failed(error)) => {
                 self.fail_update_preparation(
@@ -169,7 +174,8 @@ impl StateMachine<'_> {
     fn finish_update_preparation(&mut self) {
         self.state.preparation.problem = None;
         self.state.preparation.task = PreparationTask::Idle;
-        let RecheckHint { wait, at, fetch_failed: unseen } = self.state.preparation.recheck_hint;
+        let RecheckHint { wait, at, fetch_failed: unseen, .. } =
+            self.state.preparation.recheck_hint;
         let delay = if unseen {
             self.count_preparation_failure()
         } else {
@@ -187,6 +193,7 @@ impl StateMachine<'_> {
         };
         let delay = at.map_or(delay, |at| delay.min(until(at).max(Duration::from_secs(1))));
         self.state.preparation.next_check = self.now.mono.plus(delay);
+        self.continue_install_request();
     }
 
     /// Postpones checking and staging while the connection is metered. This does not count as a
@@ -206,6 +213,9 @@ impl StateMachine<'_> {
     /// Ends the running check or staging, and records why. If the previous problem had the same
     /// verdict code, its start time is kept.
     fn record_preparation_problem(&mut self, verdict: Verdict) {
+        if self.state.immediate_apply_since.is_none() {
+            self.end_install_request(RequestOutcome::Refused, &verdict.text);
+        }
         let preparation = &mut self.state.preparation;
         let since = preparation
             .problem

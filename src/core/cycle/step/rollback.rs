@@ -18,6 +18,8 @@ impl StateMachine<'_> {
             );
         } else if self.state.phase.job_holding_slot().is_some() {
             self.ignore_event("a cycle is in progress: see `rebootctl explain`");
+        } else if self.state.install_request.is_some() {
+            self.ignore_event("an installation is requested: `rebootctl cancel` cancels it");
         } else if !request.now && !self.window_opens_before_request_expires(&request) {
             self.ignore_event(&format!(
                 "the saved packages expire at {:.0}, before the next maintenance window: add --now",
@@ -26,8 +28,7 @@ impl StateMachine<'_> {
         } else {
             self.state.rollback = Some(request);
             self.state.immediate_apply_since = None;
-            self.state.hold_off = None;
-            self.state.aborted_cycles = 0;
+            self.track_new_request();
         }
     }
 

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize, Serializer};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeepBackCode {
+    /// The version is younger than `packages.min_age`.
+    Age,
     /// The canary group has not verified the version, or its soak time has not passed.
     Canary,
     /// The package matches `packages.deny`.
@@ -28,6 +30,8 @@ pub enum KeepBackCode {
     NewRelease,
     /// The package does not match `packages.allow`.
     NotAllowed,
+    /// An administrator has asked for other packages to be installed first.
+    NotRequested,
     /// `packages.origins` excludes the version's archive.
     Origin,
     /// A phased update that has not reached this machine.
@@ -49,6 +53,9 @@ pub enum KeepBackCode {
     /// Another update would remove the package. Serialized with the same code as [`Self::Removes`].
     #[serde(skip)]
     Removed,
+    /// The version is younger than `packages.min_security_age`. Serialized like [`Self::Age`].
+    #[serde(skip)]
+    SecurityAge,
     /// An unknown code that a newer version of lockkeeper has stored.
     #[serde(untagged)]
     Other(String),
@@ -59,6 +66,7 @@ impl KeepBackCode {
     #[must_use]
     pub fn as_str(&self) -> &str {
         match self {
+            Self::Age | Self::SecurityAge => "age",
             Self::Canary => "canary",
             Self::Denied => "denied",
             Self::Downgrade => "downgrade",
@@ -68,6 +76,7 @@ impl KeepBackCode {
             Self::New => "new",
             Self::NewRelease => "new-release",
             Self::NotAllowed => "not-allowed",
+            Self::NotRequested => "not-requested",
             Self::Origin => "origin",
             Self::Phased => "phased",
             Self::Pinned => "pinned",
@@ -85,6 +94,15 @@ impl KeepBackCode {
     #[must_use]
     pub const fn is_caused_by_other_packages(&self) -> bool {
         matches!(self, Self::Needs | Self::Removes | Self::Removed | Self::Unmet)
+    }
+
+    /// Returns whether the update is wanted, but something has gone wrong with it.
+    #[must_use]
+    pub const fn is_trouble(&self) -> bool {
+        matches!(
+            self,
+            Self::Failed | Self::NewRelease | Self::Refused | Self::RolledBack | Self::Space
+        )
     }
 
     /// Returns whether the administrator deliberately keeps the package at its version, by a hold,

@@ -13,11 +13,11 @@ pub use self::{
         AllowedOrigins, AllowedOriginsError, AptArchiveIdentity, LinuxDistribution, OriginPattern,
     },
 };
-use super::canary::SoakedVersions;
+use super::{age::AgeRule, canary::SoakedVersions};
 use crate::{channel::allowed::AllowedPackages, glob::matches_any_glob};
 
 mod candidate;
-mod code;
+pub(crate) mod code;
 pub mod faulty;
 pub(crate) mod kept_back;
 pub(crate) mod origin;
@@ -43,6 +43,7 @@ pub struct PackageSelectionRules {
     pub removals: bool,
     /// The canary group that this node follows, and the versions that the group has verified.
     pub canary: Option<(String, SoakedVersions)>,
+    pub min_age: Option<AgeRule>,
     /// The versions that the channel's release allows, if this node follows a release channel.
     pub release: Option<AllowedPackages>,
     /// URI prefix of the packages that a canary follower has saved locally. They are always
@@ -104,6 +105,7 @@ impl PackageSelectionRules {
             new_dependencies: true,
             removals: false,
             canary: None,
+            min_age: None,
             release: None,
             saved_packages_uri: None,
             faulty: faulty::FaultyVersions::default(),
@@ -123,7 +125,7 @@ impl PackageSelectionRules {
     /// Returns whether the rules need to know which archives offer a version.
     #[must_use]
     pub fn needs_origins(&self) -> bool {
-        self.patterns.is_some() || self.upgrade.is_some()
+        self.patterns.is_some() || self.upgrade.is_some() || self.min_age.is_some()
     }
 
     /// Returns a reason to keep a version back if all archives that offer it (`releases`) belong to
@@ -172,7 +174,19 @@ impl PackageSelectionRules {
             let why = ripe.keep_back_reason(group, &package, candidate.version)?;
             Some(KeepBackReason::new(KeepBackCode::Canary, why.to_string()))
         };
-        self.origin_rejection(candidate.releases).or_else(by_release).or_else(by_canary)
+        // A new dependency comes with the update that needs it.
+        let by_age = || {
+            let rule = self.min_age.as_ref().filter(|_| !candidate.is_new)?;
+            rule.keep_back_reason(
+                &package,
+                candidate.version,
+                self.has_security_archive(candidate.releases),
+            )
+        };
+        self.origin_rejection(candidate.releases)
+            .or_else(by_release)
+            .or_else(by_age)
+            .or_else(by_canary)
     }
 
     /// Checks the digest of an otherwise allowed package against the channel's release. Returns the

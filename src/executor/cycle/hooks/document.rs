@@ -12,6 +12,7 @@ use lockkeeper_host::{boot, node};
 use lockkeeper_packages::plans;
 use serde::Serialize;
 
+use super::restart;
 use crate::{context::ExecutorContext, error::WorkloadError};
 
 /// The schema version of the JSON document that hooks receive.
@@ -37,6 +38,7 @@ struct HookDocument<'a> {
     phase: &'a str,
     reason: &'a str,
     reboot_expected: bool,
+    restart_expected: bool,
     plan: Option<&'a str>,
     rollback: bool,
     image: Option<&'a str>,
@@ -54,7 +56,7 @@ pub(super) struct HookInput {
 impl HookInput {
     /// Builds the input for the hooks of `point`. The node's identity and the plan's contents come
     /// from the executor's own sources, not from the agent.
-    pub fn build(
+    pub async fn build(
         context: &ExecutorContext,
         point: HookPoint,
         cycle: &HookCycleInfo,
@@ -73,6 +75,14 @@ impl HookInput {
         let image = plan.as_ref().and_then(|plan| plan.image.clone());
         let plan_needs_reboot = image.is_some()
             || plan.as_ref().is_some_and(|plan| !plan.packages_needing_reboot().is_empty());
+        let reboot_expected = cycle.reboots || cycle.plan.is_none() || plan_needs_reboot;
+        // The prediction scans all processes, so it is made only for the drain.
+        let restart_expected = match &plan {
+            Some(plan) if point == HookPoint::PreApply && !reboot_expected && !cycle.rollback => {
+                restart::is_restart_expected(context, plan).await
+            }
+            _ => true,
+        };
         let packages =
             plan.map(|plan| {
                 if cycle.rollback {
@@ -99,7 +109,8 @@ impl HookInput {
             boot_id: boot::boot_id()?,
             phase: &cycle.phase,
             reason: &cycle.reason,
-            reboot_expected: cycle.reboots || cycle.plan.is_none() || plan_needs_reboot,
+            reboot_expected,
+            restart_expected,
             plan: cycle.plan.as_ref().map(PlanId::as_str),
             rollback: cycle.rollback,
             image: image.as_ref().map(|image| image.version.as_str()),
@@ -112,6 +123,7 @@ impl HookInput {
             format!("LOCKKEEPER_NODE={}", fields.node),
             format!("LOCKKEEPER_NAME={}", fields.name),
             format!("LOCKKEEPER_PLAN={}", fields.plan.unwrap_or_default()),
+            format!("LOCKKEEPER_RESTART_EXPECTED={restart_expected}"),
         ];
         let text = serde_json::to_string_pretty(&fields).map_err(WorkloadError::HookInput)?;
         Ok(Self { json: text + "\n", environment })
@@ -144,6 +156,7 @@ mod tests {
             phase: "",
             reason: "",
             reboot_expected: false,
+            restart_expected: false,
             plan: None,
             rollback: false,
             image: None,

@@ -20,6 +20,7 @@ use zbus::Connection;
 use crate::{context::ExecutorContext, error::WorkloadError, workloads::record};
 
 mod document;
+mod restart;
 mod state;
 
 use document::HookInput;
@@ -128,7 +129,7 @@ impl HookRunner<'_> {
         if hooks.is_empty() {
             return Ok(HooksReport::Done);
         }
-        let document = HookInput::build(self.context, self.point, cycle)?;
+        let document = HookInput::build(self.context, self.point, cycle).await?;
         let mut refusals = Vec::new();
         for hook in hooks {
             let Some(why) = self.run_hook(&hook, &document).await else { continue };

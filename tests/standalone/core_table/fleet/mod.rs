@@ -1,7 +1,7 @@
 //! Tests the fleet overview: node records, duplicate machine ids, forecasts, problems, notifications
 //! and the update log.
 
-mod builders;
+pub(super) mod builders;
 mod duplicates;
 mod forecast;
 mod messages;

@@ -1,0 +1,82 @@
+//! How an administrator's request for an update, reboot or rollback ends, and the request to install
+//! what the next check finds.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::lock::order::FleetOrder;
+
+/// A request to check for updates, and to install them without waiting for a window.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct InstallRequest {
+    /// Only these, without waiting for soak times; empty for all updates.
+    pub packages: Vec<String>,
+    /// Set if the request came from the fleet.
+    pub order: Option<FleetOrder>,
+}
+
+/// The latest request. Cycles that the agent starts by itself later do not change it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrackedRequest {
+    /// The worst outcome so far; a request can take several cycles.
+    pub outcome: Option<RequestOutcome>,
+    pub has_ended: bool,
+    /// Why the request was refused.
+    pub reason: String,
+    /// The id of the fleet's order that the request came from.
+    pub order: Option<Timestamp>,
+}
+
+/// Best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RequestOutcome {
+    NothingToDo,
+    /// None of the named packages is installed.
+    NotInstalled,
+    Done,
+    /// The machine's rules forbid the update, or it cannot be staged.
+    Refused,
+    Cancelled,
+    /// The machine was drained, but the cycle could not begin its work.
+    Aborted,
+    /// An administrator has accepted the machine despite its failures.
+    Accepted,
+    RolledBack,
+    /// The machine is still out of service.
+    Failed,
+}
+
+/// What `rebootctl wait` and the fleet learn about the latest request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestStatus {
+    /// `None` while the request is pending.
+    pub outcome: Option<RequestOutcome>,
+    /// Why the request has not succeeded, if that is known.
+    pub reason: String,
+    pub order: Option<Timestamp>,
+}
+
+impl RequestOutcome {
+    #[must_use]
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::NothingToDo => "there was nothing to do",
+            Self::NotInstalled => "no such package is installed",
+            Self::Done => "done, and healthy",
+            Self::Refused => "refused",
+            Self::Cancelled => "cancelled, or no longer possible",
+            Self::Aborted => "aborted before anything was changed",
+            Self::Accepted => "failed, and accepted by an administrator",
+            Self::RolledBack => "failed, and rolled back",
+            Self::Failed => "failed, and still out of service",
+        }
+    }
+
+    /// Returns whether the machine was changed, and did not become healthy.
+    #[must_use]
+    pub const fn is_failure(self) -> bool {
+        matches!(self, Self::Accepted | Self::RolledBack | Self::Failed)
+    }
+}

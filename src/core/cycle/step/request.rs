@@ -1,0 +1,241 @@
+//! Follows an administrator's request to its outcome, and carries out requests to install after a
+//! check, which may come from the fleet's orders.
+
+use super::{NAMED_PACKAGES_FIRST, StateMachine};
+use crate::{
+    cycle::{
+        gate,
+        request::{InstallRequest, RequestOutcome, TrackedRequest},
+        state::{CycleOutcome, Job, Phase, PreparationTask},
+    },
+    lock::{
+        order::{FleetOrder, is_valid_package_list},
+        semaphore::GroupViews,
+    },
+};
+
+/// More than a machine has groups.
+const REMEMBERED_ORDERS: usize = 32;
+
+impl StateMachine<'_> {
+    /// Starts to track a request that has just been accepted.
+    pub(super) fn track_new_request(&mut self) {
+        let order = self.current_order().map(|order| order.id);
+        self.state.tracked_request = Some(TrackedRequest { order, ..TrackedRequest::default() });
+        self.state.hold_off = None;
+        self.state.aborted_cycles = 0;
+    }
+
+    pub(super) fn request_installation(&mut self, request: InstallRequest) {
+        if let Some(why) = self.installation_refusal(&request) {
+            return self.ignore_event(why);
+        }
+        let is_for_all = request.packages.is_empty();
+        self.state.install_request = Some(request);
+        self.track_new_request();
+        if !is_for_all {
+            self.check_again();
+        } else if gate::pending_job(&self.state, self.policy).is_some_and(|job| job.plan.is_some())
+        {
+            self.state.install_request = None;
+            self.state.immediate_apply_since = Some(self.now.wall);
+        } else {
+            self.state.preparation.requested = true;
+        }
+    }
+
+    fn installation_refusal(&self, request: &InstallRequest) -> Option<&'static str> {
+        let is_for_all = request.packages.is_empty() && request.order.is_none();
+        if !self.policy.may_act {
+            Some("strategy is \"off\", so lockkeeper never installs anything on this machine")
+        } else if gate::pending_rollback(&self.state).is_some() {
+            Some("a rollback is requested: `rebootctl cancel` cancels it")
+        } else if matches!(self.state.phase, Phase::Failed { .. }) {
+            Some("the last cycle has failed: see `rebootctl explain`")
+        } else if is_for_all {
+            self.state.named_packages().first().map(|_| NAMED_PACKAGES_FIRST)
+        } else if !is_valid_package_list(&request.packages) {
+            Some("name 1 to 50 packages, without versions or patterns")
+        } else if self.state.phase.job_holding_slot().is_some() {
+            Some("a cycle is in progress: see `rebootctl explain`")
+        } else if gate::has_pending_request(&self.state)
+            && self.state.install_request.as_ref() != Some(request)
+        {
+            Some(
+                "another request is pending: `rebootctl wait` waits for it, `rebootctl cancel` cancels it",
+            )
+        } else {
+            None
+        }
+    }
+
+    /// Keeps a request from outliving a failure, after which it would install whatever a later check
+    /// stages, at any time.
+    pub(super) fn disarm_install_request(&mut self) {
+        if self.state.install_request.is_some() {
+            self.state.immediate_apply_since = None;
+            self.state.install_request.take_if(|request| request.packages.is_empty());
+        }
+    }
+
+    /// Replaces the staged plan and a running check, which were made for other packages.
+    fn check_again(&mut self) {
+        self.state.immediate_apply_since = None;
+        self.state.staged = None;
+        self.state.preparation.task = PreparationTask::Idle;
+        self.state.preparation.requested = true;
+    }
+
+    pub(super) fn drop_install_request(&mut self) {
+        if self.state.install_request.take().is_some_and(|request| !request.packages.is_empty()) {
+            self.check_again();
+        }
+    }
+
+    /// Ends the request to install, if there is one, without a cycle.
+    pub(super) fn end_install_request(&mut self, outcome: RequestOutcome, reason: &str) {
+        if self.state.install_request.is_some() && self.state.phase.job_holding_slot().is_none() {
+            self.note_request_outcome(outcome, reason);
+            self.drop_install_request();
+        }
+    }
+
+    /// Goes on with a request to install, now that the check and the staging have succeeded.
+    pub(super) fn continue_install_request(&mut self) {
+        let is_in_cycle = self.state.phase.job_holding_slot().is_some();
+        let Some(request) = self.state.install_request.as_ref().filter(|_| !is_in_cycle) else {
+            return;
+        };
+        let (is_for_all, preparation) = (request.packages.is_empty(), &self.state.preparation);
+        if let Some(denied) =
+            preparation.offered.as_ref().and_then(|plan| self.state.denied.get(plan))
+        {
+            let why = format!("this update has failed here before: {}", denied.reason);
+            return self.end_install_request(RequestOutcome::Refused, &why);
+        }
+        if self.state.staged.is_some()
+            || (is_for_all && gate::pending_job(&self.state, self.policy).is_some())
+        {
+            self.state.immediate_apply_since = Some(self.now.wall);
+            self.state.install_request.take_if(|_| is_for_all);
+            return;
+        }
+        let stuck =
+            preparation.kept_back.iter().find(|kept| is_for_all && kept.why.code.is_trouble());
+        let doubt = if let Some(kept) = stuck {
+            format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)
+        } else if preparation.recheck_hint.fetch_failed || preparation.recheck_hint.source_broken {
+            "nothing was found, but a package source or the channel cannot be read".to_owned()
+        } else if gate::pending_reboot_reasons(&self.state).is_some() {
+            "nothing is left to install, but a fix may need the pending reboot: run `rebootctl reboot --now`".to_owned()
+        } else {
+            return self.end_install_request(RequestOutcome::NothingToDo, "");
+        };
+        self.end_install_request(RequestOutcome::Refused, &doubt);
+    }
+
+    /// Takes the oldest new order in `views`, and drops the current one if it was withdrawn.
+    pub(super) fn follow_fleet_orders(&mut self, views: &GroupViews) {
+        let orders = || views.values().filter_map(|view| view.slots.order.as_deref());
+        if self.state.phase.job_holding_slot().is_some() || views.is_empty() {
+            return;
+        }
+        if self.current_order().is_some_and(|current| !orders().any(|order| order == current)) {
+            self.end_install_request(RequestOutcome::Cancelled, "the order was withdrawn");
+        }
+        let is_new = |order: &&FleetOrder| {
+            order.expires > self.now.wall && !self.state.seen_orders.contains(&order.id)
+        };
+        let new = orders().filter(is_new).min_by_key(|order| order.id);
+        let Some(order) = new.filter(|_| !gate::has_pending_request(&self.state)) else { return };
+        self.state.seen_orders.truncate(REMEMBERED_ORDERS - 1);
+        self.state.seen_orders.insert(0, order.id);
+        let request =
+            InstallRequest { packages: order.packages.clone(), order: Some(order.clone()) };
+        let opted_out = (!self.policy.accepts_orders).then_some("fleet.accept_orders is false");
+        match opted_out.or(self.installation_refusal(&request)) {
+            None => self.request_installation(request),
+            Some(why) => {
+                self.state.tracked_request = Some(TrackedRequest {
+                    outcome: Some(RequestOutcome::Refused),
+                    has_ended: true,
+                    reason: why.to_owned(),
+                    order: Some(order.id),
+                });
+            }
+        }
+    }
+
+    pub(super) fn current_order(&self) -> Option<&FleetOrder> {
+        self.state.install_request.as_ref()?.order.as_ref()
+    }
+
+    pub(super) fn note_request_outcome(&mut self, outcome: RequestOutcome, reason: &str) {
+        let open = self.state.tracked_request.as_mut().filter(|tracked| !tracked.has_ended);
+        if let Some(tracked) = open.filter(|tracked| tracked.outcome <= Some(outcome)) {
+            (tracked.outcome, tracked.reason) = (Some(outcome), reason.to_owned());
+        }
+    }
+
+    /// Notes how a cycle has ended that a request may have been waiting for.
+    pub(super) fn note_cycle_for_request(&mut self, job: &Job, ended: CycleOutcome) {
+        let failure = job.rollback_result.as_ref().map_or("", |rollback| &rollback.reason);
+        match ended {
+            CycleOutcome::Aborted => return,
+            _ if job.run_command_caller().is_some() => return,
+            _ if job.accepted.is_some() => self.note_request_outcome(RequestOutcome::Accepted, ""),
+            CycleOutcome::RolledBack if !job.is_rollback() => {
+                self.note_request_outcome(RequestOutcome::RolledBack, failure);
+            }
+            // The machine was repaired by hand after a rollback that did not finish.
+            CycleOutcome::Done if job.rollback_result.is_some() => {
+                self.note_request_outcome(RequestOutcome::Accepted, failure);
+            }
+            CycleOutcome::Done
+                if self.state.aborted_cycles > 0 && !self.state.named_packages().is_empty() =>
+            {
+                let why = self.state.hold_off.as_ref().map_or("", |delay| &delay.why.text);
+                let why = format!("the machine has not rebooted for the fix: {why}");
+                self.note_request_outcome(RequestOutcome::Refused, &why);
+            }
+            // The update was refused, and the cycle has only rebooted.
+            CycleOutcome::Done
+                if job.plan.is_none() && self.state.refused.is_some() && !job.always_reboot => {}
+            CycleOutcome::Done | CycleOutcome::RolledBack => {
+                self.note_request_outcome(RequestOutcome::Done, "");
+            }
+        }
+        if job.plan.is_some() {
+            self.drop_install_request();
+        }
+    }
+
+    /// Ends an order that has expired, and a request for single packages whose plan was refused.
+    pub(super) fn expire_install_request(&mut self) {
+        if self.current_order().is_some_and(|order| order.expires <= self.now.wall) {
+            self.end_install_request(RequestOutcome::Cancelled, "the order has expired");
+        } else if !self.state.named_packages().is_empty()
+            && self.state.immediate_apply_since.is_some()
+            && self.state.staged.is_none()
+        {
+            let why = self.state.refused.as_ref().map(|refused| refused.why.clone());
+            self.end_install_request(RequestOutcome::Refused, &why.unwrap_or_default());
+        }
+    }
+
+    /// Ends the tracked request once nothing of it is left.
+    pub(super) fn end_request_if_over(&mut self) {
+        if self.state.phase.job_holding_slot().is_some() || gate::has_pending_request(&self.state) {
+            return;
+        }
+        let refusal = self.state.refused.as_ref().map(|refused| refused.why.clone());
+        if let Some(tracked) = self.state.tracked_request.as_mut().filter(|open| !open.has_ended) {
+            tracked.has_ended = true;
+            if tracked.outcome.is_none() {
+                let outcome =
+                    refusal.as_ref().map_or(RequestOutcome::Cancelled, |_| RequestOutcome::Refused);
+                (tracked.outcome, tracked.reason) = (Some(outcome), refusal.unwrap_or_default());
+            }
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Tests the outcomes of an administrator's requests, urgent fixes, and the fleet's orders for them.
+
+use std::time::Duration;
+
+use lockkeeper_core::{
+    cycle::{
+        event::{AdminRequest, EffectOutcome, Event},
+        gate::request_status,
+        invariants::check_step_invariants,
+        policy::Policy,
+        request::{InstallRequest, RequestOutcome, RequestStatus},
+        state::{Phase, PhaseEffectStatus, PreparationTask, State},
+        step::step,
+    },
+    fleet::{order_progress::OrderProgress, overview::Fleet},
+    lock::{order::FleetOrder, semaphore::LockGroupView},
+    workloads::health::{Evidence, HealthReport},
+};
+use support::builders::{
+    NOON, completes_running_effect, done, idle_state, now, plan, policy, staged_state, wall,
+};
+
+use super::{events::checked, fleet::builders::add_machine};
+
+/// An agent outside its maintenance window.
+struct Agent {
+    state: State,
+    policy: Policy,
+    time: i64,
+}
+
+fn order() -> FleetOrder {
+    FleetOrder { id: wall(NOON), packages: vec!["openssl".into()], expires: wall(NOON + 60) }
+}
+
+fn store_with(order: Option<FleetOrder>) -> Event {
+    let mut view = LockGroupView::default();
+    view.slots.order = order.map(Box::new);
+    Event::Store(Ok([("default".to_owned(), view)].into()))
+}
+
+impl Agent {
+    fn new(state: State) -> Self {
+        let policy = Policy { verify_settle: Duration::ZERO, ..policy("web-1") };
+        Self { state, policy, time: NOON }
+    }
+
+    fn handle(&mut self, event: Event) {
+        let (at, answered) = (now(self.time, 1000), completes_running_effect(&self.state, &event));
+        let result = step(&self.state, &self.policy, at, event);
+        assert_eq!(check_step_invariants(&self.state, &result, &self.policy, at, answered), Ok(()));
+        self.state = result.state;
+    }
+
+    fn prepare(&mut self, outcome: EffectOutcome) {
+        let (PreparationTask::Checking { id } | PreparationTask::Staging { id, .. }) =
+            self.state.preparation.task
+        else {
+            panic!("no check or staging is running")
+        };
+        self.handle(done(id, outcome));
+    }
+
+    /// Lets each phase succeed, but answers the one called `phase` with `outcome`.
+    fn run_cycle(&mut self, phase: &str, outcome: &EffectOutcome) {
+        while let PhaseEffectStatus::Running { id, .. } = self.state.task {
+            let next = match self.state.phase.name() {
+                name if name == phase => outcome.clone(),
+                "probing" | "preflight" => EffectOutcome::Probed {
+                    inhibitors: Evidence::No,
+                    quorum: Evidence::No,
+                    blockers: Vec::new(),
+                },
+                "queued" => EffectOutcome::SlotGranted,
+                "leaving" => EffectOutcome::LeftQueue { held: false },
+                "draining" => EffectOutcome::Drained,
+                "recording" => EffectOutcome::Recorded,
+                "applying" => EffectOutcome::Applied,
+                "failed" if matches!(self.state.phase, Phase::Failed { halted: true, .. }) => {
+                    return;
+                }
+                "failed" => EffectOutcome::Halted,
+                "undoing" => EffectOutcome::RolledBack { notes: None },
+                "deciding" => EffectOutcome::RebootEvidenceRead(Evidence::No),
+                "restoring" => EffectOutcome::Restored(Vec::new()),
+                "verifying" => EffectOutcome::Verified(HealthReport::default()),
+                "confirming" => EffectOutcome::Confirmed,
+                "returning" => EffectOutcome::Undrained,
+                _ => EffectOutcome::Released,
+            };
+            self.handle(done(id, next));
+        }
+    }
+
+    fn stage(&mut self, number: u32) {
+        self.prepare(checked(Some(plan(number)), Evidence::No));
+        self.prepare(EffectOutcome::Staged);
+    }
+
+    fn outcome(&self) -> Option<RequestOutcome> {
+        request_status(&self.state, &self.policy).unwrap().outcome
+    }
+
+    fn install(&mut self, packages: &[&str]) {
+        let packages = packages.iter().map(|name| (*name).to_owned()).collect();
+        self.handle(Event::Install(InstallRequest { packages, order: None }));
+    }
+}
+
+#[test]
+fn a_request_ends_with_the_outcome_of_its_cycle() {
+    let why = || "because".to_owned();
+    for (phase, answer, expected) in [
+        ("", EffectOutcome::Applied, RequestOutcome::Done),
+        ("applying", EffectOutcome::ApplyFailed(why()), RequestOutcome::RolledBack),
+        ("applying", EffectOutcome::PackagesFailed(why()), RequestOutcome::RolledBack),
+        ("applying", EffectOutcome::ApplyRefused(why()), RequestOutcome::Refused),
+        ("draining", EffectOutcome::HookFailed(why()), RequestOutcome::Aborted),
+    ] {
+        let mut agent = Agent::new(staged_state(now(NOON, 1000)));
+        agent.handle(Event::Admin(AdminRequest::Apply));
+        assert_eq!(agent.outcome(), None);
+        agent.run_cycle(phase, &answer);
+        assert_eq!(agent.outcome(), Some(expected), "{answer:?}");
+    }
+}
+
+#[test]
+fn a_later_cycle_does_not_hide_a_rollback_and_a_denied_update_is_not_nothing_to_do() {
+    let mut agent = Agent::new(idle_state(now(NOON, 1000)));
+    agent.install(&[]);
+    agent.stage(1);
+    agent.run_cycle("applying", &EffectOutcome::ApplyFailed("because".into()));
+    let mut again = Agent::new(agent.state.clone());
+
+    agent.policy.schedule.windows.clear();
+    agent.handle(Event::Admin(AdminRequest::Check));
+    agent.stage(2);
+    agent.run_cycle("", &EffectOutcome::Applied);
+    assert_eq!(agent.state.last.as_ref().unwrap().plan, Some(plan(2).id));
+    assert_eq!(agent.outcome(), Some(RequestOutcome::RolledBack));
+
+    again.install(&[]);
+    again.prepare(checked(Some(plan(1)), Evidence::No));
+    assert_eq!(again.outcome(), Some(RequestOutcome::Refused));
+}
+
+#[test]
+fn named_packages_replace_the_staged_plan_until_their_request_ends() {
+    let mut without_a_source = checked(None, Evidence::No);
+    if let EffectOutcome::Checked { again, .. } = &mut without_a_source {
+        again.source_broken = true;
+    }
+    for (answer, expected) in [
+        (checked(None, Evidence::No), RequestOutcome::NothingToDo),
+        (checked(None, Evidence::Yes { reasons: vec!["kernel".into()] }), RequestOutcome::Refused),
+        (without_a_source, RequestOutcome::Refused),
+        (EffectOutcome::NotInstalled, RequestOutcome::NotInstalled),
+        (EffectOutcome::Failed("it is on hold".into()), RequestOutcome::Refused),
+    ] {
+        let mut agent = Agent::new(staged_state(now(NOON, 1000)));
+        agent.install(&["openssl"]);
+        assert_eq!((agent.state.staged.is_some(), agent.state.named_packages().len()), (false, 1));
+        agent.prepare(answer);
+        assert_eq!((agent.outcome(), agent.state.named_packages().len()), (Some(expected), 0));
+        agent.stage(2);
+        assert_eq!(agent.state.phase.name(), "steady", "the other updates wait for the window");
+    }
+}
+
+#[test]
+fn a_failed_fix_does_not_make_later_updates_urgent() {
+    let mut agent = Agent::new(idle_state(now(NOON, 1000)));
+    agent.policy.roll_back = false;
+    agent.install(&["openssl"]);
+    agent.install(&["curl"]);
+    assert_eq!(agent.state.named_packages(), ["openssl"], "a second request is refused");
+    agent.stage(1);
+    agent.run_cycle("applying", &EffectOutcome::ApplyFailed("because".into()));
+    assert_eq!(agent.outcome(), Some(RequestOutcome::Failed));
+    agent.install(&[]);
+    agent.handle(Event::Admin(AdminRequest::Check));
+    agent.stage(2);
+    agent.handle(store_with(None));
+    assert_eq!(agent.state.phase.name(), "failed");
+}
+
+#[test]
+fn an_order_is_carried_out_once_unless_it_ends_or_is_refused() {
+    type Act = fn(&mut Agent);
+    let (nothing, cancelled): (Act, _) = (|_| (), RequestOutcome::Cancelled);
+    let rows: [(Act, Act, RequestOutcome); 5] = [
+        (nothing, nothing, RequestOutcome::Done),
+        (nothing, |agent| agent.handle(store_with(None)), cancelled),
+        (nothing, |agent| agent.time += 60, cancelled),
+        (|agent| agent.policy.accepts_orders = false, nothing, RequestOutcome::Refused),
+        (|agent| agent.policy.may_act = false, nothing, RequestOutcome::Refused),
+    ];
+    for (before, when_staged, expected) in rows {
+        let mut agent = Agent::new(idle_state(now(NOON, 1000)));
+        before(&mut agent);
+        agent.handle(store_with(Some(order())));
+        if agent.outcome().is_none() {
+            agent.stage(1);
+            when_staged(&mut agent);
+            agent.run_cycle("", &EffectOutcome::Applied);
+        }
+        agent.handle(store_with(Some(order())));
+        assert_eq!(agent.outcome(), Some(expected));
+        assert_eq!(agent.state.last.is_some(), expected == RequestOutcome::Done, "{expected:?}");
+    }
+}
+
+#[test]
+fn an_order_with_an_option_for_a_name_is_refused() {
+    for packages in [vec!["-oDir=/".to_owned()], vec!["openssl=1".to_owned()], Vec::new()] {
+        let mut agent = Agent::new(idle_state(now(NOON, 1000)));
+        agent.handle(store_with(Some(FleetOrder { packages, ..order() })));
+        assert_eq!(agent.outcome(), Some(RequestOutcome::Refused));
+    }
+}
+
+#[test]
+fn an_order_succeeds_only_if_every_machine_has_answered() {
+    use RequestOutcome::{Done, NotInstalled, NothingToDo, Refused, RolledBack};
+    for (answers, expected) in [
+        ([Some(Done), None], None),
+        ([Some(Done), Some(NotInstalled)], Some(Done)),
+        ([Some(NothingToDo), Some(NotInstalled)], Some(NothingToDo)),
+        ([Some(NotInstalled), Some(NotInstalled)], Some(NotInstalled)),
+        ([Some(Done), Some(Refused)], Some(Refused)),
+        ([None, Some(RolledBack)], Some(RolledBack)),
+    ] {
+        let (mut fleet, mut progress) = (Fleet::default(), OrderProgress::default());
+        for (name, outcome) in ["a", "b"].into_iter().zip(answers) {
+            let status = RequestStatus { outcome, reason: String::new(), order: Some(order().id) };
+            add_machine(&mut fleet, name, |report| report.order = Some(status));
+        }
+        add_machine(&mut fleet, "c", |report| report.groups = vec!["db".into()]);
+        assert_eq!(progress.update(&fleet, Some("web"), &order()).len(), 2);
+        assert_eq!(progress.outcome(), expected, "{answers:?}");
+    }
+}
