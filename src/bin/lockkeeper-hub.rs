@@ -1,10 +1,16 @@
 //! The `lockkeeper-hub` binary: serves the reboot lock over the FleetLock protocol, and optionally
-//! the fleet's status page.
+//! the fleet's status page. Its subcommand `init` sets that up.
 
-use std::{panic, path::PathBuf, process::ExitCode, sync::Arc};
+use std::{
+    io::{self, Write as _},
+    panic,
+    path::PathBuf,
+    process::ExitCode,
+    sync::Arc,
+};
 
 use anyhow::Context as _;
-use clap::Parser;
+use clap::{Args, Parser, Subcommand};
 use lockkeeper_config::{
     ConfigErrors, INVALID_CONFIG_EXIT_CODE,
     hub::{self, HubLockStoreKind, HubSettings},
@@ -15,7 +21,9 @@ use lockkeeper_hub::{
     CachedFleetReader, FleetLockRequestHandler, HubServer, ListenerSecrets, QueueTimingPolicy,
     ServerLimits,
     background::{send_test_notifications, spawn_background_tasks},
-    database, open_configured_lock_store,
+    database,
+    init::{InitError, InitOptions, initialize_hub},
+    open_configured_lock_store,
 };
 use lockkeeper_logging as logging;
 use lockkeeper_named_files as named_files;
@@ -28,8 +36,10 @@ use tracing::{error, info, warn};
 
 /// Serves the reboot lock over FleetLock, to clients such as Zincati and lockkeeper's own agents.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version, args_conflicts_with_subcommands = true)]
 struct HubArgs {
+    #[command(subcommand)]
+    command: Option<HubCommand>,
     /// The configuration file.
     #[arg(long, default_value = hub::HUB_CONFIG_PATH)]
     config: PathBuf,
@@ -41,9 +51,39 @@ struct HubArgs {
     notify_test: bool,
 }
 
+#[derive(Debug, Subcommand)]
+enum HubCommand {
+    /// Set up the hub with a certificate and tokens, start it, and print how machines join it.
+    Init(InitArgs),
+}
+
+#[derive(Debug, Args)]
+struct InitArgs {
+    /// The host name or IP address at which machines reach the hub (default: an IP address of this machine).
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// Print the administrator's join string, which also allows set-max and freeing any slot.
+    #[arg(long)]
+    admin: bool,
+    /// Also join this machine, as an administrator.
+    #[arg(long)]
+    join: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = HubArgs::parse();
+    if let Some(HubCommand::Init(init)) = &args.command {
+        let Err(error) = Box::pin(run_init(init)).await else { return ExitCode::SUCCESS };
+        eprintln!("lockkeeper-hub: {error:#}");
+        return match error.downcast_ref::<InitError>() {
+            Some(InitError::Config(_)) => ExitCode::from(INVALID_CONFIG_EXIT_CODE),
+            _ => ExitCode::FAILURE,
+        };
+    }
     if let Err(error) = logging::init_logging() {
         eprintln!("lockkeeper-hub: {}", format_error_chain(&error));
         return ExitCode::FAILURE;
@@ -61,6 +101,27 @@ async fn main() -> ExitCode {
     }
 }
 
+async fn run_init(args: &InitArgs) -> anyhow::Result<()> {
+    anyhow::ensure!(rustix::process::geteuid().is_root(), "permission denied: init needs root");
+    let options =
+        InitOptions { address: args.address.as_deref(), admin: args.admin, join: args.join };
+    let mut report = initialize_hub(options).await?;
+    if is_stdout_the_journal() {
+        report = report.without_secrets();
+    }
+    let text =
+        if args.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.to_text() };
+    Ok(io::stdout().write_all(text.as_bytes())?)
+}
+
+/// A service's child processes inherit the variable even if their output is redirected, so it is
+/// compared with the stream (systemd.exec(5)).
+fn is_stdout_the_journal() -> bool {
+    let Some(journal) = std::env::var_os("JOURNAL_STREAM") else { return false };
+    rustix::fs::fstat(io::stdout())
+        .is_ok_and(|out| journal == format!("{}:{}", out.st_dev, out.st_ino).as_str())
+}
+
 async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
     let hub = hub::load_hub_settings(&args.config)?;
     let secrets = ListenerSecrets::load_for_fleetlock(&hub)?;
@@ -76,7 +137,7 @@ async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
     warn_about_insecure_settings(&hub);
     let (publish, current_secrets) = watch::channel(Arc::new(secrets));
     let (publish_viewers, viewers) = watch::channel(Arc::new(viewers));
-    let store = with_database_corruption_hint(&hub, open_configured_lock_store(&hub)).await?;
+    let store = with_database_corruption_hint(&hub, || open_configured_lock_store(&hub))?;
     let handler = FleetLockRequestHandler::new(store.clone(), QueueTimingPolicy::from_config(&hub))
         .with_outbox(hub.notification_outbox_path());
     let server =
@@ -139,14 +200,11 @@ async fn send_test_notification(hub: &HubSettings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Awaits the opening of the lock store. A corrupt embedded database can cause a panic there, so a
+/// Opens the lock store with `open`. A corrupt embedded database can cause a panic there, so a
 /// temporary panic hook logs the file's path and how to recover.
-async fn with_database_corruption_hint<T>(
-    hub: &HubSettings,
-    opening: impl Future<Output = T>,
-) -> T {
+fn with_database_corruption_hint<T>(hub: &HubSettings, open: impl FnOnce() -> T) -> T {
     if hub.store == HubLockStoreKind::Etcd {
-        return opening.await;
+        return open();
     }
     let (path, default_hook) = (hub.embedded_path.clone(), Arc::new(panic::take_hook()));
     let next_hook = Arc::clone(&default_hook);
@@ -154,7 +212,7 @@ async fn with_database_corruption_hint<T>(
         error!("{}", database::corruption_message(&path));
         next_hook(info);
     }));
-    let opened = opening.await;
+    let opened = open();
     panic::set_hook(Box::new(move |info| default_hook(info)));
     opened
 }
@@ -189,8 +247,9 @@ async fn reload_secrets_on_sighup(
 }
 
 fn warn_about_insecure_settings(hub: &HubSettings) {
-    let guarded = hub.token_file.is_some()
-        || hub.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some());
+    let requires_token = hub.token_file.is_some() || hub.join_token_file.is_some();
+    let guarded =
+        requires_token || hub.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some());
     if !guarded && !hub.listen.ip().is_loopback() {
         warn!(
             "anyone who can reach {} can take lock slots: neither a token nor a client CA is configured",
@@ -200,7 +259,8 @@ fn warn_about_insecure_settings(hub: &HubSettings) {
     if hub.tls.is_none() && hub.view.as_ref().is_some_and(|view| !view.listen.ip().is_loopback()) {
         warn!("viewers' tokens are sent in the clear: there is no [tls]");
     }
-    if hub.token_file.is_some() && hub.tls.is_none() && !hub.listen.ip().is_loopback() {
+    let has_tokens = requires_token || hub.admin_token_file.is_some();
+    if has_tokens && hub.tls.is_none() && !hub.listen.ip().is_loopback() {
         warn!("tokens are sent in the clear: there is no [tls]");
     }
 }

@@ -7,9 +7,8 @@ use lockkeeper_lock::{LockStoreError, fleetlock::wire::DocumentsRequest};
 
 use super::{
     handler::{FleetLockRequestHandler, store_error_response},
-    records::refuse_unless_authenticated,
     response::HubResponse,
-    secrets::ListenerSecrets,
+    rights::ClientRole,
 };
 
 fn invalid_body(why: impl Into<String>) -> HubResponse {
@@ -20,7 +19,7 @@ impl FleetLockRequestHandler {
     pub(super) async fn handle_documents_request(
         &self,
         body: &[u8],
-        secrets: &ListenerSecrets,
+        role: &ClientRole,
     ) -> HubResponse {
         let response = match serde_json::from_slice(body) {
             Err(error) => Ok(invalid_body(error.to_string())),
@@ -32,7 +31,7 @@ impl FleetLockRequestHandler {
             Ok(DocumentsRequest::Missing(ids)) => {
                 self.store.missing_documents(&ids).await.map(|ids| HubResponse::ok_with_json(&ids))
             }
-            Ok(DocumentsRequest::Read(ids)) => match refuse_unless_authenticated(secrets) {
+            Ok(DocumentsRequest::Read(ids)) => match role.refuse_unless_authenticated() {
                 Some(refusal) => Ok(refusal),
                 None => self
                     .store
@@ -40,7 +39,10 @@ impl FleetLockRequestHandler {
                     .await
                     .map(|found| HubResponse::ok_with_json(&found)),
             },
-            Ok(DocumentsRequest::Put { node, text }) => self.put_document(&node, &text).await,
+            Ok(DocumentsRequest::Put { node, text }) => match role.refuse_unless_own_id(&node) {
+                Some(refusal) => Ok(refusal),
+                None => self.put_document(&node, &text).await,
+            },
         };
         response.unwrap_or_else(|error| store_error_response(&error))
     }

@@ -1,19 +1,22 @@
-//! The group endpoint, our extension to the FleetLock protocol. It shows a lock group, halts or
-//! resumes it, or releases a slot that the hub granted.
+//! The group endpoint, our extension to the FleetLock protocol. It shows a lock group, and
+//! applies the changes that the client has the right to make.
 
 use hyper::StatusCode;
 use lockkeeper_core::lock::{
     change::{SemaphoreAdminOp, SemaphoreChange},
-    history::LockHistoryEntry,
-    semaphore::{GroupHalt, LockGroupView},
+    history::{LockHistoryAction, LockHistoryEntry},
+    semaphore::LockGroupView,
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::fleetlock::wire::{
-    ClientParams, FLEET_LOCK_NONCE, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
+use lockkeeper_lock::{
+    LockStoreError,
+    fleetlock::wire::{
+        ClientParams, ERROR_KIND_NO_RIGHT, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
+    },
 };
 use tracing::info;
 
-use super::{handler::FleetLockRequestHandler, response::HubResponse};
+use super::{handler::FleetLockRequestHandler, response::HubResponse, rights::ClientRole};
 
 /// Maximum number of history entries in a response; the newest are kept.
 const MAX_HISTORY_ENTRIES: usize = 1000;
@@ -23,11 +26,13 @@ impl FleetLockRequestHandler {
     pub(super) async fn query_or_change_group(
         &self,
         request: QueryOrChangeGroupRequest,
+        role: &ClientRole,
     ) -> HubResponse {
         let QueryOrChangeGroupRequest {
             client_params: ClientParams { group, .. },
             change,
             history,
+            with_orders,
         } = request;
         let group = group.as_str();
         let groups = [group.to_owned()];
@@ -40,6 +45,8 @@ impl FleetLockRequestHandler {
                 if history { self.store.group_history(group).await } else { Ok(Vec::new()) };
             return match entries {
                 Ok(mut entries) => {
+                    let of_orders = [LockHistoryAction::Ordered, LockHistoryAction::OrderEnded];
+                    entries.retain(|entry| with_orders || !of_orders.contains(&entry.action));
                     let old = entries.len().saturating_sub(MAX_HISTORY_ENTRIES);
                     entries.drain(..old);
                     group_state_response(current, entries)
@@ -47,14 +54,12 @@ impl FleetLockRequestHandler {
                 Err(error) => super::handler::store_error_response(&error),
             };
         };
-        let change = match authorize_semaphore_change(change, &current) {
+        let allowed = role.check_may_change(&change.op, &current.slots);
+        let change = match allowed.and_then(|()| with_expiry_by_own_clock(change)) {
             Ok(change) => change,
             Err(why) => {
-                return HubResponse::error_with_status(
-                    StatusCode::FORBIDDEN,
-                    "not_for_clients",
-                    why,
-                );
+                let (status, kind) = (StatusCode::FORBIDDEN, ERROR_KIND_NO_RIGHT);
+                return HubResponse::refused_change(status, kind, why, current.slots);
             }
         };
         let (by, reason) = (change.by.clone(), change.reason.clone());
@@ -69,6 +74,12 @@ impl FleetLockRequestHandler {
                 );
                 group_state_response(view, Vec::new())
             }
+            Err(LockStoreError::Refused(refusal)) => HubResponse::refused_change(
+                StatusCode::CONFLICT,
+                "change_refused",
+                refusal.to_string(),
+                current.slots,
+            ),
             Err(error) => super::handler::store_error_response(&error),
         }
     }
@@ -78,43 +89,15 @@ fn group_state_response(view: LockGroupView, history: Vec<LockHistoryEntry>) -> 
     HubResponse::Group(Box::new(QueryOrChangeGroupResponse { view, history }))
 }
 
-/// Rejects changes that a hub client may not make, and recomputes a timed halt's expiry by the
-/// hub's own clock.
-fn authorize_semaphore_change(
-    change: SemaphoreChange,
-    current: &LockGroupView,
-) -> Result<SemaphoreChange, &'static str> {
-    let op = match change.op {
-        SemaphoreAdminOp::Halt { halt, for_secs: Some(secs) } => {
+/// Recomputes a halt's expiry by the hub's own clock.
+fn with_expiry_by_own_clock(mut change: SemaphoreChange) -> Result<SemaphoreChange, String> {
+    if let SemaphoreAdminOp::Halt { halt, for_secs } = &mut change.op {
+        let expiry = |secs: u64| {
             let lasts = jiff::SignedDuration::from_secs(i64::try_from(secs).unwrap_or(i64::MAX));
-            let expires = clock::wall_clock_now()
-                .checked_add(lasts)
-                .map_err(|_| "the halt's duration is too long")?;
-            SemaphoreAdminOp::Halt {
-                halt: GroupHalt { expires: Some(expires), ..halt },
-                for_secs: Some(secs),
-            }
-        }
-        SemaphoreAdminOp::Halt { halt, for_secs: None } => {
-            SemaphoreAdminOp::Halt { halt: GroupHalt { expires: None, ..halt }, for_secs: None }
-        }
-        op @ (SemaphoreAdminOp::Resume | SemaphoreAdminOp::EndHalt(_)) => op,
-        // As in the FleetLock protocol, any client that may request slots may also release the
-        // slots that the hub granted.
-        SemaphoreAdminOp::Unlock(node)
-            if current
-                .slots
-                .holder(&node)
-                .is_none_or(|holder| holder.nonce == FLEET_LOCK_NONCE) =>
-        {
-            SemaphoreAdminOp::Unlock(node)
-        }
-        SemaphoreAdminOp::Unlock(_) => return Err("this slot was not granted by the hub"),
-        SemaphoreAdminOp::SetMax(_)
-        | SemaphoreAdminOp::Lock(_)
-        | SemaphoreAdminOp::MarkOverdue { .. } => {
-            return Err("the hub's clients can only halt, resume and unlock");
-        }
-    };
-    Ok(SemaphoreChange { op, ..change })
+            clock::wall_clock_now().checked_add(lasts)
+        };
+        halt.expires =
+            for_secs.map(expiry).transpose().map_err(|_| "the halt's duration is too long")?;
+    }
+    Ok(change)
 }

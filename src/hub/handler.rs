@@ -24,13 +24,17 @@ use tokio::{sync::OwnedMutexGuard, time::Instant};
 use tracing::{info, warn};
 
 use super::{
-    poll_intervals::ClientPollIntervals, queue_policy::QueueTimingPolicy, response::HubResponse,
+    poll_intervals::ClientPollIntervals,
+    queue_policy::QueueTimingPolicy,
+    response::HubResponse,
+    rights::{ClientRole, FREE_OTHER_SLOT, needs_administrator_message},
 };
 
 /// The identity of the client that sent a FleetLock request.
 #[derive(Clone, Debug)]
 pub(super) struct FleetLockClientIdentity {
     pub(super) params: ClientParams,
+    pub(super) role: ClientRole,
     /// Identifies the client's installation; empty if the client does not send the header.
     pub(super) nonce: String,
     /// The client's host name; empty if the client does not send the header.
@@ -48,6 +52,8 @@ pub struct FleetLockRequestHandler {
     /// because a delayed lock request after an unlock would take a slot that is never released.
     client_locks: Mutex<BTreeMap<ClientParams, Weak<tokio::sync::Mutex<()>>>>,
     poll_intervals: Mutex<ClientPollIntervals>,
+    /// Held while a canary record is stored, so that concurrent requests cannot exceed the limits.
+    pub(super) canary_write_lock: tokio::sync::Mutex<()>,
 }
 
 impl FleetLockRequestHandler {
@@ -58,6 +64,7 @@ impl FleetLockRequestHandler {
             policy,
             client_locks: Mutex::default(),
             poll_intervals: Mutex::default(),
+            canary_write_lock: tokio::sync::Mutex::default(),
             outbox: None,
         }
     }
@@ -73,6 +80,9 @@ impl FleetLockRequestHandler {
         &self,
         client: FleetLockClientIdentity,
     ) -> HubResponse {
+        if let Some(refusal) = client.role.refuse_unless_own_id(&client.params.id) {
+            return refusal;
+        }
         let _guard = self.lock_per_client_mutex(&client.params).await;
         let ClientParams { id, group } = &client.params;
         let ttl = {
@@ -112,6 +122,9 @@ impl FleetLockRequestHandler {
 
     /// Handles FleetLock's `steady-state` request: releases the client's lock slot.
     pub(super) async fn release_client_slot(&self, client: FleetLockClientIdentity) -> HubResponse {
+        if !client.role.may_act_as(&client.params.id) {
+            return self.respond_to_unlock_of_other_id(&client.params).await;
+        }
         let _guard = self.lock_per_client_mutex(&client.params).await;
         let ClientParams { id, group } = &client.params;
         let released = match self.find_duplicate_holder(&client).await {
@@ -130,6 +143,24 @@ impl FleetLockRequestHandler {
                 self.respond_to_ineffective_unlock(&client.params).await
             }
             Ok(false) => HubResponse::Ok,
+            Err(error) => store_error_response(&error),
+        }
+    }
+
+    /// Responds to a machine that unlocks under an id that is not its own, and changes nothing. That
+    /// need not be an error, because agents also unlock under their id for third-party servers.
+    async fn respond_to_unlock_of_other_id(
+        &self,
+        ClientParams { id, group }: &ClientParams,
+    ) -> HubResponse {
+        match self.store.view_groups(std::slice::from_ref(group)).await {
+            Ok(views) if views.values().all(|view| view.slots.holder(id).is_none()) => {
+                HubResponse::Ok
+            }
+            Ok(_) => HubResponse::forbidden(format!(
+                "{}. If this machine is a clone, run `rebootctl join` on it again",
+                needs_administrator_message(FREE_OTHER_SLOT)
+            )),
             Err(error) => store_error_response(&error),
         }
     }

@@ -14,8 +14,8 @@ use lockkeeper_core::{
     text::{DurationPrecision, format_duration},
 };
 use lockkeeper_lock::fleetlock::wire::{
-    CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH,
-    HUB_GROUP_URL_PATH, HUB_NODE_RECORD_URL_PATH, MAX_CLIENT_ID_BYTES,
+    CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_CANARY_URL_PATH, HUB_DOCUMENTS_URL_PATH,
+    HUB_FLEET_URL_PATH, HUB_GROUP_URL_PATH, HUB_NODE_RECORD_URL_PATH, MAX_CLIENT_ID_BYTES,
     NOTIFICATION_PROBLEMS_URL_PATH, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER,
     PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, STEADY_STATE_UNLOCK_URL_PATH,
 };
@@ -23,8 +23,10 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::{
+    canaries::MAX_CANARY_REQUEST_BYTES,
     handler::{FleetLockClientIdentity, FleetLockRequestHandler},
     response::HubResponse,
+    rights::ClientRole,
     secrets::ListenerSecrets,
 };
 
@@ -67,6 +69,7 @@ async fn route_fleetlock_request(
         HUB_NODE_RECORD_URL_PATH
         | HUB_FLEET_URL_PATH
         | HUB_DOCUMENTS_URL_PATH
+        | HUB_CANARY_URL_PATH
         | NOTIFICATION_PROBLEMS_URL_PATH => {
             return handle_non_lock_request(&handler, secrets, read_timeout, request)
                 .await
@@ -93,7 +96,7 @@ async fn route_fleetlock_request(
         match route {
             LockRoute::Lock => handler.acquire_slot_or_queue(client).await,
             LockRoute::Unlock => handler.release_client_slot(client).await,
-            LockRoute::Group => handler.query_or_change_group(group_request).await,
+            LockRoute::Group => handler.query_or_change_group(group_request, &client.role).await,
         }
     });
     served.await.unwrap_or_else(|error| {
@@ -102,25 +105,27 @@ async fn route_fleetlock_request(
     })
 }
 
-/// Handles the requests for node records, the fleet and notification problems, which do not involve
-/// a lock slot.
+/// Handles the requests for records, documents, canaries, the fleet and notification problems, which
+/// do not involve a lock slot.
 async fn handle_non_lock_request(
     handler: &FleetLockRequestHandler,
     secrets: &ListenerSecrets,
     read_timeout: Duration,
     request: Request<Incoming>,
 ) -> Result<HubResponse, HubResponse> {
-    validate_method_and_headers(secrets, &request)?;
+    let role = validate_method_and_headers(secrets, &request)?;
     let (head, rest) = request.into_parts();
     let limit = match head.uri.path() {
         HUB_DOCUMENTS_URL_PATH => MAX_DOCUMENTS_REQUEST_BYTES,
+        HUB_CANARY_URL_PATH => MAX_CANARY_REQUEST_BYTES,
         _ => MAX_REQUEST_BODY_BYTES,
     };
     let body = read_request_body(read_timeout, rest, limit).await?;
     Ok(match head.uri.path() {
-        HUB_NODE_RECORD_URL_PATH => handler.store_or_delete_node_record(&body).await,
-        HUB_FLEET_URL_PATH => handler.respond_with_fleet(secrets).await,
-        HUB_DOCUMENTS_URL_PATH => Box::pin(handler.handle_documents_request(&body, secrets)).await,
+        HUB_NODE_RECORD_URL_PATH => handler.store_or_delete_node_record(&body, &role).await,
+        HUB_FLEET_URL_PATH => handler.respond_with_fleet(&role).await,
+        HUB_DOCUMENTS_URL_PATH => Box::pin(handler.handle_documents_request(&body, &role)).await,
+        HUB_CANARY_URL_PATH => Box::pin(handler.handle_canary_request(&body, &role)).await,
         _ => handler.handle_notification_problems().await,
     })
 }
@@ -129,24 +134,19 @@ fn bad_request(kind: &str, value: String) -> HubResponse {
     HubResponse::error_with_status(StatusCode::BAD_REQUEST, kind, value)
 }
 
-/// Checks the request's method, bearer token and FleetLock header.
+/// Checks the request's method, bearer token and FleetLock header, and returns the client's role.
 fn validate_method_and_headers(
     secrets: &ListenerSecrets,
     request: &Request<Incoming>,
-) -> Result<(), HubResponse> {
+) -> Result<ClientRole, HubResponse> {
     if request.method() != Method::POST {
         return Err(HubResponse::method_not_allowed("POST"));
     }
     let authorization =
         request.headers().get(AUTHORIZATION).map(hyper::header::HeaderValue::as_bytes);
-    if !secrets.is_authorized(authorization) {
-        let value = "this server requires a token: Authorization: Bearer …";
-        return Err(HubResponse::error_with_status(
-            StatusCode::UNAUTHORIZED,
-            "unauthorized",
-            value,
-        ));
-    }
+    let role = secrets.authenticate_client(authorization).map_err(|why| {
+        HubResponse::error_with_status(StatusCode::UNAUTHORIZED, "unauthorized", why)
+    })?;
     let header = request.headers().get(PROTOCOL_HEADER);
     if header.is_none_or(|value| value.as_bytes() != PROTOCOL_HEADER_VALUE.as_bytes()) {
         let value = format!(
@@ -154,7 +154,7 @@ fn validate_method_and_headers(
         );
         return Err(bad_request("missing_header", value));
     }
-    Ok(())
+    Ok(role)
 }
 
 /// Validates and parses a lock request, and returns the client's identity and the request body.
@@ -163,7 +163,7 @@ async fn parse_lock_request(
     read_timeout: Duration,
     request: Request<Incoming>,
 ) -> Result<(FleetLockClientIdentity, QueryOrChangeGroupRequest), HubResponse> {
-    validate_method_and_headers(secrets, &request)?;
+    let role = validate_method_and_headers(secrets, &request)?;
     let optional_header = |name: &str| {
         let value = request.headers().get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or_default().chars().take(MAX_CLIENT_ID_BYTES).collect::<String>()
@@ -180,7 +180,7 @@ async fn parse_lock_request(
     match request.client_params.validation_error() {
         Some(mistake) => Err(bad_request("invalid_client_params", mistake.to_string())),
         None => Ok((
-            FleetLockClientIdentity { params: request.client_params.clone(), nonce, name },
+            FleetLockClientIdentity { params: request.client_params.clone(), role, nonce, name },
             request,
         )),
     }

@@ -9,15 +9,18 @@
 //! hubs can serve one etcd, and agents that use etcd directly wait in the same queue.
 
 pub mod background;
+mod canaries;
 pub mod database;
 mod documents;
 mod group;
 mod handler;
 mod http;
+pub mod init;
 mod poll_intervals;
 mod queue_policy;
 mod records;
 mod response;
+mod rights;
 mod secrets;
 mod server;
 mod view;
@@ -27,10 +30,7 @@ pub use secrets::{ListenerSecrets, SecretsError};
 pub use server::{HubServer, ListenerService, ServerLimits};
 pub use view::CachedFleetReader;
 
-use std::collections::BTreeMap;
-
 use lockkeeper_config::hub::{HubLockStoreKind, HubSettings};
-use lockkeeper_core::lock::change::{SemaphoreAdminOp, SemaphoreChange};
 use lockkeeper_lock::{
     LockStoreError, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
@@ -39,38 +39,20 @@ use tracing::info;
 
 /// Opens the lock store that the configuration names. For the embedded store, this also applies the
 /// configured number of slots per group, and fails if the database cannot be opened or written.
-pub async fn open_configured_lock_store(hub: &HubSettings) -> Result<SlotStore, LockStoreError> {
-    let store = match hub.store {
+pub fn open_configured_lock_store(hub: &HubSettings) -> Result<SlotStore, LockStoreError> {
+    Ok(match hub.store {
         HubLockStoreKind::Etcd => SlotStore::Etcd(EtcdStore::new(
             &EtcdConnectionSettings::from(&hub.etcd),
             &hub.etcd.prefix,
         )),
         HubLockStoreKind::Embedded => {
             let initial_ttl = QueueTimingPolicy::from_config(hub).initial_ticket_ttl();
-            SlotStore::Local(database::open_embedded_lock_store(&hub.embedded_path, initial_ttl)?)
+            let store = database::open_embedded_lock_store(&hub.embedded_path, initial_ttl)?;
+            store.apply_configured_slot_counts(&hub.groups)?;
+            for (group, slots) in &hub.groups {
+                info!(group, slots, "set the group's number of slots");
+            }
+            SlotStore::Local(store)
         }
-    };
-    if hub.store == HubLockStoreKind::Embedded {
-        apply_configured_slot_counts(&store, hub).await?;
-    }
-    Ok(store)
-}
-
-/// Sets each group's number of slots as configured. A group that the configuration does not list
-/// gets one slot, even if an earlier configuration gave it more.
-async fn apply_configured_slot_counts(
-    store: &SlotStore,
-    hub: &HubSettings,
-) -> Result<(), LockStoreError> {
-    let mut groups: BTreeMap<String, u32> =
-        store.group_names().await?.into_iter().map(|group| (group, 1)).collect();
-    groups.extend(hub.groups.clone());
-    for (group, slots) in groups {
-        let (op, by) = (SemaphoreAdminOp::SetMax(slots), "the hub's configuration".to_owned());
-        store
-            .apply_semaphore_change(&group, &SemaphoreChange { op, by, reason: String::new() })
-            .await?;
-        info!(group, slots, "set the group's number of slots");
-    }
-    Ok(())
+    })
 }

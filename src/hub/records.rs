@@ -9,27 +9,25 @@ use lockkeeper_core::{
     lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
 };
 use lockkeeper_host::clock;
-use lockkeeper_lock::fleetlock::wire::{
-    MAX_CLIENT_ID_BYTES, PublishNodeRecordRequest, PublishNodeRecordResponse,
+use lockkeeper_lock::{
+    LockStoreError,
+    fleetlock::wire::{MAX_CLIENT_ID_BYTES, PublishNodeRecordRequest, PublishNodeRecordResponse},
 };
 use lockkeeper_notify as notify;
 
 use super::{
     handler::{FleetLockRequestHandler, store_error_response},
     response::HubResponse,
-    secrets::ListenerSecrets,
+    rights::ClientRole,
 };
-
-/// Refuses to reveal which machines lack which updates, unless clients have to authenticate.
-pub(super) fn refuse_unless_authenticated(secrets: &ListenerSecrets) -> Option<HubResponse> {
-    let why = "the hub lists machines only if it has auth.token_file or tls.client_ca_file; set one, or use its page";
-    (!secrets.requires_authentication())
-        .then(|| HubResponse::error_with_status(StatusCode::FORBIDDEN, "not_for_clients", why))
-}
 
 impl FleetLockRequestHandler {
     /// Stores the node record in `body`, or deletes the stored one if the request has no record.
-    pub(super) async fn store_or_delete_node_record(&self, body: &[u8]) -> HubResponse {
+    pub(super) async fn store_or_delete_node_record(
+        &self,
+        body: &[u8],
+        role: &ClientRole,
+    ) -> HubResponse {
         let bad = |why: String| {
             HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why)
         };
@@ -39,6 +37,9 @@ impl FleetLockRequestHandler {
         };
         if !(1..=MAX_CLIENT_ID_BYTES).contains(&id.len()) {
             return bad(format!("id must have 1 to {MAX_CLIENT_ID_BYTES} bytes"));
+        }
+        if let Some(refusal) = role.refuse_unless_own_id(&id) {
+            return refusal;
         }
         if let Some(report) = record.as_mut().and_then(|record| record.report.as_mut()) {
             if report.groups.len() > MAX_GROUPS_PER_NODE
@@ -64,7 +65,7 @@ impl FleetLockRequestHandler {
                     })
                     .await
             }
-            None => self.store.forget_client(&id).await.map(|()| Vec::new()),
+            None => self.forget_client(&id).await.map(|()| Vec::new()),
         };
         stored.map_or_else(
             |error| store_error_response(&error),
@@ -77,8 +78,18 @@ impl FleetLockRequestHandler {
         )
     }
 
-    pub(super) async fn respond_with_fleet(&self, secrets: &ListenerSecrets) -> HubResponse {
-        if let Some(refusal) = refuse_unless_authenticated(secrets) {
+    /// Deletes a client's canary records, and then its status record.
+    async fn forget_client(&self, id: &str) -> Result<(), LockStoreError> {
+        for (group, node) in self.store.list_canaries().await? {
+            if node == id {
+                self.store.forget_client_canary(&group, id).await?;
+            }
+        }
+        self.store.forget_client(id).await
+    }
+
+    pub(super) async fn respond_with_fleet(&self, role: &ClientRole) -> HubResponse {
+        if let Some(refusal) = role.refuse_unless_authenticated() {
             return refusal;
         }
         self.store.read_fleet().await.map_or_else(

@@ -8,12 +8,12 @@ use hyper::{
     body::Bytes,
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
-use lockkeeper_core::lock::semaphore::LockGroupView;
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockGroupView};
 use lockkeeper_lock::{
     FencingToken, LockStoreError,
     fleetlock::wire::{
-        FENCING_TOKEN_HEADER, FleetLockProblem, HUB_MARKER_HEADER, KIND_DUPLICATE_ID,
-        QueryOrChangeGroupResponse,
+        ERROR_KIND_NO_RIGHT, FENCING_TOKEN_HEADER, FleetLockProblem, HUB_MARKER_HEADER,
+        KIND_DUPLICATE_ID, QueryOrChangeGroupResponse,
     },
 };
 
@@ -55,6 +55,23 @@ impl HubResponse {
         value: impl Into<String>,
     ) -> Self {
         let problem = FleetLockProblem { kind: kind.to_owned(), value: value.into(), view: None };
+        Self::Problem(Box::new(ErrorResponse { status, problem, retry_after: None, allow: None }))
+    }
+
+    /// Creates the response for a request that the client has no right to make.
+    pub(super) fn forbidden(why: impl Into<String>) -> Self {
+        Self::error_with_status(StatusCode::FORBIDDEN, ERROR_KIND_NO_RIGHT, why)
+    }
+
+    /// Creates the response for a change to a group that was not made, with the group's `slots`.
+    pub(super) fn refused_change(
+        status: StatusCode,
+        kind: &str,
+        value: String,
+        slots: GroupSemaphore,
+    ) -> Self {
+        let view = Some(LockGroupView { slots, ..LockGroupView::default() });
+        let problem = FleetLockProblem { kind: kind.to_owned(), value, view };
         Self::Problem(Box::new(ErrorResponse { status, problem, retry_after: None, allow: None }))
     }
 

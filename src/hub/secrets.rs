@@ -10,6 +10,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
+use lockkeeper_lock::fleetlock::join::{MIN_TOKEN_LEN, machine_token, node_id_in_machine_token};
 use rustls::{
     RootCertStore, ServerConfig,
     crypto::aws_lc_rs,
@@ -19,8 +20,7 @@ use rustls::{
 use sha2::Sha256;
 use tokio_rustls::TlsAcceptor;
 
-/// Minimum length of a bearer token; a shorter one could eventually be guessed.
-const MIN_TOKEN_LEN: usize = 16;
+use super::rights::ClientRole;
 
 /// A token, key or certificate file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -46,8 +46,12 @@ pub enum SecretsError {
 /// The bearer tokens and TLS configuration of one of the hub's listeners.
 #[derive(Default)]
 pub struct ListenerSecrets {
-    /// The accepted bearer tokens; with `None`, no token is required.
+    /// The bearer tokens that clients or viewers share. Without these and `join_tokens`, no token is
+    /// required.
     tokens: Option<Vec<String>>,
+    /// The secrets from which machine tokens are derived. They are no bearer tokens themselves.
+    join_tokens: Option<Vec<String>>,
+    admin_tokens: Option<Vec<String>>,
     /// The TLS acceptor, or `None` for plain HTTP.
     pub(super) tls: Option<TlsAcceptor>,
     /// The CAs of which one must have signed a client's certificate; empty if clients need no
@@ -69,10 +73,37 @@ impl ListenerSecrets {
     /// Loads the secrets of the FleetLock listener from the files that the configuration names.
     pub fn load_for_fleetlock(hub: &HubSettings) -> Result<Self, SecretsError> {
         let tokens = hub.token_file.as_deref().map(read_tokens).transpose()?;
+        let mut secrets = Self { tokens, ..Self::default() };
+        // These two files may be empty, so that deleting the last line revokes it.
+        if let Some(path) = &hub.join_token_file {
+            secrets.join_tokens = Some(secrets.require_distinct(path, read_token_lines(path)?)?);
+        }
+        if let Some(path) = &hub.admin_token_file {
+            secrets.admin_tokens = Some(secrets.require_distinct(path, read_token_lines(path)?)?);
+        }
         let tls = hub.tls.as_ref().map(load_tls_acceptor).transpose()?;
         let ca_file = hub.tls.as_ref().and_then(|tls| tls.client_ca_file.as_deref());
         let client_cas = ca_file.map(read_certificates).transpose()?.unwrap_or_default();
-        Ok(Self { tokens, tls, client_cas })
+        Ok(Self { tls, client_cas, ..secrets })
+    }
+
+    /// Returns the `tokens` of the file at `path`, unless one of them already has another role.
+    fn require_distinct(
+        &self,
+        path: &Path,
+        tokens: Vec<String>,
+    ) -> Result<Vec<String>, SecretsError> {
+        for (key, known) in [
+            ("auth.token_file", &self.tokens),
+            ("auth.join_token_file", &self.join_tokens),
+            ("auth.admin_token_file", &self.admin_tokens),
+        ] {
+            if known.iter().flatten().any(|token| tokens.contains(token)) {
+                let what = format!("shares a token with {key}: give each file its own");
+                return Err(SecretsError::InvalidContent { path: path.to_owned(), what });
+            }
+        }
+        Ok(tokens)
     }
 
     /// Loads the secrets of the web page's listener. A viewer's credentials must not allow taking a
@@ -83,25 +114,54 @@ impl ListenerSecrets {
             // No page is configured, so reject every request.
             return Ok(Self { tokens: Some(Vec::new()), ..Self::default() });
         };
-        let tokens = view.token_file.as_deref().map(read_tokens).transpose()?;
-        let shared = |token: &String| lock.tokens.iter().flatten().any(|other| other == token);
-        if let Some(path) = view.token_file.clone()
-            && tokens.iter().flatten().any(shared)
-        {
-            let what = "shares a token with auth.token_file: give viewers their own".to_owned();
-            return Err(SecretsError::InvalidContent { path, what });
-        }
+        let read_own_tokens = |path: &Path| lock.require_distinct(path, read_tokens(path)?);
+        let tokens = view.token_file.as_deref().map(read_own_tokens).transpose()?;
         let tls = hub
             .tls
             .clone()
             .map(|files| load_tls_acceptor(&HubTlsSettings { client_ca_file: None, ..files }))
             .transpose()?;
-        Ok(Self { tokens, tls, client_cas: Vec::new() })
+        Ok(Self { tokens, tls, ..Self::default() })
     }
 
-    /// Returns whether clients must authenticate with a token or a certificate.
-    pub(super) fn requires_authentication(&self) -> bool {
-        self.tokens.is_some() || !self.client_cas.is_empty()
+    /// Returns the role of a lock client that sends this `Authorization` header, or why it has none.
+    pub(super) fn authenticate_client(
+        &self,
+        authorization: Option<&[u8]>,
+    ) -> Result<ClientRole, &'static str> {
+        let presented = bearer_token(authorization).unwrap_or_default();
+        let admin_tokens = self.admin_tokens.as_deref().unwrap_or_default();
+        if is_listed(admin_tokens, presented) {
+            return Ok(ClientRole::Administrator);
+        }
+        if self.tokens.as_deref().is_some_and(|tokens| is_listed(tokens, presented)) {
+            return Ok(ClientRole::Shared);
+        }
+        if (self.join_tokens.is_some() || self.admin_tokens.is_some())
+            && let Some(node) = str::from_utf8(presented).ok().and_then(node_id_in_machine_token)
+        {
+            let is_derived_from = |secrets: &[String]| {
+                let derived: Vec<_> = secrets.iter().map(|key| machine_token(key, node)).collect();
+                is_listed(&derived, presented)
+            };
+            return if is_derived_from(admin_tokens) {
+                Ok(ClientRole::Administrator)
+            } else if is_derived_from(self.join_tokens.as_deref().unwrap_or_default()) {
+                Ok(ClientRole::Machine(node.to_owned()))
+            } else {
+                Err(
+                    "the join string of this machine is wrong or was revoked: run `rebootctl join` with the \
+                    string that `lockkeeper-hub init` prints on the hub",
+                )
+            };
+        }
+        // Adding `auth.admin_token_file` to a hub must not lock its clients out, nor may adding
+        // `auth.join_token_file` lock out those that a certificate authenticates.
+        match (&self.tokens, &self.join_tokens) {
+            (None, _) if !self.client_cas.is_empty() => Ok(ClientRole::Shared),
+            (None, None) => Ok(ClientRole::Anonymous),
+            _ => Err("this server requires a token: Authorization: Bearer …"),
+        }
     }
 
     /// Returns whether a connection that was accepted under the `earlier` secrets would still pass
@@ -124,18 +184,23 @@ impl ListenerSecrets {
         self.is_authorized(as_bearer().as_deref().or(authorization))
     }
 
-    /// Returns whether a request with this `Authorization` header may be served.
-    pub(super) fn is_authorized(&self, authorization: Option<&[u8]>) -> bool {
+    /// Returns whether a viewer's request with this `Authorization` header may be served.
+    fn is_authorized(&self, authorization: Option<&[u8]>) -> bool {
         let Some(tokens) = &self.tokens else { return true };
-        let Some((scheme, presented)) = authorization.and_then(|text| text.split_at_checked(7))
-        else {
-            return false;
-        };
-        // Compare against every token, so that the timing does not reveal which one matches.
-        let match_count =
-            tokens.iter().filter(|token| constant_time_eq(token.as_bytes(), presented)).count();
-        scheme.eq_ignore_ascii_case(b"bearer ") && match_count > 0
+        bearer_token(authorization).is_some_and(|presented| is_listed(tokens, presented))
     }
+}
+
+fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
+    let (scheme, token) = authorization?.split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
+}
+
+fn is_listed(tokens: &[String], presented: &[u8]) -> bool {
+    // Compare against every token, so that the timing does not reveal which one matches.
+    let match_count =
+        tokens.iter().filter(|token| constant_time_eq(token.as_bytes(), presented)).count();
+    match_count > 0
 }
 
 /// Compares two tokens in a time that does not depend on where they differ.
@@ -149,17 +214,24 @@ fn constant_time_eq(token: &[u8], presented: &[u8]) -> bool {
     theirs.verify(&own.finalize().into_bytes()).is_ok()
 }
 
+/// Like [`read_token_lines`], but requires at least one token.
+pub(super) fn read_tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
+    let tokens = read_token_lines(path)?;
+    if tokens.is_empty() {
+        let what = "has no token".to_owned();
+        return Err(SecretsError::InvalidContent { path: path.to_owned(), what });
+    }
+    Ok(tokens)
+}
+
 /// Reads the tokens in a file, one per line. Several are allowed so that a new token can be
 /// distributed before the old one is removed.
-fn read_tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
+fn read_token_lines(path: &Path) -> Result<Vec<String>, SecretsError> {
     let invalid =
         |what: &str| SecretsError::InvalidContent { path: path.to_owned(), what: what.to_owned() };
     let text = String::from_utf8(read_secret_file(path)?).map_err(|_| invalid("is not text"))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let tokens: Vec<String> = lines.map(str::to_owned).collect();
-    if tokens.is_empty() {
-        return Err(invalid("has no token"));
-    }
     if tokens.iter().any(|token| token.len() < MIN_TOKEN_LEN) {
         return Err(invalid(&format!("has a token of less than {MIN_TOKEN_LEN} characters")));
     }
@@ -202,7 +274,7 @@ fn load_tls_acceptor(files: &HubTlsSettings) -> Result<TlsAcceptor, SecretsError
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecretsError> {
+pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecretsError> {
     let invalid = |what: String| SecretsError::InvalidContent { path: path.to_owned(), what };
     let text = read_secret_file(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
@@ -224,9 +296,8 @@ mod tests {
 
     fn sample_secrets_with_tokens(tokens: &[&str]) -> ListenerSecrets {
         ListenerSecrets {
-            client_cas: Vec::new(),
             tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()),
-            tls: None,
+            ..ListenerSecrets::default()
         }
     }
 
@@ -248,9 +319,19 @@ mod tests {
             assert!(!secrets.is_authorized(Some(bad.as_bytes())), "{bad}");
         }
         assert!(!secrets.is_authorized(None));
-        assert!(
-            ListenerSecrets { client_cas: Vec::new(), tokens: None, tls: None }.is_authorized(None)
-        );
+        assert!(ListenerSecrets::default().is_authorized(None));
+    }
+
+    #[test]
+    fn a_certificate_suffices_unless_shared_tokens_are_required_too() {
+        let mut secrets = ListenerSecrets {
+            join_tokens: Some(vec!["0123456789abcdef".to_owned()]),
+            client_cas: vec![CertificateDer::from(vec![0_u8])],
+            ..ListenerSecrets::default()
+        };
+        assert_eq!(secrets.authenticate_client(None), Ok(ClientRole::Shared));
+        secrets.tokens = Some(vec!["fedcba9876543210".to_owned()]);
+        assert!(secrets.authenticate_client(None).is_err());
     }
 
     #[test]

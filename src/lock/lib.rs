@@ -28,10 +28,10 @@ use lockkeeper_core::{
         quorum::{EtcdCluster, EtcdLeadershipHandover},
         semaphore::{GroupViews, LockGroupView, LockSlotHolder},
     },
-    packages::canary::CanaryVerifiedVersions,
     workloads::health::Evidence,
 };
 
+mod canaries;
 pub mod configured;
 mod document_dir;
 mod documents;
@@ -274,41 +274,6 @@ impl SlotStore {
         }
     }
 
-    /// Publishes the package versions with which this canary node is healthy, for the nodes that
-    /// follow `group`. Supported only by etcd.
-    pub async fn publish_canary_record(
-        &self,
-        group: &str,
-        node: &str,
-        verified: &CanaryVerifiedVersions,
-    ) -> Result<(), LockStoreError> {
-        match self {
-            Self::Etcd(store) => store.publish_canary_record(group, node, verified).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported_error()),
-        }
-    }
-
-    /// Returns the package versions that each canary in `group` has verified. An unreadable entry
-    /// causes an error instead of being skipped. Supported only by etcd.
-    pub async fn canary_records(
-        &self,
-        group: &str,
-    ) -> Result<Vec<CanaryVerifiedVersions>, LockStoreError> {
-        match self {
-            Self::Etcd(store) => store.canary_records(group).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported_error()),
-        }
-    }
-
-    /// Returns whether any canary that has verified packages for `group` has sent a heartbeat
-    /// within the last minute.
-    pub async fn has_live_canary(&self, group: &str) -> Result<bool, LockStoreError> {
-        match self {
-            Self::Etcd(store) => store.has_live_canary(group).await,
-            Self::Local(_) | Self::FleetLock(_) => Err(canaries_unsupported_error()),
-        }
-    }
-
     /// Returns the nodes whose agent has sent a heartbeat within the last minute.
     pub async fn alive_nodes(&self) -> Result<BTreeSet<String>, LockStoreError> {
         match self {
@@ -442,11 +407,6 @@ impl SlotStore {
             None => Ok(()),
         }
     }
-}
-
-fn canaries_unsupported_error() -> LockStoreError {
-    let message = "canaries need a lock in etcd (strategy = \"etcd-lock\")".to_owned();
-    LockStoreError::Unusable { message }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use lockkeeper_core::lock::semaphore::LockGroupView;
 use super::stored::FencingToken;
 
 /// The result of one poll for a lock slot.
+#[allow(clippy::large_enum_variant, reason = "most polls wait, and none is stored")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PollOutcome {
     /// The claim has just been granted a lock slot, or already held one.

@@ -148,6 +148,8 @@ pub fn find_hub_file_problems(
         for (key, path) in [
             (CONFIG_FILE_PROBLEM_LABEL, Some(file)),
             ("auth.token_file", hub.token_file.as_deref()),
+            ("auth.join_token_file", hub.join_token_file.as_deref()),
+            ("auth.admin_token_file", hub.admin_token_file.as_deref()),
             ("view.token_file", hub.view.as_ref().and_then(|view| view.token_file.as_deref())),
             ("tls.cert_file", tls.map(|tls| tls.cert_file.as_path())),
             ("tls.key_file", tls.map(|tls| tls.key_file.as_path())),

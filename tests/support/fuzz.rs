@@ -34,6 +34,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
+    fleetlock::join::JoinString,
     fleetlock::wire::{
         FleetLockProblem, LockOrUnlockRequest, MAX_CLIENT_ID_BYTES, MAX_GROUP_NAME_BYTES,
         PublishNodeRecordRequest,
@@ -218,6 +219,19 @@ pub fn fleetlock(data: &[u8]) {
     }
 }
 
+/// Fuzzes a join string. An accepted one must round-trip, name only the hub in a URL, and be one
+/// literal word for a shell, apart from the brackets of an IPv6 address.
+pub fn join(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let Ok(join) = text.parse::<JoinString>() else { return };
+    let shown = join.to_string();
+    assert_eq!(shown, text.trim());
+    assert!(shown.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._+/=:[]".contains(&byte)));
+    if let Ok(url) = url::Url::parse(&format!("https://{}", join.address)) {
+        assert_eq!((url.username(), url.path()), ("", "/"));
+    }
+}
+
 /// Fuzzes a Prometheus response. Only a successful response may be read as "no alert is firing",
 /// and reasons must not contain control characters.
 pub fn prometheus(data: &[u8]) {
@@ -362,7 +376,7 @@ fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
 pub type FuzzTarget = fn(&[u8]);
 
 /// All fuzz targets, with their names.
-pub const ALL: [(&str, FuzzTarget); 11] = [
+pub const ALL: [(&str, FuzzTarget); 12] = [
     ("listing", listing),
     ("release", release),
     ("index", index),
@@ -370,6 +384,7 @@ pub const ALL: [(&str, FuzzTarget); 11] = [
     ("omaha", omaha),
     ("slots", slots),
     ("fleetlock", fleetlock),
+    ("join", join),
     ("prometheus", prometheus),
     ("upstream", upstream),
     ("template", template),

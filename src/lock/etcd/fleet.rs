@@ -82,9 +82,11 @@ impl EtcdStore {
         verified: &CanaryVerifiedVersions,
     ) -> Result<(), LockStoreError> {
         let key = self.keys.canary_record_key(group, node);
-        let put = TxnOp::put(key.as_str(), encode_json_value(verified)?, None);
-        self.put_guarded_by_revision(&key, GetOptions::new().with_keys_only(), |_| {
-            Ok(vec![put.clone()])
+        let value = encode_json_value(verified)?;
+        // A hub's clients send their record with each check, whether it has changed or not.
+        self.put_guarded_by_revision(&key, GetOptions::new(), |previous| {
+            let put = TxnOp::put(key.as_str(), value.clone(), None);
+            Ok(if previous == value.as_slice() { Vec::new() } else { vec![put] })
         })
         .await
     }
@@ -126,24 +128,44 @@ impl EtcdStore {
             .collect()
     }
 
-    pub(crate) async fn has_live_canary(&self, group: &str) -> Result<bool, LockStoreError> {
+    pub(crate) async fn canary_nodes(&self, group: &str) -> Result<Vec<String>, LockStoreError> {
         let prefix = self.keys.canary_records_prefix(group);
-        for canary in self
+        let found = self
             .pool
             .get_prefix(&prefix, KEYS_PER_RANGE_REQUEST, GetOptions::new().with_keys_only())
-            .await?
-        {
-            let key = String::from_utf8_lossy(canary.key());
-            let alive = self
-                .keys
-                .heartbeat_key(&keys::decode_node_id(key.strip_prefix(&prefix).unwrap_or(&key)));
-            if self.pool.get_key_range(&alive, GetOptions::new().with_count_only()).await?.count()
-                > 0
-            {
-                return Ok(true);
-            }
+            .await?;
+        let node = |kv: &KeyValue| {
+            let key = String::from_utf8_lossy(kv.key());
+            key.strip_prefix(&prefix).map(keys::decode_node_id)
+        };
+        Ok(found.iter().filter_map(node).collect())
+    }
+
+    pub(crate) async fn list_canaries(&self) -> Result<Vec<(String, String)>, LockStoreError> {
+        let mut all = Vec::new();
+        for group in self.group_names().await? {
+            let nodes = self.canary_nodes(&group).await?;
+            all.extend(nodes.into_iter().map(|node| (group.clone(), node)));
         }
-        Ok(false)
+        Ok(all)
+    }
+
+    pub(crate) async fn forget_client_canary(
+        &self,
+        group: &str,
+        node: &str,
+    ) -> Result<(), LockStoreError> {
+        let no_direct_agent =
+            Compare::create_revision(self.keys.node_record_key(node), CompareOp::Equal, 0);
+        let delete = TxnOp::delete(self.keys.canary_record_key(group, node), None);
+        let txn = Txn::new().when([no_direct_agent]).and_then([delete]);
+        self.pool.txn(EtcdCallRetrySafety::Write, txn).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn has_heartbeat(&self, node: &str) -> Result<bool, LockStoreError> {
+        let key = self.keys.heartbeat_key(node);
+        Ok(self.pool.get_key_range(&key, GetOptions::new().with_count_only()).await?.count() > 0)
     }
 
     pub(crate) async fn node_records(

@@ -21,9 +21,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::{
     BUSY_ERROR_KINDS, CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, ClientParams,
-    FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH, HUB_MARKER_HEADER,
-    KIND_DUPLICATE_ID, LockOrUnlockRequest, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER,
-    PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
+    ERROR_KIND_NO_RIGHT, FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH,
+    HUB_MARKER_HEADER, KIND_DUPLICATE_ID, LockOrUnlockRequest, PRE_REBOOT_LOCK_URL_PATH,
+    PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
     STEADY_STATE_UNLOCK_URL_PATH,
 };
 use crate::{error::LockStoreError, stored::FencingToken};
@@ -151,8 +151,43 @@ impl FleetLockClient {
     ) -> Result<Option<QueryOrChangeGroupResponse>, LockStoreError> {
         // The request concerns no particular machine, but other servers require an id.
         let client_params = ClientParams { id: "-".to_owned(), group: group.to_owned() };
-        let request = QueryOrChangeGroupRequest { client_params, change, history };
-        self.request_from_hub(HUB_GROUP_URL_PATH, &request).await
+        let request =
+            QueryOrChangeGroupRequest { client_params, change, history, with_orders: history };
+        let response = self.post_to_hub(HUB_GROUP_URL_PATH, &request).await?;
+        let refusals = [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::CONFLICT];
+        if let Some(change) = &request.change
+            && response.headers().contains_key(HUB_MARKER_HEADER)
+            && refusals.contains(&response.status())
+        {
+            return Err(self.refused_change_error(change, response).await);
+        }
+        let parsed = self.parse_hub_response(HUB_GROUP_URL_PATH, response).await;
+        parsed.map_err(|error| self.hub_request_error(error))
+    }
+
+    /// Builds the error for a change that the hub has refused.
+    async fn refused_change_error(
+        &self,
+        change: &SemaphoreChange,
+        response: reqwest::Response,
+    ) -> LockStoreError {
+        let status = response.status();
+        let problem = read_problem(response).await;
+        // Repeat the hub's decision, so that the caller gets the same error as from etcd.
+        if status == StatusCode::CONFLICT
+            && let Some(Err(refusal)) = problem.view.as_ref().map(|view| change.apply(&view.slots))
+        {
+            return refusal.into();
+        }
+        let is_older_hub = problem.kind == "invalid_body"
+            || (problem.kind == ERROR_KIND_NO_RIGHT && problem.view.is_none());
+        let cause = if is_older_hub {
+            "the hub is too old for this change, and nothing was changed: upgrade the hub"
+                .to_owned()
+        } else {
+            format!("{} {}", status.as_u16(), format_problem(&problem))
+        };
+        LockStoreError::Unusable { message: format!("{}: {cause}", self.server.url) }
     }
 
     /// Sends a request that only lockkeeper-hub supports. Returns `None` if the server is another
@@ -162,20 +197,33 @@ impl FleetLockClient {
         path: &str,
         request: &impl Serialize,
     ) -> Result<Option<T>, LockStoreError> {
-        self.send_hub_request(path, request).await.map_err(|refused| match refused {
+        let response = self.post_to_hub(path, request).await?;
+        self.parse_hub_response(path, response).await.map_err(|error| self.hub_request_error(error))
+    }
+
+    async fn post_to_hub(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<reqwest::Response, LockStoreError> {
+        let response = self.post_json(path, request, &ClientIdentity::default()).await;
+        response.map_err(|error| self.hub_request_error(error))
+    }
+
+    fn hub_request_error(&self, error: LockRequestError) -> LockStoreError {
+        match error {
             LockRequestError::Failed(error) => error,
             LockRequestError::Busy { problem, .. } | LockRequestError::DuplicateId(problem) => {
                 self.retryable_error_from_refusal(&problem)
             }
-        })
+        }
     }
 
-    async fn send_hub_request<T: DeserializeOwned>(
+    async fn parse_hub_response<T: DeserializeOwned>(
         &self,
         path: &str,
-        request: &impl Serialize,
+        mut response: reqwest::Response,
     ) -> Result<Option<T>, LockRequestError> {
-        let mut response = self.post_json(path, request, &ClientIdentity::default()).await?;
         let (status, is_hub) =
             (response.status(), response.headers().contains_key(HUB_MARKER_HEADER));
         if status == StatusCode::NOT_FOUND && path != HUB_GROUP_URL_PATH {
@@ -257,11 +305,7 @@ impl FleetLockClient {
         let retry_after = header_text(response.headers(), RETRY_AFTER.as_str())
             .and_then(|text| text.parse().ok())
             .map(Duration::from_secs);
-        let location = header_text(response.headers(), LOCATION.as_str()).map(str::to_owned);
-        let body = read_limited_response_body(&mut response, MAX_LOCK_RESPONSE_BYTES).await;
-        let problem = serde_json::from_slice(&body)
-            .unwrap_or_else(|_| problem_from_http_response(status, location.as_deref(), &body));
-        Err(self.classify_refusal(status, problem, retry_after))
+        Err(self.classify_refusal(status, read_problem(response).await, retry_after))
     }
 
     /// Classifies an error response from any FleetLock server as busy, duplicate id, unreachable or
@@ -331,6 +375,15 @@ impl FleetLockClient {
 /// Formats the server's error body as one line.
 pub(super) fn format_problem(problem: &FleetLockProblem) -> String {
     format!("{}: {}", sanitize_server_text(&problem.kind), sanitize_server_text(&problem.value))
+}
+
+/// Reads the error body of a response, or builds one if the server has sent none.
+async fn read_problem(mut response: reqwest::Response) -> FleetLockProblem {
+    let location = header_text(response.headers(), LOCATION.as_str()).map(str::to_owned);
+    let body = read_limited_response_body(&mut response, MAX_LOCK_RESPONSE_BYTES).await;
+    serde_json::from_slice(&body).unwrap_or_else(|_| {
+        problem_from_http_response(response.status(), location.as_deref(), &body)
+    })
 }
 
 /// Reads a response body, and stops once it exceeds `limit` bytes.

@@ -34,7 +34,9 @@ use self::{
 };
 use super::{error::LockStoreError, stored::FencingToken};
 
+mod canaries;
 mod http;
+pub mod join;
 mod records;
 mod retained_slot;
 pub mod wire;
@@ -353,10 +355,12 @@ impl FleetLockStore {
             SemaphoreAdminOp::Halt { .. }
             | SemaphoreAdminOp::Resume
             | SemaphoreAdminOp::EndHalt(_)
-            | SemaphoreAdminOp::Unlock(_) => {}
-            SemaphoreAdminOp::SetMax(_)
+            | SemaphoreAdminOp::Unlock(_)
+            | SemaphoreAdminOp::SetMax(_)
             | SemaphoreAdminOp::Lock(_)
-            | SemaphoreAdminOp::MarkOverdue { .. } => {
+            | SemaphoreAdminOp::Order(_)
+            | SemaphoreAdminOp::WithdrawOrder { .. } => {}
+            SemaphoreAdminOp::MarkOverdue { .. } => {
                 return Err(self.unsupported_operation_error("change a group: do it at the server"));
             }
         }
@@ -407,6 +411,11 @@ impl FleetLockStore {
                 "{url} cannot halt a group, so there is nothing to resume here. After a failed update, run \
                     `rebootctl resume` on the machine that failed: it keeps its slot until then"
             ),
+            SemaphoreAdminOp::Order(_) | SemaphoreAdminOp::WithdrawOrder { .. } => {
+                format!(
+                    "{url} cannot pass an order on to a group: that needs lockkeeper-hub or etcd"
+                )
+            }
             SemaphoreAdminOp::SetMax(_)
             | SemaphoreAdminOp::Lock(_)
             | SemaphoreAdminOp::Unlock(_)

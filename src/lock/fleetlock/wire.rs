@@ -8,6 +8,7 @@ use lockkeeper_core::{
         history::LockHistoryEntry,
         semaphore::{LockGroupView, is_valid_lock_group_name},
     },
+    packages::canary::CanaryVerifiedVersions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub const PRE_REBOOT_LOCK_URL_PATH: &str = "/v1/pre-reboot";
 /// The FleetLock path that releases the client's slot, if it holds one.
 pub const STEADY_STATE_UNLOCK_URL_PATH: &str = "/v1/steady-state";
-/// Hub extension: the path that shows, halts or resumes a group. See [`QueryOrChangeGroupRequest`].
+/// Hub extension: the path that shows or changes a group. See [`QueryOrChangeGroupRequest`].
 pub const HUB_GROUP_URL_PATH: &str = "/v1/group";
 /// Hub extension: the path that accepts a machine's status record. See [`PublishNodeRecordRequest`].
 pub const HUB_NODE_RECORD_URL_PATH: &str = "/v1/node";
@@ -24,6 +25,8 @@ pub const HUB_NODE_RECORD_URL_PATH: &str = "/v1/node";
 pub const HUB_FLEET_URL_PATH: &str = "/v1/fleet";
 /// Hub extension: the path for the documents that records refer to. See [`DocumentsRequest`].
 pub const HUB_DOCUMENTS_URL_PATH: &str = "/v1/documents";
+/// Hub extension: the path for the versions that canaries have verified. See [`CanaryRequest`].
+pub const HUB_CANARY_URL_PATH: &str = "/v1/canary";
 /// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
 pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
@@ -61,6 +64,8 @@ pub const ERROR_KIND_GROUP_HALTED: &str = "failed_lock_halted";
 pub const ERROR_KIND_GROUP_SETTLING: &str = "failed_lock_settling";
 /// FleetLock error kind: an agent or another machine already uses this id.
 pub const KIND_DUPLICATE_ID: &str = "failed_lock_duplicate_id";
+/// Hub extension: the error kind for a request that the client has no right to make.
+pub const ERROR_KIND_NO_RIGHT: &str = "not_for_clients";
 
 /// The error kinds which mean that a slot may be free later: those of the specification and the
 /// hub, poseidon's `lock_held`, and airlock's `failed_lock` (which it also uses for write
@@ -85,12 +90,16 @@ pub struct LockOrUnlockRequest {
 pub struct QueryOrChangeGroupRequest {
     /// Names the lock group. The client id is ignored.
     pub client_params: ClientParams,
-    /// An optional change to the group: halting, resuming, or manually taking or freeing a slot.
+    /// An optional change to the group. If the hub refuses it, [`FleetLockProblem::view`] has the
+    /// group's semaphore; only hubs that have no administrators leave that out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<SemaphoreChange>,
     /// Whether the response should include the group's history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub history: bool,
+    /// Whether that history may have entries about orders, which older clients cannot parse.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_orders: bool,
 }
 
 /// The hub's response to a [`QueryOrChangeGroupRequest`].
@@ -123,6 +132,18 @@ pub enum DocumentsRequest {
     Put { node: String, text: String },
     /// Asks for these documents, by id.
     Read(Vec<DocumentId>),
+}
+
+/// The body of a request to [`HUB_CANARY_URL_PATH`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CanaryRequest {
+    /// Stores the versions that `node` has verified for the followers of `group`.
+    Publish { group: String, node: String, verified: CanaryVerifiedVersions },
+    /// Requests the verified versions of each canary of `group`.
+    Read { group: String },
+    /// Queries whether any canary of `group` is reporting.
+    IsReporting { group: String },
 }
 
 /// The hub's response to a [`PublishNodeRecordRequest`].

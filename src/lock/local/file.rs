@@ -2,7 +2,7 @@
 //! whole, under a file lock.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, OpenOptions},
     io,
     os::unix::fs::OpenOptionsExt as _,
@@ -41,6 +41,9 @@ pub struct LocalLockData {
     /// The tickets of polling clients in queue order, each with the name of its group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pollers: Vec<(String, LockQueueTicket)>,
+    /// The groups whose number of slots the hub's configuration listed when the hub last started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configured_groups: Option<BTreeSet<String>>,
 }
 
 /// The persistent state of one lock group.
@@ -61,6 +64,7 @@ impl Default for LocalLockData {
             last_token: 0,
             nodes: BTreeMap::new(),
             pollers: Vec::new(),
+            configured_groups: None,
         }
     }
 }

@@ -15,7 +15,7 @@ use std::{
 use lockkeeper_core::{
     fleet::record::NodeRecord,
     lock::{
-        change::SemaphoreChange,
+        change::{SemaphoreAdminOp, SemaphoreChange},
         history::{LockHistoryAction, LockHistoryEntry},
         semaphore::{
             GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
@@ -30,6 +30,7 @@ use tokio::{
 };
 
 use self::{
+    canaries::CanaryFiles,
     clients::HubClientRecords,
     queue::{WaitQueue, WaiterHandle},
     storage::LocalLockStorage,
@@ -45,6 +46,7 @@ use super::{
     stored::{FencingToken, with_admission_time},
 };
 
+pub(super) mod canaries;
 mod clients;
 mod file;
 mod queue;
@@ -63,6 +65,7 @@ pub struct LocalStore {
     storage: LocalLockStorage,
     shared: Arc<SharedQueueState>,
     clients: Option<Arc<HubClientRecords>>,
+    canaries: Option<Arc<CanaryFiles>>,
     documents: DocumentDir,
 }
 
@@ -112,9 +115,11 @@ impl LocalStore {
             queue.join_as_poller(group, ticket.clone(), until)?;
         }
         let documents = DocumentDir::new(clients.with_extension("documents"));
+        let canaries = Some(Arc::new(CanaryFiles::new(clients.with_extension("canaries"))));
         let clients = Some(Arc::new(HubClientRecords::open(clients)));
         Ok(Self {
             clients,
+            canaries,
             ..Self::from_storage(LocalLockStorage::Database(database), queue, documents)
         })
     }
@@ -122,6 +127,36 @@ impl LocalStore {
     /// Returns the status records of a hub's clients, or `None` for a file-backed store.
     pub(super) fn hub_client_records(&self) -> Option<&HubClientRecords> {
         self.clients.as_deref()
+    }
+
+    /// Returns the canary records of a hub's clients. Fails for a file-backed store.
+    pub(super) fn canary_files(&self) -> Result<&CanaryFiles, LockStoreError> {
+        self.canaries.as_deref().ok_or_else(|| LockStoreError::Unusable {
+            message: "canaries need a shared lock (strategy \"etcd-lock\" or \"fleet-lock\")"
+                .to_owned(),
+        })
+    }
+
+    /// Sets the numbers of slots that a hub's configuration lists. A group that only the previous
+    /// configuration listed returns to one slot; the others keep what an administrator has set.
+    pub fn apply_configured_slot_counts(
+        &self,
+        configured: &BTreeMap<String, u32>,
+    ) -> Result<(), LockStoreError> {
+        self.storage.edit_data(|content| {
+            // In data without the list, only the configuration can have set the numbers.
+            let earlier = content.configured_groups.replace(configured.keys().cloned().collect());
+            let earlier = earlier.unwrap_or_else(|| content.groups.keys().cloned().collect());
+            let mut counts: BTreeMap<String, u32> =
+                earlier.into_iter().map(|group| (group, 1)).collect();
+            counts.extend(configured.clone());
+            for (group, slots) in counts {
+                let (op, by) =
+                    (SemaphoreAdminOp::SetMax(slots), "the hub's configuration".to_owned());
+                apply_change(content, &group, &SemaphoreChange { op, by, reason: String::new() })?;
+            }
+            Ok(())
+        })
     }
 
     /// Checks that the storage is writable, as far as is known. If the last write failed, tries
@@ -132,7 +167,7 @@ impl LocalStore {
 
     fn from_storage(storage: LocalLockStorage, queue: WaitQueue, documents: DocumentDir) -> Self {
         let shared = SharedQueueState { queue: Mutex::new(queue), changes: watch::Sender::new(0) };
-        Self { storage, shared: Arc::new(shared), clients: None, documents }
+        Self { storage, shared: Arc::new(shared), clients: None, canaries: None, documents }
     }
 
     pub(super) fn document_dir(&self) -> &DocumentDir {
@@ -329,15 +364,7 @@ impl LocalStore {
         group: &str,
         change: &SemaphoreChange,
     ) -> Result<LockGroupView, LockStoreError> {
-        self.storage.edit_data(|content| {
-            let slots = without_expired_halts(&content.group_semaphore(group));
-            let next = change.apply(&slots)?;
-            if next != slots {
-                let entry = change.history_entry(&slots, clock::wall_clock_now());
-                content.store_changed_semaphores([(group.to_owned(), (next, entry))].into());
-            }
-            Ok(())
-        })?;
+        self.storage.edit_data(|content| apply_change(content, group, change))?;
         self.wake_waiters();
         let views = self.view_groups(&[group.to_owned()])?;
         Ok(views.into_values().next().unwrap_or_default())
@@ -373,6 +400,20 @@ impl LocalStore {
     fn wake_waiters(&self) {
         self.shared.changes.send_modify(|changes| *changes += 1);
     }
+}
+
+fn apply_change(
+    content: &mut LocalLockData,
+    group: &str,
+    change: &SemaphoreChange,
+) -> Result<(), LockStoreError> {
+    let slots = without_expired_halts(&content.group_semaphore(group));
+    let next = change.apply(&slots)?;
+    if next != slots {
+        let entry = change.history_entry(&slots, clock::wall_clock_now());
+        content.store_changed_semaphores([(group.to_owned(), (next, entry))].into());
+    }
+    Ok(())
 }
 
 /// Returns the claim's fencing token if it holds a slot in all `groups`.

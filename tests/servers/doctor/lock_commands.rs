@@ -118,11 +118,17 @@ async fn lock_and_unlock_find_a_machine_by_its_name_in_any_group() {
         assert_eq!(holders(&cluster).await, [format!("web: {id}")]);
         let text = node.run_ok(&format!("unlock {target} --group db")).await;
         assert!(text.contains("held no slot in db; it still holds one in web"), "{text}");
-        assert_eq!(node.run_ok(&format!("unlock {target}")).await, "");
+        assert_eq!(
+            node.run_ok(&format!("unlock {target}")).await,
+            format!("released the slot of {id} in web\n")
+        );
         assert_eq!(holders(&cluster).await, [""; 0]);
     }
     assert_eq!(node.run_ok("unlock web-2").await, format!("{id} held no slot\n"));
-    node.run_ok("lock web-2 --group rack").await;
+    for changed in [true, false] {
+        let text = node.run_ok("lock web-2 --group rack --json").await;
+        assert!(text.contains(&format!("\"changed\": {changed}")), "{text}");
+    }
     assert!(node.run_ok("lock backup-job").await.contains("no known machine is called backup-job"));
     assert_eq!(holders(&cluster).await, ["db: backup-job".to_owned(), format!("rack: {id}")]);
     node.run_ok("unlock backup-job").await;

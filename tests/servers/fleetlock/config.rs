@@ -50,6 +50,7 @@ fn every_commented_out_setting_in_the_shipped_file_is_valid() {
     assert_eq!(hub.store, HubLockStoreKind::Embedded);
     assert_eq!((&hub.notify, hub.expected), (&built_in.notify, built_in.expected));
     assert_eq!(hub.groups, [("default".to_owned(), 1)].into());
+    assert!(hub.join_token_file.is_some() && hub.admin_token_file.is_some());
     assert!(hub.token_file.is_some() && hub.tls.unwrap().client_ca_file.is_some());
     assert_eq!((hub.listen, hub.ticket_ttl), (built_in.listen, built_in.ticket_ttl));
     assert_eq!((hub.settle, hub.ask_again), (built_in.settle, built_in.ask_again));

@@ -22,14 +22,14 @@ use super::{
     wire::{PROTOCOL_HEADER, lock, request, send_once},
 };
 
-const NOT_FOUND_RESPONSE: &str =
+pub(super) const NOT_FOUND_RESPONSE: &str =
     "HTTP/1.1 404 Not Found\r\nContent-Length: 19\r\n\r\n404 page not found\n";
 
 fn groups() -> Vec<String> {
     vec!["g".to_owned()]
 }
 
-fn halt(by: &str, for_secs: Option<u64>) -> SemaphoreChange {
+pub(super) fn halt(by: &str, for_secs: Option<u64>) -> SemaphoreChange {
     let halt = GroupHalt {
         reason: "web.service does not start".to_owned(),
         by: by.to_owned(),
@@ -42,7 +42,7 @@ fn halt(by: &str, for_secs: Option<u64>) -> SemaphoreChange {
     SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs }, by: by.to_owned(), reason }
 }
 
-fn change(op: SemaphoreAdminOp) -> SemaphoreChange {
+pub(super) fn change(op: SemaphoreAdminOp) -> SemaphoreChange {
     SemaphoreChange { op, by: "an admin on web-b".to_owned(), reason: "fixed".to_owned() }
 }
 
@@ -50,7 +50,7 @@ async fn view_group(agent: &SlotStore) -> LockGroupView {
     agent.view_groups(&groups()).await.unwrap().remove("g").unwrap()
 }
 
-fn database() -> (TempDir, SlotStore) {
+pub(super) fn database() -> (TempDir, SlotStore) {
     let dir = tempfile::tempdir().unwrap();
     let database = lockkeeper_hub::database::open_embedded_lock_store(
         &dir.path().join("s.redb"),

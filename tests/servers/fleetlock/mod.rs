@@ -3,15 +3,18 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod canaries;
 mod clones;
 mod concurrency;
 mod config;
 mod documents;
 mod halt;
+mod init;
 mod monitoring;
 mod other_servers;
 mod program;
 mod protocol;
+mod rights;
 mod secrets;
 mod view;
 mod wire;

@@ -1,0 +1,61 @@
+//! `lockkeeper-hub init`: sets up a hub with TLS and tokens, starts it, and prints its join string.
+//!
+//! Each step does only what is still missing, so the next run completes an interrupted one. Nothing
+//! here is logged, because the log may go to the journal.
+
+mod certificate;
+mod error;
+mod files;
+mod host;
+mod probe;
+mod report;
+mod service;
+
+use std::path::Path;
+
+use lockkeeper_config::hub::HUB_CONFIG_PATH;
+use lockkeeper_host::accounts::UnixCredentials;
+use lockkeeper_named_files::{HUB_SERVICE, find_hub_file_problems};
+
+pub use self::{
+    error::InitError,
+    files::{PreparedHub, prepare_hub_files},
+    host::HubHost,
+    probe::probe_running_hub,
+    report::InitReport,
+};
+
+/// The command-line options that affect what is set up and reported.
+#[derive(Clone, Copy, Debug)]
+pub struct InitOptions<'a> {
+    /// The host name or IP address at which machines reach the hub.
+    pub address: Option<&'a str>,
+    /// Report the administrator's join string instead of the ordinary one.
+    pub admin: bool,
+    /// Also join this machine, as an administrator.
+    pub join: bool,
+}
+
+/// Sets up and starts the hub on this machine, and says on standard error what it changes. Needs root.
+pub async fn initialize_hub(options: InitOptions<'_>) -> Result<InitReport, InitError> {
+    let config = Path::new(HUB_CONFIG_PATH);
+    let user = UnixCredentials::from_account(HUB_SERVICE.user).ok_or(InitError::NotInstalled)?;
+    let hub = prepare_hub_files(config, &HubHost::detect(user.gid).await?, options.address)?;
+    for path in &hub.written {
+        eprintln!("Wrote {}.", path.display());
+    }
+    // A restart would stop a running hub that cannot read its files any more.
+    let problems = find_hub_file_problems(config, &hub.settings, &user).unwrap_or_default();
+    if !problems.is_empty() {
+        return Err(InitError::UnreadableForHub(problems));
+    }
+    let mut changed = !hub.written.is_empty();
+    changed |= service::enable_and_start_hub(&hub).await?;
+    if options.join {
+        changed |= service::join_this_machine(&hub.admin_join).await?;
+    }
+    if !changed {
+        eprintln!("The hub was already set up; nothing has changed.");
+    }
+    Ok(InitReport::new(hub, options.admin, changed))
+}

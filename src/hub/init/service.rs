@@ -1,0 +1,55 @@
+//! Starts the hub's service, and joins the hub's own machine to it.
+
+use std::io::{self, Write as _};
+
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_host::command::HostCommand;
+use lockkeeper_lock::fleetlock::join::JoinString;
+
+use super::{error::InitError, files::PreparedHub, probe::probe_running_hub};
+
+/// Enables the service, and restarts it unless it already runs with the hub's current files. Returns
+/// whether it did either.
+pub(super) async fn enable_and_start_hub(hub: &PreparedHub) -> Result<bool, InitError> {
+    let unit = "lockkeeper-hub.service";
+    let systemctl = |verb: &str| HostCommand::new("systemctl").args([verb, unit]);
+    let was_enabled = systemctl("is-enabled").run_unchecked().await?.stdout.trim() == "enabled";
+    if !was_enabled {
+        systemctl("enable").output().await?;
+        eprintln!("Enabled {unit}.");
+    }
+    if probe_running_hub(hub).await.is_ok() {
+        return Ok(!was_enabled);
+    }
+    // The unit has `Type=notify`, so this returns when the hub listens.
+    systemctl("restart").output().await?;
+    eprintln!("Started {unit} with its current certificate and tokens.");
+    probe_running_hub(hub).await.map_err(InitError::Probe)?;
+    Ok(true)
+}
+
+/// Runs `rebootctl join`, and returns whether that has changed anything.
+pub(super) async fn join_this_machine(join: &JoinString) -> Result<bool, InitError> {
+    let io_error = |error: io::Error| InitError::Join(error.to_string());
+    // On standard input, because every user can read a program's arguments.
+    let (input, mut writer) = io::pipe().map_err(io_error)?;
+    writeln!(writer, "{join}").map_err(io_error)?;
+    drop(writer);
+    let command = HostCommand::new("rebootctl")
+        .args(["join", "-", "--json"])
+        .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+        .with_stdin(input);
+    let output = command.run_unchecked().await.map_err(|error| {
+        let why = format_error_chain(&error);
+        InitError::Join(format!("{why}; is the package lockkeeper installed?"))
+    })?;
+    if !output.status.success() {
+        return Err(InitError::Join(output.error_output().trim().to_owned()));
+    }
+    eprint!("{}", output.stderr);
+    let result: serde_json::Value = serde_json::from_str(&output.stdout).unwrap_or_default();
+    if let Some(message) = result["message"].as_str() {
+        eprintln!("{}", message.trim_end());
+    }
+    Ok(result["changed"].as_bool().unwrap_or(true))
+}

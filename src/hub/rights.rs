@@ -1,0 +1,87 @@
+//! The roles of the hub's clients, and the requests that each role may make.
+
+use lockkeeper_core::lock::{change::SemaphoreAdminOp, semaphore::GroupSemaphore};
+use lockkeeper_lock::fleetlock::wire::FLEET_LOCK_NONCE;
+
+use super::response::HubResponse;
+
+/// The role that a client's credentials give it. Every role may halt and resume a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ClientRole {
+    /// A client of a hub that requires no credentials. Like `Shared`, but it may not read the fleet.
+    Anonymous,
+    /// A client with a token of `auth.token_file` or a certificate. It may act under any id.
+    Shared,
+    /// A machine that has joined. It may act only under this node id.
+    Machine(String),
+    /// May do all that `rebootctl` can do with etcd.
+    Administrator,
+}
+
+impl ClientRole {
+    pub(super) fn may_act_as(&self, id: &str) -> bool {
+        match self {
+            Self::Machine(own) => own == id,
+            Self::Anonymous | Self::Shared | Self::Administrator => true,
+        }
+    }
+
+    pub(super) fn refuse_unless_own_id(&self, id: &str) -> Option<HubResponse> {
+        let why = "this token belongs to a machine with another id. If this machine is a clone or has a new \
+            machine id, run `rebootctl join` on it again";
+        (!self.may_act_as(id)).then(|| HubResponse::forbidden(why))
+    }
+
+    /// Refuses to reveal to an unknown client which machines lack which updates.
+    pub(super) fn refuse_unless_authenticated(&self) -> Option<HubResponse> {
+        let why = "the hub lists machines only if it has auth.join_token_file, auth.token_file or \
+            tls.client_ca_file; set one, or use its page";
+        (*self == Self::Anonymous).then(|| HubResponse::forbidden(why))
+    }
+
+    /// Checks that this role may apply `op` to a group with these `slots`. The error says how to get
+    /// the right.
+    pub(super) fn check_may_change(
+        &self,
+        op: &SemaphoreAdminOp,
+        slots: &GroupSemaphore,
+    ) -> Result<(), String> {
+        let is_own_id = |id: &str| matches!(self, Self::Machine(own) if own == id);
+        let (is_allowed, action) = match op {
+            SemaphoreAdminOp::Halt { .. }
+            | SemaphoreAdminOp::Resume
+            | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::WithdrawOrder { .. } => return Ok(()),
+            SemaphoreAdminOp::MarkOverdue { .. } => {
+                return Err("only the hub itself marks a holder as overdue".to_owned());
+            }
+            SemaphoreAdminOp::SetMax(_) => (false, "set the number of slots"),
+            SemaphoreAdminOp::Order(_) => (false, "order other machines to update"),
+            SemaphoreAdminOp::Lock(holder) => {
+                (holder.is_manual() && is_own_id(&holder.node), "take this slot by hand")
+            }
+            SemaphoreAdminOp::Unlock(node) if matches!(self, Self::Machine(_)) => {
+                (is_own_id(node), FREE_OTHER_SLOT)
+            }
+            // As in the FleetLock protocol, a client that may request slots under any id may also
+            // release the slots that the hub granted.
+            SemaphoreAdminOp::Unlock(node) => (
+                slots.holder(node).is_none_or(|holder| holder.nonce == FLEET_LOCK_NONCE),
+                "free a slot that was not granted by the hub",
+            ),
+        };
+        if is_allowed || *self == Self::Administrator {
+            return Ok(());
+        }
+        Err(needs_administrator_message(action))
+    }
+}
+
+pub(super) const FREE_OTHER_SLOT: &str = "free another machine's slot";
+
+pub(super) fn needs_administrator_message(action: &str) -> String {
+    format!(
+        "only an administrator may {action}. To give this machine that right, join it with the string that \
+            `lockkeeper-hub init --admin` prints on the hub"
+    )
+}

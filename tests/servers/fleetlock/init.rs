@@ -1,0 +1,194 @@
+//! Tests the files that `lockkeeper-hub init` writes, in a temporary directory, and a hub that uses
+//! them.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::Ipv4Addr,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_hub::{
+    ServerLimits,
+    init::{HubHost, InitError, InitReport, PreparedHub, prepare_hub_files, probe_running_hub},
+};
+use lockkeeper_lock::{
+    SlotStore,
+    fleetlock::{
+        FleetLockServer, FleetLockStore,
+        join::{JoinString, machine_token},
+    },
+};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use support::{
+    hub::{NO_DELAY_POLICY, client_settings, serve_with_config},
+    rng::SeededRng,
+};
+
+use super::{halt::database, wire::host};
+
+const SHIPPED: &str = include_str!("../../../units/hub/usr/share/lockkeeper-hub/hub.toml");
+
+fn init(dir: &Path, address: Option<&str>) -> Result<PreparedHub, InitError> {
+    let host = HubHost {
+        names: ["192.0.2.7", "not a name", "hub"].map(str::to_owned).into(),
+        any_address: Ipv4Addr::UNSPECIFIED.into(),
+        gid: rustix::process::getegid().as_raw(),
+    };
+    prepare_hub_files(&dir.join("hub.toml"), &host, address)
+}
+
+fn init_error(dir: &Path, address: Option<&str>) -> String {
+    let before = files(dir);
+    let error = init(dir, address).map(drop).unwrap_err().to_string();
+    assert!(files(dir) == before, "files have changed despite the error: {error}");
+    error
+}
+
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+}
+
+fn text(hub: PreparedHub) -> String {
+    InitReport::new(hub, false, false).to_text()
+}
+
+#[test]
+fn random_join_strings_round_trip_and_no_part_of_one_passes_for_it() {
+    let mut dice = SeededRng::new(48);
+    for _ in 0..200 {
+        let host =
+            *dice.pick(&["hub", "a-1.example.com", "192.0.2.1", "[::1]", "[::ffff:192.0.2.1]"]);
+        let address = format!("{host}:{}", dice.in_range(1..=65_535));
+        let length = dice.in_range(16..=64);
+        let mut word = |letters: &[u8], length: u64| -> String {
+            (0..length).map(|_| char::from(*dice.pick(letters))).collect()
+        };
+        let (fingerprint, token) = (word(b"0123456789abcdef", 64), word(b"aZ09-._+/=", length));
+        let join = JoinString { address, fingerprint, token };
+        let text = join.to_string();
+        assert_eq!(text.parse::<JoinString>().as_ref(), Ok(&join));
+        let part = &text[..dice.below(text.len())];
+        assert_ne!(part.parse::<JoinString>().as_ref(), Ok(&join));
+    }
+}
+
+#[test]
+fn the_shipped_file_is_replaced_and_a_second_run_prints_the_same() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("hub.toml"), SHIPPED).unwrap();
+    let first = init(dir.path(), Some("[2001:db8::1]")).unwrap();
+    assert_eq!(first.page.as_deref(), Some("https://[2001:db8::1]:3334/"));
+    for secret in ["tls.key", "join-tokens", "admin-tokens", "viewers"] {
+        assert_eq!(
+            fs::metadata(dir.path().join(secret)).unwrap().mode() & 0o777,
+            0o640,
+            "{secret}"
+        );
+    }
+    let (before, command) = (files(dir.path()), format!("\nrebootctl join '{}'\n", first.join));
+    let admin_token = first.admin_join.token.clone();
+    let first = text(first);
+    assert!(first.contains(&command) && !first.contains(&admin_token), "{first}");
+
+    let second = init(dir.path(), None).unwrap();
+    assert!(second.written.is_empty() && files(dir.path()) == before);
+    assert_eq!(text(second), first);
+
+    let report = InitReport::new(init(dir.path(), None).unwrap(), true, false);
+    assert!(serde_json::to_string(&report).unwrap().contains(&admin_token));
+    assert_eq!(
+        serde_json::to_string(&report.without_secrets()).unwrap(),
+        r#"{"schema":1,"changed":false,"page":"https://[2001:db8::1]:3334/","viewer_token":null,"join":null}"#
+    );
+}
+
+#[test]
+fn the_next_run_completes_one_that_was_interrupted_after_any_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let order = init(dir.path(), Some("hub.example.com")).unwrap().written;
+    assert!(order.last().unwrap().ends_with("hub.toml"));
+    for done in 0..order.len() {
+        for path in &order[done..] {
+            fs::remove_file(path).unwrap();
+        }
+        let kept = files(dir.path());
+        fs::write(format!("{}.init-new", order[done].display()), "half").unwrap();
+        assert_eq!(init(dir.path(), Some("hub.example.com")).unwrap().written, order[done..]);
+        let after = files(dir.path());
+        assert!(after.len() == order.len() && kept.iter().all(|(path, text)| after[path] == *text));
+    }
+}
+
+#[test]
+fn a_bad_address_or_a_missing_key_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    for address in ["", "hub:3333", "https://hub", "$(id)", "0.0.0.0"] {
+        assert!(init_error(dir.path(), Some(address)).starts_with("--address"), "{address}");
+    }
+    assert_eq!(init(dir.path(), None).unwrap().join.address, "192.0.2.7:3333");
+    assert!(init_error(dir.path(), Some("other")).contains("is not valid for other"));
+    assert_eq!(init(dir.path(), Some("hub")).unwrap().join.address, "hub:3333");
+    fs::remove_file(dir.path().join("tls.key")).unwrap();
+    assert!(init_error(dir.path(), None).contains("tls.key is missing"));
+}
+
+#[test]
+fn a_configuration_by_hand_is_kept_and_the_missing_keys_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, at) = (dir.path().join("hub.toml"), dir.path().display());
+    let mut settings = format!(
+        "listen = \"192.0.2.9:4444\"\ntls.cert_file = \"{at}/own.crt\"\ntls.key_file = \"{at}/own.key\"\n"
+    );
+    fs::write(&config, &settings).unwrap();
+    let error = init_error(dir.path(), None);
+    let keys: Vec<_> =
+        error.lines().filter_map(|line| line.strip_prefix("  in [auth]: ")).collect();
+    assert_eq!((keys.len(), error.lines().count()), (2, 3), "{error}");
+    settings = format!("{settings}[auth]\n{}\n", keys.join("\n"));
+    fs::write(&config, &settings).unwrap();
+    let hub = init(dir.path(), None).unwrap();
+    assert_eq!((hub.join.address.as_str(), hub.page.as_deref()), ("192.0.2.9:4444", None));
+    assert_eq!(fs::read_to_string(&config).unwrap(), settings);
+
+    let mut ca = CertificateParams::new(Vec::new()).unwrap();
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.distinguished_name.push(DnType::CommonName, "a CA");
+    let issuer = Issuer::new(ca, KeyPair::generate().unwrap());
+    let leaf = CertificateParams::new(vec!["hub".to_owned()]).unwrap();
+    let leaf = leaf.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
+    fs::write(dir.path().join("own.crt"), leaf.pem()).unwrap();
+    assert!(init_error(dir.path(), None).contains("was issued by a CA"));
+}
+
+#[tokio::test]
+async fn a_joined_machine_reaches_the_hub_and_the_probe_notices_a_rotation() {
+    let (dir, (store_dir, store)) = (tempfile::tempdir().unwrap(), database());
+    let hub = init(dir.path(), None).unwrap();
+    let url =
+        serve_with_config(store, NO_DELAY_POLICY, &hub.settings, ServerLimits::default()).await;
+    let token_file = store_dir.path().join("token");
+    fs::write(&token_file, machine_token(&hub.join.token, "own")).unwrap();
+    let server = FleetLockServer {
+        token_file: Some(token_file),
+        ca_file: Some(dir.path().join("tls.crt")),
+        ..client_settings(&url)
+    };
+    SlotStore::FleetLock(FleetLockStore::new(&server)).read_fleet().await.unwrap();
+
+    let probe = async || {
+        let mut hub = init(dir.path(), None).unwrap();
+        (hub.settings.listen, hub.settings.view) = (host(&url).parse().unwrap(), None);
+        probe_running_hub(&hub).await
+    };
+    probe().await.unwrap();
+    let tokens = format!("{}\na+newer/join+token=\n", hub.join.token);
+    fs::write(dir.path().join("join-tokens"), tokens).unwrap();
+    assert!(probe().await.unwrap_err().contains("the token is refused"));
+    for name in ["tls.crt", "tls.key"] {
+        fs::remove_file(dir.path().join(name)).unwrap();
+    }
+    assert!(probe().await.unwrap_err().contains("certificate"));
+}

@@ -1,0 +1,275 @@
+//! Tests what each kind of client may do at the hub, and the administrator's commands.
+
+use std::{fs, path::Path, time::Duration};
+
+use jiff::Timestamp;
+use lockkeeper_config::hub::HubSettings;
+use lockkeeper_core::{
+    fleet::{documents::DocumentId, record::NodeUpdateStatus},
+    lock::{
+        change::SemaphoreAdminOp,
+        order::FleetOrder,
+        semaphore::{LockSlotHolder, SemaphoreRefusal},
+    },
+    packages::canary::CanaryVerifiedVersions,
+};
+use lockkeeper_hub::{ListenerSecrets, ServerLimits};
+use lockkeeper_lock::{
+    LockStoreError, NodeRecord, SlotStore,
+    fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
+};
+use serde_json::{Value, json};
+use support::{
+    claims,
+    hub::{NO_DELAY_POLICY, client, client_settings, serve_with_config},
+    wait::{eventually, within},
+};
+
+use super::{
+    halt::{NOT_FOUND_RESPONSE, change, database, halt},
+    other_servers::ReplayServer,
+    program::{start_hub, write_config},
+    view::write_setting_file,
+    wire::{HttpResponse, PROTOCOL_HEADER, request, send_once},
+};
+
+const JOIN: &str = "the-join-token-1";
+const ADMIN: &str = "the-admin-token-1";
+const SHARED: &str = "the-shared-token-1";
+
+fn settings(dir: &Path, [join, admin, shared]: [Option<&str>; 3]) -> HubSettings {
+    let file = |name: &str, token: Option<&str>| {
+        fs::write(dir.join(name), token?).unwrap();
+        Some(dir.join(name))
+    };
+    HubSettings {
+        join_token_file: file("join", join),
+        admin_token_file: file("admin", admin),
+        token_file: file("shared", shared),
+        ..HubSettings::default()
+    }
+}
+
+fn client_with_token(url: &str, dir: &Path, token: &str) -> FleetLockStore {
+    fs::write(dir.join(token), token).unwrap();
+    FleetLockStore::new(&FleetLockServer {
+        token_file: Some(dir.join(token)),
+        ..client_settings(url)
+    })
+}
+
+async fn post(url: &str, token: &str, path: &str, body: &Value) -> HttpResponse {
+    let head = format!("{PROTOCOL_HEADER}Authorization: Bearer {token}\r\n");
+    send_once(url, &request("POST", path, &head, &body.to_string())).await
+}
+
+fn manual(node: &str) -> SemaphoreAdminOp {
+    SemaphoreAdminOp::Lock(LockSlotHolder { nonce: String::new(), ..claims::holder(node) })
+}
+
+fn order() -> SemaphoreAdminOp {
+    let packages = vec!["openssl".to_owned()];
+    SemaphoreAdminOp::Order(FleetOrder {
+        id: Timestamp::UNIX_EPOCH,
+        packages,
+        expires: Timestamp::MAX,
+    })
+}
+
+fn params(id: &str, group: &str) -> Value {
+    json!({ "client_params": { "id": id, "group": group } })
+}
+
+/// Returns requests of the machine `own` in `group`, each with its path and with whether it is
+/// allowed (`y`) for an anonymous client, a shared token, a machine and an administrator. `peer` holds
+/// a slot that the hub has granted, and `by-hand` a manual one.
+fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
+    let with = |key: &str, value: Value| {
+        let mut body = params("-", group);
+        body[key] = value;
+        body
+    };
+    let op = |op: SemaphoreAdminOp| with("change", json!(change(op)));
+    let unlock = |node: &str| op(SemaphoreAdminOp::Unlock(node.to_owned()));
+    let mut report = NodeUpdateStatus::default();
+    report.documents.inventory = vec![DocumentId::of("text")];
+    let record = NodeRecord { report: Some(Box::new(report)), ..NodeRecord::default() };
+    let document = |node: &str| json!({ "put": { "node": node, "text": "text" } });
+    let canary = |node: &str| {
+        let verified = CanaryVerifiedVersions::new(node);
+        json!({ "publish": { "group": group, "node": node, "verified": verified } })
+    };
+    let overdue = SemaphoreAdminOp::MarkOverdue { node: "peer".into(), nonce: "fleet-lock".into() };
+    vec![
+        ("yyyy", "/v1/pre-reboot", params("own", group)),
+        ("yyyy", "/v1/steady-state", params("own", group)),
+        ("yyyy", "/v1/steady-state", params("holds-nothing", group)),
+        ("yy-y", "/v1/pre-reboot", params("other", group)),
+        ("yy-y", "/v1/steady-state", params("peer", group)),
+        ("yy-y", "/v1/group", unlock("other")),
+        ("---y", "/v1/group", unlock("by-hand")),
+        ("--yy", "/v1/group", op(manual("own"))),
+        ("---y", "/v1/group", op(manual("other"))),
+        ("yyyy", "/v1/group", unlock("own")),
+        ("---y", "/v1/group", op(SemaphoreAdminOp::SetMax(7))),
+        ("---y", "/v1/group", op(order())),
+        ("yyyy", "/v1/group", op(SemaphoreAdminOp::WithdrawOrder { id: Timestamp::UNIX_EPOCH })),
+        ("----", "/v1/group", op(overdue)),
+        ("yyyy", "/v1/group", with("change", json!(halt("own", None)))),
+        ("yyyy", "/v1/group", op(SemaphoreAdminOp::Resume)),
+        ("yyyy", "/v1/group", with("history", json!(true))),
+        ("yyyy", "/v1/node", json!({ "id": "own", "record": record })),
+        ("yy-y", "/v1/node", json!({ "id": "other", "record": record })),
+        ("yyyy", "/v1/documents", document("own")),
+        ("yy-y", "/v1/documents", document("other")),
+        ("-yyy", "/v1/documents", json!({ "read": [] })),
+        ("-yyy", "/v1/fleet", json!(null)),
+        ("yyyy", "/v1/canary", canary("own")),
+        ("yy-y", "/v1/canary", canary("other")),
+        ("yyyy", "/v1/canary", json!({ "read": { "group": group } })),
+        ("yy-y", "/v1/node", json!({ "id": "other", "record": null })),
+    ]
+}
+
+#[tokio::test]
+async fn each_role_has_exactly_its_rights_and_a_refusal_changes_nothing() {
+    let (dir, store) = database();
+    let serve = async |tokens: [Option<&str>; 3]| {
+        let hub = settings(dir.path(), tokens);
+        serve_with_config(store.clone(), NO_DELAY_POLICY, &hub, ServerLimits::default()).await
+    };
+    let closed = serve([Some(JOIN), Some(ADMIN), Some(SHARED)]).await;
+    let open = serve([None, Some(ADMIN), None]).await;
+    let clients = [
+        (0, &open, "none".to_owned()),
+        (1, &closed, SHARED.to_owned()),
+        (2, &closed, machine_token(JOIN, "own")),
+        (3, &closed, machine_token(ADMIN, "own")),
+        (3, &open, ADMIN.to_owned()),
+    ];
+    for (number, (role, url, token)) in clients.into_iter().enumerate() {
+        let group = format!("g{number}");
+        for op in [SemaphoreAdminOp::SetMax(9), manual("by-hand")] {
+            store.apply_semaphore_change(&group, &change(op)).await.unwrap();
+        }
+        assert_eq!(post(url, ADMIN, "/v1/pre-reboot", &params("peer", &group)).await.status, 200);
+        let state =
+            async || (store.read_fleet().await.unwrap(), store.list_canaries().await.unwrap());
+        for (allowed, path, body) in operations(&group) {
+            let before = state().await;
+            let response = post(url, &token, path, &body).await;
+            let expected = if allowed.as_bytes()[role] == b'y' { 200 } else { 403 };
+            assert_eq!(response.status, expected, "{token}: {path} {body}: {}", response.body);
+            assert!(expected == 200 || state().await == before, "{token}: {path} {body}");
+        }
+    }
+    let forged = machine_token(JOIN, "own").replace("own", "other");
+    for token in ["none", JOIN, forged.as_str(), machine_token(SHARED, "own").as_str()] {
+        assert_eq!(
+            post(&closed, token, "/v1/group", &params("-", "g")).await.status,
+            401,
+            "{token}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_joined_agent_uses_the_lock_and_refusals_say_what_to_do() {
+    let (dir, store) = database();
+    let hub = settings(dir.path(), [Some(JOIN), Some(ADMIN), None]);
+    let url = serve_with_config(store, NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
+    let agent = client_with_token(&url, dir.path(), &machine_token(JOIN, "own"));
+    let agent = SlotStore::FleetLock(agent.with_third_party_id("zincati-id".to_owned()));
+    let admin = SlotStore::FleetLock(client_with_token(&url, dir.path(), ADMIN));
+    let groups = ["g".to_owned()];
+    let acquire = async |node: &str| {
+        within("a slot", agent.acquire_slots(&groups, &claims::holder(node), |_| {})).await
+    };
+
+    acquire("own").await.unwrap();
+    let full = admin.apply_semaphore_change("g", &change(manual("b"))).await.unwrap_err();
+    assert!(matches!(full, LockStoreError::Refused(SemaphoreRefusal::Full { max: 1 })), "{full}");
+    agent.release_slots(&groups, "own", "nonce-own", Duration::ZERO).await.unwrap();
+    admin.apply_semaphore_change("g", &change(manual("b"))).await.unwrap();
+
+    let clone = acquire("clone").await.unwrap_err().to_string();
+    assert!(clone.ends_with("run `rebootctl join` on it again"), "{clone}");
+    let unlock = change(SemaphoreAdminOp::Unlock("b".to_owned()));
+    let refused = agent.apply_semaphore_change("g", &unlock).await.unwrap_err().to_string();
+    assert!(refused.ends_with("`lockkeeper-hub init --admin` prints on the hub"), "{refused}");
+    assert!(admin.apply_semaphore_change("g", &unlock).await.unwrap().slots.holders.is_empty());
+}
+
+#[tokio::test]
+async fn a_reload_revokes_the_machines_of_a_deleted_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |text: &str| write_setting_file(dir.path(), "auth.join_token_file", text);
+    let hub = start_hub(&write_config(dir.path(), &write(&format!("{JOIN}\nthe-join-token-2\n"))));
+    let query = async |join: &str| {
+        post(&hub.1, &machine_token(join, "own"), "/v1/group", &params("-", "g")).await
+    };
+    for (revoked, remaining) in [(JOIN, "the-join-token-2"), ("the-join-token-2", "")] {
+        assert_eq!(query(revoked).await.status, 200);
+        write(remaining);
+        hub.reload();
+        let refusal = eventually("the token is refused", || async {
+            Some(query(revoked).await).filter(|response| response.status == 401)
+        })
+        .await;
+        assert!(refusal.problem().1.contains("revoked: run `rebootctl join`"), "{refusal:?}");
+    }
+    assert_eq!(post(&hub.1, "none", "/v1/group", &params("-", "g")).await.status, 401);
+}
+
+#[test]
+fn a_token_may_have_only_one_role() {
+    let dir = tempfile::tempdir().unwrap();
+    let same = Some(JOIN);
+    for tokens in [[same, same, None], [same, None, same], [None, same, same]] {
+        let error = ListenerSecrets::load_for_fleetlock(&settings(dir.path(), tokens)).unwrap_err();
+        assert!(error.to_string().contains("shares a token"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn set_max_survives_a_restart_unless_the_configuration_lists_or_drops_the_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let auth = write_setting_file(dir.path(), "auth.admin_token_file", ADMIN);
+    let start = |groups: &str| {
+        let hub = start_hub(&write_config(dir.path(), &format!("{auth}[groups]\n{groups}")));
+        (SlotStore::FleetLock(client_with_token(&hub.1, dir.path(), ADMIN)), hub)
+    };
+    let (admin, hub) = start("listed = 2\ndropped = 2");
+    for group in ["unlisted", "listed", "dropped"] {
+        admin.apply_semaphore_change(group, &change(SemaphoreAdminOp::SetMax(5))).await.unwrap();
+    }
+    drop(hub);
+    for _ in 0..2 {
+        let (admin, _hub) = start("listed = 2");
+        let groups = admin.read_fleet().await.unwrap().groups;
+        assert_eq!(
+            ["unlisted", "listed", "dropped"].map(|group| groups[group].slots.max),
+            [5, 2, 1]
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_older_hub_and_another_server_give_clear_errors() {
+    let older_hub = |status: &str, kind: &str| {
+        let body = json!({ "kind": kind, "value": "no" }).to_string();
+        format!(
+            "HTTP/1.1 {status}\r\nlockkeeper-hub: 1\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    for (response, op, expected) in [
+        (older_hub("400 Bad Request", "invalid_body"), order(), "upgrade the hub"),
+        (older_hub("403 Forbidden", "not_for_clients"), manual("a"), "upgrade the hub"),
+        (NOT_FOUND_RESPONSE.to_owned(), SemaphoreAdminOp::SetMax(2), "do it at the server"),
+    ] {
+        let server = ReplayServer::start([response]).await;
+        let error = client(&server.url).apply_semaphore_change("g", &change(op)).await.unwrap_err();
+        assert!(error.to_string().ends_with(expected), "{error}");
+    }
+}
