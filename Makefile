@@ -18,8 +18,9 @@ PROFILE ?= release
 PACKAGES := build$(if $(filter-out release,$(PROFILE)),/$(PROFILE))
 DEB := $(PACKAGES)/lockkeeper_$(VERSION)_$(ARCH).deb
 HUB_DEB := $(PACKAGES)/lockkeeper-hub_$(VERSION)_$(ARCH).deb
-SOURCES := Cargo.toml Cargo.lock debian/lockkeeperd.ld $(shell find src -type f)
-DEB_SOURCES := $(SOURCES) $(wildcard *.md docs/* docs/man/* docs/design/*) $(shell find units -type f) \
+SOURCES := Cargo.toml Cargo.lock debian/lockkeeperd.ld scripts/install $(shell find src units -type f) \
+	$(wildcard debian/*.dirs debian/*.install debian/*.links debian/*.postinst)
+DEB_SOURCES := $(SOURCES) $(wildcard *.md docs/* docs/man/* docs/design/*) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
 	debian/changelog debian/control debian/copyright debian/rules debian/source/format scripts/crates
 SUDO := $(if $(filter-out 0,$(shell id -u)),sudo)
@@ -111,7 +112,7 @@ help:
 ##@ Longer tests
 
 ## cluster: all scenarios on real nodes, or those in SCENARIOS
-cluster: needs-cluster $(DEB)
+cluster: needs-cluster-long $(DEB)
 	$(SUDO) tests/cluster/run --deb $(DEB) --jobs 5 $(SCENARIOS)
 
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)

@@ -8,7 +8,9 @@ use std::{
 };
 
 use lockkeeper_core::error::format_error_chain;
-use reqwest::{Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, Response, redirect};
+use reqwest::{
+    Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, Response, redirect, tls::TlsInfo,
+};
 
 mod tls;
 
@@ -39,6 +41,8 @@ pub enum HttpError {
     Request(reqwest::Error),
     #[error("the response is too large")]
     ResponseTooLarge,
+    #[error("the server has sent no certificate")]
+    NoServerCertificate,
 }
 
 /// The TLS settings and timeout for an HTTP client that talks to one server.
@@ -73,18 +77,41 @@ pub fn build_client_with_proxy(
     options: &HttpClientOptions<'_>,
     proxy: HttpProxy<'_>,
 ) -> Result<Client, HttpError> {
+    single_server_builder(options, proxy)?.build().map_err(HttpError::Build)
+}
+
+/// Returns the certificate of the server at `url` as DER, without verifying it or sending a secret.
+/// The caller must compare it with a fingerprint. `options.ca_file` is ignored.
+pub async fn fetch_unverified_certificate(
+    url: &str,
+    options: &HttpClientOptions<'_>,
+    proxy: HttpProxy<'_>,
+) -> Result<Vec<u8>, HttpError> {
+    let client = single_server_builder(&HttpClientOptions { ca_file: None, ..*options }, proxy)?
+        .tls_danger_accept_invalid_certs(true)
+        .tls_info(true)
+        .build()
+        .map_err(HttpError::Build)?;
+    let response = client.get(url).send().await.map_err(HttpError::Request)?;
+    let certificate = response.extensions().get::<TlsInfo>().and_then(TlsInfo::peer_certificate);
+    certificate.map(<[u8]>::to_vec).ok_or(HttpError::NoServerCertificate)
+}
+
+fn single_server_builder(
+    options: &HttpClientOptions<'_>,
+    proxy: HttpProxy<'_>,
+) -> Result<ClientBuilder, HttpError> {
     let builder = client_builder(options.ca_file, options.identity)?
         .redirect(redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT.min(options.timeout))
         .timeout(options.timeout);
-    let builder = match proxy {
+    Ok(match proxy {
         HttpProxy::Direct => builder.no_proxy(),
         HttpProxy::FromEnvironment => builder,
         HttpProxy::Url(url) => {
             builder.proxy(Proxy::all(url).map_err(HttpError::Build)?.no_proxy(NoProxy::from_env()))
         }
-    };
-    builder.build().map_err(HttpError::Build)
+    })
 }
 
 fn read_identity_pem(cert: &Path, key: &Path) -> Result<Vec<u8>, HttpError> {

@@ -5,13 +5,17 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 
+pub use super::etcd_args::EtcdCredentials;
 use super::{
     audit_args::{PatchReportArgs, UpdateLogArgs},
     channel::args::ChannelArgs,
     config::ConfigArgs,
     fleet_args::{ForecastEnd, NodeListArgs},
+    hooks_args::HooksArgs,
     image_slots::ImageSlotsArgs,
+    request_args::{ApplyArgs, RebootArgs},
     rollback::RollbackArgs,
+    setup::args::{InitArgs, JoinArgs},
     values::parse_duration_arg,
     windows::MaintenanceWindowsArgs,
 };
@@ -42,7 +46,7 @@ pub enum CliCommand {
         /// Wait up to this long for the result ("10m").
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg, default_value = "0s")]
         wait: Duration,
-        /// Do not wait for a reboot that has been requested but has not started.
+        /// Do not wait for a reboot or update that has been requested but has not started.
         #[arg(long)]
         this_boot: bool,
     },
@@ -79,15 +83,9 @@ pub enum CliCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List the hooks that run at each point of an update. Exits with 1 if a hook cannot be run.
-    Hooks {
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-        /// Root directory under which the configuration is read.
-        #[arg(long, default_value = "/", hide = true)]
-        config_root: PathBuf,
-    },
+    /// List the hooks that run at each point of an update. Exits with 1 if a hook cannot be run,
+    /// or a drain is never undone.
+    Hooks(HooksArgs),
     /// Run one configured HTTP or TCP probe. For internal use by the executor.
     #[command(hide = true)]
     Probe {
@@ -101,7 +99,20 @@ pub enum CliCommand {
     Watch,
     /// Install the staged update without waiting for a maintenance window, and reboot only if
     /// needed. Still takes a lock slot, drains the machine and checks its health.
-    Apply,
+    ///
+    /// With --wait, --timeout or --json, checks for updates first if none is staged, and exits with 0
+    /// if there is nothing to do.
+    Apply(ApplyArgs),
+    /// Wait for the end of the last requested update, reboot or rollback, also after a reboot. Exits
+    /// with 7 after a rollback, and with 8 if the machine stays out of service.
+    Wait {
+        /// Exit with 9 after this time ("30m").
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
+        timeout: Option<Duration>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Roll back the last successful update: show what would change, then take a lock slot, drain,
     /// install the previous packages, reboot if needed, and check health.
     ///
@@ -110,18 +121,10 @@ pub enum CliCommand {
     Rollback(RollbackArgs),
     /// Request a coordinated reboot: take a lock slot, install the staged update, reboot, and check
     /// health.
-    Reboot {
-        /// Do not wait for a maintenance window. Still waits for a lock slot.
-        #[arg(long)]
-        now: bool,
-    },
+    Reboot(RebootArgs),
     /// Request a coordinated reboot that installs nothing, to test what survives a reboot.
     /// Afterwards, `explain` lists the workloads that did not come back.
-    Rehearse {
-        /// Do not wait for a maintenance window. Still waits for a lock slot.
-        #[arg(long)]
-        now: bool,
-    },
+    Rehearse(RebootArgs),
     /// Run a command under the reboot lock: take a slot, drain the machine, run the command, check
     /// health, and release the slot.
     ///
@@ -155,7 +158,11 @@ pub enum CliCommand {
         json: bool,
     },
     /// Cancel a requested reboot or rollback that has not started.
-    Cancel,
+    Cancel {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Allow a failed or rolled-back release, plan, package or container image to be tried again,
     /// or confirm that an upgrade to a new distribution release is complete. Then check for
     /// updates.
@@ -171,7 +178,11 @@ pub enum CliCommand {
     },
     /// Act as if an update needed a reboot: run the full update cycle, once this machine has a
     /// maintenance window and a lock slot.
-    SendNeedReboot,
+    SendNeedReboot {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Take a slot of the reboot lock manually, for this node or another.
     Lock {
         /// Node id, id prefix, host name or machine id (default: this node).
@@ -182,6 +193,9 @@ pub enum CliCommand {
         /// Expected time to hold the slot ("2h"); after that, the slot is marked as overdue.
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg)]
         expected: Option<Duration>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         /// Options that select the lock.
         #[command(flatten)]
         target: LockSelectorArgs,
@@ -195,6 +209,9 @@ pub enum CliCommand {
         /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]
         reason: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         /// Options that select the lock.
         #[command(flatten)]
         target: LockSelectorArgs,
@@ -203,6 +220,9 @@ pub enum CliCommand {
     SetMax {
         /// Number of lock slots; at least 1.
         max: u32,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         /// Options that select the lock.
         #[command(flatten)]
         target: LockSelectorArgs,
@@ -216,6 +236,9 @@ pub enum CliCommand {
         /// Lift the halt automatically after this time ("2d"), measured by the lock store's clock.
         #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_arg)]
         lasts: Option<Duration>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         /// Options that select the lock.
         #[command(flatten)]
         target: LockSelectorArgs,
@@ -227,6 +250,9 @@ pub enum CliCommand {
         /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]
         reason: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
         /// Options that select the lock.
         #[command(flatten)]
         target: LockSelectorArgs,
@@ -297,7 +323,11 @@ pub enum CliCommand {
     /// Remove this machine from its fleet: stop the agent, release its slot and its place in the
     /// queue, and delete its node record. The machine rejoins when the agent starts again. Exits
     /// with 1, and keeps the slot, if an update is unfinished.
-    Leave,
+    Leave {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
     /// Diagnose problems with this machine, the lock and etcd, and suggest fixes. Exits with 6 if
     /// something needs attention.
     Doctor {
@@ -314,6 +344,12 @@ pub enum CliCommand {
         #[command(flatten)]
         target: LockSelectorArgs,
     },
+    /// Set up this machine to update itself, and check for updates. Asks a few questions on a
+    /// terminal. Needs root; safe to run again.
+    Init(InitArgs),
+    /// Join a fleet, by its hub's join string or its etcd, and check for updates. Tests the connection
+    /// before it changes anything. Needs root; safe to run again.
+    Join(JoinArgs),
     /// Import another program's settings, or the slot limits and holders of its lock groups. A
     /// group that cannot be imported completely is left unchanged. Safe to run again.
     Migrate {
@@ -386,26 +422,6 @@ pub struct LockSelectorArgs {
     /// TLS and login options for etcd.
     #[command(flatten)]
     pub credentials: EtcdCredentials,
-}
-
-/// TLS and login options for the etcd at `--endpoint`.
-#[derive(Debug, clap::Args)]
-pub struct EtcdCredentials {
-    /// CA certificate for verifying etcd's certificate; needed for https endpoints.
-    #[arg(long, value_name = "FILE", requires = "endpoint")]
-    pub cacert: Option<PathBuf>,
-    /// Client certificate, if etcd requires one.
-    #[arg(long, value_name = "FILE", requires_all = ["endpoint", "key"])]
-    pub cert: Option<PathBuf>,
-    /// Private key of the client certificate.
-    #[arg(long, value_name = "FILE", requires_all = ["endpoint", "cert"])]
-    pub key: Option<PathBuf>,
-    /// User name for logging in to etcd.
-    #[arg(long, value_name = "NAME", requires_all = ["endpoint", "password_file"])]
-    pub user: Option<String>,
-    /// File that contains the etcd user's password.
-    #[arg(long, value_name = "FILE", requires_all = ["endpoint", "user"])]
-    pub password_file: Option<PathBuf>,
 }
 
 /// The programs that `rebootctl migrate` can import from.

@@ -30,7 +30,7 @@ impl ConfigArgs {
     /// single file.
     #[must_use]
     pub(crate) const fn checks_installed_config(&self) -> bool {
-        matches!(&self.command, ConfigCommand::Check(ConfigCheckArgs { file: None }))
+        matches!(&self.command, ConfigCommand::Check(ConfigCheckArgs { file: None, .. }))
     }
 }
 
@@ -49,6 +49,17 @@ pub struct ConfigCheckArgs {
     /// Check only this file, on top of the built-in defaults, instead of this machine's
     /// configuration
     pub file: Option<PathBuf>,
+    /// Check the file together with this machine's configuration, as if it were installed under this
+    /// name in /etc/lockkeeper/conf.d
+    #[arg(long = "as", value_name = "NAME.toml", requires = "file", value_parser = parse_drop_in_name)]
+    pub drop_in: Option<String>,
+}
+
+/// Accepts the names that are read from `conf.d`.
+fn parse_drop_in_name(name: &str) -> Result<String, &'static str> {
+    let is_read =
+        name.strip_suffix(".toml").is_some() && !name.starts_with('.') && !name.contains('/');
+    is_read.then(|| name.to_owned()).ok_or("write a file name such as 50-local.toml")
 }
 
 /// Arguments of `config show`.
@@ -75,9 +86,10 @@ pub fn run_config_command(
 ) -> io::Result<u8> {
     match &args.command {
         ConfigCommand::Check(args) => {
-            let loaded = match &args.file {
-                Some(file) => config::load_single_config_file(file),
-                None => config::load_config(root),
+            let loaded = match (&args.file, &args.drop_in) {
+                (Some(file), Some(name)) => config::load_config_with_candidate(root, name, file),
+                (Some(file), None) => config::load_single_config_file(file),
+                (None, _) => config::load_config(root),
             };
             // A single file is checked before it is installed, so the agent's access to files is
             // not tested.

@@ -9,6 +9,9 @@
 //! | 4 | the agent cannot be reached |
 //! | 5 | the lock store cannot be reached, or the server is not a lock store |
 //! | 6 | `doctor` found a problem that needs attention |
+//! | 7 | the awaited cycle failed, and was rolled back |
+//! | 8 | the awaited cycle failed, and the machine is still out of service |
+//! | 9 | `--timeout` has passed |
 
 use lockkeeper_api::error::parse_error_reply;
 use lockkeeper_config::ConfigErrors;
@@ -17,6 +20,9 @@ use lockkeeper_lock::LockStoreError;
 
 /// Exit code of `doctor` when it finds a problem that needs attention.
 pub(crate) const EXIT_DOCTOR_FOUND_PROBLEM: u8 = 6;
+pub(crate) const EXIT_ROLLED_BACK: u8 = 7;
+pub(crate) const EXIT_OUT_OF_SERVICE: u8 = 8;
+pub(crate) const EXIT_TIMED_OUT: u8 = 9;
 
 /// Why a `rebootctl` command failed. The variant determines the exit code.
 #[derive(Debug, thiserror::Error)]

@@ -11,13 +11,13 @@ use crate::args::Args;
 const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     (
         "Everyday commands",
-        &["status", "explain", "check", "plan", "apply", "reboot", "cancel", "log"],
+        &["status", "explain", "check", "plan", "apply", "reboot", "wait", "cancel", "log"],
     ),
     ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
     ("Fleet commands", &["nodes", "report", "forecast", "queue", "history", "halt", "resume"]),
     ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave"]),
     ("Inspection commands", &["watch", "healthy", "workloads", "stale", "rehearse", "metrics"]),
-    ("Setup commands", &["config", "windows", "hooks", "notify", "migrate"]),
+    ("Setup commands", &["init", "join", "config", "windows", "hooks", "notify", "migrate"]),
     ("Other commands", &["balancer", "channel", "slots", "help"]),
 ];
 

@@ -1,13 +1,16 @@
 //! `rebootctl slots`: manages image slots by running `lockkeeper-executor slots` directly. This
 //! needs root, but no agent.
 
-use std::{fmt::Write as _, io::Write, path::PathBuf};
+use std::{fmt::Write as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
 use lockkeeper_core::images::{ImageSlotName, ImageSlotState, ImageSlotStatus, ImageSlotsReport};
 use lockkeeper_host::command::{HostCommand, last_lines};
 
-use super::error::CliError;
+use super::{
+    error::CliError,
+    output::{OutputFormat, print_unescaped},
+};
 
 const EXECUTOR_PATH: &str = "/usr/libexec/lockkeeper/lockkeeper-executor";
 
@@ -18,7 +21,7 @@ pub struct ImageSlotsArgs {
     #[command(subcommand)]
     pub verb: Option<ImageSlotsCommand>,
     /// Print JSON.
-    #[arg(long)]
+    #[arg(long, global = true)]
     pub json: bool,
 }
 
@@ -74,19 +77,15 @@ fn parse_image_slot_name(text: &str) -> Result<ImageSlotName, String> {
     ImageSlotName::parse(text).ok_or_else(|| "the image slot must be a or b".to_owned())
 }
 
-/// Runs a `slots` subcommand in the executor, and prints its output to `out`.
-pub async fn run_image_slots_command(
-    args: &ImageSlotsArgs,
-    out: &mut impl Write,
-) -> Result<u8, CliError> {
+/// Runs a `slots` subcommand in the executor, and prints its output.
+pub async fn run_image_slots_command(args: &ImageSlotsArgs) -> Result<u8, CliError> {
     let Some(verb) = &args.verb else {
         let text = run_executor(&["list"]).await?;
-        if args.json {
-            out.write_all(text.as_bytes())?;
+        return print_unescaped(&if args.json {
+            text
         } else {
-            out.write_all(format_image_slots(&serde_json::from_str(&text)?).as_bytes())?;
-        }
-        return Ok(0);
+            format_image_slots(&serde_json::from_str(&text)?)
+        });
     };
     let file;
     let again_flag = |again: bool| again.then_some("--again");
@@ -109,8 +108,12 @@ pub async fn run_image_slots_command(
         ImageSlotsCommand::Confirm => vec!["confirm"],
         ImageSlotsCommand::Leave => vec!["leave"],
     };
-    out.write_all(run_executor(&executor_args).await?.as_bytes())?;
-    Ok(0)
+    if !args.json {
+        return print_unescaped(&run_executor(&executor_args).await?);
+    }
+    let before = run_executor(&["list"]).await.ok();
+    let text = run_executor(&executor_args).await?;
+    OutputFormat::Json.print_change(run_executor(&["list"]).await.ok() != before, &text)
 }
 
 async fn run_executor(executor_args: &[&str]) -> Result<String, CliError> {

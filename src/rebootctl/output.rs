@@ -2,6 +2,7 @@
 //! characters.
 
 use std::{
+    cell::RefCell,
     fmt::Write as _,
     io::{self, Write},
     path::Path,
@@ -10,7 +11,9 @@ use std::{
 use lockkeeper_config::system_time_zone;
 use lockkeeper_core::text::{
     ControlCharReplacement, is_terminal_control, localize_timestamps, replace_control_chars,
+    sanitize_to_one_line,
 };
+use serde_json::json;
 
 use super::error::CliError;
 
@@ -38,6 +41,49 @@ impl OutputFormat {
             Self::Json => print_json(document),
         }
     }
+
+    /// Prints what a command has done, and in JSON also whether it has `changed` anything.
+    pub(crate) fn print_change(self, changed: bool, text: &str) -> Result<u8, CliError> {
+        let message = text.trim_end();
+        self.print(&json!({"schema": 1, "changed": changed, "message": message}), |_| {
+            text.to_owned()
+        })
+    }
+}
+
+/// Adds the field `changed` to a JSON object.
+#[derive(serde::Serialize)]
+pub(crate) struct WithChanged<T> {
+    pub changed: bool,
+    #[serde(flatten)]
+    pub document: T,
+}
+
+/// Prints progress on standard error, because standard output has the result.
+#[derive(Debug, Default)]
+pub(crate) struct ProgressLines(String);
+
+impl ProgressLines {
+    /// Prints a line unless it repeats the previous one. Ignores write errors, because the terminal
+    /// may be gone.
+    pub(crate) fn print_if_changed(&mut self, text: &str) {
+        if self.0 != text {
+            let line = sanitize_to_one_line(&format_for_terminal(text));
+            let _ = writeln!(io::stderr(), "rebootctl: {line}");
+            text.clone_into(&mut self.0);
+        }
+    }
+}
+
+tokio::task_local! {
+    static CAPTURED: RefCell<String>;
+}
+
+/// Runs `command`, and returns its result and what it would have printed.
+pub(crate) async fn capture_output<T>(command: impl Future<Output = T>) -> (T, String) {
+    CAPTURED
+        .scope(RefCell::default(), async { (command.await, CAPTURED.with(RefCell::take)) })
+        .await
 }
 
 /// Prints human-readable text with local times and without control characters. Returns exit code 0.
@@ -56,7 +102,9 @@ pub fn format_for_terminal(text: &str) -> String {
 
 /// Writes `text` to standard output unchanged. Returns exit code 0.
 pub(super) fn print_unescaped(text: &str) -> Result<u8, CliError> {
-    io::stdout().write_all(text.as_bytes())?;
+    if CAPTURED.try_with(|captured| captured.borrow_mut().push_str(text)).is_err() {
+        io::stdout().write_all(text.as_bytes())?;
+    }
     Ok(0)
 }
 

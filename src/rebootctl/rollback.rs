@@ -6,10 +6,9 @@ use std::fmt::Write;
 use lockkeeper_api::rollback::{RollbackPackageChange, RollbackPreview};
 use lockkeeper_core::text::sanitize_to_one_line;
 
-use super::render::format_table;
+use super::{render::format_table, request_args::WaitArgs};
 
 /// Arguments of `rollback`.
-#[allow(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct RollbackArgs {
     /// Only show what would change.
@@ -21,9 +20,9 @@ pub struct RollbackArgs {
     /// Do not wait for a maintenance window. Still waits for a lock slot.
     #[arg(long)]
     pub now: bool,
-    /// Print JSON.
-    #[arg(long)]
-    pub json: bool,
+    /// Options for scripts.
+    #[command(flatten)]
+    pub script: WaitArgs,
 }
 
 /// Formats the preview of a rollback. Call this only if the rollback is possible.

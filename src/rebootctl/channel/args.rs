@@ -18,6 +18,9 @@ pub struct ChannelArgs {
     /// Channel directory, which contains the signing keys and the files to publish.
     #[arg(long, short = 'C', value_name = "DIR", default_value = ".", global = true)]
     pub folder: PathBuf,
+    /// Print JSON.
+    #[arg(long, global = true)]
+    pub json: bool,
     /// The `channel` subcommand to run.
     #[command(subcommand)]
     pub command: ChannelCommand,
@@ -91,11 +94,7 @@ pub enum ChannelCommand {
         channel: Option<String>,
     },
     /// List each channel's releases.
-    Show {
-        /// Print JSON.
-        #[arg(long)]
-        json: bool,
-    },
+    Show,
     /// Renew the channel's signatures before they expire. Needs only the online key.
     Refresh,
     /// Sign a new root, before the current one expires or to rotate keys. Machines that trust the

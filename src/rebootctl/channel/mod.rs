@@ -21,19 +21,38 @@ use self::{
     common::{installed_packages_as_release_set, open_channel_publisher},
 };
 use super::error::CliError;
-use crate::output::{OutputFormat, print_json, print_text};
+use crate::output::{OutputFormat, capture_output, print_json, print_text};
 
 /// `channel refresh` warns when the signatures of the releases expire within this time.
 const SIGNATURE_EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(45 * 24 * 60 * 60);
 
 /// Runs a `rebootctl channel` subcommand.
 pub async fn run_channel_command(args: ChannelArgs) -> Result<u8, CliError> {
+    let changed_dir = match &args.command {
+        _ if !args.json => return run_subcommand(args).await,
+        ChannelCommand::Set | ChannelCommand::Show => return run_subcommand(args).await,
+        ChannelCommand::Mirror { target, .. } => Some(target.clone()),
+        ChannelCommand::Publish { .. } => None,
+        _ => Some(args.folder.join("public")),
+    };
+    // Every change to a channel ends with a new timestamp.
+    let read_timestamp =
+        || changed_dir.as_ref().map(|dir| std::fs::read(dir.join("metadata/timestamp.json")).ok());
+    let before = read_timestamp();
+    let (code, text) = capture_output(Box::pin(run_subcommand(args))).await;
+    let code = code?;
+    OutputFormat::Json
+        .print_change(before.is_none() || read_timestamp() != before, &text)
+        .map(|_| code)
+}
+
+async fn run_subcommand(args: ChannelArgs) -> Result<u8, CliError> {
     let dir = args.folder.as_path();
     // Read-only commands need no directory lock: they see either the old channel or the new one.
     let is_read_only = matches!(
         args.command,
         ChannelCommand::Set
-            | ChannelCommand::Show { .. }
+            | ChannelCommand::Show
             | ChannelCommand::Verify { .. }
             | ChannelCommand::Mirror { .. }
     );
@@ -74,8 +93,8 @@ pub async fn run_channel_command(args: ChannelArgs) -> Result<u8, CliError> {
         ChannelCommand::LiftBarrier { release, channel } => {
             edit::lift_release_barrier(dir, &release, channel.as_deref(), now).await
         }
-        ChannelCommand::Show { json } => {
-            edit::show_channels(dir, OutputFormat::from_json_flag(json), now)
+        ChannelCommand::Show => {
+            edit::show_channels(dir, OutputFormat::from_json_flag(args.json), now)
         }
         ChannelCommand::Refresh => {
             let mut publisher = open_channel_publisher(dir)?;

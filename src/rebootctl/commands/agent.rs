@@ -1,5 +1,5 @@
 //! The subcommands that are a simple D-Bus call to the local agent, such as `explain`, `check`,
-//! `plan`, `apply` and `reboot`.
+//! `plan` and `accept`.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -18,7 +18,7 @@ use lockkeeper_host::clock;
 use super::connection::{self, agent_control_proxy, agent_status_proxy};
 use crate::{
     error::CliError,
-    output::{OutputFormat, print_text, print_unescaped},
+    output::{OutputFormat, WithChanged, print_text, print_unescaped},
     plans, render,
 };
 
@@ -93,35 +93,6 @@ pub async fn show_workloads(output: OutputFormat) -> Result<u8, CliError> {
     Ok(u8::from(!doc.blocking.is_empty()))
 }
 
-pub async fn request_update_installation() -> Result<u8, CliError> {
-    agent_control_proxy().await?.request_install_now().await?;
-    print_text(
-        "installation requested; `rebootctl watch` shows its progress, `rebootctl explain` shows what it is \
-            waiting for, `rebootctl cancel` cancels it\n",
-    )
-}
-
-/// When a requested reboot may start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RebootTiming {
-    InWindow,
-    Now,
-}
-
-impl RebootTiming {
-    /// Returns the timing that the `--now` flag selects.
-    pub(super) const fn from_now_flag(now: bool) -> Self {
-        if now { Self::Now } else { Self::InWindow }
-    }
-}
-
-pub(super) async fn request_reboot(start: RebootTiming) -> Result<u8, CliError> {
-    agent_control_proxy().await?.request_reboot(start == RebootTiming::Now).await?;
-    print_text(
-        "reboot requested; `rebootctl explain` shows what it is waiting for, `rebootctl cancel` cancels it\n",
-    )
-}
-
 /// Prints the notes that only the agent can give on a valid configuration: that it is not in effect
 /// yet, or that it excludes kernel updates.
 pub(crate) async fn print_agent_config_notes() -> Result<(), CliError> {
@@ -138,34 +109,23 @@ pub(crate) async fn print_agent_config_notes() -> Result<(), CliError> {
     Ok(())
 }
 
-/// Requests a reboot that installs nothing, to test which workloads survive it.
-pub(super) async fn request_rehearsal_reboot(start: RebootTiming) -> Result<u8, CliError> {
-    agent_control_proxy().await?.request_reboot_rehearsal(start == RebootTiming::Now).await?;
-    print_text(
-        "reboot rehearsal requested; `rebootctl explain` shows what it is waiting for and, after the reboot, \
-            which workloads did not come back; `rebootctl cancel` cancels it\n",
-    )
-}
-
 /// Tells the agent to accept this machine's current state after a failed update or reboot.
 pub async fn accept_failed_machine_state(
     request: AcceptFailuresRequest,
     output: OutputFormat,
 ) -> Result<u8, CliError> {
     let response = agent_control_proxy().await?.accept_failures(Json::new(&request)?).await?;
-    let doc = response.parse()?;
-    output.print(&doc, render::format_accepted_failures)
-}
-
-pub(crate) async fn cancel_reboot_or_rollback() -> Result<u8, CliError> {
-    agent_control_proxy().await?.cancel_requested_cycle().await?;
-    Ok(0)
+    let document = response.parse()?;
+    output.print(&WithChanged { changed: true, document }, |all| {
+        render::format_accepted_failures(&all.document)
+    })
 }
 
 /// Allows a failed or rolled-back update to be tried again.
 pub async fn allow_update_retry(name: &str, output: OutputFormat) -> Result<u8, CliError> {
     let lift = agent_control_proxy().await?.allow_denied_updates(name).await?.parse()?;
-    output.print(&lift, |lift| format!("allowed again: {}\n", lift.descriptions().join(", ")))
+    let text = format!("allowed again: {}\n", lift.descriptions().join(", "));
+    output.print(&WithChanged { changed: true, document: lift }, |_| text)
 }
 
 /// Shows the progress of staging and installing on this machine, until interrupted.

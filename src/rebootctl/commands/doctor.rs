@@ -41,6 +41,7 @@ use super::{
 };
 use crate::{
     args::LockSelectorArgs,
+    drains,
     error::{CliError, EXIT_DOCTOR_FOUND_PROBLEM},
     neighbours,
     output::{OutputFormat, print_json, print_text},
@@ -142,6 +143,7 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         other_updaters: neighbours,
         unrunnable_checks: unrunnable_health_checks(root, &settings),
         unrunnable_hooks: hooks::unrunnable_hooks(root, settings.as_ref().ok()),
+        half_linked_drains: drains::find_half_linked_drains(root),
         executor_dir_symlink: lockkeeper_host::layout::detect_state_dir_symlink()
             .map(|why| why.to_string()),
         volatile_root: volatile_root::find_in_memory_package_dir(

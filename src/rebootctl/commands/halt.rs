@@ -18,12 +18,13 @@ use super::{
     },
     lock::{admin_identity, build_admin_lock_change},
 };
-use crate::{args::LockSelectorArgs, error::CliError, output::print_text};
+use crate::{args::LockSelectorArgs, error::CliError, output::OutputFormat};
 
 /// Halts the group given with `--group`, or else all groups of this machine.
 pub async fn halt_lock_groups(
     reason: String,
     duration: Option<Duration>,
+    output: OutputFormat,
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
     let since = clock::wall_clock_now();
@@ -48,7 +49,7 @@ pub async fn halt_lock_groups(
         LockConnection::Store(_) => vec![lock_group_for_endpoint(&connection, &target).await?],
     };
     let op = SemaphoreAdminOp::Halt { halt: halt.clone(), for_secs };
-    let mut text = String::new();
+    let (mut text, mut changed) = (String::new(), false);
     for (group, before, after) in
         apply_op_to_each_lock_group(&connection, groups, op, reason).await?
     {
@@ -56,6 +57,14 @@ pub async fn halt_lock_groups(
             return Err(CliError::Store(format!(
                 "group {group} is not halted: the lock server does not support halts (see docs/fleet-lock.md)"
             )));
+        }
+        // Repeating a halt without a time limit renews only its date.
+        let is_same = |old: &GroupHalt| {
+            (&old.by, &old.reason, old.expires) == (&halt.by, &halt.reason, halt.expires)
+        };
+        if !before.halts().any(is_same) {
+            changed = true;
+            let _ = writeln!(text, "group {group} is now halted {}", format_halt(&halt));
         }
         for old in before.halts().filter(|old| after.halts().any(|kept| kept == *old)) {
             let _ = writeln!(text, "group {group} is already halted {}", format_halt(old));
@@ -67,12 +76,16 @@ pub async fn halt_lock_groups(
             );
         }
     }
-    print_text(&text)
+    output.print_change(changed, &text)
 }
 
 /// Lifts a halt of the group given with `--group`, or else of this machine's groups. [`halts_lifted_by_resume`]
 /// selects the halt.
-pub async fn resume_lock_groups(reason: String, target: LockSelectorArgs) -> Result<u8, CliError> {
+pub async fn resume_lock_groups(
+    reason: String,
+    output: OutputFormat,
+    target: LockSelectorArgs,
+) -> Result<u8, CliError> {
     let connection = LockConnection::from_target(&target);
     let (groups, untouched) = match (&connection, &target.group) {
         (LockConnection::Agent, Some(group)) => (vec![group.clone()], Vec::new()),
@@ -101,7 +114,10 @@ pub async fn resume_lock_groups(reason: String, target: LockSelectorArgs) -> Res
     if !remaining.is_empty() {
         text.push_str("to lift the next halt, repeat this command\n");
     }
-    print_text(&text)
+    output.print_change(
+        changed.iter().any(|(_, before, after)| before.halts().ne(after.halts())),
+        &text,
+    )
 }
 
 /// Returns the groups of this machine that `resume` changes, and the locks of its other groups. One

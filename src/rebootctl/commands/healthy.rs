@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use lockkeeper_api::agent::AgentStatusDoc;
+use lockkeeper_api::agent::{AgentStatusDoc, RequestProgressDoc};
+use lockkeeper_core::cycle::request::RequestOutcome;
 use tokio::time::{Instant, sleep};
 
-use super::connection;
+use super::{connection, request::fetch_request_progress};
 use crate::{error::CliError, output::print_text};
 
 /// Interval between polls of the agent's status.
@@ -40,12 +41,35 @@ pub(super) async fn wait_until_healthy(
 ) -> Result<u8, CliError> {
     let deadline = Instant::now() + limit;
     let waits_for_requested_reboot = boot == BootSelector::AfterRequestedReboot && !limit.is_zero();
+    let mut has_awaited_request = false;
     loop {
         let is_last_attempt = Instant::now() >= deadline;
+        let mut is_requested = false;
+        if waits_for_requested_reboot
+            && let Ok(RequestProgressDoc { request: Some(request), can_cancel, .. }) =
+                fetch_request_progress().await
+        {
+            is_requested = request.outcome.is_none();
+            // An aborted request still stands.
+            has_awaited_request |=
+                is_requested || (can_cancel && request.outcome == Some(RequestOutcome::Aborted));
+            let bad = request.outcome.filter(|outcome| *outcome > RequestOutcome::Done);
+            if let Some(outcome) =
+                bad.filter(|outcome| has_awaited_request && *outcome != RequestOutcome::Cancelled)
+            {
+                let why = format!(
+                    "the requested cycle has ended: {}; {}",
+                    outcome.describe(),
+                    request.reason
+                );
+                return Err(CliError::Failed(why).on_one_line());
+            }
+        }
         match connection::fetch_local_agent_status().await {
             Ok(status) => match health_in_phase(&status.phase) {
                 HealthImpliedByPhase::Healthy
-                    if !(waits_for_requested_reboot && status.reboot_requested) =>
+                    if !(is_requested
+                        || (waits_for_requested_reboot && status.reboot_requested)) =>
                 {
                     return print_text("healthy\n");
                 }

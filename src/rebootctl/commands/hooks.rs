@@ -1,18 +1,23 @@
-//! `rebootctl hooks`: lists the administrator's hooks for each point of an update, and reports
-//! those that cannot be run.
+//! `rebootctl hooks`: lists the administrator's hooks for each point of an update, reports those
+//! that cannot be run, and enables and disables the shipped drains.
 
-use std::path::Path;
+use std::{fmt::Write as _, path::Path};
 
 use lockkeeper_config::{
     self as config,
     settings::{HookSettings, Settings},
 };
-use lockkeeper_core::cycle::hook::HookPoint;
+use lockkeeper_core::{
+    cycle::hook::HookPoint,
+    doctor::{DoctorFinding, FindingSeverity, drains::HalfLinkedDrain, has_trouble},
+};
 use lockkeeper_systemd::scripts::{self, ScriptEntry};
 use serde::Serialize;
 
 use crate::{
+    drains::{ShippedDrain, find_half_linked_drains},
     error::CliError,
+    hooks_args::{HooksAction, HooksArgs},
     output::{OutputFormat, print_json, print_text},
     render::format_table,
 };
@@ -38,17 +43,45 @@ pub struct HookListEntry {
 struct HookListJson {
     schema: u32,
     hooks: Vec<HookListEntry>,
+    half_linked: Vec<HalfLinkedDrain>,
 }
 
-/// Lists the hooks under `root`. Returns exit code 1 if a hook cannot be run.
-pub fn list_hooks(output: OutputFormat, root: &Path) -> Result<u8, CliError> {
+pub fn run_hooks_command(args: &HooksArgs) -> Result<u8, CliError> {
+    let (output, root) = (OutputFormat::from_json_flag(args.json), args.config_root.as_path());
+    let (name, points, change, no_change) = match &args.action {
+        None => return list_hooks(output, root),
+        Some(HooksAction::Enable { name }) => {
+            (name, ShippedDrain::find(root, name)?.enable()?, "linked", "is already enabled")
+        }
+        Some(HooksAction::Disable { name }) => {
+            (name, ShippedDrain::find(root, name)?.disable()?, "unlinked", "is not enabled")
+        }
+    };
+    if points.is_empty() {
+        return output.print_change(false, &format!("{name} {no_change}\n"));
+    }
+    let points: Vec<&str> = points.into_iter().map(HookPoint::name).collect();
+    output.print_change(true, &format!("{change} {name} at {}\n", points.join(", ")))
+}
+
+/// Lists the hooks under `root`. Returns exit code 1 if a hook cannot be run, or if a shipped drain
+/// is never undone.
+fn list_hooks(output: OutputFormat, root: &Path) -> Result<u8, CliError> {
     let settings = config::load_config(root)?.settings;
     let hooks = find_hooks(root, &settings.hooks);
-    let code = u8::from(hooks.iter().any(|hook| hook.problem.is_some()));
+    let half_linked = find_half_linked_drains(root);
+    let findings: Vec<DoctorFinding> = half_linked.iter().map(HalfLinkedDrain::diagnose).collect();
+    let code = u8::from(has_trouble(&findings) || hooks.iter().any(|hook| hook.problem.is_some()));
     if output == OutputFormat::Json {
-        print_json(&HookListJson { schema: 1, hooks })?;
+        print_json(&HookListJson { schema: 1, hooks, half_linked })?;
     } else {
-        print_text(&format_hooks(&hooks))?;
+        let mut text = format_hooks(&hooks);
+        for finding in &findings {
+            let is_trouble = finding.severity == FindingSeverity::Trouble;
+            let label = if is_trouble { "TROUBLE" } else { "warning" };
+            let _ = writeln!(text, "{label}: {}; run: {}", finding.text, finding.commands.concat());
+        }
+        print_text(&text)?;
     }
     Ok(code)
 }

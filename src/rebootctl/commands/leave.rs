@@ -31,14 +31,15 @@ use lockkeeper_systemd::{Systemd, jobs::UnitJobOutcome};
 use zbus::{fdo::DBusProxy, names::BusName};
 
 use super::connection::agent_control_proxy;
-use crate::{error::CliError, output::print_text};
+use crate::error::CliError;
 
 const AGENT_UNIT: &str = "lockkeeperd.service";
 /// Time limit for the agent to stop or start.
 const AGENT_START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Removes this machine from the lock that is configured under `root`.
-pub async fn run_leave_command(root: &Path) -> Result<u8, CliError> {
+/// Removes this machine from the lock that is configured under `root`. Returns whether that has
+/// changed anything, and what to tell the administrator.
+pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliError> {
     let settings = config::load_config(root)?.settings;
     let dir = root.join("var/lib/lockkeeper");
     let used = state_file::read_state_file::<LockSelection>(
@@ -56,7 +57,7 @@ pub async fn run_leave_command(root: &Path) -> Result<u8, CliError> {
     if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock)
         && settings.report_target() == ReportTarget::None
     {
-        return print_text("this machine does not share a lock with other machines\n");
+        return Ok((false, "this machine does not share a lock with other machines\n"));
     }
     let id = node::read_own_node_id().map_err(|error| CliError::from_error(&error))?;
     // Do not stop an agent that has a cycle to finish. The phase can change until the agent has
@@ -110,16 +111,16 @@ async fn remove_node_from_lock_store(
     settings: &Settings,
     dir: &Path,
     id: &str,
-) -> Result<u8, CliError> {
+) -> Result<(bool, &'static str), CliError> {
     let Some(state) = load_agent_state_unless_busy(dir, id)? else {
-        return print_text("this machine has never used the lock\n");
+        return Ok((false, "this machine has never used the lock\n"));
     };
     let (store, groups) =
         (configured::lock_store_from_settings(settings, dir), settings.lock_groups());
     store.leave_queues(&groups, id, &state.nonce).await?;
     store.release_slots(&groups, id, &state.nonce, settings.lock.settle).await?;
     configured::report_store_from_settings(settings).unwrap_or(store).deregister_node(id).await?;
-    Ok(0)
+    Ok((true, "this machine has left the fleet; it joins again when its agent starts\n"))
 }
 
 /// Loads the agent's state, if there is one. Fails if an update or reboot is unfinished, because

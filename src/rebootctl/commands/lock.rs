@@ -71,6 +71,7 @@ pub async fn take_lock_slot(
     id: Option<String>,
     reason: String,
     expected: Option<Duration>,
+    output: OutputFormat,
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
     let (NodeLookupCandidate { id, name }, target) = match id {
@@ -88,8 +89,15 @@ pub async fn take_lock_slot(
         expected_secs: expected.map_or(0, |expected| expected.as_secs()),
         overdue: false,
     };
-    apply_admin_op_to_lock(SemaphoreAdminOp::Lock(claim), reason, &target).await?;
-    Ok(0)
+    let (id, name) = (claim.node.clone(), sanitize_to_one_line(&claim.name));
+    let (before, after) =
+        apply_admin_op_to_lock(SemaphoreAdminOp::Lock(claim), reason, &target).await?;
+    let changed = before.holders.iter().all(|holder| holder.node != id);
+    let how = if changed { "now holds" } else { "already holds" };
+    output.print_change(
+        changed,
+        &format!("{name} {how} a slot in {}\n", format_lock_group_names([&after])),
+    )
 }
 
 /// Returns the machine that `query` names, and the group to lock it in. An unknown name is used as
@@ -130,6 +138,7 @@ async fn machine_to_lock(
 pub async fn release_lock_slots(
     query: Option<String>,
     reason: String,
+    output: OutputFormat,
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
     let connection = LockConnection::from_target(&target);
@@ -167,15 +176,19 @@ pub async fn release_lock_slots(
         );
     }
     let id = sanitize_to_one_line(&id);
-    match (held.is_empty(), elsewhere.is_empty()) {
-        (false, _) => Ok(0),
-        (true, true) => print_text(&format!("{id} held no slot\n")),
-        (true, false) => print_text(&format!(
+    let text = match (held.is_empty(), elsewhere.is_empty()) {
+        (false, _) => format!(
+            "released the slot of {id} in {}\n",
+            format_lock_group_names(held.iter().copied())
+        ),
+        (true, true) => format!("{id} held no slot\n"),
+        (true, false) => format!(
             "{id} held no slot in {}; it still holds one in {} (omit --group to free it)\n",
             format_lock_group_names(&locks),
             format_lock_group_names(elsewhere)
-        )),
-    }
+        ),
+    };
+    output.print_change(!held.is_empty(), &text)
 }
 
 /// Returns the locks that `unlock` may change, and the locks of the groups that `--group` excludes.
@@ -283,10 +296,17 @@ fn format_lock_group_names<'a>(locks: impl IntoIterator<Item = &'a LockGroupDoc>
     )
 }
 
-pub async fn set_max_lock_slots(max: u32, target: LockSelectorArgs) -> Result<u8, CliError> {
+pub async fn set_max_lock_slots(
+    max: u32,
+    output: OutputFormat,
+    target: LockSelectorArgs,
+) -> Result<u8, CliError> {
     let (before, after) =
         apply_admin_op_to_lock(SemaphoreAdminOp::SetMax(max), String::new(), &target).await?;
-    print_text(&format!("Old-Max: {}\nMax: {}\n", before.max, after.max))
+    output.print_change(
+        before.max != after.max,
+        &format!("Old-Max: {}\nMax: {}\n", before.max, after.max),
+    )
 }
 
 pub async fn show_lock_queue(

@@ -25,6 +25,7 @@ use crate::{
 struct LockMigrationOutput<'a> {
     schema: u32,
     dry_run: bool,
+    changed: bool,
     #[serde(flatten)]
     plan: &'a LockImportPlan,
 }
@@ -61,7 +62,12 @@ async fn import_foreign_lock(
         migrate::apply_lock_migration(&store, &mut plan, &lock::admin_identity()?).await?;
     }
     if args.json {
-        print_json(&LockMigrationOutput { schema: 1, dry_run: args.dry_run, plan: &plan })?;
+        print_json(&LockMigrationOutput {
+            schema: 1,
+            dry_run: args.dry_run,
+            changed: !args.dry_run && plan.has_changes(),
+            plan: &plan,
+        })?;
     } else {
         print_text(&plan.to_string())?;
     }

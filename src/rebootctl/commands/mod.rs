@@ -3,7 +3,7 @@
 mod agent;
 mod audit;
 mod balancer;
-mod connection;
+pub(crate) mod connection;
 mod doctor;
 mod fleet;
 mod halt;
@@ -12,6 +12,8 @@ mod hooks;
 mod leave;
 mod lock;
 mod migrate;
+mod order;
+mod request;
 mod rollback;
 mod run_locked;
 mod stale;
@@ -22,14 +24,16 @@ use std::{io, path::Path};
 use lockkeeper_api::agent::AcceptFailuresRequest;
 use lockkeeper_host::clock;
 
-use self::{agent::RebootTiming, healthy::BootSelector};
+use self::healthy::BootSelector;
 use super::{
     args::{Args, CliCommand},
     channel, config,
     error::CliError,
     image_slots,
     output::OutputFormat,
-    probe, windows,
+    probe,
+    request_args::{RebootArgs, WaitArgs},
+    setup, windows,
 };
 
 /// Runs the subcommand in `args`, and returns its exit code.
@@ -61,21 +65,21 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::Workloads { json } => {
             agent::show_workloads(OutputFormat::from_json_flag(json)).await
         }
-        CliCommand::Hooks { json, config_root } => {
-            hooks::list_hooks(OutputFormat::from_json_flag(json), &config_root)
-        }
+        CliCommand::Hooks(args) => hooks::run_hooks_command(&args),
         CliCommand::Probe { name, config_root } => {
             Ok(probe::run_probe_command(&config_root, &name).await)
         }
-        CliCommand::Apply => agent::request_update_installation().await,
+        CliCommand::Apply(args) if args.fleet || args.withdraw || args.group.is_some() => {
+            order::order_urgent_fix(args).await
+        }
+        CliCommand::Apply(args) => request::request_installation(&args.packages, args.script).await,
+        CliCommand::Wait { timeout, json } => request::wait_for_request(timeout, json).await,
         CliCommand::Rollback(args) => rollback::run_rollback_command(args).await,
-        CliCommand::Reboot { now } => agent::request_reboot(RebootTiming::from_now_flag(now)).await,
+        CliCommand::Reboot(args) => request::request_reboot(args).await,
         CliCommand::Allow { name, json } => {
             agent::allow_update_retry(&name, OutputFormat::from_json_flag(json)).await
         }
-        CliCommand::Rehearse { now } => {
-            agent::request_rehearsal_reboot(RebootTiming::from_now_flag(now)).await
-        }
+        CliCommand::Rehearse(args) => request::request_rehearsal(args).await,
         CliCommand::Accept { names, reason, allow, json } => {
             agent::accept_failed_machine_state(
                 AcceptFailuresRequest { names, why: reason, allow },
@@ -86,19 +90,32 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::Run { reason, timeout, command } => {
             run_locked::run_command_under_lock(&command, reason, timeout).await
         }
-        CliCommand::Cancel => agent::cancel_reboot_or_rollback().await,
-        CliCommand::SendNeedReboot => agent::request_reboot(RebootTiming::InWindow).await,
-        CliCommand::Lock { id, reason, expected, target } => {
-            lock::take_lock_slot(id, reason, expected, target).await
+        CliCommand::Cancel { json } => {
+            request::cancel_request(OutputFormat::from_json_flag(json)).await
         }
-        CliCommand::Unlock { id, reason, target } => {
-            lock::release_lock_slots(id, reason, target).await
+        CliCommand::SendNeedReboot { json } => {
+            request::request_reboot(RebootArgs {
+                now: false,
+                script: WaitArgs { json, ..WaitArgs::default() },
+            })
+            .await
         }
-        CliCommand::SetMax { max, target } => lock::set_max_lock_slots(max, target).await,
-        CliCommand::Halt { reason, lasts, target } => {
-            halt::halt_lock_groups(reason, lasts, target).await
+        CliCommand::Lock { id, reason, expected, json, target } => {
+            lock::take_lock_slot(id, reason, expected, OutputFormat::from_json_flag(json), target)
+                .await
         }
-        CliCommand::Resume { reason, target } => halt::resume_lock_groups(reason, target).await,
+        CliCommand::Unlock { id, reason, json, target } => {
+            lock::release_lock_slots(id, reason, OutputFormat::from_json_flag(json), target).await
+        }
+        CliCommand::SetMax { max, json, target } => {
+            lock::set_max_lock_slots(max, OutputFormat::from_json_flag(json), target).await
+        }
+        CliCommand::Halt { reason, lasts, json, target } => {
+            halt::halt_lock_groups(reason, lasts, OutputFormat::from_json_flag(json), target).await
+        }
+        CliCommand::Resume { reason, json, target } => {
+            halt::resume_lock_groups(reason, OutputFormat::from_json_flag(json), target).await
+        }
         CliCommand::Queue { json, target } => {
             lock::show_lock_queue(OutputFormat::from_json_flag(json), target).await
         }
@@ -115,7 +132,10 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         }
         CliCommand::Metrics => fleet::print_metrics().await,
         CliCommand::Notify { .. } => fleet::send_test_notification().await,
-        CliCommand::Leave => leave::run_leave_command(Path::new("/")).await,
+        CliCommand::Leave { json } => {
+            let (changed, text) = leave::run_leave_command(Path::new("/")).await?;
+            OutputFormat::from_json_flag(json).print_change(changed, text)
+        }
         CliCommand::Doctor { json, config_root, apt_config, target } => {
             doctor::run_doctor_command(
                 OutputFormat::from_json_flag(json),
@@ -125,11 +145,11 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
             )
             .await
         }
-        CliCommand::Slots(args) => {
-            image_slots::run_image_slots_command(&args, &mut io::stdout()).await
-        }
+        CliCommand::Slots(args) => image_slots::run_image_slots_command(&args).await,
         CliCommand::Channel(args) => channel::run_channel_command(args).await,
         CliCommand::Balancer(args) => balancer::run_balancer_command(&args).await,
+        CliCommand::Init(args) => Box::pin(setup::run_init_command(args)).await,
+        CliCommand::Join(args) => Box::pin(setup::run_join_command(args)).await,
         CliCommand::Migrate { from } => migrate::run_migrate_command(&from).await,
         CliCommand::Windows(args) => {
             // A node's position in the spread depends on the release, so show the earliest

@@ -3,46 +3,57 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
-use super::connection::agent_control_proxy;
+use lockkeeper_api::rollback::RollbackPreview;
+
+use super::{
+    connection::agent_control_proxy,
+    request::{RequestReport, report_request},
+};
 use crate::{
     error::CliError,
-    output::{print_json, print_text},
+    output::{WithChanged, print_json, print_text},
     rollback::{RollbackArgs, format_rollback_preview},
 };
 
 pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
-    let control = agent_control_proxy().await?;
-    let preview = control.preview_rollback().await?.parse()?;
-    if args.json {
-        print_json(&preview)?;
-    }
+    let preview = agent_control_proxy().await?.preview_rollback().await?.parse()?;
+    let requested = request_rollback(args, &preview).await;
+    match &requested {
+        Ok(Some(report)) => return report.print(args.script, serde_json::to_value(&preview)?),
+        _ if args.script.json => print_json(&WithChanged { changed: false, document: &preview })?,
+        _ => 0,
+    };
+    requested.map(|_| 0)
+}
+
+/// Returns `None` for a dry run.
+async fn request_rollback(
+    args: RollbackArgs,
+    preview: &RollbackPreview,
+) -> Result<Option<RequestReport>, CliError> {
     let (Some(plan), None) = (&preview.plan, &preview.refused) else {
-        let why = preview.refused.unwrap_or_default();
+        let why = preview.refused.as_deref().unwrap_or_default();
         return Err(CliError::Failed(format!("cannot roll back: {why}")));
     };
-    if !args.json {
-        print_text(&format_rollback_preview(&preview))?;
+    if !args.script.json {
+        print_text(&format_rollback_preview(preview))?;
     }
     if args.dry_run {
-        return Ok(0);
+        return Ok(None);
     }
     if !args.yes {
         ask_to_confirm_rollback(args)?;
     }
-    control.request_rollback(plan.as_str(), args.now).await?;
-    if args.json {
-        return Ok(0);
-    }
+    agent_control_proxy().await?.request_rollback(plan.as_str(), args.now).await?;
     let when =
         if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
-    print_text(&format!(
-        "the rollback is requested, and queues for a slot {when}\n`rebootctl explain` shows what it is waiting \
-            for, `rebootctl cancel` cancels it\n"
-    ))
+    report_request(args.script, &format!("the rollback is requested, and queues for a slot {when}"))
+        .await
+        .map(Some)
 }
 
 fn ask_to_confirm_rollback(args: RollbackArgs) -> Result<(), CliError> {
-    if args.json || !io::stdin().is_terminal() {
+    if args.script.json || !io::stdin().is_terminal() {
         return Err(CliError::Failed("nothing was changed: add --yes to roll back".to_owned()));
     }
     write!(io::stderr(), "Roll back this update? [y/N] ")?;

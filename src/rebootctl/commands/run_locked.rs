@@ -1,21 +1,15 @@
 //! `rebootctl run`: runs an administrator's command while this machine holds a lock slot and is
 //! drained.
 
-use std::{
-    ffi::OsString,
-    io::{self, Write as _},
-    time::Duration,
-};
+use std::{ffi::OsString, io, time::Duration};
 
 use lockkeeper_api::agent::{CommandTurnDoc, ControlProxy};
-use lockkeeper_core::{
-    cycle::command::RunCommandProgress, error::format_error_chain, text::sanitize_to_one_line,
-};
+use lockkeeper_core::{cycle::command::RunCommandProgress, error::format_error_chain};
 use lockkeeper_host::foreground::{self, TerminationSignals};
 use lockkeeper_systemd::{Systemd, login::read_scheduled_shutdown_file};
 use tokio::time::{sleep, timeout};
 
-use crate::{error::CliError, output::format_for_terminal};
+use crate::{error::CliError, output::ProgressLines};
 
 /// Interval between polls of the agent.
 const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,7 +31,7 @@ pub async fn run_command_under_lock(
     let mut session = LockedCommandSession {
         control: ControlProxy::new(&bus).await?,
         bus: &bus,
-        last_message: String::new(),
+        progress: ProgressLines::default(),
     };
     // Arguments may hold secrets, and the whole fleet sees the reason.
     session
@@ -60,7 +54,9 @@ pub async fn run_command_under_lock(
     let code = foreground::run_foreground_program(program, args, &mut signals)
         .await
         .unwrap_or_else(|error| {
-            session.print_status_if_changed(&format!("cannot run {}: {error}", program.display()));
+            session
+                .progress
+                .print_if_changed(&format!("cannot run {}: {error}", program.display()));
             if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }
         });
 
@@ -74,7 +70,7 @@ pub async fn run_command_under_lock(
     };
     match finished {
         Err(error) if code == 0 => return Err(error),
-        Err(error) => session.print_status_if_changed(&error.to_string()),
+        Err(error) => session.progress.print_if_changed(&error.to_string()),
         Ok(()) => {}
     }
     Ok(code)
@@ -85,7 +81,7 @@ pub async fn run_command_under_lock(
 struct LockedCommandSession<'a> {
     bus: &'a zbus::Connection,
     control: ControlProxy<'a>,
-    last_message: String,
+    progress: ProgressLines,
 }
 
 impl LockedCommandSession<'_> {
@@ -125,7 +121,7 @@ impl LockedCommandSession<'_> {
                 .with_note("it keeps the slot until it has rebooted, or until `rebootctl cancel`")
             })?;
         if going_down {
-            self.print_status_if_changed(
+            self.progress.print_if_changed(
                 "the machine is going down, and keeps the slot until it is back and healthy",
             );
             return Ok(());
@@ -143,7 +139,7 @@ impl LockedCommandSession<'_> {
             }
             doc = self.query_turn(false).await?;
         }
-        self.print_status_if_changed("the machine is back in service");
+        self.progress.print_if_changed("the machine is back in service");
         Ok(())
     }
 
@@ -167,19 +163,8 @@ impl LockedCommandSession<'_> {
     }
 
     async fn print_status_and_sleep(&mut self, why: &str) {
-        self.print_status_if_changed(why);
+        self.progress.print_if_changed(why);
         sleep(AGENT_POLL_INTERVAL).await;
-    }
-
-    /// Prints a status line unless it repeats the previous one. Uses standard error, because
-    /// standard output belongs to the command, and ignores write errors, because the terminal may
-    /// be gone.
-    fn print_status_if_changed(&mut self, text: &str) {
-        if self.last_message != text {
-            let line = sanitize_to_one_line(&format_for_terminal(text));
-            let _ = writeln!(io::stderr(), "rebootctl: {line}");
-            text.clone_into(&mut self.last_message);
-        }
     }
 }
 

@@ -31,10 +31,12 @@ use crate::{
 const MIGRATED_CONFIG_FILE_NAME: &str = "20-unattended-upgrades.toml";
 
 /// The result of the migration. `--json` prints it, and the text output is formatted from it.
+#[allow(clippy::struct_excessive_bools, reason = "each is a field of the JSON document")]
 #[derive(Debug, Serialize)]
 struct UnattendedMigrationOutput {
     schema: u32,
     dry_run: bool,
+    changed: bool,
     /// The drop-in that is written, or would be in a dry run. `None` if nothing can be written.
     drop_in: Option<MigratedConfigFile>,
     /// The options of unattended-upgrades that were not migrated.
@@ -78,6 +80,7 @@ fn empty_migration_output(args: &UnattendedMigrationArgs) -> UnattendedMigration
     UnattendedMigrationOutput {
         schema: 1,
         dry_run: args.dry_run,
+        changed: false,
         drop_in: None,
         left: Vec::new(),
         switched_over: None,
@@ -107,6 +110,7 @@ async fn migrate_apt_options(
         let file = root.join("etc/lockkeeper/conf.d").join(MIGRATED_CONFIG_FILE_NAME);
         if !is_migrated_config_current(&file, &toml)? && !args.dry_run {
             write_migrated_config(&file, &toml)?;
+            document.changed = true;
         }
         document.drop_in = Some(MigratedConfigFile { file, toml });
     }
@@ -176,12 +180,14 @@ async fn disable_unattended_if_replaced(
             Some(args.config_root.join(unattended::DISABLE_UNATTENDED_UPGRADES_FILE));
         return;
     } else {
+        let was_disabled = unattended::has_disabled_unattended_upgrades(&args.config_root);
         match unattended::disable_unattended_upgrades(&args.config_root, args.apt_config.as_deref())
             .await
         {
             Ok(file) => {
                 document.switched_over = Some(file);
                 document.still_on = false;
+                document.changed |= !was_disabled;
                 return;
             }
             Err(error) => format_error_chain(&error),

@@ -22,7 +22,7 @@ use lockkeeper_systemd::unit_files::can_unit_get_started;
 pub const DISABLE_UNATTENDED_UPGRADES_FILE: &str = "etc/apt/apt.conf.d/99lockkeeper";
 
 const DISABLE_UNATTENDED_UPGRADES_TEXT: &str = "\
-// Made by `rebootctl migrate unattended-upgrades --switch-over`: lockkeeper updates this machine.
+// Made by rebootctl: lockkeeper updates this machine.
 // Remove this file to enable unattended-upgrades again.
 APT::Periodic::Unattended-Upgrade \"0\";
 Unattended-Upgrade::InstallOnShutdown \"false\";

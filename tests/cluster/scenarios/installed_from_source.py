@@ -21,7 +21,7 @@ from lab.wait import until
 
 PACKAGES = Lab.SET | {"lab-slow": Kind.SLOW}
 PROGRAMS = ["lockkeeperd", "lockkeeper-executor", "lockkeeper-hub", "rebootctl"]
-SOURCES = ["Cargo.toml", "Cargo.lock", "src", "benches"]
+SOURCES = ["Cargo.toml", "Cargo.lock", "src", "benches", "debian", "scripts/install", "units"]
 CHECKOUT = "/usr/src/lockkeeper"
 MOTD = "/etc/update-motd.d/95-lockkeeper"
 # The probe shows that the executor finds rebootctl.
@@ -88,7 +88,10 @@ def match_cache(clone: Path) -> list[str]:
     changed = command("git", "status", "--porcelain", "--", *SOURCES, cwd=REPOSITORY).stdout
     assert not changed, f"the cache would mix two versions: commit these files, or unset CARGO_TARGET_DIR\n{changed}"
     for name in command("git", "ls-files", *SOURCES, cwd=clone).stdout.splitlines():
-        shutil.copystat(REPOSITORY / name, clone / name)
+        shutil.copystat(REPOSITORY / name, clone / name, follow_symlinks=False)
+    # rebootctl's build script also watches these directories.
+    for directory in filter(Path.is_dir, (clone / "units").rglob("*")):
+        shutil.copystat(REPOSITORY / directory.relative_to(clone), directory)
     flags = command("debian/rules", "--no-print-directory", "flags", f"PROFILE={profile()}", cwd=REPOSITORY).stdout.splitlines()
     return [flag.replace("FLAGS=", "_FLAGS=", 1) for flag in flags]
 

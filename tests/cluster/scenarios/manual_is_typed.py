@@ -1,5 +1,6 @@
 """The pages of the manual, typed as they stand on one machine, do what they say."""
 
+import hmac
 import json
 
 from lab import manual
@@ -58,17 +59,43 @@ def holders(node: Node) -> list[str]:
 
 def fleet_lock(node: Node) -> None:
     page = Page(node, "docs/fleet-lock.md", {'"ID"': '"gone"', '"GROUP"': '"default"'})
-    page.type("apt install")
-    request = json.dumps({"client_params": {"id": "gone", "group": "default"}})
-    node.run("curl", "-fH", "fleet-lock-protocol: true", "-d", request, "http://127.0.0.1:3333/v1/pre-reboot")
-    assert holders(node) == ["gone"]
-    node.write("/etc/lockkeeper-hub/token", "a-token-of-the-lab\n")
-    node.write("/etc/lockkeeper-hub/hub.toml", '[auth]\ntoken_file = "/etc/lockkeeper-hub/token"\n')
-    check = node.run("sh", "-c", "chmod 640 /etc/lockkeeper-hub/token; /usr/libexec/lockkeeper/lockkeeper-hub --check-config", check=False)
-    assert check.returncode == 1 and "user lockkeeper-hub may not read" in check.stderr, check
-    node.script("cd /etc/lockkeeper-hub; chmod 640 token; chgrp lockkeeper-hub token; systemctl restart lockkeeper-hub")
+    folder = "/etc/lockkeeper-hub"
+
+    def init(*options: str) -> dict:
+        return json.loads(node.run("lockkeeper-hub", "init", "--json", *options).stdout)
+
+    def post(path: str, token: str) -> str:
+        """The response's body, followed by its status."""
+        request = json.dumps({"client_params": {"id": "gone", "group": "default"}})
+        headers = ["-H", "fleet-lock-protocol: true", "-H", f"Authorization: Bearer {token}"]
+        url = f"https://localhost:3333/v1/{path}"
+        return node.run("curl", "-sw", "%{http_code}", "--cacert", f"{folder}/tls.crt", *headers, "-d", request, url).stdout
+
+    def machine_token(join: str) -> str:
+        return "gone." + hmac.new(join.split("/", 4)[4].encode(), b"gone", "sha256").hexdigest()
+
+    said, first = page.type("apt install"), init()
+    assert f"rebootctl join {first['join']}\n" in said and first["viewer_token"] in said and not first["changed"], (said, first)
+    old = machine_token(first["join"])
+    assert post("pre-reboot", old) == "200" and '"gone"' in post("group", old)
     page.type("curl")
-    assert holders(node) == []
+    assert '"gone"' not in post("group", old)
+
+    page.type("head -c")
+    new = machine_token(init()["join"])
+    assert old != new and post("group", old).endswith("200") and post("group", new).endswith("200")
+    page.type("sed -i")
+    until("the old token is revoked", lambda: post("group", old).endswith("401"))
+    page.type("rm ")
+    assert first["join"].split("/")[3] not in init()["join"] and post("group", new).endswith("200")
+
+    node.run("systemd-run", "--quiet", "--wait", "--unit=hub-init", "/usr/sbin/lockkeeper-hub", "init", "--admin")
+    until("its output is in the journal", lambda: "Secrets are not written" in node.run("journalctl", "-t", "lockkeeper-hub").stdout)
+    journal = node.run("journalctl", "-t", "lockkeeper-hub").stdout
+    assert "lockkeeper://" not in journal and first["viewer_token"] not in journal
+    check = node.run("sh", "-c", f"chgrp root {folder}/join-tokens; lockkeeper-hub --check-config", check=False)
+    assert check.returncode == 1 and "user lockkeeper-hub may not read" in check.stderr, check
+    node.run("chgrp", "lockkeeper-hub", f"{folder}/join-tokens")
     node.run("systemctl", "stop", "lockkeeper-hub")
 
 
@@ -95,7 +122,7 @@ def etcd(node: Node) -> None:
         return not status["config_problem"] and not status["locks"][0]["error"]
 
     node.write("/etc/hosts", f"127.0.0.1 localhost {node.name}\n{node.address} etcd-1.example.com\n")
-    others = ', "https://etcd-2.example.com:2379", "https://etcd-3.example.com:2379"'
+    others = ",https://etcd-2.example.com:2379,https://etcd-3.example.com:2379"
     page = Page(node, "docs/etcd.md", {others: "", "unlock ID": f"unlock {node.id}"})
     for section in ("Certificates", "TLS, with the CA only", "Mutual TLS", "Users"):
         page.follow(section)

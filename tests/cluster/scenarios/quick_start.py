@@ -2,7 +2,7 @@
 has a machine that updates itself in less than five minutes: it installs a new kernel in its window, with a reboot.
 A newer version that is added to the archive reaches the machine, too.
 
-The window of the document begins at 02:00 by the machine's clock, so the machine is in a place where it is two
+The default window begins at 03:00 by the machine's clock, so the machine is in a place where it is three
 o'clock in the morning.
 """
 
@@ -43,7 +43,7 @@ def scenario(lab: Lab) -> None:
 
         manual.Page(node, "docs/archive.md", own).follow("Updating from it")
         # Only to be staged: self_upgrade installs one.
-        node.write("/etc/lockkeeper/lockkeeper.toml", 'strategy = "off"\n')
+        node.write("/etc/lockkeeper/conf.d/50-off.toml", 'strategy = "off"\n')
         node.run("systemctl", "reload", "lockkeeperd")
         assert archive.add("99", "libc6 (>= 2.35)").returncode == 0
         ubuntu.kernel(52)
@@ -84,10 +84,10 @@ def first_update(lab: Lab, node: Node, own: dict[str, str]) -> None:
 
 
 def at_night(node: Node) -> None:
-    """Puts a machine that has not booted yet where it is past two o'clock in the morning."""
+    """Puts a machine that has not booted yet where it is past three o'clock in the morning."""
     hour = datetime.now(timezone.utc).hour
     # In these names the sign is the other way round: Etc/GMT-2 is two hours ahead.
-    ahead = (2 - hour + 12) % 24 - 12
+    ahead = (3 - hour + 12) % 24 - 12
     zone = node.path("/etc/localtime")
     zone.unlink(missing_ok=True)
     zone.symlink_to(f"/usr/share/zoneinfo/Etc/GMT{-ahead:+d}")

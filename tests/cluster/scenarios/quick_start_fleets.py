@@ -1,10 +1,10 @@
-"""The quick start, followed to the letter on fresh Debian 13: three machines with etcd on them, and two with
-lockkeeper-hub in its place, update themselves one at a time.
+"""The quick start, followed to the letter on fresh Debian 13: with two commands on each, three machines become a fleet
+with TLS, tokens and a page, and update themselves one at a time. Then they move their lock to an etcd on themselves.
 
 Only the times are not the document's: a drop-in makes them short, and takes packages from the lab's archive.
 """
 
-import shutil
+import re
 
 from lab import manual, workloads
 from lab.fleet import Lab, each, on
@@ -37,12 +37,15 @@ origins = "all"
 @manual.types_its_pages
 def scenario(lab: Lab) -> None:
     lab.offer("1.0", PACKAGES)
-    with_etcd(lab, fresh(lab, ["web-1", "web-2", "web-3"]))
-    without_etcd(lab, fresh(lab, ["shop-1", "shop-2"]))
+    nodes = fresh(lab, ["web-1", "web-2", "web-3"])
+    with_hub(lab, nodes)
+    with_etcd(lab, nodes)
+    said = manual.Page(nodes[0], DOCUMENT).follow("One machine")
+    assert "Nothing had to be changed" in said and nodes[0].status()["strategy"] == "etcd-lock", f"init keeps a fleet's strategy: {said}"
 
 
 def fresh(lab: Lab, names: list[str]) -> list[Node]:
-    """Machines with the package, that know each other by the document's names."""
+    """Machines without the package, that know each other by the document's names."""
     nodes = [lab.node(name, SUITE, fresh=True) for name in names]
     hosts = "".join(f"{node.address} web-{number}.example.com\n" for number, node in enumerate(nodes, 1))
     for node in nodes:
@@ -54,33 +57,36 @@ def fresh(lab: Lab, names: list[str]) -> list[Node]:
         manual.give(node, lab.deb)
         node.write("/etc/lockkeeper/conf.d/50-quick.toml", QUICK)
     each(nodes, lambda node: node.script(f"apt-get -q update && apt-get -qy install {' '.join(PACKAGES)}"))
-    each(nodes, lambda node: manual.Page(node, DOCUMENT).follow(""))
     return nodes
 
 
+def with_hub(lab: Lab, nodes: list[Node]) -> None:
+    on_first, on_others, look = manual.section(DOCUMENT, "A fleet")
+    [said] = manual.follow(nodes[0], [on_first])
+    found = re.search(r"Page: (https://\S+)\nPassword.*: (\S+)\n(?s:.*)rebootctl join (\S+)", said)
+    assert found, said
+    page, password, string = found.groups()
+    each(nodes[1:], lambda node: manual.follow(node, [on_others], {"lockkeeper://…": string}))
+
+    def page_has_all() -> bool:
+        text = nodes[1].enter("curl", "-ks", "-u", f"viewer:{password}", page, check=False).stdout
+        return all(node.name in text for node in nodes)
+
+    until("the page shows all three", page_has_all, 60, 1)
+    [said] = manual.follow(nodes[2], [look])
+    lab.say(f"three machines with the hub:\n{said.strip()}")
+    one_at_a_time(lab, nodes, "1.1")
+
+
 def with_etcd(lab: Lab, nodes: list[Node]) -> None:
-    manual.Page(nodes[0], DOCUMENT).follow("One machine")
-    assert nodes[0].status()["strategy"] == "reboot"
-    *on_each, look = manual.section(DOCUMENT, "Three machines with etcd")
-    each(nodes, lambda node: manual.follow(node, on_each))
+    install, join, look = manual.section(DOCUMENT, "Three machines with etcd")
+    each(nodes, lambda node: manual.follow(node, [install]))
+    until("all members run", lambda: all(node.enter("systemctl", "is-active", "etcd", check=False).returncode == 0 for node in nodes), 60)
+    each(nodes, lambda node: manual.follow(node, [join]))
+    assert all(node.status()["strategy"] == "etcd-lock" for node in nodes)
     until("each hears of the others", lambda: nodes[0].rebootctl("nodes", check=False).stdout.count("in-service") == 3, 60)
     [said] = manual.follow(nodes[0], [look])
     lab.say(f"three machines with etcd:\n{said.strip()}")
-    one_at_a_time(lab, nodes, "1.1")
-    each(nodes, Node.stop)
-
-
-def without_etcd(lab: Lab, nodes: list[Node]) -> None:
-    steps = manual.section(DOCUMENT, "Two machines without etcd")
-    both = next(at for at, step in enumerate(steps) if step.file == "/etc/lockkeeper/lockkeeper.toml")
-    first, second = nodes
-    manual.follow(first, steps[:both])
-    token = "/etc/lockkeeper/hub-token"
-    shutil.copy2(first.path(token), second.path(token))
-    second.script(f"chgrp lockkeeper {token}")
-    said = each(nodes, lambda node: manual.follow(node, steps[both:]))
-    lab.say(f"two machines without etcd:\n{said[0][-1].strip()}")
-    one_at_a_time(lab, nodes, "1.2")
 
 
 def one_at_a_time(lab: Lab, nodes: list[Node], version: str) -> None:

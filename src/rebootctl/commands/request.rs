@@ -1,0 +1,184 @@
+//! The subcommands that request a cycle on this machine, or cancel it, and the wait for its outcome.
+
+use std::time::Duration;
+
+use lockkeeper_api::agent::RequestProgressDoc;
+use lockkeeper_core::cycle::request::{RequestOutcome, RequestStatus};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::connection::{agent_control_proxy, agent_status_proxy};
+use crate::{
+    error::{CliError, EXIT_OUT_OF_SERVICE, EXIT_ROLLED_BACK, EXIT_TIMED_OUT},
+    output::{OutputFormat, ProgressLines, print_json, print_text},
+    request_args::{RebootArgs, WaitArgs},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the agent may be unreachable, as after a reboot or its own upgrade.
+const AGENT_START_TIMEOUT: Duration = Duration::from_secs(120);
+const WHAT_NEXT: &str =
+    "`rebootctl explain` shows what it is waiting for, `rebootctl cancel` cancels it";
+
+/// How far a request had got when the command ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RequestStage {
+    Requested,
+    TimedOut,
+    Ended(RequestOutcome),
+}
+
+#[derive(Debug)]
+pub(super) struct RequestReport {
+    pub stage: RequestStage,
+    pub message: String,
+}
+
+impl RequestReport {
+    fn requested(what: &str) -> Self {
+        Self { stage: RequestStage::Requested, message: format!("{what}; {WHAT_NEXT}") }
+    }
+
+    fn ended(outcome: RequestOutcome, reason: &str) -> Self {
+        let colon = if reason.is_empty() { "" } else { ": " };
+        Self {
+            stage: RequestStage::Ended(outcome),
+            message: format!("{}{colon}{reason}", outcome.describe()),
+        }
+    }
+
+    /// Prints the report, in JSON with the fields of `more`, and returns the exit code.
+    pub(super) fn print(&self, script: WaitArgs, mut more: Value) -> Result<u8, CliError> {
+        use RequestOutcome as Outcome;
+        let (name, changed, code) = match self.stage {
+            RequestStage::Requested => (json!("requested"), true, 0),
+            RequestStage::TimedOut => (json!("timed-out"), true, EXIT_TIMED_OUT),
+            RequestStage::Ended(outcome) => {
+                let code = match outcome {
+                    Outcome::Done | Outcome::NothingToDo => 0,
+                    Outcome::RolledBack => EXIT_ROLLED_BACK,
+                    Outcome::Failed => EXIT_OUT_OF_SERVICE,
+                    _ => 1,
+                };
+                (json!(outcome), outcome == Outcome::Done || outcome.is_failure(), code)
+            }
+        };
+        if script.json {
+            for (key, value) in [
+                ("schema", json!(1)),
+                ("changed", json!(changed)),
+                ("outcome", name),
+                ("message", json!(self.message)),
+            ] {
+                if more[key].is_null() {
+                    more[key] = value;
+                }
+            }
+            print_json(&more)?;
+        } else {
+            print_text(&format!(
+                "{}\n",
+                lockkeeper_core::text::sanitize_to_one_line(&self.message)
+            ))?;
+        }
+        Ok(code)
+    }
+}
+
+pub(super) async fn fetch_request_progress() -> Result<RequestProgressDoc, CliError> {
+    Ok(agent_status_proxy().await?.request_progress().await?.parse()?)
+}
+
+/// Follows the latest request to its end if `script` says so, or else until it waits for its cycle.
+async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, CliError> {
+    let (began, mut lines) = (Instant::now(), ProgressLines::default());
+    let mut last_answer = began;
+    loop {
+        let has_timed_out = script.timeout.is_some_and(|limit| began.elapsed() >= limit);
+        match fetch_request_progress().await {
+            Ok(RequestProgressDoc { request: None, .. }) => {
+                return Ok(RequestReport::ended(
+                    RequestOutcome::NothingToDo,
+                    "no cycle has been requested",
+                ));
+            }
+            Ok(RequestProgressDoc {
+                request: Some(RequestStatus { outcome: Some(outcome), reason, .. }),
+                ..
+            }) => {
+                return Ok(RequestReport::ended(outcome, &reason));
+            }
+            Ok(doc) if !script.waits() && !doc.is_preparing => {
+                return Ok(RequestReport::requested(what));
+            }
+            Ok(doc) if has_timed_out => {
+                let message = format!("timed out, but the request stands: {}", doc.verdict.text);
+                return Ok(RequestReport { stage: RequestStage::TimedOut, message });
+            }
+            Ok(doc) => {
+                last_answer = Instant::now();
+                lines.print_if_changed(&doc.verdict.text);
+            }
+            Err(error @ CliError::Agent(_))
+                if !has_timed_out && last_answer.elapsed() < AGENT_START_TIMEOUT =>
+            {
+                lines.print_if_changed(&error.to_string());
+            }
+            Err(error) => return Err(error),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reports on a request that the agent has just accepted, after waiting if `script` says so.
+pub(super) async fn report_request(
+    script: WaitArgs,
+    what: &str,
+) -> Result<RequestReport, CliError> {
+    if script.waits() {
+        follow_request(script, what).await
+    } else {
+        Ok(RequestReport::requested(what))
+    }
+}
+
+pub(super) async fn request_installation(
+    packages: &[String],
+    script: WaitArgs,
+) -> Result<u8, CliError> {
+    let (control, what) = (agent_control_proxy().await?, "installation requested");
+    if packages.is_empty() && !script.waits() && !script.json {
+        control.request_install_now().await?;
+        return RequestReport::requested(what).print(script, json!({}));
+    }
+    control.request_install_after_check(packages.iter().map(String::as_str).collect()).await?;
+    follow_request(script, what).await?.print(script, json!({}))
+}
+
+pub(super) async fn request_reboot(args: RebootArgs) -> Result<u8, CliError> {
+    agent_control_proxy().await?.request_reboot(args.now).await?;
+    report_request(args.script, "reboot requested").await?.print(args.script, json!({}))
+}
+
+pub(super) async fn request_rehearsal(args: RebootArgs) -> Result<u8, CliError> {
+    agent_control_proxy().await?.request_reboot_rehearsal(args.now).await?;
+    report_request(args.script, "reboot rehearsal requested").await?.print(args.script, json!({}))
+}
+
+pub(super) async fn wait_for_request(
+    timeout: Option<Duration>,
+    json: bool,
+) -> Result<u8, CliError> {
+    let script = WaitArgs { wait: true, timeout, json };
+    follow_request(script, "").await?.print(script, json!({}))
+}
+
+pub(super) async fn cancel_request(output: OutputFormat) -> Result<u8, CliError> {
+    // An agent from before an upgrade cannot tell.
+    let changed = fetch_request_progress().await.ok().is_none_or(|doc| doc.can_cancel);
+    agent_control_proxy().await?.cancel_requested_cycle().await?;
+    output.print_change(
+        changed,
+        if changed { "cancelled\n" } else { "there was nothing to cancel\n" },
+    )
+}

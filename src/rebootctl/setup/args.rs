@@ -1,0 +1,81 @@
+//! The arguments of `rebootctl init` and `rebootctl join`.
+
+use std::path::PathBuf;
+
+use clap::ArgGroup;
+
+use super::window::WindowChoice;
+use crate::etcd_args::EtcdCredentials;
+
+/// clap does not enforce `requires = "endpoint"` if an argument that excludes `--endpoint` is given.
+const ETCD_OPTIONS: [&str; 6] = ["prefix", "cacert", "cert", "key", "user", "password_file"];
+
+/// Arguments of `init`.
+#[derive(Debug, clap::Args)]
+pub struct InitArgs {
+    /// Ask nothing, and take the defaults. Every other option implies this.
+    #[arg(long, short)]
+    pub yes: bool,
+    /// The settings to change.
+    #[command(flatten)]
+    pub options: SetupOptions,
+}
+
+/// Arguments of `join`.
+#[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("fleet").required(true).args(["string", "file", "endpoint"])))]
+pub struct JoinArgs {
+    /// The join string that `lockkeeper-hub init` has printed, or "-" to read it from standard
+    /// input. It is a secret, and other users can see a command's arguments.
+    #[arg(conflicts_with_all = ETCD_OPTIONS)]
+    pub string: Option<String>,
+    /// Read the join string from this file.
+    #[arg(long, conflicts_with_all = ETCD_OPTIONS)]
+    pub file: Option<PathBuf>,
+    /// Join the fleet whose lock is in this etcd (repeatable, or separated by commas).
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    pub endpoint: Vec<String>,
+    /// Prefix of lockkeeper's keys in etcd (default: /lockkeeper/v1).
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// TLS and login options for etcd.
+    #[command(flatten)]
+    pub credentials: EtcdCredentials,
+    /// This machine's lock group (default: "default"; repeatable with etcd).
+    #[arg(long)]
+    pub group: Vec<String>,
+    /// The other settings to change.
+    #[command(flatten)]
+    pub options: SetupOptions,
+}
+
+/// The options that `init` and `join` share. A setting without an option keeps its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct SetupOptions {
+    /// When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default
+    /// at the first setup: daily 03:00-05:00).
+    #[arg(long)]
+    pub window: Option<WindowChoice>,
+    /// Which updates to install: the distribution's, only its security updates, or those of all
+    /// archives.
+    #[arg(long, value_parser = ["distribution", "security", "all"])]
+    pub updates: Option<String>,
+    /// Send messages to this mail address (repeatable).
+    #[arg(long, value_name = "ADDRESS")]
+    pub mail: Vec<String>,
+    /// Send messages to this webhook: its URL, or the absolute path of a file with the URL.
+    #[arg(long, value_name = "URL|FILE")]
+    pub webhook: Option<String>,
+    /// The webhook's format: json, slack, mattermost, teams, discord or ntfy.
+    #[arg(long, value_name = "FORMAT")]
+    pub webhook_format: Option<String>,
+    /// Take over the settings of unattended-upgrades, and disable it (default at the first setup).
+    #[arg(long, conflicts_with = "keep_unattended_upgrades")]
+    pub replace_unattended_upgrades: bool,
+    /// Leave unattended-upgrades as it is.
+    #[arg(long)]
+    pub keep_unattended_upgrades: bool,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}

@@ -1,0 +1,16 @@
+//! `rebootctl init` and `rebootctl join`. Both validate and test everything first, and only then
+//! change the machine.
+
+mod agent;
+pub(crate) mod args;
+mod drop_in;
+mod files;
+mod install;
+mod join;
+mod plan;
+mod questions;
+mod run;
+mod summary;
+mod window;
+
+pub(crate) use run::{run_init_command, run_join_command};

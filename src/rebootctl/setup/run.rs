@@ -1,0 +1,170 @@
+//! Runs `rebootctl init` and `rebootctl join`: plans the changes, makes them, and reports.
+
+use std::{
+    fmt::Write as _,
+    io::{self, IsTerminal as _},
+    path::Path,
+};
+
+use lockkeeper_config::load_config;
+use lockkeeper_core::{
+    doctor::UnattendedUpgradesActivity,
+    migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options},
+    text::sanitize_to_one_line,
+};
+use lockkeeper_host::node;
+use lockkeeper_named_files::AGENT_SERVICE;
+
+use super::{
+    agent,
+    args::{InitArgs, JoinArgs, SetupOptions},
+    install::install_if_needed,
+    join::plan_join,
+    plan::{Machine, SetupCommand, SetupPlan},
+    questions::ask_for_options,
+    summary::{describe_check, describe_settings},
+};
+use crate::{
+    commands::connection::{agent_control_proxy, fetch_local_agent_status},
+    error::CliError,
+    migrate::unattended,
+    output::OutputFormat,
+};
+
+const UNCHANGED_NOTE: &str = "nothing was changed";
+
+pub(crate) async fn run_init_command(args: InitArgs) -> Result<u8, CliError> {
+    let machine = inspect_machine().await?;
+    let has_flags = args.yes || args.options != SetupOptions::default();
+    let options = if has_flags || !io::stdin().is_terminal() {
+        args.options
+    } else {
+        ask_for_options(&machine, &mut io::stdin().lock(), &mut io::stderr())
+            .map_err(|error| error.with_note(UNCHANGED_NOTE))?
+    };
+    let plan = machine.plan(&options, SetupCommand::Init);
+    let plan = plan.map_err(|error| error.with_note(UNCHANGED_NOTE))?;
+    Box::pin(apply_and_report(&machine, &plan, options.json)).await
+}
+
+pub(crate) async fn run_join_command(args: JoinArgs) -> Result<u8, CliError> {
+    let (root, machine) = (Path::new("/"), inspect_machine().await?);
+    let plan = Box::pin(async {
+        let mut plan = machine.plan(&args.options, SetupCommand::Join)?;
+        let (files, settings) = plan_join(root, &args, &machine.config.settings).await?;
+        agent::refuse_lock_change_in_cycle(root, &settings)?;
+        // The fleet's strategy comes last, so that a power cut cannot leave it without the window.
+        plan.files.extend(files);
+        Ok::<_, CliError>(plan)
+    });
+    let plan = plan.await.map_err(|error| error.with_note(UNCHANGED_NOTE))?;
+    Box::pin(apply_and_report(&machine, &plan, args.options.json)).await
+}
+
+async fn inspect_machine() -> Result<Machine<'static>, CliError> {
+    if !rustix::process::geteuid().is_root() {
+        let why = "permission denied: setting up a machine needs root";
+        return Err(CliError::Failed(why.to_owned()));
+    }
+    let root = Path::new("/");
+    Machine::read(root, translate_active_unattended_upgrades(root).await?)
+}
+
+async fn translate_active_unattended_upgrades(
+    root: &Path,
+) -> Result<Option<UnattendedConfigTranslation>, CliError> {
+    let installed = unattended::detect_unattended_upgrades(root);
+    if !installed.program {
+        return Ok(None);
+    }
+    let options = unattended::read_apt_options(None).await;
+    let options = options.map_err(|error| CliError::from_error(&error))?;
+    let is_active = options.unattended_activity(installed) != UnattendedUpgradesActivity::Inactive;
+    Ok(is_active.then(|| translate_unattended_options(&options)))
+}
+
+async fn apply_and_report(
+    machine: &Machine<'_>,
+    plan: &SetupPlan,
+    json: bool,
+) -> Result<u8, CliError> {
+    // systemd does not run in a chroot, in which an image is built.
+    let is_booted = Path::new("/run/systemd/system").is_dir();
+    let done = apply_plan(plan, is_booted).await;
+    let done = done.map_err(|error| error.with_note("the setup is incomplete"))?;
+    let changed = !done.is_empty();
+    let mut text = if changed { done } else { "Nothing had to be changed.\n".to_owned() };
+
+    let config = load_config(Path::new("/"))?;
+    text.push_str(&describe_settings(&config));
+    if machine.unattended.is_some() && !plan.replaces_unattended {
+        text.push_str("Note: unattended-upgrades still installs updates, outside this window.\n");
+    }
+    if !config.settings.notify.mail_to.is_empty() && !Path::new("/usr/sbin/sendmail").exists() {
+        text.push_str("Note: mail needs /usr/sbin/sendmail, which is not installed.\n");
+    }
+    if is_booted {
+        text.push_str(&check_for_updates().await?);
+    } else {
+        text.push_str(
+            "systemd is not running, so nothing was checked; the agent starts at boot.\n",
+        );
+    }
+    OutputFormat::from_json_flag(json).print_change(changed, &text)
+}
+
+/// Returns a line for each change that was needed.
+async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliError> {
+    let mut changes = install_if_needed().await?.unwrap_or_default();
+    let user = AGENT_SERVICE.user;
+    let (_, agent_gid) = node::uid_and_gid_of_user(user).ok_or_else(|| {
+        CliError::Failed(format!("there is no user {user}: reinstall lockkeeper"))
+    })?;
+    for file in &plan.files {
+        let path = file.path.display();
+        let failed = |error| CliError::Failed(format!("cannot write {path}: {error}"));
+        if file.write(agent_gid).map_err(failed)? {
+            let _ = writeln!(changes, "Wrote {path}.");
+        }
+    }
+    if agent::enable_agent().await? {
+        changes.push_str("Enabled the agent.\n");
+    }
+    if is_booted && agent::reload_or_start_agent().await? {
+        changes.push_str("Started the agent.\n");
+    }
+    // Last, so that an error above does not leave the machine without any updates.
+    if plan.replaces_unattended {
+        let file = unattended::disable_unattended_upgrades(Path::new("/"), None).await;
+        let file = file.map_err(|error| CliError::from_error(&error))?;
+        let _ = writeln!(
+            changes,
+            "Disabled unattended-upgrades, and took over its settings; to enable it again: rm {}",
+            file.display()
+        );
+    }
+    Ok(changes)
+}
+
+/// Runs a check, and describes its result and what the agent does next. A failed check is no error:
+/// the machine is set up, and the agent tries again.
+async fn check_for_updates() -> Result<String, CliError> {
+    if io::stderr().is_terminal() {
+        eprintln!("Checking for updates, and downloading them...");
+    }
+    let mut text = match agent_control_proxy().await?.check_and_stage_updates().await {
+        Ok(response) => describe_check(&response.parse()?),
+        Err(error) => format!("No result of a check for updates: {}\n", CliError::from(error)),
+    };
+    let status = fetch_local_agent_status().await?;
+    if let Some(problem) = &status.config_problem {
+        let _ = writeln!(text, "Not in effect yet: {problem}");
+    }
+    if let Some(error) = status.locks.iter().find_map(|lock| lock.error.as_ref()) {
+        let why = sanitize_to_one_line(&error.text);
+        let _ = writeln!(text, "The agent cannot read the lock: {why}");
+    }
+    let _ = writeln!(text, "Maintenance window: {}", status.window);
+    let _ = writeln!(text, "Now: {}", sanitize_to_one_line(&status.verdict.text));
+    Ok(text)
+}

@@ -1,0 +1,81 @@
+//! Describes a machine's settings and its first check, for the questions and the output of `init`
+//! and `join`.
+
+use std::fmt::Write as _;
+
+use lockkeeper_api::agent::CheckAndStageDoc;
+use lockkeeper_config::{LoadedConfig, settings::Strategy};
+use lockkeeper_core::text::sanitize_to_one_line;
+use serde_json::Value;
+
+/// Returns the effective value of a string or a list of strings, without quotes.
+fn plain_value(config: &LoadedConfig, key: &str) -> Option<String> {
+    let value = &config.keys.iter().find(|effective| effective.key == key)?.value;
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    Some(items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","))
+}
+
+pub(super) fn describe_windows(config: &LoadedConfig) -> String {
+    let describe = |index: usize| {
+        let field = |name: &str| plain_value(config, &format!("window[{index}].{name}"));
+        let (days, start) = (field("days")?, field("start")?);
+        let months = field("months").map(|months| format!(" in {months}")).unwrap_or_default();
+        Some(match field("end") {
+            Some(end) => format!("{days} {start}-{end}{months}"),
+            None => format!("{days} {start} for {}{months}", field("length")?),
+        })
+    };
+    let windows: Vec<String> =
+        (0..config.settings.schedule.windows.len()).filter_map(describe).collect();
+    if windows.is_empty() { "any".to_owned() } else { windows.join("; ") }
+}
+
+pub(super) fn describe_updates(config: &LoadedConfig) -> String {
+    plain_value(config, "packages.origins").unwrap_or_default()
+}
+
+pub(super) fn describe_messages(config: &LoadedConfig) -> String {
+    let notify = &config.settings.notify;
+    let mut receivers = notify.mail_to.clone();
+    receivers.extend((!notify.webhooks.is_empty()).then(|| "webhook".to_owned()));
+    if receivers.is_empty() { "none".to_owned() } else { receivers.join(", ") }
+}
+
+pub(super) fn describe_settings(config: &LoadedConfig) -> String {
+    let settings = &config.settings;
+    let in_fleet = |lock: &str| {
+        let groups = settings.lock.groups.join("+");
+        format!("installs updates in its turn (group {groups} at {lock}), and reboots if needed")
+    };
+    let behaviour = match settings.strategy {
+        Strategy::Off => "installs nothing, because strategy is \"off\"".to_owned(),
+        Strategy::Reboot => "installs updates by itself, and reboots if needed".to_owned(),
+        Strategy::EtcdLock => in_fleet(&settings.etcd.endpoints.join(",")),
+        Strategy::FleetLock => in_fleet(&settings.fleet_lock.url),
+    };
+    format!(
+        "This machine {behaviour}.\n  updates:  {}\n  window:   {}\n  messages: {}\n",
+        describe_updates(config),
+        describe_windows(config),
+        describe_messages(config)
+    )
+}
+
+pub(super) fn describe_check(check: &CheckAndStageDoc) -> String {
+    let mut text = match (&check.problem, &check.staged) {
+        (Some(problem), _) => format!(
+            "The check for updates failed, and will be repeated: {}\n",
+            sanitize_to_one_line(&problem.text)
+        ),
+        (None, Some(plan)) => format!("Staged {}: see `rebootctl plan`.\n", plan.summary()),
+        (None, None) => "The check found nothing to install.\n".to_owned(),
+    };
+    if !check.kept_back.is_empty() {
+        let count = check.kept_back.len();
+        let _ = writeln!(text, "Kept back {count} package(s): `rebootctl plan` says why.");
+    }
+    for verdict in &check.also {
+        let _ = writeln!(text, "Note: {}", sanitize_to_one_line(&verdict.text));
+    }
+    text
+}
