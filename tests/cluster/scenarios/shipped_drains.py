@@ -75,9 +75,7 @@ def scenario(lab: Lab) -> None:
     lab.prompt_checks()
     node = lab.single(PACKAGES, with_workloads=True)
     prepare(node)
-    for hook in HOOKS:
-        for point in ("pre-apply", "in-service"):
-            link(node, f"{point}/50-{hook}", f"/usr/share/lockkeeper/hooks/{hook}")
+    enable_drains(node)
     for point in ("pre-reboot", "in-service"):
         link(node, f"{point}/40-stop-containers", "/usr/share/lockkeeper/hooks/stop-containers")
     link(node, "pre-reboot/50-look", "/usr/local/lib/look")
@@ -145,6 +143,18 @@ def prepare(node: Node) -> None:
         f"docker run --detach --name slow --stop-timeout 60 --network host --volume /var/lib/slow:/out web /bin/busybox sh -c {PATIENT!r} >&2;"
         "docker service create --detach --no-resolve-image --name shop --network host web /bin/serve 8085 >&2"
     )
+
+
+def enable_drains(node: Node) -> None:
+    """kubectl keeps the two links of earlier releases, with which it must drain although no restart is expected."""
+    for hook in HOOKS[:-1]:
+        assert json.loads(node.rebootctl("hooks", "enable", hook, "--json").stdout)["changed"]
+    for point, code, severity in (("pre-apply", 1, "trouble"), ("in-service", 0, "warning")):
+        link(node, f"{point}/50-kubectl", "/usr/share/lockkeeper/hooks/kubectl")
+        listed = node.rebootctl("hooks", check=False)
+        assert listed.returncode == code and "rebootctl hooks enable kubectl" in listed.stdout, listed
+        findings = json.loads(node.rebootctl("doctor", "--json", check=False).stdout)["findings"]
+        assert [finding["severity"] for finding in findings if "hook kubectl" in finding["text"]] == [severity], findings
 
 
 def link(node: Node, name: str, target: str) -> None:

@@ -1,6 +1,6 @@
 # What the shipped hooks in hooks/ have in common. Sourced, with $hook naming the one.
 set -eu
-# Where it remembers how it found things, from its drain to its undrain.
+# Where it remembers how it found things, from its drain to its undrain. `rebootctl hooks disable` checks it.
 state=${LOCKKEEPER_HOOKS_STATE:-/var/lib/lockkeeper-hooks}/$hook
 config=${LOCKKEEPER_HOOKS_CONF:-/etc/lockkeeper/hooks.conf}
 point=${LOCKKEEPER_HOOK:-}
