@@ -36,13 +36,17 @@ PACKAGES = {
     fuse-overlayfs gpgv iproute2 jq libpam-systemd podman procps socat systemd systemd-sysv tzdata usrmerge
     etcd-client/bookworm etcd-server/bookworm libc6/bookworm libc-bin/bookworm
     """,
+    "provisioning": """
+    apt ca-certificates cloud-init dbus gpgv iproute2 libpam-systemd openssh-server procps python3 python3-apt systemd
+    systemd-sysv tzdata
+    """,
     "pacemaker": """
     apt busybox-static ca-certificates corosync curl dbus etcd-client etcd-server gpgv iproute2 libpam-systemd
     pacemaker pacemaker-cli-utils procps systemd systemd-sysv tzdata
     """,
 }
 # A kind of base that is named after what it is for, and the Debian it is of.
-SUITES = {"pacemaker": "bookworm"}
+SUITES = {"provisioning": "bookworm", "pacemaker": "bookworm"}
 PACKAGES["testing"] = PACKAGES["trixie"]
 
 WEB_SERVER = """

@@ -1,0 +1,22 @@
+#cloud-config
+# Installs lockkeeper from your archive, joins a fleet, and installs the pending updates.
+# Replace ARCHIVE_KEY, the archive's address and JOIN_STRING; see docs/automation.md.
+write_files:
+  - path: /etc/apt/keyrings/lockkeeper.asc
+    content: |
+      ARCHIVE_KEY
+  - path: /etc/apt/sources.list.d/lockkeeper.list
+    content: |
+      deb [signed-by=/etc/apt/keyrings/lockkeeper.asc] https://apt.example.com stable main
+  - path: /run/lockkeeper-join
+    permissions: "0600"
+    content: |
+      JOIN_STRING
+packages: [lockkeeper]
+runcmd:
+  - set -e
+  # For a machine without a fleet: rebootctl init --window "sun 03:00-05:00"
+  - rebootctl join --file /run/lockkeeper-join --window "sun 03:00-05:00"
+  - rm /run/lockkeeper-join
+  # Without --wait, the update begins when cloud-init has ended, so its reboot interrupts nothing.
+  - rebootctl apply --json
