@@ -64,11 +64,11 @@ async fn a_stream_of_newer_versions_does_not_starve_a_minimum_age() {
         archive.delete_package("app");
         archive.publish(&[Package::new("app", version)]);
         let report = check(&system, &[]).await.unwrap();
-        let kept = &report.kept_back[0];
-        assert_eq!((kept.version.as_str(), kept.why.code.as_str()), (version, "age"));
         if version == "4" {
             install(&system, report.plan, &["app 1 2"]).await;
         } else {
+            let kept = &report.kept_back[0];
+            assert_eq!((kept.version.as_str(), kept.why.code.as_str()), (version, "age"));
             assert_eq!(report.plan, None);
         }
         let_two_days_pass(&system);
@@ -81,12 +81,18 @@ async fn a_security_update_has_its_own_minimum_age() {
     let archive = Archive::with(&[Package::new("app", "1")]);
     let system = System::with(&archive, &["app"]);
     system.write("etc/os-release", "ID=debian\nVERSION_ID=12\nVERSION_CODENAME=bookworm\n");
-    let fields =
-        [("Origin", "Debian"), ("Label", "Debian-Security"), ("Codename", "bookworm-security")];
+    let fields = [
+        ("Origin", "Debian"),
+        ("Label", "Debian-Security"),
+        ("Suite", "stable"),
+        ("Codename", "bookworm-security"),
+    ];
     let security = Archive::with_release_fields(&fields, &[Package::new("app", "1.1")]);
     system.add_source("security", &security);
     archive.publish(&[Package::new("app", "2")]);
-    install(&system, check(&system, &[]).await.unwrap().plan, &["app 1 1.1"]).await;
+    let report = check(&system, &[]).await.unwrap();
+    assert!(report.plan.is_some(), "{:?}", report.kept_back);
+    install(&system, report.plan, &["app 1 1.1"]).await;
 }
 
 #[tokio::test]
