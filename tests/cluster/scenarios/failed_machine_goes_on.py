@@ -52,7 +52,7 @@ def rehearsed(lab: Lab, node: Node) -> None:
     unknown = node.rebootctl("accept", "wiki", check=False)
     assert unknown.returncode == 1 and "shop.service" in unknown.stderr, unknown.stderr
     one = json.loads(node.rebootctl("accept", "toy", "--json").stdout)
-    assert one == {"accepted": ["toy.service"], "missing": ["shop.service"], "resumed": []}, one
+    assert one == {"changed": True, "accepted": ["toy.service"], "missing": ["shop.service"], "resumed": []}, one
     assert lab.etcd.slots().get("halt"), "one of two is missing still"
     both = json.loads(node.rebootctl("accept", "--reason", "the shop moves", "--json").stdout)
     assert both["missing"] == [] and both["resumed"] == ["default"], both
