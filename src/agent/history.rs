@@ -27,7 +27,7 @@ use super::update_log::UpdateLogFiles;
 
 const HISTORY_SCHEMA: u32 = 1;
 
-/// What a check or a staging has found out.
+/// A finding of a check or of a staging.
 #[derive(Debug)]
 pub(super) enum PackageNews {
     /// The installed versions by `name:arch`, or `None` if they cannot be listed.

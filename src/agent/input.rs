@@ -36,7 +36,7 @@ pub(super) enum DriverInput {
     DuplicateNodeId(Vec<String>),
     /// The progress of the running effect, or `None` when the effect has ended.
     Progress(Option<UpdateTaskProgress>),
-    /// What the running effect waits for, such as a script that seems to hang; `None` clears it.
+    /// The reason why the running effect waits, such as a script that seems to hang; `None` clears it.
     EffectNote(Option<Verdict>),
     /// An administrator's request. The reply says whether it was accepted.
     AdminRequest(Event, oneshot::Sender<Result<(), String>>),

@@ -36,7 +36,7 @@ pub fn stop_timer(layout: &SystemPathLayout) -> io::Result<()> {
     Ok(())
 }
 
-/// What a heartbeat tells the timer.
+/// The state that a heartbeat reports to the timer.
 #[derive(Clone, Copy, Debug)]
 pub enum Heartbeat {
     /// lockkeeper will decide within its own time limits.

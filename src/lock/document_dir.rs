@@ -38,7 +38,7 @@ impl DocumentDir {
         Ok(id)
     }
 
-    /// Deletes all other documents. What cannot be deleted is left for the next time.
+    /// Deletes all other documents. A file that cannot be deleted is left for the next time.
     pub fn retain(&self, used: &BTreeSet<DocumentId>) {
         for file in fs::read_dir(&self.0).into_iter().flatten().flatten() {
             if file.file_name().to_string_lossy().parse().is_ok_and(|id| !used.contains(&id)) {

@@ -11,7 +11,7 @@ pub struct KernelMenu {
     pub entries: Vec<KernelEntry>,
     pub pinned: Option<String>,
     pub one_shot: OneShot,
-    /// What in the boot loader's setup rules out a trial.
+    /// The part of the boot loader's setup that rules out a trial.
     pub obstacle: Option<TrialObstacle>,
     /// The directory in which a pin is stored.
     pub(super) directory: PathBuf,

@@ -48,7 +48,7 @@ pub enum RequestOutcome {
     Failed,
 }
 
-/// What `rebootctl wait` and the fleet learn about the latest request.
+/// The status of the latest request, for `rebootctl wait` and the fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestStatus {
     /// `None` while the request is pending.

@@ -7,7 +7,7 @@ use super::finding::{DoctorFinding, FindingSeverity, warning_finding};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestartExemptionFile {
     pub file: String,
-    /// What lockkeeper does despite the file, and which setting replaces it.
+    /// Says how lockkeeper acts despite the file, and which setting replaces it.
     pub advice: &'static str,
 }
 

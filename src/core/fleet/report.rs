@@ -44,7 +44,7 @@ struct MachineReport<'a> {
     period: Option<PeriodSummary>,
 }
 
-/// What one machine's log says about the report's period.
+/// The totals of one machine's log for the report's period.
 #[derive(Clone, Debug, Serialize)]
 pub struct PeriodSummary {
     /// The start of the period, or a later time if the published log does not go back that far.

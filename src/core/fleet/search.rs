@@ -24,7 +24,7 @@ pub enum FleetSearch {
 #[error("write a CVE id such as CVE-2026-12345")]
 pub struct BadCveId;
 
-/// What one document says about a search.
+/// The result of a search in one document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SearchAnswer {
     /// The packages and versions that match.

@@ -29,7 +29,7 @@ pub struct UpdateLogEntry {
     pub ended: Option<Timestamp>,
     pub kind: CycleKind,
     pub plan: Option<PlanId>,
-    /// What the cycle was for, such as `3 package(s)` or the reason for a reboot.
+    /// The cycle's purpose, such as `3 package(s)` or the reason for a reboot.
     pub subject: String,
     /// Security updates first, and among them those that have waited longest.
     pub packages: Vec<LoggedPackage>,

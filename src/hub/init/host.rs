@@ -11,7 +11,7 @@ use lockkeeper_host::{
     node::{self, NodeError},
 };
 
-/// What `init` has to know about the hub's machine.
+/// The facts about the hub's machine that `init` needs.
 #[derive(Clone, Debug)]
 pub struct HubHost {
     /// Its addresses and host names. Those at which other machines most likely reach it come first.

@@ -1,4 +1,4 @@
-//! What `lockkeeper-hub init` prints.
+//! The output of `lockkeeper-hub init`.
 
 use serde::Serialize;
 

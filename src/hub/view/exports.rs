@@ -1,4 +1,4 @@
-//! What the web page shows, for programs and for print: JSON, CSV and the patch report.
+//! The web page's content for programs and for print: JSON, CSV and the patch report.
 
 use std::collections::BTreeMap;
 

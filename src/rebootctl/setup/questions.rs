@@ -20,7 +20,7 @@ pub(super) fn ask_for_options(
     input: &mut dyn BufRead,
     output: &mut dyn Write,
 ) -> Result<SetupOptions, CliError> {
-    // Report the errors that no answer can mend before the first question.
+    // Report the errors that no answer can fix before the first question.
     let keep = SetupOptions { keep_unattended_upgrades: true, ..SetupOptions::default() };
     machine.plan(&keep, SetupCommand::Init)?;
     let mut dialog = Dialog { machine, options: SetupOptions::default(), input, output };

@@ -108,7 +108,7 @@ pub struct NotificationPolicy {
     pub digest: Option<DigestSchedule>,
 }
 
-/// What a failed delivery says about the notification.
+/// Whether a delivery has failed because of the receiver or of the notification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeliveryFault {
     /// The receiver cannot take any notification now.

@@ -10,7 +10,7 @@ pub type ModuleNames = BTreeSet<String>;
 /// The agent recognises the executor's refusal by this text, so it must not change.
 const REFUSAL_MARKER: &str = " would not boot: ";
 
-/// What the executor has found out about the next kernel.
+/// The executor's findings about the next kernel.
 #[derive(Clone, Debug)]
 pub struct KernelFiles {
     pub initrd: InitrdContents,

@@ -68,7 +68,7 @@ pub enum TrialStart {
     Unpinned,
 }
 
-/// What the boot loader would start without lockkeeper's pin.
+/// The entry that the boot loader would start without lockkeeper's pin.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DefaultKernel {
     /// The first entry of the menu, which has this kernel.
@@ -79,7 +79,7 @@ pub enum DefaultKernel {
     Unknown,
 }
 
-/// What the executor has observed about the running kernel and the boot loader.
+/// The executor's observations of the running kernel and the boot loader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BootFacts {
     /// The kernel's boot id.
