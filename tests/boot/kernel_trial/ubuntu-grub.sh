@@ -24,6 +24,8 @@ END
     cat > "$etc/grub.d/09_initrdfail" << 'END'
 #!/bin/sh
 exec tail -n +3 "$0"
+# An entry in a submenu sees only exported variables.
+export initrdfail
 function initrdfail {
   if [ -z "${initrdfail}" ]; then set initrdfail=1; fi
   save_env initrdfail
