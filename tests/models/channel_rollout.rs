@@ -56,6 +56,8 @@ fn simulate_adoption_times(listing: &ChannelListing, random: &mut Random) -> BTr
             within: None,
             denied: BTreeSet::new(),
             pacing: None,
+            system: None,
+            without_set: BTreeSet::new(),
         };
         let mut now = rollout_start() - Duration::from_secs(random.below(45 * MINUTE));
         loop {

@@ -1,13 +1,13 @@
 //! Determines which package versions a channel's release allows on a node. The package selection
 //! rules reject all other versions.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     archive::AptArchive,
-    release::{Release, ReleasePackage},
+    choose::ReleaseDirection,
+    release::{NodeSystem, Release, ReleasePackage},
 };
-use crate::packages::choice::origin::LinuxDistribution;
 
 /// Architecture names of architecture-independent packages, which count as native once installed.
 const INDEPENDENT_ARCHES: [&str; 2] = ["all", "noarch"];
@@ -20,15 +20,6 @@ pub struct ReleaseVersionMismatch<'a> {
     pub installed: &'a str,
     /// The release's entry for the package.
     pub wanted: &'a ReleasePackage,
-}
-
-/// How to treat installed packages that are newer than the release's versions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewerInstalledPolicy {
-    /// Keep the newer installed versions.
-    Keep,
-    /// Downgrade the packages to the release's versions.
-    Downgrade,
 }
 
 /// Why a release does not allow a package.
@@ -77,9 +68,11 @@ pub struct AllowedPackages {
     native_arch: String,
     /// The machine's CPU variant, if the release has no set for it.
     missing_variant: Option<String>,
-    downgrades: bool,
+    direction: ReleaseDirection,
     /// Archives that provide the packages, in addition to the node's configured sources.
     pub archives: Vec<AptArchive>,
+    /// The apt index of the packages, if the channel keeps their files.
+    pub kept_index: Option<Arc<str>>,
 }
 
 impl AllowedPackages {
@@ -89,16 +82,13 @@ impl AllowedPackages {
     pub fn from_release(
         channel: &str,
         release: &Release,
-        system: &(LinuxDistribution, String),
-        variants: &[String],
-        newer: NewerInstalledPolicy,
+        system: &NodeSystem,
+        direction: ReleaseDirection,
     ) -> Self {
-        let (distribution, arch) = system;
         let version = &release.version;
-        let Some(set) = release.sets_usable_on_system(system, variants).next() else {
-            let LinuxDistribution { id, codename, .. } = distribution;
+        let Some(set) = release.sets_usable_on_system(system).next() else {
             return Self::nothing(format!(
-                "release {version} of {channel} has nothing for {id} {codename} ({arch})"
+                "release {version} of {channel} has nothing for {system}"
             ));
         };
         let packages =
@@ -106,10 +96,15 @@ impl AllowedPackages {
         Self {
             description: format!("release {version} of {channel}"),
             packages: Some(packages.collect()),
-            native_arch: arch.clone(),
-            missing_variant: variants.first().filter(|variant| **variant != set.arch).cloned(),
-            downgrades: newer == NewerInstalledPolicy::Downgrade,
+            native_arch: system.arch.clone(),
+            missing_variant: system
+                .variants
+                .first()
+                .filter(|variant| **variant != set.arch)
+                .cloned(),
+            direction,
             archives: set.archives.clone(),
+            kept_index: None,
         }
     }
 
@@ -121,8 +116,9 @@ impl AllowedPackages {
             packages: None,
             native_arch: String::new(),
             missing_variant: None,
-            downgrades: false,
+            direction: ReleaseDirection::Forward,
             archives: Vec::new(),
+            kept_index: None,
         }
     }
 
@@ -134,13 +130,32 @@ impl AllowedPackages {
 
     /// Returns the versions to downgrade to, or nothing if newer installed versions are kept.
     pub fn downgrade_targets(&self) -> impl Iterator<Item = &ReleasePackage> {
-        self.packages.iter().flatten().map(|(_, package)| package).filter(|_| self.downgrades)
+        self.packages
+            .iter()
+            .flatten()
+            .map(|(_, package)| package)
+            .filter(|_| self.requires_downgrade())
     }
 
     /// Returns whether installed packages that are newer than the release must be downgraded.
     #[must_use]
     pub const fn requires_downgrade(&self) -> bool {
-        self.downgrades
+        matches!(self.direction, ReleaseDirection::Rollback | ReleaseDirection::InsteadOfRollback)
+    }
+
+    pub(super) const fn direction(&self) -> ReleaseDirection {
+        self.direction
+    }
+
+    /// Names the release for messages: `release 2026.9.0 of stable`.
+    pub(super) fn description(&self) -> &str {
+        &self.description
+    }
+
+    /// Returns the release's entry for an installed package (`name:arch`).
+    #[must_use]
+    pub fn find_package(&self, package: &str) -> Option<&ReleasePackage> {
+        self.find_same_package(self.packages.as_ref()?, package)
     }
 
     /// Returns why `version` of `package` (`name:arch`) may not be installed, or `None` if it is
@@ -204,26 +219,26 @@ impl AllowedPackages {
         installed: &'a BTreeMap<String, String>,
     ) -> Vec<ReleaseVersionMismatch<'a>> {
         let mismatch = |(package, wanted): (&'a String, &'a ReleasePackage)| {
-            let installed = self.installed_version(installed, package)?;
+            let installed = self.find_same_package(installed, package)?;
             let mismatch = ReleaseVersionMismatch { package, installed, wanted };
             (*installed != wanted.version).then_some(mismatch)
         };
         self.packages.iter().flatten().filter_map(mismatch).collect()
     }
 
-    /// Returns the installed version of `package`, treating native and architecture-independent
+    /// Looks up `package` in a map by `name:arch`, treating native and architecture-independent
     /// builds as the same package.
-    fn installed_version<'a>(
+    fn find_same_package<'a, T>(
         &self,
-        installed: &'a BTreeMap<String, String>,
+        map: &'a BTreeMap<String, T>,
         package: &str,
-    ) -> Option<&'a String> {
+    ) -> Option<&'a T> {
         let (name, foreign) = self.split_name_and_arch(package);
         let own = || {
             let mut arches = INDEPENDENT_ARCHES.into_iter().chain([self.native_arch.as_str()]);
-            arches.find_map(|arch| installed.get(&format!("{name}:{arch}")))
+            arches.find_map(|arch| map.get(&format!("{name}:{arch}")))
         };
-        installed.get(package).or_else(|| foreign.is_none().then(own).flatten())
+        map.get(package).or_else(|| foreign.is_none().then(own).flatten())
     }
 }
 
@@ -235,18 +250,23 @@ mod tests {
     use super::*;
     use crate::channel::release::ReleaseSystemSet;
 
-    fn sample_debian_system(codename: &str) -> (LinuxDistribution, String) {
-        let (id, codename) = ("debian".to_owned(), codename.to_owned());
-        (LinuxDistribution { id, codename, ..LinuxDistribution::default() }, "amd64".to_owned())
+    fn debian(codename: &str, variants: &[String]) -> NodeSystem {
+        let (distribution, arch) = ("debian".to_owned(), "amd64".to_owned());
+        NodeSystem {
+            distribution,
+            codename: codename.to_owned(),
+            arch,
+            variants: variants.to_vec(),
+        }
     }
 
     fn sample_allowed_packages(codename: &str) -> AllowedPackages {
+        let system = debian(codename, &[]);
         AllowedPackages::from_release(
             "stable",
             &sample_release(),
-            &sample_debian_system(codename),
-            &[],
-            NewerInstalledPolicy::Keep,
+            &system,
+            ReleaseDirection::Forward,
         )
     }
 
@@ -276,9 +296,8 @@ mod tests {
             AllowedPackages::from_release(
                 "stable",
                 release,
-                &sample_debian_system("bookworm"),
-                variants,
-                NewerInstalledPolicy::Keep,
+                &debian("bookworm", variants),
+                ReleaseDirection::Forward,
             )
             .digest_exclusion("openssl:amd64", Some(sha256))
             .map(|why| why.to_string())

@@ -106,6 +106,21 @@ impl AptArchive {
         Ok(archive)
     }
 
+    /// Returns the addresses of the archive's signed index. It has at least one of them.
+    #[must_use]
+    pub fn release_file_urls(&self) -> [String; 2] {
+        let dists = if self.components.is_empty() { "" } else { "dists/" };
+        let (base, suite) = (self.uri.trim_end_matches('/'), self.suite.trim_end_matches('/'));
+        ["InRelease", "Release"].map(|name| format!("{base}/{dists}{suite}/{name}"))
+    }
+
+    /// Returns where this archive has a package if it is a snapshot of the archive of `url`.
+    #[must_use]
+    pub fn snapshot_url(&self, url: &str) -> String {
+        let path = url.rfind("/pool/").or_else(|| url.rfind('/')).map_or(url, |at| &url[at + 1..]);
+        format!("{}/{path}", self.uri.trim_end_matches('/'))
+    }
+
     /// Rejects values that could change the meaning of the line for apt, and keyrings outside the
     /// root-only directories.
     pub(super) fn validate(&self) -> Result<(), InvalidAptArchive> {

@@ -34,6 +34,8 @@ pub enum ListingEditError {
     UnknownRelease { channel: String, version: Version },
     #[error("{channel} already has release {version}")]
     AlreadyListed { channel: String, version: Version },
+    #[error("{0} has ended; `rebootctl channel create {0}` opens it again")]
+    Ended(String),
     #[error("release {version} was recalled: {reason}")]
     Recalled { version: Version, reason: String },
     #[error("the rollout of {0} is already paused")]
@@ -52,12 +54,18 @@ pub enum ListingEditError {
 }
 
 impl ChannelListing {
-    /// Adds a release to the listing. Fails if its version is already listed.
-    pub fn add_release(&mut self, offer: ReleaseOffer) -> Result<(), ListingEditError> {
+    /// Adds a release to the listing. Fails if its version is already listed, or the channel has ended.
+    pub fn add_release(&mut self, mut offer: ReleaseOffer) -> Result<(), ListingEditError> {
+        if self.end_reason().is_some() {
+            return Err(ListingEditError::Ended(self.channel.clone()));
+        }
         if self.find_offer(&offer.version).is_some() {
             let (channel, version) = (self.channel.clone(), offer.version);
             return Err(ListingEditError::AlreadyListed { channel, version });
         }
+        let higher = self.releases.iter().filter(|other| other.version > offer.version);
+        let higher = higher.map(|other| other.version.to_string()).collect();
+        offer.set_added_after(higher);
         self.releases.push(offer);
         self.releases.sort_by(|a, b| a.version.cmp(&b.version));
         Ok(())
@@ -85,7 +93,8 @@ impl ChannelListing {
         self.add_release(promoted)
     }
 
-    /// Pauses a rollout and returns the fraction of nodes that it has reached.
+    /// Pauses a rollout and returns the fraction of nodes to which the release stays offered. A release
+    /// that was offered to all is then offered to none, so that the nodes without it do not take it.
     ///
     /// # Errors
     /// Fails if the release is not listed or its rollout is already paused.
@@ -95,10 +104,11 @@ impl ChannelListing {
         now: Timestamp,
     ) -> Result<f64, ListingEditError> {
         let offer = self.require_offer_mut(version)?;
-        if matches!(offer.rollout, Rollout::Share(_)) {
-            return Err(ListingEditError::AlreadyPaused(version.clone()));
-        }
-        offer.rollout = offer.rollout.paused_at(now);
+        offer.rollout = match offer.rollout {
+            _ if offer.rollout.node_share_at(now) >= 1.0 => Rollout::Share(0.0),
+            Rollout::Share(_) => return Err(ListingEditError::AlreadyPaused(version.clone())),
+            Rollout::Ramp { .. } => offer.rollout.paused_at(now),
+        };
         Ok(offer.rollout.node_share_at(now))
     }
 

@@ -16,6 +16,12 @@ use super::{
 /// The schema version of [`ChannelListing`].
 pub const LISTING_SCHEMA_VERSION: u32 = 1;
 
+// Fields that start with `x-` are comments to version 0.1 agents. A publisher may have used the same
+// names for something else, so a value of another type is ignored.
+const ADDED_AFTER_FIELD: &str = "x-added-after";
+const ENDED_FIELD: &str = "x-ended";
+const RENAMED_TO_FIELD: &str = "x-renamed-to";
+
 /// The releases that a channel offers, with their rollouts and conditions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChannelListing {
@@ -93,6 +99,32 @@ impl ReleaseOffer {
     pub fn active_barrier(&self) -> Option<&str> {
         self.barrier.as_deref().filter(|_| self.recalled.is_none())
     }
+
+    /// Returns whether this release has a higher version than `other`, or was added after it.
+    #[must_use]
+    pub fn supersedes(&self, other: &Self) -> bool {
+        let earlier = self.unknown_fields.get(ADDED_AFTER_FIELD).and_then(Value::as_array);
+        self.version > other.version
+            || earlier.is_some_and(|earlier| earlier.contains(&other.version.to_string().into()))
+    }
+
+    /// Records the releases with a higher version that the listing had when this one was added.
+    pub(super) fn set_added_after(&mut self, versions: Vec<String>) {
+        self.unknown_fields.remove(ADDED_AFTER_FIELD);
+        if !versions.is_empty() {
+            self.unknown_fields.insert(ADDED_AFTER_FIELD.to_owned(), versions.into());
+        }
+    }
+
+    /// Returns whether every node may install this release, now and later.
+    #[must_use]
+    pub fn is_for_all_nodes(&self, now: Timestamp) -> bool {
+        self.recalled.is_none()
+            && self.rollout.node_share_at(now) >= 1.0
+            && self.from.is_none()
+            && self.min_agent.is_none()
+            && self.expires.is_none()
+    }
 }
 
 impl ChannelListing {
@@ -136,6 +168,32 @@ impl ChannelListing {
             }
         }
         Ok(listing)
+    }
+
+    /// Returns why the channel gets no more releases, if it has ended.
+    #[must_use]
+    pub fn end_reason(&self) -> Option<&str> {
+        self.unknown_fields.get(ENDED_FIELD)?.as_str()
+    }
+
+    /// Ends the channel for a reason, or with `None` opens it again.
+    pub fn set_end_reason(&mut self, reason: Option<&str>) {
+        self.unknown_fields.remove(ENDED_FIELD);
+        self.unknown_fields.extend(reason.map(|reason| (ENDED_FIELD.to_owned(), reason.into())));
+    }
+
+    /// Returns the channel's new name, if this listing is its copy under a former name.
+    #[must_use]
+    pub fn renamed_to(&self) -> Option<&str> {
+        self.unknown_fields.get(RENAMED_TO_FIELD)?.as_str()
+    }
+
+    /// Returns the copy of this listing that the followers of a former name read.
+    #[must_use]
+    pub fn under_former_name(&self, name: &str) -> Self {
+        let mut copy = Self { channel: name.to_owned(), ..self.clone() };
+        copy.unknown_fields.insert(RENAMED_TO_FIELD.to_owned(), self.channel.clone().into());
+        copy
     }
 
     /// Returns the offer for the release with the given version.

@@ -13,9 +13,11 @@
 pub mod allowed;
 pub mod archive;
 pub mod choose;
+pub mod coverage;
 mod document;
 pub mod edit;
 pub mod graph;
+pub mod held;
 pub mod index;
 pub mod listing;
 pub mod omaha;
@@ -24,6 +26,10 @@ pub mod pins;
 pub(crate) mod recall;
 pub mod release;
 pub mod release_state;
+pub mod report;
+pub mod retention;
 pub mod rollout;
+pub mod sets;
+pub mod signatures;
 
-pub use document::{ChannelDocumentError, InvalidSystemImage};
+pub use document::{ChannelDocumentError, InvalidDocumentValue, InvalidSystemImage};

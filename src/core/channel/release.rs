@@ -1,7 +1,7 @@
 //! A release: the signed document that lists the exact packages and images that nodes of each
 //! distribution and architecture should run.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use jiff::Timestamp;
 use semver::Version;
@@ -14,10 +14,7 @@ use super::{
     },
     pins::{self, ContainerImagePin},
 };
-use crate::{
-    digest::is_sha256,
-    packages::{choice::origin::LinuxDistribution, plan::SystemImage},
-};
+use crate::{digest::is_sha256, packages::plan::SystemImage};
 
 /// The schema version of [`Release`].
 pub const RELEASE_SCHEMA_VERSION: u32 = 1;
@@ -102,6 +99,22 @@ pub struct ReleaseSystemSet {
     pub image: Option<SystemImage>,
 }
 
+/// A node's system, in the terms of [`ReleaseSystemSet`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeSystem {
+    pub distribution: String,
+    pub codename: String,
+    pub arch: String,
+    /// The CPU variants whose packages the node accepts, the preferred one first.
+    pub variants: Vec<String>,
+}
+
+impl fmt::Display for NodeSystem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} ({})", self.distribution, self.codename, self.arch)
+    }
+}
+
 /// One exact package file in a release, identified by version and digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -154,7 +167,8 @@ impl Release {
         Ok(release)
     }
 
-    fn validate(&self) -> Result<(), InvalidDocumentValue> {
+    /// Checks the values of all fields.
+    pub fn validate(&self) -> Result<(), InvalidDocumentValue> {
         let mut systems = BTreeSet::new();
         for set in &self.sets {
             set.validate()?;
@@ -175,31 +189,24 @@ impl Release {
         }
     }
 
-    /// Returns the release's set for the given distribution and architecture.
-    #[must_use]
-    pub fn find_set_for_system(
-        &self,
-        distribution: &LinuxDistribution,
-        arch: &str,
-    ) -> Option<&ReleaseSystemSet> {
-        self.sets.iter().find(|set| {
-            set.distribution == distribution.id
-                && set.codename == distribution.codename
-                && set.arch == arch
-        })
-    }
-
     /// Returns the sets that a machine can use, best first: the sets for its CPU variants, then the
     /// set for its base architecture.
     pub fn sets_usable_on_system<'a>(
         &'a self,
-        (distribution, arch): &'a (LinuxDistribution, String),
-        variants: &'a [String],
+        system: &'a NodeSystem,
     ) -> impl Iterator<Item = &'a ReleaseSystemSet> {
-        variants
-            .iter()
-            .chain([arch])
-            .filter_map(|arch| self.find_set_for_system(distribution, arch))
+        system.variants.iter().chain([&system.arch]).filter_map(|arch| {
+            self.sets.iter().find(|set| {
+                (&set.distribution, &set.codename, &set.arch)
+                    == (&system.distribution, &system.codename, arch)
+            })
+        })
+    }
+
+    /// Returns this release's set for the same system as `other`.
+    #[must_use]
+    pub fn set_for_same_system(&self, other: &ReleaseSystemSet) -> Option<&ReleaseSystemSet> {
+        self.sets.iter().find(|set| set.system_name() == other.system_name())
     }
 }
 
@@ -414,14 +421,14 @@ mod tests {
 
     #[test]
     fn set_must_match_distribution_and_architecture() {
-        let debian = |codename: &str| LinuxDistribution {
-            id: "debian".to_owned(),
-            codename: codename.to_owned(),
-            ..LinuxDistribution::default()
-        };
         let release = sample_release(vec![]);
-        assert!(release.find_set_for_system(&debian("bookworm"), "amd64").is_some());
-        assert!(release.find_set_for_system(&debian("trixie"), "amd64").is_none());
-        assert!(release.find_set_for_system(&debian("bookworm"), "arm64").is_none());
+        let is_usable = |codename: &str, arch: &str| {
+            let (distribution, variants) = ("debian".to_owned(), Vec::new());
+            let system =
+                NodeSystem { distribution, codename: codename.into(), arch: arch.into(), variants };
+            release.sets_usable_on_system(&system).count() == 1
+        };
+        assert!(is_usable("bookworm", "amd64"));
+        assert!(!is_usable("trixie", "amd64") && !is_usable("bookworm", "arm64"));
     }
 }

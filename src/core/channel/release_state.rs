@@ -1,5 +1,4 @@
-//! The state of a node that follows a channel: its persistent record of releases, and the report
-//! shown to administrators.
+//! A node's persistent record of the releases that are installed, allowed and denied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,12 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     pins::{ContainerImagePin, ImagePinPolicy},
-    release::ReleaseUrgency,
+    release::NodeSystem,
 };
-use crate::{
-    cycle::verdict::{Verdict, VerdictCode},
-    packages::plan::PlanId,
-};
+use crate::packages::plan::PlanId;
 
 /// The schema version of [`NodeReleaseState`].
 pub const RELEASE_STATE_SCHEMA_VERSION: u32 = 1;
@@ -51,6 +47,18 @@ pub struct NodeReleaseState {
     #[serde(default)]
     #[serde(rename = "latest")]
     pub last_verified: Option<Timestamp>,
+}
+
+/// What the executor tells the agent about the node, so that both choose the same release.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelNode {
+    #[serde(flatten)]
+    pub releases: NodeReleaseState,
+    /// Determines the node's position in rollouts. An executor from before an upgrade sends none.
+    #[serde(default)]
+    pub rollout_id: Option<String>,
+    #[serde(default)]
+    pub system: Option<NodeSystem>,
 }
 
 /// Why a plan that was made from a channel release must not be started.
@@ -219,90 +227,6 @@ pub struct PlanSourceRelease {
     pub complete: bool,
 }
 
-/// The result of a channel check, as shown to administrators.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChannelCheckReport {
-    /// The channel's name. Empty if the node follows no channel.
-    pub channel: String,
-    /// The release that runs on this node.
-    pub current: Option<Version>,
-    /// A release that is only partly installed on this node.
-    pub partial: Option<Version>,
-    /// The release to update to.
-    pub target: Option<Version>,
-    /// The target release's notes.
-    pub notes: String,
-    /// The target release's urgency.
-    pub urgency: ReleaseUrgency,
-    /// One message for each release that is held back, with the reason.
-    pub held: Vec<String>,
-    /// One message for each package of the target release that cannot be installed.
-    #[serde(rename = "lacks")]
-    pub unavailable: Vec<String>,
-    /// Why the channel could not be fetched or verified.
-    pub problem: Option<String>,
-    /// When a rollout next reaches this node, which may change the chosen release.
-    #[serde(rename = "again")]
-    pub next_change: Option<Timestamp>,
-    /// Seconds until the next channel check, if the channel or its pacing server sets an interval.
-    pub wait: Option<u64>,
-}
-
-/// The maximum number of unavailable packages that a verdict names.
-const MAX_NAMED_PACKAGES: usize = 5;
-
-impl ChannelCheckReport {
-    /// Returns the verdicts about the node's release, held releases, unavailable packages and
-    /// channel errors.
-    #[must_use]
-    pub fn verdicts(&self) -> Vec<Verdict> {
-        let channel = &self.channel;
-        if channel.is_empty() {
-            return Vec::new();
-        }
-        let release = match (&self.current, &self.target) {
-            (None, None) => format!("no release of {channel} runs here yet"),
-            (Some(current), None) => format!("release {current} of {channel} runs here"),
-            (current, Some(target)) => {
-                let from = current.as_ref().map_or_else(
-                    || "no release runs here yet".to_owned(),
-                    |current| format!("{current} runs here"),
-                );
-                let notes =
-                    if self.notes.is_empty() { String::new() } else { format!(": {}", self.notes) };
-                let urgency = self.urgency.name();
-                format!("release {target} of {channel} is offered ({urgency}); {from}{notes}")
-            }
-        };
-        let release = match &self.partial {
-            Some(partial) => format!("{release}; a part of {partial} is installed"),
-            None => release,
-        };
-        let held = (!self.held.is_empty()).then(|| self.held.join("; "));
-        let unavailable = (!self.unavailable.is_empty()).then(|| {
-            let more = self.unavailable.len().saturating_sub(MAX_NAMED_PACKAGES);
-            let named = self
-                .unavailable
-                .iter()
-                .take(MAX_NAMED_PACKAGES)
-                .map(String::as_str)
-                .collect::<Vec<_>>();
-            let more = if more > 0 { format!("; and {more} more") } else { String::new() };
-            format!("some packages of the release cannot be installed: {}{more}", named.join("; "))
-        });
-        let problem = self.problem.as_ref().map(|why| format!("{channel}: {why}"));
-        [
-            Some(Verdict::new(VerdictCode::Release, release)),
-            held.map(|text| Verdict::new(VerdictCode::ReleaseHeld, text)),
-            unavailable.map(|text| Verdict::new(VerdictCode::ReleaseIncomplete, text)),
-            problem.map(|text| Verdict::new(VerdictCode::ChannelProblem, text)),
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -440,35 +364,5 @@ mod tests {
             ImagePinPolicy::Pinned(BTreeMap::new()),
             "the release was recalled"
         );
-    }
-
-    #[test]
-    fn report_has_verdicts_only_if_a_channel_is_followed() {
-        assert!(ChannelCheckReport::default().verdicts().is_empty());
-        let version = |text: &str| Some(Version::parse(text).unwrap());
-        let report = ChannelCheckReport {
-            channel: "stable".to_owned(),
-            current: version("1.0.0"),
-            target: version("1.1.0"),
-            notes: "September".to_owned(),
-            held: vec!["2.0.0 is not within <2".to_owned()],
-            unavailable: (1..=7).map(|n| format!("p{n} 1")).collect(),
-            problem: Some("timestamp: it cannot be fetched".to_owned()),
-            ..ChannelCheckReport::default()
-        };
-        let verdicts: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
-        let expected = [
-            ("release", "release 1.1.0 of stable is offered (medium); 1.0.0 runs here: September"),
-            ("release-held", "2.0.0 is not within <2"),
-            (
-                "release-incomplete",
-                "some packages of the release cannot be installed: p1 1; p2 1; p3 1; p4 1; p5 1; and 2 more",
-            ),
-            ("channel-problem", "stable: timestamp: it cannot be fetched"),
-        ];
-        assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
-        let fresh =
-            ChannelCheckReport { channel: "stable".to_owned(), ..ChannelCheckReport::default() };
-        assert_eq!(fresh.verdicts()[0].text, "no release of stable runs here yet");
     }
 }

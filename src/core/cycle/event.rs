@@ -80,7 +80,7 @@ pub struct RecheckHint {
     #[serde(default)]
     #[serde(rename = "unseen")]
     pub fetch_failed: bool,
-    /// The check had to leave out a package source.
+    /// The check had to leave out a package source, or the channel's release.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub source_broken: bool,
 }

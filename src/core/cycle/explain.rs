@@ -37,18 +37,14 @@ pub struct AgentExplanation {
 }
 
 impl AgentExplanation {
-    /// Adds a verdict that does not derive from the agent's state. Canaries that stopped reporting,
-    /// or a broken package source, replace an `up-to-date` verdict, which would be misleading.
+    /// Adds a verdict that does not derive from the agent's state. It replaces an `up-to-date` verdict
+    /// that it contradicts.
     pub fn add_note(&mut self, note: Verdict) {
         let up_to_date = self.verdict.has_code(VerdictCode::UpToDate)
             || self.verdict.has_code(VerdictCode::SecurityPending);
         let idle = up_to_date || self.verdict.has_code(VerdictCode::CanaryWaits);
-        let contradicts_up_to_date = note.has_code(VerdictCode::SourceSilent)
-            || note.has_code(VerdictCode::KernelPinned)
-            || note.has_code(VerdictCode::KernelFailed)
-            || note.has_code(VerdictCode::KernelNotReady);
         if (note.has_code(VerdictCode::CanarySilent) && idle)
-            || (contradicts_up_to_date && up_to_date)
+            || (note.contradicts_up_to_date() && up_to_date)
         {
             self.verdict = note;
         } else if !(note.is_reported_by_checks() && note.code == self.verdict.code) {

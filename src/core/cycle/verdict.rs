@@ -90,8 +90,15 @@ verdict_codes! {
     ImagesNotPulled = "images-not-pulled", None;
     Release = "release", None;
     ReleaseHeld = "release-held", None;
-    ReleaseIncomplete = "release-incomplete", None;
-    ChannelProblem = "channel-problem", None;
+    ReleaseIncomplete = "release-incomplete", NeedsAction;
+    ReleaseRecalled = "release-recalled", NeedsAction;
+    ReleaseBlocked = "release-blocked", Warning;
+    NotInRelease = "not-in-release", Warning;
+    ChannelProblem = "channel-problem", Warning;
+    ChannelExpires = "channel-expires", Warning;
+    ChannelExpired = "channel-expired", NeedsAction;
+    ChannelEnded = "channel-ended", NeedsAction;
+    ChannelRenamed = "channel-renamed", None;
     RebootRequested = "reboot-requested", None;
     CureStaged = "cure-staged", None;
     Accepted = "accepted", None;
@@ -189,6 +196,28 @@ impl Verdict {
     #[must_use]
     pub fn may_block_updates(&self) -> bool {
         self.known_code().is_some_and(|code| code.concern() != ConcernLevel::None)
+    }
+
+    /// Returns whether this verdict takes the place of `up-to-date`, which would be misleading beside it.
+    #[must_use]
+    pub fn contradicts_up_to_date(&self) -> bool {
+        use VerdictCode as Code;
+        self.known_code().is_some_and(|code| {
+            matches!(
+                code,
+                Code::SourceSilent
+                    | Code::KernelPinned
+                    | Code::KernelFailed
+                    | Code::KernelNotReady
+                    | Code::ReleaseIncomplete
+                    | Code::ReleaseRecalled
+                    | Code::ReleaseBlocked
+                    | Code::NotInRelease
+                    | Code::ChannelProblem
+                    | Code::ChannelExpired
+                    | Code::ChannelEnded
+            )
+        })
     }
 
     /// Returns whether every update check reports this blocker too, and notices when it is gone.

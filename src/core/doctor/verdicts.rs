@@ -12,20 +12,24 @@ use crate::{
     lock::semaphore::GroupHalt,
 };
 
-/// Verdicts that keep no update from being installed, but change what a reboot does.
-const KERNEL_NOTES: [VerdictCode; 2] = [VerdictCode::KernelPinned, VerdictCode::NoKernelTrial];
+/// Verdicts that keep no update from being installed, but that an administrator should know of.
+const NOTES: [VerdictCode; 3] =
+    [VerdictCode::KernelPinned, VerdictCode::NoKernelTrial, VerdictCode::ChannelRenamed];
 
 /// Returns a finding for each verdict that is severe or persistent enough to need attention.
 pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorFinding> {
     verdicts.iter().filter_map(|AgedVerdict { verdict, persistent: long }| {
         let verdict_code = verdict.known_code()?;
         let severity = match verdict_code.concern() {
-            ConcernLevel::None if KERNEL_NOTES.contains(&verdict_code) => FindingSeverity::Note,
+            ConcernLevel::None if NOTES.contains(&verdict_code) => FindingSeverity::Note,
             ConcernLevel::None => return None,
             // The severity of a halt depends on its cause; see `halt_findings`.
             ConcernLevel::NeedsAction if verdict_code == VerdictCode::Halted => return None,
             ConcernLevel::Transient if !long => return None,
-            ConcernLevel::Warning if !long => FindingSeverity::Warning,
+            // Signatures work until they expire, which has its own verdict.
+            ConcernLevel::Warning if !long || verdict_code == VerdictCode::ChannelExpires => {
+                FindingSeverity::Warning
+            }
             ConcernLevel::Transient | ConcernLevel::Warning | ConcernLevel::NeedsAction => {
                 FindingSeverity::Trouble
             }
@@ -73,7 +77,13 @@ fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
         VerdictCode::NoRoom => {
             &["rebootctl plan    # shows the updates that need space", "df -h / /boot"]
         }
-        VerdictCode::SecurityWaits => {
+        VerdictCode::ChannelProblem | VerdictCode::ChannelExpired => {
+            &["rebootctl check   # tries again"]
+        }
+        VerdictCode::SecurityWaits
+        | VerdictCode::ReleaseIncomplete
+        | VerdictCode::ReleaseBlocked
+        | VerdictCode::NotInRelease => {
             &["rebootctl plan    # shows all kept-back packages, and why"]
         }
         VerdictCode::CheckSlow => &[
@@ -127,7 +137,7 @@ mod tests {
             };
             let expected = match word.concern() {
                 _ if word == VerdictCode::Halted => [None, None],
-                _ if KERNEL_NOTES.contains(&word) => [Some(FindingSeverity::Note); 2],
+                _ if NOTES.contains(&word) => [Some(FindingSeverity::Note); 2],
                 ConcernLevel::None => [None, None],
                 ConcernLevel::Transient => [None, Some(FindingSeverity::Trouble)],
                 ConcernLevel::Warning => {

@@ -171,6 +171,15 @@ impl FleetMachine {
         if self.silent_secs.is_some() { NOT_REPORTING_LABEL } else { &self.record.service }
     }
 
+    /// Returns the channel that the machine follows and the release that it runs: `stable 2026.9.0`.
+    #[must_use]
+    pub fn channel_and_release(&self) -> Option<String> {
+        let versions = &self.report()?.versions;
+        let release = versions.release.as_deref();
+        let named = |channel| format!("{channel} {}", release.unwrap_or("(none)"));
+        versions.channel.as_ref().map(named).or_else(|| versions.release.clone())
+    }
+
     /// Returns the machine's lock groups; empty if it does not publish them.
     #[must_use]
     pub fn groups(&self) -> &[String] {

@@ -197,6 +197,9 @@ pub struct SoftwareVersions {
     /// The release of the machine's channel that it runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
+    /// The channel that the machine follows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub channel: Option<String>,
 }
 
 /// A number of packages, and how many of them are security updates.

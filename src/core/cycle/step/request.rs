@@ -125,7 +125,7 @@ impl StateMachine<'_> {
         let doubt = if let Some(kept) = stuck {
             format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)
         } else if preparation.recheck_hint.fetch_failed || preparation.recheck_hint.source_broken {
-            "nothing was found, but a package source or the channel cannot be read".to_owned()
+            "nothing was found, but a package source or the channel has a problem: run `rebootctl explain`".to_owned()
         } else if gate::pending_reboot_reasons(&self.state).is_some() {
             "nothing is left to install, but a fix may need the pending reboot: run `rebootctl reboot --now`".to_owned()
         } else {

@@ -39,6 +39,8 @@ pub enum ProblemKind {
     Clock,
     /// Security updates are kept back until an administrator acts.
     SecurityKeptBack,
+    /// A channel's signatures have expired, or are in the last third of their lifetime.
+    Signatures,
     /// A machine's verdict needs an administrator, or has lasted too long.
     Blocked,
     UpdateOverdue,
@@ -70,6 +72,7 @@ impl ProblemKind {
             Self::Unchecked => ("unchecked", "No successful check"),
             Self::Clock => ("clock", "Wrong clock"),
             Self::SecurityKeptBack => ("security-kept-back", "Security updates kept back"),
+            Self::Signatures => ("signatures", "Channel must be signed again"),
             Self::Blocked => ("blocked", "Blocked"),
             Self::UpdateOverdue => ("update-overdue", "Updates overdue"),
             Self::NotReporting => ("not-reporting", "Not reporting"),
@@ -87,6 +90,7 @@ impl ProblemKind {
     pub(super) const fn advice(self) -> (&'static str, &'static str) {
         match self {
             Self::SecurityKeptBack => ("To see why, run on the machine", "rebootctl plan"),
+            Self::Signatures => ("Run in the publisher's directory", "rebootctl channel show"),
             Self::Clock => ("To check the clock, run on the machine", "timedatectl"),
             Self::NotReporting | Self::NotBack => {
                 ("If the machine is up, run there", "systemctl status lockkeeperd")

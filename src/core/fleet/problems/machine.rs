@@ -173,6 +173,12 @@ fn find_blocking_verdicts<'a>(
             _ if code == VerdictCode::SecurityWaits => {
                 return Some(warning(ProblemKind::SecurityKeptBack, text));
             }
+            _ if matches!(code, VerdictCode::ChannelExpires | VerdictCode::ChannelExpired) => {
+                return Some(Symptom {
+                    cause: code.code(),
+                    ..warning(ProblemKind::Signatures, text)
+                });
+            }
             _ if code == VerdictCode::Denied && was_rolled_back => {
                 return Some(warning(ProblemKind::RolledBack, &format!("back in service; {text}")));
             }

@@ -46,8 +46,8 @@ pub struct PackageSelectionRules {
     pub min_age: Option<AgeRule>,
     /// The versions that the channel's release allows, if this node follows a release channel.
     pub release: Option<AllowedPackages>,
-    /// URI prefix of the packages that a canary follower has saved locally. They are always
-    /// accepted, because `packages.origins` allowed them when they were saved.
+    /// URI prefix of a local repository to which `packages.origins` does not apply: the packages that it
+    /// allowed when a canary follower saved them, or those that a channel keeps.
     pub saved_packages_uri: Option<String>,
     /// Package versions that failed to install on this machine, or were rolled back.
     pub faulty: faulty::FaultyVersions,

@@ -51,7 +51,7 @@ fn problems_of(fleet: &Fleet) -> String {
 #[test]
 fn each_record_has_the_expected_problems() {
     type Edit = fn(&mut NodeUpdateStatus);
-    let rows: [(Edit, &str); 23] = [
+    let rows: [(Edit, &str); 26] = [
         (|_| (), ""),
         (|r| r.last_check = Some(days_ago(2)), "unchecked warning!"),
         (|r| (r.last_check, r.known_since) = (None, Some(days_ago(2))), "unchecked warning!"),
@@ -60,6 +60,15 @@ fn each_record_has_the_expected_problems() {
         (|r| r.source_broken_since = Some(days_ago(2)), "unchecked warning!"),
         (|r| r.source_broken_since = Some(days_ago(0)), ""),
         (|r| add_verdict(r, VerdictCode::SecurityWaits, days_ago(0)), "security-kept-back warning"),
+        (
+            |r| add_verdict(r, VerdictCode::ChannelExpires, days_ago(0)),
+            "signatures/channel-expires warning",
+        ),
+        (
+            |r| add_verdict(r, VerdictCode::ChannelExpired, days_ago(0)),
+            "signatures/channel-expired warning",
+        ),
+        (|r| r.verdict = "release-recalled".into(), "blocked/release-recalled warning"),
         (|r| r.verdict = "no-room".into(), "blocked/no-room warning"),
         (
             |r| add_verdict(r, VerdictCode::ConfigurationPending, days_ago(0)),
