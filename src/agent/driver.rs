@@ -12,7 +12,6 @@ use lockkeeper_config::{
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
-    channel::release_state,
     container_images::pull,
     cycle::{
         adopt::{renew_slot_request_nonce, starts_new_slot_request},
@@ -96,8 +95,7 @@ pub struct Agent {
     fleet_report: Option<FleetReport>,
     stale_report: StaleUnitsReport,
     pull_report: pull::ImagePullReport,
-    channel_report: release_state::ChannelCheckReport,
-    notes: Vec<Verdict>,
+    notes: notes::CheckNotes,
     duplicate_id: Option<Verdict>,
     effect_note: Option<Verdict>,
     state_writer: StateFileWriter,
@@ -182,7 +180,6 @@ impl Agent {
             publisher,
             stale_report: StaleUnitsReport::default(),
             pull_report: pull::ImagePullReport::default(),
-            channel_report: release_state::ChannelCheckReport::default(),
             duplicate_id: None,
             effect_note: None,
             state_writer,
@@ -234,13 +231,9 @@ impl Agent {
                         self.pull_report = report;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
-                    Some(DriverInput::ChannelStatus(report)) => {
-                        self.channel_report = report;
-                        self.publish_snapshot(&self.state.clone(), read_clocks());
-                    }
                     Some(DriverInput::CheckNotes(notes)) => {
                         notes::save_verdict_notes(&self.paths.state_dir, &notes);
-                        self.notes = notes;
+                        self.notes = *notes;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::Packages(news)) => self.history.record_news(*news, read_clocks().wall),
@@ -373,12 +366,12 @@ impl Agent {
         )
         .with_stale_process_report(&self.stale_report)
         .with_container_pull_report(&self.pull_report)
-        .with_channel_report(&self.channel_report)
+        .with_channel_report(&self.notes.channel)
         .with_informational_verdicts(
             self.state_writer
                 .disk_full_verdict()
                 .into_iter()
-                .chain(&self.notes)
+                .chain(&self.notes.notes)
                 .chain(&self.duplicate_id),
         )
         .with_informational_verdicts(self.effect_note.iter())

@@ -2,7 +2,6 @@
 //! timestamps them.
 
 use lockkeeper_core::{
-    channel::release_state,
     container_images::pull,
     cycle::{event::Event, progress::UpdateTaskProgress, verdict::Verdict},
     lock::semaphore::GroupViews,
@@ -12,7 +11,7 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 use tokio::sync::oneshot;
 
-use super::history::PackageNews;
+use super::{history::PackageNews, notes::CheckNotes};
 
 /// A message to the driver's main loop.
 #[derive(Debug)]
@@ -26,10 +25,8 @@ pub(super) enum DriverInput {
     StaleProcesses(StaleUnitsReport),
     /// The result of pulling container images.
     ImagesPulled(pull::ImagePullReport),
-    /// The release that the channel offers to this node, or why it offers none.
-    ChannelStatus(release_state::ChannelCheckReport),
     /// Informational verdicts from an update check, which affect no decision.
-    CheckNotes(Vec<Verdict>),
+    CheckNotes(Box<CheckNotes>),
     /// Installed or available packages, for the update log and the fleet.
     Packages(Box<PackageNews>),
     /// The host names of all machines that use this node id, if there is more than one.

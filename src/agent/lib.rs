@@ -27,6 +27,7 @@ mod omaha;
 mod orders;
 mod paths;
 mod policy;
+mod published_channels;
 mod publisher;
 mod reporter;
 mod rollback;

@@ -1,26 +1,42 @@
-//! Stores the warnings from the last update check, such as broken package sources. Otherwise a
+//! Stores the warnings from the last update check, such as broken package sources, and its report on
+//! the channel. Otherwise a
 //! restarted agent would report "up-to-date" until its next check.
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_core::{cycle::verdict::Verdict, error::format_error_chain};
+use lockkeeper_core::{
+    channel::report::ChannelCheckReport, cycle::verdict::Verdict, error::format_error_chain,
+};
 use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 const VERDICT_NOTES_SCHEMA: u32 = 1;
 
+/// What an update check has found for administrators. It affects no decision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckNotes {
+    pub notes: Vec<Verdict>,
+    #[serde(default, skip_serializing_if = "follows_no_channel")]
+    pub channel: ChannelCheckReport,
+}
+
+fn follows_no_channel(report: &ChannelCheckReport) -> bool {
+    report.channel.is_empty()
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 struct StoredVerdictNotes {
     schema: u32,
-    notes: Vec<Verdict>,
+    #[serde(flatten)]
+    notes: CheckNotes,
 }
 
 fn verdict_notes_path(state_dir: &Path) -> PathBuf {
     state_dir.join("notes.json")
 }
 
-pub(super) fn load_verdict_notes(state_dir: &Path) -> Vec<Verdict> {
+pub(super) fn load_verdict_notes(state_dir: &Path) -> CheckNotes {
     let stored = state_file::read_state_file::<StoredVerdictNotes>(
         &verdict_notes_path(state_dir),
         VERDICT_NOTES_SCHEMA,
@@ -32,11 +48,11 @@ pub(super) fn load_verdict_notes(state_dir: &Path) -> Vec<Verdict> {
 
 /// Saves the informational verdicts of the last update check, if they changed. A write error is
 /// only logged, because the next check tries again.
-pub(super) fn save_verdict_notes(state_dir: &Path, notes: &[Verdict]) {
-    if load_verdict_notes(state_dir) == notes {
+pub(super) fn save_verdict_notes(state_dir: &Path, notes: &CheckNotes) {
+    if load_verdict_notes(state_dir) == *notes {
         return;
     }
-    let document = StoredVerdictNotes { schema: VERDICT_NOTES_SCHEMA, notes: notes.to_vec() };
+    let document = StoredVerdictNotes { schema: VERDICT_NOTES_SCHEMA, notes: notes.clone() };
     if let Err(error) = state_file::write_state_file(&verdict_notes_path(state_dir), &document) {
         warn!("{}", format_error_chain(&error));
     }

@@ -13,7 +13,8 @@ use lockkeeper_core::{
             timing::OmahaCheckTiming,
         },
         pacing::PacerResponse,
-        release_state::{ChannelCheckReport, NodeReleaseState},
+        release_state::ChannelNode,
+        report::ChannelCheckReport,
     },
     cycle::state::State,
     error::format_error_chain,
@@ -162,11 +163,11 @@ async fn report_healthy_to_omaha(
         tokio::time::timeout(INSTALLED_RELEASE_QUERY_TIMEOUT, executor.channel_release_state())
             .await;
     let response = response.map_err(|_| "the executor does not answer".to_owned())?;
-    let release_state: NodeReleaseState =
+    let node: ChannelNode =
         parse_executor_response(&response.map_err(|error| format_error_chain(&error))?)
             .map_err(|error| format_error_chain(&error))?;
     client
-        .report_update_success(server, release_state.current.as_ref())
+        .report_update_success(server, node.releases.current.as_ref())
         .await
         .map_err(|error| format_error_chain(&error))
 }

@@ -86,6 +86,7 @@ impl TimelineAndMetricsWriter {
             groups: &snapshot.groups,
             versions: &SoftwareVersions {
                 release: snapshot.release.clone(),
+                channel: snapshot.channel.clone(),
                 ..node::running_software_versions()
             },
             security: security.as_ref(),

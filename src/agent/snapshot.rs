@@ -9,7 +9,7 @@ use lockkeeper_api::agent::{
 };
 use lockkeeper_config::{notify::NotifySettings, settings::Settings};
 use lockkeeper_core::{
-    channel::release_state,
+    channel::report::ChannelCheckReport,
     container_images::pull,
     cycle::{
         explain::{AgentExplanation, explain_agent_state},
@@ -64,6 +64,7 @@ pub struct AgentSnapshot {
     pub fleet_store: Arc<SlotStore>,
     /// The release of its channel that this machine runs.
     pub release: Option<String>,
+    pub channel: Option<String>,
     /// The progress of staging or installing.
     pub progress: Option<UpdateTaskProgress>,
 }
@@ -99,6 +100,7 @@ impl AgentSnapshot {
             store: Arc::clone(store),
             fleet_store: Arc::clone(store),
             release: None,
+            channel: None,
             progress: None,
         }
     }
@@ -119,13 +121,10 @@ impl AgentSnapshot {
 
     /// Adds the verdicts about the release that the channel offers to this node.
     #[must_use]
-    pub(crate) fn with_channel_report(
-        mut self,
-        report: &release_state::ChannelCheckReport,
-    ) -> Self {
+    pub(crate) fn with_channel_report(mut self, report: &ChannelCheckReport) -> Self {
         self.release = report.current.as_ref().map(ToString::to_string);
-        self.explanation.also.extend(report.verdicts());
-        self
+        self.channel = Some(report.channel.clone()).filter(|name| !name.is_empty());
+        self.with_informational_verdicts(report.verdicts().iter())
     }
 
     /// Adds informational verdicts, which affect no decision.
@@ -167,13 +166,12 @@ impl AgentSnapshot {
     /// Builds the response to the D-Bus method `Check`.
     pub(crate) fn update_check_reply(&self) -> CheckAndStageDoc {
         let AgentExplanation { verdict, also } = &self.explanation;
-        let broken_source =
-            Some(verdict).filter(|verdict| verdict.has_code(VerdictCode::SourceSilent));
+        let note = Some(verdict).filter(|verdict| verdict.contradicts_up_to_date());
         CheckAndStageDoc {
             staged: self.state.staged.as_ref().map(|staged| staged.plan.clone()),
             kept_back: self.kept_back_packages(),
             problem: self.state.preparation.problem.clone(),
-            also: broken_source.into_iter().chain(also).cloned().collect(),
+            also: note.into_iter().chain(also).cloned().collect(),
             details: None,
         }
     }

@@ -4,7 +4,7 @@
 //! and JSON is readable in `busctl monitor`.
 
 use lockkeeper_core::{
-    channel::{pacing::PacerResponse, release_state},
+    channel::{pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport},
     container_images::pull,
     cycle::{progress::UpdateTaskProgress, state::FailureCause, verdict::Verdict},
     fleet::pending::CvesByPackage,
@@ -45,7 +45,7 @@ pub struct UpdateCheckReport {
     pub stale: Option<StaleUnitsReport>,
     /// The release channel's offer for this node, if the node follows a channel.
     #[serde(default)]
-    pub release: Option<release_state::ChannelCheckReport>,
+    pub release: Option<ChannelCheckReport>,
     /// Informational verdicts for administrators. They affect no decision.
     #[serde(default)]
     pub notes: Vec<Verdict>,
@@ -277,8 +277,8 @@ interface! {
     fn check_for_named_updates as "CheckNamed"(verified: JsonOrEmpty<SoakedVersions>, paced: JsonOrEmpty<PacerResponse>, only: Vec<&str>) -> Json<UpdateCheckReport>;
     /// Returns who waits for a cycle, and the commands over SSH that are younger than `limit_secs`.
     fn find_callers as "Callers"(limit_secs: u64) -> Json<Callers>;
-    /// Returns the executor's stored state about channel releases.
-    fn channel_release_state as "Releases"() -> Json<release_state::NodeReleaseState>;
+    /// Returns the executor's stored state about channel releases, and what else decides the node's release.
+    fn channel_release_state as "Releases"() -> Json<ChannelNode>;
     /// Returns the updates that failed on this machine and are not retried.
     fn list_denied_updates as "Denied"() -> Json<DeniedUpdates>;
     /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids

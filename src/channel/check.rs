@@ -2,12 +2,17 @@
 //! agent and the executor each run it.
 
 use jiff::Timestamp;
-use lockkeeper_core::channel::{
-    choose::{ChannelNodeFacts, choose_release},
-    listing::{ChannelListing, ReleaseOffer},
-    release::Release,
-    release_state::ChannelCheckReport,
+use lockkeeper_core::{
+    channel::{
+        choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
+        listing::ChannelListing,
+        release::Release,
+        report::ChannelCheckReport,
+        signatures::expiry_warning,
+    },
+    cycle::verdict::{Verdict, VerdictCode},
 };
+use semver::Version;
 use tough::Transport;
 
 use super::{
@@ -21,8 +26,13 @@ pub struct ChannelCheckResult {
     /// The release whose packages the node may install: the update target, or else the running
     /// release. `None` if nothing may be installed.
     pub release: Option<Release>,
-    /// Whether the release is older than the installed one, which was recalled.
-    pub is_rollback: bool,
+    pub direction: ReleaseDirection,
+    /// The apt index of the release's packages for this node, if the channel keeps them.
+    pub package_index: Option<String>,
+    /// The installed release and the reason, if it was recalled.
+    pub recalled: Option<(Version, String)>,
+    /// Why the node gets no newer release until somebody acts, if that is so.
+    pub lasting_hold: Option<String>,
     /// When the channel's signatures expire, and this result with them.
     pub valid_until: Timestamp,
     /// The summary of the check that is shown to administrators.
@@ -44,11 +54,24 @@ where
 {
     let channel = client.fetch_and_verify_metadata(transport).await?;
     let listing = channel.fetch_listing(name).await?;
-    let choice = choose_release(&listing, node, now);
-    let release = match choice.allowed_release(&listing, node) {
-        Some(ReleaseOffer { version, .. }) => Some(channel.fetch_release(version).await?),
-        None => None,
+    // Only a release itself says for which systems it has sets, so choose again until one fits.
+    let mut node = node.clone();
+    let (choice, release) = loop {
+        let choice = choose_release(&listing, &node, now);
+        let Some(offer) = choice.allowed_release(&listing, &node) else { break (choice, None) };
+        let release = channel.fetch_release(&offer.version).await?;
+        let has_set = |system| release.sets_usable_on_system(system).next().is_some();
+        if choice.target.is_none() || node.system.as_ref().is_none_or(has_set) {
+            break (choice, Some(release));
+        }
+        node.without_set.insert(release.version);
     };
+    let mut package_index = None;
+    if let (Some(release), Some(system)) = (&release, &node.system)
+        && let Some(set) = release.sets_usable_on_system(system).next()
+    {
+        package_index = channel.fetch_package_index(&release.version, set).await?;
+    }
     let target = choice.target.map(|offer| offer.version.clone());
     let target_release = release.as_ref().filter(|_| target.is_some());
     let report = ChannelCheckReport {
@@ -60,16 +83,43 @@ where
         held: choice.held.iter().map(ToString::to_string).collect(),
         next_change: choice.next_rollout_arrival(now),
         target,
-        wait: channel_poll_interval_secs(&listing, node),
+        wait: channel_poll_interval_secs(&listing, &node),
+        concerns: channel_concerns(&channel, &listing, now),
         ..ChannelCheckReport::default()
     };
     Ok(ChannelCheckResult {
         release,
-        is_rollback: choice.is_rollback,
+        direction: choice.direction,
+        package_index,
+        recalled: choice
+            .recalled
+            .and_then(|bad| Some((bad.version.clone(), bad.recalled.clone()?))),
+        lasting_hold: choice.lasting_hold().map(ToString::to_string),
         valid_until: channel.earliest_metadata_expiry(),
         report,
         channel,
     })
+}
+
+/// Returns the verdicts about the channel itself, which are the same on all its nodes.
+fn channel_concerns(
+    channel: &VerifiedChannel,
+    listing: &ChannelListing,
+    now: Timestamp,
+) -> Vec<Verdict> {
+    let name = &listing.channel;
+    let ended = listing.end_reason().map(|why| {
+        let text =
+            format!("{name} has ended, and gets no more releases: {why}; change channel.name");
+        Verdict::new(VerdictCode::ChannelEnded, text)
+    });
+    let renamed = listing.renamed_to().map(|new| {
+        let text = format!("{name} is now called {new}; both names work, but change channel.name");
+        Verdict::new(VerdictCode::ChannelRenamed, text)
+    });
+    let expires = expiry_warning(&channel.signatures(), now)
+        .map(|text| Verdict::new(VerdictCode::ChannelExpires, text));
+    [ended, renamed, expires].into_iter().flatten().collect()
 }
 
 /// Returns the seconds until the next channel check, clamped to between ten seconds and one day.

@@ -5,6 +5,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use futures_util::{Stream, StreamExt};
@@ -12,7 +13,8 @@ use lockkeeper_core::{
     channel::{
         index::ChunkIndex,
         listing::ChannelListing,
-        release::{Release, is_path_and_url_safe_name},
+        release::{Release, ReleaseSystemSet, is_path_and_url_safe_name},
+        signatures::ChannelSignature,
     },
     digest::encode_hex,
     packages::plan::SystemImage,
@@ -21,11 +23,20 @@ use lockkeeper_host::state_file;
 use semver::Version;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
-use tough::{Bytes, Limits, Repository, RepositoryLoader, TargetName, Transport};
+use tough::{
+    Bytes, ExpirationEnforcement, Limits, Repository, RepositoryLoader, TargetName, Transport,
+    TransportError, TransportStream, async_trait,
+};
 use url::Url;
 
 use super::{
     error::{ChannelError, ChannelErrorKind},
+    metadata,
+    names::{
+        PLACEHOLDER_BASE_URL, channel_listing_file_name, channel_of_listing_file,
+        chunk_data_file_name, chunk_index_file_name, package_index_file_name, release_file_name,
+        target_path,
+    },
     store::TufMetadataStore,
 };
 
@@ -40,40 +51,6 @@ const TUF_METADATA_SIZE_LIMITS: Limits = Limits {
     max_snapshot_size: 512 * 1024,
     max_root_updates: 1024,
 };
-/// The placeholder base URL that `tough` sees. The transport maps it to the channel's real
-/// location.
-const PLACEHOLDER_BASE_URL: &str = "https://channel.invalid/";
-
-/// Returns the file name of a channel's listing.
-#[must_use]
-pub fn channel_listing_file_name(channel: &str) -> String {
-    format!("channel-{channel}.json")
-}
-
-/// Returns the channel's name if `file` is the file name of a listing.
-#[must_use]
-pub fn channel_of_listing_file(file: &str) -> Option<&str> {
-    file.strip_prefix("channel-")?.strip_suffix(".json")
-}
-
-/// Returns the file name of a release. Target files have no subdirectories, because TUF clients
-/// disagree on where the digest prefix goes in a path with directories.
-#[must_use]
-pub fn release_file_name(version: &Version) -> String {
-    format!("release-{version}.json")
-}
-
-/// Returns the file name of a system image's chunk index.
-#[must_use]
-pub fn chunk_index_file_name(image: &SystemImage) -> String {
-    format!("image-{}.index", image.sha256)
-}
-
-/// Returns the name of the data file that holds a system image's chunks.
-#[must_use]
-pub fn chunk_data_file_name(image: &SystemImage) -> String {
-    format!("image-{}.data", image.sha256)
-}
 
 /// Returns the path of `url` below [`PLACEHOLDER_BASE_URL`]. Rejects special characters, which a
 /// server could interpret differently.
@@ -91,6 +68,25 @@ pub fn channel_path_from_url(url: &Url) -> io::Result<String> {
 pub struct ChannelClient {
     trusted_root: PathBuf,
     store: TufMetadataStore,
+    expiry: ExpirationEnforcement,
+}
+
+/// Notes the paths that `tough` requests, because its errors do not say which file was wrong.
+#[derive(Clone, Debug)]
+struct RequestLog {
+    inner: Box<dyn Transport + Send + Sync>,
+    paths: Arc<Mutex<Vec<String>>>,
+}
+
+#[async_trait]
+impl Transport for RequestLog {
+    async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
+        self.paths
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(channel_path_from_url(&url));
+        self.inner.fetch(url).await
+    }
 }
 
 /// A channel whose TUF metadata is verified. Its target files are verified when they are read.
@@ -105,7 +101,19 @@ impl ChannelClient {
     /// and used by this client only.
     #[must_use]
     pub fn new(trusted_root: &Path, store: &Path) -> Self {
-        Self { trusted_root: trusted_root.to_owned(), store: TufMetadataStore::new(store) }
+        let (trusted_root, store) = (trusted_root.to_owned(), TufMetadataStore::new(store));
+        Self { trusted_root, store, expiry: ExpirationEnforcement::Safe }
+    }
+
+    /// Accepts expired signatures. Only for a publisher, who is about to renew them.
+    #[must_use]
+    pub fn accepting_expired(self) -> Self {
+        Self { expiry: ExpirationEnforcement::Unsafe, ..self }
+    }
+
+    #[must_use]
+    pub fn trusted_root(&self) -> &Path {
+        &self.trusted_root
     }
 
     /// Fetches and verifies the channel's TUF metadata, and stores it durably before returning. On
@@ -127,12 +135,17 @@ impl ChannelClient {
                 PLACEHOLDER_BASE_URL,
             ));
         };
+        let paths = Arc::default();
         let loader = RepositoryLoader::new(&root, metadata, targets)
-            .transport(transport)
+            .transport(RequestLog { inner: Box::new(transport), paths: Arc::clone(&paths) })
+            .expiration_enforcement(self.expiry)
             .limits(TUF_METADATA_SIZE_LIMITS)
             .datastore(work);
         let result = loader.load().await;
-        let repository = result.map_err(|error| ChannelError::from_tuf("metadata", &error))?;
+        let repository = result.map_err(|error| {
+            let paths = paths.lock().unwrap_or_else(PoisonError::into_inner);
+            ChannelError::from_tuf_metadata(&paths, &error)
+        })?;
         self.store.reject_conflicting_timestamp()?;
         self.store.commit_working_copy()?;
         Ok(VerifiedChannel { repository })
@@ -183,6 +196,21 @@ impl VerifiedChannel {
         parsed.map_err(|error| {
             ChannelError::new(&subject, ChannelErrorKind::InvalidDocument, error.to_string())
         })
+    }
+
+    /// Fetches and verifies the apt index of a set, or returns `None` if the channel does not keep the
+    /// set's packages.
+    pub async fn fetch_package_index(
+        &self,
+        version: &Version,
+        set: &ReleaseSystemSet,
+    ) -> Result<Option<String>, ChannelError> {
+        let name = package_index_file_name(version, set);
+        if self.target_file_size(&name).is_none() {
+            return Ok(None);
+        }
+        let text = self.read_document(&name, &name).await?;
+        Ok(Some(String::from_utf8_lossy(&text).into_owned()))
     }
 
     /// Fetches and verifies the chunk index of a system image, and checks it against the sizes of
@@ -241,6 +269,13 @@ impl VerifiedChannel {
         ];
         let first = all.iter().map(|at| at.as_second()).min().unwrap_or_default();
         jiff::Timestamp::from_second(first).unwrap_or(jiff::Timestamp::UNIX_EPOCH)
+    }
+
+    #[must_use]
+    pub fn signatures(&self) -> [ChannelSignature; 3] {
+        let repository = &self.repository;
+        let (root, targets) = (&repository.root().signed, &repository.targets().signed);
+        metadata::signatures(root, targets, &repository.timestamp().signed)
     }
 
     /// Returns all target files as pairs of target name and digest-prefixed file name.
@@ -313,19 +348,16 @@ impl VerifiedChannel {
         subject: &str,
         name: &str,
     ) -> Result<TufTargetReader<'_>, ChannelError> {
-        let tuf_error = |error: tough::error::Error| ChannelError::from_tuf(subject, &error);
         let missing = || ChannelError::new(subject, ChannelErrorKind::Missing, name);
-        let target_name = TargetName::new(name).map_err(tuf_error)?;
+        let target_name =
+            TargetName::new(name).map_err(|error| ChannelError::from_tuf(subject, &error))?;
         let listed =
             self.repository.targets().signed.targets.get(&target_name).ok_or_else(missing)?;
-        let stream = self.repository.read_target(&target_name).await.map_err(tuf_error)?;
+        let subject = target_path(&encode_hex(&listed.hashes.sha256), name);
+        let stream = self.repository.read_target(&target_name).await;
+        let stream = stream.map_err(|error| ChannelError::from_tuf(&subject, &error))?;
         let stream = Box::pin(stream.ok_or_else(missing)?);
-        Ok(TufTargetReader {
-            subject: subject.to_owned(),
-            size: listed.length,
-            bytes_read: 0,
-            stream,
-        })
+        Ok(TufTargetReader { subject, size: listed.length, bytes_read: 0, stream })
     }
 }
 

@@ -28,7 +28,8 @@ impl DirectoryTransport {
         Self(path.to_owned())
     }
 
-    fn open_file(&self, relative: &str) -> io::Result<std::fs::File> {
+    /// Opens a regular file below the directory, without following links.
+    pub fn open_file(&self, relative: &str) -> io::Result<std::fs::File> {
         let path = Path::new(relative);
         if path.components().any(|part| !matches!(part, Component::Normal(_))) {
             return Err(io::Error::other("the path leads outside the channel directory"));
@@ -62,7 +63,9 @@ impl Transport for DirectoryTransport {
                 io::ErrorKind::NotFound => TransportErrorKind::FileNotFound,
                 _ => TransportErrorKind::Other,
             };
-            let cause = TransportFetchError::new(ChannelErrorKind::Unreachable, error.to_string());
+            let mut cause =
+                TransportFetchError::new(ChannelErrorKind::Unreachable, error.to_string());
+            cause.is_not_found = kind == TransportErrorKind::FileNotFound;
             TransportError::new_with_cause(kind, url, cause)
         };
         let path = super::client::channel_path_from_url(&url);

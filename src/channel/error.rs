@@ -2,8 +2,10 @@
 
 use std::{error::Error, fmt};
 
-use lockkeeper_core::error::format_error_chain;
-use tough::error::Error as Tuf;
+use lockkeeper_core::{channel::signatures::SigningKeyRole, error::format_error_chain};
+use tough::{error::Error as Tuf, schema::RoleType};
+
+use super::names::{PLACEHOLDER_BASE_URL, metadata_number};
 
 /// The category of a failure to fetch or verify a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,28 +70,109 @@ impl fmt::Display for ChannelErrorKind {
     }
 }
 
+impl ChannelErrorKind {
+    /// Returns the usual cause of this kind of error, where the error itself does not suggest it.
+    const fn likely_cause(self) -> Option<&'static str> {
+        match self {
+            Self::MalformedMetadata => {
+                Some("the server may send a web page for a missing file; it must answer 404")
+            }
+            Self::Rollback => Some(
+                "a mirror or cache may be behind; if the channel was restored from a backup, its publisher must run \
+                 `rebootctl channel refresh --renumber`",
+            ),
+            Self::Equivocation => Some(
+                "two copies of the publisher's directory may have published; `rebootctl channel refresh --renumber` \
+                 in the right one ends that",
+            ),
+            Self::DigestMismatch | Self::TooShort | Self::InconsistentMetadata => {
+                Some("the copy on the server or in a cache may be damaged")
+            }
+            _ => None,
+        }
+    }
+}
+
 /// A failure to fetch or verify a channel or one of its files. The failed step changed nothing.
 #[derive(Debug, thiserror::Error)]
-#[error("{subject}: {kind} ({detail})")]
+#[error("{subject}: {kind} ({detail}){}", .advice.as_ref().map(|text| format!("; {text}")).unwrap_or_default())]
 pub struct ChannelError {
-    /// The part of the channel that failed: `timestamp`, `release 2026.9.0`.
+    /// The file or the part of the channel that failed: `metadata/timestamp.json`, `release 2026.9.0`.
     pub subject: String,
     pub kind: ChannelErrorKind,
     /// Details of the failure, for administrators.
     pub detail: String,
+    /// Whether the server or directory does not have the file.
+    pub is_not_found: bool,
+    /// The likely cause, or what helps.
+    advice: Option<String>,
 }
 
 impl ChannelError {
     /// Creates a channel error. `subject` names the file or step that failed.
     pub fn new(subject: &str, kind: ChannelErrorKind, detail: impl Into<String>) -> Self {
-        Self { subject: subject.to_owned(), kind, detail: detail.into() }
+        let advice = kind.likely_cause().map(str::to_owned);
+        Self {
+            subject: subject.to_owned(),
+            kind,
+            detail: detail.into(),
+            is_not_found: false,
+            advice,
+        }
+    }
+
+    /// Names the server or directory from which the file came, unless the details do.
+    #[must_use]
+    pub fn read_from(mut self, base: &str) -> Self {
+        let base = base.trim_end_matches('/');
+        if ["metadata/", "targets/"].iter().any(|part| self.subject.starts_with(part))
+            && !self.detail.contains(&format!("/{}", self.subject))
+        {
+            self.subject = format!("{base}/{}", self.subject);
+        }
+        self
     }
 
     /// Converts and classifies an error from the TUF library `tough`.
     pub(super) fn from_tuf(subject: &str, error: &Tuf) -> Self {
-        let detail = find_fetch_error(error)
-            .map_or_else(|| format_error_chain(error), |fetch| fetch.detail.clone());
-        Self::new(subject, classify_tuf_error(error), detail)
+        let fetch = find_fetch_error(error);
+        let detail = fetch.map_or_else(|| format_error_chain(error), |fetch| fetch.detail.clone());
+        let mut converted =
+            Self::new(subject, classify_tuf_error(error), detail.replace(PLACEHOLDER_BASE_URL, ""));
+        if let Tuf::ExpiredMetadata { role, .. } = error {
+            let role = match role {
+                RoleType::Root => SigningKeyRole::Root,
+                RoleType::Snapshot | RoleType::Timestamp => SigningKeyRole::Online,
+                RoleType::Targets | RoleType::DelegatedTargets => SigningKeyRole::Release,
+            };
+            converted.advice =
+                Some(format!("unless this machine's clock is wrong, {}", role.remedy()));
+        } else if fetch.is_some_and(|fetch| fetch.is_not_found) {
+            let advice = "the address may be wrong, or the channel not completely published there";
+            (converted.is_not_found, converted.advice) = (true, Some(advice.to_owned()));
+        }
+        converted
+    }
+
+    /// Converts an error about the metadata. `requested` has the paths that were requested, in order.
+    pub(super) fn from_tuf_metadata(requested: &[String], error: &Tuf) -> Self {
+        // The last root that is requested is the first one that the server does not have.
+        let next_root = requested.iter().rfind(|path| metadata_number(path, "root").is_some());
+        let subject = match error {
+            Tuf::ExpiredMetadata { role: RoleType::Root, .. } => "the root",
+            _ => requested.last().map_or("the trusted root", String::as_str),
+        };
+        let mut converted = Self::from_tuf(subject, error);
+        if converted.kind == ChannelErrorKind::Signature {
+            let stale = next_root.filter(|root| *root != subject).map(|root| {
+                format!(
+                    "if a key was replaced, a cache may still answer 404 for {root}; otherwise "
+                )
+            });
+            let other = "this may be another channel than that of the trusted root";
+            converted.advice = Some(stale.unwrap_or_default() + other);
+        }
+        converted
     }
 }
 

@@ -10,6 +10,8 @@ pub mod check;
 pub mod client;
 pub mod directory;
 mod error;
+pub mod metadata;
+pub mod names;
 pub mod recorder;
 mod store;
 

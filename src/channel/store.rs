@@ -12,7 +12,10 @@ use lockkeeper_host::state_file;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::Value;
 
-use super::error::{ChannelError, ChannelErrorKind};
+use super::{
+    error::{ChannelError, ChannelErrorKind},
+    names::TIMESTAMP_PATH,
+};
 
 const TUF_ROOT_FILE: &str = "root.json";
 const TUF_TIMESTAMP_FILE: &str = "timestamp.json";
@@ -88,7 +91,7 @@ impl TufMetadataStore {
         };
         if old.get("version") == new.get("version") && old != new {
             let detail = format!("timestamp {}", new["version"]);
-            return Err(ChannelError::new("timestamp", ChannelErrorKind::Equivocation, detail));
+            return Err(ChannelError::new(TIMESTAMP_PATH, ChannelErrorKind::Equivocation, detail));
         }
         Ok(())
     }

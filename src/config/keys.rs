@@ -118,6 +118,7 @@ keys! {
     "channel.root", channel_root: Option<PathBuf> =
         Some(PathBuf::from("/etc/lockkeeper/channel.root.json")), value::read_optional_path;
     "channel.ca_file", channel_ca_file: Option<PathBuf> = None, value::read_optional_path;
+    "channel.trust_packages", channel_trust_packages: bool = true, value::read_bool;
     "channel.graph_url", channel_graph_url: String = String::new(),
         address::full_url_reader("https://updates.example.com/v1/graph");
     "channel.omaha_url", channel_omaha_url: String = String::new(),

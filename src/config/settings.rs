@@ -94,6 +94,8 @@ pub struct ChannelSettings {
     pub pacer: Option<PacingServer>,
     /// The range of release versions that this node may install (default: all).
     pub within: Option<VersionReq>,
+    /// Whether to install the packages that the channel keeps, for which only its release key vouches.
+    pub trust_packages: bool,
 }
 
 /// An update server that paces a rollout by deciding which release may be installed next.

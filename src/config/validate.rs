@@ -408,6 +408,7 @@ impl MergedConfig {
                     self.channel_omaha_app.value,
                 ),
                 self.channel_within.value,
+                self.channel_trust_packages.value,
             ),
             lock: RebootLockSettings {
                 groups: self.lock_group.value,
@@ -561,9 +562,10 @@ fn build_channel_settings(
     ca_file: Option<PathBuf>,
     pacer: Option<PacingServer>,
     within: Option<VersionReq>,
+    trust_packages: bool,
 ) -> Option<ChannelSettings> {
     let urls = urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-    Some(ChannelSettings { name: name?, urls, root: root?, ca_file, pacer, within })
+    Some(ChannelSettings { name: name?, urls, root: root?, ca_file, pacer, within, trust_packages })
 }
 
 /// Returns the configured pacing server, if any. Both URLs have already been validated, and at

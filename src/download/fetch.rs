@@ -38,7 +38,7 @@ pub async fn fetch_channel(
     let mut first_error = None;
     for urls in mirror_rotations(&channel.urls) {
         let remote = MirrorTransport::new(&urls, channel.ca_file.as_deref(), options.clone())?;
-        let mut spool = SpoolingTransport::new(&dir.join("spool"), remote);
+        let mut spool = SpoolingTransport::new(&dir.join("spool"), remote.clone());
         let mut result = fetch_channel_and_choose_release(
             &client,
             spool.clone(),
@@ -69,7 +69,9 @@ pub async fn fetch_channel(
                     .map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
                 return Ok(check);
             }
-            Err(error) => first_error = Some(decide_on_trying_next_mirror(first_error, error)?),
+            Err(error) => {
+                first_error = Some(decide_on_trying_next_mirror(first_error, remote.blame(error))?);
+            }
         }
     }
     Err(first_error.map_or(DownloadError::NoMirror, DownloadError::Channel))
@@ -90,7 +92,7 @@ pub async fn fetch_image_index(
     let mut first_error = None;
     for urls in mirror_rotations(&channel.urls) {
         let remote = MirrorTransport::new(&urls, channel.ca_file.as_deref(), options.clone())?;
-        let spool = SpoolingTransport::new(&dir.join("spool"), remote);
+        let spool = SpoolingTransport::new(&dir.join("spool"), remote.clone());
         let read = async {
             let verified = client.fetch_and_verify_metadata(spool.clone()).await?;
             // Also fetch the channel's list of releases, so that the spool has it when the
@@ -105,14 +107,16 @@ pub async fn fetch_image_index(
                     .map_err(|error| DownloadError::Spool(dir.to_owned(), error))?;
                 return Ok(read);
             }
-            Err(error) => first_error = Some(decide_on_trying_next_mirror(first_error, error)?),
+            Err(error) => {
+                first_error = Some(decide_on_trying_next_mirror(first_error, remote.blame(error))?);
+            }
         }
     }
     Err(first_error.map_or(DownloadError::NoMirror, DownloadError::Channel))
 }
 
 /// Returns each rotation of the mirror list, so that every mirror comes first once.
-fn mirror_rotations(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
+pub(crate) fn mirror_rotations(urls: &[Url]) -> impl Iterator<Item = Vec<Url>> {
     (0..urls.len()).map(|first| {
         let mut urls = urls.to_vec();
         urls.rotate_left(first);

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures_util::stream;
-use lockkeeper_channel::{ChannelErrorKind, TransportFetchError};
+use lockkeeper_channel::{ChannelError, ChannelErrorKind, TransportFetchError};
 use lockkeeper_http::{self as http, HttpError};
 use reqwest::{Client, Response, StatusCode, header, redirect};
 use sync_wrapper::SyncStream;
@@ -67,7 +67,7 @@ pub struct MirrorTransport {
 }
 
 /// The download of one file or byte range, which can continue on another mirror.
-struct MirrorDownload {
+pub(crate) struct MirrorDownload {
     remote: MirrorTransport,
     path: String,
     /// The mirrors that have not yet been tried for the remaining bytes.
@@ -118,6 +118,22 @@ impl MirrorTransport {
         self.options.max_rate > 0
     }
 
+    /// Adds the mirror that is in use to an error about one of its files.
+    #[must_use]
+    pub fn blame(&self, error: ChannelError) -> ChannelError {
+        match self.mirrors().first() {
+            Some(mirror) => error.read_from(mirror.as_str()),
+            None => error,
+        }
+    }
+
+    /// Starts the download of a channel file at `offset`.
+    pub(crate) fn download_from(&self, path: &str, offset: u64) -> MirrorDownload {
+        let mut download = self.new_download(path.to_owned());
+        download.restart_at(offset);
+        download
+    }
+
     fn mirrors(&self) -> Vec<Url> {
         self.mirrors.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
@@ -146,8 +162,7 @@ impl MirrorTransport {
         F: Future<Output = Result<T, E>>,
     {
         let length = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
-        let mut download = self.new_download(path.to_owned());
-        download.restart_at(range.start);
+        let mut download = self.download_from(path, range.start);
         download.end = Some(range.end);
         let (mut data, mut round) = (Vec::with_capacity(length), 1);
         loop {
@@ -295,7 +310,7 @@ fn file_url_on_mirror(mirror: &Url, path: &str) -> Result<Url, url::ParseError> 
 impl MirrorDownload {
     /// Returns the next bytes of the download, or `None` at the end. If a mirror fails, the next
     /// mirror continues from the same offset.
-    async fn next_bytes(&mut self) -> Result<Option<Bytes>, TransportFetchError> {
+    pub(crate) async fn next_bytes(&mut self) -> Result<Option<Bytes>, TransportFetchError> {
         loop {
             let Some((mirror, response)) = &mut self.response else {
                 self.connect_to_next_mirror().await?;
@@ -305,10 +320,14 @@ impl MirrorDownload {
             let error = match timeout(self.remote.options.idle_timeout, response.chunk()).await {
                 Err(_) => TransportFetchError::new(
                     ChannelErrorKind::TooSlow,
-                    format!("{mirror}: the transfer stalled"),
+                    format!("{}: the transfer stalled", self.address_on(&mirror)),
                 ),
                 Ok(Err(error)) => {
-                    let detail = format!("{mirror}: {}", http::describe_request_error(&error));
+                    let detail = format!(
+                        "{}: {}",
+                        self.address_on(&mirror),
+                        http::describe_request_error(&error)
+                    );
                     TransportFetchError::new(ChannelErrorKind::Unreachable, detail)
                 }
                 Ok(Ok(None)) => return Ok(None),
@@ -330,12 +349,18 @@ impl MirrorDownload {
         }
     }
 
+    fn address_on(&self, mirror: &Url) -> String {
+        format!("{}/{}", mirror.as_str().trim_end_matches('/'), self.path)
+    }
+
     /// Abandons the current mirror, so that the download continues on the next one.
     fn abandon_mirror(&mut self, why: impl Display) {
         if let Some((mirror, _)) = self.response.take() {
             self.remote.demote_mirror(&mirror);
-            self.last_error =
-                TransportFetchError::new(ChannelErrorKind::TooShort, format!("{mirror}: {why}"));
+            self.last_error = TransportFetchError::new(
+                ChannelErrorKind::TooShort,
+                format!("{}: {why}", self.address_on(&mirror)),
+            );
         }
     }
 

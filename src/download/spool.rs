@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::stream;
 use lockkeeper_channel::{
-    client, directory::DirectoryTransport, recorder::read_stream_up_to_limit,
+    client, directory::DirectoryTransport, names::TIMESTAMP_PATH, recorder::read_stream_up_to_limit,
 };
 use lockkeeper_host::state_file;
 use tough::{Transport, TransportError, TransportStream, async_trait};
@@ -19,8 +19,6 @@ use url::Url;
 
 /// The maximum size of a spooled file. The channel client rejects larger documents anyway.
 const MAX_SPOOLED_FILE_BYTES: usize = 65 * 1024 * 1024;
-/// The only channel file whose contents change under the same name.
-const TIMESTAMP_METADATA_PATH: &str = "metadata/timestamp.json";
 
 /// A caching transport that fetches from `inner` only the files missing from the spool directory.
 /// Files with a version number or digest in their name never change. Clones share the record of
@@ -58,7 +56,7 @@ impl<T> SpoolingTransport<T> {
             fs::create_dir_all(self.path.join(part))?;
         }
         let (last, first): (Vec<_>, Vec<_>) =
-            requested.iter().partition(|(path, _)| *path == TIMESTAMP_METADATA_PATH);
+            requested.iter().partition(|(path, _)| *path == TIMESTAMP_PATH);
         for (path, text) in first.into_iter().chain(last) {
             if let Some(text) = text {
                 state_file::replace_file_atomically(&self.path.join(path), text, 0o644)?;
@@ -112,7 +110,7 @@ impl<T> SpoolingTransport<T> {
 impl<T: Transport + Clone + 'static> Transport for SpoolingTransport<T> {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
         let path = client::channel_path_from_url(&url).unwrap_or_default();
-        if path != TIMESTAMP_METADATA_PATH
+        if path != TIMESTAMP_PATH
             && !self.bypass_cache
             && let Ok(stream) = self.cache.fetch(url.clone()).await
         {

@@ -10,22 +10,26 @@ use lockkeeper_channel::{
     check::{ChannelCheckResult, fetch_channel_and_choose_release},
     client::ChannelClient,
     directory::DirectoryTransport,
+    names::spooled_package_path,
 };
 use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
     channel::{
-        allowed::{AllowedPackages, NewerInstalledPolicy, ReleaseVersionMismatch},
+        allowed::AllowedPackages,
         choose::ChannelNodeFacts,
+        coverage::ReleaseCoverage,
         pacing::PacerResponse,
         pins::ContainerImagePin,
-        release::Release,
+        release::{NodeSystem, Release},
         release_state::{
-            ChannelCheckReport, NodeReleaseState, PlanSourceRelease, RELEASE_STATE_SCHEMA_VERSION,
-            RollbackTiming,
+            NodeReleaseState, PlanSourceRelease, RELEASE_STATE_SCHEMA_VERSION, RollbackTiming,
         },
+        report::ChannelCheckReport,
     },
+    cycle::verdict::{Verdict, VerdictCode},
+    error::format_error_chain,
     packages::{
-        choice::KeptBackPackage,
+        choice::{KeepBackCode, KeptBackPackage},
         plan::{Plan, PlanId, SystemImage},
     },
 };
@@ -34,7 +38,9 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
-use lockkeeper_packages::{self as packages, PackageError, PackageManager, package_manager, plans};
+use lockkeeper_packages::{
+    self as packages, PackageError, apt::channel_packages, package_manager, plans,
+};
 use semver::Version;
 
 use crate::packages::blocker::PlanBlocker;
@@ -133,11 +139,27 @@ pub struct ChannelOffer {
     pub(super) image: Option<(SystemImage, bool)>,
     /// When the channel's metadata was verified, and when it expires. `None` if it has expired.
     validity: Option<(Timestamp, Timestamp)>,
+    /// The installed release and the reason, if it was recalled.
+    recalled: Option<(Version, String)>,
+    /// Why the node gets no newer release until somebody acts, if that is so.
+    lasting_hold: Option<String>,
     /// The channel status that is shown to administrators.
     pub report: ChannelCheckReport,
 }
 
-/// Verifies the downloaded channel metadata and selects the release for the node with the id
+/// Returns this node's distribution, architecture and CPU variants.
+pub(crate) async fn node_system(layout: &SystemPathLayout) -> Result<NodeSystem, PackageError> {
+    let (distribution, arch) = packages::distribution_and_arch().await?;
+    let variants = package_manager::detect_package_manager(layout)?.cpu_variants().await?;
+    Ok(NodeSystem {
+        distribution: distribution.id,
+        codename: distribution.codename,
+        arch,
+        variants,
+    })
+}
+
+/// Verifies the downloaded channel metadata and selects the release for the node with the rollout id
 /// `node`. `paced` is the pacing server's response.
 ///
 /// # Errors
@@ -159,7 +181,11 @@ pub async fn evaluate_channel(
         ..PacerResponse::default()
     };
     let paced = paced.or_else(|| unanswered_pacer.map(|_| previously_allowed()));
-    let node = ChannelNodeFacts::from_release_state(&memory, node, channel.within.clone(), paced)?;
+    let system = node_system(layout).await?;
+    let node = ChannelNodeFacts {
+        system: Some(system.clone()),
+        ..ChannelNodeFacts::from_release_state(&memory, node, channel.within.clone(), paced)?
+    };
     let client = ChannelClient::new(&channel.root, &dirs.state_dir.join("seen"));
     let name = &channel.name;
     let now = clock::wall_clock_now();
@@ -171,14 +197,22 @@ pub async fn evaluate_channel(
         now,
     )
     .await;
-    let ChannelCheckResult { release, is_rollback: back, valid_until: until, mut report, .. } =
-        match selection {
-            Ok(look) => look,
-            Err(error) if error.kind == ChannelErrorKind::Expired => {
-                return Ok(empty_offer_for_expired_channel(name, &node, &error));
-            }
-            Err(source) => return Err(ChannelFollowError::Channel { name: name.clone(), source }),
-        };
+    let ChannelCheckResult {
+        release,
+        direction,
+        package_index,
+        recalled,
+        lasting_hold,
+        valid_until: until,
+        mut report,
+        ..
+    } = match selection {
+        Ok(look) => look,
+        Err(error) if error.kind == ChannelErrorKind::Expired => {
+            return Ok(empty_offer_for_expired_channel(name, &node, &error));
+        }
+        Err(source) => return Err(ChannelFollowError::Channel { name: name.clone(), source }),
+    };
     if let Some(pacer) = unanswered_pacer {
         if release.as_ref().map(|release| &release.version) != memory.allowed.as_ref() {
             memory.record_allowed(None, None);
@@ -186,42 +220,33 @@ pub async fn evaluate_channel(
         }
         return Err(ChannelFollowError::NoPacingResponse(pacer.url().to_string()));
     }
-    let believed = Some((now, until));
-    let mut image = None;
-    let allowed = if let Some(release) = &release {
-        let system = packages::distribution_and_arch().await?;
-        let variants = package_manager::detect_package_manager(layout)?.cpu_variants().await?;
-        let sets = || release.sets_usable_on_system(&system, &variants);
-        let has_packages = sets().next().is_some_and(|set| !set.packages.is_empty());
-        image = sets().find_map(|set| Some((set.image.clone()?, has_packages)));
-        let newer = if back { NewerInstalledPolicy::Downgrade } else { NewerInstalledPolicy::Keep };
-        AllowedPackages::from_release(name, release, &system, &variants, newer)
-    } else {
-        let why = report.held.first().cloned();
-        AllowedPackages::nothing(
-            why.unwrap_or_else(|| format!("{name} has no release for this node")),
-        )
+    let no_release = format!("{name} has no release for this node");
+    let lasting_hold = lasting_hold
+        .or_else(|| (release.is_none() && report.held.is_empty()).then(|| no_release.clone()));
+    let mut allowed = match &release {
+        Some(release) => AllowedPackages::from_release(name, release, &system, direction),
+        None => AllowedPackages::nothing(report.held.first().cloned().unwrap_or(no_release)),
     };
-    if let Some(why) = allowed.blocked_reason() {
-        if !report.held.iter().any(|held| held == why) {
-            report.held.push(why.to_owned());
-        }
-        return Ok(ChannelOffer {
-            allowed,
-            source: None,
-            images: None,
-            image: None,
-            validity: believed,
-            report,
-        });
+    allowed.kept_index = package_index.filter(|_| channel.trust_packages).map(Into::into);
+    let release = release.filter(|_| allowed.blocked_reason().is_none());
+    if let Some(why) = allowed.blocked_reason()
+        && !report.held.iter().any(|held| held == why)
+    {
+        report.held.push(why.to_owned());
     }
+    let image = release.as_ref().and_then(|release| {
+        let sets = || release.sets_usable_on_system(&system);
+        let has_packages = sets().next().is_some_and(|set| !set.packages.is_empty());
+        sets().find_map(|set| Some((set.image.clone()?, has_packages)))
+    });
     let images = release.as_ref().and_then(|release| release.images.clone());
     let source = release.map(|Release { version, .. }| PlanSourceRelease {
         version,
         until,
         complete: false,
     });
-    Ok(ChannelOffer { allowed, source, images, image, validity: believed, report })
+    let validity = Some((now, until));
+    Ok(ChannelOffer { allowed, source, images, image, validity, recalled, lasting_hold, report })
 }
 
 /// Returns an offer that allows nothing. Expired metadata may mean that an attacker is withholding
@@ -236,11 +261,26 @@ fn empty_offer_for_expired_channel(
         current: node.current.clone(),
         partial: node.partial.clone(),
         problem: Some(error.to_string()),
+        concerns: vec![Verdict::new(
+            VerdictCode::ChannelExpired,
+            format!(
+                "the signatures of {name} have expired, so nothing is installed until they are renewed"
+            ),
+        )],
         ..ChannelCheckReport::default()
     };
-    let why = format!("{name} is no longer trusted: {error}");
-    let allowed = AllowedPackages::nothing(why);
-    ChannelOffer { allowed, source: None, images: None, image: None, validity: None, report }
+    let allowed = AllowedPackages::nothing(format!("{name} is no longer trusted: {}", error.kind));
+    let (source, images, image, validity) = (None, None, None, None);
+    ChannelOffer {
+        allowed,
+        source,
+        images,
+        image,
+        validity,
+        recalled: None,
+        lasting_hold: None,
+        report,
+    }
 }
 
 impl ChannelOffer {
@@ -272,39 +312,13 @@ impl ChannelOffer {
         }
     }
 
-    /// Records which packages of the release would still be missing after `plan` is installed.
-    /// Packages that an admin holds back do not count, nor do newer installed versions unless the
-    /// release is a downgrade.
-    pub async fn record_missing_packages(
-        &mut self,
-        manager: &dyn PackageManager,
-        plan: Option<&Plan>,
-        kept: &[KeptBackPackage],
-    ) -> Result<(), PackageError> {
-        let Some(source) = &mut self.source else { return Ok(()) };
-        let mut versions = manager.installed_versions().await?;
-        for change in plan.iter().flat_map(|plan| &plan.packages) {
-            let key = format!("{}:{}", change.name, change.arch);
-            versions.retain(|known, _| !self.allowed.is_same_package(known, &key));
-            versions.insert(key, change.to.clone());
+    /// Records how the node would differ from the release after its plan.
+    pub(super) fn record_coverage(&mut self, coverage: ReleaseCoverage) {
+        if let Some(source) = &mut self.source {
+            source.complete = coverage.missing.is_empty();
+            (self.report.unavailable, self.report.newer) = (coverage.missing, coverage.newer);
+            self.report.concerns.splice(0..0, coverage.concerns);
         }
-        let is_held_by_admin = |package: &str| {
-            let is_same_package = |kept: &&KeptBackPackage| {
-                self.allowed.is_same_package(&format!("{}:{}", kept.name, kept.arch), package)
-            };
-            kept.iter().find(is_same_package).is_some_and(|kept| kept.why.code.is_by_admin())
-        };
-        let is_downgrade = self.allowed.requires_downgrade();
-        let missing = |lack: &ReleaseVersionMismatch<'_>| {
-            (is_downgrade || !manager.is_newer(lack.installed, &lack.wanted.version))
-                && !is_held_by_admin(lack.package)
-        };
-        let lacks = self.allowed.version_mismatches(&versions).into_iter().filter(missing);
-        let describe =
-            |lack: ReleaseVersionMismatch<'_>| format!("{} {}", lack.package, lack.wanted.version);
-        self.report.unavailable = lacks.map(describe).collect();
-        source.complete = self.report.unavailable.is_empty();
-        Ok(())
     }
 
     /// Returns the channel status for administrators. If there is no plan and no package is
@@ -313,18 +327,62 @@ impl ChannelOffer {
         mut self,
         dirs: &ChannelDirs,
         plan: Option<&Plan>,
+        kept_back: &[KeptBackPackage],
     ) -> Result<ChannelCheckReport, StateFileError> {
-        if let (None, Some(source)) = (plan, &self.source)
-            && source.complete
-        {
+        if plan.is_some() {
+            return Ok(self.report);
+        }
+        if let Some(source) = self.source.as_ref().filter(|source| source.complete) {
             let memory = dirs.record_installed(source)?;
             (self.report.current, self.report.partial) = (memory.current, memory.partial);
             if self.report.current == self.report.target {
-                self.report.target = None;
+                (self.report.target, self.recalled) = (None, None);
             }
         }
+        let waiting =
+            kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Release).count();
+        let concern = match (self.recalled, self.lasting_hold) {
+            (Some((version, reason)), _) => {
+                let way_out = match &self.report.target {
+                    Some(target) => format!("{target} cannot be installed in its place"),
+                    None => "no other release is offered; the publisher can add one, or repeat the recall with \
+                        --back-to"
+                        .to_owned(),
+                };
+                let text =
+                    format!("{version} runs here, but was recalled ({reason}), and {way_out}");
+                Some(Verdict::new(VerdictCode::ReleaseRecalled, text))
+            }
+            (None, Some(why)) if waiting > 0 => {
+                let text = format!("{waiting} update(s) wait, and no release brings them: {why}");
+                Some(Verdict::new(VerdictCode::ReleaseBlocked, text))
+            }
+            (None, _) => None,
+        };
+        self.report.concerns.splice(0..0, concern);
         Ok(self.report)
     }
+}
+
+/// Copies the plan's packages that the agent has downloaded from the channel, for staging. apt is left to
+/// fetch those that are missing or wrong.
+pub async fn import_downloaded_packages(
+    dirs: &ChannelDirs,
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) {
+    let Ok(plan) = plans::load_stored_plan(layout, id) else { return };
+    let (spool, layout) = (DirectoryTransport::new(&dirs.spool), layout.clone());
+    let import = move || {
+        for package in &plan.packages {
+            if let Ok(file) = spool.open_file(&spooled_package_path(&package.sha256))
+                && let Err(error) = channel_packages::import_package(&layout, package, file)
+            {
+                tracing::warn!("{}: {}", package.name, format_error_chain(&error));
+            }
+        }
+    };
+    let _ = tokio::task::spawn_blocking(import).await;
 }
 
 /// Records the release of a confirmed plan as fully or partly installed on this node.

@@ -13,7 +13,7 @@ use lockkeeper_api::{
     rollback::RollbackPreview,
 };
 use lockkeeper_core::{
-    channel::{pacing::PacerResponse, release_state::NodeReleaseState},
+    channel::{pacing::PacerResponse, release_state::ChannelNode},
     container_images::pull,
     cycle::{
         config_test::config_test_failure_verdicts, hook::HookPoint, progress::UpdateTaskProgress,
@@ -92,7 +92,7 @@ impl ExecutorMethods for AuthorizedCall {
                         layout,
                         places,
                         channel,
-                        or_dbus_failed_error(node::read_own_node_id())?,
+                        or_dbus_failed_error(node::rollout_id())?,
                         paced,
                     )
                     .await,
@@ -109,9 +109,11 @@ impl ExecutorMethods for AuthorizedCall {
                 check::check_for_package_updates(&layout, &rules, verified, offer.as_mut()).await;
             let mut report = or_dbus_package_error(report)?;
             if let Some(following) = offer {
-                report.release = Some(or_dbus_failed_error(
-                    following.into_report(places, report.plan.as_ref()),
-                )?);
+                report.release = Some(or_dbus_failed_error(following.into_report(
+                    places,
+                    report.plan.as_ref(),
+                    &report.kept_back,
+                ))?);
             }
             let failures = config_test::failing_config_tests(&self.context).await;
             report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
@@ -133,8 +135,12 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     /// Takes no lock, because reading the release history changes nothing.
-    async fn channel_release_state(&self) -> Result<Json<NodeReleaseState>, Error> {
-        json_reply(&or_dbus_failed_error(self.context.channel.load_release_history())?)
+    async fn channel_release_state(&self) -> Result<Json<ChannelNode>, Error> {
+        json_reply(&ChannelNode {
+            releases: or_dbus_failed_error(self.context.channel.load_release_history())?,
+            rollout_id: node::rollout_id().ok(),
+            system: channel::node_system(&self.context.layout).await.ok(),
+        })
     }
 
     /// Takes no lock, because listing denied updates changes nothing.
@@ -199,6 +205,7 @@ impl ExecutorMethods for AuthorizedCall {
             }
             let rules = self.load_settings()?;
             let layout = rules.with_download_limit(&self.context.layout);
+            channel::import_downloaded_packages(&self.context.channel, &layout, &plan).await;
             or_dbus_package_error(
                 stage::stage_plan_packages(
                     &layout,

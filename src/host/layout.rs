@@ -154,6 +154,12 @@ impl SystemPathLayout {
         self.state.join("soaking")
     }
 
+    /// Returns the directory with the index of the packages that a channel keeps, and those to be staged.
+    #[must_use]
+    pub fn channel_packages_dir(&self) -> PathBuf {
+        self.state.join("channel-packages")
+    }
+
     /// Returns the directory for dnf's repository metadata and log.
     #[must_use]
     pub fn dnf_cache_dir(&self) -> PathBuf {

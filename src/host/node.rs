@@ -13,7 +13,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use lockkeeper_core::{
     cycle::identity::MachineFingerprint, digest::encode_hex, fleet::record::SoftwareVersions,
 };
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 
 use super::hardware;
 use crate::boot;
@@ -49,6 +49,14 @@ fn read_node_identity_file(path: &Path) -> Result<String, NodeError> {
 /// The machine id cannot be recovered from it.
 pub fn read_own_node_id() -> Result<String, NodeError> {
     machine_id().map(|machine| derive_app_specific_id(machine, NODE_ID_APPLICATION_ID))
+}
+
+/// Returns the text that determines this node's position in rollouts. Unlike the node id, it differs
+/// between clones that share a machine id. Only root can read the firmware's part of it.
+pub fn rollout_id() -> Result<String, NodeError> {
+    let firmware = fs::read_to_string("/sys/class/dmi/id/product_uuid").unwrap_or_default();
+    let all = format!("{} {} {firmware}", read_own_node_id()?, host_name()?);
+    Ok(encode_hex(&Sha256::digest(all)))
 }
 
 /// Returns the id that Zincati would use on this node.
@@ -109,6 +117,7 @@ pub fn running_software_versions() -> SoftwareVersions {
         system: system.unwrap_or("Linux").trim_matches(['"', '\'']).to_owned(),
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
         release: None,
+        channel: None,
     }
 }
 

@@ -211,6 +211,10 @@ pub fn describe_request_error(error: &reqwest::Error) -> String {
         return "the server's response is not HTTP: should the URL begin with https://?".to_owned();
     }
     match message.strip_prefix("invalid peer certificate: ") {
+        Some(why) if why.contains("CaUsedAsEndEntity") => {
+            "the server's certificate is not accepted: it is self-signed; name it as the CA file"
+                .to_owned()
+        }
         Some(why) => format!("the server's certificate is not accepted: {why}"),
         None => error_as_sentence_fragment(innermost),
     }

@@ -11,27 +11,28 @@ use lockkeeper_config::{
 };
 use lockkeeper_core::{
     channel::{
-        choose::ChannelNodeFacts,
+        choose::{ChannelNodeFacts, ReleaseDirection},
         index::ChunkIndex,
         pacing::PacerResponse,
-        release_state::{ChannelCheckReport, NodeReleaseState},
+        release_state::ChannelNode,
+        report::ChannelCheckReport,
     },
     cycle::event::RecheckHint,
     error::format_error_chain,
-    packages::plan::SystemImage,
+    packages::plan::{Plan, SystemImage},
 };
 use lockkeeper_download::{
     DownloadError, PacingServerError, fetch,
     graph::{self, CincinnatiGraphQuery},
     omaha::NodeUpdateDemand,
+    packages,
     remote::{DownloadOptions, MirrorTransport},
 };
 use tracing::warn;
 
 use super::{context::EffectContext, error::EffectError};
-use crate::{
-    executor_calls::{QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response},
-    input::DriverInput,
+use crate::executor_calls::{
+    QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
 };
 
 /// Downloads this node's channel metadata into the spool directory, if the node follows a channel.
@@ -42,21 +43,19 @@ pub(super) async fn fetch_channel_if_followed(
     executor: &ExecutorProxy<'_>,
 ) -> Result<Option<PacerResponse>, EffectError> {
     let Some(channel) = &context.channel else { return Ok(None) };
-    let release_state: NodeReleaseState = parse_executor_response(
+    let ChannelNode { releases, rollout_id, system } = parse_executor_response(
         &call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.channel_release_state()).await?,
     )?;
-    let node = ChannelNodeFacts::from_release_state(
-        &release_state,
-        context.node.clone(),
-        channel.within.clone(),
-        None,
-    )?;
+    let id = rollout_id.unwrap_or_else(|| context.node.clone());
+    let node = ChannelNodeFacts::from_release_state(&releases, id, channel.within.clone(), None)?;
+    let node = ChannelNodeFacts { system, ..node };
     let fetched = fetch_release_metadata(context, channel, &node).await?;
     let Some(pacer) = &channel.pacer else { return Ok(None) };
     // The pacing server may count the nodes that it allows to update, so request an update only if
     // it would be installed, and never for a rollback. The channel's metadata is already fetched,
     // even if the server does not respond.
-    let unpaced_target = fetched.report.target.filter(|_| !fetched.is_rollback);
+    let unpaced_target =
+        fetched.report.target.filter(|_| fetched.direction != ReleaseDirection::Rollback);
     let update = if unpaced_target.is_some() {
         NodeUpdateDemand::Wanted
     } else {
@@ -116,6 +115,22 @@ pub(super) async fn fetch_chunk_index(
     fetch::fetch_image_index(&dir, channel, &download_options(context), image).await
 }
 
+/// Downloads the plan's packages that the channel keeps, if this node follows one and trusts them.
+pub(super) async fn fetch_kept_packages(
+    context: &EffectContext,
+    plan: &Plan,
+) -> Result<(), DownloadError> {
+    let Some(channel) = context.channel.as_ref().filter(|channel| channel.trust_packages) else {
+        return Ok(());
+    };
+    let dir = context.state_dir.join("channel");
+    packages::fetch_kept_packages(&dir, channel, &download_options(context), &plan.packages).await
+}
+
+pub(super) fn remove_kept_packages(context: &EffectContext) {
+    packages::remove_kept_packages(&context.state_dir.join("channel"));
+}
+
 fn download_options(context: &EffectContext) -> DownloadOptions {
     let rate_limit = context.download.limit.map_or(0, DownloadRate::bytes_per_second);
     DownloadOptions { max_rate: rate_limit, ..DownloadOptions::default() }
@@ -136,19 +151,19 @@ async fn fetch_release_metadata(
     .await
 }
 
-/// Sends the executor's channel report to the driver for display, adding `fetch_error` if the
-/// download failed. Returns a hint for when to check again.
-pub(super) fn send_channel_report_to_driver(
+/// Returns the executor's channel report, with `fetch_error` added if the download failed, and a hint for when
+/// to check again.
+pub(super) fn complete_channel_report(
     context: &EffectContext,
     executor_report: Option<ChannelCheckReport>,
     fetch_error: Option<&EffectError>,
-) -> RecheckHint {
+) -> (ChannelCheckReport, RecheckHint) {
     let mut report = executor_report.unwrap_or_default();
     let fetch_failed = fetch_error.is_some();
     if let Some(error) = fetch_error {
         let why = format_error_chain(error);
         warn!("cannot fetch the release channel: {why}");
-        report.problem.get_or_insert(why);
+        report.problem = Some(why);
     }
     let next_query_at =
         context.channel.as_ref().and_then(|channel| context.omaha.next_query_at(channel));
@@ -156,8 +171,7 @@ pub(super) fn send_channel_report_to_driver(
         wait: report.wait.map(Duration::from_secs),
         at: report.next_change.into_iter().chain(next_query_at).min(),
         fetch_failed,
-        source_broken: false,
+        source_broken: report.is_stuck(),
     };
-    let _ = context.inputs.send(DriverInput::ChannelStatus(report));
-    again
+    (report, again)
 }

@@ -10,7 +10,7 @@ use lockkeeper_core::{
     },
     error::format_error_chain,
 };
-use lockkeeper_host::layout;
+use lockkeeper_host::{clock, layout};
 use tracing::warn;
 
 use super::{
@@ -24,6 +24,8 @@ use crate::{
     executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response},
     history::PackageNews,
     input::DriverInput,
+    notes::CheckNotes,
+    published_channels,
 };
 
 /// Timeout for an update check, long enough to download all package lists from a slow mirror.
@@ -86,18 +88,19 @@ pub(super) async fn check_for_updates(
         staged.send_cves(&context, &executor).await;
     }
     context.send_stale_process_report(stale);
-    let _ = context.inputs.send(DriverInput::CheckNotes(
-        notes.into_iter().chain(no_canary_verdict.flatten()).collect(),
-    ));
     context.omaha.report_channel_check(context.channel.as_ref(), release.as_ref());
-    let again = channel::send_channel_report_to_driver(&context, release, fetch_error.as_ref());
+    let (channel, again) =
+        channel::complete_channel_report(&context, release, fetch_error.as_ref());
+    let published = published_channels::expiry_verdicts(clock::wall_clock_now());
+    let notes = notes.into_iter().chain(no_canary_verdict.flatten()).chain(published).collect();
+    let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes { notes, channel })));
     container_images::start_container_pull(&context, executor);
     Ok(EffectOutcome::Checked {
         plan,
         kept_back,
         reboot,
         choice,
-        again: RecheckHint { source_broken, ..again },
+        again: RecheckHint { source_broken: source_broken || again.source_broken, ..again },
     })
 }
 

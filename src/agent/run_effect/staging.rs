@@ -87,9 +87,24 @@ pub(super) async fn stage_update_plan(
         if let Some(image) = contents.as_ref().and_then(|contents| contents.plan.image.as_deref()) {
             download_system_image(&context, &executor, &plan, image).await?;
         }
-        call_with_timeout(UPDATE_STAGING_TIMEOUT, executor.stage_plan(plan.as_str()))
-            .await
-            .map_err(EffectError::Call)
+        // If the channel does not deliver its packages, the archives may still have them.
+        let fetched = match contents.as_ref().filter(|contents| contents.plan.image.is_none()) {
+            Some(contents) => channel::fetch_kept_packages(&context, &contents.plan).await,
+            None => Ok(()),
+        };
+        let staged =
+            call_with_timeout(UPDATE_STAGING_TIMEOUT, executor.stage_plan(plan.as_str())).await;
+        match (fetched, staged.map_err(EffectError::Call)) {
+            (_, Ok(())) => {
+                channel::remove_kept_packages(&context);
+                Ok(())
+            }
+            (Ok(()), Err(error)) => Err(error),
+            (Err(cause), Err(then)) => Err(EffectError::ChannelNotFetched {
+                cause: Box::new(cause.into()),
+                then: Box::new(then),
+            }),
+        }
     };
     context.run_with_progress(&executor, &plan, staging).await?;
     if let Some(contents) = contents {

@@ -14,7 +14,7 @@ use lockkeeper_packages::{
     PackageError, ResolvedUpdates, SelectionCriteria, package_manager, plans,
 };
 
-use super::{ages, follower, rollback};
+use super::{ages, rollback, staged_plan, whole_release};
 use crate::{
     channel::ChannelOffer,
     image_arrival::{self as arrival, SystemImageDecision},
@@ -101,24 +101,23 @@ async fn resolve_update_plan(
         found => found?,
     };
     // With a channel, the release alone decides which versions are on offer.
-    if let (Some(canary), None) = (&criteria.canary, &criteria.release) {
-        let kept = follower::staged_plan_to_keep(
-            manager.as_ref(),
-            layout,
-            &settings.selection_fingerprint,
-            canary,
-            &found,
-        );
+    if let (Some((group, soaked)), None) = (&criteria.canary, &criteria.release) {
+        let is_soaked = |plan: &Plan| {
+            plan.packages.iter().all(|staged| {
+                soaked
+                    .keep_back_reason(group, &staged_plan::package_key(staged), &staged.to)
+                    .is_none()
+            })
+        };
+        let choice = &settings.selection_fingerprint;
+        let kept =
+            staged_plan::staged_plan_to_keep(manager.as_ref(), layout, choice, &found, is_soaked);
         found.plan = kept.await?.or(found.plan);
     }
-    if let Some(offer) = &mut offer
-        && let Err(error) = offer
-            .record_missing_packages(manager.as_ref(), found.plan.as_ref(), &found.kept_back)
-            .await
-    {
-        let why = format_error_chain(&error);
-        tracing::warn!("cannot determine whether the release is completely installed: {why}");
-        offer.report.problem = Some(why);
+    if let Some(offer) = offer.as_mut().filter(|_| !release_allows_nothing) {
+        let choice = &settings.selection_fingerprint;
+        whole_release::plan_all_or_nothing(manager.as_ref(), layout, choice, offer, &mut found)
+            .await?;
     }
     // A manually offered image applies only without a channel, because a channel decides what its
     // nodes run.

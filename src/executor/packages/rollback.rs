@@ -157,6 +157,10 @@ async fn check_rollback_and_deny_versions(
     if let Err(why) = manager.preview_rollback(&plan).await? {
         return Ok(Err(why.to_string()));
     }
+    // A release is denied as a whole. Denying its versions would block later releases that share some.
+    if plans::load_plan_channel_release(layout, id)?.is_some() {
+        return Ok(Ok(()));
+    }
     faulty::store_faulty_versions(
         layout,
         &faulty::load_faulty_versions(layout)?.with_rollback(&plan, clock::wall_clock_now()),

@@ -52,6 +52,8 @@ pub(super) struct FleetPage<'a> {
     groups: BTreeSet<&'a String>,
     rows: Vec<(&'a String, &'a FleetMachine)>,
     selected: usize,
+    /// Whether any selected machine follows a release channel.
+    has_channels: bool,
     page: usize,
     pages: usize,
     forecast: OutageForecast,
@@ -92,6 +94,9 @@ impl<'a> FleetPage<'a> {
                 .copied()
                 .collect(),
             selected: selected.len(),
+            has_channels: selected
+                .iter()
+                .any(|(_, machine)| machine.channel_and_release().is_some()),
             page,
             pages,
             doubts: TruncatedList::new(forecast.unpredictable_reasons()),

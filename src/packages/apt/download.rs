@@ -10,12 +10,13 @@ use lockkeeper_core::packages::plan::PackageChange;
 use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point, node};
 
 use super::{
-    AptError, apt_get, cpu_variants, durable, installed,
+    AptError, apt_get, channel_packages, cpu_variants, durable, installed,
     repository::{self, LocalRepository},
     sources,
 };
 
-/// Downloads the exact version of each package of a local repository, using the private lists.
+/// Downloads the exact version of each package of a local repository, using the private lists. A
+/// package that came from a channel is not downloaded again.
 ///
 /// The download directory is recreated first, because apt accepts any existing file of the right
 /// size. If some downloads fail, the successful ones are still moved into the repository.
@@ -25,13 +26,22 @@ pub(super) async fn download_packages(
 ) -> Result<(), AptError> {
     let dir = destination.dir();
     durable::create_dir(&dir.join("debs"))?;
-    if destination.packages().is_empty() {
+    let mut wanted = Vec::new();
+    for package in destination.packages() {
+        match channel_packages::imported_path(layout, package) {
+            file if file.exists() => {
+                chown_and_move_deb(&file, &repository::deb_path(dir, package))?;
+            }
+            _ => wanted.push(package),
+        }
+    }
+    if wanted.is_empty() {
         return Ok(());
     }
     let incoming = destination.download_dir();
     durable::recreate_dir(&incoming)?;
     chown_to_apt_user(&incoming)?;
-    let exact = destination.packages().iter().map(installed::name_arch_version_spec);
+    let exact = wanted.iter().copied().map(installed::name_arch_version_spec);
     let download = apt_get::apt_command_with_private_lists(layout, "apt-get")
         .args(["-qq", "download"])
         .args(exact)
@@ -49,7 +59,7 @@ pub(super) async fn download_packages(
         })?;
         chown_and_move_deb(file, &repository::deb_path(dir, package))
     };
-    let taken: Vec<_> = destination.packages().iter().map(take).collect();
+    let taken: Vec<_> = wanted.into_iter().map(take).collect();
     let failure = (!done.status.success()).then(|| download_error(&incoming, done.error_output()));
     durable::remove_file_or_dir(&incoming)?;
     failure.map_or_else(|| taken.into_iter().collect(), Err)

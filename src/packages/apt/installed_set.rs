@@ -1,12 +1,16 @@
 //! Lists the installed packages with the size and digest of their .deb files, so that a channel's
 //! release can reproduce the system exactly.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
 
 use lockkeeper_core::channel::release::ReleasePackage;
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
 
-use super::{AptError, control, cpu_variants, installed};
+use super::{AptError, control, cpu_variants, index_targets, installed, uris};
 
 /// The number of packages per `apt-cache show` call, because the length of an argument list is
 /// limited.
@@ -17,6 +21,8 @@ const APT_CACHE_SHOW_BATCH_SIZE: usize = 500;
 pub struct InstalledSet {
     /// The installed packages that a repository offers.
     pub known: Vec<ReleasePackage>,
+    /// The addresses of the `known` packages' files by SHA-256, without credentials.
+    pub urls: BTreeMap<String, String>,
     /// The installed packages that no repository offers, or whose version is ambiguous because
     /// repositories have different files for it. Other machines could not install them.
     pub unknown: Vec<String>,
@@ -52,7 +58,38 @@ pub async fn query_installed_set() -> Result<InstalledSet, AptError> {
         .await?
         .into_iter()
         .find(|name| used.contains(name));
-    Ok(InstalledSet { known, unknown, variant })
+    let urls = query_package_urls(&known).await?;
+    Ok(InstalledSet { known, urls, unknown, variant })
+}
+
+async fn query_package_urls(
+    packages: &[ReleasePackage],
+) -> Result<BTreeMap<String, String>, AptError> {
+    let mut urls = BTreeMap::new();
+    for batch in packages.chunks(APT_CACHE_SHOW_BATCH_SIZE) {
+        let exact =
+            batch.iter().map(|package| format!("{}={}", package.name_arch_key(), package.version));
+        // apt leaves out the files that are in the working directory.
+        let apt_get = HostCommand::new("apt-get").current_dir(Path::new("/proc"));
+        for file in uris::query_downloads_with(apt_get, exact).await? {
+            let url = on_first_mirror(&file.uri).unwrap_or(file.uri);
+            urls.extend(
+                file.sha256.map(|sha256| (sha256, index_targets::without_url_credentials(&url))),
+            );
+        }
+    }
+    Ok(urls)
+}
+
+/// Resolves an address below a local list of mirrors (apt-transport-mirror(1)), which means nothing on
+/// another machine.
+fn on_first_mirror(uri: &str) -> Option<String> {
+    let path = Path::new(uri.strip_prefix("mirror+file:")?);
+    let list = path.ancestors().find(|list| list.is_file())?;
+    let mirrors = fs::read_to_string(list).ok()?;
+    let mut mirrors = mirrors.lines().filter_map(|line| line.split_whitespace().next());
+    let first = mirrors.find(|word| !word.starts_with('#'))?;
+    Some(format!("{}/{}", first.trim_end_matches('/'), path.strip_prefix(list).ok()?.display()))
 }
 
 fn find_in_repositories(package: &str, version: &str, show_output: &str) -> Option<ReleasePackage> {
@@ -65,4 +102,22 @@ fn find_in_repositories(package: &str, version: &str, show_output: &str) -> Opti
         sha256: control::stanza_field(stanza, "SHA256")?.to_ascii_lowercase(),
         size: control::stanza_field(stanza, "Size")?.parse().ok()?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_below_a_list_of_mirrors_is_resolved() {
+        let list = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&list, "# nearest first\n\nhttps://deb.example.com/debian/\tpriority:1\n")
+            .unwrap();
+        let uri = format!("mirror+file:{}/pool/a_1_all.deb", list.path().display());
+        assert_eq!(
+            on_first_mirror(&uri).unwrap(),
+            "https://deb.example.com/debian/pool/a_1_all.deb"
+        );
+        assert_eq!(on_first_mirror("https://deb.example.com/debian/pool/a_1_all.deb"), None);
+    }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lockkeeper_config::settings::SnapshotBackend;
+use lockkeeper_config::settings::{PhasedUpdatePolicy, SnapshotBackend};
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::format_error_chain,
@@ -13,8 +13,8 @@ use lockkeeper_core::{
 use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
-    AptError, apt_get, broken_sources, changelog, cpu_variants, durable, etckeeper, installed,
-    old_kernels, owners,
+    AptError, apt_get, broken_sources, changelog, channel_packages, cpu_variants, durable,
+    etckeeper, installed, old_kernels, owners,
     plans::{TransactionDirection, TransactionOutcome},
     reboot_flag, refresh, release_upgrade, repair, repository, resolve, rollback, soaking, sources,
     space, stage, stale_lists, statoverride, transaction,
@@ -249,14 +249,25 @@ async fn check_for_updates(
     let release_archives = request.release.iter().flat_map(|release| &release.archives);
     let saved = store.iter().flat_map(soaking::SoakingPackageStore::sources_list_lines);
     let archives: Vec<String> = release_archives.map(ToString::to_string).chain(saved).collect();
-    sources::set_extra_sources(layout, &archives).await?;
+    let kept_index = request.release.as_ref().and_then(|release| release.kept_index.as_deref());
+    let kept = channel_packages::set_up_repository(layout, kept_index)?;
+    if let Some(dir) = &kept {
+        rules.saved_packages_uri = Some(format!("file:{}", dir.display()));
+    }
+    let kept = kept.map(|dir| repository::sources_list_line(&dir));
+    sources::set_extra_sources(layout, kept, &archives).await?;
     let stale = refresh::refresh_private_apt_lists(layout).await?;
     if let Some(upgrade) = release_upgrade::detect_distribution_upgrade(layout).await? {
         rules = rules.during_distribution_upgrade(upgrade);
     }
     let policy_with_stale = stale_lists::hide_stale_lists(layout, &stale).await?;
-    let (phased, without_rollback) =
-        (request.packages.phased, request.packages.policy_if_rollback_impossible());
+    // A channel has its own rollouts, and one phased package would hold back a whole release.
+    let phased = if request.release.is_some() {
+        PhasedUpdatePolicy::Ignore
+    } else {
+        request.packages.phased
+    };
+    let without_rollback = request.packages.policy_if_rollback_impossible();
     let mut found = resolve::resolve_plan(
         layout,
         &rules,

@@ -13,6 +13,7 @@
 pub mod apt_get;
 mod broken_sources;
 pub(crate) mod changelog;
+pub mod channel_packages;
 pub mod config;
 pub(crate) mod config_path;
 pub(crate) mod control;

@@ -169,7 +169,10 @@ pub async fn build_local_repository_index(
         index.push_str(&render_index_entry(id, package, &control)?);
     }
     durable::write_world_readable_file(&dir.join("Packages"), &index)?;
-    durable::write_world_readable_file(&dir.join("Release"), &render_release_file(&index))?;
+    durable::write_world_readable_file(
+        &dir.join("Release"),
+        &render_release_file("stage", &index),
+    )?;
     durable::write_world_readable_file(&dir.join("prefs"), &render_preferences(packages))?;
     durable::write_world_readable_file(&dir.join("sources.list"), &sources_list_line(dir))?;
     for subdir in ["empty", "lists", "cache"] {
@@ -323,10 +326,10 @@ fn render_index_entry(
     ))
 }
 
-fn render_release_file(index: &str) -> String {
+pub(super) fn render_release_file(suite: &str, index: &str) -> String {
     let digest = encode_hex(&Sha256::digest(index.as_bytes()));
     format!(
-        "Origin: {LOCAL_REPOSITORY_ORIGIN}\nLabel: {LOCAL_REPOSITORY_ORIGIN}\nSuite: stage\nDate: Thu, 01 Jan 1970 00:00:00 UTC\n\
+        "Origin: {LOCAL_REPOSITORY_ORIGIN}\nLabel: {LOCAL_REPOSITORY_ORIGIN}\nSuite: {suite}\nDate: Thu, 01 Jan 1970 00:00:00 UTC\n\
          SHA256:\n {digest} {} Packages\n",
         index.len()
     )

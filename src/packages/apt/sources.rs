@@ -11,14 +11,15 @@ use super::{AptError, durable, program};
 const MAX_SOURCES_NAMED_IN_ERROR: usize = 3;
 
 /// Adds sources.list lines to a private copy of the system's sources, replacing the lines of the
-/// previous call.
+/// previous call. If several sources have a version, apt takes it from `preferred`.
 pub async fn set_extra_sources(
     layout: &SystemPathLayout,
+    preferred: Option<String>,
     archives: &[String],
 ) -> Result<(), AptError> {
     let private_copy = layout.channel_sources_list_path();
     durable::remove_file_or_dir(&private_copy)?;
-    if archives.is_empty() {
+    if archives.is_empty() && preferred.is_none() {
         return Ok(());
     }
     let [file] = program::query_apt_config_paths(layout, ["Dir::Etc::SourceList/f"]).await?;
@@ -26,6 +27,7 @@ pub async fn set_extra_sources(
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.map_err(AptError::io("read", file))?,
     };
+    text.insert_str(0, &preferred.unwrap_or_default());
     for archive in archives {
         text.push('\n');
         text.push_str(archive);

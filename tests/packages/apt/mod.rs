@@ -8,6 +8,7 @@ mod applying;
 mod archive;
 mod broken_sources;
 mod canary_followers;
+mod channel_fixture;
 mod checks;
 mod common_setups;
 mod conflicting_options;
@@ -18,6 +19,7 @@ mod evidence;
 mod exact_rollback;
 mod hooks;
 mod interruptions;
+mod kept_packages;
 mod kernels;
 mod plan_details;
 mod releases;
@@ -33,6 +35,7 @@ mod staging;
 mod system;
 mod ubuntu;
 mod variants;
+mod whole_releases;
 
 use std::{fs, path::Path, time::Duration};
 

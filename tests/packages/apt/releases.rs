@@ -1,221 +1,33 @@
 //! Tests a node that follows a release channel, with real signed metadata, the executor's channel
 //! code and real apt.
 
-use std::{
-    collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, path::PathBuf, time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
-use jiff::Timestamp;
-use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
-use lockkeeper_config::settings::{ChannelSettings, NoRollbackPolicy, PackageSettings, Settings};
 use lockkeeper_core::{
     channel::{
         archive,
         listing::{RecallAction, ReleaseOffer},
-        release::{self, Release, ReleaseSystemSet},
-        release_state::ChannelCheckReport,
-        rollout::Rollout,
+        release::{self, ReleaseSystemSet},
     },
-    packages::{
-        choice::{AllowedOrigins, KeepBackCode},
-        plan::{Plan, SystemImage},
-    },
+    packages::plan::SystemImage,
 };
 use lockkeeper_executor::{
-    UpdateSettings,
-    channel::{self, ChannelDirs},
-    packages::{apply as verb, check, describe::describe_staged_plan, stage::stage_plan_packages},
+    channel,
+    packages::{apply as verb, describe::describe_staged_plan},
 };
 use lockkeeper_host::clock;
-use lockkeeper_packages::{self as managers, plans};
-use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
+use lockkeeper_packages::plans;
 use semver::Version;
 use support::server::FileServer;
-use tempfile::TempDir;
 
 use super::{
-    apply,
-    archive::{Archive, Package, readable_temp_dir},
-    system::System,
+    archive::{Package, readable_temp_dir},
+    channel_fixture::{
+        ChannelFixture, RULES_ID, concern, current_release, host_package_set, kept_back_by_release,
+    },
     variants::{enable_variant, preferred_build},
     version_changes,
 };
-
-const RULES_ID: &str = "of the test";
-
-/// A release channel, an apt archive, and a node that follows the channel.
-struct ChannelFixture {
-    dir: TempDir,
-    archive: Archive,
-    node: System,
-}
-
-/// Returns a release's package set for the host's distribution and architecture.
-async fn host_package_set(packages: Vec<release::ReleasePackage>) -> ReleaseSystemSet {
-    let (distribution, arch) = managers::distribution_and_arch().await.unwrap();
-    let (id, codename, archives) = (distribution.id, distribution.codename, Vec::new());
-    ReleaseSystemSet { distribution: id, codename, arch, archives, packages, image: None }
-}
-
-impl ChannelFixture {
-    /// Installs alpha and beta at 1.0. The archive also has 1.1 and 1.2 of both.
-    async fn new() -> Self {
-        let both = |version: &str| ["alpha", "beta"].map(|name| Package::new(name, version));
-        let archive = Archive::with(&both("1.0"));
-        let node = System::with(&archive, &["alpha", "beta"]);
-        archive.publish(&both("1.1"));
-        archive.publish(&both("1.2"));
-        let dir = tempfile::tempdir().unwrap();
-        let names = ["stable".to_owned()];
-        let channel_dir = dir.path().join("channel");
-        let lifetimes = SignatureLifetimes::default();
-        ChannelPublisher::create(&channel_dir, &names, (1, 1), lifetimes, clock::wall_clock_now())
-            .await
-            .unwrap();
-        Self { dir, archive, node }
-    }
-
-    fn publisher(&self) -> ChannelPublisher {
-        ChannelPublisher::open(&self.dir.path().join("channel"), SignatureLifetimes::default())
-            .unwrap()
-    }
-
-    /// Publishes a release of the given `(name, version)` packages from the archive, and offers it
-    /// to all nodes.
-    async fn publish_release(&self, version: &str, packages: &[(&str, &str)]) {
-        let found = packages.iter().map(|(name, version)| self.archive_package(name, version));
-        self.publish_packages(version, found.collect()).await;
-    }
-
-    async fn publish_packages(&self, version: &str, packages: Vec<release::ReleasePackage>) {
-        self.publish_with_archives(version, packages, Vec::new()).await;
-    }
-
-    async fn publish_with_archives(
-        &self,
-        version: &str,
-        packages: Vec<release::ReleasePackage>,
-        archives: Vec<archive::AptArchive>,
-    ) {
-        self.publish_set(
-            version,
-            ReleaseSystemSet { archives, ..host_package_set(packages).await },
-        )
-        .await;
-    }
-
-    async fn publish_set(&self, version: &str, set: ReleaseSystemSet) {
-        let version = Version::parse(version).unwrap();
-        let release = Release::new(version.clone(), Timestamp::UNIX_EPOCH, vec![set]);
-        let mut publisher = self.publisher();
-        publisher.put_release(&release).unwrap();
-        publisher.commit(clock::wall_clock_now()).await.unwrap();
-        self.edit_offers(|offers| offers.push(ReleaseOffer::new(version, Rollout::ALL_NODES)))
-            .await;
-    }
-
-    async fn edit_offers(&self, change: impl FnOnce(&mut Vec<ReleaseOffer>)) {
-        let mut publisher = self.publisher();
-        let mut listing = publisher.channel_listing("stable").unwrap();
-        change(&mut listing.releases);
-        publisher.put_listing(&listing).unwrap();
-        publisher.commit(clock::wall_clock_now()).await.unwrap();
-    }
-
-    /// Returns a package's release entry, with the digest and size from the archive's index.
-    fn archive_package(&self, name: &str, version: &str) -> release::ReleasePackage {
-        let index = fs::read_to_string(self.archive.path().join("Packages")).unwrap();
-        let fields = |stanza: &str| -> BTreeMap<String, String> {
-            let pairs = stanza.lines().filter_map(|line| line.split_once(": "));
-            pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
-        };
-        let mut all = index.split("\n\n").map(fields);
-        let is_match = |fields: &BTreeMap<String, String>| {
-            fields.get("Package").is_some_and(|found| found == name)
-                && fields.get("Version").is_some_and(|found| found == version)
-        };
-        let found = all.find(is_match).unwrap();
-        release::ReleasePackage {
-            name: name.to_owned(),
-            arch: found["Architecture"].clone(),
-            version: version.to_owned(),
-            sha256: found["SHA256"].clone(),
-            size: found["Size"].parse().unwrap(),
-        }
-    }
-
-    fn places(&self) -> ChannelDirs {
-        let spool: PathBuf = self.dir.path().join("channel/public");
-        ChannelDirs { spool, state_dir: self.dir.path().join("memory") }
-    }
-
-    /// Checks for updates as the executor's `Check` method does.
-    async fn check(&self) -> (UpdateCheckReport, ChannelCheckReport) {
-        let followed = ChannelSettings {
-            name: "stable".to_owned(),
-            urls: Vec::new(),
-            root: self.dir.path().join("channel/public/metadata/1.root.json"),
-            ca_file: None,
-            pacer: None,
-            within: None,
-        };
-        let packages =
-            PackageSettings { origins: AllowedOrigins::All, ..Settings::default().packages };
-        let rules = UpdateSettings {
-            packages,
-            only: Vec::new(),
-            canary_group: None,
-            selection_fingerprint: RULES_ID.to_owned(),
-            containers: Settings::default().containers,
-            channel: Some(followed),
-            download: Settings::default().download,
-        };
-        let (layout, places) = (&self.node.layout, self.places());
-        let mut following = channel::evaluate_channel(
-            layout,
-            &places,
-            rules.channel.as_ref().unwrap(),
-            "0123".to_owned(),
-            None,
-        )
-        .await
-        .unwrap();
-        following.save_allowed_release(&places).unwrap();
-        let report = check::check_for_package_updates(layout, &rules, None, Some(&mut following))
-            .await
-            .unwrap();
-        let release = following.into_report(&places, report.plan.as_ref()).unwrap();
-        (report, release)
-    }
-
-    async fn stage_and_apply(&self, plan: &Plan) {
-        stage_plan_packages(&self.node.layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
-        assert_eq!(apply(&self.node, &plan.id).await, InstallReport::Applied);
-    }
-
-    /// Checks for updates, installs the plan, and returns the channel report of a second check.
-    async fn update(&self) -> ChannelCheckReport {
-        let plan = self.check().await.0.plan.expect("a plan");
-        self.stage_and_apply(&plan).await;
-        let (report, release) = self.check().await;
-        assert_eq!(report.plan, None);
-        release
-    }
-
-    fn installed_versions(&self) -> [String; 2] {
-        ["alpha", "beta"].map(|name| self.node.version(name)[3..].to_owned())
-    }
-}
-
-fn current_release(report: &ChannelCheckReport) -> Option<String> {
-    report.current.as_ref().map(ToString::to_string)
-}
-
-/// Formats each package that the release keeps back as `name version: reason`.
-fn kept_back_by_release(report: &UpdateCheckReport) -> Vec<String> {
-    let by_release = report.kept_back.iter().filter(|kept| kept.why.code == KeepBackCode::Release);
-    by_release.map(|kept| format!("{} {}: {}", kept.name, kept.version, kept.why.text)).collect()
-}
 
 #[tokio::test]
 async fn exactly_the_release_is_installed_and_then_reported_as_current() {
@@ -272,6 +84,11 @@ async fn a_recalled_release_is_not_offered_and_is_downgraded_only_if_the_channel
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None, "the channel does not allow a downgrade");
     assert_eq!(current_release(&release).as_deref(), Some("2.0.0"));
+    let text = concern(&release, "release-recalled");
+    assert!(
+        text.starts_with("2.0.0 runs here, but was recalled (eats disks), and no other"),
+        "{text}"
+    );
     fixture.edit_offers(|offers| offers[0].downgrade = true).await;
     let plan = fixture.check().await.0.plan.unwrap();
     assert_eq!(version_changes(&plan), ["alpha 1.2 1.1", "beta 1.2 1.1"]);
@@ -288,7 +105,7 @@ async fn a_package_whose_digest_differs_from_the_release_is_kept_back() {
     };
     fixture.publish_packages("1.0.0", vec![swapped, fixture.archive_package("beta", "1.1")]).await;
     let (report, _) = fixture.check().await;
-    assert_eq!(version_changes(report.plan.as_ref().unwrap()), ["beta 1.0 1.1"]);
+    assert_eq!(report.plan, None);
     let expected =
         "the package file in the archive does not match the digest in release 1.0.0 of stable";
     assert!(
@@ -296,32 +113,36 @@ async fn a_package_whose_digest_differs_from_the_release_is_kept_back() {
         "{:?}",
         kept_back_by_release(&report)
     );
-    let release = fixture.update().await;
-    assert_eq!(release.unavailable, ["alpha:all 1.2"]);
-    assert_eq!(current_release(&release), None, "the release is only partly installed");
 }
 
 #[tokio::test]
-async fn a_package_missing_from_the_archive_is_reported_and_leaves_the_release_incomplete() {
+async fn a_package_missing_from_the_archive_holds_back_the_whole_release() {
     let fixture = ChannelFixture::new().await;
     let gone = release::ReleasePackage {
         version: "1.0.5".to_owned(),
         ..fixture.archive_package("beta", "1.1")
     };
     fixture.publish_packages("1.0.0", vec![fixture.archive_package("alpha", "1.1"), gone]).await;
-    let release = fixture.update().await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((&report.plan, current_release(&release)), (&None, None));
     assert_eq!(
-        (current_release(&release), release.unavailable),
-        (None, vec!["beta:all 1.0.5".to_owned()])
+        kept_back_by_release(&report)[0],
+        "alpha 1.1: other packages of its release cannot be installed"
+    );
+    let text = concern(&release, "release-incomplete");
+    assert!(
+        text.contains("1 of its packages cannot be: beta:all 1.0.5 (no archive has it)"),
+        "{text}"
     );
     // A newer version that an admin has installed satisfies the release.
     fixture.node.apt(&["update"]);
     fixture.node.apt(&["install", "beta=1.1"]);
-    let (_, release) = fixture.check().await;
+    let release = fixture.update().await;
     assert_eq!(
-        (current_release(&release).as_deref(), release.unavailable),
-        (Some("1.0.0"), vec![])
+        concern(&release, "release"),
+        "release 1.0.0 of stable runs here, but 1 package(s) are newer than in it"
     );
+    assert!(!release.is_stuck());
 }
 
 #[tokio::test]
@@ -381,8 +202,12 @@ async fn expired_channel_metadata_blocks_all_installs() {
     fixture.publisher().refresh_signatures(long_ago).await.unwrap();
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
+    assert_ne!(concern(&release, "channel-expired"), "");
     let problem = release.problem.unwrap();
-    assert!(problem.contains("the signatures have expired"), "{problem}");
+    assert!(
+        problem.contains("the signatures have expired") && problem.contains("channel refresh"),
+        "{problem}"
+    );
     assert!(kept_back_by_release(&report).iter().all(|kept| kept.contains("is no longer trusted")));
 }
 
@@ -406,27 +231,20 @@ async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
 }
 
 #[tokio::test]
-async fn a_release_recalled_before_the_next_check_is_downgraded_even_if_partly_installed() {
+async fn a_recalled_release_is_downgraded_even_if_version_0_1_installed_only_a_part_of_it() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
     fixture.update().await;
-    let gone = release::ReleasePackage {
-        version: "1.3".to_owned(),
-        ..fixture.archive_package("beta", "1.2")
-    };
-    for (version, packages, expected) in [
-        ("2.0.0", vec![fixture.archive_package("alpha", "1.2")], (Some("2.0.0"), None)),
-        (
-            "3.0.0",
-            vec![fixture.archive_package("alpha", "1.2"), gone],
-            (Some("1.0.0"), Some("3.0.0")),
-        ),
-    ] {
-        fixture.publish_packages(version, packages).await;
-        let plan = fixture.check().await.0.plan.unwrap();
+    for (version, complete, expected) in
+        [("2.0.0", true, (Some("2.0.0"), None)), ("3.0.0", false, (Some("1.0.0"), Some("3.0.0")))]
+    {
+        fixture.publish_release(version, &[("alpha", "1.2")]).await;
+        let (plan, layout) = (fixture.check().await.0.plan.unwrap(), &fixture.node.layout);
+        let mut source = plans::load_plan_channel_release(layout, &plan.id).unwrap().unwrap();
+        source.complete = complete;
+        plans::store_plan(layout, &plan, RULES_ID, Some(&source)).unwrap();
         fixture.stage_and_apply(&plan).await;
-        channel::record_plan_release_installed(&fixture.places(), &fixture.node.layout, &plan.id)
-            .unwrap();
+        channel::record_plan_release_installed(&fixture.places(), layout, &plan.id).unwrap();
         let memory = fixture.places().load_release_history().unwrap();
         let text = |version: &Option<Version>| version.as_ref().map(ToString::to_string);
         let found = (text(&memory.current), text(&memory.partial));
@@ -460,7 +278,10 @@ async fn a_release_can_add_an_archive_for_versions_that_other_archives_have_drop
     fixture.archive.publish(&[Package::new("alpha", "1.2")]);
     fixture.publish_packages("1.0.0", vec![wanted.clone()]).await;
     let (report, release) = fixture.check().await;
-    assert_eq!((report.plan, release.unavailable), (None, vec!["alpha:all 1.1".to_owned()]));
+    assert_eq!(
+        (report.plan, release.unavailable),
+        (None, vec!["alpha:all 1.1 (no archive has it)".to_owned()])
+    );
 
     // Use the IP address, because the minimal test system cannot resolve `localhost`.
     let line = format!("deb http://127.0.0.1:{} ./", server.url.port().unwrap());
@@ -503,46 +324,6 @@ async fn a_plan_does_not_start_if_its_release_is_recalled_or_it_has_no_release()
     assert_eq!(blocker, "release 1.0.0 is no longer offered to this node: run `rebootctl check`");
     plans::store_plan(layout, &plan, RULES_ID, None).unwrap();
     assert!(find_blocker().unwrap().contains("the plan belongs to no release"));
-}
-
-#[tokio::test]
-async fn a_downgrade_whose_packages_are_unavailable_does_not_count_as_done() {
-    let fixture = ChannelFixture::new().await;
-    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
-    fixture.update().await;
-    fixture.publish_release("2.0.0", &[("alpha", "1.2")]).await;
-    fixture.update().await;
-    fixture.archive.delete_package("alpha");
-    fixture.archive.publish(&[Package::new("alpha", "1.2")]);
-    fixture
-        .edit_offers(|offers| {
-            offers[0].downgrade = true;
-            offers[1].recalled = Some("eats disks".to_owned());
-        })
-        .await;
-    let (report, release) = fixture.check().await;
-    assert_eq!(report.plan, None);
-    assert_eq!(
-        current_release(&release).as_deref(),
-        Some("2.0.0"),
-        "the node still runs the recalled release"
-    );
-    assert_eq!(release.unavailable, ["alpha:all 1.1"]);
-}
-
-#[tokio::test]
-async fn a_release_without_anything_for_this_system_does_not_count_as_installed() {
-    let fixture = ChannelFixture::new().await;
-    let version = Version::new(1, 0, 0);
-    let mut publisher = fixture.publisher();
-    publisher
-        .put_release(&Release::new(version.clone(), Timestamp::UNIX_EPOCH, Vec::new()))
-        .unwrap();
-    publisher.commit(clock::wall_clock_now()).await.unwrap();
-    fixture.edit_offers(|offers| offers.push(ReleaseOffer::new(version, Rollout::ALL_NODES))).await;
-    let (report, release) = fixture.check().await;
-    assert_eq!((report.plan, current_release(&release)), (None, None));
-    assert!(release.held[0].contains("has nothing for"), "{:?}", release.held);
 }
 
 #[tokio::test]

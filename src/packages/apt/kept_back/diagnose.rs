@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    choice::{KeepBackCode, KeepBackReason, KeptBackPackage, PackageSelectionRules},
     removal::PackageRemovalObstacle,
 };
 use lockkeeper_host::layout::SystemPathLayout;
@@ -14,11 +14,15 @@ use crate::apt::{AptError, apt_get, hidden, simulation};
 /// The maximum number of kept-back packages to simulate, because each simulation may take a second.
 const MAX_KEPT_BACK_SIMULATIONS: usize = 12;
 
+/// With a channel, the reasons decide whether a release is installed, so more of them are worth the time.
+const MAX_SIMULATIONS_FOR_RELEASE: usize = 200;
+
 /// Refines the reasons of updates that are kept back because of other packages. `use_pins` says
 /// whether the search has hidden any versions from apt. `refused_removals` lists the packages that
 /// must not be removed, with the reason.
 pub(crate) async fn refine_keep_back_reasons(
     layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
     kept: &mut [KeptBackPackage],
     use_pins: bool,
     refused_removals: &BTreeMap<String, PackageRemovalObstacle>,
@@ -26,8 +30,13 @@ pub(crate) async fn refine_keep_back_reasons(
     let indexes: Vec<usize> = (0..kept.len())
         .filter(|index| kept[*index].why.code.is_caused_by_other_packages())
         .collect();
-    for index in indexes.into_iter().take(MAX_KEPT_BACK_SIMULATIONS) {
+    let has_release = rules.release.is_some();
+    let limit = if has_release { MAX_SIMULATIONS_FOR_RELEASE } else { MAX_KEPT_BACK_SIMULATIONS };
+    for index in indexes.into_iter().take(limit) {
         let result = simulate_kept_back_install(layout, &kept[index], use_pins).await?;
+        if has_release && lacks_a_dependency(&result, kept) {
+            kept[index].why.code = KeepBackCode::Unmet;
+        }
         if is_wrongly_blamed_for_removals(&kept[index], &result) {
             kept[index].why = unmet_recommends_reason(&kept[index].name);
         } else if let Some(why) = refined_reason(&kept[index], result, kept, refused_removals) {
@@ -64,6 +73,26 @@ async fn simulate_kept_back_install(
         )));
     }
     Ok(KeptBackInstallSimulation::Removes(simulation::parse_apt_simulation(&done.stdout)?.removes))
+}
+
+/// Returns whether a dependency is unmet for another reason than the administrator's rules.
+fn lacks_a_dependency(result: &KeptBackInstallSimulation, others: &[KeptBackPackage]) -> bool {
+    let KeptBackInstallSimulation::UnmetDependencies(needs) = result else { return false };
+    needs.iter().any(|needs| {
+        find_needed_package(needs, others).is_none_or(|other| {
+            let code = &other.why.code;
+            !(code.is_by_admin() || matches!(code, KeepBackCode::Origin | KeepBackCode::Needs))
+        })
+    })
+}
+
+/// Finds the package of a dependency such as `Depends: lib (>= 2) but 1 is to be installed`.
+fn find_needed_package<'a>(
+    needs: &str,
+    others: &'a [KeptBackPackage],
+) -> Option<&'a KeptBackPackage> {
+    let needed = needs.split_once(": ").and_then(|(_, rest)| rest.split([' ', ':']).next());
+    others.iter().find(|other| Some(other.name.as_str()) == needed)
 }
 
 /// Returns whether an update was kept back for removing packages, although only another update
@@ -125,10 +154,7 @@ fn parse_unmet_dependencies(text: &str, name: &str) -> Vec<String> {
 /// Describes the unmet dependency that is the root cause, and why that dependency is kept back, if
 /// known. apt's newer solver also lists dependencies that are only unmet because another one is.
 fn describe_root_unmet_dependency(needs: &[String], others: &[KeptBackPackage]) -> String {
-    let kept = |needs: &String| {
-        let needed = needs.split_once(": ").and_then(|(_, rest)| rest.split([' ', ':']).next());
-        others.iter().find(|other| Some(other.name.as_str()) == needed)
-    };
+    let kept = |needs: &String| find_needed_package(needs, others);
     let by_itself =
         |needs: &&String| kept(needs).is_some_and(|other| other.why.code != KeepBackCode::Needs);
     let missing = |needs: &&String| !needs.ends_with("it is not going to be installed");

@@ -35,20 +35,19 @@ pub(crate) async fn explain_kept_back(
     for install in &search.unrestricted.installs {
         let package = name(install);
         if !planned.contains(&package) && !kept.contains_key(&package) {
-            let why =
-                KeepBackReason::new(KeepBackCode::Needs, "it needs a package that is kept back");
             let entry = KeptBackPackage {
                 name: install.name.clone(),
                 arch: install.arch.clone(),
                 installed: install.from.clone(),
                 version: install.to.clone(),
-                why,
+                why: needs_kept_back_package(),
                 security: false,
             };
             kept.insert(package, entry);
         }
     }
     kept.retain(|package, _| !planned.contains(package));
+    describe_release_versions(layout, rules, search, &mut kept).await?;
     let kept_by_apt: Vec<&String> =
         search.unrestricted.kept.iter().chain(&search.unrestricted.deferred).collect();
     if !kept_by_apt.is_empty() {
@@ -64,8 +63,14 @@ pub(crate) async fn explain_kept_back(
     kept.retain(|_, entry| entry.installed.as_ref() != Some(&entry.version));
     let mut kept: Vec<KeptBackPackage> = kept.into_values().collect();
     let use_pins = !(search.refused.is_empty() && search.refused_removals.is_empty());
-    diagnose::refine_keep_back_reasons(layout, &mut kept, use_pins, &search.refused_removals)
-        .await?;
+    diagnose::refine_keep_back_reasons(
+        layout,
+        rules,
+        &mut kept,
+        use_pins,
+        &search.refused_removals,
+    )
+    .await?;
     if !kept.is_empty() {
         let names = kept.iter().map(|entry| format!("{}:{}", entry.name, entry.arch));
         let policy = releases::query_apt_policy(layout, names).await?;
@@ -102,6 +107,47 @@ fn kept_back_by_rules(search: &UpgradeSearch) -> BTreeMap<PackageKey, KeptBackPa
         }
     }
     kept
+}
+
+/// Makes each entry describe the version in the channel's release instead of the newest one, if that
+/// version is wanted and on offer. Its reason then says why the release cannot be installed.
+async fn describe_release_versions(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
+    search: &UpgradeSearch,
+    kept: &mut BTreeMap<PackageKey, KeptBackPackage>,
+) -> Result<(), AptError> {
+    let Some(release) = &rules.release else { return Ok(()) };
+    let mut outdated = Vec::new();
+    for entry in kept.values_mut() {
+        let key = format!("{}:{}", entry.name, entry.arch);
+        let Some(wanted) = release.find_package(&key).map(|package| &package.version) else {
+            continue;
+        };
+        let is_older =
+            |installed: &String| deb_version::compare_deb_versions(installed, wanted).is_lt();
+        if *wanted != entry.version && entry.installed.as_ref().is_some_and(is_older) {
+            outdated.push((key, wanted, entry));
+        }
+    }
+    if outdated.is_empty() {
+        return Ok(());
+    }
+    let policy =
+        releases::query_apt_policy(layout, outdated.iter().map(|(key, ..)| key.clone())).await?;
+    for (_, wanted, entry) in outdated {
+        if !policy.archives_offering_version(&entry.name, &entry.arch, wanted).is_empty() {
+            let refused =
+                search.refused.get(&(entry.name.clone(), entry.arch.clone(), wanted.clone()));
+            entry.why = refused.cloned().unwrap_or_else(needs_kept_back_package);
+            entry.version.clone_from(wanted);
+        }
+    }
+    Ok(())
+}
+
+fn needs_kept_back_package() -> KeepBackReason {
+    KeepBackReason::new(KeepBackCode::Needs, "it needs a package that is kept back")
 }
 
 /// Explains the updates that apt itself keeps back, regardless of the administrator's rules.

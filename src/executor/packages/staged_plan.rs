@@ -1,13 +1,11 @@
-//! Lets a node that follows a canary group keep its staged plan when the repository publishes newer
-//! versions.
+//! Lets a node keep its staged plan when the repository publishes newer versions that it may not install.
 //!
-//! Most repositories offer only the newest version of a package. Until that version has passed its
-//! soak time, the staged files are the only source of the version that the node may install.
+//! Most repositories offer only the newest version of a package. The staged files are then the only source of
+//! the version that has passed its soak time, or that is in the channel's release.
 
 use lockkeeper_core::{
     error::format_error_chain,
     packages::{
-        canary::SoakedVersions,
         choice::{KeepBackCode, KeptBackPackage},
         plan::{PackageChange, Plan},
     },
@@ -16,14 +14,14 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
 use tracing::warn;
 
-/// Returns the staged plan if it has a version that `found` lacks and may still be installed.
+/// Returns the staged plan if it has a version that `found` lacks, and `is_wanted` accepts it.
 /// `choice` is the fingerprint of the current selection settings.
 pub(super) async fn staged_plan_to_keep(
     manager: &dyn PackageManager,
     layout: &SystemPathLayout,
     choice: &str,
-    (group, ripe): &(String, SoakedVersions),
     found: &ResolvedUpdates,
+    is_wanted: impl Fn(&Plan) -> bool,
 ) -> Result<Option<Plan>, PackageError> {
     let is_offered = |staged: &PackageChange| {
         found.plan.iter().flat_map(|plan| &plan.packages).any(|offered| {
@@ -32,8 +30,7 @@ pub(super) async fn staged_plan_to_keep(
         })
     };
     let is_allowed = |staged: &PackageChange| {
-        ripe.keep_back_reason(group, &package_key(staged), &staged.to).is_none()
-            && !found.kept_back.iter().any(|kept| keep_back_applies_to_staged_version(kept, staged))
+        !found.kept_back.iter().any(|kept| keep_back_applies_to_staged_version(kept, staged))
     };
     for id in plans::list_package_plans(layout)? {
         if !plans::is_staged(layout, &id) || plans::is_plan_in_use(layout, &id) {
@@ -43,6 +40,7 @@ pub(super) async fn staged_plan_to_keep(
         if plans::selection_rules_id(layout, &id)?.as_deref() != Some(choice)
             || plan.packages.iter().all(is_offered)
             || !plan.packages.iter().all(is_allowed)
+            || !is_wanted(&plan)
         {
             continue;
         }
@@ -79,6 +77,6 @@ async fn is_staged_plan_installable(
     manager.simulate_staged_install(plan).await.map(|()| true)
 }
 
-fn package_key(package: &PackageChange) -> String {
+pub(super) fn package_key(package: &PackageChange) -> String {
     format!("{}:{}", package.name, package.arch)
 }

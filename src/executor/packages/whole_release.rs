@@ -1,0 +1,59 @@
+//! Makes a node that follows a channel install all of its release, or none of it.
+
+use lockkeeper_core::packages::{
+    choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    plan::{PackageInclusionReason, Plan},
+};
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
+
+use super::staged_plan::staged_plan_to_keep;
+use crate::channel::ChannelOffer;
+
+/// Replaces a plan that covers only a part of the release: by the staged plan if that covers all of it, or else
+/// by none. `choice` is the fingerprint of the selection settings.
+pub(super) async fn plan_all_or_nothing(
+    manager: &dyn PackageManager,
+    layout: &SystemPathLayout,
+    choice: &str,
+    offer: &mut ChannelOffer,
+    found: &mut ResolvedUpdates,
+) -> Result<(), PackageError> {
+    let installed = manager.installed_versions().await?;
+    let cover =
+        |plan: Option<&Plan>| offer.allowed.coverage(installed.clone(), plan, &found.kept_back);
+    let mut coverage = cover(found.plan.as_ref());
+    if !coverage.missing.is_empty() {
+        let version = offer.allowed_release().map(|release| &release.version);
+        let is_whole_release = |plan: &Plan| {
+            let source = plans::load_plan_channel_release(layout, &plan.id).ok().flatten();
+            source.is_some_and(|source| Some(&source.version) == version)
+                && cover(Some(plan)).missing.is_empty()
+        };
+        let staged = staged_plan_to_keep(manager, layout, choice, found, is_whole_release).await?;
+        if staged.is_some() {
+            coverage = cover(staged.as_ref());
+            found.plan = staged;
+        } else {
+            keep_back_whole_plan(found);
+        }
+    }
+    offer.record_coverage(coverage);
+    Ok(())
+}
+
+fn keep_back_whole_plan(found: &mut ResolvedUpdates) {
+    let packages = found.plan.take().into_iter().flat_map(|plan| plan.packages);
+    found.kept_back.extend(packages.map(|package| KeptBackPackage {
+        security: package.inclusion_reason() == PackageInclusionReason::Security,
+        name: package.name,
+        arch: package.arch,
+        installed: package.from,
+        version: package.to,
+        why: KeepBackReason::new(
+            KeepBackCode::Release,
+            "other packages of its release cannot be installed",
+        ),
+    }));
+    found.kept_back.sort_by(|one, other| one.name.cmp(&other.name));
+}

@@ -1,0 +1,125 @@
+//! Tests that a node takes the newest release that has something for it, takes it whole, and says when it cannot.
+
+use lockkeeper_core::channel::{
+    archive::AptArchive, listing::RecallAction, release::ReleaseSystemSet,
+};
+use semver::Version;
+
+use super::{
+    archive::Package,
+    channel_fixture::{ChannelFixture, concern, current_release, host_package_set},
+    version_changes,
+};
+
+#[tokio::test]
+async fn a_node_goes_back_to_all_of_a_release_or_reports_that_it_cannot() {
+    let fixture = ChannelFixture::new().await;
+    for (release, version) in [("1.0.0", "1.1"), ("2.0.0", "1.2")] {
+        fixture.publish_release(release, &[("alpha", version), ("beta", version)]).await;
+        fixture.update().await;
+    }
+    fixture.archive.delete_package("beta");
+    fixture.archive.publish(&[Package::new("beta", "1.2")]);
+    fixture
+        .edit_offers(|offers| {
+            offers[1].recalled = Some("eats disks".to_owned());
+            offers[1].recall_action = Some(RecallAction::RollBackTo(Version::new(1, 0, 0)));
+        })
+        .await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((report.plan, current_release(&release).as_deref()), (None, Some("2.0.0")));
+    assert_eq!(release.unavailable, ["beta:all 1.1 (no archive has it)"]);
+    assert!(
+        concern(&release, "release-recalled").ends_with("1.0.0 cannot be installed in its place")
+    );
+}
+
+#[tokio::test]
+async fn a_staged_release_stays_when_the_archive_drops_one_of_its_packages() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    let plan = fixture.check().await.0.plan.unwrap();
+    fixture.stage(&plan).await;
+    fixture.archive.delete_package("beta");
+    fixture.archive.publish(&[Package::new("beta", "1.2")]);
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
+    assert_eq!(fixture.installed_versions(), ["1.1", "1.1"]);
+}
+
+#[tokio::test]
+async fn a_release_for_other_systems_hides_no_earlier_one_and_is_no_barrier() {
+    let fixture = ChannelFixture::new().await;
+    let other =
+        ReleaseSystemSet { codename: "other".to_owned(), ..host_package_set(Vec::new()).await };
+    fixture.publish_set("0.9.0", other.clone()).await;
+    fixture.edit_offers(|offers| offers[0].barrier = Some("new format".to_owned())).await;
+    assert!(concern(&fixture.check().await.1, "release-blocked").contains("0.9.0 has nothing for"));
+    fixture.publish_release("1.0.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    fixture.publish_set("2.0.0", other).await;
+    let release = fixture.update().await;
+    assert_eq!(current_release(&release).as_deref(), Some("1.0.0"));
+    let text = concern(&fixture.check().await.1, "release-blocked");
+    assert!(
+        text.starts_with("2 update(s) wait, and no release brings them: 2.0.0 has nothing for"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn packages_that_are_in_no_release_are_counted() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
+    let text = concern(&fixture.update().await, "not-in-release");
+    let expected = "1 installed package(s) are not in release 1.0.0 of stable, and 1 of them have updates (0 security): beta;";
+    assert!(text.starts_with(expected), "{text}");
+    fixture.publish_release("1.1.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
+    assert_eq!(fixture.update().await.concerns, []);
+}
+
+#[tokio::test]
+async fn an_archive_of_the_release_that_is_down_does_not_stop_the_update() {
+    let fixture = ChannelFixture::new().await;
+    let server = support::server::FileServer::serve(fixture.dir.path()).await;
+    let line = format!("deb http://127.0.0.1:{}/gone lab main", server.url.port().unwrap());
+    let archives = vec![AptArchive::parse_sources_line(&line).unwrap()];
+    fixture
+        .publish_with_archives("1.0.0", vec![fixture.archive_package("alpha", "1.1")], archives)
+        .await;
+    assert_eq!(current_release(&fixture.update().await).as_deref(), Some("1.0.0"));
+}
+
+#[tokio::test]
+async fn a_hold_excuses_the_packages_that_need_the_held_one_but_a_missing_dependency_does_not() {
+    let fixture = ChannelFixture::new().await;
+    let needs = |version, dependency| Package::new("alpha", version).field("Depends", dependency);
+    fixture.archive.publish(&[
+        needs("2.0", "beta (>= 1.1)"),
+        needs("3.0", "gamma"),
+        Package::new("alpha", "4.0"),
+    ]);
+    fixture.node.apt_mark(&["hold", "beta"]);
+    fixture.publish_release("1.0.0", &[("alpha", "3.0"), ("beta", "1.1")]).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!(report.plan, None);
+    assert!(release.unavailable[0].contains("gamma"), "{:?}", release.unavailable);
+    fixture.publish_release("2.0.0", &[("alpha", "2.0"), ("beta", "1.1")]).await;
+    assert_eq!(current_release(&fixture.check().await.1).as_deref(), Some("2.0.0"));
+}
+
+#[tokio::test]
+async fn a_lower_release_replaces_a_recalled_one_unless_that_needs_a_downgrade() {
+    let fixture = ChannelFixture::new().await;
+    fixture.publish_release("20260.7.0", &[("alpha", "1.2"), ("beta", "1.1")]).await;
+    fixture.update().await;
+    fixture.edit_offers(|offers| offers[0].recalled = Some("mistyped".to_owned())).await;
+    fixture.publish_release("2026.7.0", &[("alpha", "1.1"), ("beta", "1.2")]).await;
+    let (report, release) = fixture.check().await;
+    assert_eq!((report.plan, current_release(&release).as_deref()), (None, Some("20260.7.0")));
+    fixture.publish_release("2026.8.0", &[("alpha", "1.2"), ("beta", "1.2")]).await;
+    assert_eq!(version_changes(&fixture.check().await.0.plan.unwrap()), ["beta 1.1 1.2"]);
+    let release = fixture.update().await;
+    assert_eq!(
+        (current_release(&release).as_deref(), release.concerns),
+        (Some("2026.8.0"), vec![])
+    );
+}
