@@ -13,8 +13,8 @@ use http_body_util::StreamBody;
 use hyper::body::{Bytes, Frame};
 use lockkeeper_host::digest;
 use lockkeeper_http::{self as http, HttpError};
-use reqwest::{Body, Client, Response, StatusCode, header::CONTENT_LENGTH};
-use rusty_s3::{Bucket as BucketLocation, Credentials, S3Action, UrlStyle};
+use reqwest::{Body, Client, RequestBuilder, Response, StatusCode, header::CONTENT_LENGTH};
+use rusty_s3::{Bucket as BucketLocation, Credentials, S3Action, UrlStyle, actions::ListObjectsV2};
 use sync_wrapper::SyncStream;
 use tokio::io::AsyncReadExt as _;
 use url::Url;
@@ -32,7 +32,7 @@ const READ_BUFFER_SIZE: usize = 256 * 1024;
 /// The maximum size of an S3 error response that is read for its message.
 const MAX_ERROR_BODY_SIZE: usize = 4096;
 /// The maximum size of an object that is downloaded from the bucket.
-const MAX_DOWNLOAD_SIZE: usize = 1 << 20;
+const MAX_DOWNLOAD_SIZE: usize = 16 << 20;
 /// The metadata header that stores an object's SHA-256 digest. The server's `ETag` is not
 /// necessarily a digest.
 const S3_DIGEST_HEADER: &str = "x-amz-meta-sha256";
@@ -68,6 +68,8 @@ pub enum BucketError {
         name: String,
         size: u64,
     },
+    #[error("the list of objects cannot be parsed: {0}")]
+    Listing(String),
     /// The S3 server refused a request.
     #[error(
         "{object}: {status}{}",
@@ -193,20 +195,55 @@ impl S3Bucket {
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let response = request.send().await.map_err(HttpError::Request)?;
-        if response.status().is_success() {
-            return Ok(true);
-        }
-        Err(error_from_s3_response(&object, response).await)
+        self.send(&object, request).await.map(|_| true)
     }
 
-    /// Downloads an object. Returns `None` if it does not exist or cannot be read.
-    pub async fn download(&self, name: &str) -> Option<Vec<u8>> {
+    /// Downloads an object, or returns `None` if it does not exist or may not be read.
+    pub async fn download(&self, name: &str) -> Result<Option<Vec<u8>>, BucketError> {
         let object = format!("{}{name}", self.prefix);
         let action = self.location.get_object(Some(&self.credentials), &object);
-        let response = self.client.get(action.sign(S3_REQUEST_TIMEOUT)).send().await.ok()?;
-        let response = response.status().is_success().then_some(response)?;
-        http::read_size_limited_body(response, MAX_DOWNLOAD_SIZE).await.ok()
+        match self.send(&object, self.client.get(action.sign(S3_REQUEST_TIMEOUT))).await {
+            Err(BucketError::Refused {
+                status: StatusCode::NOT_FOUND | StatusCode::FORBIDDEN,
+                ..
+            }) => Ok(None),
+            body => body.map(Some),
+        }
+    }
+
+    /// Returns the names of all objects below the prefix.
+    pub async fn list(&self) -> Result<Vec<String>, BucketError> {
+        let mut action = self.location.list_objects_v2(Some(&self.credentials));
+        action.with_prefix(self.prefix.as_str());
+        // Some servers claim to encode names, and do not. Ours need no encoding.
+        action.query_mut().remove("encoding-type");
+        let mut names = Vec::new();
+        loop {
+            let body =
+                self.send(&self.prefix, self.client.get(action.sign(S3_REQUEST_TIMEOUT))).await?;
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body));
+            let page = page.map_err(|error| BucketError::Listing(error.to_string()))?;
+            let keys =
+                page.contents.iter().filter_map(|object| object.key.strip_prefix(&self.prefix));
+            names.extend(keys.map(str::to_owned));
+            let Some(token) = page.next_continuation_token else { return Ok(names) };
+            action.with_continuation_token(token);
+        }
+    }
+
+    pub async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        let object = format!("{}{name}", self.prefix);
+        let action = self.location.delete_object(Some(&self.credentials), &object);
+        self.send(&object, self.client.delete(action.sign(S3_REQUEST_TIMEOUT))).await.map(drop)
+    }
+
+    /// Sends a request about `object`, and returns the body of a successful response.
+    async fn send(&self, object: &str, request: RequestBuilder) -> Result<Vec<u8>, BucketError> {
+        let response = request.send().await.map_err(HttpError::Request)?;
+        if !response.status().is_success() {
+            return Err(error_from_s3_response(object, response).await);
+        }
+        Ok(http::read_size_limited_body(response, MAX_DOWNLOAD_SIZE).await?)
     }
 
     /// Returns whether the object exists with the given digest and size.

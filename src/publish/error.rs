@@ -1,8 +1,12 @@
 //! Errors for creating, editing and signing a channel.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use jiff::Timestamp;
+use lockkeeper_channel::metadata::MetadataReadError;
 use lockkeeper_core::channel::{ChannelDocumentError, InvalidSystemImage};
 use semver::Version;
 
@@ -23,9 +27,8 @@ pub enum PublishError {
         subject: &'static str,
         detail: String,
     },
-    /// An existing metadata file in the channel directory cannot be parsed.
-    #[error("{path} is damaged: {detail}")]
-    Damaged { path: PathBuf, detail: String },
+    #[error(transparent)]
+    Metadata(#[from] MetadataReadError),
     /// A listing or release is invalid.
     #[error("{subject}: {source}")]
     Document {
@@ -34,11 +37,22 @@ pub enum PublishError {
         source: ChannelDocumentError,
     },
     /// The directory to initialize already contains a channel.
-    #[error("{0} already contains a channel")]
+    #[error("{0} already contains a channel; `rebootctl channel create NAME` adds another")]
     AlreadyInitialized(PathBuf),
     /// The channel directory has no root metadata.
     #[error("{0} contains no channel: run `rebootctl channel init` to create one")]
     NotInitialized(PathBuf),
+    /// New keys would be refused by all nodes.
+    #[error(
+        "{0} has keys, but no channel: run `rebootctl channel pull URL` to get it back from its server"
+    )]
+    OnlyKeys(PathBuf),
+    #[error("there is already a channel {0}")]
+    ChannelExists(String),
+    #[error("{old} is now called {new}")]
+    Renamed { old: String, new: String },
+    #[error("the downloaded file of {0} does not match its digest")]
+    WrongPackage(String),
     /// The signature threshold is zero, or greater than the number of root keys.
     #[error(
         "a threshold of {threshold} is invalid with {roots} root keys: it must be between 1 and the number of keys"
@@ -66,7 +80,7 @@ pub enum PublishError {
         known: Vec<String>,
     },
     #[error(
-        "release {0} already exists with different contents: releases cannot be changed, so use a new version"
+        "release {0} already exists with different contents: releases cannot be changed, so use a new version, or `promote` to offer it in another channel"
     )]
     ReleaseExists(Version),
     /// The system image at the given path has an invalid version or size.
@@ -77,9 +91,10 @@ pub enum PublishError {
     /// A target file's name contains special characters.
     #[error("{0:?} is not a valid file name")]
     InvalidFileName(String),
-    /// The timestamp or snapshot metadata does not list the given file.
-    #[error("the metadata does not list {0}")]
-    NotInMetadata(String),
+    #[error(
+        "the root expired at {0}, so nodes reject the channel: run `rebootctl channel renew-root`"
+    )]
+    RootExpired(Timestamp),
     /// The signature on the releases has expired, and the release key is not available to renew it.
     #[error(
         "the signature on the releases expired at {until}, so nodes reject them: the release key {key} is \
@@ -90,6 +105,13 @@ pub enum PublishError {
         /// The path where the release key is expected.
         key: PathBuf,
     },
+}
+
+impl PublishError {
+    pub(crate) fn file(path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.to_owned();
+        move |source| Self::File { path, source }
+    }
 }
 
 pub(super) type PublishResult<T> = std::result::Result<T, PublishError>;

@@ -17,7 +17,11 @@ const PRIVATE_KEY_PEM_LABEL: &str = "PRIVATE KEY";
 
 /// The path of a private signing key. The file is read only when the key is used.
 #[derive(Clone, Debug)]
-pub(crate) struct SigningKeyFile(PathBuf);
+pub(crate) struct SigningKeyFile {
+    path: PathBuf,
+    /// The permission bits that the file must not have.
+    forbidden_mode: u32,
+}
 
 /// An error about a signing key file, with the file's path.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +54,13 @@ impl SigningKeyFile {
     /// Refers to the key file at `path` without reading it.
     #[must_use]
     pub fn new(path: &Path) -> Self {
-        Self(path.to_owned())
+        Self { path: path.to_owned(), forbidden_mode: 0o077 }
+    }
+
+    /// Refers to a key whose mode is not checked, because the file system of a USB stick has no modes.
+    #[must_use]
+    pub fn on_removable_media(path: &Path) -> Self {
+        Self { path: path.to_owned(), forbidden_mode: 0 }
     }
 
     /// Generates a key in a new file that only its owner can read. Never overwrites an existing
@@ -76,12 +86,12 @@ impl SigningKeyFile {
     }
 
     fn load_key_pair(&self) -> Result<Ed25519KeyPair, SigningKeyError> {
-        let metadata = fs::metadata(&self.0).map_err(|error| self.error_with_path(error))?;
+        let metadata = fs::metadata(&self.path).map_err(|error| self.error_with_path(error))?;
         let mode = metadata.permissions().mode() & 0o7777;
-        if mode & 0o077 != 0 {
+        if mode & self.forbidden_mode != 0 {
             return Err(self.error_with_path(SigningKeyErrorKind::InsecureMode { mode }));
         }
-        let text = fs::read(&self.0).map_err(|error| self.error_with_path(error))?;
+        let text = fs::read(&self.path).map_err(|error| self.error_with_path(error))?;
         let parsed = pem::parse(text).map_err(|error| self.error_with_path(error))?;
         if parsed.tag() != PRIVATE_KEY_PEM_LABEL {
             return Err(
@@ -93,7 +103,7 @@ impl SigningKeyFile {
     }
 
     fn error_with_path(&self, problem: impl Into<SigningKeyErrorKind>) -> SigningKeyError {
-        SigningKeyError { path: self.0.clone(), problem: problem.into() }
+        SigningKeyError { path: self.path.clone(), problem: problem.into() }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Makes a complete, verified copy of a channel that nodes can use as a mirror.
+//! Makes a complete, verified copy of a channel: a mirror for nodes, or a publisher's directory.
 
 use std::{
     fs, io,
@@ -8,20 +8,29 @@ use std::{
 use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
     client::{ChannelClient, VerifiedChannel},
+    metadata::{PUBLISHED_TIMESTAMP_FILE, list_channel_files},
+    names::{TIMESTAMP_PATH, is_release_content, metadata_number, metadata_path},
     recorder::RecordingTransport,
 };
 use lockkeeper_host::state_file;
-use tough::Transport;
+use tough::{
+    Transport,
+    schema::{Root, Signed},
+};
+
+use crate::signers::SigningKeyDirectory;
 
 /// How many target files a mirror run downloaded, and how many it already had.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct MirrorStats {
     pub downloaded: usize,
     pub already_present: usize,
+    /// The files of releases that the source lists, but does not have.
+    pub missing: Vec<String>,
 }
 
-/// Copies and verifies a channel into `metadata` and `targets` below `dir`. Files that the channel
-/// no longer lists are kept. The timestamp is replaced last, so readers see either the old channel
+/// Copies and verifies a channel into `metadata` and `targets` below `dir`. The timestamp
+/// is replaced last, so readers see either the old channel
 /// or the new one.
 ///
 /// # Errors
@@ -29,14 +38,13 @@ pub struct MirrorStats {
 /// list.
 pub async fn mirror_channel<T>(
     transport: T,
-    trusted_root: &Path,
+    client: &ChannelClient,
     dir: &Path,
 ) -> Result<(VerifiedChannel, MirrorStats), ChannelError>
 where
     T: Transport + Clone + 'static,
 {
     let recorder = RecordingTransport::new(transport);
-    let client = ChannelClient::new(trusted_root, &dir.join(".seen"));
     let channel = client.fetch_and_verify_metadata(recorder.clone()).await?;
     let storage_error = |path: &Path, error: io::Error| {
         ChannelError::new(
@@ -55,20 +63,52 @@ where
         if is_already_mirrored(&path, channel.target_file_size(&name)) {
             stats.already_present += 1;
         } else {
-            channel.save_target_file(&name, &path).await?;
-            stats.downloaded += 1;
+            match channel.save_target_file(&name, &path).await {
+                Ok(()) => stats.downloaded += 1,
+                // One lost file must not keep back a recall, or the signatures.
+                Err(error) if error.is_not_found && is_release_content(&name) => {
+                    stats.missing.push(name);
+                }
+                Err(error) => return Err(error),
+            }
         }
     }
-    let (last, first): (Vec<_>, Vec<_>) = recorder
-        .recorded_files()
-        .into_iter()
-        .partition(|(path, _)| path.ends_with("/timestamp.json"));
+    let mut metadata = recorder.recorded_files();
+    // The trusted root is not fetched, but nodes with an older one need it.
+    let root = fs::read(client.trusted_root())
+        .map_err(|error| storage_error(client.trusted_root(), error))?;
+    if let Ok(Signed::<Root> { signed, .. }) = serde_json::from_slice(&root) {
+        let path = metadata_path(signed.version.get(), "root");
+        if !dir.join(&path).exists() {
+            metadata.insert(path, root);
+        }
+    }
+    let (last, first): (Vec<_>, Vec<_>) =
+        metadata.into_iter().partition(|(path, _)| path == TIMESTAMP_PATH);
     for (path, text) in first.into_iter().chain(last) {
         let path: PathBuf = dir.join(path);
         state_file::replace_file_atomically(&path, &text, 0o644)
             .map_err(|error| storage_error(&path, error))?;
     }
     Ok((channel, stats))
+}
+
+/// Returns the oldest root in a publisher's directory, against which the whole channel can be verified.
+#[must_use]
+pub fn find_trusted_root(dir: &Path) -> Option<PathBuf> {
+    let public = dir.join("public");
+    let files = list_channel_files(&public).unwrap_or_default();
+    let oldest = files.iter().filter_map(|file| metadata_number(file, "root")).min();
+    let beside_keys = SigningKeyDirectory::new(dir).trusted_root_path();
+    oldest
+        .map(|number| public.join(metadata_path(number, "root")))
+        .or(Some(beside_keys).filter(|file| file.exists()))
+}
+
+/// Notes that the current state of a publisher's directory is the published one.
+pub fn record_as_published(dir: &Path) -> io::Result<()> {
+    let timestamp = fs::read(dir.join("public").join(TIMESTAMP_PATH))?;
+    state_file::replace_file_atomically(&dir.join(PUBLISHED_TIMESTAMP_FILE), &timestamp, 0o644)
 }
 
 /// Returns whether a target file is already mirrored. Comparing the size is enough, because the

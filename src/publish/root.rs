@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use lockkeeper_core::error::format_error_chain;
+use lockkeeper_channel::metadata::LIFETIME_FIELD;
+use lockkeeper_core::{channel::signatures::SigningKeyRole, error::format_error_chain};
 use serde_json::{Value, json};
 use tough::schema::{KeyHolder, RoleType, Root, Signed};
 
 use super::{
-    ChannelPublisher,
     error::{PublishError, PublishResult},
-    signers::{SigningKeyDirectory, SigningKeyRole, assign_role_keys, count_role_keys},
+    publisher::ChannelPublisher,
+    signers::{SigningKeyDirectory, assign_role_keys, count_role_keys},
     signing::{
         format_tuf_time, sign_metadata, tuf_metadata_path, tuf_role_from_json, write_published_file,
     },
@@ -37,14 +38,15 @@ impl ChannelPublisher {
         let local_keys =
             keys.key_paths(SigningKeyRole::Root, roots).into_iter().filter(|path| path.exists());
         let signers: Vec<SigningKeyFile> = local_keys
-            .chain(extra_root_keys.iter().cloned())
             .map(|path| SigningKeyFile::new(&path))
+            .chain(extra_root_keys.iter().map(|path| SigningKeyFile::on_removable_media(path)))
             .collect();
         let version = old.version.get() + 1;
         let mut next = serde_json::to_value(&old).unwrap_or_default();
         next["_type"] = json!("root");
         next["version"] = json!(version);
         next["expires"] = json!(format_tuf_time(now + self.lifetimes.root));
+        next[LIFETIME_FIELD] = json!(self.lifetimes.root.as_secs());
         let mut new_signers = signers.clone();
         for key_role in replace {
             let new_keys = keys.generate_pending_keys(*key_role, roots)?;
@@ -76,11 +78,7 @@ impl ChannelPublisher {
         )?;
         self.root = both.signed().clone();
         keys.activate_pending_keys(&self.root.signed)?;
-        if replace.contains(&SigningKeyRole::Release) {
-            self.commit(now).await?;
-        } else {
-            self.refresh_signatures(now).await?;
-        }
+        self.refresh_signatures(now).await?;
         Ok(version)
     }
 }

@@ -4,10 +4,14 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use jiff::Timestamp;
-use lockkeeper_core::{digest::encode_hex, error::format_error_chain};
+use lockkeeper_channel::metadata::LIFETIME_FIELD;
+use lockkeeper_core::{
+    channel::signatures::SigningKeyRole, digest::encode_hex, error::format_error_chain,
+};
 use serde_json::{Map, Value, json};
 use tough::schema::{RoleType, Root};
 
@@ -17,26 +21,12 @@ use super::{
 };
 use crate::keys::SigningKeyFile;
 
-/// The purpose of a channel's signing key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SigningKeyRole {
-    /// The keys that sign the root metadata.
-    Root,
-    /// The key that signs releases and listings.
-    Release,
-    /// The key that signs the snapshot and timestamp metadata, which prove that the channel is
-    /// current.
-    Online,
-}
-
-impl SigningKeyRole {
-    /// Returns the TUF roles that this kind of key signs for.
-    fn tuf_roles(self) -> &'static [RoleType] {
-        match self {
-            Self::Root => &[RoleType::Root],
-            Self::Release => &[RoleType::Targets],
-            Self::Online => &[RoleType::Snapshot, RoleType::Timestamp],
-        }
+/// Returns the TUF roles that a kind of key signs for.
+const fn tuf_roles(role: SigningKeyRole) -> &'static [RoleType] {
+    match role {
+        SigningKeyRole::Root => &[RoleType::Root],
+        SigningKeyRole::Release => &[RoleType::Targets],
+        SigningKeyRole::Online => &[RoleType::Snapshot, RoleType::Timestamp],
     }
 }
 
@@ -61,6 +51,10 @@ impl SigningKeyDirectory {
 
     pub fn online_key_path(&self) -> PathBuf {
         self.0.join("online.pem")
+    }
+
+    pub fn trusted_root_path(&self) -> PathBuf {
+        self.0.join("1.root.json")
     }
 
     /// Returns the paths of a role's key files. `roots` is the number of root keys, whose files may
@@ -94,7 +88,7 @@ impl SigningKeyDirectory {
 
     /// Replaces the old key files with the pending keys that `root` lists.
     pub fn activate_pending_keys(&self, root: &Root) -> PublishResult<()> {
-        for key_role in [SigningKeyRole::Root, SigningKeyRole::Release, SigningKeyRole::Online] {
+        for key_role in SigningKeyRole::ALL {
             for path in self.key_paths(key_role, count_role_keys(root, RoleType::Root)) {
                 let new = path.with_extension(PENDING_KEY_EXTENSION);
                 if new.exists()
@@ -125,7 +119,7 @@ fn is_key_in_root_metadata(
             .get(role)
             .is_some_and(|keys| keys.keyids.iter().any(|known| encode_hex(known) == id))
     };
-    Ok(key_role.tuf_roles().iter().all(names))
+    Ok(tuf_roles(key_role).iter().all(names))
 }
 
 /// Returns a key's TUF key id, and its public key as JSON for the root metadata.
@@ -143,11 +137,12 @@ pub(super) fn build_initial_root_metadata(
     roots: &[SigningKeyFile],
     threshold: u64,
     keys: &SigningKeyDirectory,
-    expires: Timestamp,
+    now: Timestamp,
+    lifetime: Duration,
 ) -> PublishResult<Root> {
     let mut root = json!({
-        "_type": "root", "spec_version": TUF_SPEC_VERSION, "version": 1, "expires": format_tuf_time(expires),
-        "consistent_snapshot": true, "keys": Map::new(), "roles": Map::new(),
+        "_type": "root", "spec_version": TUF_SPEC_VERSION, "version": 1, "expires": format_tuf_time(now + lifetime),
+        LIFETIME_FIELD: lifetime.as_secs(),        "consistent_snapshot": true, "keys": Map::new(), "roles": Map::new(),
     });
     assign_role_keys(&mut root, SigningKeyRole::Root, roots, threshold)?;
     assign_role_keys(
@@ -178,7 +173,7 @@ pub(super) fn assign_role_keys(
         root["keys"][&id] = key;
         ids.push(id);
     }
-    for role in key_role.tuf_roles() {
+    for role in tuf_roles(key_role) {
         root["roles"][role.to_string()] = json!({ "keyids": ids, "threshold": threshold });
     }
     Ok(())

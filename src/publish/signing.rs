@@ -10,6 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tough::{
     editor::signed::SignedRole,
+    error::Error as TufError,
     key_source::KeySource,
     schema::{KeyHolder, Role},
 };
@@ -20,22 +21,27 @@ use crate::keys::SigningKeyFile;
 /// The version of the TUF specification that `tough` implements.
 pub(super) const TUF_SPEC_VERSION: &str = "1.0.0";
 
+const NO_KEY_ADVICE: &str = "the current key is not in the keys directory; put it there, or pass a root key to \
+    renew-root with --key FILE";
+
 pub(super) async fn sign_metadata<T: Role + Serialize>(
     subject: &'static str,
     role: T,
     holder: &KeyHolder,
     files: &[SigningKeyFile],
 ) -> PublishResult<SignedRole<T>> {
+    // `tough` would report a missing file as one that cannot be parsed.
+    files.iter().try_for_each(|file| file.public_key().map(drop))?;
     let keys: Vec<Box<dyn KeySource>> =
         files.iter().map(|file| Box::new(file.clone()) as Box<dyn KeySource>).collect();
     let signed = SignedRole::new(role, holder, &keys, &SystemRandom::new()).await;
     signed.map_err(|error| {
-let detail = match error {
-tough::error::Error::KeysNotFoundInRoot { .. } => "the signing key is not in the keys directory; put it there, or pass a root key to renew-root with --key FILE".to_owned(),
-error => format_error_chain(&error),
-};
-PublishError::Sign { subject, detail }
-})
+        let detail = match error {
+            TufError::KeysNotFoundInRoot { .. } => NO_KEY_ADVICE.to_owned(),
+            error => format_error_chain(&error),
+        };
+        PublishError::Sign { subject, detail }
+    })
 }
 
 pub(super) fn tuf_role_from_json<T: DeserializeOwned>(value: Value) -> PublishResult<T> {
@@ -53,6 +59,5 @@ pub(super) fn tuf_metadata_path(dir: &Path, name: &str) -> PathBuf {
 }
 
 pub(super) fn write_published_file(path: &Path, text: &[u8]) -> PublishResult<()> {
-    state_file::replace_file_atomically(path, text, 0o644)
-        .map_err(|source| PublishError::File { path: path.to_owned(), source })
+    state_file::replace_file_atomically(path, text, 0o644).map_err(PublishError::file(path))
 }

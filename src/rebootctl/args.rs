@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-pub use super::etcd_args::EtcdCredentials;
+pub use super::etcd_args::{EtcdCredentials, LockSelectorArgs};
 use super::{
     audit_args::{PatchReportArgs, UpdateLogArgs},
     channel::args::ChannelArgs,
@@ -402,26 +402,6 @@ pub struct StatusArgs {
 pub enum StatusCompatFormat {
     /// Exactly the output of `locksmithctl status`.
     Locksmith,
-}
-
-/// Options that select the lock: the one that the local agent uses, or one that is accessed
-/// directly in etcd.
-#[derive(Debug, clap::Args)]
-pub struct LockSelectorArgs {
-    /// Connect to this etcd endpoint instead of the local agent (repeatable): http://HOST:PORT, or
-    /// https://HOST:PORT with --cacert.
-    #[arg(long, value_name = "URL")]
-    pub endpoint: Vec<String>,
-    /// Lock group (default: this node's groups, or "default" with --endpoint; commands that act on
-    /// a single group use this node's first).
-    #[arg(long)]
-    pub group: Option<String>,
-    /// Prefix of lockkeeper's keys in etcd; needs --endpoint.
-    #[arg(long, default_value = "/lockkeeper/v1", requires = "endpoint")]
-    pub prefix: String,
-    /// TLS and login options for etcd.
-    #[command(flatten)]
-    pub credentials: EtcdCredentials,
 }
 
 /// The programs that `rebootctl migrate` can import from.

@@ -15,11 +15,21 @@ use super::render::format_table;
 #[must_use]
 pub fn format_nodes(machines: &[(&String, &FleetMachine)]) -> String {
     let rows = machines.iter().map(|(id, machine)| {
-        let record = &machine.record;
-        [*id, &record.name, &record.service, &record.phase, &machine.status_line()]
+        let (record, release) =
+            (&machine.record, machine.channel_and_release().unwrap_or_default());
+        [*id, &record.name, &record.service, &record.phase, &release, &machine.status_line()]
             .map(|text| format_table_cell(text))
     });
-    format_table(["MACHINE ID", "NODE", "SERVICE", "PHASE", "WHY"], rows)
+    format_table(["MACHINE ID", "NODE", "SERVICE", "PHASE", release_heading(machines), "WHY"], rows)
+}
+
+/// Returns an empty heading, which hides the column, unless a machine follows a channel.
+fn release_heading(machines: &[(&String, &FleetMachine)]) -> &'static str {
+    if machines.iter().any(|(_, machine)| machine.channel_and_release().is_some()) {
+        "RELEASE"
+    } else {
+        ""
+    }
 }
 
 /// Formats the table that `rebootctl nodes --package` and `--cve` print.
@@ -59,6 +69,7 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
             name,
             &groups,
             machine.verdict(),
+            &machine.channel_and_release().unwrap_or_default(),
             &staged,
             &kept,
             &reboot,
@@ -69,7 +80,18 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
         .map(format_table_cell)
     });
     format_table(
-        ["NODE", "GROUP", "VERDICT", "STAGED", "KEPT BACK", "REBOOT", "CHECKED", "WANTED", "WHY"],
+        [
+            "NODE",
+            "GROUP",
+            "VERDICT",
+            release_heading(machines),
+            "STAGED",
+            "KEPT BACK",
+            "REBOOT",
+            "CHECKED",
+            "WANTED",
+            "WHY",
+        ],
         rows,
     )
 }

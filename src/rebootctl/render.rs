@@ -368,8 +368,11 @@ pub(super) fn format_table<const N: usize>(
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..N).map(width).collect();
     rows.iter().fold(String::new(), |mut text, row| {
-        let cells: Vec<String> =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        // A column without a heading is left out.
+        let columns = (0..N).filter(|column| !header[*column].is_empty());
+        let cells: Vec<String> = columns
+            .map(|column| format!("{:<width$}", row[column], width = widths[column]))
+            .collect();
         text.push_str(cells.join("  ").trim_end());
         text.push('\n');
         text

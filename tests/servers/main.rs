@@ -1,8 +1,9 @@
-//! Tests that start real servers on loopback addresses: etcd, Prometheus, nginx and haproxy.
+//! Tests that start real servers on loopback addresses: etcd, Prometheus, nginx, haproxy and rsync.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod alerts;
 mod balancer;
+mod channel;
 mod doctor;
 mod fleetlock;
 mod lock_contract;

@@ -11,13 +11,13 @@ use lockkeeper_agent::alerts;
 use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_core::{
     channel::{
-        allowed::{AllowedPackages, NewerInstalledPolicy},
-        choose::{ChannelNodeFacts, choose_release},
+        allowed::AllowedPackages,
+        choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
         graph::UpdateGraph,
         index::ChunkIndex,
         listing::ChannelListing,
         omaha::response::{OmahaOffer, OmahaResponse},
-        release::Release,
+        release::{NodeSystem, Release},
     },
     fleet::{
         messages::{
@@ -28,7 +28,6 @@ use lockkeeper_core::{
         overview::{Fleet, FleetMachine},
     },
     lock::semaphore::is_valid_lock_group_name,
-    packages::choice::LinuxDistribution,
     template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue},
     workloads::health::Evidence,
 };
@@ -72,6 +71,8 @@ fn check_release_choice(listing: &ChannelListing, current: Option<Version>, now:
         within: None,
         denied: [Version::new(1, 1, 0)].into(),
         pacing: None,
+        system: None,
+        without_set: [].into(),
     };
     let choice = choose_release(listing, &node, now);
     for held in &choice.held {
@@ -84,7 +85,8 @@ fn check_release_choice(listing: &ChannelListing, current: Option<Version>, now:
         assert_ne!(target.version, *current);
         let rollback_target =
             listing.find_offer(current).and_then(|offer| listing.rollback_target(offer));
-        assert!(target.version > *current || rollback_target == Some(target));
+        let replaces_recalled = choice.recalled.is_some_and(|recalled| target.supersedes(recalled));
+        assert!(target.version > *current || rollback_target == Some(target) || replaces_recalled);
     }
     let is_skipped = |barrier: &Version| {
         *barrier < target.version && node.current.as_ref().is_none_or(|current| *barrier > *current)
@@ -101,16 +103,11 @@ pub fn release(data: &[u8]) {
     let text = serde_json::to_vec(&release).unwrap();
     assert_eq!(Release::parse(&text, &version).unwrap(), release);
     for set in &release.sets {
-        let id = set.distribution.clone();
-        let codename = set.codename.clone();
-        let system = LinuxDistribution { id, codename, ..LinuxDistribution::default() };
-        let allowed = AllowedPackages::from_release(
-            "stable",
-            &release,
-            &(system, set.arch.clone()),
-            &[],
-            NewerInstalledPolicy::Keep,
-        );
+        let [distribution, codename, arch] =
+            [&set.distribution, &set.codename, &set.arch].map(String::clone);
+        let system = NodeSystem { distribution, codename, arch, variants: Vec::new() };
+        let allowed =
+            AllowedPackages::from_release("stable", &release, &system, ReleaseDirection::Forward);
         for package in &set.packages {
             let is_safe = |text: &str| !text.contains(['/', '\n', ' ', '\0']) && !text.is_empty();
             assert!(is_safe(&package.name) && is_safe(&package.arch) && is_safe(&package.version));

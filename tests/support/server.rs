@@ -147,7 +147,7 @@ impl FileHandler {
             }
             found.map(|(_, fault)| fault)
         };
-        let file = path.split('?').next().unwrap_or_default();
+        let file = path.split('?').next().unwrap_or_default().replace("%2B", "+");
         let text = std::fs::read(self.dir.join(file)).ok();
         let Some(text) = text.or_else(|| fault.is_some().then(Vec::new)) else {
             return send_head(&mut stream, 404, "Content-Length: 0").await;

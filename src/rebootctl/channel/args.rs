@@ -1,6 +1,6 @@
 //! The arguments of `rebootctl channel`. The doc comments in this file are the text of `--help`.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
@@ -10,7 +10,7 @@ use lockkeeper_core::channel::{
 use lockkeeper_publish::SigningKeyRole;
 use semver::{Version, VersionReq};
 
-use crate::values::parse_duration_arg;
+use crate::{etcd_args::LockSelectorArgs, values::parse_duration_arg};
 
 /// Create, publish and inspect release channels.
 #[derive(Debug, Args)]
@@ -40,6 +40,28 @@ pub enum ChannelCommand {
         /// Number of root keys that must sign a new root.
         #[arg(long, default_value_t = 1)]
         threshold: u64,
+        #[command(flatten)]
+        lifetimes: LifetimeArgs,
+    },
+    /// Add an empty channel, or open one that has ended.
+    Create {
+        /// Name of the channel.
+        channel: String,
+    },
+    /// Rename a channel. Its followers keep getting its releases, and are told of the new name.
+    Rename {
+        /// Current name of the channel.
+        old: String,
+        /// New name of the channel.
+        new: String,
+    },
+    /// End a channel: it gets no more releases, and its followers report a problem.
+    End {
+        /// Name of the channel.
+        channel: String,
+        /// Reason, or what to follow instead; shown on every node.
+        #[arg(long)]
+        reason: String,
     },
     /// Print this machine's installed packages as JSON, for use with `add --set`.
     Set,
@@ -67,21 +89,7 @@ pub enum ChannelCommand {
         change: RolloutChange,
     },
     /// Withdraw a release: machines discard it if it is staged, and no longer install it.
-    Recall {
-        /// Version of the release.
-        #[arg(value_name = "VERSION")]
-        release: Version,
-        /// Reason for the recall; shown on every node.
-        #[arg(long)]
-        reason: String,
-        /// Older release to roll machines back to (default: they keep the recalled release until
-        /// there is a newer one).
-        #[arg(long, value_name = "VERSION")]
-        back_to: Option<Version>,
-        /// Recall the release only in this channel (default: in all channels that have it).
-        #[arg(long)]
-        channel: Option<String>,
-    },
+    Recall(Box<RecallArgs>),
     /// Remove a release's barrier, so that nodes no longer have to install it before a later
     /// release.
     LiftBarrier {
@@ -93,10 +101,35 @@ pub enum ChannelCommand {
         #[arg(long)]
         channel: Option<String>,
     },
-    /// List each channel's releases.
-    Show,
+    /// Remove an old release, unless a machine or a recall may need it.
+    Remove {
+        /// Version of the release.
+        #[arg(value_name = "VERSION")]
+        release: Version,
+        /// Remove the release only from this channel (default: from all channels that have it).
+        #[arg(long)]
+        channel: Option<String>,
+    },
+    /// Remove all old releases that no machine or recall needs.
+    Prune {
+        /// Number of newest releases to keep in each channel.
+        #[arg(long, value_name = "COUNT")]
+        keep: usize,
+    },
+    /// List each channel's releases, the machines that run them, and when the signatures expire.
+    Show {
+        #[command(flatten)]
+        fleet: Box<LockSelectorArgs>,
+    },
     /// Renew the channel's signatures before they expire. Needs only the online key.
-    Refresh,
+    Refresh {
+        /// Continue above all version numbers that machines can have seen, after both this directory and the
+        /// published channel were restored from a backup. Needs the release key.
+        #[arg(long)]
+        renumber: bool,
+        #[command(flatten)]
+        lifetimes: LifetimeArgs,
+    },
     /// Sign a new root, before the current one expires or to rotate keys. Machines that trust the
     /// old root accept the new one.
     RenewRoot {
@@ -106,6 +139,17 @@ pub enum ChannelCommand {
         /// File with a root key that is not in the channel directory (repeatable).
         #[arg(long, value_name = "FILE")]
         key: Vec<PathBuf>,
+        #[command(flatten)]
+        lifetimes: LifetimeArgs,
+    },
+    /// Replace this directory's channels with the published ones: to get a colleague's changes, or to start again
+    /// from a backup of the keys.
+    Pull {
+        /// Location of the published channel: an http:// or https:// URL, or a path.
+        source: String,
+        /// Trusted root metadata file (default: the one in this directory or among its keys).
+        #[arg(long, value_name = "FILE")]
+        root: Option<PathBuf>,
     },
     /// Download a channel's metadata and verify all of it, as a node would.
     Verify {
@@ -134,6 +178,51 @@ pub enum ChannelCommand {
     },
 }
 
+/// Arguments of `channel recall`.
+#[derive(Debug, Args)]
+pub struct RecallArgs {
+    /// Version of the release.
+    #[arg(value_name = "VERSION")]
+    pub release: Version,
+    /// Reason for the recall; shown on every node.
+    #[arg(long)]
+    pub reason: String,
+    /// Older release to roll machines back to (default: they keep the recalled release until
+    /// there is a newer one).
+    #[arg(long, value_name = "VERSION")]
+    pub back_to: Option<Version>,
+    /// Recall the release only in this channel (default: in all channels that have it).
+    #[arg(long)]
+    pub channel: Option<String>,
+    /// Only say what the recall would do to which machines.
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub fleet: LockSelectorArgs,
+}
+
+/// The option that changes how long signatures are valid.
+#[derive(Debug, Args)]
+pub struct LifetimeArgs {
+    /// How long the signatures of a key (root, release or online) are valid from now on, such as "online=30d"
+    /// (repeatable; at first 730d, 180d and 14d).
+    #[arg(long, value_name = "KEY=DURATION", value_parser = parse_lifetime)]
+    pub valid_for: Vec<(SigningKeyRole, Duration)>,
+}
+
+fn parse_lifetime(text: &str) -> Result<(SigningKeyRole, Duration), String> {
+    const LIMITS: RangeInclusive<Duration> =
+        Duration::from_secs(1)..=Duration::from_secs(36_500 * 86_400);
+    let (name, lifetime) = text.split_once('=').unwrap_or_default();
+    let role = SigningKeyRole::ALL.into_iter().find(|role| role.name() == name);
+    let role = role.ok_or("write root=, release= or online=, and a duration")?;
+    let lifetime = parse_duration_arg(lifetime).map_err(|error| error.to_string())?;
+    LIMITS
+        .contains(&lifetime)
+        .then_some((role, lifetime))
+        .ok_or_else(|| "use between 1s and 36500d".to_owned())
+}
+
 /// Arguments of `channel add`.
 #[derive(Debug, Args)]
 pub struct AddReleaseArgs {
@@ -146,6 +235,9 @@ pub struct AddReleaseArgs {
     /// The packages or the image that the release consists of.
     #[command(flatten)]
     pub source: ReleaseContentArgs,
+    /// Download the packages into the channel, so that nodes get them after the archives have dropped them.
+    #[arg(long)]
+    pub keep_packages: bool,
     /// Package archive that nodes use in addition to their own, such as a snapshot, as a line of
     /// sources.list(5) (repeatable).
     #[arg(long = "archive", value_name = "LINE", value_parser = AptArchive::parse_sources_line)]
@@ -191,7 +283,7 @@ pub struct AddReleaseArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
 pub struct ReleaseContentArgs {
-    /// File with the output of `rebootctl channel set` (repeatable, one for each system).
+    /// File with the output of `rebootctl channel set` (repeatable; sets for the same system are merged).
     #[arg(long = "set", value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Use the packages that are installed on this machine.
@@ -216,7 +308,7 @@ pub struct RolloutScheduleArgs {
 /// The subcommands of `rebootctl channel rollout`.
 #[derive(Debug, Subcommand)]
 pub enum RolloutChange {
-    /// Pause the rollout at its current share of machines.
+    /// Pause the rollout at its current share of machines, or at none if it has reached all.
     Pause(ReleaseSelectorArgs),
     /// Continue the rollout from its current share of machines.
     Resume {

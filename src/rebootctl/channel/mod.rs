@@ -1,36 +1,36 @@
 //! `rebootctl channel`: the commands with which an administrator creates, edits, signs and
 //! publishes release channels.
 
+mod add;
 pub(crate) mod args;
-mod common;
 mod edit;
-mod publish;
+mod followers;
+mod packages;
+mod recall;
+mod set_file;
+mod show;
+mod signing;
 mod source;
+mod warnings;
 
-use std::{
-    io::{self, Write},
-    time::Duration,
-};
+use std::io::{self, Write};
 
 use lockkeeper_channel::ChannelError;
 use lockkeeper_host::clock;
-use lockkeeper_publish::{ChannelDirLock, ChannelPublisher, PublishError, SignatureLifetimes};
+use lockkeeper_publish::{ChannelDirLock, PublishError};
 
 use self::{
     args::{ChannelArgs, ChannelCommand},
-    common::{installed_packages_as_release_set, open_channel_publisher},
+    set_file::SetFile,
 };
 use super::error::CliError;
-use crate::output::{OutputFormat, capture_output, print_json, print_text};
-
-/// `channel refresh` warns when the signatures of the releases expire within this time.
-const SIGNATURE_EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(45 * 24 * 60 * 60);
+use crate::output::{OutputFormat, capture_output, print_json};
 
 /// Runs a `rebootctl channel` subcommand.
 pub async fn run_channel_command(args: ChannelArgs) -> Result<u8, CliError> {
     let changed_dir = match &args.command {
         _ if !args.json => return run_subcommand(args).await,
-        ChannelCommand::Set | ChannelCommand::Show => return run_subcommand(args).await,
+        ChannelCommand::Set | ChannelCommand::Show { .. } => return run_subcommand(args).await,
         ChannelCommand::Mirror { target, .. } => Some(target.clone()),
         ChannelCommand::Publish { .. } => None,
         _ => Some(args.folder.join("public")),
@@ -48,77 +48,66 @@ pub async fn run_channel_command(args: ChannelArgs) -> Result<u8, CliError> {
 
 async fn run_subcommand(args: ChannelArgs) -> Result<u8, CliError> {
     let dir = args.folder.as_path();
-    // Read-only commands need no directory lock: they see either the old channel or the new one.
-    let is_read_only = matches!(
-        args.command,
-        ChannelCommand::Set
-            | ChannelCommand::Show
-            | ChannelCommand::Verify { .. }
-            | ChannelCommand::Mirror { .. }
-    );
-    let _dir_lock = (!is_read_only).then(|| {
+    let locked_dir = match &args.command {
+        // These see either the old channel or the new one.
+        ChannelCommand::Set | ChannelCommand::Show { .. } | ChannelCommand::Verify { .. } => None,
+        ChannelCommand::Mirror { target, .. } => Some(target.as_path()),
+        _ => Some(dir),
+    };
+    let _dir_lock = locked_dir.map(|dir| {
         ChannelDirLock::acquire(dir, || {
-            let dir = dir.display();
-            let _ = writeln!(io::stderr(), "waiting for another command that changes {dir}");
+            let _ = writeln!(
+                io::stderr(),
+                "waiting for another command that changes {}",
+                dir.display()
+            );
         })
     });
     let now = clock::wall_clock_now();
     match args.command {
-        ChannelCommand::Init { channels, root_keys, threshold } => {
-            let keys = (root_keys, threshold);
-            ChannelPublisher::create(dir, &channels, keys, SignatureLifetimes::default(), now)
-                .await?;
-            print_text(&format!(
-                "created {} with the channels {}\n\
-                 directory to publish: public/\n\
-                 trusted root to install on the nodes: public/metadata/1.root.json\n\
-                 keys to move offline: keys/root-*.pem\n",
-                dir.display(),
-                channels.join(", ")
-            ))
+        ChannelCommand::Init { channels, root_keys, threshold, lifetimes } => {
+            signing::init(dir, &channels, (root_keys, threshold), &lifetimes, now).await
         }
-        ChannelCommand::Set => {
-            let set = installed_packages_as_release_set().await?;
-            print_json(&set)
+        ChannelCommand::Create { channel } => edit::create_channel(dir, &channel, now).await,
+        ChannelCommand::Rename { old, new } => edit::rename_channel(dir, &old, &new, now).await,
+        ChannelCommand::End { channel, reason } => {
+            edit::end_channel(dir, &channel, &reason, now).await
         }
-        ChannelCommand::Add(args) => edit::add_release_to_channel(dir, *args, now).await,
+        ChannelCommand::Set => print_json(&SetFile::of_this_machine().await?.to_json()?),
+        ChannelCommand::Add(args) => add::add_release_to_channel(dir, *args, now).await,
         ChannelCommand::Promote { release, from, to, pace } => {
             edit::promote_release(dir, &release, (&from, &to), pace, now).await
         }
         ChannelCommand::Rollout { change } => edit::change_rollout(dir, change, now).await,
-        ChannelCommand::Recall { release, reason, back_to, channel } => {
-            edit::recall_release(dir, &release, &reason, back_to.as_ref(), channel.as_deref(), now)
-                .await
-        }
+        ChannelCommand::Recall(args) => recall::recall_release(dir, &args, now).await,
         ChannelCommand::LiftBarrier { release, channel } => {
             edit::lift_release_barrier(dir, &release, channel.as_deref(), now).await
         }
-        ChannelCommand::Show => {
-            edit::show_channels(dir, OutputFormat::from_json_flag(args.json), now)
+        ChannelCommand::Remove { release, channel } => {
+            edit::remove_release(dir, &release, channel.as_deref(), now).await
         }
-        ChannelCommand::Refresh => {
-            let mut publisher = open_channel_publisher(dir)?;
-            let until = publisher.refresh_signatures(now).await?;
-            let expires_soon = until < now + SIGNATURE_EXPIRY_WARNING_PERIOD;
-            let warning = format!(
-                "warning: the releases' signatures expire at {until}: run this command once on the machine \
-                    that has keys/release.pem\n"
-            );
-            print_text(&format!(
-                "the signatures are renewed; publish the channel\n{}",
-                if expires_soon { &warning } else { "" }
-            ))
+        ChannelCommand::Prune { keep } => edit::prune_releases(dir, keep, now).await,
+        ChannelCommand::Show { fleet } => {
+            show::show_channels(dir, &fleet, OutputFormat::from_json_flag(args.json), now).await
         }
-        ChannelCommand::RenewRoot { replace, key } => {
-            let replace: Vec<_> = replace.into_iter().map(Into::into).collect();
-            let version =
-                open_channel_publisher(dir)?.renew_root_metadata(&replace, &key, now).await?;
-            print_text(&format!("root {version} is signed; publish the channel\n"))
+        ChannelCommand::Refresh { renumber: false, lifetimes } => {
+            signing::refresh(dir, &lifetimes, now).await
         }
-        ChannelCommand::Verify { source, root } => source::verify_channel(&source, &root).await,
-        ChannelCommand::Publish { target } => publish::publish_channel(dir, &target).await,
+        ChannelCommand::Refresh { renumber: true, lifetimes } => {
+            signing::renumber(dir, &lifetimes, now).await
+        }
+        ChannelCommand::RenewRoot { replace, key, lifetimes } => {
+            signing::renew_root(dir, &replace, &key, &lifetimes, now).await
+        }
+        ChannelCommand::Pull { source, root } => {
+            source::pull_channel(dir, &source, root.as_deref(), now).await
+        }
+        ChannelCommand::Verify { source, root } => {
+            source::verify_channel(&source, &root, now).await
+        }
+        ChannelCommand::Publish { target } => source::publish_channel(dir, &target, now).await,
         ChannelCommand::Mirror { source, target, root } => {
-            source::mirror_channel_to_dir(&source, &target, &root).await
+            source::mirror_channel_to_dir(&source, &target, &root, now).await
         }
     }
 }

@@ -416,7 +416,7 @@ async fn directory_transport_rejects_symlinks_and_fifos() {
 async fn creation_rejects_an_existing_channel_and_an_impossible_threshold() {
     let lab = ChannelFixture::new().await;
     let message = creation_error(&lab.channel_dir(), (1, 1)).await;
-    assert!(message.ends_with("already contains a channel"), "{message}");
+    assert!(message.contains("already contains a channel"), "{message}");
     let new = lab.dir.path().join("new");
     for roots in [(1, 2), (1, 0), (0, 0)] {
         let message = creation_error(&new, roots).await;

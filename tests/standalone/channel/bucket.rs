@@ -61,19 +61,25 @@ async fn publishing_to_a_bucket_uploads_only_new_files() {
         let stdout = run_ok_with_env(&channel_dir, &publish, &s3_env(SECRET)).await;
         assert_eq!(stdout, format!("s3://bucket/prod is up to date: {expected}\n"));
     };
-    publish("9 of 9 files are new").await;
-    publish("0 of 9 files are new").await;
+    publish("6 of 6 files are new").await;
+    publish("0 of 6 files are new").await;
     let verify = ["verify", "../store/bucket/prod", "--root", "public/metadata/1.root.json"];
     assert!(run_ok(&channel_dir, &verify).await.contains("stable\n  1.0.0"));
     run_ok(&channel_dir, &["refresh"]).await;
-    publish("2 of 10 files are new").await;
+    publish("2 of 6 files are new").await;
     run_ok(&channel_dir, &verify).await;
 
-    let target_path =
-        |file: &str| channel_dir.join("public/targets").join(format!("{}.{file}", "ab".repeat(32)));
+    // A file that nothing lists is deleted along with the next change.
+    let unlisted = store.join("bucket/prod/targets").join(format!("{}.old+1.deb", "ab".repeat(32)));
+    fs::write(&unlisted, "old").unwrap();
+    run_ok(&channel_dir, &["refresh"]).await;
+    publish("2 of 6 files are new, 1 old ones deleted").await;
+    assert!(!unlisted.exists());
+
+    let target_path = |file: &str| channel_dir.join("public/targets").join(file);
     fs::write(target_path("a.data"), vec![7; 3_000_000]).unwrap();
-    publish("1 of 11 files are new").await;
-    publish("0 of 11 files are new").await;
+    publish("1 of 7 files are new").await;
+    publish("0 of 7 files are new").await;
     let sent = fs::read(
         store.join("bucket/prod/targets").join(target_path("a.data").file_name().unwrap()),
     );

@@ -40,6 +40,8 @@ pub async fn paced_target(
     paced: PacerResponse,
 ) -> (Option<String>, Vec<String>) {
     let node = ChannelNodeFacts {
+        system: None,
+        without_set: BTreeSet::new(),
         id: "0123".to_owned(),
         current: Some(current.clone()),
         partial: None,

@@ -8,6 +8,7 @@ async fn run_channel_command(dir: &Path, arguments: &[&str], env_vars: &[(&str, 
     #[expect(clippy::disallowed_methods, reason = "the program under test")]
     let mut program = tokio::process::Command::new(env!("CARGO_BIN_EXE_rebootctl"));
     program.arg("channel").args(arguments).envs(env_vars.iter().copied());
+    program.env("DBUS_SYSTEM_BUS_ADDRESS", "unix:path=/nonexistent");
     program.current_dir(dir).output().await.unwrap()
 }
 
@@ -22,6 +23,14 @@ pub async fn run_ok_with_env(dir: &Path, arguments: &[&str], env_vars: &[(&str, 
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs `rebootctl channel`, asserts that it succeeds, and returns its stderr.
+pub async fn warnings_of(dir: &Path, arguments: &[&str]) -> String {
+    let output = run_channel_command(dir, arguments, &[]).await;
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{arguments:?}: {stderr}");
+    stderr
 }
 
 /// Runs `rebootctl channel`, asserts that it exits with status 1, and returns its error message.
@@ -141,7 +150,7 @@ async fn invalid_input_is_rejected_with_a_reason_and_changes_nothing() {
         (&["recall", "1.0.0", "--reason", "x"][..], "no channel has release 1.0.0"),
         (
             &["recall", "1.0.0", "--reason", "x", "--channel", "gamma"],
-            "there is no channel \"gamma\"",
+            "there is no channel \"gamma\"; available channels: alpha, beta, stable",
         ),
         (&["rollout", "pause", "alpha", "1.0.0"], "alpha has no release 1.0.0"),
         (

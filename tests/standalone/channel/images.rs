@@ -284,7 +284,8 @@ async fn existing_image_is_reused_and_copied_to_mirrors() {
     let copy = machine.lab.dir.path().join("copy");
     let root = machine.lab.dir.path().join("root.json");
     let remote = machine.lab.remote();
-    lockkeeper_publish::mirror::mirror_channel(remote, &root, &copy).await.unwrap();
+    let client = lockkeeper_channel::client::ChannelClient::new(&root, &copy.join(".seen"));
+    lockkeeper_publish::mirror::mirror_channel(remote, &client, &copy).await.unwrap();
     let mirrored = fs::read(copy.join(&machine.data_path)).unwrap();
     let original =
         fs::read(machine.lab.channel_dir().join("public").join(&machine.data_path)).unwrap();

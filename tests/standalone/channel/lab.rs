@@ -14,9 +14,12 @@ use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
     client::{ChannelClient, VerifiedChannel},
 };
+use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::channel::{
+    choose::ChannelNodeFacts,
     listing::ReleaseOffer,
     release::{Release, ReleasePackage, ReleaseSystemSet},
+    release_state::NodeReleaseState,
     rollout::Rollout,
 };
 use lockkeeper_download::remote::{DownloadOptions, MirrorTransport};
@@ -81,7 +84,7 @@ impl ChannelFixture {
     }
 
     pub fn publisher(&self) -> ChannelPublisher {
-        ChannelPublisher::open(&self.channel_dir(), SignatureLifetimes::default()).unwrap()
+        ChannelPublisher::open(&self.channel_dir()).unwrap()
     }
 
     /// Adds a release to the `stable` channel and offers it to all nodes.
@@ -93,6 +96,19 @@ impl ChannelFixture {
         listing.releases.push(ReleaseOffer::new(version, Rollout::ALL_NODES));
         publisher.put_listing(&listing).unwrap();
         publisher.commit(clock::wall_clock_now()).await.unwrap();
+    }
+
+    /// Returns the settings of a node that follows `stable` on these servers.
+    pub fn settings(&self, servers: &[&FileServer]) -> ChannelSettings {
+        ChannelSettings {
+            name: "stable".to_owned(),
+            urls: servers.iter().map(|server| server.url.clone()).collect(),
+            root: self.dir.path().join("root.json"),
+            ca_file: None,
+            pacer: None,
+            within: None,
+            trust_packages: true,
+        }
     }
 
     pub fn remote(&self) -> MirrorTransport {
@@ -132,6 +148,12 @@ impl ChannelFixture {
         assert!(self.stored_metadata() == before, "the stored metadata changed: {error}");
         error.to_string()
     }
+}
+
+/// Returns a node that runs no release yet.
+pub fn new_node() -> ChannelNodeFacts {
+    ChannelNodeFacts::from_release_state(&NodeReleaseState::default(), "0123".into(), None, None)
+        .unwrap()
 }
 
 pub fn sample_release(version: &Version) -> Release {

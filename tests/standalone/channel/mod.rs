@@ -3,6 +3,7 @@
 //! channel must be accepted afterwards.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
+mod adding;
 mod attacks;
 mod bucket;
 mod cincinnati;
@@ -10,8 +11,11 @@ mod cli;
 mod fetching;
 mod images;
 mod lab;
+mod mistakes;
+mod naming;
 mod omaha;
 mod omaha_server;
 mod publishing;
 mod recalling;
+mod removing;
 mod spool;

@@ -86,6 +86,7 @@ fn server_settings(omaha: &MockOmahaServer, app: &str) -> OmahaServer {
         ca_file: None,
         pacer: Some(pacer),
         within: None,
+        trust_packages: true,
     };
     OmahaServer::from_settings(&channel).unwrap()
 }

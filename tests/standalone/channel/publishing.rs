@@ -1,10 +1,12 @@
 //! Tests long-term use of a publisher's directory: concurrent commands, outdated copies, and
 //! unattended refreshes.
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
 
-use lockkeeper_config::settings::ChannelSettings;
-use lockkeeper_core::channel::choose::ChannelNodeFacts;
+use lockkeeper_channel::{
+    ChannelErrorKind, check::fetch_channel_and_choose_release, client::ChannelClient,
+    directory::DirectoryTransport,
+};
 use lockkeeper_download::fetch::fetch_channel;
 use lockkeeper_host::clock;
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
@@ -13,7 +15,7 @@ use support::server::FileServer;
 
 use super::{
     cli::{PACKAGE_SET_JSON, run_failing, run_ok},
-    lab::{ChannelFixture, DOWNLOAD_OPTIONS},
+    lab::{ChannelFixture, DOWNLOAD_OPTIONS, new_node},
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -67,20 +69,128 @@ async fn outdated_copy_cannot_overwrite_the_published_channel() {
         add_release(&old, version).await;
     }
     assert_eq!(super::lab::snapshot_files(&www.join("metadata")), before);
-    // Recover as the error message advises: mirror the published channel into the outdated copy.
+    run_ok(&old, &["refresh", "--renumber"]).await;
+    assert!(run_failing(&old, &publish).await.contains("rebootctl channel pull"));
     let www = www.to_str().unwrap();
-    run_ok(&old, &["mirror", www, "public", "--root", "public/metadata/1.root.json"]).await;
+    let said = run_ok(&old, &["pull", www]).await;
+    assert!(said.contains("2.3.0 in stable is not published"), "{said}");
     add_release(&old, "2.4.0").await;
     run_ok(&old, &publish).await;
     let report = run_ok(&old, &["verify", www, "--root", "public/metadata/1.root.json"]).await;
     for version in ["1.0.0", "1.1.0", "1.2.0", "2.4.0"] {
         assert!(report.contains(version), "{report}");
     }
-    // An unrelated channel may replace the published one.
     let other = dir.path().join("other");
     fs::create_dir(&other).unwrap();
     run_ok(&other, &["init", "stable"]).await;
-    run_ok(&other, &publish).await;
+    assert!(run_failing(&other, &publish).await.contains("it has a channel with other keys"));
+}
+
+#[tokio::test]
+async fn pull_from_a_lagging_mirror_cannot_undo_a_published_recall() {
+    let dir = tempfile::tempdir().unwrap();
+    let mine = dir.path().join("mine");
+    fs::create_dir(&mine).unwrap();
+    fs::write(dir.path().join("set.json"), PACKAGE_SET_JSON).unwrap();
+    run_ok(&mine, &["init", "stable"]).await;
+    add_release(&mine, "1.0.0").await;
+    run_ok(&mine, &["publish", "../lagging"]).await;
+    run_ok(&mine, &["recall", "1.0.0", "--reason", "bad"]).await;
+    run_ok(&mine, &["publish", "../www"]).await;
+    assert!(
+        run_ok(&mine, &["pull", "../lagging"])
+            .await
+            .contains("1.0.0 in stable is no longer recalled")
+    );
+    for version in ["2.0.0", "3.0.0"] {
+        assert!(
+            run_failing(&mine, &["publish", "../www"]).await.contains("changes that are missing")
+        );
+        add_release(&mine, version).await;
+    }
+}
+
+#[tokio::test]
+async fn publisher_starts_again_from_the_server_and_the_keys_even_after_the_expiry() {
+    let lab = ChannelFixture::new().await;
+    let (url, laptop) = (lab.server.url.as_str(), lab.dir.path().join("laptop"));
+    fs::write(lab.dir.path().join("set.json"), PACKAGE_SET_JSON).unwrap();
+    run_ok(&lab.channel_dir(), &["renew-root", "--replace", "release"]).await;
+    lab.publisher().refresh_signatures(clock::wall_clock_now() - 21 * DAY).await.unwrap();
+    fs::create_dir(&laptop).unwrap();
+    copy_dir(&lab.channel_dir().join("keys"), &laptop);
+    for command in ["show", "init"] {
+        assert!(
+            run_failing(&laptop, &[command]).await.contains("run `rebootctl channel pull URL`")
+        );
+    }
+    // Keys from version 0.1 have no root beside them.
+    let beside_keys = laptop.join("keys/1.root.json");
+    fs::rename(&beside_keys, laptop.join("from-a-node")).unwrap();
+    assert!(run_failing(&laptop, &["pull", url]).await.contains("give --root"));
+    run_ok(&laptop, &["pull", url, "--root", "from-a-node"]).await;
+    fs::remove_dir_all(laptop.join("public")).unwrap();
+    fs::rename(laptop.join("from-a-node"), beside_keys).unwrap();
+    assert!(run_ok(&laptop, &["pull", url]).await.contains("the online signature has expired"));
+    let publish = ["publish", "../channel/public"];
+    assert!(run_failing(&laptop, &publish).await.contains("nodes would refuse it"));
+    add_release(&laptop, "1.1.0").await;
+    run_ok(&laptop, &publish).await;
+    assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0", "1.1.0"]);
+}
+
+#[tokio::test]
+async fn renumbering_reaches_nodes_after_the_server_was_restored_too() {
+    let lab = ChannelFixture::new().await;
+    let backup = lab.dir.path().join("backup");
+    copy_dir(&lab.channel_dir(), &backup);
+    for version in ["1.1.0", "1.2.0", "1.3.0"] {
+        lab.publish(version).await;
+    }
+    lab.offered_versions().await.unwrap();
+    fs::remove_dir_all(lab.channel_dir()).unwrap();
+    fs::rename(backup, lab.channel_dir()).unwrap();
+    let message = lab.assert_rejected(ChannelErrorKind::Rollback).await;
+    assert!(message.contains("refresh --renumber"), "{message}");
+    run_ok(&lab.channel_dir(), &["refresh", "--renumber"]).await;
+    assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0"]);
+}
+
+#[tokio::test]
+async fn publisher_and_nodes_are_warned_of_each_signature_in_its_last_third() {
+    let dir = tempfile::tempdir().unwrap();
+    let (dir, now, names) = (dir.path(), clock::wall_clock_now(), ["stable".to_owned()]);
+    let lifetimes = SignatureLifetimes { root: 40 * DAY, release: 40 * DAY, online: 40 * DAY };
+    ChannelPublisher::create(dir, &names, (1, 1), lifetimes, now - 30 * DAY).await.unwrap();
+    let warned = async |command: &[&str]| {
+        let said = run_ok(dir, command).await;
+        let keys = ["root", "release", "online"].into_iter();
+        keys.filter(|key| said.contains(&format!("the {key} signature expires")))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(warned(&["show"]).await, ["root", "release", "online"]);
+    let client = ChannelClient::new(&dir.join("keys/1.root.json"), &dir.join("seen"));
+    let public = DirectoryTransport::new(&dir.join("public"));
+    let check = fetch_channel_and_choose_release(&client, public, "stable", &new_node(), now)
+        .await
+        .unwrap();
+    assert_eq!(check.report.concerns[0].code, "channel-expires");
+    run_ok(dir, &["publish", "www"]).await;
+    assert_eq!(warned(&["refresh"]).await, ["root"]);
+    let [.., online] = lockkeeper_channel::metadata::published_signatures(dir).unwrap();
+    assert!(online.warning(now).is_some(), "the new signature is not published yet");
+
+    // On a USB stick, every file has mode 0755.
+    fs::rename(dir.join("keys/root-1.pem"), dir.join("stick.pem")).unwrap();
+    fs::set_permissions(dir.join("stick.pem"), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut publisher = ChannelPublisher::open(dir).unwrap();
+    let expired = publisher.refresh_signatures(now + 11 * DAY).await.unwrap_err().to_string();
+    assert!(expired.contains("renew-root"), "{expired}");
+    assert!(
+        warned(&["renew-root", "--key", "stick.pem", "--valid-for", "release=1h"]).await.is_empty()
+    );
+    let lifetimes = publisher.signatures().unwrap().map(|signature| signature.lifetime);
+    assert_eq!(lifetimes, [40 * DAY, DAY / 24, 40 * DAY]);
 }
 
 #[tokio::test]
@@ -88,20 +198,20 @@ async fn refresh_renews_the_release_signature_if_the_release_key_is_present() {
     let dir = tempfile::tempdir().unwrap();
     let now = clock::wall_clock_now();
     let names = ["stable".to_owned()];
-    let open = || ChannelPublisher::open(dir.path(), SignatureLifetimes::default()).unwrap();
+    let open = || ChannelPublisher::open(dir.path()).unwrap();
     let long_ago = now - 100 * DAY;
     ChannelPublisher::create(dir.path(), &names, (1, 1), SignatureLifetimes::default(), long_ago)
         .await
         .unwrap();
-    assert_eq!(open().refresh_signatures(now).await.unwrap(), now + 180 * DAY);
-    let valid_until = open().refresh_signatures(now + 60 * DAY).await.unwrap();
-    assert_eq!(
-        valid_until.as_second(),
-        (now + 180 * DAY).as_second(),
-        "the signature must not be renewed before half of its lifetime has passed"
-    );
+    let valid_until = async |at| {
+        open().refresh_signatures(at).await.unwrap();
+        open().signatures().unwrap()[1].expires.as_second()
+    };
+    let renewed = (now + 180 * DAY).as_second();
+    assert_eq!(valid_until(now).await, renewed);
+    assert_eq!(valid_until(now + 60 * DAY).await, renewed, "half of its lifetime has not passed");
     fs::remove_file(dir.path().join("keys/release.pem")).unwrap();
-    assert_eq!(open().refresh_signatures(now + 170 * DAY).await.unwrap(), valid_until);
+    assert_eq!(valid_until(now + 170 * DAY).await, renewed);
     let message = open().refresh_signatures(now + 190 * DAY).await.unwrap_err().to_string();
     assert!(message.contains("keys/release.pem is needed"), "{message}");
 }
@@ -114,21 +224,7 @@ async fn outdated_mirror_does_not_hide_a_current_one() {
     let old = FileServer::serve(&old).await;
     lab.publish("1.1.0").await;
     let state = lab.dir.path().join("state");
-    let channel = |urls: &[&FileServer]| ChannelSettings {
-        name: "stable".to_owned(),
-        urls: urls.iter().map(|server| server.url.clone()).collect(),
-        root: lab.dir.path().join("root.json"),
-        ca_file: None,
-        pacer: None,
-        within: None,
-    };
-    let node = ChannelNodeFacts::from_release_state(
-        &lockkeeper_core::channel::release_state::NodeReleaseState::default(),
-        "0123".into(),
-        None,
-        None,
-    );
-    let node = node.unwrap();
+    let (channel, node) = (|servers: &[&FileServer]| lab.settings(servers), new_node());
     let new = Version::new(1, 1, 0);
     fetch_channel(&state, &channel(&[&lab.server]), &DOWNLOAD_OPTIONS, &node).await.unwrap();
     let both = fetch_channel(&state, &channel(&[&old, &lab.server]), &DOWNLOAD_OPTIONS, &node)

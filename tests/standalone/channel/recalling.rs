@@ -38,6 +38,8 @@ async fn next_release(dir: &Path, channel: &str, current: Option<&str>) -> Optio
         within: None,
         denied: BTreeSet::new(),
         pacing: None,
+        system: None,
+        without_set: BTreeSet::new(),
     };
     choose_release(&listing, &node, clock::wall_clock_now())
         .target
@@ -86,14 +88,15 @@ async fn recall_also_applies_to_channels_that_lack_the_rollback_target() {
     run_ok(channel_dir, &["promote", "2.0.0", "--from", "alpha", "--to", "stable"]).await;
     let recall = |older| ["recall", "2.0.0", "--reason", "bad", "--back-to", older];
     let stderr = run_failing(channel_dir, &recall("1.7.0")).await;
-    assert_eq!(stderr, "there is no release 1.7.0 in alpha, stable");
+    assert_eq!(stderr, "nothing was recalled: 1.7.0 is missing or recalled in alpha, stable");
     let stdout = run_ok(channel_dir, &recall("1.0.0")).await;
-    assert!(
-        stdout.ends_with(
-            "no release 1.0.0 in alpha: nodes there that run 2.0.0 are not rolled back\n"
-        ),
-        "{stdout}"
-    );
+    for line in [
+        "alpha: machines that run 2.0.0 keep it, and report a problem until a later release reaches them\n",
+        "  1.0.0 is missing or recalled in alpha\n",
+        "stable: machines that run 2.0.0 go back to 1.0.0\n",
+    ] {
+        assert!(stdout.contains(line), "{stdout}");
+    }
     assert_eq!(next_release(channel_dir, "stable", Some("2.0.0")).await.as_deref(), Some("1.0.0"));
     assert_eq!(next_release(channel_dir, "alpha", Some("2.0.0")).await, None);
     assert_eq!(next_release(channel_dir, "alpha", None).await, None);
@@ -123,4 +126,34 @@ async fn barrier_holds_nodes_until_it_is_lifted_or_recalled() {
         run_failing(channel_dir, &["lift-barrier", "9.0.0"]).await,
         "no channel has release 9.0.0"
     );
+}
+
+#[tokio::test]
+async fn dry_run_says_what_a_recall_needs_and_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let channel_dir = dir.path();
+    init_channels(channel_dir, &["stable"]).await;
+    add_release(channel_dir, "stable", "1.0.0", &[]).await;
+    fs::write(channel_dir.join("set.json"), PACKAGE_SET_JSON.replace("2.0-1", "2.0-2")).unwrap();
+    add_release(channel_dir, "stable", "2.0.0", &[]).await;
+    let said = run_ok(
+        channel_dir,
+        &["recall", "2.0.0", "--reason", "bad", "--back-to", "1.0.0", "--dry-run"],
+    )
+    .await;
+    let need = "debian bookworm (amd64): 1 package(s) must be downgraded, and the channel does not keep them";
+    assert!(
+        said.starts_with("2.0.0 would be recalled from stable\n") && said.contains(need),
+        "{said}"
+    );
+    assert_eq!(next_release(channel_dir, "stable", None).await.as_deref(), Some("2.0.0"));
+}
+
+#[tokio::test]
+async fn pause_stops_a_release_that_is_offered_to_all() {
+    let dir = tempfile::tempdir().unwrap();
+    init_channels(dir.path(), &["stable"]).await;
+    add_release(dir.path(), "stable", "1.0.0", &[]).await;
+    run_ok(dir.path(), &["rollout", "pause", "stable", "1.0.0"]).await;
+    assert_eq!(next_release(dir.path(), "stable", None).await, None);
 }

@@ -27,6 +27,8 @@ fn node_running(current: &str) -> ChannelNodeFacts {
         within: None,
         denied: BTreeSet::new(),
         pacing: None,
+        system: None,
+        without_set: BTreeSet::new(),
     }
 }
 
