@@ -105,7 +105,7 @@ def channels(node: Node) -> None:
     page = Page(node, "docs/channels.md", own | {"mkdir fleet": "cd /srv; mkdir fleet", "0123…cdef": "0123cdef" * 8})
     publishing = Page(node, "docs/publishing.md", own)
     page.follow("The first release, in ten minutes")
-    publishing.follow("Several publishers", "Mirrors")
+    publishing.follow("Several publishers, and lost directories", "Removing old releases", "Mirrors and caches")
     assert node.read("/srv/mirror/metadata/timestamp.json")
     node.script("cp /srv/fleet/public/metadata/1.root.json /etc/lockkeeper/channel.root.json")
     page.follow("Nodes")
