@@ -1,6 +1,7 @@
 //! Determines which kernel the next boot will start by reading GRUB's and systemd-boot's files,
-//! sets their boot entry variables, and loads kernels for kexec. Also has the parts of a new
-//! kernel's trial boot: the pin, the timer, and the checks before and the logs after it.
+//! sets their boot entry variables, checks kernels' signatures, and loads kernels for kexec. Also has
+//! the parts of a new kernel's trial boot: the pin, the timer, and the checks before and the logs
+//! after it.
 
 pub mod boot_files;
 pub mod boot_loader;
@@ -8,4 +9,5 @@ pub mod crash_log;
 pub mod kexec;
 pub mod modules;
 pub mod passphrase;
+pub mod secure_boot;
 pub mod trial_timer;

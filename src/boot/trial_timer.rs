@@ -1,5 +1,6 @@
 //! The executor's side of the timer that resets a new kernel's trial boot. The timer itself is
-//! `units/usr/lib/lockkeeper/boot/kernel-timer`, and the two share a directory in `/run`.
+//! `units/usr/lib/lockkeeper/boot/kernel-timer`, and the two share a directory in `/run`. The timer of
+//! an image slot, `slot-timer`, reads the heartbeats too.
 
 use std::{fs, io, time::Duration};
 
@@ -27,6 +28,13 @@ pub fn is_timer_running(layout: &SystemPathLayout) -> bool {
     let cmdline = fs::read_to_string(layout.path_under_root("proc/cmdline")).unwrap_or_default();
     cmdline.split_whitespace().any(|word| word.starts_with(DEADLINE_ARGUMENT))
         && !layout.path_under_root(CONFIRMED_PATH).exists()
+}
+
+/// Returns whether a timer reads heartbeats: that of a new kernel, or of an unconfirmed image slot.
+#[must_use]
+pub fn are_heartbeats_needed(layout: &SystemPathLayout) -> bool {
+    let slot_has = |name: &str| layout.path_under_root("run/lockkeeper-slots").join(name).exists();
+    is_timer_running(layout) || (slot_has("timer") && !slot_has("confirmed"))
 }
 
 pub fn stop_timer(layout: &SystemPathLayout) -> io::Result<()> {

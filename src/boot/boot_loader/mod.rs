@@ -32,7 +32,7 @@ mod systemd_boot_pin;
 /// The possible mount points of the EFI system partition or the boot loader's partition.
 const BOOT_MOUNT_POINTS: [&str; 3] = ["efi", "boot", "boot/efi"];
 /// The mount point of efivarfs.
-const EFIVARS_DIR: &str = "sys/firmware/efi/efivars";
+pub(crate) const EFIVARS_DIR: &str = "sys/firmware/efi/efivars";
 /// The vendor GUID of the global UEFI variables, such as `BootNext` and `SecureBoot`.
 const EFI_GLOBAL_GUID: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 

@@ -3,24 +3,27 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
-use lockkeeper_boot::boot_loader::boot_variables::{BootVariable, BootVariableStore};
+use lockkeeper_boot::boot_loader::{
+    self,
+    boot_variables::{BootVariable, BootVariableStore},
+};
 use lockkeeper_core::images::{self, ImageSlotName, ImageSlotState, TrialBootMethod};
 use lockkeeper_host::{command::HostCommand, digest::sha256_hex_of_reader};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
     files::{
-        COMPATIBLE_INITRD_DIGESTS, GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, INITRD_SUPPORT_FILES,
-        SLOT_BOOT_SUPPORT_FILES, grub_default_entry,
+        COMPATIBLE_GRUB_DIGEST, COMPATIBLE_INITRD_DIGESTS, GRUB_DEFAULT_SAVED_VALUE,
+        GRUB_MENU_PATH, GRUB_SUPPORT_FILE, INITRAMFS_TOOLS_SUPPORT_FILES,
+        PACKAGED_SUPPORT_FILES_DIR, SupportFile, all_support_files, grub_default_entry,
     },
+    initrd::{self, InitrdTool},
     kernel::running_kernel_release,
     obstacles,
     write::write_file_creating_parents,
 };
 use crate::storage::SlotAdoptionRecord;
 
-/// The directory in which the package ships the files that `adopt` installs.
-const PACKAGED_SUPPORT_FILES_DIR: &str = "/usr/share/lockkeeper/slots";
 const GRUB_DROP_IN_PATH: &str = "/etc/default/grub.d/zz-lockkeeper-slots.cfg";
 const GRUB_DROP_IN_TEXT: &str = "# Written by `rebootctl slots adopt`: a confirmed slot is kept in grubenv.\nGRUB_DEFAULT=saved\n";
 
@@ -30,12 +33,11 @@ impl ImageSlots {
     pub async fn describe_adoption(&self) -> Result<String, ImageSlotError> {
         let boot_method = self.ensure_machine_supports_slots().await?;
         let mut lines = vec!["Only these changes would be made:".to_owned()];
-        for (_, path, purpose) in self.boot_support_files() {
+        for SupportFile { path, purpose, .. } in self.boot_support_files() {
             lines.push(format!("  {path} is written: {purpose}"));
         }
-        lines.push(
-            "  the initrd of the running kernel is recreated (update-initramfs -u)".to_owned(),
-        );
+        let tool = self.base_system_initrd_tool().name();
+        lines.push(format!("  the initrd of the running kernel is recreated ({tool})"));
         if self.has_grub() {
             lines.push(format!(
                 "  {GRUB_DROP_IN_PATH} is written: GRUB_DEFAULT=saved; the default entry stays what it is"
@@ -61,12 +63,9 @@ impl ImageSlots {
         matches!(self.storage.boot_variables(), BootVariableStore::Grub(_))
     }
 
-    fn boot_support_files(&self) -> &'static [(&'static str, &'static str, &'static str)] {
-        if self.has_grub() {
-            &SLOT_BOOT_SUPPORT_FILES
-        } else {
-            &SLOT_BOOT_SUPPORT_FILES[..INITRD_SUPPORT_FILES.len()]
-        }
+    fn boot_support_files(&self) -> impl Iterator<Item = &'static SupportFile> {
+        let for_grub = self.has_grub().then_some(&GRUB_SUPPORT_FILE);
+        self.base_system_initrd_tool().support_files().iter().chain(for_grub)
     }
 
     /// Checks that the machine supports image slots, and returns how trial boots can be started.
@@ -115,10 +114,10 @@ impl ImageSlots {
         if !keep_default {
             self.set_boot_variables(&[(BootVariable::Default, &adoption.saved_entry)])?;
         }
-        for (packaged_name, path, _) in self.boot_support_files() {
+        for SupportFile { packaged_name, path, mode, .. } in self.boot_support_files() {
             let text = fs::read(Path::new(PACKAGED_SUPPORT_FILES_DIR).join(packaged_name))
                 .map_err(ImageSlotError::io(format!("read {packaged_name}")))?;
-            write_file_creating_parents(Path::new(path), &text, 0o755)?;
+            write_file_creating_parents(Path::new(path), &text, *mode)?;
         }
         if self.has_grub() {
             write_file_creating_parents(
@@ -127,7 +126,7 @@ impl ImageSlots {
                 0o644,
             )?;
         }
-        self.rebuild_initrd_and_grub_menu(&running_kernel_release()).await?;
+        self.rebuild_initrd_and_grub_menu(&[running_kernel_release()]).await?;
         if self.has_grub() {
             let menu = read_grub_menu()?;
             if ImageSlotName::ALL.iter().any(|name| !menu.contains(&name.boot_entry_id()))
@@ -173,8 +172,7 @@ impl ImageSlots {
             base_default,
         ])?;
         self.remove_systemd_boot_entries()?;
-        let paths =
-            SLOT_BOOT_SUPPORT_FILES.iter().map(|(_, path, _)| *path).chain([GRUB_DROP_IN_PATH]);
+        let paths = all_support_files().map(|file| file.path).chain([GRUB_DROP_IN_PATH]);
         for path in paths {
             match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -184,7 +182,7 @@ impl ImageSlots {
             }
         }
         // Rebuild all initrds: those of kernels installed since `adopt` contain our scripts too.
-        self.rebuild_initrd_and_grub_menu("all").await?;
+        self.rebuild_initrd_and_grub_menu(&initrd::releases_with_initrd()?).await?;
         self.storage
             .remove_slots_and_state_files()
             .map_err(ImageSlotError::io("remove /.slots"))?;
@@ -232,20 +230,31 @@ impl ImageSlots {
             let dir = self.storage.slot_dir(name);
             return Err(ImageSlotRefusal::Moved(dir).into());
         }
-        let exempt: &[&str] =
-            if self.has_compatible_initrd_files() { &INITRD_SUPPORT_FILES } else { &[] };
-        match self.find_outdated_support_file(exempt)? {
+        match self.find_outdated_support_file(&self.compatible_support_files())? {
             None => Ok(()),
             Some(path) => Err(ImageSlotRefusal::Outdated(path).into()),
         }
     }
 
-    fn has_compatible_initrd_files(&self) -> bool {
-        INITRD_SUPPORT_FILES.iter().zip(COMPATIBLE_INITRD_DIGESTS).all(|(path, expected)| {
-            fs::File::open(self.storage.base_system_path(path))
+    /// Returns the installed support files that are from an earlier version, but still work here.
+    fn compatible_support_files(&self) -> Vec<&'static str> {
+        let digest = |file: &SupportFile| {
+            fs::File::open(self.storage.base_system_path(file.path))
                 .and_then(|mut file| sha256_hex_of_reader(&mut file, |_| Ok(())))
-                .is_ok_and(|digest| digest == expected)
-        })
+                .unwrap_or_default()
+        };
+        let mut paths = Vec::new();
+        let installed = INITRAMFS_TOOLS_SUPPORT_FILES.each_ref().map(digest);
+        if COMPATIBLE_INITRD_DIGESTS.iter().any(|pair| installed == *pair) {
+            paths.extend(INITRAMFS_TOOLS_SUPPORT_FILES.iter().map(|file| file.path));
+        }
+        if digest(&GRUB_SUPPORT_FILE) == COMPATIBLE_GRUB_DIGEST
+            && self.base_system_initrd_tool() == InitrdTool::InitramfsTools
+            && !boot_loader::is_secure_boot_enabled(&self.layout).unwrap_or_default()
+        {
+            paths.push(GRUB_SUPPORT_FILE.path);
+        }
+        paths
     }
 
     /// Returns the first installed support file, apart from `exempt`, that differs from the packaged
@@ -262,7 +271,7 @@ impl ImageSlots {
             read(&self.storage.base_system_path(path))
                 .map_err(ImageSlotError::io(format!("read {path}")))
         };
-        for (packaged_name, path, _) in self.boot_support_files() {
+        for SupportFile { packaged_name, path, .. } in self.boot_support_files() {
             if !exempt.contains(path)
                 && installed(path)?
                     != installed(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"))?
@@ -277,10 +286,14 @@ impl ImageSlots {
         Ok((defaults.as_deref() != Some(GRUB_DROP_IN_TEXT.as_bytes())).then_some(GRUB_DROP_IN_PATH))
     }
 
-    /// Rebuilds the initrd and the GRUB menu with the distribution's tools. `kernel` is a kernel
-    /// release or `all`.
-    async fn rebuild_initrd_and_grub_menu(&self, kernel: &str) -> Result<(), ImageSlotError> {
-        HostCommand::new("update-initramfs").args(["-u", "-k", kernel]).output().await?;
+    /// Rebuilds the initrds of these kernel releases and the GRUB menu with the distribution's tools.
+    async fn rebuild_initrd_and_grub_menu(
+        &self,
+        releases: &[String],
+    ) -> Result<(), ImageSlotError> {
+        for release in releases {
+            self.base_system_initrd_tool().rebuild(release).await?;
+        }
         if self.has_grub() {
             HostCommand::new("update-grub").output().await?;
         }
@@ -336,14 +349,18 @@ mod tests {
         let put = |path: &str, text: &str| {
             write_file_creating_parents(&at(path), text.as_bytes(), 0o644).unwrap();
         };
-        for (packaged_name, path, _) in SLOT_BOOT_SUPPORT_FILES {
+        for SupportFile { packaged_name, path, .. } in all_support_files() {
             put(&format!("{PACKAGED_SUPPORT_FILES_DIR}/{packaged_name}"), packaged_name);
             put(path, packaged_name);
         }
         put(GRUB_DROP_IN_PATH, GRUB_DROP_IN_TEXT);
         let slots = ImageSlots {
             storage: SlotStorage::at_root(dir.path()),
-            layout: SystemPathLayout::for_running_system(dir.path()),
+            layout: SystemPathLayout::for_root_dir(
+                dir.path(),
+                dir.path(),
+                Path::new("/nowhere/apt.conf"),
+            ),
             settings: Settings::default().slots,
         };
         slots.ensure_setup_is_current().unwrap();
@@ -360,22 +377,34 @@ mod tests {
         put(&format!("{PACKAGED_SUPPORT_FILES_DIR}/initramfs-script"), "newer");
         let why = slots.ensure_setup_is_current().unwrap_err().to_string();
         assert!(why.contains("local-bottom") && why.contains("adopt --yes"), "{why}");
-        put(
-            INITRD_SUPPORT_FILES[1],
-            include_str!("../../../tests/fixtures/slots/bd3603d/initramfs-script.txt"),
-        );
-        slots.ensure_setup_is_current().unwrap_err();
-        put(
-            INITRD_SUPPORT_FILES[0],
-            include_str!("../../../tests/fixtures/slots/bd3603d/initramfs-hook.txt"),
-        );
-        slots.ensure_setup_is_current().unwrap();
+        macro_rules! fixture {
+            ($name:literal) => {
+                include_str!(concat!("../../../tests/fixtures/slots/", $name, ".txt"))
+            };
+        }
+        let [hook, script] = INITRAMFS_TOOLS_SUPPORT_FILES.each_ref().map(|file| file.path);
+        put(GRUB_SUPPORT_FILE.path, fixture!("bd3603d/grub-entries"));
+        for (old_hook, old_script) in [
+            (fixture!("bd3603d/initramfs-hook"), fixture!("bd3603d/initramfs-script")),
+            (fixture!("ea0bca3a/initramfs-hook"), fixture!("ea0bca3a/initramfs-script")),
+        ] {
+            put(script, old_script);
+            slots.ensure_setup_is_current().unwrap_err();
+            put(hook, old_hook);
+            slots.ensure_setup_is_current().unwrap();
+        }
         assert!(slots.find_outdated_support_file(&[]).unwrap().is_some(), "adopt replaces them");
+        let outdated = || slots.find_outdated_support_file(&slots.compatible_support_files());
+        // The old menu entries cannot start a slot with Secure Boot, nor make dracut give up.
+        let secure_boot =
+            "sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
+        for change in [secure_boot, "usr/bin/dracut"] {
+            put(change, "\x06\0\0\0\x01");
+            assert_eq!(outdated().unwrap(), Some(GRUB_SUPPORT_FILE.path));
+            fs::remove_file(at(change)).unwrap();
+        }
         fs::remove_file(at(GRUB_DROP_IN_PATH)).unwrap();
-        assert_eq!(
-            slots.find_outdated_support_file(&INITRD_SUPPORT_FILES).unwrap(),
-            Some(GRUB_DROP_IN_PATH)
-        );
+        assert_eq!(outdated().unwrap(), Some(GRUB_DROP_IN_PATH));
     }
 
     #[test]

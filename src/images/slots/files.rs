@@ -1,37 +1,72 @@
-//! The initramfs and GRUB support files that `adopt` installs for image slots.
+//! The initrd and GRUB support files that `adopt` installs for image slots.
 
 use lockkeeper_boot::boot_loader::without_kernel_pin_block;
 
-/// The support files as (name in the package, installed path, purpose). The last one is needed only
-/// with GRUB.
-pub(super) const SLOT_BOOT_SUPPORT_FILES: [(&str, &str, &str); 3] = [
-    (
-        "initramfs-hook",
-        "/etc/initramfs-tools/hooks/lockkeeper-slot",
-        "adds the drivers and tools for slots to the initrd",
-    ),
-    (
-        "initramfs-script",
-        "/etc/initramfs-tools/scripts/local-bottom/lockkeeper-slot",
-        "mounts a slot as the root file system, if the kernel command line selects one",
-    ),
-    (
-        "grub-entries",
-        "/etc/grub.d/42_lockkeeper_slots",
-        "an entry for each slot, at the end of GRUB's menu",
-    ),
+/// The directory in which the package ships the support files.
+pub(super) const PACKAGED_SUPPORT_FILES_DIR: &str = "/usr/share/lockkeeper/slots";
+
+/// A file that `adopt` copies from [`PACKAGED_SUPPORT_FILES_DIR`] to `path`.
+pub(super) struct SupportFile {
+    pub packaged_name: &'static str,
+    pub path: &'static str,
+    pub mode: u32,
+    pub purpose: &'static str,
+}
+
+pub(super) static INITRAMFS_TOOLS_SUPPORT_FILES: [SupportFile; 2] = [
+    SupportFile {
+        packaged_name: "initramfs-hook",
+        path: "/etc/initramfs-tools/hooks/lockkeeper-slot",
+        mode: 0o755,
+        purpose: "adds the drivers and tools for slots to the initrd",
+    },
+    SupportFile {
+        packaged_name: "initramfs-script",
+        path: "/etc/initramfs-tools/scripts/local-bottom/lockkeeper-slot",
+        mode: 0o755,
+        purpose: "mounts a slot as the root file system, if the kernel command line selects one",
+    },
 ];
 
-/// The support files that enable an initrd to boot a slot.
-pub(super) const INITRD_SUPPORT_FILES: [&str; 2] =
-    [SLOT_BOOT_SUPPORT_FILES[0].1, SLOT_BOOT_SUPPORT_FILES[1].1];
+pub(super) static DRACUT_SUPPORT_FILES: [SupportFile; 1] = [SupportFile {
+    packaged_name: "dracut.conf",
+    path: "/etc/dracut.conf.d/lockkeeper-slot.conf",
+    mode: 0o644,
+    purpose: "adds the module that mounts a slot as the root file system to the initrd",
+}];
 
-/// The SHA-256 digests of [`INITRD_SUPPORT_FILES`] in version 0.1. Together they still boot and reset
-/// a slot, so an upgrade need not keep such a machine from staging images.
-pub(super) const COMPATIBLE_INITRD_DIGESTS: [&str; 2] = [
-    "b152f73e110d94490a4d3e9c7b5a6bfc4e705f0e94be1062b2f94dc57b446953",
-    "8d43d1e3c1f8cb8710fe4ff1e678c1bdac89ae2a1194144a681145d25bf90fee",
+pub(super) static GRUB_SUPPORT_FILE: SupportFile = SupportFile {
+    packaged_name: "grub-entries",
+    path: "/etc/grub.d/42_lockkeeper_slots",
+    mode: 0o755,
+    purpose: "an entry for each slot, at the end of GRUB's menu",
+};
+
+pub(super) fn all_support_files() -> impl Iterator<Item = &'static SupportFile> {
+    INITRAMFS_TOOLS_SUPPORT_FILES.iter().chain(&DRACUT_SUPPORT_FILES).chain([&GRUB_SUPPORT_FILE])
+}
+
+/// The SHA-256 digests of earlier versions of [`INITRAMFS_TOOLS_SUPPORT_FILES`]. Each pair still boots
+/// and resets a slot, so an upgrade need not keep such a machine from staging images.
+pub(super) const COMPATIBLE_INITRD_DIGESTS: [[&str; 2]; 2] = [
+    [
+        "b152f73e110d94490a4d3e9c7b5a6bfc4e705f0e94be1062b2f94dc57b446953",
+        "8d43d1e3c1f8cb8710fe4ff1e678c1bdac89ae2a1194144a681145d25bf90fee",
+    ],
+    [
+        "c979d900be18c5898b3e2e902b0f951a28a6b50a5900da78cf74f3451101afb7",
+        "86924800501dc99e8c06d2c2b6c1fe95beb05b3a5cadb7bb2ec3f5f0575204ff",
+    ],
 ];
+
+/// The digest of an earlier [`GRUB_SUPPORT_FILE`], which works without Secure Boot and dracut.
+pub(super) const COMPATIBLE_GRUB_DIGEST: &str =
+    "95acbed1158249cc105680b484f6bba89dbab2b0fdc1816a50ecc097d973ebb6";
+
+/// The kernel arguments with which a slot reboots if its kernel or initrd fails. [`GRUB_SUPPORT_FILE`]
+/// has the same.
+pub(super) const REBOOT_ON_FAILURE_OPTIONS: &str =
+    "panic=10 rd.shell=0 rd.emergency=reboot rd.timeout=180";
 
 pub(super) const GRUB_MENU_PATH: &str = "/boot/grub/grub.cfg";
 

@@ -9,6 +9,7 @@ mod files;
 pub(crate) mod fixture;
 mod free_space;
 pub mod incoming;
+mod initrd;
 mod kernel;
 mod obstacles;
 pub mod receive;
@@ -24,7 +25,10 @@ pub use self::{
 
 use std::{io, path::Path, time::Duration};
 
-use lockkeeper_boot::boot_loader::boot_variables::{BootVariable, BootVariableStore};
+use lockkeeper_boot::{
+    boot_loader::boot_variables::{BootVariable, BootVariableStore},
+    secure_boot::SignatureCheckError,
+};
 use lockkeeper_config::settings;
 use lockkeeper_core::images::{
     self, FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState,
@@ -58,6 +62,9 @@ pub enum ImageSlotError {
     /// An external program failed.
     #[error(transparent)]
     Command(#[from] CommandError),
+    /// A kernel's signature could not be checked.
+    #[error(transparent)]
+    SecureBoot(#[from] SignatureCheckError),
     /// One of lockkeeper's state files could not be read or written.
     #[error(transparent)]
     StateFile(#[from] StateFileError),

@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use lockkeeper_boot::{
     boot_loader::{self, BootDetectionError, boot_variables::BootVariableStore},
-    kexec,
+    kexec, secure_boot,
 };
 use lockkeeper_core::images::{
     TrialBootMethod,
@@ -17,8 +17,9 @@ use lockkeeper_host::{
     mounts,
 };
 
-use super::files::{
-    GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, SLOT_BOOT_SUPPORT_FILES, grub_default_entry,
+use super::{
+    files::{GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, all_support_files, grub_default_entry},
+    initrd::InitrdTool,
 };
 use crate::storage::SlotStorage;
 
@@ -32,8 +33,6 @@ const GRUB_ENV_DIR: &str = "/boot/grub";
 /// The only `grub-probe` result (file system, abstraction) with which GRUB can write its
 /// environment block at boot.
 const GRUB_WRITABLE_FS_AND_ABSTRACTION: (&str, &str) = ("ext2", "");
-const PROGRAMS_REQUIRED_FOR_SLOTS: [&str; 3] =
-    ["/usr/sbin/update-initramfs", "/usr/bin/lsinitramfs", "/usr/bin/cp"];
 const REQUIRED_GRUB_PROGRAMS: [&str; 2] = ["/usr/sbin/update-grub", "/usr/sbin/grub-probe"];
 
 /// A reason why a machine cannot be set up for image slots. `Display` includes the cause.
@@ -41,8 +40,10 @@ const REQUIRED_GRUB_PROGRAMS: [&str; 2] = ["/usr/sbin/update-grub", "/usr/sbin/g
 pub enum SlotAdoptionObstacle {
     #[error("it is a container ({0})")]
     Container(String),
-    #[error("Secure Boot is enabled, which slots do not support yet")]
-    SecureBoot,
+    #[error("Secure Boot is enabled, and checking an image's kernel needs the package {0}")]
+    NoSecureBootTool(&'static str),
+    #[error("Secure Boot is enabled, which slots support with GRUB, but not with systemd-boot")]
+    SecureBootWithoutGrub,
     #[error("{0}")]
     Firmware(BootDetectionError),
     #[error("{0} is not installed")]
@@ -89,7 +90,11 @@ pub(super) async fn detect_trial_boot_method(
         obstacles.push(SlotAdoptionObstacle::Container(kind));
     }
     obstacles.extend(firmware_obstacle(layout));
-    add_missing_program_obstacles(layout, &PROGRAMS_REQUIRED_FOR_SLOTS, &mut obstacles);
+    add_missing_program_obstacles(
+        layout,
+        &InitrdTool::detect(layout.root()).programs(),
+        &mut obstacles,
+    );
     let root = mounts::mount_containing(layout, Path::new("/")).ok();
     for dir in DIRS_REQUIRED_ON_ROOT_FS {
         if mounts::mount_containing(layout, Path::new(dir)).ok() != root {
@@ -165,7 +170,12 @@ fn add_missing_program_obstacles(
 fn firmware_obstacle(layout: &SystemPathLayout) -> Option<SlotAdoptionObstacle> {
     match boot_loader::is_secure_boot_enabled(layout) {
         Ok(false) => None,
-        Ok(true) => Some(SlotAdoptionObstacle::SecureBoot),
+        Ok(true) if boot_loader::non_grub_loader_name(layout).is_some() => {
+            Some(SlotAdoptionObstacle::SecureBootWithoutGrub)
+        }
+        Ok(true) => {
+            secure_boot::find_missing_package(layout).map(SlotAdoptionObstacle::NoSecureBootTool)
+        }
         Err(why) => Some(SlotAdoptionObstacle::Firmware(why)),
     }
 }
@@ -204,7 +214,7 @@ fn grub_obstacles(layout: &SystemPathLayout) -> Vec<SlotAdoptionObstacle> {
         Ok(menu) if matches!(grub_default_entry(&menu), Some("0" | GRUB_DEFAULT_SAVED_VALUE)) => {}
         Ok(_) => obstacles.push(SlotAdoptionObstacle::OtherDefault),
     }
-    for (_, path, _) in SLOT_BOOT_SUPPORT_FILES {
+    for path in all_support_files().map(|file| file.path) {
         let text = fs::read_to_string(layout.path_under_root(path));
         if text.is_ok_and(|text| !text.contains("lockkeeper")) {
             obstacles.push(SlotAdoptionObstacle::ForeignFile(path));
@@ -246,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn secure_boot_missing_grub_module_and_foreign_files_are_obstacles() {
+    fn missing_tools_missing_grub_module_and_foreign_files_are_obstacles() {
         let dir = tempfile::tempdir().unwrap();
         let layout =
             SystemPathLayout::for_root_dir(dir.path(), dir.path(), Path::new("/nowhere/apt.conf"));
@@ -268,8 +278,16 @@ mod tests {
         write("boot/grub/x86_64-efi/hashsum.mod", b"");
         assert_eq!(all(), [""; 0]);
         write(variable, &[6, 0, 0, 0, 1]);
-        assert_eq!(all(), [SlotAdoptionObstacle::SecureBoot.to_string()]);
-        write(SLOT_BOOT_SUPPORT_FILES[2].1, b"exec tail -n +3 $0\n");
-        assert!(all()[1].ends_with("was not written by lockkeeper"));
+        write("usr/bin/mokutil", b"");
+        assert_eq!(all(), [SlotAdoptionObstacle::NoSecureBootTool("sbsigntool").to_string()]);
+        write("usr/bin/sbverify", b"");
+        write("etc/grub.d/42_lockkeeper_slots", b"exec tail -n +3 $0\n");
+        assert!(all()[0].ends_with("was not written by lockkeeper"));
+        let loader = "\x06\0\0\0s\0d\0-\0b\0o\0o\0t\0";
+        write(
+            "sys/firmware/efi/efivars/LoaderInfo-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f",
+            loader.as_bytes(),
+        );
+        assert_eq!(all()[0], SlotAdoptionObstacle::SecureBootWithoutGrub.to_string());
     }
 }

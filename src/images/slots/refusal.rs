@@ -3,6 +3,7 @@
 use std::{io, path::PathBuf};
 
 use jiff::Timestamp;
+use lockkeeper_boot::secure_boot::KernelRejection;
 use lockkeeper_core::{
     channel::ChannelDocumentError,
     images::{ImageSlotName, ImageSlotStateError, accounts::AccountConflict},
@@ -94,9 +95,11 @@ pub enum ImageSlotRefusal {
         "the image has neither a kernel with its modules nor modules for the running kernel {running}"
     )]
     NoKernel { running: String },
+    #[error("Secure Boot would refuse the image's kernel {release}: {reason}")]
+    KernelRejected { release: String, reason: KernelRejection },
     #[error("{} of the running kernel is missing: reboot first", .0.display())]
     KernelFileGone(PathBuf),
-    #[error("{} was built without support for slots: run `update-initramfs -u`", .0.display())]
+    #[error("{} was built without support for slots: run `update-initramfs -u` or `dracut --force`", .0.display())]
     InitrdWithoutSlots(PathBuf),
     #[error(
         "the initrd for the image's kernel has no lvm, which is needed to find this machine's root file \

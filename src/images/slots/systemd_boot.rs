@@ -15,7 +15,7 @@ use rustix::{
     mount::{MountFlags, UnmountFlags, mount, unmount},
 };
 
-use super::{ImageSlotError, ImageSlotRefusal, ImageSlots};
+use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, files::REBOOT_ON_FAILURE_OPTIONS};
 use crate::storage::verified_copy;
 
 /// lockkeeper's directory on systemd-boot's partition.
@@ -99,7 +99,7 @@ impl ImageSlots {
         );
         let text = format!(
             "title Slot {name} of lockkeeper\nsort-key {SLOT_BOOT_ENTRY_SORT_KEY}-{name}\nlinux /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/vmlinuz\n\
-             initrd /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/initrd.img\noptions {options} panic=10 lockkeeper.slot={name}\n"
+             initrd /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/initrd.img\noptions {options} {REBOOT_ON_FAILURE_OPTIONS} lockkeeper.slot={name}\n"
         );
         let (entries, entry) =
             (partition.0.join(SYSTEMD_BOOT_ENTRIES_DIR), self.loader_entry_id(name));
@@ -145,7 +145,15 @@ fn remove_if_exists(path: &std::path::Path) -> io::Result<()> {
 /// Returns the running kernel's command line without the options that are specific to its boot
 /// entry.
 fn inheritable_kernel_options(cmdline: &str) -> String {
-    let dropped_prefixes = ["initrd=", "BOOT_IMAGE=", "panic=", "lockkeeper."];
+    let dropped_prefixes = [
+        "initrd=",
+        "BOOT_IMAGE=",
+        "panic=",
+        "rd.shell=",
+        "rd.emergency=",
+        "rd.timeout=",
+        "lockkeeper.",
+    ];
     let is_kept = |word: &&str| !dropped_prefixes.iter().any(|other| word.starts_with(other));
     cmdline.split_whitespace().filter(is_kept).collect::<Vec<_>>().join(" ")
 }
@@ -159,8 +167,9 @@ mod tests {
         let in_base_system = "initrd=\\token\\6.1\\initrd.img root=UUID=x ro quiet\n";
         let expected = "root=UUID=x ro quiet";
         assert_eq!(inheritable_kernel_options(in_base_system), expected);
-        let in_a_slot =
-            format!("initrd=\\lockkeeper\\a\\initrd.img {expected} panic=10 lockkeeper.slot=a\n");
+        let in_a_slot = format!(
+            "initrd=\\lockkeeper\\a\\initrd.img {expected} {REBOOT_ON_FAILURE_OPTIONS} lockkeeper.slot=a\n"
+        );
         assert_eq!(inheritable_kernel_options(&in_a_slot), expected);
     }
 }

@@ -253,7 +253,7 @@ pub(crate) fn note_starting_workloads(context: &ExecutorContext, starting: &[Sta
 /// forever, and the reboot from a failed kernel may be refused, so those waits do not. Never returns.
 pub(crate) async fn send_heartbeats(context: &ExecutorContext) -> std::convert::Infallible {
     let layout = &context.layout;
-    while trial_timer::is_timer_running(layout) {
+    while trial_timer::are_heartbeats_needed(layout) {
         let is_waiting = context.has_starting_workloads.load(Ordering::Relaxed)
             || failed_kernel_package(layout).is_some();
         let heartbeat = if is_waiting { Heartbeat::Waiting } else { Heartbeat::Working };

@@ -1,0 +1,330 @@
+//! Builds and inspects the initrds that start image slots, with initramfs-tools or with dracut.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use lockkeeper_core::reboot::kernel_trial::boot_check::module_names;
+use lockkeeper_host::{command::HostCommand, mounts};
+
+use super::{
+    ImageSlotError, ImageSlotRefusal, ImageSlots,
+    files::{
+        DRACUT_SUPPORT_FILES, INITRAMFS_TOOLS_SUPPORT_FILES, PACKAGED_SUPPORT_FILES_DIR,
+        REBOOT_ON_FAILURE_OPTIONS, SupportFile,
+    },
+    write::write_file_creating_parents,
+};
+use crate::storage::mounted_image::MountedImage;
+
+/// The name of lockkeeper's script inside an initrd, and of its dracut module.
+const SLOT_SCRIPT_NAME: &str = "lockkeeper-slot";
+/// Kernel modules that an initrd needs to boot a slot, in addition to the drivers of the underlying
+/// file systems.
+const REQUIRED_INITRD_MODULES: [&str; 3] = ["loop", "erofs", "overlay"];
+const INITRAMFS_CONFIG_DIR: &str = "/etc/initramfs-tools";
+const UPDATE_INITRAMFS: &str = "/usr/sbin/update-initramfs";
+/// Boot loaders such as systemd-boot copy a new initrd from here.
+const POST_UPDATE_HOOKS_DIR: &str = "/etc/initramfs/post-update.d";
+const DRACUT: &str = "/usr/bin/dracut";
+/// Runs a command in which the image's modules (`$1`) and kernel configuration (`$2`) replace the
+/// machine's. The empty directories keep dracut from freezing the file system that it writes to, and
+/// from handing the initrd to the boot loader's hooks.
+const WITH_IMAGE_MODULES_SCRIPT: &str = r#"mount --bind "$1" /lib/modules
+mount --bind "$2" /boot
+for dir in /run/systemd /etc/initramfs/post-update.d; do
+    [ ! -d $dir ] || mount -t tmpfs none $dir
+done
+shift 2
+exec "$@""#;
+
+/// A program that builds initrds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InitrdTool {
+    InitramfsTools,
+    Dracut,
+}
+
+impl InitrdTool {
+    /// Returns the tool that builds the initrds of the system at `root`. Both may be installed, but
+    /// only one is called for a new kernel: initramfs-tools if it provides `update-initramfs`. Newer
+    /// packages of dracut have a program of that name too.
+    pub(super) fn detect(root: &Path) -> Self {
+        let in_root = |path: &str| root.join(path.trim_start_matches('/'));
+        match fs::read_to_string(in_root(UPDATE_INITRAMFS)) {
+            Ok(script) if !script.contains("dracut") => Self::InitramfsTools,
+            _ if in_root(DRACUT).exists() => Self::Dracut,
+            _ => Self::InitramfsTools,
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::InitramfsTools => "update-initramfs",
+            Self::Dracut => "dracut",
+        }
+    }
+
+    /// The programs that rebuild and list the machine's initrds.
+    pub(super) fn programs(self) -> [&'static str; 2] {
+        match self {
+            Self::InitramfsTools => [UPDATE_INITRAMFS, "/usr/bin/lsinitramfs"],
+            Self::Dracut => [DRACUT, "/usr/bin/lsinitrd"],
+        }
+    }
+
+    pub(super) fn support_files(self) -> &'static [SupportFile] {
+        match self {
+            Self::InitramfsTools => &INITRAMFS_TOOLS_SUPPORT_FILES,
+            Self::Dracut => &DRACUT_SUPPORT_FILES,
+        }
+    }
+
+    /// Rebuilds the initrd in `/boot` for the kernel `release`.
+    pub(super) async fn rebuild(self, release: &str) -> Result<(), ImageSlotError> {
+        if self == Self::InitramfsTools {
+            HostCommand::new(UPDATE_INITRAMFS).args(["-u", "-k", release]).output().await?;
+            return Ok(());
+        }
+        // dracut overwrites its target in place, and deletes it if the disk is full.
+        let initrd = format!("/boot/initrd.img-{release}");
+        let new = format!("{initrd}.new");
+        let dracut = HostCommand::new(DRACUT).env("NO_POST_UPDATE_HOOKS", "1");
+        dracut.args(["--quiet", "--force", &new, release]).output().await?;
+        fs::File::open(&new)
+            .and_then(|file| file.sync_all())
+            .and_then(|()| fs::rename(&new, &initrd))
+            .map_err(ImageSlotError::io(format!("replace {initrd}")))?;
+        if Path::new(POST_UPDATE_HOOKS_DIR).is_dir() {
+            let arguments = ["--arg", release, "--arg", &initrd, POST_UPDATE_HOOKS_DIR];
+            HostCommand::new("run-parts").args(arguments).output().await?;
+        }
+        Ok(())
+    }
+
+    async fn list(self, initrd: &Path) -> Result<String, ImageSlotError> {
+        let [_, lister] = self.programs();
+        Ok(HostCommand::new(lister).arg(initrd).output().await?)
+    }
+}
+
+/// Returns the releases of the installed kernels that have an initrd in `/boot`.
+pub(super) fn releases_with_initrd() -> Result<Vec<String>, ImageSlotError> {
+    let entries = fs::read_dir("/boot").map_err(ImageSlotError::io("read /boot"))?;
+    let release = |entry: fs::DirEntry| {
+        let release = entry.file_name().to_str()?.strip_prefix("initrd.img-")?.to_owned();
+        Path::new(&format!("/lib/modules/{release}/modules.dep")).exists().then_some(release)
+    };
+    Ok(entries.flatten().filter_map(release).collect())
+}
+
+impl ImageSlots {
+    /// Returns the tool of the machine's own system, which `adopt` configures.
+    pub(super) fn base_system_initrd_tool(&self) -> InitrdTool {
+        InitrdTool::detect(&self.storage.base_system_path("/"))
+    }
+
+    fn running_system_initrd_tool(&self) -> InitrdTool {
+        InitrdTool::detect(self.layout.root())
+    }
+
+    /// Refuses an initrd without lockkeeper's script, which would start the base system.
+    pub(super) async fn ensure_initrd_starts_slots(
+        &self,
+        initrd: &Path,
+    ) -> Result<(), ImageSlotError> {
+        if has_slot_script(&self.running_system_initrd_tool().list(initrd).await?) {
+            return Ok(());
+        }
+        Err(ImageSlotRefusal::InitrdWithoutSlots(initrd.to_owned()).into())
+    }
+
+    /// Builds an initrd in the staging directory `partial` for the image's kernel `release`, whose
+    /// configuration is `config`. It uses the running system's programs and the image's modules, and
+    /// executes nothing from the image.
+    pub(super) async fn build_initrd_for_image(
+        &self,
+        mounted: &MountedImage,
+        partial: &Path,
+        release: &str,
+        config: &Path,
+    ) -> Result<PathBuf, ImageSlotError> {
+        let (work, initrd) = (partial.join("make"), partial.join("initrd.img"));
+        let failed = |action: &str| ImageSlotError::io(format!("{action} {}", work.display()));
+        for dir in [work.clone(), work.join("boot"), work.join("tmp")] {
+            fs::create_dir(&dir).map_err(failed("create"))?;
+        }
+        fs::copy(config, work.join("boot").join(format!("config-{release}")))
+            .map_err(failed("copy the kernel's configuration into"))?;
+        let modules = mounted.resolve_to_host_path("/usr/lib/modules");
+        let modules = modules.map_err(ImageSlotError::io("find the image's modules"))?;
+        let command = HostCommand::new("unshare")
+            .args(["--mount", "sh", "-euc", WITH_IMAGE_MODULES_SCRIPT, "sh"])
+            .args([&modules, &work.join("boot")])
+            .env("TMPDIR", work.join("tmp"));
+        // Both tools include all drivers, because they cannot tell inside a slot which ones the root
+        // needs.
+        let tool = self.running_system_initrd_tool();
+        let command = match tool {
+            InitrdTool::InitramfsTools => {
+                self.write_initramfs_config(&work.join("conf")).await?;
+                command.args(["mkinitramfs", "-d"]).arg(work.join("conf")).arg("-o")
+            }
+            InitrdTool::Dracut => command
+                .args([
+                    "dracut",
+                    "--quiet",
+                    "--no-hostonly",
+                    "--no-uefi",
+                    "--add",
+                    SLOT_SCRIPT_NAME,
+                ])
+                .args(["--lvmconf", "--kernel-cmdline", &self.dracut_arguments().await?]),
+        };
+        command.arg(&initrd).arg(release).output().await?;
+        fs::remove_dir_all(&work).map_err(failed("remove"))?;
+        let listing = tool.list(&initrd).await?;
+        let built_in =
+            mounted.read_text_file(&format!("/usr/lib/modules/{release}/modules.builtin"));
+        let built_in = built_in.map_err(ImageSlotError::io("read the image's modules.builtin"))?;
+        let file_systems = self.file_systems_needed_by_initrd(partial)?;
+        if let Some(component) =
+            find_missing_component(&listing, &built_in.unwrap_or_default(), &file_systems)
+        {
+            let (release, component) = (release.to_owned(), component.to_owned());
+            return Err(ImageSlotRefusal::MissingFromInitrd { release, component }.into());
+        }
+        if self.root_lvm_device().is_some() && !has_lvm(&listing) {
+            return Err(ImageSlotRefusal::InitrdWithoutLvm.into());
+        }
+        let synced = fs::File::open(&initrd).and_then(|file| file.sync_all());
+        synced.map_err(ImageSlotError::io("write the initrd to the disk"))?;
+        Ok(initrd)
+    }
+
+    /// Returns the types of the file systems that the initrd must mount before it can enter the
+    /// slot.
+    fn file_systems_needed_by_initrd(&self, partial: &Path) -> Result<[String; 3], ImageSlotError> {
+        let kind = |path: &Path| {
+            let mount = mounts::mount_containing(&self.layout, path);
+            let failed =
+                ImageSlotError::io(format!("determine the file system of {}", path.display()));
+            mount.map(|mount| mount.fs_type).map_err(failed)
+        };
+        Ok([
+            kind(&self.storage.base_system_path("/"))?,
+            kind(self.storage.slots_dir())?,
+            kind(partial)?,
+        ])
+    }
+
+    /// Returns the root's device if it is on LVM. GRUB passes LVM volumes as `/dev/mapper/…` and all
+    /// other devices by UUID.
+    fn root_lvm_device(&self) -> Option<String> {
+        let line = fs::read_to_string(self.layout.path_under_root("proc/cmdline")).ok()?;
+        let mut roots = line.split_whitespace().filter_map(|word| word.strip_prefix("root="));
+        roots.rfind(|device| device.starts_with("/dev/mapper/")).map(str::to_owned)
+    }
+
+    /// Returns the kernel arguments that are built into dracut's initrd. A menu entry from an earlier
+    /// version does not make it reboot after a failure, and it activates only volumes that are named.
+    async fn dracut_arguments(&self) -> Result<String, ImageSlotError> {
+        let Some(device) = self.root_lvm_device() else {
+            return Ok(REBOOT_ON_FAILURE_OPTIONS.to_owned());
+        };
+        let query =
+            HostCommand::new("lvs").args(["--noheadings", "--options=lv_full_name", &device]);
+        Ok(format!("{REBOOT_ON_FAILURE_OPTIONS} rd.lvm.lv={}", query.output().await?.trim()))
+    }
+
+    /// Writes an initramfs-tools configuration to `dir`: the running system's, plus lockkeeper's
+    /// scripts (which a running slot lacks) and `MODULES=most`.
+    async fn write_initramfs_config(&self, dir: &Path) -> Result<(), ImageSlotError> {
+        HostCommand::new("cp").args(["--archive", INITRAMFS_CONFIG_DIR]).arg(dir).output().await?;
+        for file in &INITRAMFS_TOOLS_SUPPORT_FILES {
+            let source = match self.base_system_initrd_tool() {
+                InitrdTool::InitramfsTools => self.storage.base_system_path(file.path),
+                InitrdTool::Dracut => {
+                    Path::new(PACKAGED_SUPPORT_FILES_DIR).join(file.packaged_name)
+                }
+            };
+            let text = fs::read(&source)
+                .map_err(ImageSlotError::io(format!("read {}", source.display())))?;
+            let relative = file.path.trim_start_matches(INITRAMFS_CONFIG_DIR);
+            write_file_creating_parents(&dir.join(relative.trim_start_matches('/')), &text, 0o755)?;
+        }
+        write_file_creating_parents(&dir.join("conf.d/zz-lockkeeper"), b"MODULES=most\n", 0o644)
+    }
+}
+
+fn has_slot_script(listing: &str) -> bool {
+    listing
+        .lines()
+        .any(|line| line.rsplit_once('/').is_some_and(|(_, name)| name == SLOT_SCRIPT_NAME))
+}
+
+fn has_lvm(listing: &str) -> bool {
+    listing.lines().any(|line| line.ends_with("bin/lvm"))
+}
+
+/// Returns the slot script or a required module if it is neither in an initrd's `listing` nor in its
+/// kernel's `modules.builtin`.
+fn find_missing_component<'a>(
+    listing: &str,
+    built_in: &str,
+    file_systems: &'a [String],
+) -> Option<&'a str> {
+    if !has_slot_script(listing) {
+        return Some(SLOT_SCRIPT_NAME);
+    }
+    let present = module_names(listing.lines().chain(built_in.lines()));
+    let mut required =
+        REQUIRED_INITRD_MODULES.into_iter().chain(file_systems.iter().map(String::as_str));
+    required.find(|module| !present.contains(*module))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tool_that_is_called_for_new_kernels_is_detected() {
+        let cases = [
+            (Some("mkinitramfs -o"), false, InitrdTool::InitramfsTools),
+            (Some("mkinitramfs -o"), true, InitrdTool::InitramfsTools),
+            (Some("dracut --force"), true, InitrdTool::Dracut),
+            (None, true, InitrdTool::Dracut),
+        ];
+        for (update_initramfs, has_dracut, expected) in cases {
+            let root = tempfile::tempdir().unwrap();
+            let files = [
+                ("/usr/sbin/mkinitramfs", Some("")),
+                (UPDATE_INITRAMFS, update_initramfs),
+                (DRACUT, has_dracut.then_some("")),
+            ];
+            for (path, text) in files.into_iter().filter_map(|(path, text)| Some((path, text?))) {
+                write_file_creating_parents(&root.path().join(&path[1..]), text.as_bytes(), 0o755)
+                    .unwrap();
+            }
+            assert_eq!(InitrdTool::detect(root.path()), expected, "{update_initramfs:?}");
+        }
+    }
+
+    #[test]
+    fn missing_components_are_found_in_the_listings_of_both_tools() {
+        let ext4 = ["ext4".to_owned()];
+        let built_in = "kernel/fs/ext4/ext4.ko\n";
+        for prefix in ["", "-rw-r--r--   1 root  root  1024 Jan  1  2026 "] {
+            let files = ["x/lockkeeper-slot", "x/loop.ko", "x/overlay.ko.xz", "x/erofs.ko.zst"];
+            let listing = files.map(|file| format!("{prefix}{file}\n")).concat();
+            assert_eq!(find_missing_component(&listing, built_in, &ext4), None);
+            assert_eq!(find_missing_component(&listing, "", &ext4), Some("ext4"));
+            let renamed = listing.replace("erofs", "not-erofs");
+            assert_eq!(find_missing_component(&renamed, built_in, &ext4), Some("erofs"));
+            let without_script = listing.replace("x/lockkeeper-slot", "lockkeeper-slot");
+            assert!(find_missing_component(&without_script, built_in, &ext4).is_some());
+        }
+        assert!(has_lvm("usr/sbin/lvm\n") && !has_lvm("usr/lib/lvm\nusr/sbin/lvmconfig\n"));
+    }
+}
