@@ -118,7 +118,7 @@ cluster: needs-cluster-long $(DEB)
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)
 VM = btrfs
 VMS := btrfs lvm zfs kexec slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
-VMS += kernels kernels-secure-boot kernels-systemd kernels-btrfs
+VMS += slots-secure-boot slots-secure-lvm kernels kernels-secure-boot kernels-systemd kernels-btrfs
 # A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
 BOOT_btrfs := run
 BOOT_lvm := run --root lvm-thin
@@ -132,6 +132,9 @@ BOOT_slots-uefi := slots --firmware uefi --root lvm --story good --story panic -
 BOOT_slots-btrfs := slots --root btrfs --story good --story panic --story hang --story missing-init
 BOOT_slots-pair := slots --root pair --story lost --story good --story own-kernel --story panic --story missing-init
 BOOT_slots-systemd := slots --firmware systemd-boot --root apart --story lost --story good --story panic --story hang --story missing-init
+# The same on Debian 13 with Secure Boot and dracut, and an image that is made by the recipe in the manual.
+BOOT_slots-secure-boot := secure-slots
+BOOT_slots-secure-lvm := secure-slots --root lvm --story recipe --story hang
 # An image goes through the update cycle: on one machine, and on two with a lock in etcd.
 BOOT_cycle := cycle --root pair
 BOOT_fleet := fleet
