@@ -10,10 +10,8 @@ use lockkeeper_host::{command::HostCommand, mounts};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
-    files::{
-        DRACUT_SUPPORT_FILES, INITRAMFS_TOOLS_SUPPORT_FILES, PACKAGED_SUPPORT_FILES_DIR,
-        REBOOT_ON_FAILURE_OPTIONS, SupportFile,
-    },
+    files::{INITRAMFS_TOOLS_SUPPORT_FILES, PACKAGED_SUPPORT_FILES_DIR, REBOOT_ON_FAILURE_OPTIONS},
+    initrd_tool::{DRACUT, InitrdTool, UPDATE_INITRAMFS},
     write::write_file_creating_parents,
 };
 use crate::storage::mounted_image::MountedImage;
@@ -24,10 +22,8 @@ const SLOT_SCRIPT_NAME: &str = "lockkeeper-slot";
 /// file systems.
 const REQUIRED_INITRD_MODULES: [&str; 3] = ["loop", "erofs", "overlay"];
 const INITRAMFS_CONFIG_DIR: &str = "/etc/initramfs-tools";
-const UPDATE_INITRAMFS: &str = "/usr/sbin/update-initramfs";
 /// Boot loaders such as systemd-boot copy a new initrd from here.
 const POST_UPDATE_HOOKS_DIR: &str = "/etc/initramfs/post-update.d";
-const DRACUT: &str = "/usr/bin/dracut";
 /// Runs a command in which the image's modules (`$1`) and kernel configuration (`$2`) replace the
 /// machine's. The empty directories keep dracut from freezing the file system that it writes to, and
 /// from handing the initrd to the boot loader's hooks.
@@ -39,48 +35,7 @@ done
 shift 2
 exec "$@""#;
 
-/// A program that builds initrds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum InitrdTool {
-    InitramfsTools,
-    Dracut,
-}
-
 impl InitrdTool {
-    /// Returns the tool that builds the initrds of the system at `root`. Both may be installed, but
-    /// only one is called for a new kernel: initramfs-tools if it provides `update-initramfs`. Newer
-    /// packages of dracut have a program of that name too.
-    pub(super) fn detect(root: &Path) -> Self {
-        let in_root = |path: &str| root.join(path.trim_start_matches('/'));
-        match fs::read_to_string(in_root(UPDATE_INITRAMFS)) {
-            Ok(script) if !script.contains("dracut") => Self::InitramfsTools,
-            _ if in_root(DRACUT).exists() => Self::Dracut,
-            _ => Self::InitramfsTools,
-        }
-    }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::InitramfsTools => "update-initramfs",
-            Self::Dracut => "dracut",
-        }
-    }
-
-    /// The programs that rebuild and list the machine's initrds.
-    pub(super) fn programs(self) -> [&'static str; 2] {
-        match self {
-            Self::InitramfsTools => [UPDATE_INITRAMFS, "/usr/bin/lsinitramfs"],
-            Self::Dracut => [DRACUT, "/usr/bin/lsinitrd"],
-        }
-    }
-
-    pub(super) fn support_files(self) -> &'static [SupportFile] {
-        match self {
-            Self::InitramfsTools => &INITRAMFS_TOOLS_SUPPORT_FILES,
-            Self::Dracut => &DRACUT_SUPPORT_FILES,
-        }
-    }
-
     /// Rebuilds the initrd in `/boot` for the kernel `release`.
     pub(super) async fn rebuild(self, release: &str) -> Result<(), ImageSlotError> {
         if self == Self::InitramfsTools {
@@ -287,29 +242,6 @@ fn find_missing_component<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_tool_that_is_called_for_new_kernels_is_detected() {
-        let cases = [
-            (Some("mkinitramfs -o"), false, InitrdTool::InitramfsTools),
-            (Some("mkinitramfs -o"), true, InitrdTool::InitramfsTools),
-            (Some("dracut --force"), true, InitrdTool::Dracut),
-            (None, true, InitrdTool::Dracut),
-        ];
-        for (update_initramfs, has_dracut, expected) in cases {
-            let root = tempfile::tempdir().unwrap();
-            let files = [
-                ("/usr/sbin/mkinitramfs", Some("")),
-                (UPDATE_INITRAMFS, update_initramfs),
-                (DRACUT, has_dracut.then_some("")),
-            ];
-            for (path, text) in files.into_iter().filter_map(|(path, text)| Some((path, text?))) {
-                write_file_creating_parents(&root.path().join(&path[1..]), text.as_bytes(), 0o755)
-                    .unwrap();
-            }
-            assert_eq!(InitrdTool::detect(root.path()), expected, "{update_initramfs:?}");
-        }
-    }
 
     #[test]
     fn missing_components_are_found_in_the_listings_of_both_tools() {

@@ -10,6 +10,7 @@ pub(crate) mod fixture;
 mod free_space;
 pub mod incoming;
 mod initrd;
+mod initrd_tool;
 mod kernel;
 mod obstacles;
 pub mod receive;

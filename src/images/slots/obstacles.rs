@@ -19,7 +19,7 @@ use lockkeeper_host::{
 
 use super::{
     files::{GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, all_support_files, grub_default_entry},
-    initrd::InitrdTool,
+    initrd_tool::InitrdTool,
 };
 use crate::storage::SlotStorage;
 
