@@ -137,6 +137,7 @@ mod tests {
             };
             let expected = match word.concern() {
                 _ if word == VerdictCode::Halted => [None, None],
+                _ if word == VerdictCode::ChannelExpires => [Some(FindingSeverity::Warning); 2],
                 _ if NOTES.contains(&word) => [Some(FindingSeverity::Note); 2],
                 ConcernLevel::None => [None, None],
                 ConcernLevel::Transient => [None, Some(FindingSeverity::Trouble)],

@@ -458,8 +458,9 @@ fn manual_lists_the_verdicts_of_each_concern_level() {
         let row = text.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
         let listed: BTreeSet<&str> = row.trim_end_matches(" |").split(", ").collect();
         let words = VerdictCode::ALL.iter().filter(|word| word.concern() == concern);
-        // The manual describes `halted` in a separate row.
-        let words = words.filter(|word| **word != VerdictCode::Halted);
+        // The manual describes these separately.
+        let separate = [VerdictCode::Halted, VerdictCode::ChannelExpires];
+        let words = words.filter(|word| !separate.contains(word));
         let words: Vec<String> = words.map(|word| format!("`{}`", word.code())).collect();
         assert_eq!(listed, words.iter().map(String::as_str).collect(), "{when}");
     }

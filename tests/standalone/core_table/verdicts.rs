@@ -472,7 +472,9 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
         let later = Now { wall: wall(NIGHT + 3 * 86_400), ..case.now };
         let findings = doctor_findings(explanation, later);
         let is_ordinary = ORDINARY_VERDICT_CODES.split_whitespace().any(|word| word == case.code);
-        assert_eq!(has_trouble(&findings), !is_ordinary, "{}: {findings:?}", case.code);
+        // A signature that has not expired yet is reported, but blocks nothing.
+        let blocks = !is_ordinary && case.code != "channel-expires";
+        assert_eq!(has_trouble(&findings), blocks, "{}: {findings:?}", case.code);
         let is_reported = findings.iter().any(|finding| finding.text.contains(&why.text));
         assert_eq!(is_reported, !is_ordinary, "{}: {findings:?}", case.code);
     }
