@@ -13,7 +13,7 @@ use tracing::warn;
 
 const VERDICT_NOTES_SCHEMA: u32 = 1;
 
-/// What an update check has found for administrators. It affects no decision.
+/// The findings of an update check that are shown to administrators. They affect no decision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckNotes {
     pub notes: Vec<Verdict>,

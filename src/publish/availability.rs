@@ -10,7 +10,7 @@ use url::Url;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const CONCURRENT_REQUESTS: usize = 8;
 
-/// What a server has said about a file.
+/// A server's answer to whether it has a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Availability {
     Present,

@@ -55,7 +55,7 @@ pub enum UploadError {
     Missing(Vec<String>),
 }
 
-/// What publishing has done.
+/// The numbers of files that publishing has uploaded and deleted.
 #[derive(Debug)]
 pub struct UploadSummary {
     pub files: usize,

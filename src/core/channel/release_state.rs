@@ -49,7 +49,7 @@ pub struct NodeReleaseState {
     pub last_verified: Option<Timestamp>,
 }
 
-/// What the executor tells the agent about the node, so that both choose the same release.
+/// The facts about the node that the executor sends to the agent, so that both choose the same release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelNode {
     #[serde(flatten)]
