@@ -82,7 +82,7 @@ pub enum HostKexecObstacle {
 /// Returns a reason why the next reboot of this machine cannot use kexec, if there is one.
 #[must_use]
 pub fn find_kexec_obstacle(layout: &SystemPathLayout) -> Option<HostKexecObstacle> {
-    if layout.path_under_root("run/lockkeeper-slots/entered").exists() {
+    if layout.is_in_image_slot() {
         return Some(HostKexecObstacle::InSlot);
     }
     missing_kexec_prerequisite(layout)

@@ -4,7 +4,10 @@
 
 use std::{fs, io, time::Duration};
 
-use lockkeeper_host::{clock, layout::SystemPathLayout};
+use lockkeeper_host::{
+    clock,
+    layout::{SLOT_RUNTIME_DIR, SystemPathLayout},
+};
 
 const DEADLINE_ARGUMENT: &str = "lockkeeper.deadline=";
 const CONFIRMED_PATH: &str = "run/lockkeeper-kernel-trial/confirmed";
@@ -33,7 +36,7 @@ pub fn is_timer_running(layout: &SystemPathLayout) -> bool {
 /// Returns whether a timer reads heartbeats: that of a new kernel, or of an unconfirmed image slot.
 #[must_use]
 pub fn are_heartbeats_needed(layout: &SystemPathLayout) -> bool {
-    let slot_has = |name: &str| layout.path_under_root("run/lockkeeper-slots").join(name).exists();
+    let slot_has = |name: &str| layout.path_under_root(SLOT_RUNTIME_DIR).join(name).exists();
     is_timer_running(layout) || (slot_has("timer") && !slot_has("confirmed"))
 }
 

@@ -8,6 +8,9 @@ use lockkeeper_core::packages::plan::PlanId;
 /// symlink.
 pub const EXECUTOR_STATE_DIR: &str = "/var/lib/lockkeeper-executor";
 
+/// The directory in which the initrd records the state of an image slot's boot.
+pub const SLOT_RUNTIME_DIR: &str = "run/lockkeeper-slots";
+
 /// The executor's state directory is a symlink, typically because it was moved to another disk.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -228,5 +231,11 @@ impl SystemPathLayout {
     #[must_use]
     pub fn is_running_system(&self) -> bool {
         self.root == Path::new("/")
+    }
+
+    /// Returns whether the managed system was booted from an image slot.
+    #[must_use]
+    pub fn is_in_image_slot(&self) -> bool {
+        self.path_under_root(SLOT_RUNTIME_DIR).join("entered").exists()
     }
 }

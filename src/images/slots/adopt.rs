@@ -292,8 +292,9 @@ impl ImageSlots {
         &self,
         releases: &[String],
     ) -> Result<(), ImageSlotError> {
+        let tool = self.base_system_initrd_tool();
         for release in releases {
-            self.base_system_initrd_tool().rebuild(release).await?;
+            tool.rebuild(release).await?;
         }
         if self.has_grub() {
             HostCommand::new("update-grub").output().await?;

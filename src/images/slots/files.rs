@@ -82,3 +82,14 @@ pub(super) fn grub_default_entry(menu: &str) -> Option<&str> {
         lines.filter_map(|rest| rest.strip_suffix('"')).filter(|value| *value != "${next_entry}");
     values.next().filter(|_| values.next().is_none())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_grub_entries_have_the_options_that_reboot_after_a_failure() {
+        let entries = include_str!("../../../units/usr/share/lockkeeper/slots/grub-entries");
+        assert!(entries.contains(&format!(" {REBOOT_ON_FAILURE_OPTIONS}\"")));
+    }
+}

@@ -121,6 +121,7 @@ impl ImageSlots {
         // Both tools include all drivers, because they cannot tell inside a slot which ones the root
         // needs.
         let tool = self.running_system_initrd_tool();
+        let lvm_root = self.root_lvm_device();
         let command = match tool {
             InitrdTool::InitramfsTools => {
                 self.write_initramfs_config(&work.join("conf")).await?;
@@ -135,7 +136,11 @@ impl ImageSlots {
                     "--add",
                     SLOT_SCRIPT_NAME,
                 ])
-                .args(["--lvmconf", "--kernel-cmdline", &self.dracut_arguments().await?]),
+                .args([
+                    "--lvmconf",
+                    "--kernel-cmdline",
+                    &dracut_arguments(lvm_root.as_deref()).await?,
+                ]),
         };
         command.arg(&initrd).arg(release).output().await?;
         fs::remove_dir_all(&work).map_err(failed("remove"))?;
@@ -150,7 +155,7 @@ impl ImageSlots {
             let (release, component) = (release.to_owned(), component.to_owned());
             return Err(ImageSlotRefusal::MissingFromInitrd { release, component }.into());
         }
-        if self.root_lvm_device().is_some() && !has_lvm(&listing) {
+        if lvm_root.is_some() && !has_lvm(&listing) {
             return Err(ImageSlotRefusal::InitrdWithoutLvm.into());
         }
         let synced = fs::File::open(&initrd).and_then(|file| file.sync_all());
@@ -182,23 +187,13 @@ impl ImageSlots {
         roots.rfind(|device| device.starts_with("/dev/mapper/")).map(str::to_owned)
     }
 
-    /// Returns the kernel arguments that are built into dracut's initrd. A menu entry from an earlier
-    /// version does not make it reboot after a failure, and it activates only volumes that are named.
-    async fn dracut_arguments(&self) -> Result<String, ImageSlotError> {
-        let Some(device) = self.root_lvm_device() else {
-            return Ok(REBOOT_ON_FAILURE_OPTIONS.to_owned());
-        };
-        let query =
-            HostCommand::new("lvs").args(["--noheadings", "--options=lv_full_name", &device]);
-        Ok(format!("{REBOOT_ON_FAILURE_OPTIONS} rd.lvm.lv={}", query.output().await?.trim()))
-    }
-
     /// Writes an initramfs-tools configuration to `dir`: the running system's, plus lockkeeper's
     /// scripts (which a running slot lacks) and `MODULES=most`.
     async fn write_initramfs_config(&self, dir: &Path) -> Result<(), ImageSlotError> {
         HostCommand::new("cp").args(["--archive", INITRAMFS_CONFIG_DIR]).arg(dir).output().await?;
+        let base_system_tool = self.base_system_initrd_tool();
         for file in &INITRAMFS_TOOLS_SUPPORT_FILES {
-            let source = match self.base_system_initrd_tool() {
+            let source = match base_system_tool {
                 InitrdTool::InitramfsTools => self.storage.base_system_path(file.path),
                 InitrdTool::Dracut => {
                     Path::new(PACKAGED_SUPPORT_FILES_DIR).join(file.packaged_name)
@@ -211,6 +206,16 @@ impl ImageSlots {
         }
         write_file_creating_parents(&dir.join("conf.d/zz-lockkeeper"), b"MODULES=most\n", 0o644)
     }
+}
+
+/// Returns the kernel arguments that are built into dracut's initrd. A menu entry from an earlier
+/// version does not make it reboot after a failure, and it activates only volumes that are named.
+async fn dracut_arguments(lvm_root: Option<&str>) -> Result<String, ImageSlotError> {
+    let Some(device) = lvm_root else {
+        return Ok(REBOOT_ON_FAILURE_OPTIONS.to_owned());
+    };
+    let query = HostCommand::new("lvs").args(["--noheadings", "--options=lv_full_name", device]);
+    Ok(format!("{REBOOT_ON_FAILURE_OPTIONS} rd.lvm.lv={}", query.output().await?.trim()))
 }
 
 fn has_slot_script(listing: &str) -> bool {

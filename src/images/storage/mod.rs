@@ -53,11 +53,12 @@ use lockkeeper_core::{
     },
     time::BootId,
 };
-use lockkeeper_host::state_file::{self, StateFileError, fsync_parent_dir};
+use lockkeeper_host::{
+    layout::SLOT_RUNTIME_DIR,
+    state_file::{self, StateFileError, fsync_parent_dir},
+};
 
 const SLOT_FILES_SCHEMA_VERSION: u32 = 1;
-/// The directory in which the initrd records the current boot's slot state.
-const SLOT_RUNTIME_STATE_DIR: &str = "run/lockkeeper-slots";
 /// The mount point of the base system, as seen from inside a slot.
 pub(crate) const BASE_SYSTEM_MOUNT: &str = "/run/lockkeeper-slots/base";
 
@@ -83,7 +84,7 @@ pub struct SlotStorage {
 
 /// Returns whether the system at `root` was booted from a slot that is not confirmed yet.
 pub fn is_booted_from_unconfirmed_slot(root: &Path) -> io::Result<bool> {
-    let run = root.join(SLOT_RUNTIME_STATE_DIR);
+    let run = root.join(SLOT_RUNTIME_DIR);
     Ok(run.join("entered").try_exists()? && !run.join("confirmed").try_exists()?)
 }
 
@@ -92,7 +93,7 @@ impl SlotStorage {
     /// the base system, because GRUB does not read the slot's `/boot`.
     #[must_use]
     pub fn at_root(root: &Path) -> Self {
-        let runtime_dir = root.join(SLOT_RUNTIME_STATE_DIR);
+        let runtime_dir = root.join(SLOT_RUNTIME_DIR);
         let is_slot = runtime_dir.join("entered").exists();
         let base_system = if is_slot { runtime_dir.join("base") } else { root.to_owned() };
         let boot_variables = boot_loader::detect_boot_variable_store(root, &base_system);

@@ -60,7 +60,7 @@ pub(super) fn lock_trial(layout: &SystemPathLayout) -> Result<File, KernelTrialE
 pub(super) fn has_own_kernel(layout: &SystemPathLayout) -> bool {
     layout.is_running_system()
         && !boot::is_running_in_container(layout)
-        && !layout.path_under_root("run/lockkeeper-slots/entered").exists()
+        && !layout.is_in_image_slot()
 }
 
 /// Returns whether `plan` has installed the kernel that runs.
