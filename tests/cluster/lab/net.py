@@ -47,7 +47,8 @@ class Net:
         self._fd = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
         for args in (
             ["set", "lo", "up"],
-            ["add", BRIDGE, "type", "bridge"],
+            # Otherwise the bridge uses a port's address, and is unreachable for half a minute when that node stops.
+            ["add", BRIDGE, "address", "02:00:00:00:00:01", "type", "bridge"],
             ["set", BRIDGE, "up"],
         ):
             host.command("nsenter", f"--net={self.path}", "ip", "link", *args)

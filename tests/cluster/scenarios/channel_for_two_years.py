@@ -70,7 +70,7 @@ class Company:
     def release(self, version: str = "", options: tuple[str, ...] = ("--keep-packages",)) -> str:
         """One of the publishers releases what the archive has now. Returns the version."""
         version = version or f"{2027 + (self.month - 1) // 12}.{(self.month - 1) % 12 + 1}.0"
-        self.www.script("apt-get -q update >&2; apt-get -qy upgrade >&2; rebootctl channel set > /srv/set.json")
+        self.www.script("apt-get -q --error-on=any update >&2; apt-get -qy upgrade >&2; rebootctl channel set > /srv/set.json")
         self.versions[version] = self.in_archive
         self.change(PUBLISHERS[self.month % 3], "add", version, "--to", self.channel, "--set", "/srv/set.json", *options)
         return version
