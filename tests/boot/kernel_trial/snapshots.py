@@ -90,7 +90,7 @@ class Snapshots:
 
     def _hardware(self, directory: Path, fault: str) -> list[str]:
         """QEMU's options. The network reaches nothing outside of QEMU. pstore uses UEFI's variables, or else ACPI's ERST."""
-        options = ["-smp", "1", "-m", "768", "-smbios", f"type=1,serial={self._kernels.new.release}:{fault}"]
+        options = ["-m", "768", "-smbios", f"type=1,serial={self._kernels.new.release}:{fault}"]
         options += run.drive(directory / DISK, "qcow2")
         options += ["-drive", f"file={self._package_disk},if=virtio,format=raw,readonly=on"]
         options += ["-netdev", "user,id=net,restrict=on,ipv6=off", "-device", "virtio-net-pci,netdev=net,romfile="]
