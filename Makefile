@@ -35,6 +35,9 @@ INSTALLER = $(if $(DESTDIR),,$(SUDO)) env "DESTDIR=$(DESTDIR)" "PREFIX=$(PREFIX)
 needs-%:
 	@scripts/install-deps $*
 
+released-%:
+	scripts/released-package $*
+
 ##@ Everyday
 
 ## demo: three machines update themselves, one at a time, in containers on this one
@@ -118,7 +121,7 @@ cluster: needs-cluster-long $(DEB)
 ## boot: a test on a whole machine in QEMU; VM names one or more of the machines below (default: btrfs)
 VM = btrfs
 VMS := btrfs lvm zfs kexec slots slots-13 slots-uefi slots-btrfs slots-pair slots-systemd cycle fleet cuts
-VMS += slots-secure-boot slots-secure-lvm kernels kernels-secure-boot kernels-systemd kernels-btrfs
+VMS += slots-secure-boot slots-secure-lvm slots-upgraded kernels kernels-secure-boot kernels-systemd kernels-btrfs
 # A snapshot rolls an update back: on btrfs, on a thin volume of LVM, and on ZFS from Debian's section contrib.
 BOOT_btrfs := run
 BOOT_lvm := run --root lvm-thin
@@ -135,6 +138,8 @@ BOOT_slots-systemd := slots --firmware systemd-boot --root apart --story lost --
 # The same on Debian 13 with Secure Boot and dracut, and an image that is made by the recipe in the manual.
 BOOT_slots-secure-boot := secure-slots
 BOOT_slots-secure-lvm := secure-slots --root lvm --story recipe --story hang
+# A machine that a released lockkeeper has prepared for slots.
+BOOT_slots-upgraded := upgraded-slots
 # An image goes through the update cycle: on one machine, and on two with a lock in etcd.
 BOOT_cycle := cycle --root pair
 BOOT_fleet := fleet
@@ -151,16 +156,17 @@ boot: $(addprefix boot-,$(or $(VM),btrfs))
 $(VMS:%=boot-%): boot-%: needs-boot $(DEB)
 	$(SUDO) tests/boot/$(BOOT_$*) --deb $(DEB)
 
+boot-slots-upgraded: released-bd3603d
+
 boot-%:
 	$(error there is no machine $*; VM takes $(VMS))
 
-## test-vm: `make boot` on all machines; takes hours without hardware virtualization
-test-vm: $(VMS:%=boot-%)
+## test-vm: `make boot` on all machines, one for each processor at a time; takes hours
+test-vm: needs-boot $(DEB) released-bd3603d
+	$(MAKE) --jobs $$(nproc) --keep-going --output-sync $(VMS:%=boot-%)
 
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper
-soak: needs-cluster $(DEB)
-	scripts/released-package cf58113
-	scripts/released-package bd3603d
+soak: needs-cluster $(DEB) released-cf58113 released-bd3603d
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
 
 ## test-next: packages and some scenarios on Debian testing, which changes daily
