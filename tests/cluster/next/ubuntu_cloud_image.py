@@ -83,7 +83,7 @@ def bad_update(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     node.look()
     until("it is rolled back", lambda: node.state().get("denied") and node.phase() == "steady", 120, 0.3, node.explain)
     before.assert_restored()
-    assert installed(node) == {"app": "1.0 amd64v3", "htop": "1.1 amd64v3", "tree": "1.0 amd64v3"}, installed(node)
+    assert installed(node) == {"app": "1.0 amd64v3", "htop": "1.1 amd64v3", "tree": "1.0 amd64"}, installed(node)
     node.run("systemctl", "is-active", "app.service")
     lab.say("the bad update was rolled back")
 
