@@ -321,7 +321,9 @@ def failing_postinst(case: Case) -> None:
     """
     case.offer(postinst="echo it does not work >&2; exit 1")
     reason = case.left_out()
-    assert "lab-b" in reason and "script subprocess" in reason and "it does not work" in reason, reason
+    assert "lab-b" in reason and "it does not work" in reason, reason
+    # The second is the wording of newer versions of dpkg.
+    assert "post-installation script" in reason or "postinst maintainer script" in reason, reason
     assert case.node.rebootctl("allow", "lab-b").stdout == "allowed again: package lab-b\n"
     until("it has failed again", lambda: case.kept() == {"lab-b": "failed"}, 60)
     case.number += 1
