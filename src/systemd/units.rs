@@ -320,12 +320,12 @@ impl Systemd {
         Ok((name.to_owned(), parse_restart_facts(&DbusPropertyMap(all))))
     }
 
-    /// Returns how often systemd has automatically restarted each running service. Omits services
-    /// that were never restarted, and those that health verification ignores.
+    /// Returns how often systemd has automatically restarted each service. Omits services that were
+    /// never restarted, one-shot jobs that are being retried, and services that health verification
+    /// ignores.
     pub async fn auto_restart_counts(&self) -> Result<RestartCounts, SystemdError> {
-        let states = ["active", "reloading", "refreshing"];
-        let rows =
-            self.manager_proxy().await?.list_units_by_patterns(&states, &["*.service"]).await;
+        // Do not filter by state: a service in a restart loop can be in any of them.
+        let rows = self.manager_proxy().await?.list_units_by_patterns(&[], &["*.service"]).await;
         let rows = rows.map_err(wrap_dbus_call_error("ListUnitsByPatterns"))?;
         // Read only `NRestarts` at first. Reading all properties of a service makes systemd read a
         // dozen kernel files.
@@ -337,6 +337,7 @@ impl Systemd {
         let mut units = self.read_units(&names).await?;
         units.retain(|_, unit| {
             unit.is_workload()
+                && (unit.service_type != "oneshot" || unit.active == "active")
                 && restore_policies::restore_policy_from_unit_files(unit).is_required()
         });
         Ok(units.into_iter().map(|(name, unit)| (name, unit.restarts)).collect())

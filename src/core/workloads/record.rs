@@ -181,6 +181,13 @@ impl WorkloadRecord {
         let by_unit = restore_modes_by_unit(
             running.iter().map(|c| (owner(c), c.restore_policy.effective_mode())),
         );
+        let is_looping = |u: &SystemdUnit| is_in_restart_loop(u.restarts, u.since, taken);
+        // A looping service is recorded only if it happens to be running at this moment.
+        let failing = units
+            .values()
+            .filter(|u| u.is_failing() || (u.is_workload() && is_looping(u) && !kept.contains(u)))
+            .map(|u| u.name.clone())
+            .collect();
         Self {
             schema: WORKLOAD_RECORD_SCHEMA_VERSION,
             boot_id,
@@ -188,11 +195,11 @@ impl WorkloadRecord {
             units: kept
                 .into_iter()
                 .map(|u| RecordedUnit {
-                    in_restart_loop: is_in_restart_loop(u.restarts, u.since, taken),
+                    in_restart_loop: is_looping(u),
                     ..RecordedUnit::from_unit(u, by_unit.get(&u.name))
                 })
                 .collect(),
-            failing: units.values().filter(|u| u.is_failing()).map(|u| u.name.clone()).collect(),
+            failing,
             jobs: units
                 .values()
                 .filter(|u| u.is_running_oneshot())

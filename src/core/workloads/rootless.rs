@@ -23,7 +23,7 @@ const MAX_USER_MESSAGE_CHARS: usize = 400;
 pub struct WorkloadHealth {
     /// One message for each problem.
     pub failing: Vec<String>,
-    /// How often each running workload was restarted automatically.
+    /// How often each workload was restarted automatically.
     pub restarts: RestartCounts,
     /// Workloads whose restarts are not reported, because they are already reported as failing or
     /// are allowed to fail.

@@ -280,7 +280,7 @@ pub(crate) async fn verify_recorded_workloads(
     })
 }
 
-/// Returns how often each running unit and container has been restarted automatically.
+/// Returns how often each service and container has been restarted automatically.
 async fn workload_restart_counts(
     context: &ExecutorContext,
     containers: ContainerMap,

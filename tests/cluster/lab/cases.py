@@ -27,9 +27,9 @@ packages.origins = "all"
 ONLY = "LOCKKEEPER_LAB_CASES"
 
 
-def quick(timeout: float = 6) -> str:
+def quick(timeout: float = 6, settle: int = 1) -> str:
     """The keys of `[verify]` for short times."""
-    return f'grace = "10s"\nsettle = "1s"\ntimeout = "{timeout * PATIENCE:.0f}s"\n'
+    return f'grace = "10s"\nsettle = "{settle}s"\ntimeout = "{timeout * PATIENCE:.0f}s"\n'
 
 
 class Cases:

@@ -1,6 +1,6 @@
 """An update after which sshd or nginx runs but no longer serves is rolled back, and a login from outside works again. A
-plainly failed service does not wait for the timeout, and reasons name the cause. An nginx that could not start again is
-neither restarted nor rebooted.
+plainly failed service does not wait for the timeout, a restart loop is found in any state, and reasons name the cause.
+An nginx that could not start again is neither restarted nor rebooted.
 """
 
 import time
@@ -11,7 +11,7 @@ from lab.repo import SERVICE_UNIT, START_SERVICE, Kind
 from lab.ssh_server import SshServer
 from lab.wait import PATIENCE, always, until
 
-SITE, API, WORKER, APP, KERNEL = "lab-site", "lab-api", "lab-worker", "lab-app", "lab-kernel"
+SITE, API, WORKER, LOOP, APP, KERNEL = "lab-site", "lab-api", "lab-worker", "lab-loop", "lab-app", "lab-kernel"
 SITE_PORT, API_PORT = 8088, 8090
 # The listener starts and passes `sshd -t`. Only the process for a connection fails.
 DROPS_CONNECTIONS = 'case " $* " in *" -R "*) exit 255 ;; esac'
@@ -38,9 +38,10 @@ def scenario(lab: Lab) -> None:
     make_site(lab, "1.0", f"{SITE_PORT}")
     make_api(lab, "1.0", metrics_port=API_PORT + 1)
     make_worker(lab, "1.0")
+    make_loop(lab, "1.0", f"systemctl daemon-reload\nsystemctl stop {LOOP}")
     lab.repo.package(APP, "1.0", Kind.SERVICE)
     lab.repo.package(KERNEL, "1.0", Kind.REBOOT)
-    server.boot([SITE, API, WORKER, APP, KERNEL])
+    server.boot([SITE, API, WORKER, LOOP, APP, KERNEL])
     server.run(
         workloads_lists_the_baseline,
         workloads_names_a_supervised_program,
@@ -50,6 +51,7 @@ def scenario(lab: Lab) -> None:
         false_condition_is_named,
         broken_sshd_is_rolled_back,
         failed_service_fails_fast,
+        only_a_new_restart_loop_is_rolled_back,
         nginx_that_cannot_start_keeps_running,
     )
 
@@ -118,6 +120,21 @@ def failed_service_fails_fast(server: SshServer) -> None:
     assert f"{APP}.service is failed" in reason, reason
 
 
+def only_a_new_restart_loop_is_rolled_back(server: SshServer) -> None:
+    lab, node = server.lab, server.node
+    try:
+        make_loop(lab, "2.0", f"systemctl start --no-block {LOOP}")
+        reason = server.update("rolled-back", quick(settle=2))
+        assert f"{LOOP}.service" in reason, reason
+
+        node.run("systemctl", "start", "--no-block", LOOP)
+        until("the service loops", lambda: int(node.enter("systemctl", "show", "--property=NRestarts", "--value", LOOP).stdout) > 1)
+        make_loop(lab, "3.0", "")
+        server.update("done", quick(settle=2))
+    finally:
+        node.run("systemctl", "stop", LOOP)
+
+
 def nginx_that_cannot_start_keeps_running(server: SshServer) -> None:
     lab, node = server.lab, server.node
     node.script(ENABLE_TLS)
@@ -165,3 +182,9 @@ def make_api(lab: Lab, version: str, metrics_port: int) -> None:
 def make_worker(lab: Lab, version: str, more: str = "") -> None:
     unit = SERVICE_UNIT.format(name=WORKER, start="/usr/bin/sleep infinity") + more
     lab.repo.configuration(WORKER, version, {f"/lib/systemd/system/{WORKER}.service": unit}, START_SERVICE.format(name=WORKER))
+
+
+def make_loop(lab: Lab, version: str, postinst: str) -> None:
+    """Its service never becomes active, and waits for its restart too briefly for a poll to see that."""
+    unit = SERVICE_UNIT.format(name=LOOP, start="/usr/bin/sleep 0.3\nType=notify\nRestart=always\nRestartSec=1ms")
+    lab.repo.configuration(LOOP, version, {f"/lib/systemd/system/{LOOP}.service": unit}, postinst)

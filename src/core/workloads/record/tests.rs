@@ -27,6 +27,25 @@ fn containers_are_recorded_in_start_order() {
 }
 
 #[test]
+fn restart_loop_is_recorded_in_each_of_its_states() {
+    for (active, sub, restarts, expected) in [
+        ("active", "running", 5, (Some(true), false)),
+        ("activating", "auto-restart", 5, (None, true)),
+        ("activating", "start-pre", 5, (None, true)),
+        ("deactivating", "stop-post", 5, (None, true)),
+        ("activating", "start", 0, (None, false)),
+    ] {
+        let [active, sub] = [active, sub].map(str::to_owned);
+        let since = Some(Timestamp::UNIX_EPOCH);
+        let unit = SystemdUnit { active, sub, restarts, since, ..running_service("web.service") };
+        let units = Units::from([(unit.name.clone(), unit)]);
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &[]);
+        let looping = record.units.first().map(|unit| unit.in_restart_loop);
+        assert_eq!((looping, record.failing == ["web.service"]), expected, "{units:?}");
+    }
+}
+
+#[test]
 fn record_round_trips_through_json() {
     let mut units = Units::new();
     units.insert("web.service".to_owned(), running_service("web.service"));
