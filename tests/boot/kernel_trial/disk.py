@@ -143,14 +143,7 @@ def download_kernels() -> Kernels:
     matches = map(pattern.fullmatch, command("apt-cache", "pkgnames", "linux-image-").stdout.split())
     names = [match[0] for match in sorted(filter(None, matches), key=lambda match: int(match[2]))]
     assert len(names) >= 3, f"the host's apt sources need three cloud kernels of Debian 12, and have {names}"
-    directory = run.CACHE / "kernel"
-    directory.mkdir(parents=True, exist_ok=True)
-    kernels = []
-    for name in names[-3:]:
-        if not any(directory.glob(f"{name}_*.deb")):
-            command("apt-get", "-q", "download", name, cwd=directory, timeout=5 * run.MINUTES)
-        kernels.append(Kernel(name.removeprefix("linux-image-"), next(directory.glob(f"{name}_*.deb"))))
-    return Kernels(*kernels)
+    return Kernels(*(Kernel(name.removeprefix("linux-image-"), run.kernel_package(name)) for name in names[-3:]))
 
 
 def build_base(variant: Variant) -> Path:
