@@ -253,7 +253,11 @@ class Repo:
         signed = self._dir / "InRelease"
         plain.write_bytes(release)
         self._gpg_command("--local-user", f"{who}@example.com", "--output", signed, "--clearsign", plain)
-        _replace(self._tree / "dists" / suite / "InRelease", signed.read_bytes())
+        index = self._tree / "dists" / suite / "InRelease"
+        # From a `file:` source, apt reads it again only if its time differs by a whole second.
+        modified = max(time.time(), index.stat().st_mtime + 1 if index.exists() else 0)
+        _replace(index, signed.read_bytes())
+        os.utime(index, (modified, modified))
 
 
 @functools.cache
