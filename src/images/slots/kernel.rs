@@ -16,6 +16,9 @@ use crate::storage::{mounted_image::MountedImage, verified_copy};
 /// Disk space needed to build an initrd, in bytes.
 pub(super) const INITRD_BUILD_SPACE: u64 = 512 * 1024 * 1024;
 
+/// Where an image may keep a kernel's files, with `KIND` and `RELEASE` as placeholders.
+const KERNEL_FILE_PATTERNS: [&str; 2] = ["/boot/KIND-RELEASE", "/usr/lib/modules/RELEASE/KIND"];
+
 /// Describes the kernel and initrd that were installed into a slot.
 pub(super) struct SlotKernel {
     /// The kernel release, as printed by `uname -r`.
@@ -47,12 +50,13 @@ impl ImageSlots {
         partial: &Path,
         boot_state: &ImageSlotBootState,
     ) -> Result<SlotKernel, ImageSlotError> {
-        if let Some(image_kernel) = find_image_kernel(mounted)? {
+        let failed = || ImageSlotError::io("find the image's kernel");
+        if let Some(image_kernel) = find_image_kernel(mounted).map_err(failed())? {
             ensure_free_space(partial, INITRD_BUILD_SPACE)?;
             return self.install_image_kernel(mounted, partial, image_kernel).await;
         }
         let release = running_kernel_release();
-        if !image_has_kernel_modules(mounted, &release) {
+        if !image_has_kernel_modules(mounted, &release).map_err(failed())? {
             return Err(ImageSlotRefusal::NoKernel { running: release }.into());
         }
         let (kernel, initrd) = self.running_kernel_and_initrd_paths(boot_state, &release)?;
@@ -119,43 +123,26 @@ pub(super) fn file_size(path: &Path) -> Result<u64, ImageSlotError> {
     length.map_err(ImageSlotError::io(format!("read {}", path.display())))
 }
 
-fn image_has_kernel_modules(mounted: &MountedImage, release: &str) -> bool {
+fn image_has_kernel_modules(mounted: &MountedImage, release: &str) -> io::Result<bool> {
     mounted.contains_path(&format!("/usr/lib/modules/{release}/modules.dep"))
 }
 
 /// Finds the newest kernel in an image for which the image also has modules.
-fn find_image_kernel(mounted: &MountedImage) -> Result<Option<ImageKernel>, ImageSlotError> {
-    let search = || -> io::Result<Option<ImageKernel>> {
-        let releases = mounted.list_dir("/usr/lib/modules")?;
-        let with_kernel =
-            releases.into_iter().filter(|release| image_has_kernel_modules(mounted, release));
-        let mut all = with_kernel
-            .filter_map(|release| Some((kernel_path_pattern(mounted, &release)?, release)));
-        let mut newest: Option<(&str, String)> = None;
-        for (pattern, release) in all.by_ref() {
-            if newest
-                .as_ref()
-                .is_none_or(|(_, known)| deb_version::compare_deb_versions(&release, known).is_gt())
-            {
-                newest = Some((pattern, release));
+fn find_image_kernel(mounted: &MountedImage) -> io::Result<Option<ImageKernel>> {
+    let mut releases = mounted.list_dir("/usr/lib/modules")?;
+    releases.sort_by(|one, other| deb_version::compare_deb_versions(other, one));
+    for release in releases {
+        if !image_has_kernel_modules(mounted, &release)? {
+            continue;
+        }
+        for pattern in KERNEL_FILE_PATTERNS {
+            let path = |kind: &str| pattern.replace("KIND", kind).replace("RELEASE", &release);
+            if mounted.contains_path(&path("vmlinuz"))? {
+                let kernel = mounted.resolve_to_host_path(&path("vmlinuz"))?;
+                let config = mounted.resolve_to_host_path(&path("config"))?;
+                return Ok(Some(ImageKernel { release, kernel, config }));
             }
         }
-        let Some((pattern, release)) = newest else { return Ok(None) };
-        let file = |kind: &str| {
-            mounted
-                .resolve_to_host_path(&pattern.replace("KIND", kind).replace("RELEASE", &release))
-        };
-        Ok(Some(ImageKernel { kernel: file("vmlinuz")?, config: file("config")?, release }))
-    };
-    search().map_err(ImageSlotError::io("find the image's kernel"))
-}
-
-/// Returns the path pattern of a kernel's files in an image, with `KIND` and `RELEASE` as
-/// placeholders.
-fn kernel_path_pattern(mounted: &MountedImage, release: &str) -> Option<&'static str> {
-    let patterns = ["/boot/KIND-RELEASE", "/usr/lib/modules/RELEASE/KIND"];
-    let has_kernel = |pattern: &&str| {
-        mounted.contains_path(&pattern.replace("KIND", "vmlinuz").replace("RELEASE", release))
-    };
-    patterns.into_iter().find(has_kernel)
+    }
+    Ok(None)
 }

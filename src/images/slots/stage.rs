@@ -127,9 +127,11 @@ impl ImageSlots {
 
 /// Checks that the image contains the required files, and returns its version.
 fn validate_image_and_read_version(mounted: &MountedImage) -> Result<String, ImageSlotError> {
-    let missing = FILES_REQUIRED_IN_IMAGE.into_iter().find(|path| !mounted.contains_path(path));
-    if let Some(path) = missing {
-        return Err(ImageSlotRefusal::MissingFromImage(path).into());
+    for path in FILES_REQUIRED_IN_IMAGE {
+        let failed = ImageSlotError::io(format!("look for {path} in the image"));
+        if !mounted.contains_path(path).map_err(failed)? {
+            return Err(ImageSlotRefusal::MissingFromImage(path).into());
+        }
     }
     let text = mounted
         .read_text_file("/usr/lib/os-release")
