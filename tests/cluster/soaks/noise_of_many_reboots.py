@@ -32,7 +32,7 @@ n=$(($(cat /var/lib/{CHANGING} 2> /dev/null || echo 0) % 250 + 1))
 echo $n > /var/lib/{CHANGING}
 ip address flush dev host0 to 10.78.0.0/24
 ip address add 10.78.0.$n/32 dev host0 valid_lft 3600 preferred_lft 3600
-busybox httpd -f -p $((40000 + n)) -h /srv &
+busybox httpd -f -p 0.0.0.0:0 -h /srv &
 exec busybox httpd -f -p $((21000 + n)) -h /srv
 """,
     f"/lib/systemd/system/{CHANGING}.service": "[Unit]\nAfter=network-online.target\nWants=network-online.target\n"
