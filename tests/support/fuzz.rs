@@ -232,12 +232,16 @@ pub fn join(data: &[u8]) {
 /// Fuzzes a Prometheus response. Only a successful response may be read as "no alert is firing",
 /// and reasons must not contain control characters.
 pub fn prometheus(data: &[u8]) {
+    /// Not a `Value`: strings that the parser ignores need not be valid Unicode.
+    #[derive(serde::Deserialize)]
+    struct Response {
+        status: String,
+    }
+
     match alerts::evaluate_alerts_response(data, &["Watchdog".to_owned()]) {
         Ok(Evidence::No) => {
-            // Fields that the parser ignores need not be valid UTF-8.
-            let text = String::from_utf8_lossy(data);
-            let value: serde_json::Value = serde_json::from_str(&text).unwrap();
-            assert_eq!(value["status"], "success");
+            assert!(data.trim_ascii_start().starts_with(b"{"));
+            assert_eq!(serde_json::from_slice::<Response>(data).unwrap().status, "success");
         }
         Ok(Evidence::Yes { reasons }) => {
             assert!(!reasons.is_empty() && reasons.len() <= 6);
