@@ -364,11 +364,14 @@ impl SignedChannel {
 }
 
 /// Returns whether two documents have the same signed content. Signatures do not cover JSON
-/// formatting.
+/// formatting. The client does not read `_type`: it checks the signature with the type of the role
+/// that it asked for.
 fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
     let signed = |text: &[u8]| -> Option<serde_json::Value> {
         let document: serde_json::Value = serde_json::from_slice(text).ok()?;
-        document.get("signed").cloned()
+        let mut signed = document.get("signed")?.as_object()?.clone();
+        signed.remove("_type");
+        Some(signed.into())
     };
     signed(one).is_some_and(|one| Some(one) == signed(other))
 }
