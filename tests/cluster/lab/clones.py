@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 
 from . import etcd, host, workloads
-from .fleet import Lab, cycle_paused, each
+from .fleet import Lab, cycle_paused, each, wait_until_paused
 from .node import Node
 from .wait import until
 
@@ -58,7 +58,7 @@ class Clones:
         boot = template.boot_id
         with cycle_paused(template):
             template.rebootctl("reboot", "--now")
-            until("the template drains", lambda: template.phase() == "draining")
+            wait_until_paused(template)
             self.boot_copies(*clones)
             for clone in clones:
                 until(f"{clone.name} is at rest", lambda node=clone: node.phase() == "steady")

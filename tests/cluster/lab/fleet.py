@@ -272,6 +272,14 @@ def cycle_paused(node: Node) -> Iterator[None]:
     node.path("/etc/lab-pause").unlink()
 
 
+def wait_until_paused(node: Node) -> None:
+    """Waits until the cycle has reached the pause of `cycle_paused`.
+
+    The lock lists the node as a holder earlier, during the preflight check, when the cycle may still back out.
+    """
+    until(f"the cycle of {node.name} is paused", lambda: node.phase() == "draining", seen=node.explain)
+
+
 def each(nodes: Iterable[Node], action: Callable[[Node], T]) -> list[T]:
     """Does something on all nodes at the same time; fails if one of them failed."""
     nodes = list(nodes)

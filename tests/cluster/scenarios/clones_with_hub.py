@@ -7,7 +7,7 @@ import shutil
 from lab import etcd, workloads
 from lab.cli import hub_of
 from lab.clones import Clones, holders
-from lab.fleet import CONFIG, Lab, cycle_paused, each
+from lab.fleet import CONFIG, Lab, cycle_paused, each, wait_until_paused
 from lab.node import Node
 from lab.wait import until
 
@@ -56,7 +56,7 @@ def slot_comes_back(hub: Node, node: Node) -> None:
     """The hub's store is restored from a backup in which the node holds the slot."""
     with cycle_paused(node):
         node.rebootctl("reboot", "--now")
-        until("it drains", lambda: node.phase() == "draining")
+        wait_until_paused(node)
         hub.script(f"systemctl stop lockkeeper-hub; cp -a {STORE} /root/backup; systemctl start lockkeeper-hub")
         node.rebootctl("cancel")
     until("it has released the slot", lambda: node.phase() == "steady")

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from lab import etcd
 from lab.certificates import Certificates
 from lab.cli import hub_of
-from lab.fleet import CONFIG, Lab, cycle_paused, on
+from lab.fleet import CONFIG, Lab, cycle_paused, on, wait_until_paused
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import until
@@ -150,7 +150,7 @@ def etcd_options(lab: Lab) -> list[str]:
 def rotate_in_a_cycle(lab: Lab, node: Node, old: str) -> str:
     with cycle_paused(node):
         node.rebootctl("apply")
-        until("the node holds a slot", lambda: node.phase() == "draining", 60, seen=node.explain)
+        wait_until_paused(node)
         assert_refused(node, 1, "holds a slot", "join", *etcd_options(lab))
         for removed, reason in [("join-tokens", "wrong or revoked"), ("tls.*", "does not match the join string")]:
             node.script(f"rm /etc/lockkeeper-hub/{removed}")

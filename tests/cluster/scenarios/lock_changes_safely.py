@@ -2,7 +2,7 @@
 ticket and no slot is left behind in the old group, also across the cycle's reboot.
 """
 
-from lab.fleet import Lab, cycle_paused
+from lab.fleet import Lab, cycle_paused, wait_until_paused
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import until
@@ -27,7 +27,8 @@ def scenario(lab: Lab) -> None:
 
     with cycle_paused(node):
         lab.offer("3.0", PACKAGES)
-        until("the node holds the slot", lambda: holders(lab, "second") == [node.id], 30, 0.05)
+        wait_until_paused(node)
+        assert holders(lab, "second") == [node.id]
         lab.configure(node, group="third", verb="reload")
         until("status says what waits", lambda: said(node), 10, 0.05)
         refused = node.enter("rebootctl", "send-need-reboot", check=False).stderr
@@ -39,7 +40,8 @@ def scenario(lab: Lab) -> None:
 
     with cycle_paused(node):
         lab.offer("4.0", PACKAGES)
-        until("the node holds the slot again", lambda: holders(lab, "third") == [node.id], 30, 0.05)
+        wait_until_paused(node)
+        assert holders(lab, "third") == [node.id]
         before = reloads(node)
         lab.configure(node, group="third", verb="reload", etcd_timeout="3s")
         until("the new way is in force", lambda: reloads(node) == before + 1, 10, 0.05)

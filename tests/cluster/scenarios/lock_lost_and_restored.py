@@ -3,7 +3,7 @@ in which the machine had its slot, and later moves to another port while the mac
 free soon, and the next update comes. A colleague's name for a machine does to unlock it, and a wrong one is refused.
 """
 
-from lab.fleet import Lab, cycle_paused
+from lab.fleet import Lab, cycle_paused, wait_until_paused
 from lab.node import Node
 from lab.repo import Kind
 from lab.wait import until
@@ -29,7 +29,8 @@ def scenario(lab: Lab) -> None:
 
     with cycle_paused(node):
         lab.offer("3.0", PACKAGES)
-        until("it holds the slot again", lambda: held(lab, node), 60, 0.05)
+        wait_until_paused(node)
+        assert held(lab, node)
         listen(node, "http://0.0.0.0:2379")
         lab.configure(node, verb="reload")
     lab.wait_updated([node], "3.0", PACKAGES, 240)
