@@ -18,7 +18,7 @@ use lockkeeper_core::{
         event::{AdminRequest, Event},
         identity::MachineFingerprint,
         invariants,
-        policy::Policy,
+        policy::{Mode, Policy},
         progress::UpdateTaskProgress,
         resume::resume_from_stored_state,
         state::{AGENT_STATE_FILE_NAME, Phase, State},
@@ -126,7 +126,9 @@ impl Agent {
         let settings = lock_switch::startup_settings(&paths, &state, loaded.clone())?;
         let pending_settings = (settings != loaded).then_some(loaded);
         let mut policy = policy::policy_from_settings(&settings, &node, &name);
-        policy.may_act &= pending_settings.is_none();
+        if pending_settings.is_some() {
+            policy.mode = Mode::SwitchingLock;
+        }
         let store = Arc::new(configured::lock_store_from_settings(&settings, &paths.state_dir));
         let (sender, inputs) = mpsc::unbounded_channel();
         let publisher = NodeRecordPublisher::start(node.clone(), &paths.state_dir, sender.clone());
@@ -298,22 +300,8 @@ impl Agent {
         Ok(ignored)
     }
 
-    /// Handles an administrator's request, and returns the reason if it is refused. While a lock
-    /// switch is pending, the policy is that of strategy "off", so the state machine would give a
-    /// misleading reason.
+    /// Handles an administrator's request, and returns the reason if it is refused.
     fn handle_admin_request(&mut self, event: Event) -> Result<Option<String>, AgentError> {
-        let starts_cycle = matches!(
-            event,
-            Event::Admin(
-                AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } | AdminRequest::Apply
-            ) | Event::RollBack(_)
-                | Event::Install(_)
-        );
-        if starts_cycle && self.pending_settings.is_some() {
-            return Ok(Some(
-                "another lock is configured but not in effect yet: try again when it is".to_owned(),
-            ));
-        }
         let stalled =
             self.effect_note.clone().filter(|_| event == Event::Admin(AdminRequest::Cancel));
         let hint = stalled.map(|verdict| format!("; {}", verdict.text)).unwrap_or_default();

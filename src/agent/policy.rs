@@ -1,12 +1,12 @@
 //! Converts the configuration into the `Policy` that the state machine uses.
 
 use lockkeeper_config::settings::{ApplyMode, OnFailure, Settings, Strategy};
-use lockkeeper_core::cycle::policy::Policy;
+use lockkeeper_core::cycle::policy::{Mode, Policy};
 
 /// Extracts the settings that the state machine's decisions depend on.
 pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Policy {
     Policy {
-        may_act: settings.strategy != Strategy::Off,
+        mode: if settings.strategy == Strategy::Off { Mode::Off } else { Mode::Active },
         schedule: settings.schedule.clone(),
         first_check_delay: settings.check.first,
         check_interval: settings.check.interval,

@@ -20,7 +20,7 @@ use lockkeeper_core::{
         event::Event,
         explain::explain_agent_state,
         invariants::every_wait_has_a_reason,
-        policy::Policy,
+        policy::{Mode, Policy},
         resume::resume_from_stored_state,
         state::{LockStoreSnapshot, Phase, PhaseEffectStatus, State},
         step::{Step, next_wakeup, step},
@@ -129,7 +129,7 @@ fn world_config(simulation: &Simulation, rules: Implementation) -> WorldConfig {
     let policies = |n| {
         // Every second node installs updates during a boot.
         let nightly = Policy { at_boot: n % 2 == 1, ..policy(&node_name(n)) };
-        let off = Policy { may_act: false, ..nightly.clone() };
+        let off = Policy { mode: Mode::Off, ..nightly.clone() };
         let always = Policy { schedule: MaintenanceSchedule::default(), ..nightly.clone() };
         [nightly, off, always]
     };

@@ -18,7 +18,7 @@ use lockkeeper_core::{
         explain::explain_agent_state,
         gate,
         invariants::attempts_are_bounded,
-        policy::Policy,
+        policy::{Mode, Policy},
         resume::resume_from_stored_state,
         state::{
             CycleOutcome, CycleStartDelay, DeniedPlan, FailureCause, Job, Phase, PhaseEffectStatus,
@@ -199,7 +199,7 @@ fn verdict_follows_the_current_policy_after_a_policy_change_aborts_the_cycle() {
     let job = job(Some(plan(0).id));
     let state =
         with_running_effect(staged_state(now(NIGHT, 0)), Phase::Preflight { job: job.clone() });
-    let off = Policy { may_act: false, ..policy("web-1") };
+    let off = Policy { mode: Mode::Off, ..policy("web-1") };
     let clear = EffectOutcome::Probed {
         inhibitors: Evidence::No,
         quorum: Evidence::No,

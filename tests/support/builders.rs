@@ -11,7 +11,7 @@ use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
-        policy::Policy,
+        policy::{Mode, Policy},
         rollback::RollbackRequest,
         state::{Job, Phase, PhaseEffectStatus, StagedPlan, State},
         step::Step,
@@ -96,7 +96,7 @@ pub const SELECTION_RULES_ID: &str = "distribution";
 /// [`nightly_schedule`].
 pub fn policy(node: &str) -> Policy {
     Policy {
-        may_act: true,
+        mode: Mode::Active,
         schedule: nightly_schedule(),
         first_check_delay: Duration::from_secs(7 * 60),
         check_interval: Duration::from_secs(45 * 60),

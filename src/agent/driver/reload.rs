@@ -10,6 +10,7 @@ use lockkeeper_config::{
 use lockkeeper_core::{
     cycle::{
         event::Event,
+        policy::Mode,
         state::{Phase, PhaseEffectStatus},
     },
     error::format_error_chain,
@@ -63,7 +64,7 @@ impl Agent {
         if must_wait {
             // A queued node leaves the queue. A running cycle finishes with the lock that it
             // started with.
-            self.policy.may_act = false;
+            self.policy.mode = Mode::SwitchingLock;
             let why = "another lock is configured, and takes effect once this node holds no slot";
             info!("{why}");
             self.config_problem = Some(why.to_owned());
@@ -157,6 +158,7 @@ impl Agent {
                 ) {
                     Err(error) if error.is_disk_full_or_read_only() => {
                         self.pending_settings = Some(settings);
+                        self.policy.mode = Mode::SwitchingLock;
                         return Ok(());
                     }
                     written => written?,

@@ -2,7 +2,7 @@
 //! now. Every refusal comes with a verdict that explains it.
 
 use super::{
-    policy::Policy,
+    policy::{Mode, Policy},
     request::{RequestOutcome, RequestStatus},
     rollback::RollbackRequest,
     state::{Job, JobPurpose, Phase, State},
@@ -169,19 +169,28 @@ pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> R
     }
 }
 
-/// Checks whether `job` may stay in the queue. Unlike [`may_begin`], this ignores the staggered
-/// start time, which the job has already passed.
+/// Checks whether `job` may stay in the queue. Unlike [`may_begin_cycle`], this ignores the
+/// staggered start time, which the job has already passed.
 pub(crate) fn may_stay_queued(
     state: &State,
     policy: &Policy,
     now: Now,
     job: &Job,
 ) -> Result<(), Verdict> {
-    if !policy.may_act {
-        return Err(Verdict::new(
-            VerdictCode::StrategyOff,
-            "strategy is \"off\": lockkeeper only checks for updates and stages them, and never installs or reboots",
-        ));
+    match policy.mode {
+        Mode::Active => {}
+        Mode::Off => {
+            return Err(Verdict::new(
+                VerdictCode::StrategyOff,
+                "strategy is \"off\": lockkeeper only checks for updates and stages them, and never installs or reboots",
+            ));
+        }
+        Mode::SwitchingLock => {
+            return Err(Verdict::new(
+                VerdictCode::ConfigurationPending,
+                "the next cycle waits for the switch to the newly configured lock",
+            ));
+        }
     }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
         return Err(hold_off.why.clone());

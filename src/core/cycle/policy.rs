@@ -6,13 +6,37 @@ use sha2::{Digest, Sha256};
 
 use crate::window::MaintenanceSchedule;
 
+/// Whether the agent may start cycles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Cycles may start.
+    Active,
+    /// `strategy = "off"`: the agent only checks and stages, and never installs or reboots.
+    Off,
+    /// Another lock is configured. No cycle starts until the agent has switched to it.
+    SwitchingLock,
+}
+
+impl Mode {
+    /// Returns why a request for a cycle is refused, if it is. `if_off` is the reason in
+    /// [`Mode::Off`].
+    pub(crate) fn refusal(self, if_off: &'static str) -> Option<&'static str> {
+        match self {
+            Self::Active => None,
+            Self::Off => Some(if_off),
+            Self::SwitchingLock => {
+                Some("another lock is configured but not in effect yet: try again when it is")
+            }
+        }
+    }
+}
+
 /// The settings that the state machine bases its decisions on.
 #[allow(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
-    /// False with `strategy = "off"`: the agent then only checks and stages, and never installs or
-    /// reboots.
-    pub may_act: bool,
+    /// Whether cycles may start.
+    pub mode: Mode,
     /// The maintenance windows and freezes.
     pub schedule: MaintenanceSchedule,
     /// The delay between the agent's start and its first update check.

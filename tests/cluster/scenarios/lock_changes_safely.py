@@ -16,6 +16,7 @@ def scenario(lab: Lab) -> None:
     node = lab.single(PACKAGES)
     lab.configure(node)
     until("the agent uses etcd", lambda: node.status()["strategy"] == "etcd-lock", 10)
+    before_etcd = len(node.journal("-u", "lockkeeperd"))
 
     node.rebootctl("lock", SOMEBODY)
     lab.offer("2.0", PACKAGES)
@@ -37,6 +38,8 @@ def scenario(lab: Lab) -> None:
     assert holders(lab, "second") == [] and tickets(lab, "second") == []
     assert holders(lab, "default") == [SOMEBODY]
     lab.wait_updated([node], "3.0", PACKAGES, group="third")
+    journal = node.journal("-u", "lockkeeperd")[before_etcd:]
+    assert 'strategy is "off"' not in journal, journal
 
     with cycle_paused(node):
         lab.offer("4.0", PACKAGES)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
-        policy::Policy,
+        policy::{Mode, Policy},
         state::{RebootRequest, State},
     },
     window::MaintenanceSchedule,
@@ -92,7 +92,7 @@ fn policies(n: usize, scope: &SearchScope) -> [Policy; 3] {
     let (roll_back, at_boot) = (scope.roll_back, scope.at_boot);
     let nightly =
         Policy { verify_settle: Duration::ZERO, roll_back, at_boot, ..policy(&node_name(n)) };
-    let off = Policy { may_act: false, ..nightly.clone() };
+    let off = Policy { mode: Mode::Off, ..nightly.clone() };
     let always = Policy { schedule: MaintenanceSchedule::default(), ..nightly.clone() };
     [nightly, off, always]
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
+        command::RunCommandEvent,
         event::{AdminRequest, EffectOutcome, Event},
         gate::request_status,
         invariants::check_step_invariants,
-        policy::Policy,
+        policy::{Mode, Policy},
         request::{InstallRequest, RequestOutcome, RequestStatus},
         state::{Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
@@ -17,10 +18,11 @@ use lockkeeper_core::{
     workloads::health::{Evidence, HealthReport},
 };
 use support::builders::{
-    NOON, completes_running_effect, done, idle_state, now, plan, policy, staged_state, wall,
+    NOON, completes_running_effect, done, idle_state, now, plan, policy, rollback_request,
+    staged_state, wall,
 };
 
-use super::{events::checked, fleet::builders::add_machine};
+use super::{events::checked, fleet::builders::add_machine, manual::sample_command};
 
 /// An agent outside its maintenance window.
 struct Agent {
@@ -186,6 +188,30 @@ fn a_failed_fix_does_not_make_later_updates_urgent() {
 }
 
 #[test]
+fn a_request_for_a_cycle_is_refused_with_the_reason_why_none_may_start() {
+    let at = now(NOON, 1000);
+    let requests = [
+        Event::Admin(AdminRequest::Reboot { now: true }),
+        Event::Admin(AdminRequest::Rehearse { now: true }),
+        Event::Admin(AdminRequest::Apply),
+        Event::Install(InstallRequest { packages: vec!["openssl".into()], order: None }),
+        Event::RollBack(rollback_request(plan(2).id, true)),
+        Event::Command(RunCommandEvent::Requested(sample_command())),
+    ];
+    for (mode, reason) in
+        [(Mode::Off, "strategy is \"off\""), (Mode::SwitchingLock, "another lock")]
+    {
+        for request in &requests {
+            let policy = Policy { mode, ..policy("web-1") };
+            let result = step(&staged_state(at), &policy, at, request.clone());
+            let refusal = result.ignored.unwrap_or_default();
+            assert!(refusal.starts_with(reason), "{mode:?}, {request:?}: {refusal:?}");
+            assert_eq!(result.state.phase, Phase::Steady);
+        }
+    }
+}
+
+#[test]
 fn an_order_is_carried_out_once_unless_it_ends_or_is_refused() {
     type Act = fn(&mut Agent);
     let (nothing, cancelled): (Act, _) = (|_| (), RequestOutcome::Cancelled);
@@ -194,7 +220,7 @@ fn an_order_is_carried_out_once_unless_it_ends_or_is_refused() {
         (nothing, |agent| agent.handle(store_with(None)), cancelled),
         (nothing, |agent| agent.time += 60, cancelled),
         (|agent| agent.policy.accepts_orders = false, nothing, RequestOutcome::Refused),
-        (|agent| agent.policy.may_act = false, nothing, RequestOutcome::Refused),
+        (|agent| agent.policy.mode = Mode::Off, nothing, RequestOutcome::Refused),
     ];
     for (before, when_staged, expected) in rows {
         let mut agent = Agent::new(idle_state(now(NOON, 1000)));

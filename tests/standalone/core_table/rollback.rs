@@ -10,7 +10,7 @@ use lockkeeper_core::{
         explain::explain_agent_state,
         gate,
         invariants::check_step_invariants,
-        policy::Policy,
+        policy::{Mode, Policy},
         resume::resume_from_stored_state,
         rollback::RollbackRequest,
         state::{CycleOutcome, Phase, PhaseEffectStatus, State},
@@ -126,7 +126,7 @@ fn rollback_waits_for_the_window_and_is_refused_if_it_would_expire_first() {
         RollbackRequest { until: wall(NOON + 60), ..rollback_request(plan(2).id, false) };
     let refused = handle_event(&idle_state(noon()), Event::RollBack(expiring));
     assert!(refused.ignored.unwrap().contains("add --now"));
-    let off = Policy { may_act: false, ..quick_policy() };
+    let off = Policy { mode: Mode::Off, ..quick_policy() };
     assert!(
         step(&idle_state(noon()), &off, noon(), rollback_event(true))
             .ignored

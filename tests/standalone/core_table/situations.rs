@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use lockkeeper_core::{
     cycle::{
         effect::EffectId,
-        policy::Policy,
+        policy::{Mode, Policy},
         state::{
             CycleOutcome, CycleStartDelay, DeniedPlan, FailedCycle, FailureCause, Job, JobPurpose,
             Phase, PhaseEffectStatus, PreparationTask, RebootRequest, RollbackResult, StagedPlan,
@@ -320,7 +320,7 @@ fn pending_work_rows() -> Vec<Situation> {
     let mut asked_after = after_reboots(3599, 3);
     asked_after.request = reboot_request(false);
     let mut off = row("steady, plan staged, strategy off", staged_state(phase_entry_time()));
-    off.policy.may_act = false;
+    off.policy.mode = Mode::Off;
     vec![
         row("steady, plan staged", staged_state(phase_entry_time())),
         row_outside_window("steady, plan staged, window closed", staged_state(phase_entry_time())),
@@ -360,7 +360,7 @@ fn queue_rows() -> Vec<Situation> {
         choice: SELECTION_RULES_ID.to_owned(),
     });
     let mut off = row("queued, strategy off since", in_phase(Phase::Queued { job: update_job() }));
-    off.policy.may_act = false;
+    off.policy.mode = Mode::Off;
     let mut asked = in_phase(Phase::Queued { job: admin_reboot_job() });
     asked.request = reboot_request(false);
     asked.staged = None;

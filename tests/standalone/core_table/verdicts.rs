@@ -13,7 +13,7 @@ use lockkeeper_core::{
         event::Event,
         explain::{AgentExplanation, explain_agent_state},
         invariants::every_wait_has_a_reason,
-        policy::Policy,
+        policy::{Mode, Policy},
         resume::resume_from_stored_state,
         state::{
             CycleOutcome, CycleStartDelay, FailureCause, Job, LastCycle, Phase, PhaseEffectStatus,
@@ -57,7 +57,7 @@ struct VerdictCase {
     expected_text: &'static str,
     state: State,
     schedule: MaintenanceSchedule,
-    act: bool,
+    mode: Mode,
     now: Now,
 }
 
@@ -67,7 +67,7 @@ fn case(code: &'static str, expected_text: &'static str, state: State) -> Verdic
         expected_text,
         state,
         schedule: nightly_schedule(),
-        act: true,
+        mode: Mode::Active,
         now: time_in_window(),
     }
 }
@@ -217,8 +217,12 @@ fn waiting_cases() -> Vec<VerdictCase> {
         case("ready", "about to queue", staged_state(time_in_window())),
         case("inhibited", "backup", held_off),
         VerdictCase {
-            act: false,
+            mode: Mode::Off,
             ..case("strategy-off", "never installs or reboots", staged_state(time_in_window()))
+        },
+        VerdictCase {
+            mode: Mode::SwitchingLock,
+            ..case("configuration-pending", "newly configured lock", staged_state(time_in_window()))
         },
         VerdictCase {
             now: now(NOON, 10_000_000),
@@ -332,11 +336,7 @@ fn all_cases() -> Vec<VerdictCase> {
 #[test]
 fn each_wait_has_the_expected_verdict_code_and_message() {
     for case in all_cases() {
-        let policy = lockkeeper_core::cycle::policy::Policy {
-            may_act: case.act,
-            schedule: case.schedule,
-            ..policy("web-1")
-        };
+        let policy = Policy { mode: case.mode, schedule: case.schedule, ..policy("web-1") };
         let verdict = explain_agent_state(&case.state, &policy, case.now).verdict;
         assert_eq!(verdict.code, case.code, "{}", verdict.text);
         assert!(verdict.text.contains(case.expected_text), "{}: {:?}", case.code, verdict.text);
@@ -385,10 +385,7 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
 #[test]
 fn every_state_in_the_table_has_a_documented_verdict() {
     let listed = documented_verdicts();
-    let check = |state: &State,
-                 policy: &lockkeeper_core::cycle::policy::Policy,
-                 now,
-                 name: &str| {
+    let check = |state: &State, policy: &Policy, now, name: &str| {
         let explanation = explain_agent_state(state, policy, now);
         assert_eq!(every_wait_has_a_reason(&explanation.verdict), Ok(()), "{name}");
         for verdict in explanation.also.iter().chain([&explanation.verdict]) {
@@ -465,7 +462,7 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
         if case.code == "halted" {
             continue;
         }
-        let policy = Policy { may_act: case.act, schedule: case.schedule, ..policy("web-1") };
+        let policy = Policy { mode: case.mode, schedule: case.schedule, ..policy("web-1") };
         let explanation = explain_agent_state(&case.state, &policy, case.now);
         let why = explanation.verdict.clone();
         assert_eq!(why.code, case.code);

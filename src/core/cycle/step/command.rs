@@ -19,11 +19,10 @@ impl StateMachine<'_> {
     }
 
     fn handle_run_command_request(&mut self, command: Command) {
-        if !self.policy.may_act {
-            self.ignore_event(
-                "strategy is \"off\", so lockkeeper takes no slot for this machine: set another \
-                 strategy, or run the command directly",
-            );
+        let if_off = "strategy is \"off\", so lockkeeper takes no slot for this machine: set another \
+                 strategy, or run the command directly";
+        if let Some(why) = self.policy.mode.refusal(if_off) {
+            self.ignore_event(why);
         } else if self.state.phase.job_holding_slot().is_some() {
             self.ignore_event("a cycle is in progress: see `rebootctl explain`");
         } else if let Some(other) = &self.state.command {

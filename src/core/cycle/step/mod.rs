@@ -133,20 +133,26 @@ impl<'a> StateMachine<'a> {
     }
 
     fn handle_admin_request(&mut self, request: AdminRequest) {
+        let refusal = match request {
+            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } => self.policy.mode.refusal(
+                "strategy is \"off\", so lockkeeper never reboots this machine: set another strategy, \
+                 or use `systemctl reboot`",
+            ),
+            AdminRequest::Apply => self.policy.mode.refusal(
+                "strategy is \"off\", so lockkeeper never installs anything on this machine: set another \
+                 strategy",
+            ),
+            AdminRequest::Check | AdminRequest::Cancel => None,
+        };
+        if let Some(why) = refusal {
+            return self.ignore_event(why);
+        }
         match request {
             // The requested check starts once any running check, staging or cycle has ended.
             AdminRequest::Check => {
                 self.state.preparation.requested = true;
                 self.clear_backoff();
             }
-            AdminRequest::Reboot { .. } | AdminRequest::Rehearse { .. } if !self.policy.may_act => self.ignore_event(
-                "strategy is \"off\", so lockkeeper never reboots this machine: set another strategy, \
-                 or use `systemctl reboot`",
-            ),
-            AdminRequest::Apply if !self.policy.may_act => self.ignore_event(
-                "strategy is \"off\", so lockkeeper never installs anything on this machine: set another \
-                 strategy",
-            ),
             AdminRequest::Apply if self.state.phase.job_holding_slot().is_some() => {
                 self.ignore_event("a cycle is in progress: see `rebootctl explain`");
             }

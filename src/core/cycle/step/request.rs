@@ -46,8 +46,9 @@ impl StateMachine<'_> {
 
     fn installation_refusal(&self, request: &InstallRequest) -> Option<&'static str> {
         let is_for_all = request.packages.is_empty() && request.order.is_none();
-        if !self.policy.may_act {
-            Some("strategy is \"off\", so lockkeeper never installs anything on this machine")
+        let if_off = "strategy is \"off\", so lockkeeper never installs anything on this machine";
+        if let Some(why) = self.policy.mode.refusal(if_off) {
+            Some(why)
         } else if gate::pending_rollback(&self.state).is_some() {
             Some("a rollback is requested: `rebootctl cancel` cancels it")
         } else if matches!(self.state.phase, Phase::Failed { .. }) {

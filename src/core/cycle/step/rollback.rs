@@ -11,11 +11,10 @@ use crate::{
 
 impl StateMachine<'_> {
     pub(super) fn request_rollback(&mut self, request: RollbackRequest) {
-        if !self.policy.may_act {
-            self.ignore_event(
-                "strategy is \"off\", so lockkeeper never changes this machine's packages: set another \
-                 strategy",
-            );
+        let if_off = "strategy is \"off\", so lockkeeper never changes this machine's packages: set another \
+                 strategy";
+        if let Some(why) = self.policy.mode.refusal(if_off) {
+            self.ignore_event(why);
         } else if self.state.phase.job_holding_slot().is_some() {
             self.ignore_event("a cycle is in progress: see `rebootctl explain`");
         } else if self.state.install_request.is_some() {
