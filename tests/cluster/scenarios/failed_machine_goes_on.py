@@ -73,6 +73,8 @@ def not_the_update(lab: Lab, node: Node) -> None:
     until("the update is found innocent", lambda: said in (lab.etcd.slots().get("halt") or {}).get("reason", ""), 150)
     assert on(node, "1.0", PACKAGES)
     before.assert_restored()
+    # After this check, the next one is an hour away.
+    node.look()
     doc = json.loads(node.rebootctl("accept", "--json").stdout)
     assert doc["resumed"] == ["default"], doc
     # The shop did not run this time, so nobody misses it.

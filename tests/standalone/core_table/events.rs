@@ -70,7 +70,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
     ]
 }
 
-fn acceptance(allow: bool) -> FailureAcceptance {
+pub(super) fn acceptance(allow: bool) -> FailureAcceptance {
     let what = vec!["web.service is failed".to_owned()];
     FailureAcceptance {
         by: "alice".to_owned(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lockkeeper_api::executor::{RollbackReply, RollbackReport};
 use lockkeeper_core::{
     cycle::{
-        event::EffectOutcome,
+        event::{EffectOutcome, Event},
         explain::explain_agent_state,
         failure_reason,
         resume::resume_from_stored_state,
@@ -22,6 +22,8 @@ use support::{
     builders::{NIGHT, boot, done, job, now, plan, policy, staged_state, with_running_effect},
     rng::SeededRng,
 };
+
+use super::events::acceptance;
 
 const NGINX_ERROR: &str =
     "[emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
@@ -108,6 +110,54 @@ fn update_is_ruled_out_only_if_an_unrelated_failure_survives_exact_rollback_and_
             "{case}: {reason}"
         );
     }
+}
+
+/// Leaves the state as after a successful check, with the next one a day away.
+fn finish_check_that_offers_the_plan(state: &mut State) {
+    state.preparation = staged_state(state.entered).preparation;
+    state.preparation.last_ok = Some(state.entered.wall);
+    state.preparation.offered = Some(plan(0).id);
+    state.preparation.next_check = state.entered.mono.plus(Duration::from_secs(86_400));
+}
+
+/// Ends a cycle that is in the phase `Confirming`, and returns the node's verdict.
+fn verdict_after_release(mut state: State) -> Verdict {
+    for outcome in [EffectOutcome::Confirmed, EffectOutcome::Undrained, EffectOutcome::Released] {
+        state = complete_effect(&state, outcome);
+    }
+    explain_agent_state(&state, &policy("web-1"), state.entered).verdict
+}
+
+#[test]
+fn node_is_not_up_to_date_after_its_update_was_rolled_back() {
+    let shop = || report_with_failed_units(&["shop.service".to_owned()]);
+    // `accept` is the value of `--allow`, or `None` if the node becomes healthy instead.
+    for (case, is_ruled_out, accept, expected) in [
+        ("ruled out as the cause, then accepted", true, Some(false), "checking"),
+        ("ruled out as the cause, then repaired", true, None, "checking"),
+        ("accepted with --allow", false, Some(true), "checking"),
+        ("accepted", false, Some(false), "denied"),
+    ] {
+        let mut state = fail_update_and_rollback([shop(), shop()], None, is_ruled_out);
+        let at = after_verify_timeout(&state);
+        finish_check_that_offers_the_plan(&mut state);
+        state = if let Some(allow) = accept {
+            step(&state, &policy("web-1"), at, Event::Accept(acceptance(allow))).state
+        } else {
+            let job = state.phase.job().unwrap().clone();
+            with_running_effect(state, Phase::Confirming { job })
+        };
+        assert_eq!(verdict_after_release(state).code, expected, "{case}");
+    }
+}
+
+#[test]
+fn denied_update_is_still_reported_after_a_cycle_that_only_reboots() {
+    let mut state = rolling_back_state(report_with_failed_units(&["shop.service".to_owned()]));
+    finish_check_that_offers_the_plan(&mut state);
+    state.staged = None;
+    let confirming = with_running_effect(state, Phase::Confirming { job: job(None) });
+    assert_eq!(verdict_after_release(confirming).code, "denied");
 }
 
 #[test]

@@ -18,7 +18,10 @@ use crate::{
             RefusedUpdate, RollbackResult,
         },
     },
-    packages::choice::{KeepBackCode, KeepBackReason},
+    packages::{
+        choice::{KeepBackCode, KeepBackReason},
+        plan::PlanId,
+    },
     workloads::health::Evidence,
 };
 
@@ -445,7 +448,14 @@ impl StateMachine<'_> {
         {
             self.state.staged = None;
         }
-        self.state.preparation.offered = None;
+        // An update that is still pending must not be forgotten, or the node would count as up to
+        // date. A denied one stays on offer, and a check finds one that is allowed again.
+        let is_allowed = |plan: &PlanId| !self.state.denied.contains_key(plan);
+        self.state.preparation.offered.take_if(|plan| is_allowed(plan));
+        let may_be_pending = job.rollback_result.is_some() || job.accepted.is_some();
+        if may_be_pending && job.plan.as_ref().is_some_and(is_allowed) {
+            self.state.preparation.requested = true;
+        }
         if job.plan.is_some() {
             // A refused rollback request concerned an earlier update, and is now obsolete.
             self.state.rollback.take_if(|request| !request.is_pending());
