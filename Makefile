@@ -162,8 +162,11 @@ boot-%:
 	$(error there is no machine $*; VM takes $(VMS))
 
 ## test-vm: `make boot` on all machines, one for each processor at a time; takes hours
-test-vm: needs-boot $(DEB) released-bd3603d
+test-vm: boot-prerequisites
 	$(MAKE) --jobs $$(nproc) --keep-going --output-sync $(VMS:%=boot-%)
+
+.PHONY: boot-prerequisites
+boot-prerequisites: needs-boot $(DEB) released-bd3603d
 
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper
 soak: needs-cluster $(DEB) released-cf58113 released-bd3603d
@@ -184,13 +187,27 @@ FUZZ_SECONDS ?= 60
 fuzz: needs-build
 	scripts/fuzz $(FUZZ_SECONDS)
 
-## test-long: all of the above and deeper searches, before a release; takes hours
-test-long: deps
-	$(SUDO) env "PATH=$$PATH" cargo test --locked --test models -- core_model:: lock_model::
+## test-models: the deepest searches of the core's and the lock's states
+test-models: needs-build
+	cargo test --locked --test models -- core_model:: lock_model::
+
+## test-lock-faults: a thousand rounds of the lock while etcd members fail; needs an idle machine
+test-lock-faults: needs-test
 	$(SUDO) env "PATH=$$PATH" cargo test --locked --test lock_faults
-	$(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$($(SUDO) scripts/fetch-etcd trixie)" cargo test --locked --test servers --test lock_faults -- --skip alerts:: --skip balancer:: --skip migrate::
+
+## test-newer-etcd: the lock and the hub with the etcd of Debian 13
+test-newer-etcd: needs-test
+	etcd=$$($(SUDO) scripts/fetch-etcd trixie); $(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$etcd" \
+		cargo test --locked --test servers --test lock_faults -- --skip alerts:: --skip balancer:: --skip migrate::
+
+## test-newer-apt: packages with the apt and dpkg of Debian 13
+test-newer-apt: needs-test
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
-	$(MAKE) cluster soak test-oldest test-next fuzz test-vm
+
+## test-long: all of the above, or those in PARTS, before a release; takes hours, and continues where it stopped
+PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak test-oldest test-next fuzz $(VMS:%=boot-%)
+test-long:
+	@scripts/test-long $(PARTS)
 
 ## vagrant-test: scenarios on three virtual machines
 vagrant-test: needs-lab $(DEB)

@@ -6,4 +6,5 @@ mod documents;
 mod manual;
 mod release;
 mod rust_version;
+mod test_long;
 mod units;
