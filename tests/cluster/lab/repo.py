@@ -111,7 +111,7 @@ class Repo:
         if configure:
             script = f'#!/bin/sh\nset -e\nif [ "$1" = configure ]; then\n{configure}fi\n'
             _write(tree / "DEBIAN/postinst", script, 0o755)
-        command("dpkg-deb", "--root-owner-group", "--build", tree, self._tree / "pool")
+        self._build(tree)
 
     def files(self, name: str, version: str, files: dict[str, bytes]) -> None:
         """Makes a package of these files, all executable; `publish` offers it."""
@@ -122,7 +122,7 @@ class Repo:
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(content)
             file.chmod(0o755)
-        command("dpkg-deb", "--root-owner-group", "--build", tree, self._tree / "pool")
+        self._build(tree)
 
     def custom(
         self, name: str, version: str, fields: str = "", conffile: str = "", ballast: int = 0, **scripts: str
@@ -138,7 +138,7 @@ class Repo:
             (tree / f"usr/share/{name}/ballast").write_bytes(os.urandom(ballast))
         for script, body in scripts.items():
             _write(tree / "DEBIAN" / script, f"#!/bin/sh\nset -e\n{body}\n", 0o755)
-        command("dpkg-deb", "--root-owner-group", "--build", tree, self._tree / "pool")
+        self._build(tree)
 
     def configuration(self, name: str, version: str, files: dict[str, str], postinst: str = "") -> None:
         """Makes a package of these text files, with those in /etc as conffiles. `postinst` runs when it is configured."""
@@ -151,7 +151,8 @@ class Repo:
 
     def add(self, deb: Path) -> None:
         """Takes in a ready-made package; `publish` offers it."""
-        shutil.copy(deb, self._tree / "pool" / deb.name)
+        with self._lock:
+            shutil.copy(deb, self._tree / "pool" / deb.name)
 
     def replace_all(self, debs: Iterable[Path]) -> None:
         """Drops all packages, and takes in these instead; `publish` offers them."""
@@ -238,6 +239,11 @@ class Repo:
         )
 
     # ---- inner works ----
+
+    def _build(self, tree: Path) -> None:
+        # `publish` in another thread must not find a package that is half written.
+        with self._lock:
+            command("dpkg-deb", "--root-owner-group", "--build", tree, self._tree / "pool")
 
     def _gpg_command(self, *args: str | Path) -> None:
         command("gpg", "--homedir", self._gpg, "--batch", "--yes", "--quiet", *args)
