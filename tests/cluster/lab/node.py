@@ -104,8 +104,9 @@ class Node(Machine):
         if nspawn is None:
             return None
         try:
-            tasks = Path(f"/proc/{nspawn.pid}/task")
-            children = [pid for task in tasks.iterdir() for pid in (task / "children").read_text().split()]
+            tasks = list(Path(f"/proc/{nspawn.pid}/task").iterdir())
+            # Read twice: the kernel may leave a child out of the list if a sibling exits during the read.
+            children = (pid for task in tasks * 2 for pid in (task / "children").read_text().split())
             return next((int(pid) for pid in children if is_first_process(pid)), None)
         except OSError:
             return None
@@ -267,9 +268,10 @@ class Node(Machine):
         return ["sh", "-ec", f"{' && '.join(enter_cgroups)} && exec \"$@\"", "sh", *settings, *outside, *nspawn]
 
     def _is_up(self) -> bool:
-        if self.leader is None:
-            return False
-        said = self.enter("systemctl", "is-system-running", check=False).stdout.strip()
+        try:
+            said = self.enter("systemctl", "is-system-running", check=False).stdout.strip()
+        except host.CommandFailed:
+            return False  # It is off, or between two boots.
         return said in ("running", "degraded")
 
     def _wait_off(self, timeout: float) -> bool:
@@ -286,7 +288,11 @@ def way_in(leader: int) -> list[str]:
 
 def is_first_process(pid: str) -> bool:
     """Is this (a PID of the host) the first process of a node? (Of a container in a node: no.)"""
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return False  # It has exited since it was listed, as nspawn's setup process does at every boot.
+    for line in status.splitlines():
         if line.startswith("NSpid:"):
             return line.split()[2:] == ["1"]
     return False

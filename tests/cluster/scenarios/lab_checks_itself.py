@@ -2,10 +2,10 @@
 
 import re
 
-from lab import machine_state
+from lab import host, machine_state
 from lab.cli import REPOSITORY
 from lab.fleet import Lab
-from lab.node import Node
+from lab.node import Node, is_first_process
 from lab.observer import DOWN, DRAINING, IN_SERVICE, Observer
 from lab.wait import until
 
@@ -31,6 +31,7 @@ def scenario(lab: Lab) -> None:
     one, two = lab.boot(["web-1", "web-2"], members=1, with_workloads=False, fresh=True)
     for number, node in enumerate((one, two)):
         node.id = f"{number:032x}"
+    exited_process_is_skipped(one)
     links_stay_inside(lab, one)
     changes_are_seen(two)
 
@@ -63,6 +64,12 @@ def scenario(lab: Lab) -> None:
         assert "2 nodes out of service" in str(error), error
     else:
         raise AssertionError("the observer did not complain about two nodes out of service")
+
+
+def exited_process_is_skipped(node: Node) -> None:
+    """The search for a node's PID 1 goes past a process that has exited since it was listed."""
+    exited = host.command("sh", "-c", "echo $$").stdout.strip()
+    assert [is_first_process(pid) for pid in (exited, str(node.leader))] == [False, True]
 
 
 def links_stay_inside(lab: Lab, node: Node) -> None:
