@@ -17,6 +17,8 @@ use super::archive::run;
 
 const MOUNT_DIR_PREFIX: &str = "lockkeeper-disk-";
 
+/// The constructors return the mount directory first: variables are dropped in reverse order, so
+/// the disk is unmounted before the directory is deleted.
 pub struct Disk {
     root: PathBuf,
     image: TempDir,
@@ -25,8 +27,8 @@ pub struct Disk {
 impl Disk {
     /// Creates a btrfs disk, and a directory in which subvolume `@` is mounted at `root`. `state`
     /// is a separate subvolume, as is the agent's state directory inside the root.
-    pub fn new(megabytes: u64) -> (Self, TempDir) {
-        let (disk, dir) = Self::create_image(megabytes, "mkfs.btrfs", &["-q", "-m", "single"]);
+    pub fn new(megabytes: u64) -> (TempDir, Self) {
+        let (dir, disk) = Self::create_image(megabytes, "mkfs.btrfs", &["-q", "-m", "single"]);
         let top = disk.top_level();
         disk.mount_image(&top);
         for name in ["@", "@state", "@agent"] {
@@ -35,20 +37,20 @@ impl Disk {
         create_base_dirs(&top.join("@"));
         disk.mount_subvolume("@state", &dir.path().join("state"));
         disk.simulate_boot();
-        (disk, dir)
+        (dir, disk)
     }
 
     /// Creates an ext4 disk, and a directory in which it is mounted at `root`. Nothing else is
     /// mounted.
-    pub fn new_ext4(megabytes: u64) -> (Self, TempDir) {
-        let (disk, dir) = Self::create_image(megabytes, "mkfs.ext4", &["-q", "-F"]);
+    pub fn new_ext4(megabytes: u64) -> (TempDir, Self) {
+        let (dir, disk) = Self::create_image(megabytes, "mkfs.ext4", &["-q", "-F"]);
         disk.mount_image(&disk.root);
         create_base_dirs(&disk.root);
-        (disk, dir)
+        (dir, disk)
     }
 
     /// Creates and formats a disk image without mounting it.
-    fn create_image(megabytes: u64, program: &str, arguments: &[&str]) -> (Self, TempDir) {
+    fn create_image(megabytes: u64, program: &str, arguments: &[&str]) -> (TempDir, Self) {
         remove_orphaned_disks();
         let image = tempfile::tempdir().unwrap();
         let file = fs::File::create(image.path().join("disk")).unwrap();
@@ -61,7 +63,7 @@ impl Disk {
         for name in ["root", "state", "top"] {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
-        (disk, dir)
+        (dir, disk)
     }
 
     fn mount_image(&self, mount_point: &Path) {

@@ -54,7 +54,7 @@ fn btrfs_node() -> BtrfsNode {
 }
 
 fn btrfs_node_with(megabytes: u64, packages: &[Package]) -> BtrfsNode {
-    let (disk, dir) = Disk::new(megabytes);
+    let (dir, disk) = Disk::new(megabytes);
     let archive = Archive::with(packages);
     let system = System::new_in(dir, &archive);
     system.apt(&["update"]);
@@ -444,7 +444,7 @@ async fn a_kernel_update_takes_no_lvm_snapshot_because_it_would_not_restore_the_
 
 #[tokio::test]
 async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_layout() {
-    let (_disk, dir) = Disk::new(128);
+    let (dir, _disk) = Disk::new(128);
     let layout = SystemPathLayout::for_root_dir(
         &dir.path().join("state"),
         &dir.path().join("root"),
@@ -459,7 +459,7 @@ async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_lay
     let why = check(&layout).await;
     assert!(why.ends_with("the root file system is btrfs; it has to be ext4 or xfs"), "{why}");
 
-    let (_disk, dir) = Disk::new_ext4(32);
+    let (dir, _disk) = Disk::new_ext4(32);
     let root = dir.path().join("root");
     let layout = SystemPathLayout::for_root_dir(&dir.path().join("state"), &root, Path::new(""));
     let tmpfs = |mount_point: &str| {
