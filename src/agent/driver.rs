@@ -54,6 +54,7 @@ use super::{
     paths::AgentPaths,
     policy,
     publisher::NodeRecordPublisher,
+    quarantine,
     reporter::TimelineAndMetricsWriter,
     run_effect::EffectRunner,
     service::serve_dbus,
@@ -229,10 +230,7 @@ impl Agent {
                         self.stale_report = report;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
-                    Some(DriverInput::ImagesPulled(report)) => {
-                        self.pull_report = report;
-                        self.publish_snapshot(&self.state.clone(), read_clocks());
-                    }
+                    Some(DriverInput::ImagesPulled(report)) => self.handle_pull_report(report)?,
                     Some(DriverInput::CheckNotes(notes)) => {
                         notes::save_verdict_notes(&self.paths.state_dir, &notes);
                         self.notes = *notes;
@@ -300,6 +298,22 @@ impl Agent {
         Ok(ignored)
     }
 
+    /// Images are pulled after a check, so only another check lists a quarantined one as kept back.
+    fn handle_pull_report(&mut self, report: pull::ImagePullReport) -> Result<(), AgentError> {
+        let quarantine = self.state.quarantine.effective();
+        let is_news = |image| {
+            self.pull_report.newer_images().all(|known| known != image)
+                && quarantine.keep_back_reason(&image).is_some()
+        };
+        let event = if report.newer_images().any(is_news) {
+            Event::Admin(AdminRequest::Check)
+        } else {
+            Event::Tick
+        };
+        self.pull_report = report;
+        self.handle_event(event).map(drop)
+    }
+
     /// Handles an administrator's request, and returns the reason if it is refused.
     fn handle_admin_request(&mut self, event: Event) -> Result<Option<String>, AgentError> {
         let stalled =
@@ -328,6 +342,12 @@ impl Agent {
         orders::withdraw_order_after_failure(&old, &self.state, &self.store, &self.policy.name);
         self.history.record_state(&self.state, now.wall);
         self.publish_snapshot(&old, now);
+        quarantine::end_passed_entries_after_check(
+            (&old, &self.state),
+            &self.store,
+            &self.publisher,
+            &self.sender,
+        );
         for (id, effect) in self.state_writer.take_ready_effects(&self.state, step.effects) {
             debug!("effect {}: {}", id.0, effect.name());
             self.runner.start_effect(

@@ -29,6 +29,7 @@ mod paths;
 mod policy;
 mod published_channels;
 mod publisher;
+mod quarantine;
 mod reporter;
 mod rollback;
 mod run_command;

@@ -1,6 +1,6 @@
 //! Converts the configuration into the `Policy` that the state machine uses.
 
-use lockkeeper_config::settings::{ApplyMode, OnFailure, Settings, Strategy};
+use lockkeeper_config::settings::{AfterRollback, ApplyMode, OnFailure, Settings, Strategy};
 use lockkeeper_core::cycle::policy::{Mode, Policy};
 
 /// Extracts the settings that the state machine's decisions depend on.
@@ -17,6 +17,7 @@ pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Poli
         selection_rules_id: settings.package_selection_hash(),
         at_boot: settings.packages.apply == ApplyMode::Offline,
         roll_back: settings.packages.on_failure == OnFailure::RollBack,
+        continues_after_rollback: settings.packages.after_rollback == AfterRollback::Continue,
         accepts_orders: settings.accept_orders,
         node: node.to_owned(),
         name: name.to_owned(),

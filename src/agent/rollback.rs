@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use lockkeeper_api::{executor::ExecutorProxy, rollback::RollbackPreview};
 use lockkeeper_core::{cycle::rollback::RollbackRequest, packages::plan::PlanId, text};
 use lockkeeper_host::clock;
@@ -27,14 +28,20 @@ pub(super) enum RollbackRefusal {
     NothingKept,
 }
 
-/// Asks the executor which changes a rollback would make.
+/// Asks the executor which changes the rollback of the `failed` plan would make, or else that of the
+/// last confirmed one.
 pub(super) async fn fetch_rollback_preview(
     bus: &Connection,
+    failed: Option<&PlanId>,
 ) -> Result<RollbackPreview, ExecutorCallError> {
     let executor = ExecutorProxy::new(bus).await?;
-    parse_executor_response(
-        &call_with_timeout(ROLLBACK_PREVIEW_TIMEOUT, executor.preview_rollback()).await?,
-    )
+    let call = async {
+        match failed {
+            Some(plan) => executor.preview_failed_rollback(plan.as_str()).await,
+            None => executor.preview_rollback().await,
+        }
+    };
+    parse_executor_response(&call_with_timeout(ROLLBACK_PREVIEW_TIMEOUT, call).await?)
 }
 
 /// Returns the reason why `plan` cannot be rolled back, if there is one.
@@ -59,7 +66,9 @@ pub(super) fn build_rollback_request(
     if let Some(why) = find_rollback_refusal(&preview, plan) {
         return Err(why);
     }
-    let (plan, until) = preview.plan.zip(preview.until).ok_or(RollbackRefusal::NothingKept)?;
+    let plan = preview.plan.ok_or(RollbackRefusal::NothingKept)?;
+    // The saved packages of a failed update do not expire.
+    let until = preview.until.unwrap_or(Timestamp::MAX);
     let names = text::abbreviated_list(
         preview.packages.iter().map(|package| package.name.as_str()),
         MAX_PACKAGES_IN_ROLLBACK_REASON,

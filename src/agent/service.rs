@@ -7,8 +7,8 @@ use lockkeeper_api::{
     AGENT_BUS_NAME, AGENT_OBJECT_PATH, CallAuthorizer, Json,
     agent::{
         AcceptFailuresRequest, AcceptedFailuresDoc, AgentStatusDoc, CheckAndStageDoc,
-        CommandTurnDoc, ControlMethods, ControlObject, LockGroupDoc, RequestProgressDoc,
-        StatusMethods, StatusObject, StatusObjectSignals as _, UpdateLogDoc,
+        CommandTurnDoc, ControlMethods, ControlObject, LockGroupDoc, QuarantineDoc,
+        RequestProgressDoc, StatusMethods, StatusObject, StatusObjectSignals as _, UpdateLogDoc,
     },
     executor::{Changelog, ExecutorProxy, StagedPlanDetails},
     rollback::RollbackPreview,
@@ -18,6 +18,7 @@ use lockkeeper_core::{
         command::{Command, RunCommandCallerId, RunCommandEvent},
         event::{AdminRequest, Event},
         explain::AgentExplanation,
+        gate,
         progress::UpdateTaskProgress,
         request::InstallRequest,
     },
@@ -30,6 +31,7 @@ use lockkeeper_core::{
     },
     lock::{change::SemaphoreChange, history::LockHistoryEntry},
     packages::{denied::DenialsToLift, plan::PlanId},
+    quarantine::{Lift, QuarantineChange},
     workloads::outlook::RebootOutlook,
 };
 use lockkeeper_host::node;
@@ -42,7 +44,7 @@ use zbus::{Connection, fdo, message::Header, names::UniqueName, object_server::S
 use super::{
     accept,
     input::{DriverInput, read_clocks},
-    missing_machines, notifications, rollback, run_command,
+    missing_machines, notifications, quarantine, rollback, run_command,
     snapshot::AgentSnapshot,
     update_log::UpdateLogFiles,
 };
@@ -130,20 +132,25 @@ impl AgentCallContext {
         self.send_event_to_driver(Event::Admin(request)).await
     }
 
-    fn refuse_during_cycle(&self) -> fdo::Result<()> {
-        let snapshot = self.snapshots.borrow();
-        let Some(job) = snapshot.state.phase.job_holding_slot() else { return Ok(()) };
-        let (phase, why) = (snapshot.state.phase.name(), &job.reason);
-        Err(dbus_failure(format!(
-            "a cycle is under way ({phase}, {why}): try again when it has finished"
-        )))
-    }
-
     async fn rollback_preview(&self) -> fdo::Result<RollbackPreview> {
-        self.refuse_during_cycle()?;
-        rollback::fetch_rollback_preview(&self.bus)
+        let state = self.snapshots.borrow().state.clone();
+        let failed = gate::failed_plan_to_roll_back(&state);
+        if let Some(why) = gate::rollback_refusal(&state) {
+            return Err(dbus_failure(why));
+        }
+        rollback::fetch_rollback_preview(&self.bus, failed)
             .await
             .map_err(|error| dbus_failure(format_error_chain(&error)))
+    }
+
+    /// Applies `change` to the quarantine of the lock store and of this machine.
+    async fn apply_quarantine_change(&self, change: QuarantineChange) -> fdo::Result<()> {
+        let store = self.snapshots.borrow().store.clone();
+        let events = quarantine::apply_change(&store, change).await;
+        for event in events.map_err(|error| lock_store_error_to_dbus(&error))? {
+            self.send_event_to_driver(event).await?;
+        }
+        Ok(())
     }
 
     async fn send_event_to_driver(&self, event: Event) -> fdo::Result<()> {
@@ -225,6 +232,21 @@ impl StatusMethods for AgentCallContext {
         let (_guard, files) = (ONE_AT_A_TIME.lock().await, UpdateLogFiles::new(&self.state_dir));
         let reply = tokio::task::spawn_blocking(move || to_json_reply(&files.read_all())).await;
         reply.map_err(|error| dbus_failure(error.to_string()))?
+    }
+
+    async fn quarantine(&self) -> fdo::Result<Json<QuarantineDoc>> {
+        let store = self.snapshots.borrow().store.clone();
+        let stored =
+            store.read_quarantine().await.map_err(|error| lock_store_error_to_dbus(&error))?;
+        to_json_reply(&quarantine::describe(&self.snapshots.borrow(), stored))
+    }
+
+    async fn has_notifications(&self) -> fdo::Result<bool> {
+        let store = self.snapshots.borrow().fleet_store.clone();
+        if !self.snapshots.borrow().notify.destinations().is_empty() {
+            return Ok(true);
+        }
+        notify::has_fleet_sender(&store).await.map_err(|error| lock_store_error_to_dbus(&error))
     }
 
     async fn request_progress(&self) -> fdo::Result<Json<RequestProgressDoc>> {
@@ -425,7 +447,9 @@ impl ControlMethods for AgentCallContext {
     }
 
     async fn allow_denied_updates(&self, name: &str) -> fdo::Result<Json<DenialsToLift>> {
-        self.refuse_during_cycle()?;
+        if let Some(why) = gate::allow_refusal(&self.snapshots.borrow().state) {
+            return Err(dbus_failure(why));
+        }
         let plans = self.snapshots.borrow().state.denied.keys().cloned().collect();
         let executor = ExecutorProxy::new(&self.bus).await?;
         let response = executor
@@ -434,10 +458,14 @@ impl ControlMethods for AgentCallContext {
             .map_err(|error| dbus_failure(format_error_chain(&error)))?;
         let denials = response.parse().map_err(|e| dbus_failure(e.to_string()))?;
         let by = self.caller_user_name().await;
-        let lift = DenialsToLift {
-            by,
-            ..denials.find_denials_to_lift(&plans, name).map_err(|e| dbus_failure(e.to_string()))?
-        };
+        let known = self.snapshots.borrow().state.quarantine.effective();
+        let lift = denials.find_denials_or_quarantined(&plans, &known, name);
+        let lift = DenialsToLift { by, ..lift.map_err(|e| dbus_failure(e.to_string()))? };
+        if !lift.quarantined.is_empty() {
+            let author = format!("{} on {}", lift.by, self.snapshots.borrow().name);
+            let change = Lift::new(name, (&author, "rebootctl allow"), read_clocks().wall);
+            self.apply_quarantine_change(QuarantineChange::Lift(change)).await?;
+        }
         // Have the executor lift the release's denial first, because that may fail. Allowing the
         // plans first could leave them allowed while their release is still denied.
         executor
@@ -449,6 +477,13 @@ impl ControlMethods for AgentCallContext {
         }
         self.send_admin_request(AdminRequest::Check).await?;
         to_json_reply(&lift)
+    }
+
+    async fn change_quarantine(&self, change: Json<QuarantineChange>) -> fdo::Result<()> {
+        let invalid =
+            |error| fdo::Error::InvalidArgs(format!("invalid change to the quarantine: {error}"));
+        self.apply_quarantine_change(change.parse().map_err(invalid)?).await?;
+        self.send_admin_request(AdminRequest::Check).await
     }
 
     async fn change_lock_group(

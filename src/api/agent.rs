@@ -24,6 +24,7 @@ use lockkeeper_core::{
         semaphore::{GroupHalt, LockGroupView, LockQueueTicket},
     },
     packages::{choice::KeptBackPackage, denied::DenialsToLift, plan::Plan},
+    quarantine::{LiftedEntry, Quarantine, QuarantineChange, QuarantineEntry},
     workloads::outlook::RebootOutlook,
 };
 use serde::{Deserialize, Serialize};
@@ -94,6 +95,32 @@ pub struct UpdateLogDoc {
     pub entries: Vec<UpdateLogEntry>,
     /// An error for each entry that cannot be read.
     pub unreadable: Vec<String>,
+}
+
+/// The reply to `Quarantine`, which `rebootctl quarantine --json` prints.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct QuarantineDoc {
+    /// Whether the lock store can keep a quarantine.
+    pub shared: bool,
+    /// The entries in the lock store, which hold for all machines.
+    pub entries: Vec<QuarantineEntry>,
+    /// The failures of this machine that the lock store does not have.
+    pub local: Vec<QuarantineEntry>,
+    /// What was lifted or has ended lately, oldest first.
+    pub lifted: Vec<LiftedEntry>,
+}
+
+impl QuarantineDoc {
+    /// Returns all entries that apply to this machine.
+    pub fn all(&self) -> impl Iterator<Item = &QuarantineEntry> {
+        self.entries.iter().chain(&self.local)
+    }
+}
+
+impl From<Quarantine> for QuarantineDoc {
+    fn from(Quarantine { entries, lifted, .. }: Quarantine) -> Self {
+        Self { shared: true, entries, local: Vec::new(), lifted }
+    }
 }
 
 /// The reply to `Request`.
@@ -304,6 +331,10 @@ interface! {
     fn request_progress as "Request"() -> Json<RequestProgressDoc>;
     /// Returns the record that this machine publishes.
     fn own_record as "Record"() -> Json<NodeRecord>;
+    /// Returns the versions that no machine installs.
+    fn quarantine() -> Json<QuarantineDoc>;
+    /// Returns whether this agent, another one or the hub sends messages about this machine.
+    fn has_notifications as "HasMessages"() -> bool;
     /// Returns this machine's update log.
     fn update_log() -> Json<UpdateLogDoc>;
 
@@ -332,7 +363,7 @@ interface! {
     /// Like `Apply`, but checks first if nothing is staged. With `packages`, checks for and installs
     /// only those.
     fn request_install_after_check as "Install"(packages: Vec<&str>);
-    /// Previews the rollback of the last confirmed update.
+    /// Previews the rollback of the last confirmed update, or on a failed machine that of its update.
     fn preview_rollback() -> Json<RollbackPreview>;
     /// Requests the rollback of the last confirmed update. `plan` is the id from the preview; `now`
     /// skips the wait for a maintenance window.
@@ -356,8 +387,11 @@ interface! {
     /// Sends a test notification to every configured destination.
     fn send_test_notification as "NotifyTest"() -> Json<Vec<TransportTestResult>>;
     /// Allows an update that failed on this machine to be tried again, and checks for updates.
-    /// `name` is a version, a prefix of a plan's or an image's id, or an image name.
+    /// `name` is a version, a prefix of a plan's or an image's id, or an image name. What it names in
+    /// the quarantine is lifted for all machines.
     fn allow_denied_updates as "Allow"(name: &str) -> Json<DenialsToLift>;
+    /// Adds to the quarantine or lifts it, for all machines, and checks for updates.
+    fn change_quarantine(change: Json<QuarantineChange>);
     /// Applies an administrative change to a lock group, and returns the lock's state before and
     /// after. An empty `group` selects this node's first group.
     fn change_lock_group as "Admin"(group: &str, change: Json<SemaphoreChange>) -> Json<(LockGroupDoc, LockGroupDoc)>;

@@ -3,6 +3,8 @@
 //! Each document is sent as one JSON string: the agent and the executor ship in the same package,
 //! and JSON is readable in `busctl monitor`.
 
+use std::collections::BTreeSet;
+
 use lockkeeper_core::{
     channel::{pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport},
     container_images::pull,
@@ -16,7 +18,9 @@ use lockkeeper_core::{
         plan::{Plan, PlanId},
         stalled::MaintainerScriptSample,
         unfinished::UnfinishedPackages,
+        version::NamedVersion,
     },
+    quarantine::Quarantine,
     reboot::stale::StaleUnitsReport,
     workloads::remote_commands::Callers,
     workloads::{
@@ -52,6 +56,9 @@ pub struct UpdateCheckReport {
     /// The check was for named packages, of which none is installed.
     #[serde(default)]
     pub none_installed: bool,
+    /// The entries of the quarantine of which newer versions are installed.
+    #[serde(default)]
+    pub superseded: BTreeSet<String>,
 }
 
 /// The reply to `Describe`: the details that were gathered while a plan was staged.
@@ -135,11 +142,10 @@ pub enum InstallReport {
     Failed {
         /// A short error message from apt, dpkg or the transaction runner.
         reason: String,
-        /// The failure is confined to specific packages, which future plans leave out. Neither the
-        /// machine nor the other packages are at fault.
+        /// The sources of the plan's packages that have failed, which may be none. `None` if no
+        /// package is to blame, as with a full disk.
         #[serde(default)]
-        #[serde(rename = "alone")]
-        confined_to_packages: bool,
+        suspects: Option<Vec<NamedVersion>>,
     },
 }
 
@@ -284,6 +290,8 @@ interface! {
     /// Allows denied updates to be tried again. The agent, not the executor, handles the plan ids
     /// in `lift`.
     fn allow_denied_updates as "Allow"(lift: Json<DenialsToLift>);
+    /// Replaces the versions that checks and container updates leave out.
+    fn set_quarantine as "Quarantine"(quarantine: Json<Quarantine>);
     /// Stops counting the named workloads and checks as failures of this node. The names are those
     /// that `Verify` reports.
     fn excuse_workloads as "Excuse"(names: Vec<&str>);
@@ -333,6 +341,10 @@ interface! {
     /// Rolls back a plan to exactly the packages that were installed before it. Runs in a transient
     /// unit, like `Apply`.
     fn roll_back_failed_plan as "Undo"(plan: &str) -> Json<RollbackReply>;
+    /// Previews `Undo`.
+    fn preview_failed_rollback as "PreviewUndo"(plan: &str) -> Json<RollbackPreview>;
+    /// Forgets that the rollback of `plan` has failed, so that the next `Undo` or `RollBack` continues it.
+    fn reopen_rollback(plan: &str);
     /// Previews the rollback of the last confirmed update.
     fn preview_rollback() -> Json<RollbackPreview>;
     /// Like `RollBack`, but for the last confirmed update. Also denies the package versions of that

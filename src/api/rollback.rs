@@ -1,10 +1,13 @@
 //! The reply to the D-Bus method `PreviewRollback`, which `rebootctl rollback --json` prints.
 
 use jiff::Timestamp;
-use lockkeeper_core::packages::plan::{Plan, PlanId};
+use lockkeeper_core::packages::{
+    plan::{Plan, PlanId},
+    version::NamedVersion,
+};
 use serde::{Deserialize, Serialize};
 
-/// The changes that the rollback of the last confirmed update would make.
+/// The changes that the rollback of the last confirmed update, or of a failed one, would make.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackPreview {
     /// The update to roll back, or `None` if no update is kept for rollback.
@@ -24,6 +27,9 @@ pub struct RollbackPreview {
     pub changed_since: Vec<String>,
     /// Why the rollback is impossible; `None` if it is possible.
     pub refused: Option<String>,
+    /// What to quarantine, so that no other machine installs the update.
+    #[serde(default)]
+    pub versions: Vec<NamedVersion>,
 }
 
 /// One package's versions before and after a rollback.

@@ -149,6 +149,14 @@ choices! {
         Stay = "stay",
     }
 
+    /// What happens to the group after a failed update has been rolled back.
+    AfterRollback, "policy after a rollback": {
+        /// The group stays halted until an admin resumes it. The default.
+        Halt = "halt",
+        /// The group goes on if the quarantine contains the failure.
+        Continue = "continue",
+    }
+
     /// Whether to accept an update plan that could not be rolled back.
     NoRollbackPolicy, "no-rollback policy": {
         /// Stage and install the plan even without a rollback. The default.

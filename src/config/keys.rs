@@ -25,9 +25,9 @@ use super::{
     rate::DownloadRate,
     reader::{ConfigFileReader, TomlNode},
     settings::{
-        ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
-        NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
-        PhasedUpdatePolicy, RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
+        AfterRollback, ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy,
+        MeteredPolicy, NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure,
+        OnOverdue, PhasedUpdatePolicy, RemovalPolicy, ResurrectedPolicy, SnapshotBackend, Strategy,
     },
     show::EffectiveValue,
     value::{self, duration_reader, string_list_reader},
@@ -222,6 +222,7 @@ keys! {
         duration_reader(Duration::ZERO, 90 * DAY);
     "packages.apply", packages_apply: ApplyMode = ApplyMode::Online, value::read_keyword;
     "packages.on_failure", packages_on_failure: OnFailure = OnFailure::RollBack, value::read_keyword;
+    "packages.after_rollback", packages_after_rollback: AfterRollback = AfterRollback::Halt, value::read_keyword;
     "packages.without_way_back", packages_without_way_back: NoRollbackPolicy = NoRollbackPolicy::Allow,
         value::read_keyword;
     "packages.old_kernels", packages_old_kernels: OldKernelPolicy = OldKernelPolicy::Remove, value::read_keyword;

@@ -8,8 +8,8 @@ use sha2::{Digest as _, Sha256};
 use url::Url;
 
 pub use super::choices::{
-    ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy, MeteredPolicy,
-    NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
+    AfterRollback, ApplyMode, BatteryPolicy, BootCompletePolicy, LoggedInUsersPolicy,
+    MeteredPolicy, NewDependencyPolicy, NoRollbackPolicy, OldKernelPolicy, OnFailure, OnOverdue,
     PhasedUpdatePolicy, RemovalPolicy, ReportTarget, ResurrectedPolicy, SnapshotBackend, Strategy,
 };
 use lockkeeper_core::{
@@ -345,6 +345,8 @@ pub struct PackageSettings {
     pub apply: ApplyMode,
     /// Whether to roll back after a failed update (default `roll-back`).
     pub on_failure: OnFailure,
+    /// Whether the group stays halted after a rollback (default `halt`).
+    pub after_rollback: AfterRollback,
     /// Whether to accept a plan even though the installed version of one of its packages cannot be
     /// saved for rollback (default `allow`).
     pub without_way_back: NoRollbackPolicy,

@@ -517,6 +517,7 @@ impl MergedConfig {
                 },
                 apply: self.packages_apply.value,
                 on_failure: self.packages_on_failure.value,
+                after_rollback: self.packages_after_rollback.value,
                 without_way_back: self.packages_without_way_back.value,
                 old_kernels: self.packages_old_kernels.value,
                 snapshot: self.packages_snapshot.value,

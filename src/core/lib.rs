@@ -20,6 +20,7 @@ pub mod images;
 pub mod lock;
 pub mod migrate;
 pub mod packages;
+pub mod quarantine;
 pub mod reboot;
 pub mod template;
 pub mod text;

@@ -18,6 +18,7 @@ mod image_arrival;
 mod lock;
 mod object;
 pub mod packages;
+mod quarantine;
 pub mod reboot;
 mod rules;
 pub mod serve;

@@ -25,6 +25,7 @@ use lockkeeper_core::{
         stalled::MaintainerScriptSample,
         unfinished::UnfinishedPackages,
     },
+    quarantine::Quarantine,
     reboot::stale::StaleUnitsReport,
     workloads::remote_commands::Callers,
     workloads::{
@@ -35,7 +36,8 @@ use lockkeeper_core::{
 use lockkeeper_host::{clock, command::own_executable, node};
 use lockkeeper_images::{image_plan::ImagePlan, storage::is_booted_from_unconfirmed_slot};
 use lockkeeper_packages::{
-    ExpectedPlanState, plans::TransactionDirection, progress, running_script, snapshot,
+    ExpectedPlanState, plans::TransactionDirection, progress, rollback_retry, running_script,
+    snapshot,
 };
 use tokio::time::timeout;
 
@@ -54,6 +56,7 @@ use super::{
         apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
         unfinished,
     },
+    quarantine,
     reboot::{evidence, kernel_trial, request, soft, stale},
     workloads::{config_test, outlook, record, record_file, restore, verify},
 };
@@ -115,6 +118,9 @@ impl ExecutorMethods for AuthorizedCall {
                     &report.kept_back,
                 ))?);
             }
+            or_dbus_package_error(
+                quarantine::complete_check_report(&self.context, &mut report).await,
+            )?;
             let failures = config_test::failing_config_tests(&self.context).await;
             report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
             let plan = report.plan.as_ref();
@@ -154,6 +160,10 @@ impl ExecutorMethods for AuthorizedCall {
         let busy = || Error::Failed("packages are being downloaded: try again later".to_owned());
         let _guard = guard.map_err(|_| busy())?;
         or_dbus_failed_error(denied::clear_denials(&self.context, &self.bus, &lift).await)
+    }
+
+    async fn set_quarantine(&self, copy: Json<Quarantine>) -> Result<(), Error> {
+        quarantine::replace_copy(&self.context, check_json_argument(copy.parse())?).await
     }
 
     async fn excuse_workloads(&self, names: Vec<&str>) -> Result<(), Error> {
@@ -370,7 +380,7 @@ impl ExecutorMethods for AuthorizedCall {
         }
         if or_dbus_failed_error(is_booted_from_unconfirmed_slot(self.context.layout.root()))? {
             let reason = "an image is on trial, but it does not belong to this plan".to_owned();
-            return json_reply(&InstallReport::Failed { reason, confined_to_packages: false });
+            return json_reply(&InstallReport::Failed { reason, suspects: None });
         }
         let program = or_dbus_failed_error(own_executable())?;
         json_reply(&or_dbus_failed_error(
@@ -394,6 +404,17 @@ impl ExecutorMethods for AuthorizedCall {
             )
             .await?,
         )
+    }
+
+    async fn preview_failed_rollback(&self, plan: &str) -> Result<Json<RollbackPreview>, Error> {
+        let preview = undo::preview_failed_rollback(&self.context.layout, &parse_plan_id(plan)?);
+        json_reply(&or_dbus_package_error(preview)?)
+    }
+
+    async fn reopen_rollback(&self, plan: &str) -> Result<(), Error> {
+        let plan = parse_plan_id(plan)?;
+        let _guard = self.packages_lock.preempt().await;
+        or_dbus_package_error(rollback_retry::reopen_failed_rollback(&self.context.layout, &plan))
     }
 
     async fn preview_rollback(&self) -> Result<Json<RollbackPreview>, Error> {

@@ -176,7 +176,7 @@ impl SystemPathLayout {
         self.state.join("plans")
     }
 
-    /// Returns the file that lists the package versions that failed to install here. Each image
+    /// Returns the file that lists the package versions that are denied on this machine. Each image
     /// slot has its own.
     #[must_use]
     pub fn faulty_versions_path(&self) -> PathBuf {

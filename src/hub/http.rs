@@ -11,12 +11,13 @@ use hyper::{
 };
 use lockkeeper_core::{
     fleet::documents::MAX_DOCUMENT_BYTES,
+    quarantine::MAX_QUARANTINE_BYTES,
     text::{DurationPrecision, format_duration},
 };
 use lockkeeper_lock::fleetlock::wire::{
     CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_CANARY_URL_PATH, HUB_DOCUMENTS_URL_PATH,
-    HUB_FLEET_URL_PATH, HUB_GROUP_URL_PATH, HUB_NODE_RECORD_URL_PATH, MAX_CLIENT_ID_BYTES,
-    NOTIFICATION_PROBLEMS_URL_PATH, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER,
+    HUB_FLEET_URL_PATH, HUB_GROUP_URL_PATH, HUB_NODE_RECORD_URL_PATH, HUB_QUARANTINE_URL_PATH,
+    MAX_CLIENT_ID_BYTES, NOTIFICATION_PROBLEMS_URL_PATH, PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER,
     PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, STEADY_STATE_UNLOCK_URL_PATH,
 };
 use tokio::time::timeout;
@@ -70,6 +71,7 @@ async fn route_fleetlock_request(
         | HUB_FLEET_URL_PATH
         | HUB_DOCUMENTS_URL_PATH
         | HUB_CANARY_URL_PATH
+        | HUB_QUARANTINE_URL_PATH
         | NOTIFICATION_PROBLEMS_URL_PATH => {
             return handle_non_lock_request(&handler, secrets, read_timeout, request)
                 .await
@@ -105,8 +107,8 @@ async fn route_fleetlock_request(
     })
 }
 
-/// Handles the requests for records, documents, canaries, the fleet and notification problems, which
-/// do not involve a lock slot.
+/// Handles the requests for records, documents, canaries, the quarantine, the fleet and notification
+/// problems, which do not involve a lock slot.
 async fn handle_non_lock_request(
     handler: &FleetLockRequestHandler,
     secrets: &ListenerSecrets,
@@ -118,6 +120,7 @@ async fn handle_non_lock_request(
     let limit = match head.uri.path() {
         HUB_DOCUMENTS_URL_PATH => MAX_DOCUMENTS_REQUEST_BYTES,
         HUB_CANARY_URL_PATH => MAX_CANARY_REQUEST_BYTES,
+        HUB_QUARANTINE_URL_PATH => MAX_QUARANTINE_BYTES,
         _ => MAX_REQUEST_BODY_BYTES,
     };
     let body = read_request_body(read_timeout, rest, limit).await?;
@@ -126,6 +129,7 @@ async fn handle_non_lock_request(
         HUB_FLEET_URL_PATH => handler.respond_with_fleet(&role).await,
         HUB_DOCUMENTS_URL_PATH => Box::pin(handler.handle_documents_request(&body, &role)).await,
         HUB_CANARY_URL_PATH => Box::pin(handler.handle_canary_request(&body, &role)).await,
+        HUB_QUARANTINE_URL_PATH => Box::pin(handler.handle_quarantine_request(&body, &role)).await,
         _ => handler.handle_notification_problems().await,
     })
 }

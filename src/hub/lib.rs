@@ -17,6 +17,7 @@ mod handler;
 mod http;
 pub mod init;
 mod poll_intervals;
+mod quarantine;
 mod queue_policy;
 mod records;
 mod response;

@@ -1,6 +1,6 @@
 //! The error type shared by all lock stores.
 
-use lockkeeper_core::lock::semaphore::SemaphoreRefusal;
+use lockkeeper_core::{lock::semaphore::SemaphoreRefusal, quarantine::QuarantineRefusal};
 
 /// Why a request to the lock store failed.
 #[derive(Debug, thiserror::Error)]
@@ -20,4 +20,10 @@ pub enum LockStoreError {
     /// The semaphore's rules forbid the request.
     #[error(transparent)]
     Refused(#[from] SemaphoreRefusal),
+}
+
+impl From<QuarantineRefusal> for LockStoreError {
+    fn from(why: QuarantineRefusal) -> Self {
+        Self::Unusable { message: why.to_string() }
+    }
 }

@@ -41,6 +41,7 @@ pub mod fleetlock;
 pub mod local;
 mod overview;
 pub mod poll;
+mod quarantine;
 mod stored;
 
 /// A storage backend with one semaphore per lock group. Clones refer to the same store.

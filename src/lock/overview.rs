@@ -41,7 +41,8 @@ impl SlotStore {
                 Fleet { machines, ..Fleet::default() }
             }
         };
-        Ok(Fleet { groups: self.view_all_groups().await?, ..fleet })
+        let quarantine = Box::pin(self.read_quarantine()).await?.unwrap_or_default();
+        Ok(Fleet { groups: self.view_all_groups().await?, quarantine, ..fleet })
     }
 
     /// Reads all lock groups. Unlike [`Self::fleet`], this stays cheap in a large fleet.

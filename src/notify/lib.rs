@@ -9,7 +9,7 @@ mod webhook;
 
 pub use self::{
     delivery::{DeliveryClient, NoTransportConfigured},
-    outbox_lease::{current_alarm, delivery_problems},
+    outbox_lease::{current_alarm, delivery_problems, has_fleet_sender},
     sender::NotificationSender,
     webhook::{
         NotifyFileError, read_headers_from_file, read_url_from_file, validate_webhook_template,

@@ -98,6 +98,15 @@ pub async fn delivery_problems(
     }
 }
 
+/// Returns whether an agent in etcd, or the hub, sends the fleet's notifications.
+pub async fn has_fleet_sender(store: &SlotStore) -> Result<bool, LockStoreError> {
+    match store {
+        SlotStore::Etcd(etcd) => etcd.has_notification_sender().await,
+        SlotStore::FleetLock(hub) => Ok(hub.hub_sends_notifications()),
+        SlotStore::Local(_) => Ok(false),
+    }
+}
+
 /// Returns what the sender last had to tell the dead man's switch. `store` is needed only with etcd.
 pub async fn current_alarm(
     store: Option<&SlotStore>,

@@ -1,5 +1,5 @@
-//! Loads and stores the list of package versions that failed to install on this machine or were
-//! rolled back. The list is one file in the directory of plans.
+//! Loads and stores the list of package versions that are denied on this machine alone. The list is one
+//! file in the directory of plans.
 
 use lockkeeper_core::packages::choice::faulty::{FAULTY_VERSIONS_SCHEMA, FaultyVersions};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};

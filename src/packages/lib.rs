@@ -21,6 +21,7 @@ use lockkeeper_core::{
         canary::SoakedVersions,
         choice::{KeptBackPackage, LinuxDistribution, PackageSelectionRules},
         plan::{PackageChange, Plan, PlanId},
+        version::{InstalledPackage, NamedVersion},
     },
     workloads::health::Evidence,
 };
@@ -42,8 +43,10 @@ mod microcode;
 pub mod package_manager;
 pub mod plans;
 pub mod progress;
+pub mod quarantine;
 mod refusal;
 pub mod rollback_plan;
+pub mod rollback_retry;
 pub mod running_script;
 mod shortage;
 pub mod snapshot;
@@ -70,7 +73,7 @@ impl SelectionCriteria {
     /// Builds the package selection rules for the system at `layout`.
     ///
     /// # Errors
-    /// If the distribution's archives are unknown, or the list of faulty versions cannot be read.
+    /// If the distribution's archives are unknown, or a list of denied versions cannot be read.
     pub fn selection_rules(
         &self,
         layout: &SystemPathLayout,
@@ -89,6 +92,7 @@ impl SelectionCriteria {
         rules.min_age.clone_from(&self.min_age);
         rules.release.clone_from(&self.release);
         rules.faulty = faulty::load_faulty_versions(layout)?;
+        rules.quarantine = quarantine::load_quarantine(layout)?;
         Ok(rules)
     }
 
@@ -268,6 +272,16 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
     /// Returns the version of every installed package, keyed by `name:arch`. Fails if a package is
     /// broken.
     fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>>;
+
+    /// Returns the installed packages with their sources. By default, each is its own source.
+    fn installed_sources(&self) -> PackageFuture<'_, Vec<InstalledPackage>> {
+        let own_source = |(key, version): (String, String)| {
+            let binary = NamedVersion::new(key.split(':').next().unwrap_or_default(), &version);
+            InstalledPackage { source: binary.clone(), binary }
+        };
+        async move { Ok(self.installed_versions().await?.into_iter().map(own_source).collect()) }
+            .boxed()
+    }
 
     /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
     fn file_owners<'a>(

@@ -89,7 +89,7 @@ impl TransactionDirection {
         }
     }
 
-    fn result_file_name(self) -> &'static str {
+    pub(crate) fn result_file_name(self) -> &'static str {
         match self {
             Self::Apply => "result.json",
             Self::Rollback => "back-result.json",

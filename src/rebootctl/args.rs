@@ -13,6 +13,7 @@ use super::{
     fleet_args::{ForecastEnd, NodeListArgs},
     hooks_args::HooksArgs,
     image_slots::ImageSlotsArgs,
+    quarantine::QuarantineArgs,
     request_args::{ApplyArgs, RebootArgs},
     rollback::RollbackArgs,
     setup::args::{InitArgs, JoinArgs},
@@ -117,7 +118,8 @@ pub enum CliCommand {
     /// install the previous packages, reboot if needed, and check health.
     ///
     /// The rolled-back versions are not installed again until you run `allow`. Exits with 1 if the
-    /// rollback is impossible, or if you do not confirm it.
+    /// rollback is impossible, or if you do not confirm it. On a machine whose update has failed, rolls
+    /// that update back, also after an earlier attempt.
     Rollback(RollbackArgs),
     /// Request a coordinated reboot: take a lock slot, install the staged update, reboot, and check
     /// health.
@@ -150,7 +152,7 @@ pub enum CliCommand {
         /// Reason for accepting; `explain` shows it afterwards.
         #[arg(long, default_value = "")]
         reason: String,
-        /// Also allow the failed update to be tried again on this machine.
+        /// Also allow the failed update to be tried again, here and on the other machines.
         #[arg(long)]
         allow: bool,
         /// Print JSON.
@@ -165,7 +167,7 @@ pub enum CliCommand {
     },
     /// Allow a failed or rolled-back release, plan, package or container image to be tried again,
     /// or confirm that an upgrade to a new distribution release is complete. Then check for
-    /// updates.
+    /// updates. What is quarantined is lifted for all machines.
     Allow {
         /// A release version, the first digits of a plan id or image digest (as shown by
         /// `explain`), a package or image name, or the codename of a distribution release
@@ -176,6 +178,9 @@ pub enum CliCommand {
         #[arg(long)]
         json: bool,
     },
+    /// List the versions that no machine installs, because they have failed on one. Add and lift
+    /// entries for the whole fleet.
+    Quarantine(QuarantineArgs),
     /// Act as if an update needed a reboot: run the full update cycle, once this machine has a
     /// maintenance window and a lock slot.
     SendNeedReboot {
@@ -245,7 +250,7 @@ pub enum CliCommand {
     },
     /// Lift a halt of this machine's groups, or of one group, and print the halts that remain. An
     /// administrator's halt is lifted first; a halt caused by a failed update is lifted only if
-    /// there is no other.
+    /// there is no other. Quarantined versions stay quarantined.
     Resume {
         /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]

@@ -87,6 +87,7 @@ pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
         .chain(halted)
         .chain(halts)
         .chain(verdict_text(VerdictCode::Denied))
+        .chain(verdict_text(VerdictCode::Quarantined))
         .chain(waits);
     let lines = lines.chain(reboot);
     lines.take(2).map(|text| format_login_message_line(&text)).collect()

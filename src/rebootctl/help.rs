@@ -13,7 +13,7 @@ const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
         "Everyday commands",
         &["status", "explain", "check", "plan", "apply", "reboot", "wait", "cancel", "log"],
     ),
-    ("Recovery commands", &["doctor", "rollback", "accept", "allow"]),
+    ("Recovery commands", &["doctor", "rollback", "accept", "allow", "quarantine"]),
     ("Fleet commands", &["nodes", "report", "forecast", "queue", "history", "halt", "resume"]),
     ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave"]),
     ("Inspection commands", &["watch", "healthy", "workloads", "stale", "rehearse", "metrics"]),

@@ -21,6 +21,7 @@ pub mod neighbours;
 mod output;
 mod plans;
 mod probe;
+mod quarantine;
 mod render;
 mod request_args;
 mod restart_exemptions;

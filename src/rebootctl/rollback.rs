@@ -9,7 +9,7 @@ use lockkeeper_core::text::sanitize_to_one_line;
 use super::{render::format_table, request_args::WaitArgs};
 
 /// Arguments of `rollback`.
-#[derive(Clone, Copy, Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct RollbackArgs {
     /// Only show what would change.
     #[arg(long, conflicts_with = "yes")]
@@ -20,6 +20,10 @@ pub struct RollbackArgs {
     /// Do not wait for a maintenance window. Still waits for a lock slot.
     #[arg(long)]
     pub now: bool,
+    /// Also quarantine the update's versions, so that no other machine installs them. On a terminal,
+    /// this is asked.
+    #[arg(long, value_name = "REASON", conflicts_with = "dry_run")]
+    pub quarantine: Option<String>,
     /// Options for scripts.
     #[command(flatten)]
     pub script: WaitArgs,

@@ -127,8 +127,10 @@ fn checked_implementation() -> Implementation {
 
 fn world_config(simulation: &Simulation, rules: Implementation) -> WorldConfig {
     let policies = |n| {
-        // Every second node installs updates during a boot.
-        let nightly = Policy { at_boot: n % 2 == 1, ..policy(&node_name(n)) };
+        // Every second node installs updates during a boot. Every second fleet goes on after a rollback.
+        let continues_after_rollback = simulation.start_offset_secs % 2 == 1;
+        let nightly =
+            Policy { at_boot: n % 2 == 1, continues_after_rollback, ..policy(&node_name(n)) };
         let off = Policy { mode: Mode::Off, ..nightly.clone() };
         let always = Policy { schedule: MaintenanceSchedule::default(), ..nightly.clone() };
         [nightly, off, always]
@@ -149,6 +151,7 @@ fn world_config(simulation: &Simulation, rules: Implementation) -> WorldConfig {
         policies: (0..simulation.nodes).map(policies).collect(),
         checks_enabled: true,
         finite: false,
+        resume_is_safe: false,
         check_step: check_state,
     }
 }
@@ -284,12 +287,13 @@ fn run_round(world: &mut World, setup: &WorldConfig, idle_rounds: usize) -> Mode
     Ok(())
 }
 
-/// Checks that each node has installed or denied the newest release, and has not skipped a needed
-/// reboot.
+/// Checks that each node has installed the newest release unless that is denied or quarantined, and
+/// has not skipped a needed reboot.
 fn check_final_releases(world: &World, setup: &WorldConfig) -> ModelResult<()> {
     for (n, node) in world.nodes.iter().enumerate() {
         let newest = machine::release_by_version(&setup.releases, world.newest_version).unwrap();
-        let denied = node.agent.state.denied.contains_key(&newest.plan.id);
+        let denied = node.agent.state.denied.contains_key(&newest.plan.id)
+            || node.agent.state.quarantine.plan_refusal(&newest.plan).is_some();
         if node.machine.installed < world.newest_version && !denied {
             return Err(Violation(format!(
                 "{} never gets release {}",

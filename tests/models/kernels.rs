@@ -92,6 +92,11 @@ impl Kernels {
         }
     }
 
+    /// Returns the kernel that waits for its trial.
+    pub fn untried(&self) -> Option<u32> {
+        self.trial.as_ref().filter(|trial| trial.stage == TrialStage::Waiting).map(|_| self.newest)
+    }
+
     pub fn confirm(&mut self) {
         self.trial = self.trial.take().map(|trial| trial.confirmed(&self.running.to_string()));
         if self.running != self.newest && std::mem::take(&mut self.is_removal_due) {

@@ -1,9 +1,14 @@
 //! The true state of one simulated machine, which may differ from what its agent believes. The
 //! simulation in `crate::world` executes local effects on it.
 
+use std::collections::BTreeSet;
+
 use lockkeeper_core::{
     cycle::{effect::Effect, event::EffectOutcome},
-    packages::plan::{Plan, PlanId},
+    packages::{
+        plan::{Plan, PlanId},
+        version::NamedVersion,
+    },
     reboot::{kernel_trial::TrialStep, reboot_kind},
     time::BootId,
     workloads::health::{Evidence, HealthReport},
@@ -91,6 +96,11 @@ pub struct Machine {
     pub previous: u32,
     /// The installation of a bad release was started on this machine.
     pub tried_bad: bool,
+    /// The versions that were quarantined when the node got its slot. With a single slot, no other
+    /// node can add one until it releases the slot.
+    pub quarantined: BTreeSet<u32>,
+    /// The installation of one of those versions was started.
+    pub began_quarantined: bool,
     /// The running software differs from the installed software.
     pub needs_reboot: bool,
     /// A reboot request was accepted. The reboot happens eventually, regardless of what the agent
@@ -142,6 +152,8 @@ impl Machine {
             rolled_back: false,
             previous: 0,
             tried_bad: false,
+            quarantined: BTreeSet::new(),
+            began_quarantined: false,
             needs_reboot: false,
             reboot_pending: false,
             workload_recorded: false,
@@ -186,6 +198,16 @@ impl Machine {
             ),
         ];
         checks.iter().filter(|(_, fails)| *fails).map(|(reason, _)| (*reason).to_owned()).collect()
+    }
+
+    /// Returns the versions of the installed release, if they are what makes the machine unhealthy.
+    fn suspects(&self, releases: &[SimulatedRelease]) -> Vec<NamedVersion> {
+        let is_at_fault = |release: &&SimulatedRelease| {
+            (release.bad && !self.fixed)
+                || release.kernel.is_some_and(|quality| quality != KernelQuality::Good)
+        };
+        let release = release_by_version(releases, self.installed).filter(is_at_fault);
+        release.into_iter().flat_map(|release| release.plan.changed_versions()).collect()
     }
 
     /// Returns whether the machine needs a reboot.
@@ -386,6 +408,7 @@ impl Machine {
                 Some(EffectOutcome::Verified(HealthReport {
                     failing,
                     kernel,
+                    suspects: self.suspects(releases),
                     ..HealthReport::default()
                 }))
             }
@@ -405,7 +428,8 @@ impl Machine {
             | Effect::AcquireSlot { .. }
             | Effect::LeaveQueue
             | Effect::Release
-            | Effect::Halt(_) => None,
+            | Effect::Halt(_)
+            | Effect::Quarantine { .. } => None,
         }
     }
 
@@ -425,6 +449,7 @@ impl Machine {
             self.kernels.install(version);
         }
         self.applying_version = Some(version);
+        self.began_quarantined |= self.quarantined.contains(&version);
         self.previous = self.installed;
         self.rolled_back = false;
         self.tried_bad |= release_by_version(releases, version).is_some_and(|r| r.bad);

@@ -25,6 +25,8 @@ pub struct FaultKinds {
     pub admin_requests: bool,
     /// Admins lock and unlock nodes, halt and resume the group, and change its number of slots.
     pub admin_overrides: bool,
+    /// Admins resume the group, and do nothing else.
+    pub resumes: bool,
 }
 
 impl FaultKinds {
@@ -37,6 +39,7 @@ impl FaultKinds {
             policy_changes: true,
             admin_requests: true,
             admin_overrides: true,
+            resumes: false,
         }
     }
 }
@@ -119,6 +122,8 @@ pub fn fault_actions(world: &World, faults: FaultKinds) -> Vec<Action> {
     }
     if faults.admin_overrides {
         actions.extend([Action::Halt, Action::Resume, Action::SetMax(1), Action::SetMax(2)]);
+    } else if faults.resumes {
+        actions.push(Action::Resume);
     }
     actions
 }
@@ -183,6 +188,7 @@ fn faults_for_effect(effect: &Effect) -> &'static [EffectFault] {
         | Effect::Confirm(_)
         | Effect::Undrain
         | Effect::Release
-        | Effect::Halt(_) => &[],
+        | Effect::Halt(_)
+        | Effect::Quarantine { .. } => &[],
     }
 }

@@ -11,6 +11,7 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     lock::semaphore::GroupHalt,
+    quarantine::QuarantineChange,
     time::{BootId, MonotonicTime, Now},
 };
 use support::builders::{self, NIGHT, is_preparation};
@@ -59,8 +60,17 @@ pub fn normalize_node(node: &mut Node, next: &mut State, checks_enabled: bool, n
         if let Effect::Halt(requested_halt) = &mut flight.effect {
             *requested_halt = canonical_halt();
         }
+        if let Effect::Quarantine { change, .. } = &mut flight.effect {
+            normalize_quarantine_change(change);
+        }
     }
     normalize_state(next, &node.machine, checks_enabled, now);
+}
+
+fn normalize_quarantine_change(change: &mut QuarantineChange) {
+    if let QuarantineChange::Add(entry) = change {
+        entry.reason.clear();
+    }
 }
 
 fn preparation_effect_id(state: &State) -> Option<EffectId> {
@@ -115,6 +125,9 @@ pub fn normalize_state(
         denied.reason.clear();
         denied.at = start_time().wall;
     }
+    state.quarantine.local.entries.iter_mut().for_each(|entry| entry.reason.clear());
+    state.quarantine.unwritten.iter_mut().for_each(normalize_quarantine_change);
+    state.preparation.kept_back.clear();
     state.aborted_cycles = 0;
     state.hold_off = state.hold_off.take().filter(|hold_off| hold_off.until > now);
     if let Some(hold_off) = &mut state.hold_off {

@@ -88,7 +88,19 @@ async fn channel_with_package() -> (TempDir, PackageChange) {
     publisher.keep_package(&package, &dir.path().join("deb")).unwrap();
     publisher.commit(now).await.unwrap();
     let ReleasePackage { name, arch, version: to, sha256, size } = package;
-    (dir, PackageChange { name, arch, from: None, to, sha256, size, origin: String::new() })
+    (
+        dir,
+        PackageChange {
+            name,
+            arch,
+            from: None,
+            to,
+            sha256,
+            size,
+            origin: String::new(),
+            source: None,
+        },
+    )
 }
 
 /// Fetches the channel in `dir` from `url` as a node does, with the package. Returns the package's file.

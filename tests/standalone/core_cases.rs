@@ -558,7 +558,7 @@ fn recheck_hint_from_the_channel_sets_the_next_check() {
 #[test]
 fn admin_can_allow_a_denied_plan_except_during_its_rollback() {
     let mut state = staged_state(now(NIGHT, 0));
-    let failed = DeniedPlan { reason: "it broke".to_owned(), at: wall(NIGHT) };
+    let failed = DeniedPlan { reason: "it broke".to_owned(), at: wall(NIGHT), quarantined: false };
     state.denied = [(plan(0).id, failed.clone()), (plan(1).id, failed)].into();
     let allow =
         |state: &State| step(state, &policy("web-1"), now(NIGHT, 1000), Event::Allow(plan(0).id));

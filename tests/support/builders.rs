@@ -51,6 +51,7 @@ pub fn plan(n: u32) -> Plan {
         sha256: "00".to_owned(),
         size: 1000,
         origin: "Debian:12/stable".to_owned(),
+        source: None,
     };
     Plan::new((0..=n).map(package).collect()).unwrap()
 }
@@ -107,6 +108,7 @@ pub fn policy(node: &str) -> Policy {
         selection_rules_id: SELECTION_RULES_ID.to_owned(),
         at_boot: false,
         roll_back: true,
+        continues_after_rollback: false,
         accepts_orders: true,
         node: node.to_owned(),
         name: node.to_owned(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lockkeeper_api::{JsonOrEmpty, executor::UpdateCheckReport};
 use lockkeeper_core::{
     cycle::{
-        event::{EffectOutcome, RecheckHint},
+        event::{EffectOutcome, Event, RecheckHint},
         verdict::VerdictCode,
     },
     error::format_error_chain,
@@ -32,7 +32,7 @@ use crate::{
 const UPDATE_CHECK_TIMEOUT: Duration = Duration::from_secs(1800);
 
 pub(super) async fn check_for_updates(
-    context: EffectContext,
+    mut context: EffectContext,
     last: LastUpdateResult,
     staged: Option<StagingContents>,
     only: Vec<String>,
@@ -45,6 +45,9 @@ pub(super) async fn check_for_updates(
         return Ok(metered);
     }
     context.publish_canary_versions_or_log(last).await;
+    if let Err(why) = context.hand_quarantine_to_executor().await {
+        warn!("cannot pass the quarantine to the executor: {}", format_error_chain(&why));
+    }
     let (soaked, no_canary_verdict) =
         canary::load_soaked_versions(&context.store, &context.canary, &context.state_dir)
             .await?
@@ -78,6 +81,7 @@ pub(super) async fn check_for_updates(
         release,
         notes,
         none_installed,
+        superseded,
     } = parse_executor_response(&response)?;
     if none_installed {
         return Ok(EffectOutcome::NotInstalled);
@@ -94,6 +98,7 @@ pub(super) async fn check_for_updates(
     let published = published_channels::expiry_verdicts(clock::wall_clock_now());
     let notes = notes.into_iter().chain(no_canary_verdict.flatten()).chain(published).collect();
     let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes { notes, channel })));
+    let _ = context.inputs.send(DriverInput::Event(Event::QuarantineSuperseded(superseded)));
     container_images::start_container_pull(&context, executor);
     Ok(EffectOutcome::Checked {
         plan,

@@ -7,7 +7,10 @@ use lockkeeper_config::settings::{
     CanarySettings, ChannelSettings, DownloadSettings, MeteredPolicy,
 };
 use lockkeeper_core::{
-    cycle::{config_test::ConfigTestScope, event::EffectOutcome, hook::HookPoint},
+    cycle::{
+        config_test::ConfigTestScope, event::EffectOutcome, hook::HookPoint,
+        quarantine::QuarantineMemory,
+    },
     error::format_error_chain,
     lock::semaphore::GroupViews,
     packages::{plan::PlanId, stalled::MaintainerScriptWatch},
@@ -72,6 +75,7 @@ pub(super) struct EffectContext {
     pub(super) groups: Vec<String>,
     /// Every group in which this node may hold a slot, including the group for etcd members.
     pub(super) lock_groups: Vec<String>,
+    pub(super) quarantine: QuarantineMemory,
 }
 
 pub(super) type EffectResult = Result<EffectOutcome, EffectError>;

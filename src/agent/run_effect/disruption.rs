@@ -45,6 +45,7 @@ use crate::{
     executor_calls::{
         ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, parse_executor_response,
     },
+    quarantine::STORE_TIMEOUT,
     rollback,
 };
 
@@ -82,7 +83,7 @@ pub(super) enum RebootCause {
 
 /// Checks for blockers before the node queues for a slot.
 pub(super) async fn check_blockers_before_queueing(
-    context: EffectContext,
+    mut context: EffectContext,
     config: BlockerSettings,
     job: Option<Job>,
     broken: BrokenPackagePolicy,
@@ -91,13 +92,15 @@ pub(super) async fn check_blockers_before_queueing(
     if job.as_ref().is_some_and(|job| !job.immediate) {
         container_images::wait_for_container_pull(&context).await;
     }
+    // This only saves a turn in the queue: the quarantine is read again with the slot held.
+    let _ = tokio::time::timeout(STORE_TIMEOUT, context.read_quarantine()).await;
     find_blockers(&context, &config, job.as_ref(), broken, timing).await
 }
 
 /// Checks for blockers again once the slot is held. Downloads are cancelled only if nothing else
 /// blocks the cycle.
 pub(super) async fn check_blockers_holding_lock(
-    context: EffectContext,
+    mut context: EffectContext,
     config: BlockerSettings,
     job: Option<Job>,
     broken: BrokenPackagePolicy,
@@ -115,6 +118,7 @@ pub(super) async fn check_blockers_holding_lock(
         ));
         // Check the plan again: a download that has just finished may have replaced it.
         blockers.push(check_executor_refusal(&context, job).await);
+        context.read_quarantine().await?;
     }
     Ok(outcome)
 }
@@ -199,7 +203,7 @@ async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerPr
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let query = async {
         if job.is_rollback() {
-            let preview = rollback::fetch_rollback_preview(&context.bus).await?;
+            let preview = rollback::fetch_rollback_preview(&context.bus, None).await?;
             return Ok(rollback::find_rollback_refusal(&preview, plan).map(|why| why.to_string()));
         }
         let executor = context.executor_proxy().await?;

@@ -58,6 +58,7 @@ mod disruption;
 mod error;
 mod lock;
 mod packages;
+mod quarantine;
 mod staging;
 
 /// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
@@ -153,6 +154,7 @@ impl EffectRunner {
             ssh_command_limit: settings.blockers.ssh_commands,
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
+            quarantine: state.quarantine.clone(),
         };
         if !state.may_check_for_updates() {
             self.abort_update_check_and_staging();
@@ -232,7 +234,12 @@ impl EffectRunner {
                 self.spawn_effect_task(effect_name, id, install_update_plan(context, plan));
             }
             Effect::RollBack(plan) => {
-                self.spawn_effect_task(effect_name, id, roll_back_update_plan(context, plan));
+                let is_first_attempt = matches!(state.phase, Phase::Undoing { attempts: 1, .. });
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    roll_back_update_plan(context, plan, is_first_attempt),
+                );
             }
             Effect::ReadRebootEvidence => {
                 self.spawn_effect_task(effect_name, id, query_reboot_needed(context));
@@ -305,6 +312,11 @@ impl EffectRunner {
             }
             Effect::Halt(halt) => {
                 self.spawn_effect_task(effect_name, id, halt_lock_groups(context, halt));
+            }
+            Effect::Quarantine { mut change, survey } => {
+                quarantine::note_cves(&mut change, pending);
+                let write = quarantine::write_quarantine(context, *change, survey);
+                self.spawn_effect_task(effect_name, id, write);
             }
         }
     }
@@ -386,24 +398,20 @@ impl EffectRunner {
     }
 }
 
-async fn record_workloads(context: EffectContext) -> EffectResult {
+async fn record_workloads(mut context: EffectContext) -> EffectResult {
     call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record_workloads())
         .await?;
+    // A drain can take minutes, in which a machine of another group may have failed.
+    context.hand_quarantine_to_executor().await?;
     Ok(EffectOutcome::Recorded)
 }
 
 /// Installs a plan. There is no timeout, because an installation must never be abandoned half-way.
 async fn install_update_plan(context: EffectContext, plan: PlanId) -> EffectResult {
     let executor = context.executor_proxy().await?;
-    let outcome = parse_apply_outcome(
+    parse_apply_outcome(
         context.run_with_progress(&executor, &plan, executor.install_plan(plan.as_str())).await,
-    )?;
-    if matches!(outcome, EffectOutcome::PackagesFailed(_)) {
-        // This kind of failure does not halt the group, which is where the on-failure hooks
-        // normally run.
-        context.run_failure_hooks().await;
-    }
-    Ok(outcome)
+    )
 }
 
 /// Completes an installation that ran during boot. There is no timeout, because an interrupted boot
@@ -423,18 +431,30 @@ fn parse_apply_outcome(response: zbus::Result<Json<InstallReport>>) -> EffectRes
     Ok(match report {
         InstallReport::Applied => EffectOutcome::Applied,
         InstallReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
-        InstallReport::Failed { reason, confined_to_packages: true } => {
-            EffectOutcome::PackagesFailed(reason)
+        InstallReport::Failed { reason, suspects: Some(suspects) } => {
+            EffectOutcome::PackagesFailed { reason, suspects }
         }
-        InstallReport::Failed { reason, confined_to_packages: false } => {
-            EffectOutcome::ApplyFailed(reason)
-        }
+        InstallReport::Failed { reason, suspects: None } => EffectOutcome::ApplyFailed(reason),
     })
 }
 
 /// Rolls back a plan. There is no timeout, because a rollback must never be abandoned half-way.
-async fn roll_back_update_plan(context: EffectContext, plan: PlanId) -> EffectResult {
+async fn roll_back_update_plan(
+    context: EffectContext,
+    plan: PlanId,
+    is_first_attempt: bool,
+) -> EffectResult {
     let executor = context.executor_proxy().await?;
+    if is_first_attempt {
+        if !context.cycle.rollback {
+            // They have not run yet if the group was not halted, and run only once for a failure.
+            context.run_failure_hooks().await;
+        }
+        // If this fails, the rollback reports its earlier result again.
+        let _ =
+            call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.reopen_rollback(plan.as_str()))
+                .await;
+    }
     // For a requested rollback, the preflight has already waited for services that are still
     // starting.
     let response = if context.cycle.rollback {

@@ -3,7 +3,7 @@
 use crate::digest::encode_hex;
 
 /// The number of hex digits in an abbreviated image id.
-pub(super) const SHORT_IMAGE_ID_LEN: usize = 12;
+const SHORT_IMAGE_ID_LEN: usize = 12;
 
 /// A mutable image reference, consisting of a repository and a tag. A registry may point it to
 /// another image at any time.
@@ -67,4 +67,11 @@ pub fn is_same_image_reference(first: &str, other: &str) -> bool {
         Some((path.strip_prefix("library/").unwrap_or(path), tag))
     };
     first == other || normalize(first).is_some_and(|one| Some(one) == normalize(other))
+}
+
+/// Abbreviates an image id the way Docker and Podman display it.
+#[must_use]
+pub fn short_image_id(id: &str) -> &str {
+    let digits = id.strip_prefix("sha256:").unwrap_or(id);
+    digits.get(..SHORT_IMAGE_ID_LEN).unwrap_or(digits)
 }

@@ -5,9 +5,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::name::{SHORT_IMAGE_ID_LEN, is_same_image_reference};
+use super::name::is_same_image_reference;
+pub use super::name::short_image_id;
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
+    packages::version::NamedVersion,
     workloads::{container::ContainerEngine, record::RecordedContainer},
 };
 
@@ -161,6 +163,14 @@ impl fmt::Display for OutdatedContainer {
 }
 
 impl ImagePullReport {
+    /// Returns the pulled images that containers do not use yet.
+    pub fn newer_images(&self) -> impl Iterator<Item = NamedVersion> {
+        self.images.iter().filter_map(|ImagePullResult { reference, pull, .. }| match pull {
+            ImagePullOutcome::Newer { id, .. } => Some(NamedVersion::new(reference, id)),
+            ImagePullOutcome::Same | ImagePullOutcome::NotPulled { .. } => None,
+        })
+    }
+
     /// Returns verdicts that list the newer images and the images that could not be pulled.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
@@ -183,13 +193,6 @@ impl ImagePullReport {
             .then(|| Verdict::new(VerdictCode::ImagesNotPulled, not_pulled.join("; ")));
         newer.into_iter().chain(not_pulled).collect()
     }
-}
-
-/// Abbreviates an image id the way Docker and Podman display it.
-#[must_use]
-pub fn short_image_id(id: &str) -> &str {
-    let digits = id.strip_prefix("sha256:").unwrap_or(id);
-    digits.get(..SHORT_IMAGE_ID_LEN).unwrap_or(digits)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{name::is_same_image_reference, pull::short_image_id};
 use crate::{
     glob::matches_any_glob,
+    packages::version::NamedVersion,
     workloads::{
         container::ContainerEngine,
         engine_commands,
@@ -359,6 +360,22 @@ impl ContainerUpdateJournal {
         {
             self.denied.push(DeniedContainerImage { engine, reference, id: new, why });
         }
+    }
+
+    /// Returns the new images that are in use, and those that have failed.
+    #[must_use]
+    pub fn new_and_failed_images(&self) -> (Vec<NamedVersion>, Vec<NamedVersion>) {
+        let (mut new, mut failed) = (Vec::new(), Vec::new());
+        for change in &self.changes {
+            let image = NamedVersion::new(&change.reference, &change.new);
+            match change.step {
+                ImageChangeStep::Applied { .. } => new.push(image),
+                ImageChangeStep::RollingBack { why: Some(_), .. }
+                | ImageChangeStep::RollbackEnded { why: Some(_), .. } => failed.push(image),
+                _ => {}
+            }
+        }
+        (new, failed)
     }
 
     /// Gives up on rolling back the change at `index`, and records the reason.

@@ -3,7 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{lock::semaphore::GroupHalt, packages::plan::PlanId, time::BootId};
+use crate::{
+    lock::semaphore::GroupHalt, packages::plan::PlanId, quarantine::QuarantineChange, time::BootId,
+};
 
 /// The sequence number of an effect. The `Event::Done` that completes the effect carries the same
 /// number.
@@ -23,7 +25,8 @@ pub enum Effect {
     /// quorum, blockers and hooks.
     Probe,
     /// Repeat the `Probe` while holding the lock slot. If nothing blocks the cycle, also cancel the
-    /// executor's downloads, and then confirm that none of them has replaced the staged plan.
+    /// executor's downloads, and then confirm that none of them has replaced the staged plan. Succeeds
+    /// only after it has read the quarantine.
     Preflight,
     /// Join the queue and wait for a lock slot. Runs until the slot is granted, or until
     /// `LeaveQueue` replaces this effect.
@@ -73,6 +76,12 @@ pub enum Effect {
     Release,
     /// Halt the lock group, so that no other node starts an update.
     Halt(GroupHalt),
+    /// Write a change to the lock store's quarantine.
+    Quarantine {
+        change: Box<QuarantineChange>,
+        /// Also find out whether all machines obey the quarantine.
+        survey: bool,
+    },
 }
 
 impl Effect {
@@ -101,6 +110,7 @@ impl Effect {
             Self::Undrain => "undrain",
             Self::Release => "release",
             Self::Halt(_) => "halt",
+            Self::Quarantine { .. } => "quarantine",
         }
     }
 }

@@ -1,14 +1,15 @@
 //! The inputs of the state machine: timer ticks, administrators' requests, observations, and the
 //! outcomes of effects.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
     blocker::BlockerProbeResult, command::RunCommandEvent, effect::EffectId,
-    job::FailureAcceptance, request::InstallRequest, rollback::RollbackRequest,
+    job::FailureAcceptance, quarantine::QuarantineReceipt, request::InstallRequest,
+    rollback::RollbackRequest,
 };
 use crate::{
     lock::semaphore::GroupViews,
@@ -16,7 +17,9 @@ use crate::{
         choice::KeptBackPackage,
         plan::{Plan, PlanId},
         unfinished::UnfinishedPackages,
+        version::NamedVersion,
     },
+    quarantine::{Lift, Quarantine},
     workloads::health::{Evidence, HealthReport, StartingWorkload},
 };
 
@@ -35,6 +38,12 @@ pub enum Event {
     Install(InstallRequest),
     /// An administrator allows a failed plan to be tried again.
     Allow(PlanId),
+    /// The lock store's quarantine has been read.
+    QuarantineRead(Quarantine),
+    /// Versions were lifted from the quarantine, which applies to this machine's own entries too.
+    QuarantineLifted(Lift),
+    /// An update check has found that the machine has newer versions than these quarantine entries.
+    QuarantineSuperseded(BTreeSet<String>),
     /// An administrator requests the rollback of the last confirmed update.
     RollBack(RollbackRequest),
     /// An administrator accepts the machine's current state despite failures (`rebootctl accept`).
@@ -133,11 +142,14 @@ pub enum EffectOutcome {
     /// The installation was refused, and nothing was changed. After `ApplyAtBoot`, it also means
     /// that the request has started no reboot.
     ApplyRefused(String),
-    /// The installation did not complete, and may have changed the system.
+    /// The installation did not complete, and may have changed the system. No package is to blame.
     ApplyFailed(String),
-    /// Like `ApplyFailed`, but the failure is confined to specific packages, which future plans
-    /// leave out.
-    PackagesFailed(String),
+    /// Like `ApplyFailed`, but packages are to blame.
+    PackagesFailed {
+        reason: String,
+        /// Empty if the package that has failed is not in the plan, as with a trigger.
+        suspects: Vec<NamedVersion>,
+    },
     /// `RollBack` succeeded: the node has exactly the packages it had before the update.
     RolledBack {
         /// A summary of the rollback's notes, such as files that it left in place.
@@ -167,6 +179,8 @@ pub enum EffectOutcome {
     Released,
     /// `Halt` has written the halt to the lock store.
     Halted,
+    /// The lock store has answered `Quarantine`.
+    Quarantined(QuarantineReceipt),
     /// A hook vetoed the probe, the drain or the reboot. The vetoed step has not disrupted the
     /// machine.
     HookFailed(String),
@@ -191,7 +205,7 @@ impl EffectOutcome {
             Self::Applied => "applied",
             Self::ApplyRefused(_) => "apply-refused",
             Self::ApplyFailed(_) => "apply-failed",
-            Self::PackagesFailed(_) => "packages-failed",
+            Self::PackagesFailed { .. } => "packages-failed",
             Self::RolledBack { .. } => "undone",
             Self::RollbackImpossible(_) => "undo-impossible",
             Self::RollbackFailed(_) => "undo-failed",
@@ -205,6 +219,7 @@ impl EffectOutcome {
             Self::Undrained => "undrained",
             Self::Released => "released",
             Self::Halted => "halted",
+            Self::Quarantined(_) => "quarantined",
             Self::HookFailed(_) => "hook-failed",
             Self::Failed(_) => "failed",
         }

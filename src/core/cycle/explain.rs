@@ -9,13 +9,16 @@ use serde::{Deserialize, Serialize};
 use super::{
     gate,
     package_verdicts::{
-        denied_plan_verdicts, distribution_upgrade_verdict, failed_packages_verdict,
-        no_space_verdict, refused_update_verdict, rollback_refused_verdict,
+        denied_plan_verdict, distribution_upgrade_verdict, failed_packages_verdict,
+        no_space_verdict, quarantined_verdict, refused_update_verdict, rollback_refused_verdict,
         rolled_back_packages_verdict, security_kept_back_verdict, security_pending_verdict,
         soak_wait_verdict, verdict_mentions_refused_update,
     },
     policy::Policy,
-    state::{CycleStartDelay, Job, JobPurpose, Phase, PhaseEffectStatus, PreparationTask, State},
+    state::{
+        CycleStartDelay, FailureCause, Job, JobPurpose, Phase, PhaseEffectStatus, PreparationTask,
+        State,
+    },
     verdict::{ConcernLevel, Verdict, VerdictCode},
 };
 use crate::{
@@ -73,7 +76,8 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
     .into_iter()
     .flatten()
     .chain(slow_update_check_verdict(state, now))
-    .chain(denied_plan_verdicts(state))
+    .chain(denied_plan_verdict(state))
+    .chain(quarantined_verdict(state))
     .chain(failed_packages_verdict(state))
     .chain(distribution_upgrade_verdict(state))
     .chain(no_space_verdict(state))
@@ -186,25 +190,49 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             ),
             _ => phase_verdict(VerdictCode::Releasing, "releasing the slot".to_owned()),
         },
-        Phase::Failed { job, reason, halted, .. } => {
-            phase_verdict(VerdictCode::Failed, describe_cycle_failure(job, reason, *halted))
+        Phase::Failed { job, cause, reason, halted, .. } => {
+            let next = describe_way_out_of_failure(state, policy, *cause, *halted);
+            phase_verdict(
+                VerdictCode::Failed,
+                format!("{}: {reason}; {next}", name_cycle_failure(job)),
+            )
         }
     }
 }
 
-fn describe_cycle_failure(job: &Job, reason: &str, halted: bool) -> String {
-    let summary = match job.purpose {
+fn name_cycle_failure(job: &Job) -> &'static str {
+    match job.purpose {
         JobPurpose::Rollback => "the rollback failed",
         _ if job.plan.is_some() => "the update failed",
         JobPurpose::Command(_) => "this machine is not healthy after a command",
         JobPurpose::Rehearsal => "this machine is not healthy after the reboot rehearsal",
         JobPurpose::Update | JobPurpose::Image => "this machine is not healthy after a reboot",
-    };
+    }
+}
+
+/// Says what a failed machine does next, or what an administrator can do.
+fn describe_way_out_of_failure(
+    state: &State,
+    policy: &Policy,
+    cause: FailureCause,
+    halted: bool,
+) -> String {
+    if !halted && gate::will_roll_back(state, policy) {
+        return "it is about to be rolled back".to_owned();
+    }
     let group = if halted { "is halted" } else { "is being halted" };
-    format!(
-        "{summary}: {reason}; the slot is kept and the group {group} (repair this machine and run `rebootctl \
-            resume`, or run `rebootctl accept` to keep it as it is)"
-    )
+    let advice = match gate::failed_plan_to_roll_back(state) {
+        _ if cause == FailureCause::Reboot => {
+            "reboot this machine with `systemctl reboot`, and run `rebootctl resume`"
+        }
+        Some(_) => {
+            "repair this machine or run `rebootctl rollback`, then run `rebootctl resume`; or run `rebootctl accept` to keep it as it is"
+        }
+        None => {
+            "repair this machine and run `rebootctl resume`, or run `rebootctl accept` to keep it as it is"
+        }
+    };
+    format!("the slot is kept and the group {group} ({advice})")
 }
 
 /// Reports that the last cycle was a successful reboot rehearsal, or that an administrator accepted
@@ -286,11 +314,14 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(refused) = rollback_refused_verdict(state) {
         return refused;
     }
-    if let Some(denied) = denied_plan_verdicts(state).next() {
+    if let Some(denied) = denied_plan_verdict(state) {
         return denied;
     }
     if let Some(refused) = refused_update_verdict(state) {
         return refused;
+    }
+    if let Some(quarantined) = quarantined_verdict(state) {
+        return quarantined;
     }
     if let Some(faulty) = failed_packages_verdict(state) {
         return faulty;

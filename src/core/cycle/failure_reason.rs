@@ -26,6 +26,22 @@ const ERROR_LINE_MARKERS: [&str; 6] = ["error", "fatal", "cannot", "can't", "cou
 const INIT_TOOL_PREFIXES: [&str; 4] =
     ["Job for ", "See \"systemctl status", "invoke-rc.d: ", "Could not execute systemctl"];
 
+/// Errors that are caused by the machine, and not by the package that happened to hit them first.
+const MACHINE_CAUSED_ERROR_MESSAGES: &[&str] = &[
+    "No space left on device",
+    "Read-only file system",
+    "Input/output error",
+    "Cannot allocate memory",
+    "Too many open files",
+    "Disk quota exceeded",
+];
+
+/// Returns whether `text` has an error such as a full disk, for which no package is to blame.
+#[must_use]
+pub fn shows_machine_fault(text: &str) -> bool {
+    MACHINE_CAUSED_ERROR_MESSAGES.iter().any(|message| text.contains(message))
+}
+
 /// Returns `reason` as a single line of at most [`MAX_FAILURE_REASON_BYTES`].
 #[must_use]
 pub fn shorten_failure_reason(reason: &str) -> String {

@@ -9,6 +9,7 @@ use super::{
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
+    packages::plan::PlanId,
     reboot::rate_limit::already_rebooted_for,
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
@@ -39,7 +40,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         .as_ref()
         .filter(|staged| staged.choice == policy.selection_rules_id)
         .map(|staged| &staged.plan)
-        .filter(|plan| !state.denied.contains_key(&plan.id));
+        .filter(|plan| !state.denied.contains_key(&plan.id) && !is_staged_plan_quarantined(state));
     let pending = pending_reboot_reasons(state);
     let repairs = state.repairs.is_repair_due();
     // An installation during boot needs intact packages, so a pending repair goes first. Other
@@ -80,6 +81,49 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         at_boot: image || (plan.is_some() && policy.at_boot),
         ..Job::default()
     })
+}
+
+/// Returns whether the staged plan has a version that is quarantined.
+pub(crate) fn is_staged_plan_quarantined(state: &State) -> bool {
+    state
+        .staged
+        .as_ref()
+        .is_some_and(|staged| state.quarantine.plan_refusal(&staged.plan).is_some())
+}
+
+/// Returns whether `job` would install a quarantined version.
+pub(crate) fn is_job_quarantined(state: &State, job: &Job) -> bool {
+    let staged = state.staged.as_ref().map(|staged| &staged.plan.id);
+    !job.is_rollback() && job.plan.as_ref() == staged && is_staged_plan_quarantined(state)
+}
+
+/// Returns why denials cannot be lifted now, if they cannot: a rollback relies on them.
+#[must_use]
+pub fn allow_refusal(state: &State) -> Option<&'static str> {
+    let is_in_cycle = state.phase.job_holding_slot().is_some();
+    (is_in_cycle && !matches!(state.phase, Phase::Failed { .. }))
+        .then_some("a cycle is under way: run `rebootctl allow` again when it has ended")
+}
+
+/// Returns why no rollback can be requested in this phase, if none can.
+#[must_use]
+pub fn rollback_refusal(state: &State) -> Option<&'static str> {
+    match &state.phase {
+        _ if failed_plan_to_roll_back(state).is_some() => None,
+        Phase::Failed { .. } => {
+            Some("this machine has failed, and has no update to roll back: see `rebootctl explain`")
+        }
+        phase => phase.job_holding_slot().map(|_| "a cycle is under way: see `rebootctl explain`"),
+    }
+}
+
+/// Returns the plan of a failed machine that has not been rolled back completely, if an
+/// administrator can have that tried now.
+#[must_use]
+pub fn failed_plan_to_roll_back(state: &State) -> Option<&PlanId> {
+    let Phase::Failed { job, cause, .. } = &state.phase else { return None };
+    let is_undone = job.rollback_result.as_ref().is_some_and(|undone| undone.complete);
+    job.plan.as_ref().filter(|_| !is_undone && *cause != super::job::FailureCause::Reboot)
 }
 
 /// Returns whether an administrator's request still waits for a cycle.

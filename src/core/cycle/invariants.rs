@@ -187,7 +187,8 @@ pub(crate) fn disruption_requires_slot(step: &Step) -> InvariantResult {
         | Effect::Verify(_)
         | Effect::Confirm(_)
         | Effect::Release
-        | Effect::Halt(_) => false,
+        | Effect::Halt(_)
+        | Effect::Quarantine { .. } => false,
     });
     match disruptive {
         Some((_, effect)) if step.state.phase.job_holding_slot().is_none() => {
@@ -250,8 +251,26 @@ pub(crate) fn denied_plan_is_never_applied(step: &Step, before: &State) -> Invar
     Ok(())
 }
 
+/// Checks that no installation begins with a version that the agent knows to be quarantined, and that
+/// the slot is not released before the lock store has been told of a failure.
+pub(crate) fn quarantine_is_obeyed_and_written(step: &Step, before: &State) -> InvariantResult {
+    let was_unchanged = matches!(before.phase, Phase::Draining { .. } | Phase::Recording { .. });
+    if let Phase::Applying { job, .. } | Phase::Rebooting { job, .. } = &step.state.phase
+        && was_unchanged
+        && gate::is_job_quarantined(&step.state, job)
+    {
+        return invariant_violation_error("a quarantined version is never installed", &job.reason);
+    }
+    let releases = step.effects.iter().any(|(_, effect)| *effect == Effect::Release);
+    if releases && step.state.quarantine.unwritten.is_some() {
+        let invariant = "the quarantine is written before the slot is released";
+        return invariant_violation_error(invariant, step.state.phase.name());
+    }
+    Ok(())
+}
+
 /// Checks that a plan is rolled back only if it failed or an administrator requested it, and only
-/// once. Also checks that a node whose plan failed has halted the group before it returns to
+/// once without a further request. Also checks that a node whose plan failed has halted the group before it returns to
 /// service.
 pub(crate) fn rollback_requires_failure_or_request(step: &Step) -> InvariantResult {
     let invariant = "a rollback requires a failure or a request";
@@ -348,6 +367,7 @@ pub fn check_step_invariants(
     attempts_are_bounded(&step.state)?;
     apply_is_never_cancelled(before, &step.state, effect_ended)?;
     denied_plan_is_never_applied(step, before)?;
+    quarantine_is_obeyed_and_written(step, before)?;
     rollback_requires_failure_or_request(step)?;
     undrain_follows_drain(before, &step.state)?;
     every_wait_has_a_reason(&super::explain::explain_agent_state(&step.state, policy, now).verdict)

@@ -3,7 +3,10 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::command::RunCommandCallerId;
+use super::{
+    command::RunCommandCallerId,
+    quarantine::{Blame, SuspectEvidence},
+};
 use crate::{packages::plan::PlanId, time::BootId};
 
 /// The work of one cycle: an update, a reboot, a rollback or an administrator's command.
@@ -35,6 +38,8 @@ pub struct Job {
     pub recovers_from: Option<Box<FailedCycle>>,
     /// The boot in which the machine was unhealthy with a kernel on trial.
     pub failed_kernel_boot: Option<BootId>,
+    /// Set if the job has failed, and that has quarantined versions.
+    pub blame: Option<Blame>,
 }
 
 /// The kind of work that a cycle does while the machine is out of service.
@@ -60,8 +65,8 @@ pub enum HaltPolicy {
     /// Any failure halts the group immediately.
     #[default]
     Always,
-    /// Halt the group only if the rollback fails. Used when the failure is confined to packages
-    /// that future plans leave out, and when an administrator has requested the rollback.
+    /// Halt the group only if the rollback fails. Used when the quarantine contains the failure,
+    /// and when an administrator has requested the rollback.
     IfRollbackFails,
 }
 
@@ -96,6 +101,8 @@ struct StoredJob {
     cures: Option<Box<FailedCycle>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     failed_kernel_boot: Option<BootId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    blame: Option<Blame>,
 }
 
 impl From<StoredJob> for Job {
@@ -120,6 +127,7 @@ impl From<StoredJob> for Job {
             accepted: stored.accepted,
             recovers_from: stored.cures,
             failed_kernel_boot: stored.failed_kernel_boot,
+            blame: stored.blame,
         }
     }
 }
@@ -142,6 +150,7 @@ impl From<Job> for StoredJob {
             accepted: job.accepted,
             cures: job.recovers_from,
             failed_kernel_boot: job.failed_kernel_boot,
+            blame: job.blame,
         }
     }
 }
@@ -229,6 +238,11 @@ impl Job {
     /// Returns the `rebootctl run` caller, if this job runs a command.
     pub(crate) fn run_command_caller(&self) -> Option<&RunCommandCallerId> {
         if let JobPurpose::Command(caller) = &self.purpose { Some(caller) } else { None }
+    }
+
+    /// Returns what has named the suspects of the job's failure, if that can spare the group a halt.
+    pub(crate) fn evidence(&self) -> Option<SuspectEvidence> {
+        self.blame.as_ref()?.evidence
     }
 
     /// Returns whether a kernel that has failed its trial still runs in `boot`.

@@ -17,6 +17,7 @@ pub mod job;
 mod package_verdicts;
 pub mod policy;
 pub mod progress;
+pub mod quarantine;
 pub mod request;
 pub mod resume;
 pub mod rollback;

@@ -45,11 +45,27 @@ pub(super) fn failed_packages_verdict(state: &State) -> Option<Verdict> {
     (!entries.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
 }
 
-pub(super) fn rollback_refused_verdict(state: &State) -> Option<Verdict> {
-    state.rollback.as_ref()?.refusal_verdict()
+/// Reports the updates that are kept back because they are quarantined.
+pub(super) fn quarantined_verdict(state: &State) -> Option<Verdict> {
+    let kept_back = state.preparation.kept_back.iter();
+    let waiting: Vec<_> = kept_back.filter(|kept| kept.why.quarantine.is_some()).collect();
+    let first = waiting.first()?;
+    let names = waiting.iter().map(|kept| kept.name.as_str());
+    let kind =
+        if waiting.iter().any(|kept| kept.security) { "a security update" } else { "an update" };
+    let text = format!(
+        "{kind} is kept back ({}): {}",
+        crate::text::abbreviated_list(names, MAX_NAMED_PACKAGES),
+        first.why.text
+    );
+    Some(Verdict::new(VerdictCode::Quarantined, text))
 }
 
-/// Reports package versions that `rebootctl rollback` or a failed kernel trial has removed, and that
+pub(super) fn rollback_refused_verdict(state: &State) -> Option<Verdict> {
+    state.rollback.as_ref()?.refusal_verdict(state.phase.job_holding_slot().is_some())
+}
+
+/// Reports package versions that `rebootctl rollback` has removed, and that
 /// the archive still offers.
 pub(super) fn rolled_back_packages_verdict(state: &State) -> Option<Verdict> {
     Some(Verdict::new(
@@ -62,12 +78,16 @@ pub(super) fn verdict_mentions_refused_update(verdict: &Verdict, state: &State) 
     state.refused.as_ref().is_some_and(|refused| verdict.text.contains(&refused.why))
 }
 
-pub(super) fn denied_plan_verdicts(state: &State) -> impl Iterator<Item = Verdict> {
-    // Until the next check, the plan that has just been rolled back still counts as offered.
+pub(super) fn denied_plan_verdict(state: &State) -> Option<Verdict> {
+    // Until the next check, the plan that has just been rolled back still counts as offered. So it
+    // does while the quarantine keeps it from being offered.
     let is_unchecked =
         |last: &&LastCycle| state.preparation.last_ok.is_none_or(|checked| checked <= last.at);
-    let rolled_back = state.last.as_ref().filter(is_unchecked).and_then(|last| last.plan.as_ref());
-    state.preparation.offered.as_ref().or(rolled_back).into_iter().filter_map(|offered: &PlanId| {
+    let waits = quarantined_verdict(state).is_some();
+    let rolled_back = state.last.as_ref().filter(|last| waits || is_unchecked(last));
+    let plans =
+        [state.preparation.offered.as_ref(), rolled_back.and_then(|last| last.plan.as_ref())];
+    plans.into_iter().flatten().find_map(|offered: &PlanId| {
         let denied = state.denied.get(offered)?;
         let (id, why) = (offered.short(), &denied.reason);
         let text = format!(

@@ -56,6 +56,8 @@ pub struct Policy {
     pub selection_rules_id: String,
     /// Whether a failed update is rolled back automatically.
     pub roll_back: bool,
+    /// Whether the group goes on after a rollback whose suspects are quarantined.
+    pub continues_after_rollback: bool,
     /// Whether updates are installed offline during a dedicated boot, instead of while services are
     /// running.
     pub at_boot: bool,

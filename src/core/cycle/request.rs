@@ -26,6 +26,9 @@ pub struct TrackedRequest {
     pub reason: String,
     /// The id of the fleet's order that the request came from.
     pub order: Option<Timestamp>,
+    /// The request is for the rollback of a failed update, so a rollback is its success.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub wants_rollback: bool,
 }
 
 /// Best first.

@@ -35,9 +35,10 @@ impl RollbackRequest {
 
     /// Returns the verdict that reports the executor's refusal, if the request was refused.
     #[must_use]
-    pub fn refusal_verdict(&self) -> Option<Verdict> {
+    pub fn refusal_verdict(&self, is_in_cycle: bool) -> Option<Verdict> {
+        let advice = if is_in_cycle { "" } else { " (`rebootctl cancel` dismisses this)" };
         let text = format!(
-            "the {}, was refused, and nothing was changed: {} (`rebootctl cancel` dismisses this)",
+            "the {}, was refused, and nothing was changed: {}{advice}",
             self.reason,
             self.refused.as_ref()?
         );

@@ -16,6 +16,7 @@ use super::{
     event::RecheckHint,
     identity::MachineIdentity,
     job::is_false,
+    quarantine::QuarantineMemory,
     request::{InstallRequest, TrackedRequest},
     rollback::RollbackRequest,
     startup_wait::WorkloadStartupWait,
@@ -29,6 +30,7 @@ use crate::{
         plan::{Plan, PlanId},
         unfinished::PackageRepairTracker,
     },
+    quarantine::status::QuarantineStatus,
     reboot::rate_limit::RebootHistory,
     time::{BootId, MonotonicTime, Now},
     workloads::health::Evidence,
@@ -109,6 +111,8 @@ pub struct State {
     pub outage: Option<UnplannedOutage>,
     /// Plans that failed on this node. They are never retried automatically.
     pub denied: BTreeMap<PlanId, DeniedPlan>,
+    #[serde(default, skip_serializing_if = "QuarantineMemory::is_empty")]
+    pub quarantine: QuarantineMemory,
     /// The pause before the next attempt to start a cycle, and its reason.
     pub hold_off: Option<CycleStartDelay>,
     /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
@@ -323,6 +327,9 @@ pub struct RebootRequest {
 pub struct DeniedPlan {
     pub reason: String,
     pub at: Timestamp,
+    /// The plan's versions were quarantined, and lifting that allows the plan too.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub quarantined: bool,
 }
 
 /// An update whose installation was refused before anything was changed.
@@ -412,6 +419,7 @@ impl State {
             rollback: None,
             outage: None,
             denied: BTreeMap::new(),
+            quarantine: QuarantineMemory::default(),
             hold_off: None,
             aborted_cycles: 0,
             startup_wait: WorkloadStartupWait::default(),
@@ -445,6 +453,12 @@ impl State {
     #[must_use]
     pub fn named_packages(&self) -> &[String] {
         self.install_request.as_ref().map_or(&[], |request| &request.packages)
+    }
+
+    /// Returns what the last check says about the entries of the quarantine.
+    #[must_use]
+    pub fn quarantine_status(&self) -> QuarantineStatus {
+        self.quarantine.status(&self.preparation.kept_back, self.preparation.last_ok)
     }
 
     /// Returns the outage to record when the agent starts with this state in `boot`. A reboot

@@ -59,6 +59,7 @@ verdict_codes! {
     StageFailed = "stage-failed", Transient;
     Metered = "metered", Transient;
     Denied = "denied", NeedsAction;
+    Quarantined = "quarantined", Warning;
     RolledBack = "rolled-back", None;
     RollbackRefused = "rollback-refused", Warning;
     UpdateWaits = "update-waits", Warning;

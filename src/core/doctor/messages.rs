@@ -1,4 +1,4 @@
-//! `doctor` findings for notifications that cannot be delivered.
+//! `doctor` findings for notifications that are not set up, or cannot be delivered.
 
 use super::finding::{DoctorFinding, warning_finding};
 
@@ -14,5 +14,14 @@ pub fn add_notification_problem_findings(findings: &mut Vec<DoctorFinding>, prob
             ..warning_finding("notify-failed", format!("{problem}; delivery will be retried"))
         }
     }));
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+}
+
+/// Adds a warning that nobody is told when this machine's update fails.
+pub fn add_no_messages_finding(findings: &mut Vec<DoctorFinding>) {
+    let text = "no messages are set up, so a failed update or a halt shows only at login, on the fleet's page and in the metrics";
+    let command =
+        "rebootctl init --mail ADDRESS  # or --webhook URL; with a hub, set [notify] in hub.toml";
+    findings.push(warning_finding("no-messages", text).with_commands([command.to_owned()]));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
 }

@@ -104,13 +104,14 @@ fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
         VerdictCode::ConfigurationPending => {
             &["rebootctl config check", "systemctl reload lockkeeperd"]
         }
-        VerdictCode::Failed => {
-            &["rebootctl explain", "rebootctl accept  # accepts this machine as it is"]
-        }
+        VerdictCode::Failed => &["rebootctl explain  # shows the ways out"],
         VerdictCode::ScriptStalled => {
             &["systemctl status 'lockkeeper-*'  # shows what the script waits for"]
         }
         VerdictCode::CommandLost => &["rebootctl cancel  # once the command has ended"],
+        VerdictCode::Quarantined => {
+            &["rebootctl quarantine  # shows the versions, and how to lift them"]
+        }
         VerdictCode::Denied => &["rebootctl explain  # shows how to allow another attempt"],
         VerdictCode::LockStoreUnreachable | VerdictCode::LockStoreUnusable => &[
             "journalctl -u lockkeeperd -n 50  # shows the error as the agent, which is not root, sees it",

@@ -150,6 +150,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         security_limit: Some(inputs.security_limit.as_secs()),
         documents: inputs.documents.clone(),
         takes_no_slot: false,
+        quarantine: Some(state.quarantine_status()),
     };
     NodeRecord {
         name: policy.name.clone(),

@@ -16,6 +16,7 @@ pub(crate) mod outage;
 pub mod overview;
 pub mod pending;
 pub mod problems;
+mod quarantine;
 pub mod record;
 pub mod report;
 pub mod search;

@@ -15,6 +15,7 @@ use super::{
 use crate::{
     cycle::verdict::VerdictCode,
     lock::semaphore::{GroupViews, LockSlotHolder},
+    quarantine::Quarantine,
     text,
 };
 
@@ -35,6 +36,8 @@ pub struct Fleet {
     /// Node ids of the machines that also need the slot of the `etcd-members` group, judging by
     /// their earlier cycles.
     pub members: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Quarantine::is_empty")]
+    pub quarantine: Quarantine,
 }
 
 /// One machine of a fleet; an entry of `rebootctl nodes --json`.

@@ -5,9 +5,12 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::documents::DocumentRefs;
-use crate::cycle::{
-    request::RequestStatus,
-    verdict::{Verdict, VerdictCode},
+use crate::{
+    cycle::{
+        request::RequestStatus,
+        verdict::{Verdict, VerdictCode},
+    },
+    quarantine::status::QuarantineStatus,
 };
 
 /// The default of `fleet.security_limit`, which also applies to agents that publish none.
@@ -119,6 +122,9 @@ pub struct NodeUpdateStatus {
     /// How far the machine has got with the fleet's latest order.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<RequestStatus>,
+    /// Set if the machine obeys the fleet's quarantine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quarantine: Option<QuarantineStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,10 +7,13 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::plan::PlanId;
-use crate::container_images::{
-    name::is_same_image_reference,
-    pull::short_image_id,
-    recreate::{self, ContainerUpdateJournal},
+use crate::{
+    container_images::{
+        name::is_same_image_reference,
+        pull::short_image_id,
+        recreate::{self, ContainerUpdateJournal},
+    },
+    quarantine::{Quarantine, QuarantineEntry},
 };
 
 /// Minimum number of hex digits with which an administrator can abbreviate a plan id.
@@ -54,6 +57,9 @@ pub struct DenialsToLift {
     pub upgrades: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub packages: BTreeSet<String>,
+    /// The versions that are lifted from the quarantine, for all machines.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quarantined: Vec<String>,
     /// The administrator who made the request.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub by: String,
@@ -131,12 +137,31 @@ impl DeniedUpdates {
                 .cloned()
                 .collect(),
             packages: named.chain(rolled_back).cloned().collect(),
-            by: String::new(),
+            ..DenialsToLift::default()
         };
         if lift == DenialsToLift::default() {
             Err(self.not_denied_error(plans, name))
         } else {
             Ok(lift)
+        }
+    }
+
+    /// Like [`Self::find_denials_to_lift`], but `name` may also select versions in `quarantine`.
+    pub fn find_denials_or_quarantined(
+        &self,
+        plans: &BTreeSet<PlanId>,
+        quarantine: &Quarantine,
+        name: &str,
+    ) -> Result<DenialsToLift, LiftDenialError> {
+        let selected = quarantine.selected_by(name);
+        let quarantined: Vec<String> = selected.iter().map(QuarantineEntry::summary).collect();
+        match self.find_denials_to_lift(plans, name) {
+            Err(LiftDenialError::NothingDenied(_) | LiftDenialError::NotDenied { .. })
+                if !selected.is_empty() =>
+            {
+                Ok(DenialsToLift { quarantined, ..DenialsToLift::default() })
+            }
+            found => Ok(DenialsToLift { quarantined, ..found? }),
         }
     }
 
@@ -147,7 +172,7 @@ impl DeniedUpdates {
             images: self.images.clone(),
             upgrades: self.upgrades.clone(),
             packages: self.packages.clone(),
-            by: String::new(),
+            ..DenialsToLift::default()
         };
         let name = name.to_owned();
         if all == DenialsToLift::default() {
@@ -178,7 +203,15 @@ impl DenialsToLift {
         });
         let upgrades = self.upgrades.iter().map(|codename| format!("the upgrade to {codename}"));
         let packages = self.packages.iter().map(|package| format!("package {package}"));
-        releases.chain(plans).chain(images).chain(upgrades).chain(packages).collect()
+        let quarantined =
+            self.quarantined.iter().map(|versions| format!("{versions} (on all machines)"));
+        releases
+            .chain(plans)
+            .chain(images)
+            .chain(upgrades)
+            .chain(packages)
+            .chain(quarantined)
+            .collect()
     }
 
     /// Removes the selected container images from the denied images in `journal`. Returns whether

@@ -11,3 +11,4 @@ pub mod plan;
 pub mod removal;
 pub mod stalled;
 pub mod unfinished;
+pub mod version;

@@ -6,7 +6,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::choice::kept_back::{KeepBackReason, KeptBackPackage};
+use super::{
+    choice::kept_back::{KeepBackReason, KeptBackPackage},
+    version::NamedVersion,
+};
 use crate::digest::{encode_hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.
@@ -100,6 +103,9 @@ pub struct PackageChange {
     /// The archive that the package comes from, as apt names it
     /// (`Debian-Security:12/stable-security`).
     pub origin: String,
+    /// The source package of the new version. Plans of dnf and of version 0.2 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<NamedVersion>,
 }
 
 /// A package that a plan removes. Its configuration files are kept.
@@ -125,6 +131,7 @@ impl PackageRemoval {
             sha256: String::new(),
             size: 0,
             origin: String::new(),
+            source: None,
         }
     }
 }
@@ -159,6 +166,12 @@ impl PackageInclusionReason {
 }
 
 impl PackageChange {
+    /// Returns the source of the new version, or that version itself if its source is unknown.
+    #[must_use]
+    pub fn source_version(&self) -> NamedVersion {
+        self.source.clone().unwrap_or_else(|| NamedVersion::new(&self.name, &self.to))
+    }
+
     /// Returns why the package is in the plan. Debian's and Ubuntu's security archives are
     /// recognized by "security" in their names.
     #[must_use]
@@ -225,6 +238,9 @@ pub struct Plan {
     /// The image that replaces the running system. A plan with an image has no packages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<Box<SystemImage>>,
+    /// The version of the channel's release that the plan installs. It is no part of the id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
 }
 
 impl Plan {
@@ -254,6 +270,7 @@ impl Plan {
             packages,
             removes: Vec::new(),
             image: None,
+            release: None,
         })
     }
 
@@ -261,7 +278,8 @@ impl Plan {
     #[must_use]
     pub fn from_image(image: SystemImage) -> Self {
         let id = PlanId::from_image(&image);
-        Self { id, packages: Vec::new(), removes: Vec::new(), image: Some(Box::new(image)) }
+        let image = Some(Box::new(image));
+        Self { id, packages: Vec::new(), removes: Vec::new(), image, release: None }
     }
 
     /// Returns whether the plan's id matches its contents. A plan with both an image and packages
@@ -330,6 +348,33 @@ impl Plan {
         names.find(|name| is_kernel_or_microcode(name))
     }
 
+    /// Returns the release and the system image that the plan installs as a whole.
+    pub(crate) fn whole_versions(&self) -> impl Iterator<Item = NamedVersion> {
+        let release = self.release.iter().map(|version| NamedVersion::new("release", version));
+        let image = self.image.iter().map(|image| NamedVersion::new("system-image", &image.sha256));
+        release.chain(image)
+    }
+
+    /// Returns what to quarantine if the plan is bad, and no suspect is known. A release stands for
+    /// its packages, which a corrected release may share. New dependencies are left out, because
+    /// they come only with another package, whose next version may need them too.
+    #[must_use]
+    pub fn changed_versions(&self) -> Vec<NamedVersion> {
+        let whole: Vec<NamedVersion> = self.whole_versions().collect();
+        if !whole.is_empty() {
+            return whole;
+        }
+        let upgraded = self.packages.iter().filter(|package| package.from.is_some());
+        upgraded.map(PackageChange::source_version).collect()
+    }
+
+    /// Returns the sources of those of the plan's packages that are in `names`.
+    #[must_use]
+    pub fn sources_of(&self, names: &[String]) -> Vec<NamedVersion> {
+        let found = self.packages.iter().filter(|package| names.contains(&package.name));
+        found.map(PackageChange::source_version).collect()
+    }
+
     /// Returns the total download size of the plan in bytes.
     #[must_use]
     pub fn download_bytes(&self) -> u64 {
@@ -358,6 +403,7 @@ pub mod testing {
             sha256: "0".repeat(64),
             size: 1,
             origin: String::new(),
+            source: None,
         }
     }
 

@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::reboot::kernel_trial::KernelTrialStatus;
+use crate::{packages::version::NamedVersion, reboot::kernel_trial::KernelTrialStatus};
 
 /// The yes, no or unknown result of a probe. `Unknown` is never treated as permission to proceed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,6 +53,12 @@ pub struct HealthReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "ties")]
     pub suspect_packages: Vec<String>,
+    /// The sources of those packages, a kernel on trial, and the container images that have failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspects: Vec<NamedVersion>,
+    /// The container images that this cycle has put into use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub new_images: Vec<NamedVersion>,
     /// Workloads that systemd or a container engine is still starting. They are neither ready nor
     /// failed.
     #[serde(default)]

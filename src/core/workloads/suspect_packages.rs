@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::record::{RecordedUnit, Units};
-use crate::packages::plan::Plan;
+use crate::packages::{plan::Plan, version::NamedVersion};
 
 /// The packages that all containers of an engine depend on, keyed by the engine's suffix in
 /// workload names.
@@ -43,7 +43,7 @@ pub fn files_used_by_units(units: &Units, recorded: &[RecordedUnit]) -> Vec<File
     files
 }
 
-/// Returns a message for each package in `plan` that a `missing` workload depends on, starting with
+/// Returns each package in `plan` that a `missing` workload depends on, with a message, starting with
 /// those that provide a main program. `files` are the files of the missing units, and `owners` maps
 /// their paths to the packages that own them.
 #[must_use]
@@ -52,7 +52,7 @@ pub fn describe_suspect_packages(
     files: &[FileUsedByUnit],
     owners: &BTreeMap<String, Vec<String>>,
     plan: &Plan,
-) -> Vec<String> {
+) -> Vec<(NamedVersion, String)> {
     let (mut first, mut others) = (Vec::new(), Vec::new());
     for package in &plan.packages {
         let by_file =
@@ -71,9 +71,9 @@ pub fn describe_suspect_packages(
         let message =
             format!("{} {}, which this update has installed, {relation}", package.name, package.to);
         if by_file.is_some_and(|file| file.is_main_program) {
-            first.push(message);
+            first.push((package.source_version(), message));
         } else {
-            others.push(message);
+            others.push((package.source_version(), message));
         }
     }
     first.extend(others);
@@ -122,6 +122,14 @@ mod tests {
         },
     };
 
+    fn messages(suspects: Vec<(NamedVersion, String)>) -> Vec<String> {
+        let (versions, messages): (Vec<_>, Vec<_>) = suspects.into_iter().unzip();
+        assert!(
+            versions.iter().zip(&messages).all(|(one, text)| text.starts_with(&one.to_string()))
+        );
+        messages
+    }
+
     fn sample_units_running_program(name: &str, program: &str) -> Units {
         let mut unit = running_service(name);
         unit.exec_start = vec![to_strings(&[program, "-g"])];
@@ -136,12 +144,8 @@ mod tests {
         );
         let owners = BTreeMap::from([("/usr/sbin/nginx".to_owned(), to_strings(&["nginx-core"]))]);
         let suspects = |missing: &[&str], files: &[FileUsedByUnit], names: &[&str]| {
-            describe_suspect_packages(
-                &to_strings(missing),
-                files,
-                &owners,
-                &sample_update_plan(names),
-            )
+            let plan = sample_update_plan(names);
+            messages(describe_suspect_packages(&to_strings(missing), files, &owners, &plan))
         };
         let nginx = "nginx-core 2, which this update has installed, provides /usr/sbin/nginx";
         assert_eq!(suspects(&["web.service"], &files, &["libc6", "nginx-core"]), [nginx]);
@@ -172,7 +176,12 @@ mod tests {
         ]);
         let both = sample_update_plan(&["db-common", "db-server"]);
         assert_eq!(
-            describe_suspect_packages(&to_strings(&["db.service"]), &files, &owners, &both),
+            messages(describe_suspect_packages(
+                &to_strings(&["db.service"]),
+                &files,
+                &owners,
+                &both
+            )),
             [
                 "db-server 2, which this update has installed, provides /usr/lib/db/server",
                 "db-common 2, which this update has installed, provides /usr/bin/db-ctl",

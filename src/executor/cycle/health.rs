@@ -4,7 +4,7 @@
 use lockkeeper_api::error::Error;
 use lockkeeper_core::{
     container_images::recreate::RecreateCycleStatus, packages::plan::PlanId,
-    workloads::health::HealthReport,
+    reboot::kernel_trial::KernelTrialStatus, workloads::health::HealthReport,
 };
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::ExpectedPlanState;
@@ -14,6 +14,7 @@ use crate::{
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     object::SharedExecutorState,
     packages::apply,
+    quarantine,
     reboot::kernel_trial,
     workloads::verify,
 };
@@ -24,7 +25,7 @@ pub(crate) async fn check_health(
     expected: ExpectedPlanState,
 ) -> Result<HealthReport, Error> {
     let kernel = or_dbus_failed_error(kernel_trial::status(&executor.context).await)?;
-    let report = match check_workloads_and_plan(executor, plan, expected).await {
+    let mut report = match check_workloads_and_plan(executor, plan, expected).await {
         // The kernel may be what breaks the check, and the agent has to know that it can leave it.
         Err(Error::Failed(why)) if kernel.is_some() => HealthReport {
             failing: vec![format!("cannot check the machine's health: {why}")],
@@ -33,6 +34,18 @@ pub(crate) async fn check_health(
         report => report?,
     };
     kernel_trial::note_starting_workloads(&executor.context, &report.awaited);
+    let layout = &executor.context.layout;
+    let has_fallen_back = matches!(kernel, Some(KernelTrialStatus::FellBack { .. }));
+    if (has_fallen_back || (kernel.is_some() && !report.is_healthy()))
+        && let Some(release) = kernel_trial::unconfirmed_release(layout)
+    {
+        if has_fallen_back {
+            // Workloads may still be starting, so they say nothing yet about their packages.
+            report.suspects.clear();
+        }
+        let packages = or_dbus_package_error(quarantine::kernel_packages(layout, &release).await);
+        report.suspects.extend(packages.into_iter().flatten().map(|package| package.source));
+    }
     Ok(HealthReport { kernel, ..report })
 }
 
@@ -51,6 +64,10 @@ async fn check_workloads_and_plan(
     let (mut report, violations) =
         or_dbus_failed_error(verify::verify_workloads_and_health_checks(context, plan).await)?;
     report.failing.extend(recreated);
+    if !has_failed && !report.is_healthy() {
+        let journal = or_dbus_failed_error(recreate::journal::read_recreate_journal(context))?;
+        (report.new_images, report.suspects) = journal.new_and_failed_images();
+    }
     let Some(plan) = plan else { return Ok(report) };
     if !has_failed && !report.missing.is_empty() {
         let cache = &mut executor.attribution_cache.lock().await;

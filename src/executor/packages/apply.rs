@@ -7,9 +7,9 @@ use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan::{self, ImagePlan};
 use lockkeeper_packages::{
-    ExpectedPlanState, PackageError, faulty, package_manager,
+    ExpectedPlanState, PackageError, package_manager,
     plans::{self, TransactionDirection, TransactionOutcome},
-    snapshot,
+    quarantine, snapshot,
 };
 
 use super::{
@@ -29,9 +29,7 @@ pub fn install_outcome_to_report(outcome: TransactionOutcome) -> InstallReport {
     match outcome {
         TransactionOutcome::Complete => InstallReport::Applied,
         TransactionOutcome::Refused { reason } => InstallReport::Refused { reason },
-        TransactionOutcome::Failed { reason } => {
-            InstallReport::Failed { reason, confined_to_packages: false }
-        }
+        TransactionOutcome::Failed { reason } => InstallReport::Failed { reason, suspects: None },
     }
 }
 
@@ -123,22 +121,29 @@ pub(crate) async fn find_plan_blocker(
 pub async fn install_staged_plan(
     run: &PackageTransactionUnit<'_>,
 ) -> Result<InstallReport, TransactionRunError> {
-    let plan = match plans::load_stored_plan(run.layout, run.id) {
-        Ok(plan) => plan,
-        Err(error) => return Ok(unreadable_plan_report(run.layout, run.id, &error)),
-    };
+    if let Err(error) = plans::load_stored_plan(run.layout, run.id) {
+        return Ok(unreadable_plan_report(run.layout, run.id, &error));
+    }
     if plans::has_rollback_started(run.layout, run.id)? {
         let id = run.id.short();
         let reason = format!("plan {id} was rolled back; to try it again, stage it again");
         return Ok(InstallReport::Refused { reason });
     }
     let report = install_outcome_to_report(run.run_to_completion().await?);
-    let InstallReport::Failed { reason, .. } = report else { return Ok(report) };
-    // An unreadable list of faulty packages must not hide why the transaction failed. The failure
-    // then halts the group.
-    let alone = or_dbus_package_error(faulty::load_faulty_versions(run.layout))
-        .is_ok_and(|faulty| faulty.any_in_plan(&plan));
-    Ok(InstallReport::Failed { reason, confined_to_packages: alone })
+    Ok(with_suspects(run.layout, run.id, report))
+}
+
+/// Adds to the report of a failed installation which packages are to blame. If that cannot be read,
+/// none is, and the failure halts the group.
+#[must_use]
+pub fn with_suspects(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    report: InstallReport,
+) -> InstallReport {
+    let InstallReport::Failed { reason, .. } = report else { return report };
+    let suspects = or_dbus_package_error(quarantine::suspects_of_failed_installation(layout, id));
+    InstallReport::Failed { reason, suspects: suspects.unwrap_or_default() }
 }
 
 /// Returns the report for a plan whose document is unreadable: failed if its transaction may have
@@ -150,7 +155,7 @@ pub(crate) fn unreadable_plan_report(
 ) -> InstallReport {
     let reason = format_error_chain(error);
     if plans::is_transaction_under_way(layout, id).unwrap_or(true) {
-        InstallReport::Failed { reason, confined_to_packages: false }
+        InstallReport::Failed { reason, suspects: None }
     } else {
         InstallReport::Refused { reason }
     }

@@ -317,19 +317,18 @@ pub async fn finish_offline_update(
     }
     let result = plans::load_transaction_outcome(layout, id, TransactionDirection::Apply)?;
     let begun = plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)? > 0;
-    Ok(match result {
+    let report = match result {
         None if begun => report_refusal_as_failure(transaction.run_to_completion().await?),
         None => update_never_started_report(scheduled?.as_ref() == Some(id)),
         Some(outcome) => report_refusal_as_failure(outcome),
-    })
+    };
+    Ok(apply::with_suspects(layout, id, report))
 }
 
 /// Reports a refused offline update as failed, because each retry would cost another reboot.
 fn report_refusal_as_failure(outcome: TransactionOutcome) -> InstallReport {
     match super::apply::install_outcome_to_report(outcome) {
-        InstallReport::Refused { reason } => {
-            InstallReport::Failed { reason, confined_to_packages: false }
-        }
+        InstallReport::Refused { reason } => InstallReport::Failed { reason, suspects: None },
         other => other,
     }
 }
@@ -338,7 +337,7 @@ fn update_never_started_report(was_scheduled: bool) -> InstallReport {
     if was_scheduled {
         let reason = "the machine was rebooted to install the update, and did not: is \
                       lockkeeper-system-update.service or system-update.target masked?";
-        return InstallReport::Failed { reason: reason.to_owned(), confined_to_packages: false };
+        return InstallReport::Failed { reason: reason.to_owned(), suspects: None };
     }
     // The cycle was interrupted before the offline update was scheduled, so a retry is safe.
     let reason = "the machine was rebooted before the offline update was scheduled";

@@ -1,6 +1,6 @@
 //! The `Check` method: determines what this node should install and whether it needs a reboot.
 
-use std::ops::ControlFlow;
+use std::{collections::BTreeSet, ops::ControlFlow};
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_core::{
@@ -49,14 +49,15 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { plan, kept_back, none_installed, .. } = match by_image {
+    let ResolvedUpdates { mut plan, kept_back, none_installed, .. } = match by_image {
         ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
         ControlFlow::Continue(()) => {
             resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
         }
     };
-    if let Some(plan) = &plan {
+    if let Some(plan) = &mut plan {
         let release = offer.and_then(|offer| offer.allowed_release().cloned());
+        plan.release = release.as_ref().map(|release| release.version.to_string());
         plans::store_plan(layout, plan, &settings.selection_fingerprint, release.as_ref())?;
     }
     let reboot = evidence::reboot_evidence(layout).await;
@@ -66,6 +67,7 @@ pub async fn check_for_package_updates(
         reboot,
         choice: settings.selection_fingerprint.clone(),
         none_installed,
+        superseded: BTreeSet::new(),
         stale: None,
         release: None,
         notes: package_manager::detect_package_manager(layout)?.update_check_warnings(),

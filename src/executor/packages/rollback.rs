@@ -84,6 +84,7 @@ pub async fn preview_kept_rollback(
         staying,
         changed_since,
         refused,
+        versions: plan.changed_versions(),
     })
 }
 

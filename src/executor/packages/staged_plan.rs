@@ -11,7 +11,7 @@ use lockkeeper_core::{
     },
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans};
+use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, plans, quarantine};
 use tracing::warn;
 
 /// Returns the staged plan if it has a version that `found` lacks, and `is_wanted` accepts it.
@@ -32,6 +32,7 @@ pub(super) async fn staged_plan_to_keep(
     let is_allowed = |staged: &PackageChange| {
         !found.kept_back.iter().any(|kept| keep_back_applies_to_staged_version(kept, staged))
     };
+    let quarantine = quarantine::load_quarantine(layout)?;
     for id in plans::list_package_plans(layout)? {
         if !plans::is_staged(layout, &id) || plans::is_plan_in_use(layout, &id) {
             continue;
@@ -40,6 +41,7 @@ pub(super) async fn staged_plan_to_keep(
         if plans::selection_rules_id(layout, &id)?.as_deref() != Some(choice)
             || plan.packages.iter().all(is_offered)
             || !plan.packages.iter().all(is_allowed)
+            || quarantine.plan_refusal(&plan).is_some()
             || !is_wanted(&plan)
         {
             continue;

@@ -3,10 +3,18 @@
 use lockkeeper_api::{
     error::Error,
     executor::{RollbackReply, RollbackReport},
+    rollback::{RollbackPackageChange, RollbackPreview},
 };
-use lockkeeper_core::{container_images::recreate::RecreateCycleStatus, error::format_error_chain};
+use lockkeeper_core::{
+    container_images::recreate::RecreateCycleStatus, error::format_error_chain,
+    packages::plan::PlanId,
+};
+use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::image_plan::ImagePlan;
-use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
+use lockkeeper_packages::{
+    PackageError,
+    plans::{self, TransactionDirection, TransactionOutcome},
+};
 
 use super::transaction::{PackageTransactionUnit, TransactionRunError};
 use crate::{
@@ -28,6 +36,21 @@ pub fn rollback_outcome_to_report(outcome: TransactionOutcome) -> RollbackReport
     }
 }
 
+/// Lists the changes that the rollback of a failed plan would make.
+pub(crate) fn preview_failed_rollback(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<RollbackPreview, PackageError> {
+    let plan = plans::load_stored_plan(layout, id)?;
+    Ok(RollbackPreview {
+        packages: RollbackPackageChange::for_plan(&plan),
+        reboot_expected: plan.packages_needing_reboot().into_iter().map(str::to_owned).collect(),
+        versions: plan.changed_versions(),
+        plan: Some(plan.id),
+        ..RollbackPreview::default()
+    })
+}
+
 /// Rolls back a failed plan. Errors in the related bookkeeping do not prevent the rollback.
 pub(crate) async fn roll_back_failed_plan(
     context: &ExecutorContext,
@@ -40,8 +63,6 @@ pub(crate) async fn roll_back_failed_plan(
         transaction.layout,
         transaction.id,
     ));
-    let _ =
-        or_dbus_failed_error(kernel_trial::deny_failed_kernel(transaction.layout, transaction.id));
     // Ignore errors: containers that cannot be rolled back now will fail the node's health check.
     let _ = or_dbus_failed_error(
         recreate::verify_or_roll_back_containers(context, RecreateCycleStatus::Failed).await,

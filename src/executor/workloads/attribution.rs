@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_core::{
-    error::format_error_chain, packages::plan::PlanId, workloads::suspect_packages,
+    error::format_error_chain,
+    packages::{plan::PlanId, version::NamedVersion},
+    workloads::suspect_packages,
 };
 use lockkeeper_packages::{PackageError, package_manager, plans};
 use tracing::debug;
@@ -18,21 +20,21 @@ use crate::context::ExecutorContext;
 pub(crate) struct SuspectPackageCache {
     plan: Option<PlanId>,
     missing: Vec<String>,
-    messages: Vec<String>,
+    suspects: Vec<(NamedVersion, String)>,
     changed_units: Vec<String>,
 }
 
 impl SuspectPackageCache {
-    /// Returns a message for each package of `plan` that a workload in `missing` uses. Returns none
+    /// Returns each package of `plan` that a workload in `missing` uses, with a message. Returns none
     /// if that cannot be determined.
     pub(crate) async fn describe_related_packages(
         &mut self,
         context: &ExecutorContext,
         plan: &PlanId,
         missing: &[String],
-    ) -> Vec<String> {
+    ) -> Vec<(NamedVersion, String)> {
         self.refresh(context, plan, missing).await;
-        self.messages.clone()
+        self.suspects.clone()
     }
 
     /// Returns the units in `missing`, recorded or not, whose program or unit file belongs to a
@@ -88,7 +90,7 @@ async fn attribute_failures_to_packages(
     Ok(SuspectPackageCache {
         plan: Some(id.clone()),
         missing: missing.to_vec(),
-        messages: suspect_packages::describe_suspect_packages(missing, &files, &owners, &plan),
+        suspects: suspect_packages::describe_suspect_packages(missing, &files, &owners, &plan),
         changed_units: suspect_packages::find_units_changed_by_plan(&files, &owners, &plan),
     })
 }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
+    baseline::BaselineFact,
     cycle::failure_reason,
     glob::matches_any_glob,
     packages::plan::PlanId,
@@ -177,10 +178,14 @@ pub(crate) async fn attribute_failures_to_packages(
     violations: &[BaselineViolation],
 ) {
     let mut affected = report.missing.clone();
-    affected.extend(
-        violations.iter().filter_map(|violation| violation.fact.owning_workload().map(Into::into)),
-    );
-    report.suspect_packages = cache.describe_related_packages(context, plan, &affected).await;
+    affected.extend(violations.iter().filter_map(|violation| match &violation.fact {
+        BaselineFact::ContainerStart { engine } => Some(format!("a new container ({engine})")),
+        fact => fact.owning_workload().map(Into::into),
+    }));
+    for (source, message) in cache.describe_related_packages(context, plan, &affected).await {
+        report.suspects.push(source);
+        report.suspect_packages.push(message);
+    }
     let changed = cache.missing_units_changed_by_plan(context, plan, &affected).await;
     let mut errors = Vec::new();
     for unit in report.missing_units().filter(|unit| changed.contains(unit)) {

@@ -97,6 +97,11 @@ impl KeyLayout {
         self.key_in_group(group, &format!("verified/{}", encode_node_id(node)))
     }
 
+    /// Returns the key of the versions that no machine installs, in any group.
+    pub(super) fn quarantine_key(&self) -> String {
+        format!("{}/quarantine", self.prefix)
+    }
+
     /// Returns the key prefix of all node status records.
     pub(super) fn nodes_prefix(&self) -> String {
         format!("{}/nodes/", self.prefix)

@@ -65,6 +65,7 @@ mod missing_nodes;
 mod overview;
 mod poll;
 mod predecessor;
+mod quarantine;
 mod quorum;
 mod route;
 mod snapshot;

@@ -310,17 +310,32 @@ impl FleetLockStore {
     }
 
     /// Queries the group's state. Returns `None` if the server does not support group queries.
-    async fn query_group(&self, group: &str) -> Result<Option<LockGroupView>, LockStoreError> {
-        if self
-            .response_cache()
-            .groups_unsupported_since
-            .is_some_and(|since| since.elapsed() < GROUP_QUERY_RETRY_INTERVAL)
-        {
+    pub(super) async fn query_group(
+        &self,
+        group: &str,
+    ) -> Result<Option<LockGroupView>, LockStoreError> {
+        if self.is_known_as_third_party() {
             return Ok(None);
         }
         let view = self.http.query_or_change_group(group, None).await?;
         self.response_cache().groups_unsupported_since = view.is_none().then(Instant::now);
         Ok(view)
+    }
+
+    fn is_known_as_third_party(&self) -> bool {
+        let since = self.response_cache().groups_unsupported_since;
+        since.is_some_and(|since| since.elapsed() < GROUP_QUERY_RETRY_INTERVAL)
+    }
+
+    /// Returns `None` if the server keeps no quarantine.
+    pub(super) async fn ask_quarantine<T: serde::de::DeserializeOwned>(
+        &self,
+        request: &wire::QuarantineRequest,
+    ) -> Result<Option<T>, LockStoreError> {
+        if self.is_known_as_third_party() {
+            return Ok(None);
+        }
+        self.http.request_from_hub(wire::HUB_QUARANTINE_URL_PATH, request).await
     }
 
     /// Returns the group's state according to the last lock request, or that request's error.

@@ -9,6 +9,7 @@ use lockkeeper_core::{
         semaphore::{LockGroupView, is_valid_lock_group_name},
     },
     packages::canary::CanaryVerifiedVersions,
+    quarantine::QuarantineChange,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,8 @@ pub const HUB_FLEET_URL_PATH: &str = "/v1/fleet";
 pub const HUB_DOCUMENTS_URL_PATH: &str = "/v1/documents";
 /// Hub extension: the path for the versions that canaries have verified. See [`CanaryRequest`].
 pub const HUB_CANARY_URL_PATH: &str = "/v1/canary";
+/// Hub extension: the path for the versions that no machine installs. See [`QuarantineRequest`].
+pub const HUB_QUARANTINE_URL_PATH: &str = "/v1/quarantine";
 /// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
 pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
@@ -144,6 +147,18 @@ pub enum CanaryRequest {
     Read { group: String },
     /// Queries whether any canary of `group` is reporting.
     IsReporting { group: String },
+}
+
+/// The body of a request to [`HUB_QUARANTINE_URL_PATH`]. The response is the quarantine, unless noted.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum QuarantineRequest {
+    Read,
+    Change(Box<QuarantineChange>),
+    /// Removes the entries whose versions no machine could still install.
+    EndPassed,
+    /// Asks for the names of the machines that know no quarantine.
+    Ignoring,
 }
 
 /// The hub's response to a [`PublishNodeRecordRequest`].

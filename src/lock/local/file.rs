@@ -15,6 +15,7 @@ use lockkeeper_core::{
         history::LockHistoryEntry,
         semaphore::{GroupSemaphore, LockQueueTicket, SEMAPHORE_SCHEMA},
     },
+    quarantine::Quarantine,
 };
 use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,8 @@ pub struct LocalLockData {
     /// The groups whose number of slots the hub's configuration listed when the hub last started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configured_groups: Option<BTreeSet<String>>,
+    #[serde(default, skip_serializing_if = "Quarantine::is_empty")]
+    pub quarantine: Quarantine,
 }
 
 /// The persistent state of one lock group.
@@ -65,6 +68,7 @@ impl Default for LocalLockData {
             nodes: BTreeMap::new(),
             pollers: Vec::new(),
             configured_groups: None,
+            quarantine: Quarantine::default(),
         }
     }
 }

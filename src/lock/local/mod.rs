@@ -22,6 +22,7 @@ use lockkeeper_core::{
             SemaphoreRefusal,
         },
     },
+    quarantine::{Quarantine, QuarantineChange},
 };
 use lockkeeper_host::clock;
 use tokio::{
@@ -376,6 +377,20 @@ impl LocalStore {
     ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
         let content = self.storage.read_data()?;
         Ok(content.groups.get(group).map(|group| group.history.clone()).unwrap_or_default())
+    }
+
+    pub(super) fn read_quarantine(&self) -> Result<Quarantine, LockStoreError> {
+        Ok(self.storage.read_data()?.quarantine.clone())
+    }
+
+    pub(super) fn change_quarantine(
+        &self,
+        change: &QuarantineChange,
+    ) -> Result<Quarantine, LockStoreError> {
+        self.storage.edit_data(|content| {
+            content.quarantine = content.quarantine.with_change(change)?;
+            Ok(content.quarantine.clone())
+        })
     }
 
     pub(super) fn publish_node_record(

@@ -5,16 +5,6 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::cycle::failure_reason;
 
-/// Errors that are caused by the machine, and not by the package that happened to hit them first.
-const MACHINE_CAUSED_ERROR_MESSAGES: &[&str] = &[
-    "No space left on device",
-    "Read-only file system",
-    "Input/output error",
-    "Cannot allocate memory",
-    "Too many open files",
-    "Disk quota exceeded",
-];
-
 /// How many bytes of a failure reason may be used for errors quoted from the log.
 const MAX_ERROR_SUMMARY_BYTES: usize = 400;
 
@@ -68,14 +58,14 @@ pub(super) fn script_was_killed(log: &str) -> bool {
 /// Prefixes of the errors with which apt reports a failed hook.
 const HOOK_ERROR_PREFIXES: [&str; 2] = ["Problem executing scripts ", "Failure running script "];
 
-/// Returns the packages that caused their own failure, each with dpkg's explanation. Packages that
+/// Returns the packages that caused their own failure. Packages that
 /// failed because of a dependency are omitted, and no package is blamed for a machine error such as
 /// a full disk.
-pub(super) fn find_failed_packages(log: &str) -> Vec<(String, String)> {
-    if MACHINE_CAUSED_ERROR_MESSAGES.iter().any(|text| log.contains(text)) {
+pub(super) fn find_failed_packages(log: &str) -> Vec<String> {
+    if failure_reason::shows_machine_fault(log) {
         return Vec::new();
     }
-    let mut blamed: Vec<(String, String)> = Vec::new();
+    let mut blamed: Vec<String> = Vec::new();
     let lines: Vec<&str> = log.lines().collect();
     for (index, line) in lines.iter().enumerate() {
         let Some(name) = line.strip_prefix("dpkg: error processing ").and_then(parse_package_name)
@@ -83,8 +73,8 @@ pub(super) fn find_failed_packages(log: &str) -> Vec<(String, String)> {
             continue;
         };
         let why = explain_dpkg_error(&lines, index);
-        if !is_follow_on_error(&why) && !blamed.iter().any(|(known, _)| known == name) {
-            blamed.push((name.to_owned(), why));
+        if !is_follow_on_error(&why) && !blamed.iter().any(|known| known == name) {
+            blamed.push(name.to_owned());
         }
     }
     blamed
@@ -162,10 +152,6 @@ mod tests {
     const FAILING_POSTINST_LOG: &str =
         include_str!("../../../tests/fixtures/apt/debian-12/failing-postinst.txt");
 
-    fn failed_package_names(log: &str) -> Vec<String> {
-        find_failed_packages(log).into_iter().map(|(name, _)| name).collect()
-    }
-
     #[test]
     fn summary_has_apt_and_dpkg_errors_with_their_explanations() {
         assert_eq!(
@@ -178,17 +164,13 @@ mod tests {
 
     #[test]
     fn failed_package_is_blamed_but_its_dependents_are_not() {
-        let why = "installed alpha package post-installation script subprocess returned error exit status 1";
-        assert_eq!(
-            find_failed_packages(FAILING_POSTINST_LOG),
-            [("alpha".to_owned(), why.to_owned())]
-        );
+        assert_eq!(find_failed_packages(FAILING_POSTINST_LOG), ["alpha"]);
         let more = "dpkg: error processing package beta:amd64 (--configure):\n \
                     dependency problems - leaving unconfigured\n\
                     dpkg: error processing archive /st/debs/gamma_1%3a2_all.deb (--unpack):\n \
                     new gamma package pre-installation script subprocess returned error exit status 3\n";
         assert_eq!(
-            failed_package_names(&format!("{FAILING_POSTINST_LOG}{more}{FAILING_POSTINST_LOG}")),
+            find_failed_packages(&format!("{FAILING_POSTINST_LOG}{more}{FAILING_POSTINST_LOG}")),
             ["alpha", "gamma"]
         );
     }
@@ -202,20 +184,20 @@ mod tests {
             summarize_apt_log_errors(log),
             format!("processing package nginx (--configure): {why}")
         );
-        assert_eq!(find_failed_packages(log), [("nginx".to_owned(), why.to_owned())]);
+        assert_eq!(find_failed_packages(log), ["nginx"]);
     }
 
     #[test]
     fn no_package_is_blamed_for_a_full_disk() {
         let log = "dpkg: error processing archive /st/a_2_all.deb (--unpack):\n cannot copy extracted data \
                    for './x' to '/x.dpkg-new': failed to write (No space left on device)\n";
-        assert_eq!(failed_package_names(log), [""; 0]);
+        assert_eq!(find_failed_packages(log), [""; 0]);
         assert_eq!(
-            failed_package_names("dpkg: error: dpkg frontend lock was locked by another process\n"),
+            find_failed_packages("dpkg: error: dpkg frontend lock was locked by another process\n"),
             [""; 0]
         );
         assert_eq!(
-            failed_package_names("dpkg: error processing \ndpkg: error processing package (--\n"),
+            find_failed_packages("dpkg: error processing \ndpkg: error processing package (--\n"),
             [""; 0]
         );
     }
@@ -231,11 +213,6 @@ mod tests {
                    dpkg: error processing package meta (--configure):\n dependency problems - leaving unconfigured\n";
         let expected =
             "exit status 1: [1mthree; four; five; run-parts: dkms exited with return code 11";
-        assert!(
-            find_failed_packages(log)[0].1.ends_with(expected),
-            "{:?}",
-            find_failed_packages(log)
-        );
         assert!(
             summarize_apt_log_errors(log).contains(expected),
             "{}",

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_config::settings::{PhasedUpdatePolicy, SnapshotBackend};
+use lockkeeper_core::packages::version::InstalledPackage;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::format_error_chain,
@@ -175,6 +176,10 @@ impl PackageManager for Apt<'_> {
 
     fn installed_versions(&self) -> PackageFuture<'_, BTreeMap<String, String>> {
         PackageDatabase::Dpkg.installed_versions(self.layout).boxed()
+    }
+
+    fn installed_sources(&self) -> PackageFuture<'_, Vec<InstalledPackage>> {
+        super::source_packages::query_installed(self.layout).boxed()
     }
 
     fn file_owners<'a>(

@@ -54,6 +54,7 @@ mod search;
 pub mod simulation;
 mod soaking;
 mod source_entries;
+mod source_packages;
 pub(crate) mod sources;
 pub(crate) mod space;
 pub mod stage;

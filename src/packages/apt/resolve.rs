@@ -16,6 +16,7 @@ use super::{
     removals,
     search::{UpgradeSearch, find_download, simulated_install_spec},
     simulation::{SimulatedInstall, Simulation},
+    source_packages::SourcePackages,
     space,
     uris::{self, PackageDownload},
 };
@@ -75,7 +76,11 @@ async fn plan_from_simulation(
         return Ok(None);
     }
     let files = uris::query_downloads(layout, installs.iter().map(simulated_install_spec)).await?;
-    let packages = installs.iter().map(|install| to_package_change(install, &files));
+    let sources = SourcePackages::query(layout, installs).await?;
+    let packages = installs.iter().map(|install| {
+        let source = Some(sources.of(install));
+        to_package_change(install, &files).map(|change| PackageChange { source, ..change })
+    });
     let plan = Plan::new(packages.collect::<Result<_, _>>()?);
     let removes = removals::removals_from_apt_names(layout, &simulation.removes).await?;
     Ok(plan.map(|plan| plan.with_removals(removes)))
@@ -98,6 +103,7 @@ fn to_package_change(
         sha256,
         size,
         origin: install.origin.clone(),
+        source: None,
     })
 }
 

@@ -164,6 +164,7 @@ fn reverse_change(package: &PackageChange, installed: &[DpkgPackage]) -> Option<
         sha256: String::new(),
         size: 0,
         origin: String::new(),
+        source: None,
     })
 }
 

@@ -21,6 +21,7 @@ use super::{
     releases::{self, PolicyTable},
     removals,
     simulation::{self, SimulatedInstall, Simulation},
+    source_packages::SourcePackages,
     sources,
     uris::{self, PackageDownload},
 };
@@ -229,7 +230,32 @@ async fn find_versions_rejected_by_rules(
     let disputed: Vec<&SimulatedInstall> = installs.iter().filter(disputed).collect();
     refused.extend(reject_by_download_source(layout, rules, &policy, &disputed).await?);
     refused.extend(reject_channel_digest_mismatches(layout, rules, installs, &refused).await?);
+    refused.extend(reject_with_their_source(layout, rules, installs, &refused).await?);
     Ok(refused)
+}
+
+/// Rejects the packages whose source is quarantined, or has a package in `refused` that has failed.
+/// Their dependencies alone may let them end on different versions.
+async fn reject_with_their_source(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
+    installs: &[SimulatedInstall],
+    refused: &[(SimulatedInstall, KeepBackReason)],
+) -> Result<Vec<(SimulatedInstall, KeepBackReason)>, AptError> {
+    let failed: Vec<_> = refused.iter().filter(|(_, why)| why.code.is_bad_version()).collect();
+    if rules.quarantine.is_empty() && failed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sources = SourcePackages::query(layout, installs).await?;
+    let objection = |install: &SimulatedInstall| {
+        let source = sources.of(install);
+        let sibling = failed.iter().find(|(other, _)| sources.of(other).name == source.name);
+        let why =
+            rules.quarantine.keep_back_reason(&source).or(sibling.map(|(_, why)| why.clone()));
+        why.map(|why| (install.clone(), why))
+    };
+    let accepted = installs.iter().filter(|one| refused.iter().all(|(other, _)| other != *one));
+    Ok(accepted.filter_map(objection).collect())
 }
 
 /// Rejects packages whose digest does not match the channel's release. Packages that are already in

@@ -21,7 +21,7 @@ use super::{
     simulation::{Simulation, SimulationDifference},
     stage,
 };
-use crate::{TransactionRefusal, faulty, log::TransactionLog};
+use crate::{TransactionRefusal, log::TransactionLog, quarantine};
 
 /// An installation that is ready to run: the stage is verified, and other package managers are
 /// locked out.
@@ -44,6 +44,7 @@ pub async fn prepare_installation(
     lock_timeout: Duration,
 ) -> Result<Result<PreparedInstallation, TransactionRefusal>, AptError> {
     let plan = plans::load_stored_plan(layout, id)?;
+    quarantine::store_blamed_packages(layout, id, Vec::new())?;
     if !plans::is_staged(layout, id) {
         return Ok(Err(TransactionRefusal::NotStaged(id.clone())));
     }
@@ -137,10 +138,7 @@ pub async fn install_prepared_plan(
     }
     if matches!(outcome, TransactionOutcome::Failed { .. }) {
         let blamed = log_errors::find_failed_packages(&log);
-        let memory = faulty::load_faulty_versions(layout)
-            .map(|memory| memory.with_failures(&ready.plan, &blamed, clock::wall_clock_now()));
-        if let Err(error) = memory.and_then(|memory| faulty::store_faulty_versions(layout, &memory))
-        {
+        if let Err(error) = quarantine::store_blamed_packages(layout, &ready.plan.id, blamed) {
             tracing::warn!("cannot record which packages failed: {}", format_error_chain(&error));
         }
     }

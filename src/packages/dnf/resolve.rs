@@ -211,6 +211,7 @@ async fn plan_from_transaction_table(
             sha256: offer.sha256.clone().ok_or_else(no_digest)?,
             size: offer.size,
             origin: offer.repository.clone(),
+            source: None,
         })
     };
     let new = found.installs.iter().map(|row| change(row, None));

@@ -193,6 +193,13 @@ impl LockConnection {
         tokio::time::timeout(ETCD_REQUEST_TIMEOUT, query).await.ok().flatten().unwrap_or_default()
     }
 
+    /// Returns whether the local agent is sure that nobody sends messages about its machine.
+    pub(crate) async fn has_no_notifications(&self) -> bool {
+        let query = async { agent_status_proxy().await.ok()?.has_notifications().await.ok() };
+        matches!(self, Self::Agent)
+            && tokio::time::timeout(ETCD_REQUEST_TIMEOUT, query).await == Ok(Some(false))
+    }
+
     /// Returns the history of a lock group.
     pub async fn fetch_group_history(
         &self,

@@ -81,6 +81,9 @@ pub async fn run_doctor_command(
         &LockConnection::from_target(target).notification_problems().await,
     );
     let connection = LockConnection::from_target(target);
+    if facts.machine.is_some() && connection.has_no_notifications().await {
+        messages::add_no_messages_finding(&mut findings);
+    }
     let mut fleet = None;
     if facts.store.as_ref().is_none_or(|store| store.nodes.is_ok()) {
         let read = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_fleet()).await;

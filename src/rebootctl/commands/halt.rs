@@ -18,7 +18,10 @@ use super::{
     },
     lock::{admin_identity, build_admin_lock_change},
 };
-use crate::{args::LockSelectorArgs, error::CliError, output::OutputFormat};
+use crate::{
+    args::LockSelectorArgs, error::CliError, output::OutputFormat,
+    quarantine::format_remaining_quarantine,
+};
 
 /// Halts the group given with `--group`, or else all groups of this machine.
 pub async fn halt_lock_groups(
@@ -43,7 +46,7 @@ pub async fn halt_lock_groups(
     let groups = match &connection {
         LockConnection::Agent => {
             let doc = fetch_local_agent_status().await?;
-            ensure_change_reaches_fleet(&doc, "halt --reason \"…\"")?;
+            ensure_change_reaches_fleet(&doc, "halt --reason \"…\"", &doc.groups)?;
             target.group.clone().map_or(doc.groups, |group| vec![group])
         }
         LockConnection::Store(_) => vec![lock_group_for_endpoint(&connection, &target).await?],
@@ -114,6 +117,10 @@ pub async fn resume_lock_groups(
     if !remaining.is_empty() {
         text.push_str("to lift the next halt, repeat this command\n");
     }
+    // The halt is lifted in any case, and an agent from before an upgrade has no quarantine.
+    if let Ok(quarantine) = connection.fetch_quarantine().await {
+        text.push_str(&format_remaining_quarantine(&quarantine));
+    }
     output.print_change(
         changed.iter().any(|(_, before, after)| before.halts().ne(after.halts())),
         &text,
@@ -134,7 +141,7 @@ fn groups_to_resume(doc: AgentStatusDoc) -> Result<(Vec<String>, Vec<LockGroupDo
     if lifted.is_empty() {
         // With no local halt to lift, check that `resume` would reach the fleet. A local halt is
         // lifted regardless of the strategy.
-        ensure_change_reaches_fleet(&doc, "resume")?;
+        ensure_change_reaches_fleet(&doc, "resume", &doc.groups)?;
         return Ok((doc.groups, Vec::new()));
     }
     let (changed, untouched): (Vec<_>, Vec<_>) =
@@ -196,7 +203,11 @@ async fn lock_group_for_endpoint(
 
 /// Checks that a change made through the local agent reaches other machines. If it would not, fails
 /// and suggests a command that does, unless this is a standalone machine.
-fn ensure_change_reaches_fleet(doc: &AgentStatusDoc, verb: &str) -> Result<(), CliError> {
+pub(super) fn ensure_change_reaches_fleet(
+    doc: &AgentStatusDoc,
+    verb: &str,
+    groups: &[String],
+) -> Result<(), CliError> {
     if !["off", "reboot"].contains(&doc.strategy.as_str()) {
         return Ok(());
     }
@@ -209,13 +220,16 @@ fn ensure_change_reaches_fleet(doc: &AgentStatusDoc, verb: &str) -> Result<(), C
     }
     let endpoint_options =
         etcd.map_or(" --endpoint http://ETCD:2379".to_owned(), |etcd| format_etcd_options(&etcd));
-    let groups = doc
-        .groups
+    let mut commands: Vec<String> = groups
         .iter()
-        .map(|group| format!("rebootctl {verb} --group {group}{endpoint_options}"));
+        .map(|group| format!("rebootctl {verb} --group {group}{endpoint_options}"))
+        .collect();
+    if groups.is_empty() {
+        commands.push(format!("rebootctl {verb}{endpoint_options}"));
+    }
     Err(CliError::Failed(format!(
         "strategy is {:?}: this machine does not share a lock, so no other machine would see the change. For the fleet, run: {}",
         doc.strategy,
-        groups.collect::<Vec<_>>().join("; ")
+        commands.join("; ")
     )))
 }

@@ -13,6 +13,7 @@ mod leave;
 mod lock;
 mod migrate;
 mod order;
+mod quarantine;
 mod request;
 mod rollback;
 mod run_locked;
@@ -79,6 +80,7 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::Allow { name, json } => {
             agent::allow_update_retry(&name, OutputFormat::from_json_flag(json)).await
         }
+        CliCommand::Quarantine(args) => quarantine::run_quarantine_command(args).await,
         CliCommand::Rehearse(args) => request::request_rehearsal(args).await,
         CliCommand::Accept { names, reason, allow, json } => {
             agent::accept_failed_machine_state(

@@ -6,7 +6,8 @@ use std::io::{self, IsTerminal as _, Write as _};
 use lockkeeper_api::rollback::RollbackPreview;
 
 use super::{
-    connection::agent_control_proxy,
+    connection::{LockConnection, agent_control_proxy, fetch_local_agent_status},
+    quarantine,
     request::{RequestReport, report_request},
 };
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
 
 pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
     let preview = agent_control_proxy().await?.preview_rollback().await?.parse()?;
-    let requested = request_rollback(args, &preview).await;
+    let requested = request_rollback(&args, &preview).await;
     match &requested {
         Ok(Some(report)) => return report.print(args.script, serde_json::to_value(&preview)?),
         _ if args.script.json => print_json(&WithChanged { changed: false, document: &preview })?,
@@ -28,7 +29,7 @@ pub async fn run_rollback_command(args: RollbackArgs) -> Result<u8, CliError> {
 
 /// Returns `None` for a dry run.
 async fn request_rollback(
-    args: RollbackArgs,
+    args: &RollbackArgs,
     preview: &RollbackPreview,
 ) -> Result<Option<RequestReport>, CliError> {
     let (Some(plan), None) = (&preview.plan, &preview.refused) else {
@@ -41,26 +42,60 @@ async fn request_rollback(
     if args.dry_run {
         return Ok(None);
     }
-    if !args.yes {
-        ask_to_confirm_rollback(args)?;
+    if !args.yes && (args.script.json || !io::stdin().is_terminal()) {
+        return Err(CliError::Failed("nothing was changed: add --yes to roll back".to_owned()));
     }
+    if !args.yes && !ask("Roll back this update?")? {
+        return Err(CliError::Failed("nothing was changed".to_owned()));
+    }
+    quarantine_if_wanted(args, preview).await?;
     agent_control_proxy().await?.request_rollback(plan.as_str(), args.now).await?;
     let when =
         if args.now { "now" } else { "in the maintenance window (--now does not wait for it)" };
-    report_request(args.script, &format!("the rollback is requested, and queues for a slot {when}"))
-        .await
-        .map(Some)
+    let what = match preview.confirmed {
+        Some(_) => format!("the rollback is requested, and queues for a slot {when}"),
+        None => "the rollback has begun".to_owned(),
+    };
+    report_request(args.script, &what).await.map(Some)
 }
 
-fn ask_to_confirm_rollback(args: RollbackArgs) -> Result<(), CliError> {
-    if args.script.json || !io::stdin().is_terminal() {
-        return Err(CliError::Failed("nothing was changed: add --yes to roll back".to_owned()));
+/// Quarantines the update before its rollback is requested, because the next machine may be about to
+/// install it. A failed update has been quarantined already.
+async fn quarantine_if_wanted(
+    args: &RollbackArgs,
+    preview: &RollbackPreview,
+) -> Result<(), CliError> {
+    let reason = match &args.quarantine {
+        Some(reason) => reason,
+        None if preview.confirmed.is_none() || !is_in_fleet().await => return Ok(()),
+        None if args.yes => {
+            eprintln!(
+                "note: other machines still install this update; --quarantine REASON prevents that"
+            );
+            return Ok(());
+        }
+        None if ask("Keep the other machines from installing it?")? => {
+            "an administrator has rolled it back"
+        }
+        None => return Ok(()),
+    };
+    let (_, text) =
+        quarantine::add(&LockConnection::Agent, preview.versions.clone(), None, reason).await?;
+    if !args.script.json {
+        print_text(&text)?;
     }
-    write!(io::stderr(), "Roll back this update? [y/N] ")?;
+    Ok(())
+}
+
+async fn is_in_fleet() -> bool {
+    let status = fetch_local_agent_status().await;
+    status.is_ok_and(|status| !["off", "reboot"].contains(&status.strategy.as_str()))
+        && LockConnection::Agent.fetch_quarantine().await.is_ok_and(|quarantine| quarantine.shared)
+}
+
+fn ask(question: &str) -> Result<bool, CliError> {
+    write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(CliError::Failed("nothing was changed".to_owned())),
-    }
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_config::{LoadedConfig, ValueOrigin, settings::Strategy};
+use lockkeeper_config::{
+    LoadedConfig, ValueOrigin,
+    settings::{AfterRollback, Strategy},
+};
 use lockkeeper_core::migrate::unattended::UnattendedConfigTranslation;
 use url::Url;
 
@@ -16,6 +19,7 @@ use crate::error::CliError;
 
 const INIT_DROP_IN: &str = "10-init.toml";
 const WEBHOOK_URL_FILE: &str = "/etc/lockkeeper/webhook";
+const AFTER_ROLLBACK: &str = "packages.after_rollback";
 
 /// A machine before its setup.
 pub(super) struct Machine<'a> {
@@ -82,6 +86,9 @@ impl<'a> Machine<'a> {
         }
         if self.is_first_setup() && !self.is_decided("window", &settings) {
             settings.push(window_setting(&WindowChoice::nightly()));
+        }
+        if self.is_first_setup() && !self.is_decided(AFTER_ROLLBACK, &settings) {
+            settings.push(Setting::new(AFTER_ROLLBACK, AfterRollback::Continue.name()));
         }
         let webhook = options.webhook.as_deref().map(webhook_url_file).transpose()?;
         let (drop_in, config) = self.drop_in.with_settings(&settings)?;

@@ -17,4 +17,5 @@ mod explore;
 mod kernel_scopes;
 mod liveness;
 mod mutants;
+mod quarantine_scopes;
 mod scopes;

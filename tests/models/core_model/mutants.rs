@@ -11,6 +11,7 @@ use lockkeeper_core::{
         step::{Step, step},
     },
     lock::semaphore::{GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
+    quarantine::{Lift, QuarantineChange},
     time::{BootId, Now},
     window::MaintenanceSchedule,
     workloads::health::Evidence,
@@ -29,7 +30,7 @@ use crate::{
 
 /// Searches `scope` with a mutant implementation, and returns the message of the violation that the
 /// search must find.
-fn expect_violation(rules: Implementation, scope: &SearchScope) -> String {
+pub fn expect_violation(rules: Implementation, scope: &SearchScope) -> String {
     let found = search_scope(scope, rules);
     let (broken, path) = found.violation.expect("the search must detect the mutant");
     println!("found after {} states, {} actions: {}", found.states, path.len(), broken.0);
@@ -64,8 +65,19 @@ fn single_release(reboots: bool, bad: bool) -> Vec<SimulatedRelease> {
     vec![package_release(1, reboots, bad)]
 }
 
-fn with_step(step: fn(&State, &Policy, Now, Event) -> Step) -> Implementation {
+pub fn with_step(step: fn(&State, &Policy, Now, Event) -> Step) -> Implementation {
     Implementation { step, ..Implementation::production() }
+}
+
+/// A node that quarantines nothing, so that only the halt protects the others.
+fn step_without_quarantine(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
+    let mut result = step(state, policy, now, event);
+    for (_, effect) in &mut result.effects {
+        if let Effect::Quarantine { change, .. } = effect {
+            **change = QuarantineChange::Lift(Lift::new("nothing", ("nobody", ""), now.wall));
+        }
+    }
+    result
 }
 
 fn with_resume(resume: fn(State, &BootId, &Policy, Now) -> Step) -> Implementation {
@@ -217,7 +229,7 @@ fn detects_slot_released_after_rollback_before_the_group_is_halted() {
         {
             undone.halted = true;
         }
-        step(&state, policy, now, event)
+        step_without_quarantine(&state, policy, now, event)
     });
     // The request to halt the group is lost, so the second node also installs the bad release.
     let faults = FaultKinds { lost_responses: true, ..FaultKinds::default() };
@@ -254,7 +266,8 @@ fn detects_store_that_grants_slots_in_a_halted_group() {
         let admitted = GroupSemaphore { halt: None, ..slots.clone() }.admit(claim, 0)?;
         Ok(GroupSemaphore { halt: slots.halt.clone(), ..admitted })
     }
-    let mutant = Implementation { admit: admit_ignoring_halt, ..Implementation::production() };
+    let mutant =
+        Implementation { admit: admit_ignoring_halt, ..with_step(step_without_quarantine) };
     // The first node releases its slot once it is fixed, so only the halt stops the second node.
     let scope =
         SearchScope { nodes: 2, releases: single_release(false, true), ..SearchScope::default() };

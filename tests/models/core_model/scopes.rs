@@ -30,6 +30,8 @@ pub struct SearchScope {
     pub checks_enabled: bool,
     /// Nodes roll back a release that failed.
     pub roll_back: bool,
+    /// A node that has rolled back, and knows the suspects, does not halt the group.
+    pub continues_after_rollback: bool,
     /// Nodes install releases during a dedicated boot.
     pub at_boot: bool,
     /// Convergence is checked from about one in this many states.
@@ -49,6 +51,7 @@ impl Default for SearchScope {
             fault_budget: 0,
             checks_enabled: false,
             roll_back: true,
+            continues_after_rollback: false,
             at_boot: false,
             liveness_interval: 1,
         }
@@ -89,9 +92,14 @@ fn scope_with_rollback_request() -> SearchScope {
 }
 
 fn policies(n: usize, scope: &SearchScope) -> [Policy; 3] {
-    let (roll_back, at_boot) = (scope.roll_back, scope.at_boot);
-    let nightly =
-        Policy { verify_settle: Duration::ZERO, roll_back, at_boot, ..policy(&node_name(n)) };
+    let SearchScope { roll_back, continues_after_rollback, at_boot, .. } = *scope;
+    let nightly = Policy {
+        verify_settle: Duration::ZERO,
+        roll_back,
+        continues_after_rollback,
+        at_boot,
+        ..policy(&node_name(n))
+    };
     let off = Policy { mode: Mode::Off, ..nightly.clone() };
     let always = Policy { schedule: MaintenanceSchedule::default(), ..nightly.clone() };
     [nightly, off, always]
@@ -104,6 +112,7 @@ pub fn search_scope(scope: &SearchScope, rules: Implementation) -> SearchResult 
         policies: (0..scope.nodes).map(|n| policies(n, scope)).collect(),
         checks_enabled: scope.checks_enabled,
         finite: true,
+        resume_is_safe: scope.faults.resumes,
         check_step: |_, _, _| Ok(()),
     };
     let states = vec![scope.initial_state.clone(); scope.nodes];

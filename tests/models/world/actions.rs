@@ -93,6 +93,7 @@ impl World {
             }
             Action::Resume => {
                 self.admin_intervened |= self.slots.halt.is_some();
+                self.bad_release_may_spread |= self.slots.halt.is_some() && !setup.resume_is_safe;
                 self.slots.more_halts.clear();
                 return Ok(self.slots.halt.take().is_some());
             }
@@ -293,6 +294,7 @@ impl World {
         let (locked, held) = (self.slots.holder(&node_name(n)).is_some(), self.holds_slot(n));
         self.machine_mut(n).force_unlocked |= held;
         self.admin_intervened |= held;
+        self.bad_release_may_spread |= held;
         self.slots = self.slots.without_holder(&node_name(n));
         locked
     }

@@ -43,10 +43,19 @@ impl World {
         };
         let needs_store = matches!(
             effect,
-            Effect::AcquireSlot { .. } | Effect::LeaveQueue | Effect::Release | Effect::Halt(_)
+            Effect::AcquireSlot { .. }
+                | Effect::Preflight
+                | Effect::LeaveQueue
+                | Effect::Release
+                | Effect::Halt(_)
+                | Effect::Quarantine { .. }
         );
         if (needs_store && !self.store_up) || self.waits_for_download(setup, n, &effect)? {
             return Ok(false);
+        }
+        // The agent also tries to read it before it queues and after the drain, but those reads may fail.
+        if matches!(effect, Effect::Preflight | Effect::Check) && self.store_up {
+            self.read_quarantine(setup, n)?;
         }
         let outcome = match &effect {
             Effect::Check => Some(self.check_for_updates(setup, n)),
@@ -64,12 +73,19 @@ impl World {
                 }
                 self.machine_mut(n).force_unlocked = false;
                 self.machine_mut(n).draining = false;
+                self.machine_mut(n).quarantined.clear();
                 Some(EffectOutcome::Released)
             }
             Effect::Halt(halt) => {
                 let halt = if setup.finite { normalize::canonical_halt() } else { halt.clone() };
                 self.slots = self.slots.with_halt(halt);
                 Some(EffectOutcome::Halted)
+            }
+            Effect::Quarantine { change, survey } => {
+                Some(self.change_quarantine(setup, change, *survey))
+            }
+            Effect::Reboot(_) if self.refuse_quarantined_kernel(setup, n) => {
+                Some(EffectOutcome::RebootRefused("the kernel is quarantined".to_owned()))
             }
             // Only one apply or rollback unit runs at a time, so wait until the running one ends.
             Effect::Apply(_) | Effect::FinishApplyAtBoot(_) | Effect::RollBack(_)
@@ -153,6 +169,7 @@ impl World {
         match (setup.implementation.admit)(&self.slots, &self.claim(n)) {
             Ok(slots) => {
                 self.slots = slots;
+                self.machine_mut(n).quarantined = self.quarantined_releases(setup);
                 self.queue.retain(|waiter| *waiter != n);
                 self.set_outcome(n, id, EffectOutcome::SlotGranted);
             }

@@ -46,6 +46,9 @@ impl World {
             if is_on_trial && !held && !node.machine.force_unlocked {
                 return violation(format!("{} runs what was never confirmed", node_name(n)));
             }
+            if node.machine.began_quarantined {
+                return violation(format!("{} installs a quarantined version", node_name(n)));
+            }
             if kernels.bad_starts > 1 {
                 return violation(format!("{} starts a bad kernel again", node_name(n)));
             }
@@ -53,14 +56,16 @@ impl World {
                 return violation(format!("{} failed and the group goes on", node_name(n)));
             }
         }
-        self.check_bad_release_is_contained()
+        self.check_bad_release_is_contained(setup)
     }
 
     /// Checks that a bad release reaches at most as many nodes as may be down at once, unless an
-    /// admin has intervened.
-    pub(super) fn check_bad_release_is_contained(&self) -> ModelResult<()> {
+    /// admin has intervened. Without a halt, each bad release may reach that many.
+    fn check_bad_release_is_contained(&self, setup: &WorldConfig) -> ModelResult<()> {
         let tried = self.nodes.iter().filter(|node| node.machine.tried_bad).count();
-        if tried > self.highest_max as usize && !self.admin_intervened {
+        let bad = setup.releases.iter().filter(|release| release.bad).count();
+        let rounds = if self.policy(setup, 0).continues_after_rollback { bad.max(1) } else { 1 };
+        if tried > rounds * self.highest_max as usize && !self.bad_release_may_spread {
             return violation(format!("{tried} nodes have tried a bad release"));
         }
         Ok(())

@@ -14,6 +14,7 @@ mod agents;
 mod effects;
 mod fingerprint;
 mod invariants;
+mod quarantine;
 
 use std::{cell::Cell, rc::Rc};
 
@@ -27,6 +28,7 @@ use lockkeeper_core::{
         step::Step,
     },
     lock::semaphore::{GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
+    quarantine::Quarantine,
     time::{BootId, MonotonicTime, Now},
 };
 use support::builders::{NIGHT, now};
@@ -74,6 +76,9 @@ pub struct WorldConfig {
     /// Times and counters are normalized after each step, so that the number of distinct worlds is
     /// finite.
     pub finite: bool,
+    /// A bad release must stay contained after an admin has resumed the group. That holds only without
+    /// faults of the machines themselves, for which nothing is quarantined.
+    pub resume_is_safe: bool,
     /// An additional check that every step of an agent must pass.
     pub check_step: fn(&Step, &Policy, Now) -> Result<(), String>,
 }
@@ -84,6 +89,7 @@ pub struct World {
     pub nodes: Vec<Rc<Node>>,
     pub slots: GroupSemaphore,
     pub queue: Vec<usize>,
+    pub quarantine: Rc<Quarantine>,
     /// The index of the active policy in `WorldConfig::policies`.
     pub policy: usize,
     /// The wall clock, in seconds since 1970.
@@ -92,9 +98,10 @@ pub struct World {
     pub newest_version: u32,
     /// The lock store is reachable.
     pub store_up: bool,
-    /// An admin has resumed the group or unlocked a node, which waives the invariants about halts
-    /// and bad releases.
+    /// An admin has resumed the group or unlocked a node, which waives the invariant about halts.
     pub admin_intervened: bool,
+    /// Such an intervention has also waived the invariant about bad releases.
+    pub bad_release_may_spread: bool,
     /// An admin has lowered `max` below the current number of slot holders.
     pub max_below_holders: bool,
     /// The highest number of slots that the group has had.
@@ -250,11 +257,13 @@ impl World {
             nodes: states.into_iter().map(node).collect(),
             slots: GroupSemaphore { max, ..GroupSemaphore::default() },
             queue: Vec::new(),
+            quarantine: Rc::default(),
             policy: 0,
             wall: NIGHT,
             newest_version,
             store_up: true,
             admin_intervened: false,
+            bad_release_may_spread: false,
             max_below_holders: false,
             highest_max: max,
             fault_budget,
@@ -307,9 +316,10 @@ impl World {
             self.newest_version,
             self.store_up,
             self.admin_intervened,
+            self.bad_release_may_spread,
             self.max_below_holders,
             self.fault_budget,
         );
-        hash(&(nodes, shared, flags))
+        hash(&(nodes, shared, flags, &self.quarantine))
     }
 }

@@ -163,12 +163,11 @@ async fn a_failing_postinst_fails_the_plan_but_the_other_packages_are_installed(
 }
 
 #[tokio::test]
-async fn a_killed_script_runs_once_and_is_reported_despite_a_corrupt_faulty_list() {
+async fn a_killed_script_runs_once_and_is_reported() {
     let archive = Archive::with(&[Package::new("bad", "1.0")]);
     let system = System::with(&archive, &["bad"]);
     archive.publish(&[Package::new("bad", "1.1").script("postinst", "echo it has run; kill $$")]);
     let plan = check_and_stage(&system).await;
-    fs::write(system.layout.faulty_versions_path(), "damaged").unwrap();
     let reason = failure_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("killed by signal (Terminated): it has run"), "{reason}");
     let (_, log) = reason.rsplit_once("; log: ").unwrap();

@@ -22,6 +22,7 @@ mod interruptions;
 mod kept_packages;
 mod kernels;
 mod plan_details;
+mod quarantine;
 mod releases;
 mod removals;
 mod requested_rollback;

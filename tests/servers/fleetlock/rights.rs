@@ -11,7 +11,8 @@ use lockkeeper_core::{
         order::FleetOrder,
         semaphore::{LockSlotHolder, SemaphoreRefusal},
     },
-    packages::canary::CanaryVerifiedVersions,
+    packages::{canary::CanaryVerifiedVersions, version::NamedVersion},
+    quarantine::{Lift, QuarantineEntry},
 };
 use lockkeeper_hub::{ListenerSecrets, ServerLimits};
 use lockkeeper_lock::{
@@ -99,6 +100,12 @@ fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
         let verified = CanaryVerifiedVersions::new(node);
         json!({ "publish": { "group": group, "node": node, "verified": verified } })
     };
+    let failure = |node: &str| {
+        let (versions, at) = ([NamedVersion::new(group, node)], Timestamp::UNIX_EPOCH);
+        let entry = QuarantineEntry::new(versions, None, (node, "it failed"), at);
+        json!({ "change": { "add": QuarantineEntry { node: Some(node.to_owned()), ..entry } } })
+    };
+    let lift = Lift::new(group, ("own", ""), Timestamp::UNIX_EPOCH);
     let overdue = SemaphoreAdminOp::MarkOverdue { node: "peer".into(), nonce: "fleet-lock".into() };
     vec![
         ("yyyy", "/v1/pre-reboot", params("own", group)),
@@ -127,6 +134,10 @@ fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
         ("yyyy", "/v1/canary", canary("own")),
         ("yy-y", "/v1/canary", canary("other")),
         ("yyyy", "/v1/canary", json!({ "read": { "group": group } })),
+        ("yyyy", "/v1/quarantine", json!("read")),
+        ("yyyy", "/v1/quarantine", failure("own")),
+        ("yy-y", "/v1/quarantine", failure("other")),
+        ("yyyy", "/v1/quarantine", json!({ "change": { "lift": lift } })),
         ("yy-y", "/v1/node", json!({ "id": "other", "record": null })),
     ]
 }

@@ -18,6 +18,7 @@ mod halts;
 mod history;
 mod polling;
 mod promises;
+mod quarantine;
 
 /// Generates a test for each listed contract function on each kind of store.
 macro_rules! contract {
@@ -121,6 +122,8 @@ contract! {
     polling::a_client_that_stops_polling_leaves_the_queue
     polling::pollers_and_waiters_share_one_queue
     polling::any_text_can_be_the_id_of_a_poller
+    quarantine::concurrent_entries_are_all_kept_up_to_the_limit
+    quarantine::an_entry_ends_when_every_machine_has_passed_it
 }
 
 fleetlock_contract! {
@@ -142,4 +145,6 @@ fleetlock_contract! {
     fleetlock::no_node_is_admitted_during_the_settle_time
     fleetlock::agents_and_fleetlock_clients_wait_in_one_queue
     fleetlock::operations_that_fleetlock_lacks_return_errors
+    quarantine::concurrent_entries_are_all_kept_up_to_the_limit
+    quarantine::an_entry_ends_when_every_machine_has_passed_it
 }

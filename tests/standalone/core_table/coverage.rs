@@ -57,6 +57,9 @@ fn event_index(event: &Event) -> usize {
         Event::Command(_) => 14,
         Event::RollBack(_) => 15,
         Event::Install(_) => 16,
+        Event::QuarantineRead(_) => 17,
+        Event::QuarantineLifted(_) => 18,
+        Event::QuarantineSuperseded(_) => 19,
     }
 }
 
@@ -89,8 +92,9 @@ fn outcome_index(outcome: &EffectOutcome) -> usize {
         EffectOutcome::HookFailed(_) => 24,
         EffectOutcome::Metered(_) => 25,
         EffectOutcome::StillStarting(_) => 26,
-        EffectOutcome::PackagesFailed(_) => 27,
+        EffectOutcome::PackagesFailed { .. } => 27,
         EffectOutcome::NotInstalled => 28,
+        EffectOutcome::Quarantined(_) => 29,
     }
 }
 
@@ -129,7 +133,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        17,
+        20,
     );
-    assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 29);
+    assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
 }

@@ -6,16 +6,18 @@ use lockkeeper_core::{
         command::RunCommandEvent,
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event, RecheckHint},
+        quarantine::QuarantineReceipt,
         request::InstallRequest,
         state::FailureAcceptance,
     },
     lock::semaphore::{GroupSemaphore, LockGroupView},
     packages::{plan::Plan, unfinished::UnfinishedPackages},
+    quarantine::Lift,
     workloads::health::{Evidence, HealthReport, StartingWorkload},
 };
 use support::builders::{NIGHT, SELECTION_RULES_ID, done, plan, rollback_request, wall};
 
-use super::manual;
+use super::{manual, quarantine};
 
 /// The id of an effect that the state machine is not waiting for.
 pub const STALE_EFFECT_ID: EffectId = EffectId(3);
@@ -66,6 +68,9 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("accept", Event::Accept(acceptance(false))),
         ("accept and allow", Event::Accept(acceptance(true))),
         ("packages: broken", Event::Packages(broken_packages())),
+        ("plan 0 quarantined", Event::QuarantineRead(quarantine::of_plan(0))),
+        ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
+        ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
         ("stale drained", done(STALE_EFFECT_ID, EffectOutcome::Drained)),
     ]
 }
@@ -128,7 +133,7 @@ pub fn outcomes() -> Vec<(&'static str, EffectOutcome)> {
         ("applied", EffectOutcome::Applied),
         ("apply refused", EffectOutcome::ApplyRefused(text("the stage is damaged"))),
         ("apply failed", EffectOutcome::ApplyFailed(text("dpkg failed"))),
-        ("packages failed", EffectOutcome::PackagesFailed(text("the script of web failed"))),
+        ("packages failed", quarantine::script_failure("the script of web failed")),
         ("undone", EffectOutcome::RolledBack { notes: None }),
         ("undo impossible", EffectOutcome::RollbackImpossible(text("web 1 cannot be had"))),
         ("undo failed", EffectOutcome::RollbackFailed(text("dpkg failed again"))),
@@ -146,6 +151,8 @@ pub fn outcomes() -> Vec<(&'static str, EffectOutcome)> {
         ("undrained", EffectOutcome::Undrained),
         ("released", EffectOutcome::Released),
         ("halted", EffectOutcome::Halted),
+        ("quarantine stored", quarantine::stored(quarantine::of_plan(0), true)),
+        ("quarantine refused", EffectOutcome::Quarantined(QuarantineReceipt::Refused)),
         ("hook failed", EffectOutcome::HookFailed(text("hook 10-pool of pre-apply said no"))),
         ("failed", EffectOutcome::Failed(text("timed out"))),
     ]

@@ -97,8 +97,14 @@ const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("applying, first order", "apply refused", "returning", &["undrain"]),
     ("applying, second order", "apply refused", "failed", &["halt"]),
     ("applying, first order", "apply failed", "failed", &["halt"]),
-    // Packages that fail on their own are left out of later plans, and do not halt the group.
-    ("applying, first order", "packages failed", "undoing", &["undo"]),
+    // Packages that fail on their own are quarantined, and then do not halt the group.
+    ("applying, first order", "packages failed", "failed", &["quarantine"]),
+    ("script failed, not quarantined yet", "quarantine stored", "undoing", &["undo"]),
+    ("script failed, not quarantined yet", "quarantine refused", "failed", &["halt"]),
+    // No installation begins with a version that was quarantined in the meantime.
+    ("preflight, plan quarantined since", "probed: clear", "releasing", &["release"]),
+    ("recording, plan quarantined since", "recorded", "returning", &["undrain"]),
+    ("queued", "plan 0 quarantined", "leaving", &["check", "leave-queue"]),
     ("applying, first order", "failed", "applying", &[]),
     ("applying, tenth order", "failed", "failed", &["halt"]),
     ("applying, to be ordered again now", "tick", "applying", &["apply"]),
@@ -139,8 +145,8 @@ const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("verifying, healthy for 30 s", "verified: healthy", "confirming", &["confirm"]),
     ("verifying, healthy for 30 s", "verified: failing", "verifying", &[]),
     ("verifying, healthy for 30 s", "failed", "verifying", &[]),
-    ("verifying for ten minutes", "verified: failing", "failed", &["halt"]),
-    ("verifying for ten minutes", "failed", "failed", &["halt"]),
+    ("verifying for ten minutes", "verified: failing", "failed", &["quarantine"]),
+    ("verifying for ten minutes", "failed", "failed", &["quarantine"]),
     ("confirming, failed four times", "failed", "returning", &["undrain"]),
     // Every drain is followed by an undrain. The slot is held until that succeeds, however long it
     // takes.

@@ -23,7 +23,7 @@ use support::{
     rng::SeededRng,
 };
 
-use super::events::acceptance;
+use super::{events::acceptance, quarantine};
 
 const NGINX_ERROR: &str =
     "[emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
@@ -40,6 +40,15 @@ fn complete_effect(state: &State, outcome: EffectOutcome) -> State {
     step(state, &policy("web-1"), after_verify_timeout(state), done(id, outcome)).state
 }
 
+fn with_quarantine_written(state: &State) -> State {
+    let is_due = matches!(state.phase, Phase::Failed { .. } | Phase::Releasing { .. });
+    let Some(change) = state.quarantine.unwritten.as_ref().filter(|_| is_due) else {
+        return state.clone();
+    };
+    let stored = state.quarantine.fleet.with_change(change).unwrap();
+    complete_effect(state, quarantine::stored(stored, true))
+}
+
 fn report_with_failed_units(names: &[String]) -> HealthReport {
     let failing = names.iter().map(|name| format!("{name} is failed (exit-code)")).collect();
     HealthReport { failing, missing: names.to_vec(), ..HealthReport::default() }
@@ -52,7 +61,7 @@ fn rolling_back_state(report: HealthReport) -> State {
         &with_running_effect(staged_state(now(NIGHT, 0)), phase),
         EffectOutcome::Verified(report),
     );
-    complete_effect(&failed, EffectOutcome::Halted)
+    complete_effect(&with_quarantine_written(&failed), EffectOutcome::Halted)
 }
 
 /// Returns the state of a node that was unhealthy after the update and again after the rollback.
@@ -123,7 +132,7 @@ fn finish_check_that_offers_the_plan(state: &mut State) {
 /// Ends a cycle that is in the phase `Confirming`, and returns the node's verdict.
 fn verdict_after_release(mut state: State) -> Verdict {
     for outcome in [EffectOutcome::Confirmed, EffectOutcome::Undrained, EffectOutcome::Released] {
-        state = complete_effect(&state, outcome);
+        state = with_quarantine_written(&complete_effect(&state, outcome));
     }
     explain_agent_state(&state, &policy("web-1"), state.entered).verdict
 }
@@ -136,7 +145,7 @@ fn node_is_not_up_to_date_after_its_update_was_rolled_back() {
         ("ruled out as the cause, then accepted", true, Some(false), "checking"),
         ("ruled out as the cause, then repaired", true, None, "checking"),
         ("accepted with --allow", false, Some(true), "checking"),
-        ("accepted", false, Some(false), "denied"),
+        ("accepted", false, Some(false), "checking"),
     ] {
         let mut state = fail_update_and_rollback([shop(), shop()], None, is_ruled_out);
         let at = after_verify_timeout(&state);
@@ -192,7 +201,7 @@ fn installation_errors_are_shortened() {
         Phase::Applying { job: job(Some(plan(0).id)), attempts: 1 },
     );
     let long = format!("first\n{} last", "ä".repeat(5000));
-    for outcome in [EffectOutcome::ApplyFailed(long.clone()), EffectOutcome::PackagesFailed(long)] {
+    for outcome in [quarantine::script_failure(&long), EffectOutcome::ApplyFailed(long)] {
         let state = complete_effect(&applying, outcome);
         let reason = failure_reason(&state);
         assert!(

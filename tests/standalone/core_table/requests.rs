@@ -9,6 +9,7 @@ use lockkeeper_core::{
         gate::request_status,
         invariants::check_step_invariants,
         policy::{Mode, Policy},
+        quarantine::QuarantineReceipt,
         request::{InstallRequest, RequestOutcome, RequestStatus},
         state::{Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
@@ -81,6 +82,9 @@ impl Agent {
                 "failed" if matches!(self.state.phase, Phase::Failed { halted: true, .. }) => {
                     return;
                 }
+                "failed" if self.state.quarantine.unwritten.is_some() => {
+                    EffectOutcome::Quarantined(QuarantineReceipt::Unsupported)
+                }
                 "failed" => EffectOutcome::Halted,
                 "undoing" => EffectOutcome::RolledBack { notes: None },
                 "deciding" => EffectOutcome::RebootEvidenceRead(Evidence::No),
@@ -115,7 +119,7 @@ fn a_request_ends_with_the_outcome_of_its_cycle() {
     for (phase, answer, expected) in [
         ("", EffectOutcome::Applied, RequestOutcome::Done),
         ("applying", EffectOutcome::ApplyFailed(why()), RequestOutcome::RolledBack),
-        ("applying", EffectOutcome::PackagesFailed(why()), RequestOutcome::RolledBack),
+        ("applying", super::quarantine::script_failure("because"), RequestOutcome::RolledBack),
         ("applying", EffectOutcome::ApplyRefused(why()), RequestOutcome::Refused),
         ("draining", EffectOutcome::HookFailed(why()), RequestOutcome::Aborted),
     ] {

@@ -25,7 +25,7 @@ use support::builders::{
     staged_state, with_running_effect,
 };
 
-use super::{manual, rollback};
+use super::{manual, quarantine, rollback};
 
 /// The starting point of one row of the transition table: the agent's state, the policy, and the
 /// time.
@@ -190,7 +190,11 @@ fn recovery_job() -> Job {
 pub fn denied_plans(id: PlanId) -> BTreeMap<PlanId, DeniedPlan> {
     BTreeMap::from([(
         id,
-        DeniedPlan { reason: "it broke".to_owned(), at: phase_entry_time().wall },
+        DeniedPlan {
+            reason: "it broke".to_owned(),
+            at: phase_entry_time().wall,
+            quarantined: false,
+        },
     )])
 }
 
@@ -223,6 +227,7 @@ pub fn all_situations() -> Vec<Situation> {
         failure_rows(),
         system_image_rows(),
         rollback_rows(),
+        quarantine::states(phase_entry_time()).map(|(name, state)| row(name, state)).into(),
     ]
     .into_iter()
     .flatten()

@@ -11,7 +11,7 @@ use std::{
 use lockkeeper_core::{
     cycle::{
         event::Event,
-        explain::{AgentExplanation, explain_agent_state},
+        explain::explain_agent_state,
         invariants::every_wait_has_a_reason,
         policy::{Mode, Policy},
         resume::resume_from_stored_state,
@@ -43,7 +43,7 @@ use support::{
 
 use super::{
     doctor::healthy_machine,
-    events,
+    events, quarantine,
     situations::{self, denied_plans},
 };
 
@@ -212,6 +212,7 @@ fn waiting_cases() -> Vec<VerdictCase> {
         state
     };
     vec![
+        case("quarantined", "by web-2", quarantine::waiting_state(time_in_window())),
         case("reboot-too-soon", "driver-7", rebooted(1)),
         case("reboot-limit", "`rebootctl reboot`", rebooted(3)),
         case("ready", "about to queue", staged_state(time_in_window())),
@@ -324,13 +325,20 @@ fn phase_cases() -> Vec<VerdictCase> {
             Phase::Releasing { job: p(), ended: CycleOutcome::Done },
         ),
         case("undoing", "web.service", undoing),
-        case("failed", "is being halted", failed(false)),
+        case("failed", "is about to be rolled back", failed(false)),
         case("failed", "is halted", failed(true)),
     ]
 }
 
 fn all_cases() -> Vec<VerdictCase> {
     [idle_cases(), waiting_cases(), queue_cases(), phase_cases()].into_iter().flatten().collect()
+}
+
+/// Returns the state, the policy and the time of every case.
+pub(super) fn case_states() -> impl Iterator<Item = (State, Policy, Now)> {
+    all_cases().into_iter().map(|VerdictCase { state, schedule, mode, now, .. }| {
+        (state, Policy { mode, schedule, ..policy("web-1") }, now)
+    })
 }
 
 #[test]
@@ -435,11 +443,12 @@ const ORDINARY_VERDICT_CODES: &str = "not-checked up-to-date rules-changed check
                         recording applying deciding rebooting restoring verifying not-healthy still-starting \
                         canary-waits security-pending confirming returning releasing undoing";
 
-/// Returns the findings of `doctor` for an otherwise healthy machine whose agent reports
-/// `explanation`.
-fn doctor_findings(explanation: AgentExplanation, at: Now) -> Vec<DoctorFinding> {
-    let all = std::iter::once(explanation.verdict).chain(explanation.also);
-    let explained = all.map(|verdict| AgedVerdict::new(verdict, at.wall)).collect();
+/// Returns the findings of `doctor` for an otherwise healthy machine whose agent reports `verdicts`.
+pub(super) fn doctor_findings(
+    verdicts: impl Iterator<Item = Verdict>,
+    at: Now,
+) -> Vec<DoctorFinding> {
+    let explained = verdicts.map(|verdict| AgedVerdict::new(verdict, at.wall)).collect();
     let machine =
         healthy_machine(DoctorAgentFacts { verdicts: explained, ..DoctorAgentFacts::default() });
     diagnose_machine_and_lock_store(&DoctorFacts { machine: Some(machine), store: None })
@@ -467,7 +476,8 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
         let why = explanation.verdict.clone();
         assert_eq!(why.code, case.code);
         let later = Now { wall: wall(NIGHT + 3 * 86_400), ..case.now };
-        let findings = doctor_findings(explanation, later);
+        let findings =
+            doctor_findings(explanation.also.into_iter().chain([explanation.verdict]), later);
         let is_ordinary = ORDINARY_VERDICT_CODES.split_whitespace().any(|word| word == case.code);
         // A signature that has not expired yet is reported, but blocks nothing.
         let blocks = !is_ordinary && case.code != "channel-expires";
@@ -490,7 +500,10 @@ fn last_blocker_is_reported_outside_the_window_while_work_is_pending() {
     let also = &explanation.also[0];
     assert_eq!(also.code, "probe-unknown");
     assert!(also.text.contains("the last attempt was aborted: Prometheus"), "{also:?}");
-    assert!(has_trouble(&doctor_findings(explanation, noon)));
+    assert!(has_trouble(&doctor_findings(
+        explanation.also.into_iter().chain([explanation.verdict]),
+        noon
+    )));
     // Without pending work, the blocker is forgotten.
     state.staged = None;
     let after = step(&state, &policy, noon, Event::Tick).state;

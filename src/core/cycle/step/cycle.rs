@@ -12,10 +12,11 @@ use crate::{
         blocker::{self, BlockerProbeResult},
         failure_reason, gate,
         invariants::{MAX_APPLY_ATTEMPTS, MAX_ROLLBACK_ATTEMPTS},
+        quarantine::SuspectEvidence,
         request::RequestOutcome,
         state::{
-            CycleOutcome, DeniedPlan, FailureCause, HaltPolicy, Job, JobPurpose, LastCycle,
-            RefusedUpdate, RollbackResult,
+            CycleOutcome, FailureCause, HaltPolicy, Job, JobPurpose, LastCycle, RefusedUpdate,
+            RollbackResult,
         },
     },
     packages::{
@@ -32,6 +33,11 @@ pub(super) const MAX_EFFECT_ATTEMPTS: u32 = 5;
 
 impl StateMachine<'_> {
     pub(super) fn handle_phase_outcome(&mut self, outcome: EffectOutcome) {
+        if let (EffectOutcome::Quarantined(receipt), Some(_)) =
+            (&outcome, self.due_quarantine_write())
+        {
+            return self.handle_quarantine_receipt(receipt);
+        }
         match self.state.phase.clone() {
             Phase::Steady | Phase::Running { .. } => {
                 self.ignore_event("no effect is running in this phase");
@@ -130,6 +136,7 @@ impl StateMachine<'_> {
         // A refusal by the gate needs no hold-off: `explain` evaluates the gate itself, so the
         // verdict disappears as soon as it no longer applies.
         if probe_result.is_ok()
+            && !gate::is_job_quarantined(&self.state, &job)
             && gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
         {
             return self.enter_phase(Phase::Draining { job });
@@ -158,6 +165,10 @@ impl StateMachine<'_> {
 
     fn handle_record_workloads_outcome(&mut self, job: Job, outcome: EffectOutcome) {
         match outcome {
+            // Another machine has failed during the drain.
+            EffectOutcome::Recorded if gate::is_job_quarantined(&self.state, &job) => {
+                self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
+            }
             EffectOutcome::Recorded if job.run_command_caller().is_some() => {
                 self.enter_phase(Phase::Running { job });
             }
@@ -275,15 +286,15 @@ impl StateMachine<'_> {
             EffectOutcome::ApplyRefused(reason) if attempts <= 1 => {
                 self.abort_and_restage(job, reason);
             }
-            EffectOutcome::PackagesFailed(reason)
-                if self.can_roll_back(&job, FailureCause::Apply)
-                    && self.current_order().is_none() =>
-            {
-                self.roll_back_without_halt(job, reason);
+            EffectOutcome::PackagesFailed { reason, suspects } => {
+                self.fail_installation(job, reason, SuspectEvidence::Script, suspects);
             }
-            EffectOutcome::ApplyRefused(reason)
-            | EffectOutcome::ApplyFailed(reason)
-            | EffectOutcome::PackagesFailed(reason) => {
+            EffectOutcome::ApplyFailed(reason) if job.is_system_image_update() => {
+                let staged = self.state.staged.iter();
+                let image = staged.flat_map(|staged| staged.plan.changed_versions()).collect();
+                self.fail_installation(job, reason, SuspectEvidence::Health, image);
+            }
+            EffectOutcome::ApplyRefused(reason) | EffectOutcome::ApplyFailed(reason) => {
                 self.fail_cycle(job, FailureCause::Apply, reason);
             }
             EffectOutcome::Failed(error) if attempts >= MAX_APPLY_ATTEMPTS => {
@@ -333,7 +344,11 @@ impl StateMachine<'_> {
             }
             // Only a refusal of the first attempt proves that the machine is unchanged and has not
             // rebooted.
-            EffectOutcome::RollbackImpossible(why) if job.is_rollback() && attempts <= 1 => {
+            EffectOutcome::RollbackImpossible(why)
+                if job.is_rollback()
+                    && job.halting == HaltPolicy::IfRollbackFails
+                    && attempts <= 1 =>
+            {
                 self.record_rollback_refusal(&job, why);
                 self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted });
             }
@@ -460,9 +475,9 @@ impl StateMachine<'_> {
             // A refused rollback request concerned an earlier update, and is now obsolete.
             self.state.rollback.take_if(|request| !request.is_pending());
         }
-        if job.halting == HaltPolicy::IfRollbackFails && !job.is_rollback() {
-            // Check again soon, to install the rest of the update without the packages that failed.
-            self.discard_staged_plan();
+        if job.plan.is_some() && !self.state.quarantine.is_empty() {
+            // Plan the rest of a failed update, or find that a newer version has ended an entry.
+            self.state.preparation.requested = true;
         }
     }
 
@@ -512,45 +527,6 @@ impl StateMachine<'_> {
             }
             EffectOutcome::Failed(error) => self.abort_cycle(job, Verdict::new(code, error)),
             other => self.handle_unexpected_outcome(&other),
-        }
-    }
-
-    /// Denies the job's plan and enters the `Failed` phase, in which the node keeps its lock slot
-    /// and halts the group.
-    pub(super) fn fail_cycle(&mut self, mut job: Job, cause: FailureCause, reason: String) {
-        // An overdue reboot may still happen and install the plan, so keep `at_boot` in that case.
-        job.at_boot &= cause == FailureCause::Reboot;
-        job.recovers_from = None;
-        let (reason, halted) = match &mut job.rollback_result {
-            None => (reason, false),
-            Some(undone) => {
-                // Store this in the job, so that an unpublished halt is still due after a reboot.
-                undone.halted &= job.halting == HaltPolicy::Always;
-                (
-                    failure_reason::join_failure_reasons(
-                        &undone.reason,
-                        "failed after the rollback",
-                        &reason,
-                    ),
-                    undone.halted,
-                )
-            }
-        };
-        self.deny_plan(&job, &reason);
-        self.disarm_install_request();
-        job.halting = HaltPolicy::Always;
-        self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
-    }
-
-    pub(super) fn deny_plan(&mut self, job: &Job, reason: &str) {
-        // For a requested rollback, the executor denies the package versions instead.
-        if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) {
-            self.state.refused = None;
-            let denied = DeniedPlan {
-                reason: failure_reason::shorten_failure_reason(reason),
-                at: self.now.wall,
-            };
-            self.state.denied.insert(plan.clone(), denied);
         }
     }
 

@@ -72,7 +72,7 @@ impl StateMachine<'_> {
         if self.intercept_disallowed_reboot() {
             return;
         }
-        if let Some(effect) = self.next_phase_effect() {
+        if let Some(effect) = self.due_quarantine_write().or_else(|| self.next_phase_effect()) {
             let id = self.issue_effect(effect);
             self.state.task = PhaseEffectStatus::Running { id, tries, since };
         }

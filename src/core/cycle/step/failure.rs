@@ -1,12 +1,14 @@
 //! The transitions for a failed node: deciding whether the update caused the failure, recovering
 //! with a newer update, and `rebootctl accept`.
 
-use super::{StateMachine, phase_from_failed_cycle};
+use super::{StateMachine, phase_from_failed_cycle, quarantine::Suspicion};
 use crate::{
     cycle::{
         failure_reason, gate,
-        state::{FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
+        quarantine::SuspectEvidence,
+        state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
     },
+    packages::version::NamedVersion,
     reboot::kernel_trial::KernelTrialStatus,
     workloads::health::HealthReport,
 };
@@ -17,6 +19,68 @@ const MAX_UPDATE_EVIDENCE_BYTES: usize = 180;
 const UPDATE_NOT_THE_CAUSE: &str = ". It also fails after a reboot with the previous packages, so the update is not the cause: it does not survive a reboot";
 
 impl StateMachine<'_> {
+    /// Denies the job's plan and enters the `Failed` phase, in which the node keeps its lock slot
+    /// and halts the group.
+    pub(super) fn fail_cycle(&mut self, mut job: Job, cause: FailureCause, reason: String) {
+        // An overdue reboot may still happen and install the plan, so keep `at_boot` in that case.
+        job.at_boot &= cause == FailureCause::Reboot;
+        job.recovers_from = None;
+        let (reason, halted) = match &mut job.rollback_result {
+            None => (reason, false),
+            Some(undone) => {
+                // Store this in the job, so that an unpublished halt is still due after a reboot.
+                undone.halted &= job.halting == HaltPolicy::Always;
+                job.blame.iter_mut().for_each(|blame| blame.evidence = None);
+                (
+                    failure_reason::join_failure_reasons(
+                        &undone.reason,
+                        "failed after the rollback",
+                        &reason,
+                    ),
+                    undone.halted,
+                )
+            }
+        };
+        self.deny_plan(&job, &reason);
+        self.disarm_install_request();
+        job.halting = HaltPolicy::Always;
+        self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
+    }
+
+    pub(super) fn deny_plan(&mut self, job: &Job, reason: &str) {
+        // For a requested rollback, the executor denies the package versions instead.
+        if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_rollback()) {
+            self.state.refused = None;
+            let denied = DeniedPlan {
+                reason: failure_reason::shorten_failure_reason(reason),
+                at: self.now.wall,
+                quarantined: self.state.denied.get(plan).is_some_and(|denied| denied.quarantined),
+            };
+            self.state.denied.insert(plan.clone(), denied);
+        }
+    }
+
+    /// Fails the cycle because its update, and not the machine, is at fault for a failed installation.
+    pub(super) fn fail_installation(
+        &mut self,
+        job: Job,
+        reason: String,
+        evidence: SuspectEvidence,
+        suspects: Vec<NamedVersion>,
+    ) {
+        self.fail_cycle(job, FailureCause::Apply, reason);
+        self.quarantine_failure(Suspicion { evidence, suspects, new_images: Vec::new() });
+    }
+
+    /// Quarantines what may have made the machine unhealthy, unless that is a fault of its own.
+    pub(super) fn quarantine_unhealthy_update(&mut self, report: HealthReport) {
+        let HealthReport { failing, suspects, new_images, .. } = report;
+        if !failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
+            let evidence = SuspectEvidence::Health;
+            self.quarantine_failure(Suspicion { evidence, suspects, new_images });
+        }
+    }
+
     /// Fails the cycle because the node did not become healthy in time. If the update was not the
     /// cause, its plan is allowed again.
     pub(super) fn fail_unhealthy(&mut self, mut job: Job, report: HealthReport) {
@@ -31,16 +95,15 @@ impl StateMachine<'_> {
             let all_named = report.failing.len() <= report.missing.len();
             if job.rollback_result.is_none() {
                 job.missing = if all_named && report.suspect_packages.is_empty() {
-                    report.missing
+                    report.missing.clone()
                 } else {
                     Vec::new()
                 };
             }
-            return self.fail_cycle(job, FailureCause::Health, reason);
+            self.fail_cycle(job, FailureCause::Health, reason);
+            return self.quarantine_unhealthy_update(report);
         }
-        if let Some(plan) = &job.plan {
-            self.state.denied.remove(plan);
-        }
+        self.acquit_update(&mut job, &self.policy.name, "the update was not the cause");
         let reason = health_failure_reason(&report, UPDATE_NOT_THE_CAUSE);
         // Publish the halt again: the existing one still blames the update.
         let halted = false;
@@ -67,24 +130,19 @@ impl StateMachine<'_> {
             && job.missing.iter().all(|name| missing.contains(name))
     }
 
-    /// Rolls back after a failure that is confined to specific packages. The group is not halted,
-    /// because the next plan leaves those packages out. The entire plan is rolled back, because it
-    /// was meant to be installed as a unit.
-    pub(super) fn roll_back_without_halt(&mut self, job: Job, reason: String) {
-        self.deny_plan(&job, &reason);
-        let job = Job {
-            at_boot: false,
-            recovers_from: None,
-            halting: HaltPolicy::IfRollbackFails,
-            ..job
-        };
-        self.enter_phase(Phase::Undoing {
-            job,
-            cause: FailureCause::Apply,
-            reason,
-            halted: true,
-            attempts: 0,
-        });
+    /// Starts to roll back the plan of a failed job. `halted`: the group is halted, or need not be.
+    pub(super) fn begin_undoing(
+        &mut self,
+        job: Job,
+        cause: FailureCause,
+        reason: String,
+        halted: bool,
+    ) {
+        // An administrator may have allowed the plan since it failed.
+        if job.plan.as_ref().is_some_and(|plan| !self.state.denied.contains_key(plan)) {
+            self.deny_plan(&job, &reason);
+        }
+        self.enter_phase(Phase::Undoing { job, cause, reason, halted, attempts: 0 });
     }
 
     /// Handles `rebootctl accept`: an administrator accepts the node despite its failures, and the
@@ -108,10 +166,8 @@ impl StateMachine<'_> {
                 );
             }
         };
-        if accepted.allow
-            && let Some(plan) = &job.plan
-        {
-            self.state.denied.remove(plan);
+        if accepted.allow {
+            self.acquit_update(&mut job, &accepted.by, "the machine was accepted with --allow");
         }
         // An accepted failure must not halt the group, so mark the halt as done.
         if let Some(undone) = &mut job.rollback_result {

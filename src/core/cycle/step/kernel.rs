@@ -3,12 +3,22 @@
 //! group, roll back, and reboot.
 
 use super::StateMachine;
-use crate::cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus, RollbackResult};
+use crate::{
+    cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus, RollbackResult},
+    packages::version::NamedVersion,
+    workloads::health::HealthReport,
+};
 
 impl StateMachine<'_> {
     /// Fails the cycle because the machine has fallen back to the previous kernel by itself.
-    pub(super) fn fail_after_kernel_fallback(&mut self, job: Job, reason: String) {
+    pub(super) fn fail_after_kernel_fallback(
+        &mut self,
+        job: Job,
+        reason: String,
+        suspects: Vec<NamedVersion>,
+    ) {
         self.fail_cycle(job, FailureCause::Health, reason);
+        self.quarantine_unhealthy_update(HealthReport { suspects, ..HealthReport::default() });
         if let Phase::Failed { job: job @ Job { plan: None, .. }, reason, .. } =
             &mut self.state.phase
         {

@@ -8,6 +8,7 @@ mod dispatch;
 pub(crate) mod failure;
 mod kernel;
 mod preparation;
+mod quarantine;
 mod reboot;
 mod request;
 mod rollback;
@@ -114,16 +115,15 @@ impl<'a> StateMachine<'a> {
             }
             Event::Admin(request) => self.handle_admin_request(request),
             Event::Install(request) => self.request_installation(request),
-            // A rollback relies on its plan being denied, so the denial must stay until the cycle
-            // ends.
-            Event::Allow(_) if self.state.phase.job_holding_slot().is_some() => {
-                self.ignore_event(
-                    "a cycle is in progress: run `rebootctl allow` again when it has ended",
-                );
+            Event::Allow(plan) => match gate::allow_refusal(&self.state) {
+                Some(why) => self.ignore_event(why),
+                None => drop(self.state.denied.remove(&plan)),
+            },
+            Event::QuarantineRead(stored) => {
+                self.state.quarantine.observe_store(stored, &self.policy.node);
             }
-            Event::Allow(plan) => {
-                self.state.denied.remove(&plan);
-            }
+            Event::QuarantineLifted(lift) => self.lift_quarantine(&lift),
+            Event::QuarantineSuperseded(entries) => self.state.quarantine.superseded = entries,
             Event::RollBack(request) => self.request_rollback(request),
             Event::Accept(accepted) => self.accept_failures(accepted),
             Event::Command(command_event) => self.handle_run_command_event(command_event),
@@ -200,6 +200,7 @@ impl<'a> StateMachine<'a> {
 
     /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance_without_event(&mut self) {
+        self.plan_again_if_quarantined();
         self.expire_install_request();
         self.start_update_check_if_due();
         self.reevaluate_pending_work();

@@ -148,14 +148,16 @@ impl StateMachine<'_> {
             Evidence::Yes { .. } | Evidence::Unknown { .. } => {}
         }
         self.state.reboot_needed = reboot;
+        let is_quarantined = plan.as_ref().is_some_and(|plan| self.keep_back_if_quarantined(plan));
+        self.forget_passed_failures();
         match plan {
-            Some(plan) if self.state.denied.contains_key(&plan.id) => {
+            Some(plan) if is_quarantined || self.state.denied.contains_key(&plan.id) => {
                 self.state.staged = None;
                 self.finish_update_preparation();
             }
             Some(plan) => match &mut self.state.staged {
                 Some(staged) if staged.plan.id == plan.id => {
-                    staged.choice = choice;
+                    (staged.plan, staged.choice) = (plan, choice);
                     self.finish_update_preparation();
                 }
                 _ => {

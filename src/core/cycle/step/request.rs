@@ -80,7 +80,7 @@ impl StateMachine<'_> {
     }
 
     /// Replaces the staged plan and a running check, which were made for other packages.
-    fn check_again(&mut self) {
+    pub(super) fn check_again(&mut self) {
         self.state.immediate_apply_since = None;
         self.state.staged = None;
         self.state.preparation.task = PreparationTask::Idle;
@@ -162,6 +162,7 @@ impl StateMachine<'_> {
                     has_ended: true,
                     reason: why.to_owned(),
                     order: Some(order.id),
+                    wants_rollback: false,
                 });
             }
         }
@@ -181,11 +182,13 @@ impl StateMachine<'_> {
     /// Notes how a cycle has ended that a request may have been waiting for.
     pub(super) fn note_cycle_for_request(&mut self, job: &Job, ended: CycleOutcome) {
         let failure = job.rollback_result.as_ref().map_or("", |rollback| &rollback.reason);
+        let wants_rollback =
+            self.state.tracked_request.as_ref().is_some_and(|open| open.wants_rollback);
         match ended {
             CycleOutcome::Aborted => return,
             _ if job.run_command_caller().is_some() => return,
             _ if job.accepted.is_some() => self.note_request_outcome(RequestOutcome::Accepted, ""),
-            CycleOutcome::RolledBack if !job.is_rollback() => {
+            CycleOutcome::RolledBack if !job.is_rollback() && !wants_rollback => {
                 self.note_request_outcome(RequestOutcome::RolledBack, failure);
             }
             // The machine was repaired by hand after a rollback that did not finish.

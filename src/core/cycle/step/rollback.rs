@@ -3,6 +3,8 @@
 use super::StateMachine;
 use crate::{
     cycle::{
+        gate,
+        request::TrackedRequest,
         rollback::RollbackRequest,
         state::{FailureCause, HaltPolicy, Job, Phase},
     },
@@ -15,8 +17,12 @@ impl StateMachine<'_> {
                  strategy";
         if let Some(why) = self.policy.mode.refusal(if_off) {
             self.ignore_event(why);
+        } else if gate::failed_plan_to_roll_back(&self.state) == Some(&request.plan) {
+            self.roll_back_failed_machine(request);
         } else if self.state.phase.job_holding_slot().is_some() {
-            self.ignore_event("a cycle is in progress: see `rebootctl explain`");
+            self.ignore_event(
+                gate::rollback_refusal(&self.state).unwrap_or("another update has failed here"),
+            );
         } else if self.state.install_request.is_some() {
             self.ignore_event("an installation is requested: `rebootctl cancel` cancels it");
         } else if !request.now && !self.window_opens_before_request_expires(&request) {
@@ -29,6 +35,24 @@ impl StateMachine<'_> {
             self.state.immediate_apply_since = None;
             self.track_new_request();
         }
+    }
+
+    /// Tries the rollback of a failed machine, for the first time or again. The machine has its slot
+    /// and is drained, so only its reboot has to wait for a window.
+    fn roll_back_failed_machine(&mut self, request: RollbackRequest) {
+        let Phase::Failed { mut job, cause, reason, halted, .. } = self.state.phase.clone() else {
+            return;
+        };
+        let reason = job.rollback_result.take().map_or(reason, |earlier| earlier.reason);
+        job.blame.iter_mut().for_each(|blame| blame.evidence = None);
+        job.halting = HaltPolicy::Always;
+        job.immediate |= request.now;
+        if job.is_rollback() {
+            self.state.rollback = Some(request);
+        }
+        self.state.tracked_request =
+            Some(TrackedRequest { wants_rollback: true, ..TrackedRequest::default() });
+        self.begin_undoing(job, cause, reason, halted);
     }
 
     fn window_opens_before_request_expires(&self, request: &RollbackRequest) -> bool {

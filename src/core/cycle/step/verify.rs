@@ -50,7 +50,7 @@ impl StateMachine<'_> {
         if let (Some(KernelTrialStatus::FellBack { reason }), None) =
             (&report.kernel, &job.rollback_result)
         {
-            return self.fail_after_kernel_fallback(job, reason.clone());
+            return self.fail_after_kernel_fallback(job, reason.clone(), report.suspects);
         }
         let (healthy, failing) = (report.is_healthy(), report.failing.clone());
         self.state.startup_wait.record_poll(report.awaited.clone(), self.now.mono);
@@ -104,25 +104,13 @@ impl StateMachine<'_> {
         if !halted {
             match outcome {
                 EffectOutcome::Halted if self.can_roll_back(&job, cause) => {
-                    self.enter_phase(Phase::Undoing {
-                        job,
-                        cause,
-                        reason,
-                        halted: true,
-                        attempts: 0,
-                    });
+                    self.begin_undoing(job, cause, reason, true);
                 }
                 EffectOutcome::Halted => self.record_halt_published(job, cause, reason),
-                // Roll back without waiting for the halt: the update may have broken an etcd member
-                // on this machine.
+                // Roll back without waiting for the quarantine or the halt: the update may have broken
+                // an etcd member on this machine.
                 EffectOutcome::Failed(_) if self.can_roll_back(&job, cause) => {
-                    self.enter_phase(Phase::Undoing {
-                        job,
-                        cause,
-                        reason,
-                        halted: false,
-                        attempts: 0,
-                    });
+                    self.begin_undoing(job, cause, reason, false);
                 }
                 EffectOutcome::Failed(error) => self.retry_effect(error),
                 other => self.handle_unexpected_outcome(&other),

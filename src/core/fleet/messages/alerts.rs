@@ -103,10 +103,14 @@ fn find_busy_machines(fleet: &Fleet) -> BTreeSet<u32> {
 impl ReportedProblem {
     fn new(problem: &Problem<'_>) -> Self {
         let is_halt = problem.kind == ProblemKind::Halted;
+        let is_quarantine = problem.kind == ProblemKind::Quarantined;
+        // A halt and a quarantined version are notified once, however many machines they reach.
+        let is_one_event = is_halt || problem.subject.is_some();
         let machines =
-            problem.machines.iter().filter(|one| !is_halt && one.severity > Severity::Info);
+            problem.machines.iter().filter(|one| !is_one_event && one.severity > Severity::Info);
         Self {
-            kind: problem.kind,
+            // Version 0.2 may be the fleet's next sender, and cannot read a kind that it does not know.
+            kind: if is_quarantine { ProblemKind::Blocked } else { problem.kind },
             severity: problem.severity,
             names: problem.names(),
             machines: machines.map(|machine| hash_node_id(machine.id)).collect(),
@@ -202,6 +206,10 @@ fn closing_notification(
         }
         (ProblemKind::Halted, _) => {
             ("resolved", format!("Resumed: {names}"), "The group is no longer halted.".to_owned())
+        }
+        _ if id.starts_with(ProblemKind::Quarantined.code()) => {
+            let line = "It was lifted, or a newer version is installed.";
+            ("resolved", format!("No longer quarantined: {names}"), line.to_owned())
         }
         _ => (
             "resolved",

@@ -33,6 +33,8 @@ pub enum ProblemKind {
     ScriptStalled,
     Halted,
     RolledBack,
+    /// Versions are in the quarantine.
+    Quarantined,
     SecurityOverdue,
     /// A machine has had no successful update check for too long.
     Unchecked,
@@ -68,6 +70,7 @@ impl ProblemKind {
             Self::ScriptStalled => ("script-stalled", "Script stalled"),
             Self::Halted => ("halted", "Halted"),
             Self::RolledBack => ("rolled-back", "Rolled back"),
+            Self::Quarantined => ("quarantined", "Quarantined"),
             Self::SecurityOverdue => ("security-overdue", "Security updates overdue"),
             Self::Unchecked => ("unchecked", "No successful check"),
             Self::Clock => ("clock", "Wrong clock"),
@@ -90,6 +93,9 @@ impl ProblemKind {
     pub(super) const fn advice(self) -> (&'static str, &'static str) {
         match self {
             Self::SecurityKeptBack => ("To see why, run on the machine", "rebootctl plan"),
+            Self::Quarantined => {
+                ("To see the versions, run on the machine", "rebootctl quarantine")
+            }
             Self::Signatures => ("Run in the publisher's directory", "rebootctl channel show"),
             Self::Clock => ("To check the clock, run on the machine", "timedatectl"),
             Self::NotReporting | Self::NotBack => {

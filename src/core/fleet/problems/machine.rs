@@ -179,6 +179,9 @@ fn find_blocking_verdicts<'a>(
                     ..warning(ProblemKind::Signatures, text)
                 });
             }
+            _ if code == VerdictCode::Quarantined => {
+                return Some(warning(ProblemKind::Quarantined, text));
+            }
             _ if code == VerdictCode::Denied && was_rolled_back => {
                 return Some(warning(ProblemKind::RolledBack, &format!("back in service; {text}")));
             }

@@ -12,6 +12,7 @@ use super::overview::Fleet;
 use crate::{
     cycle::state::SERVICE_STATUS_IN_SERVICE,
     lock::semaphore::{GroupHalt, LockSlotHolder},
+    quarantine::QuarantineEntry,
     text,
 };
 
@@ -35,7 +36,10 @@ pub struct Problem<'a> {
     /// Sorted by name. A halt lists the machine whose failure has caused it.
     pub machines: Vec<AffectedMachine<'a>>,
     pub since: Option<Timestamp>,
-    /// Describes a halt; empty for the other kinds.
+    /// What the headline names in place of the machines.
+    #[serde(skip)]
+    pub subject: Option<String>,
+    /// Describes a halt or an entry of the quarantine; empty for the other kinds.
     pub text: String,
     /// When and where to run `command`.
     pub advice: &'static str,
@@ -72,7 +76,12 @@ pub fn find_problems(
         let is_in_cycle = holders
             .get(id.as_str())
             .is_some_and(|(holder, _)| holder.overdue || !holder.is_manual());
-        for symptom in find_symptoms(machine, is_in_cycle, now, unchecked_after) {
+        let mut symptoms = find_symptoms(machine, is_in_cycle, now, unchecked_after);
+        // The fleet's entries have problems of their own.
+        if fleet.quarantine.entries.iter().any(|entry| machine.waits_for(entry)) {
+            symptoms.retain(|symptom| symptom.kind != ProblemKind::Quarantined);
+        }
+        for symptom in symptoms {
             add_symptom(&mut found, id, &machine.record.name, symptom);
         }
     }
@@ -89,7 +98,9 @@ pub fn find_problems(
             failure.filter(|_| first.is_by_administrator()).unwrap_or(first),
         ))
     });
-    let mut problems: Vec<Problem<'_>> = found.into_values().chain(halts).collect();
+    let quarantined = fleet.quarantine.entries.iter().map(|entry| quarantine_problem(fleet, entry));
+    let mut problems: Vec<Problem<'_>> =
+        found.into_values().chain(halts).chain(quarantined).collect();
     for problem in &mut problems {
         problem.machines.sort_by_key(|machine| machine.name);
     }
@@ -117,6 +128,7 @@ fn add_symptom<'a, 'm>(
         group: None,
         machines: Vec::new(),
         since,
+        subject: None,
         text: String::new(),
         advice,
         command: command.to_owned(),
@@ -187,19 +199,48 @@ fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &'a GroupHalt) -> Pr
         group: Some(group),
         machines: failed.into_iter().collect(),
         since: Some(halt.since),
+        subject: None,
         text: format!("{group}: halted by {}{until}: {}", halt.by, halt.reason),
         advice: "To resume the group",
         command: format!("rebootctl resume --group={}", text::shell_quote(group)),
     }
 }
 
+/// An entry causes no message until a machine waits for it.
+fn quarantine_problem<'a>(fleet: &'a Fleet, entry: &QuarantineEntry) -> Problem<'a> {
+    let waiting = fleet.machines.iter().filter(|(_, machine)| machine.waits_for(entry));
+    let machines: Vec<_> = waiting
+        .map(|(id, machine)| AffectedMachine {
+            id,
+            name: &machine.record.name,
+            severity: Severity::Warning,
+            since: Some(entry.since),
+            text: "waiting for a newer version".to_owned(),
+        })
+        .collect();
+    Problem {
+        id: format!("{}/{}", ProblemKind::Quarantined.code(), entry.id),
+        kind: ProblemKind::Quarantined,
+        severity: if machines.is_empty() { Severity::Info } else { Severity::Warning },
+        alarm: false,
+        group: None,
+        machines,
+        since: Some(entry.since),
+        subject: Some(entry.summary()),
+        text: entry.describe(),
+        advice: "To let the machines try again, run on any of them",
+        command: entry.lift_command(),
+    }
+}
+
 impl Problem<'_> {
-    /// Names the affected machines in a few words, or the halted group and its failed machine.
+    /// Names the affected machines in a few words, the quarantined versions, or the halted group and its
+    /// failed machine.
     #[must_use]
     pub fn names(&self) -> String {
         let names = text::abbreviated_list(self.machines.iter().map(|machine| machine.name), 3);
         match self.group.filter(|_| self.kind == ProblemKind::Halted) {
-            None => names,
+            None => self.subject.clone().unwrap_or(names),
             Some(group) if names.is_empty() => group.to_owned(),
             Some(group) => format!("{group}, by {names}"),
         }

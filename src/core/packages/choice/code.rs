@@ -18,7 +18,7 @@ pub enum KeepBackCode {
     Denied,
     /// The version is older than the installed one.
     Downgrade,
-    /// Installing the version has failed on this machine.
+    /// Installing the version has failed on this machine, under lockkeeper 0.2 or earlier.
     Failed,
     /// The package is on hold.
     Held,
@@ -38,13 +38,15 @@ pub enum KeepBackCode {
     Phased,
     /// apt's preferences choose another version.
     Pinned,
+    /// The version has failed on a machine of the fleet, or an administrator has quarantined it.
+    Quarantined,
     /// A hook or the package manager refused to install the version.
     Refused,
     /// The release channel does not allow the version.
     Release,
     /// The update would remove another package.
     Removes,
-    /// An administrator or a failed kernel trial has rolled the version back on this machine.
+    /// An administrator has rolled the version back on this machine.
     RolledBack,
     /// There is not enough disk space for the update.
     Space,
@@ -80,6 +82,7 @@ impl KeepBackCode {
             Self::Origin => "origin",
             Self::Phased => "phased",
             Self::Pinned => "pinned",
+            Self::Quarantined => "quarantined",
             Self::Refused => "refused",
             Self::Release => "release",
             Self::Removes | Self::Removed => "removes",
@@ -96,13 +99,16 @@ impl KeepBackCode {
         matches!(self, Self::Needs | Self::Removes | Self::Removed | Self::Unmet)
     }
 
+    /// Returns whether the version itself is kept back because it has failed.
+    #[must_use]
+    pub const fn is_bad_version(&self) -> bool {
+        matches!(self, Self::Failed | Self::Quarantined | Self::RolledBack)
+    }
+
     /// Returns whether the update is wanted, but something has gone wrong with it.
     #[must_use]
     pub const fn is_trouble(&self) -> bool {
-        matches!(
-            self,
-            Self::Failed | Self::NewRelease | Self::Refused | Self::RolledBack | Self::Space
-        )
+        self.is_bad_version() || matches!(self, Self::NewRelease | Self::Refused | Self::Space)
     }
 
     /// Returns whether the administrator deliberately keeps the package at its version, by a hold,
@@ -134,7 +140,7 @@ mod tests {
     #[test]
     fn known_and_unknown_codes_round_trip_through_json() {
         let words = "canary denied downgrade failed held needs new new-release not-allowed \
-                     origin phased pinned refused release removes rolled-back space unmet moon-phase";
+                     origin phased pinned quarantined refused release removes rolled-back space unmet moon-phase";
         for word in words.split(' ') {
             let code: KeepBackCode = from_value(json!(word)).unwrap();
             assert_eq!(matches!(code, KeepBackCode::Other(_)), word == "moon-phase");

@@ -1,5 +1,5 @@
-//! Tracks package versions that failed to install on this machine, or that were rolled
-//! back. Later plans leave out exactly these versions and still install other updates.
+//! The package versions that an administrator has rolled back on this machine, and those that had
+//! failed here before there was a [quarantine](crate::quarantine). Plans leave them out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{candidate::CandidatePackage, code::KeepBackCode, kept_back::KeepBackReason};
-use crate::packages::plan::{PackageChange, Plan, PlanId};
+use crate::packages::plan::{Plan, PlanId};
 
 /// The newest schema version of [`FaultyVersions`] that this build can read.
 pub const FAULTY_VERSIONS_SCHEMA: u32 = 1;
@@ -43,60 +43,22 @@ impl Default for FaultyVersions {
 }
 
 impl FaultyVersions {
-    /// Adds the packages of `plan` that are listed in `blamed`, as pairs of name and error message.
-    /// An entry for an older version of the same package is dropped, because that version is no
-    /// longer offered.
-    #[must_use]
-    pub fn with_failures(
-        mut self,
-        plan: &Plan,
-        blamed: &[(String, String)],
-        at: Timestamp,
-    ) -> Self {
-        for (name, why) in blamed {
-            for package in plan.packages.iter().filter(|package| package.name == *name) {
-                self.add(package, why, at, None);
-            }
-        }
-        self
-    }
-
     /// Adds the versions that the rolled-back `plan` had upgraded to. The plan's new packages are
     /// not denied, because a newer version of another package may need them.
     #[must_use]
     pub fn with_rollback(mut self, plan: &Plan, at: Timestamp) -> Self {
         for package in plan.packages.iter().filter(|package| package.from.is_some()) {
-            self.add(package, "an administrator has rolled it back", at, Some(&plan.id));
+            self.packages.retain(|old| (&old.name, &old.arch) != (&package.name, &package.arch));
+            self.packages.push(FaultyVersion {
+                name: package.name.clone(),
+                arch: package.arch.clone(),
+                version: package.to.clone(),
+                why: "an administrator has rolled it back".to_owned(),
+                at,
+                rollback_of: Some(plan.id.clone()),
+            });
         }
         self
-    }
-
-    /// Adds the packages of `plan` that belong to the kernel `release`, which has failed its trial.
-    #[must_use]
-    pub fn with_failed_kernel(mut self, plan: &Plan, release: &str, at: Timestamp) -> Self {
-        let why = format!("kernel {release} failed its trial here");
-        for package in plan.packages.iter().filter(|package| package.name.ends_with(release)) {
-            self.add(package, &why, at, Some(&plan.id));
-        }
-        self
-    }
-
-    fn add(
-        &mut self,
-        package: &PackageChange,
-        why: &str,
-        at: Timestamp,
-        rollback_of: Option<&PlanId>,
-    ) {
-        self.packages.retain(|old| (&old.name, &old.arch) != (&package.name, &package.arch));
-        self.packages.push(FaultyVersion {
-            name: package.name.clone(),
-            arch: package.arch.clone(),
-            version: package.to.clone(),
-            why: why.to_owned(),
-            at,
-            rollback_of: rollback_of.cloned(),
-        });
     }
 
     /// Returns the names of the rolled-back packages, grouped by plan.
@@ -123,18 +85,6 @@ impl FaultyVersions {
         self.packages.iter().map(|faulty| &faulty.name)
     }
 
-    /// Returns whether `plan` installs any of the faulty versions.
-    #[must_use]
-    pub fn any_in_plan(&self, plan: &Plan) -> bool {
-        let same = |faulty: &FaultyVersion| {
-            plan.packages.iter().any(|package| {
-                (&package.name, &package.arch, &package.to)
-                    == (&faulty.name, &faulty.arch, &faulty.version)
-            })
-        };
-        self.packages.iter().any(same)
-    }
-
     /// Returns a reason to keep `candidate` back if it is a faulty version.
     #[must_use]
     pub fn keep_back_reason(&self, candidate: &CandidatePackage<'_>) -> Option<KeepBackReason> {
@@ -158,21 +108,16 @@ impl FaultyVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::packages::plan::testing::sample_update_plan;
 
     fn sample_candidate_package<'a>(name: &'a str, version: &'a str) -> CandidatePackage<'a> {
         CandidatePackage { name, arch: "all", version, is_new: false, releases: &[] }
     }
 
     #[test]
-    fn only_the_failed_version_is_kept_back_until_it_is_allowed() {
-        let blamed =
-            [("a".to_owned(), "its script failed".to_owned()), ("x".to_owned(), String::new())];
-        let memory = FaultyVersions::default().with_failures(
-            &sample_update_plan(&["a", "b"]),
-            &blamed,
-            Timestamp::UNIX_EPOCH,
-        );
+    fn only_a_stored_failed_version_is_kept_back_until_it_is_allowed() {
+        let stored = r#"{"schema":1,"packages":[{"name":"a","arch":"all","version":"2",
+            "why":"its script failed","at":"2026-12-01T00:00:00Z"}]}"#;
+        let memory: FaultyVersions = serde_json::from_str(stored).unwrap();
         let why = memory.keep_back_reason(&sample_candidate_package("a", "2")).unwrap();
         assert!(
             why.text.contains("its script failed") && why.text.contains("rebootctl allow a"),
@@ -185,16 +130,6 @@ mod tests {
                 "{name} {version}"
             );
         }
-        assert!(
-            memory.any_in_plan(&sample_update_plan(&["a"]))
-                && !memory.any_in_plan(&sample_update_plan(&["b"]))
-        );
-        let again = memory.clone().with_failures(
-            &sample_update_plan(&["a"]),
-            &blamed,
-            Timestamp::UNIX_EPOCH,
-        );
-        assert_eq!(again, memory, "a repeated failure adds no second entry");
         assert_eq!(memory.without_packages(&["a".to_owned()]), FaultyVersions::default());
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::code::KeepBackCode;
+use crate::packages::version::NamedVersion;
 
 /// Why a package is not updated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -13,12 +14,15 @@ pub struct KeepBackReason {
     /// If the version's archive is excluded, a pattern for `packages.origins` that would allow it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive: Option<String>,
+    /// If the version is quarantined, the id of its entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quarantine: Option<String>,
 }
 
 impl KeepBackReason {
     #[must_use]
     pub fn new(code: KeepBackCode, text: impl Into<String>) -> Self {
-        Self { code, text: text.into(), archive: None }
+        Self { code, text: text.into(), archive: None, quarantine: None }
     }
 }
 
@@ -41,6 +45,13 @@ pub struct KeptBackPackage {
 }
 
 impl KeptBackPackage {
+    /// Lists a container image or a system image among the kept-back packages.
+    #[must_use]
+    pub fn for_image(image: &NamedVersion, why: KeepBackReason) -> Self {
+        let (name, version) = (image.name.clone(), image.short_version().to_owned());
+        Self { name, arch: "image".to_owned(), installed: None, version, why, security: false }
+    }
+
     /// Returns whether this is a security update that stays kept back until an administrator acts.
     #[must_use]
     pub fn is_blocked_security_update(&self) -> bool {

@@ -13,8 +13,8 @@ pub use self::{
         AllowedOrigins, AllowedOriginsError, AptArchiveIdentity, LinuxDistribution, OriginPattern,
     },
 };
-use super::{age::AgeRule, canary::SoakedVersions};
-use crate::{channel::allowed::AllowedPackages, glob::matches_any_glob};
+use super::{age::AgeRule, canary::SoakedVersions, version::NamedVersion};
+use crate::{channel::allowed::AllowedPackages, glob::matches_any_glob, quarantine::Quarantine};
 
 mod candidate;
 pub(crate) mod code;
@@ -49,8 +49,9 @@ pub struct PackageSelectionRules {
     /// URI prefix of a local repository to which `packages.origins` does not apply: the packages that it
     /// allowed when a canary follower saved them, or those that a channel keeps.
     pub saved_packages_uri: Option<String>,
-    /// Package versions that failed to install on this machine, or were rolled back.
+    /// Package versions that are denied on this machine alone.
     pub faulty: faulty::FaultyVersions,
+    pub quarantine: Quarantine,
 }
 
 /// Name prefixes of kernel packages on Debian, Ubuntu, Proxmox VE and Raspberry Pi OS.
@@ -109,6 +110,7 @@ impl PackageSelectionRules {
             release: None,
             saved_packages_uri: None,
             faulty: faulty::FaultyVersions::default(),
+            quarantine: Quarantine::default(),
         })
     }
 
@@ -187,6 +189,10 @@ impl PackageSelectionRules {
             .or_else(by_release)
             .or_else(by_age)
             .or_else(by_canary)
+            .or_else(|| {
+                self.quarantine
+                    .keep_back_reason(&NamedVersion::new(candidate.name, candidate.version))
+            })
     }
 
     /// Checks the digest of an otherwise allowed package against the channel's release. Returns the

@@ -94,7 +94,17 @@ pub fn find_boot_refusal(release: &str, files: &KernelFiles) -> Option<String> {
     })
 }
 
-/// Returns whether the executor's `reason` comes from [`find_boot_refusal`].
+/// Describes why a kernel that was installed before it was quarantined is not started.
+#[must_use]
+pub fn describe_quarantined_kernel(release: &str, why: &str) -> String {
+    format!(
+        "kernel {release}{REFUSAL_MARKER}{why}; reboots wait until that is lifted, the kernel is \
+         removed, or a newer one arrives"
+    )
+}
+
+/// Returns whether the executor's `reason` comes from [`find_boot_refusal`] or
+/// [`describe_quarantined_kernel`].
 #[must_use]
 pub fn is_boot_refusal(reason: &str) -> bool {
     reason.starts_with("kernel ") && reason.contains(REFUSAL_MARKER)

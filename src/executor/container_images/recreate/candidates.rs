@@ -9,11 +9,13 @@ use lockkeeper_core::{
         related_services::{find_foreground_compose_unit, find_unverified_service_using_image},
     },
     error::format_error_chain,
+    packages::version::NamedVersion,
     workloads::{
         container::ContainerEngine,
         record::{RecordedContainer, Units, WorkloadRecord},
     },
 };
+use lockkeeper_packages::quarantine::load_quarantine;
 use lockkeeper_systemd::SystemdError;
 use tokio::sync::OnceCell;
 
@@ -178,6 +180,9 @@ pub(crate) async fn predict_container_recreation(
     let denied = denied.map(|why| {
         format!("it failed on this machine ({why}; run `rebootctl allow {id}` to try it again)")
     });
+    let quarantine = load_quarantine(&scope.context.layout)?;
+    let quarantined = quarantine.keep_back_reason(&NamedVersion::new(&named.reference, newest));
+    let denied = denied.or(quarantined.map(|why| why.text));
     let found = find_containers_to_recreate(scope, named, newest).await?;
     let fate = |maker: Result<ContainerRecreateMethod, ContainerRecreateBlocker>| match (
         maker,

@@ -18,8 +18,10 @@ use lockkeeper_core::{
         },
     },
     glob::matches_any_glob,
+    packages::version::NamedVersion,
     workloads::record::WorkloadRecord,
 };
+use lockkeeper_packages::quarantine::load_quarantine;
 
 use self::{
     candidates::find_containers_to_recreate,
@@ -96,6 +98,7 @@ async fn plan_container_image_changes(
         return Ok(changes);
     }
     let allowed = retag::allowed_container_images(context, rules)?;
+    let quarantine = load_quarantine(&context.layout)?;
     for client in containers::connect_active_engines(&context.systemd).await? {
         let engine = client.engine();
         let all = client.list_image_usage().await?;
@@ -118,7 +121,9 @@ async fn plan_container_image_changes(
                 info!("{reference} ({engine}) has changed since it was pulled: skipping it");
                 continue;
             }
-            if journal.image_denial_reason(engine, reference, new).is_some() {
+            let is_quarantined =
+                quarantine.keep_back_reason(&NamedVersion::new(reference, new)).is_some();
+            if is_quarantined || journal.image_denial_reason(engine, reference, new).is_some() {
                 continue;
             }
             let mut containers = Vec::new();

@@ -20,7 +20,7 @@ use lockkeeper_host::{boot, layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
 use super::store;
-use crate::error::KernelTrialError;
+use crate::{error::KernelTrialError, quarantine};
 
 const KERNEL_CHECK_SCHEMA: u32 = 1;
 
@@ -98,7 +98,8 @@ pub(super) async fn check_next_kernel(
             files.root_drivers = &files.root_drivers & &files.installed;
         }
     }
-    let refusal = find_boot_refusal(&next, &files);
+    let quarantined = quarantine::find_kernel_refusal(layout, &next).await?;
+    let refusal = quarantined.or_else(|| find_boot_refusal(&next, &files));
     let check =
         KernelCheck { schema: KERNEL_CHECK_SCHEMA, fingerprint, initrd: files.initrd, refusal };
     state_file::write_state_file(&check_path(layout), &check)?;

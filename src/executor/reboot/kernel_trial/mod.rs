@@ -12,9 +12,8 @@ use lockkeeper_core::{
     reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
     workloads::health::StartingWorkload,
 };
-use lockkeeper_host::{boot, clock, layout::SystemPathLayout};
+use lockkeeper_host::{boot, layout::SystemPathLayout};
 use lockkeeper_packages::{
-    faulty,
     kernel::{self, running_kernel_release},
     plans,
 };
@@ -221,17 +220,9 @@ pub(crate) async fn confirm(context: &ExecutorContext) -> Result<(), KernelTrial
     run_helper(context, HelperVerb::Check).await
 }
 
-/// Denies the kernel of a failed plan if it had been started, so that later plans leave it out.
-pub(crate) fn deny_failed_kernel(
-    layout: &SystemPathLayout,
-    id: &PlanId,
-) -> Result<(), KernelTrialError> {
-    let Some(trial) = load_own_trial(layout)?.filter(KernelTrial::is_running_or_failed) else {
-        return Ok(());
-    };
-    let (plan, now) = (plans::load_stored_plan(layout, id)?, clock::wall_clock_now());
-    let denied = faulty::load_faulty_versions(layout)?.with_failed_kernel(&plan, &trial.new, now);
-    Ok(faulty::store_faulty_versions(layout, &denied)?)
+/// Returns the release of a new kernel that has been started, and not been confirmed.
+pub(crate) fn unconfirmed_release(layout: &SystemPathLayout) -> Option<String> {
+    Some(load_own_trial(layout).ok()?.filter(KernelTrial::is_running_or_failed)?.new)
 }
 
 /// Returns the name under which `rebootctl allow` knows a failed kernel that is still installed.

@@ -12,12 +12,14 @@ use lockkeeper_core::{
         record::{FinishedCycle, NodeUpdateStatus, PendingMaintenance, SecurityWait},
         timeline::CycleTimingHistory,
     },
+    quarantine::status::QuarantineStatus,
 };
 use support::builders::{
     NOON, idle_state, job, now, plan, staged_state, wall, with_running_effect,
 };
 
 use super::{
+    super::quarantine,
     builders::{add_machine, halt, holder, web_group},
     record::record_at,
 };
@@ -197,4 +199,23 @@ fn a_machine_is_down_from_a_failure_that_it_cannot_roll_back_until_it_is_in_serv
             state.phase
         );
     }
+}
+
+#[test]
+fn quarantined_version_is_one_problem_however_many_machines_wait_for_it() {
+    let mut fleet = Fleet { quarantine: quarantine::of_plan(0), ..Fleet::default() };
+    let id = fleet.quarantine.entries[0].id.clone();
+    assert_eq!(problems_of(&fleet), format!("quarantined/{id} info"));
+    for name in ["web-1", "web-2"] {
+        add_machine(&mut fleet, name, |report| {
+            add_verdict(report, VerdictCode::Quarantined, days_ago(1));
+            let waiting = [id.clone()].into();
+            report.quarantine = Some(QuarantineStatus { waiting, ..QuarantineStatus::default() });
+        });
+    }
+    assert_eq!(problems_of(&fleet), format!("quarantined/{id} warning"));
+    let problem = &find_problems(&fleet, wall(NOON), None)[0];
+    assert_eq!(problem.machines.len(), 2);
+    assert_eq!(problem.text, "package-0 1.1, quarantined by web-2: web.service is failed");
+    assert_eq!(problem.command, "rebootctl quarantine lift package-0");
 }

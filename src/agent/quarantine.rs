@@ -1,0 +1,78 @@
+//! The agent's work on the quarantine outside a cycle: listing and changing it for administrators,
+//! and ending the entries that every machine has left behind.
+
+use std::{sync::Arc, time::Duration};
+
+use lockkeeper_api::agent::QuarantineDoc;
+use lockkeeper_core::{
+    cycle::{event::Event, state::State},
+    error::format_error_chain,
+    quarantine::{Quarantine, QuarantineChange},
+};
+use lockkeeper_lock::{LockStoreError, SlotStore};
+use tokio::sync::mpsc::UnboundedSender;
+use tracing::debug;
+
+use super::{input::DriverInput, publisher::NodeRecordPublisher, snapshot::AgentSnapshot};
+
+/// How long work that can do without the lock store waits for it.
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A machine that waits for others to leave an entry behind looks again after this many checks,
+/// because the last of them may have been removed from the fleet.
+const CHECKS_BETWEEN_SWEEPS: u64 = 24;
+
+/// Describes the quarantine that the store has, or `None` if it keeps none, with this machine's own.
+pub(super) fn describe(snapshot: &AgentSnapshot, stored: Option<Quarantine>) -> QuarantineDoc {
+    let mut memory = snapshot.state.quarantine.clone();
+    let Some(stored) = stored else {
+        return QuarantineDoc { local: memory.effective().entries, ..QuarantineDoc::default() };
+    };
+    memory.observe_store(stored.clone(), &snapshot.node);
+    QuarantineDoc { local: memory.local.entries, ..QuarantineDoc::from(stored) }
+}
+
+/// Applies an administrator's change to the store, and returns the events that tell the state machine.
+pub(super) async fn apply_change(
+    store: &SlotStore,
+    change: QuarantineChange,
+) -> Result<Vec<Event>, LockStoreError> {
+    let read = store.change_quarantine(&change).await?.map(Event::QuarantineRead);
+    match change {
+        QuarantineChange::Lift(lift) => Ok([Event::QuarantineLifted(lift)].into_iter().chain(read).collect()),
+        QuarantineChange::Add(_) => read.map(|read| vec![read]).ok_or_else(|| {
+            let message = "the lock's server cannot keep a quarantine, and nothing was changed: that needs etcd, or \
+                lockkeeper-hub 0.3 or later. `packages.deny` keeps a package back on one machine";
+            LockStoreError::Unusable { message: message.to_owned() }
+        }),
+    }
+}
+
+/// Ends the entries that all machines have left behind, if the check between the states `old` and
+/// `new` may have made this machine the last one. Runs in the background.
+pub(super) fn end_passed_entries_after_check(
+    (old, new): (&State, &State),
+    store: &Arc<SlotStore>,
+    publisher: &NodeRecordPublisher,
+    inputs: &UnboundedSender<DriverInput>,
+) {
+    if new.quarantine.fleet.is_empty() {
+        return;
+    }
+    let (before, passed) = (old.quarantine_status().passed, new.quarantine_status().passed);
+    let is_due = old.preparation.last_ok != new.preparation.last_ok
+        && new.preparation.checks.is_multiple_of(CHECKS_BETWEEN_SWEEPS);
+    if passed.is_empty() || (passed.is_subset(&before) && !is_due) {
+        return;
+    }
+    let (store, publisher, inputs) = (Arc::clone(store), publisher.clone(), inputs.clone());
+    tokio::spawn(Box::pin(async move {
+        // Of two machines that pass an entry at once, one then sees the record of the other.
+        let _ =
+            tokio::time::timeout(Duration::from_secs(60), publisher.wait_until_published()).await;
+        match store.end_passed_quarantine_entries().await {
+            Ok(Some(left)) => drop(inputs.send(DriverInput::Event(Event::QuarantineRead(left)))),
+            Ok(None) => {}
+            Err(error) => debug!("cannot sweep the quarantine: {}", format_error_chain(&error)),
+        }
+    }));
+}

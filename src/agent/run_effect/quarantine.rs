@@ -1,0 +1,109 @@
+//! Carries the quarantine between the lock store, the state machine and the executor.
+
+use lockkeeper_api::{Json, error::is_unknown_method};
+use lockkeeper_core::{
+    cycle::{
+        event::{EffectOutcome, Event},
+        quarantine::QuarantineReceipt,
+    },
+    error::format_error_chain,
+    fleet::pending::PendingUpdates,
+    quarantine::QuarantineChange,
+    text,
+};
+use lockkeeper_lock::LockStoreError;
+use tracing::{info, warn};
+
+use super::context::{EffectContext, EffectResult, ensure_node_record_published};
+use crate::{
+    executor_calls::{ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout},
+    input::DriverInput,
+    quarantine::STORE_TIMEOUT,
+};
+
+impl EffectContext {
+    /// Reads the lock store's quarantine, and passes it to the state machine.
+    pub(super) async fn read_quarantine(&mut self) -> Result<(), LockStoreError> {
+        if let Some(stored) = self.store.read_quarantine().await? {
+            self.quarantine.observe_store(stored.clone(), &self.node);
+            let _ = self.inputs.send(DriverInput::Event(Event::QuarantineRead(stored)));
+        }
+        Ok(())
+    }
+
+    /// Hands the newest quarantine to the executor. An outage of the store stops neither a check nor a
+    /// cycle that has its slot, so the last copy serves then.
+    pub(super) async fn hand_quarantine_to_executor(&mut self) -> Result<(), ExecutorCallError> {
+        let _ = tokio::time::timeout(STORE_TIMEOUT, self.read_quarantine()).await;
+        let copy = Json::new(&self.quarantine.effective()).map_err(ExecutorCallError::Argument)?;
+        let executor = self.executor_proxy().await?;
+        match call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.set_quarantine(copy)).await {
+            // An executor from before an upgrade. The state machine refuses its quarantined plans.
+            Err(ExecutorCallError::Reply(error)) if is_unknown_method(&error) => Ok(()),
+            result => result,
+        }
+    }
+}
+
+/// Adds to a new entry the CVEs that the staged changelogs have named.
+pub(super) fn note_cves(change: &mut QuarantineChange, pending: &PendingUpdates) {
+    if let QuarantineChange::Add(entry) = change {
+        let updates = pending.updates();
+        entry.note_cves(|name| {
+            let of_package = updates.iter().filter(|update| update.name == name);
+            of_package.flat_map(|update| update.cves.clone()).collect()
+        });
+    }
+}
+
+/// Writes a failed cycle's change to the lock store. If that fails, no halt follows that would run
+/// the on-failure hooks.
+pub(super) async fn write_quarantine(
+    context: EffectContext,
+    change: QuarantineChange,
+    survey: bool,
+) -> EffectResult {
+    let receipt = match context.store.change_quarantine(&change).await {
+        Ok(Some(quarantine)) => {
+            if let QuarantineChange::Add(entry) = &change {
+                info!("{} is quarantined", entry.summary());
+            }
+            let is_obeyed = survey && is_obeyed_by_all(&context).await;
+            Ok(QuarantineReceipt::Stored { quarantine, is_obeyed })
+        }
+        Ok(None) => {
+            warn!("the lock's server cannot keep a quarantine, so it applies to this machine only");
+            let group = context.groups.first().map_or("", String::as_str);
+            context.store.is_third_party(group).await.map(|is_third_party| {
+                if is_third_party {
+                    QuarantineReceipt::Unsupported
+                } else {
+                    QuarantineReceipt::Refused
+                }
+            })
+        }
+        Err(error @ LockStoreError::Unreachable { .. }) => Err(error),
+        Err(error) => {
+            warn!("the quarantine applies to this machine only: {}", format_error_chain(&error));
+            Ok(QuarantineReceipt::Refused)
+        }
+    };
+    if receipt.is_err() && context.cycle.failing.is_some() {
+        context.run_failure_hooks().await;
+    }
+    Ok(EffectOutcome::Quarantined(receipt?))
+}
+
+async fn is_obeyed_by_all(context: &EffectContext) -> bool {
+    // This machine's own record counts too, and may still be the one from before an upgrade.
+    let _ = ensure_node_record_published(&context.publisher).await;
+    match context.store.machines_ignoring_quarantine().await {
+        Ok(names) if names.is_empty() => return true,
+        Ok(names) => {
+            let names = text::abbreviated_list(names.iter().map(String::as_str), 5);
+            warn!("halting the group, because these machines know no quarantine: {names}");
+        }
+        Err(error) => warn!("halting the group: {}", format_error_chain(&error)),
+    }
+    false
+}

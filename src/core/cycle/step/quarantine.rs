@@ -1,0 +1,158 @@
+//! The transitions of the [quarantine](crate::quarantine): adding what has failed, writing that to
+//! the lock store, and planning again without quarantined versions.
+
+use super::{Effect, Phase, PhaseEffectStatus, StateMachine};
+use crate::{
+    cycle::{
+        failure_reason, gate,
+        quarantine::{Blame, QuarantineReceipt, SuspectEvidence},
+        request::InstallRequest,
+        state::{HaltPolicy, Job},
+    },
+    packages::{choice::KeptBackPackage, plan::Plan, version::NamedVersion},
+    quarantine::{Lift, QuarantineChange, QuarantineEntry},
+};
+
+/// What is known about the cause of a failed update.
+pub(super) struct Suspicion {
+    pub evidence: SuspectEvidence,
+    /// The versions that the evidence names; may be empty.
+    pub suspects: Vec<NamedVersion>,
+    /// The container images that the cycle has put into use.
+    pub new_images: Vec<NamedVersion>,
+}
+
+impl StateMachine<'_> {
+    /// Quarantines the suspects of the failure that the machine has just entered, or else all that
+    /// its update has changed. A job does so only for its first failure.
+    pub(super) fn quarantine_failure(&mut self, suspicion: Suspicion) {
+        let is_ordered = self.current_order().is_some();
+        let Phase::Failed { job, reason, .. } = &mut self.state.phase else { return };
+        if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
+            return;
+        }
+        let staged = self.state.staged.as_ref().map(|staged| &staged.plan);
+        let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
+        let Suspicion { evidence, suspects, new_images } = suspicion;
+        // An order for an urgent fix promises that its first failure stops all machines.
+        let evidence = Some(evidence).filter(|_| !suspects.is_empty() && !is_ordered);
+        let versions = if suspects.is_empty() {
+            plan.into_iter().flat_map(Plan::changed_versions).chain(new_images).collect()
+        } else {
+            suspects
+        };
+        if versions.is_empty() {
+            return;
+        }
+        let reason = failure_reason::shorten_failure_reason(reason);
+        let entry = QuarantineEntry {
+            node: Some(self.policy.node.clone()),
+            plan: job.plan.clone(),
+            ..QuarantineEntry::new(versions, plan, (&self.policy.name, &reason), self.now.wall)
+        };
+        job.blame = Some(Blame { entry: entry.id.clone(), evidence });
+        self.state.quarantine.local.entries.push(entry.clone());
+        self.state.quarantine.unwritten = Some(QuarantineChange::Add(entry));
+        let is_covered =
+            plan.is_some_and(|plan| self.state.quarantine.plan_refusal(plan).is_some());
+        if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
+            denied.quarantined = is_covered;
+        }
+    }
+
+    /// Takes back the denial and the quarantine entry of a failed `job`.
+    pub(super) fn acquit_update(&mut self, job: &mut Job, by: &str, reason: &str) {
+        if let Some(plan) = &job.plan {
+            self.state.denied.remove(plan);
+        }
+        if let Some(blame) = &mut job.blame {
+            blame.evidence = None;
+            let lift = Lift::new(&blame.entry, (by, reason), self.now.wall);
+            self.lift_quarantine(&lift);
+            self.state.quarantine.unwritten = Some(QuarantineChange::Lift(lift));
+        }
+    }
+
+    pub(super) fn lift_quarantine(&mut self, lift: &Lift) {
+        let memory = &mut self.state.quarantine;
+        memory.local.entries = memory.local.with_lift(lift).entries;
+        memory.fleet.entries = memory.fleet.with_lift(lift).entries;
+    }
+
+    /// Returns the write that comes before the halt of the group, or the release of the slot.
+    pub(super) fn due_quarantine_write(&self) -> Option<Effect> {
+        let change = self.state.quarantine.unwritten.clone()?;
+        let survey = match &self.state.phase {
+            Phase::Failed { job, halted: false, .. } => {
+                job.evidence().is_some_and(|evidence| evidence.may_continue(self.policy))
+            }
+            Phase::Releasing { .. } => false,
+            _ => return None,
+        };
+        Some(Effect::Quarantine { change: Box::new(change), survey })
+    }
+
+    /// Goes on after the write: with the phase's own effect, or without a halt if the quarantine
+    /// contains the failure.
+    pub(super) fn handle_quarantine_receipt(&mut self, receipt: &QuarantineReceipt) {
+        self.state.task = PhaseEffectStatus::Due;
+        let Some(change) = self.state.quarantine.unwritten.take() else { return };
+        if let QuarantineReceipt::Stored { quarantine, .. } = receipt {
+            self.state.quarantine.observe_store(quarantine.clone(), &self.policy.node);
+        }
+        let Phase::Failed { job, cause, reason, .. } = self.state.phase.clone() else { return };
+        let is_contained = |evidence| receipt.contains_failure(&change, evidence, self.policy);
+        if job.plan.is_none() || !job.evidence().is_some_and(is_contained) {
+            return;
+        }
+        let mut job = Job { halting: HaltPolicy::IfRollbackFails, ..job };
+        if self.can_roll_back(&job, cause) {
+            self.begin_undoing(job, cause, reason, true);
+        } else if let Some(undone) = job.rollback_result.as_mut().filter(|undone| undone.complete) {
+            // The store could be reached only after the rollback, which has been verified.
+            undone.halted = true;
+            self.return_to_service(job);
+        }
+    }
+
+    /// Returns whether the plan that a check offers is quarantined, and then lists it as kept back.
+    /// The executor leaves out single packages, but offers a release or an image only as a whole.
+    pub(super) fn keep_back_if_quarantined(&mut self, plan: &Plan) -> bool {
+        let Some(why) = self.state.quarantine.plan_refusal(plan) else {
+            self.state.denied.retain(|id, denied| *id != plan.id || !denied.quarantined);
+            return false;
+        };
+        let image = plan.image.iter().map(|image| {
+            KeptBackPackage::for_image(
+                &NamedVersion::new("system-image", &image.version),
+                why.clone(),
+            )
+        });
+        self.state
+            .preparation
+            .kept_back
+            .extend(plan.all_packages_as_kept_back(&why).into_iter().chain(image));
+        true
+    }
+
+    /// Ends the entries that only this machine has, once it could no longer install their versions.
+    pub(super) fn forget_passed_failures(&mut self) {
+        let passed = self.state.quarantine_status().passed;
+        self.state.quarantine.local.entries.retain(|entry| !passed.contains(&entry.id));
+    }
+
+    /// Replaces a staged plan that has a quarantined version, unless a cycle is under way.
+    pub(super) fn plan_again_if_quarantined(&mut self) {
+        if self.state.phase.job_holding_slot().is_some()
+            || !gate::is_staged_plan_quarantined(&self.state)
+        {
+            return;
+        }
+        // A request to install at once goes on with the next plan.
+        if self.state.immediate_apply_since.is_some() {
+            let for_all = InstallRequest { packages: Vec::new(), order: None };
+            self.state.install_request.get_or_insert(for_all);
+        }
+        self.check_again();
+    }
+}

@@ -1,0 +1,81 @@
+//! Names a version in the terms in which it is quarantined.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{container_images::name::short_image_id, digest::is_sha256};
+
+/// A version of a source package, a container image, a system image or a channel's release.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NamedVersion {
+    pub name: String,
+    /// For an image, its SHA-256 in hex digits.
+    pub version: String,
+}
+
+/// A binary package on a machine, with its source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InstalledPackage {
+    pub binary: NamedVersion,
+    pub source: NamedVersion,
+}
+
+impl NamedVersion {
+    #[must_use]
+    pub fn new(name: &str, version: &str) -> Self {
+        Self { name: name.to_owned(), version: version.trim_start_matches("sha256:").to_owned() }
+    }
+
+    /// Returns the source of this binary package, given its `Source` field: empty, `NAME` or
+    /// `NAME (VERSION)`. A rebuild (`+b1`) may fix a package, so it counts as another version.
+    #[must_use]
+    pub fn source_from_field(&self, field: &str) -> Self {
+        let (name, version) = field.split_once('(').unwrap_or((field, &self.version));
+        let (name, version) = (name.trim(), version.trim_end_matches(')').trim());
+        let rebuild = self.version.split_once(version).map_or("", |(_, suffix)| suffix);
+        Self::new(if name.is_empty() { &self.name } else { name }, &format!("{version}{rebuild}"))
+    }
+
+    pub(crate) fn short_version(&self) -> &str {
+        if self.is_digest() { short_image_id(&self.version) } else { &self.version }
+    }
+
+    pub(crate) fn is_digest(&self) -> bool {
+        is_sha256(&self.version)
+    }
+}
+
+impl fmt::Display for NamedVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.name, self.short_version())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn binary_packages_of_one_source_have_the_same_source_version() {
+        for (name, version, field, expected) in [
+            ("nginx", "1.22.1-9", "", "nginx 1.22.1-9"),
+            ("nginx-common", "1.22.1-9", "nginx", "nginx 1.22.1-9"),
+            ("libdevmapper1.02.1", "2:1.02.185-2", "lvm2 (2.03.16-2)", "lvm2 2.03.16-2"),
+            ("bsdutils", "1:2.38.1-5+b1", "util-linux (2.38.1-5)", "util-linux 2.38.1-5+b1"),
+            ("mount", "2.38.1-5+b1", "util-linux (2.38.1-5)", "util-linux 2.38.1-5+b1"),
+        ] {
+            let source = NamedVersion::new(name, version).source_from_field(field);
+            assert_eq!(source.to_string(), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_source_field_gives_a_name(version in ".{0,12}", field in ".{0,24}") {
+            prop_assert!(!NamedVersion::new("a", &version).source_from_field(&field).name.is_empty());
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Adding entries to the quarantine, within its limits, and lifting them. Both are idempotent, so a
+//! write with an unknown outcome can be repeated.
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::entries::{
+    LiftedEntry, MAX_DETAILS, MAX_QUARANTINE_BYTES, Quarantine, QuarantineEntry,
+    QuarantinedVersion, list_versions,
+};
+use crate::{packages::version::NamedVersion, text};
+
+pub(super) const MAX_ENTRIES: usize = 50;
+pub(super) const MAX_VERSIONS_IN_ENTRY: usize = 1000;
+const MAX_NAME_BYTES: usize = 255;
+const MAX_REASON_BYTES: usize = 500;
+/// The room that the entries leave for the list of lifted ones.
+const LIFTED_LIST_BYTES: usize = 100_000;
+/// The fewest digits with which an entry or a plan can be named, and an image.
+const MIN_ID_PREFIX: usize = 6;
+const MIN_DIGEST_PREFIX: usize = 12;
+/// A failure this soon after another one halts the group.
+const SECOND_FAILURE_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum QuarantineChange {
+    Add(QuarantineEntry),
+    Lift(Lift),
+}
+
+/// Lifts the versions that [`Quarantine::selected_by`] returns for `name`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Lift {
+    pub name: String,
+    pub by: String,
+    /// May be empty.
+    pub reason: String,
+    pub at: Timestamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum QuarantineRefusal {
+    #[error(
+        "the quarantine is full ({MAX_ENTRIES} entries or {} kB): `rebootctl quarantine lift` makes room",
+        (MAX_QUARANTINE_BYTES - LIFTED_LIST_BYTES) / 1000
+    )]
+    Full,
+    #[error("an entry of the quarantine has 1 to {MAX_VERSIONS_IN_ENTRY} versions")]
+    VersionCount,
+    #[error(
+        "a reason has at most {MAX_REASON_BYTES} bytes, and its author's name {MAX_NAME_BYTES}"
+    )]
+    LongText,
+    #[error("{0:?} is not a valid name or version")]
+    InvalidName(String),
+}
+
+impl Lift {
+    #[must_use]
+    pub fn new(name: &str, (by, reason): (&str, &str), at: Timestamp) -> Self {
+        Self { name: name.to_owned(), by: by.to_owned(), reason: reason.to_owned(), at }
+    }
+}
+
+impl Quarantine {
+    /// Returns the quarantine with `change` applied.
+    pub fn with_change(&self, change: &QuarantineChange) -> Result<Self, QuarantineRefusal> {
+        match change {
+            QuarantineChange::Add(entry) => self.with_entry(entry),
+            QuarantineChange::Lift(lift) => {
+                check_texts(&lift.by, &lift.reason).map(|()| self.with_lift(lift))
+            }
+        }
+    }
+
+    fn with_entry(&self, entry: &QuarantineEntry) -> Result<Self, QuarantineRefusal> {
+        entry.validate()?;
+        let mut next = self.clone();
+        if self.entries.iter().any(|old| old.id == entry.id) || self.was_lifted(&entry.id) {
+            return Ok(next);
+        }
+        next.entries.push(entry.clone());
+        if entry.node.is_some() {
+            next.failures =
+                self.failures.last().copied().into_iter().chain([entry.since]).collect();
+        }
+        let bytes = serde_json::to_vec(&next.entries).map_or(usize::MAX, |json| json.len());
+        if next.entries.len() > MAX_ENTRIES || bytes > MAX_QUARANTINE_BYTES - LIFTED_LIST_BYTES {
+            return Err(QuarantineRefusal::Full);
+        }
+        Ok(next)
+    }
+
+    pub(crate) fn with_lift(&self, Lift { name, by, reason, at }: &Lift) -> Self {
+        let mut next = self.clone();
+        for QuarantineEntry { id, versions, .. } in self.selected_by(name) {
+            for entry in next.entries.iter_mut().filter(|entry| entry.id == id) {
+                entry.versions.retain(|version| !versions.contains(version));
+            }
+            let (versions, by, reason) = (list_versions(&versions), by.clone(), reason.clone());
+            next.lifted.push(LiftedEntry { id, versions, by, reason, at: *at });
+        }
+        next.entries.retain(|entry| !entry.versions.is_empty());
+        let is_too_long = |lifted: &[LiftedEntry]| {
+            lifted.len() > MAX_ENTRIES
+                || serde_json::to_vec(lifted).is_ok_and(|json| json.len() > LIFTED_LIST_BYTES)
+        };
+        while is_too_long(&next.lifted) {
+            next.lifted.remove(0);
+        }
+        next
+    }
+
+    /// Returns the entries that `name` selects, each with only the selected versions. It is the id
+    /// of an entry or of its plan, a name, a version, `NAME=VERSION`, or an image's digest.
+    #[must_use]
+    pub fn selected_by(&self, name: &str) -> Vec<QuarantineEntry> {
+        let select = |entry: &QuarantineEntry| {
+            let mut ids = entry.plan.iter().map(ToString::to_string).chain([entry.id.clone()]);
+            let is_whole = name.len() >= MIN_ID_PREFIX && ids.any(|id| id.starts_with(name));
+            let mut entry = entry.clone();
+            entry.versions.retain(|version| is_whole || version.is_selected_by(name));
+            (!entry.versions.is_empty()).then_some(entry)
+        };
+        self.entries.iter().filter_map(select).collect()
+    }
+
+    pub(crate) fn was_lifted(&self, id: &str) -> bool {
+        self.lifted.iter().any(|lifted| lifted.id == id)
+    }
+
+    /// Returns whether another failure was quarantined within a week of the one `at` this time.
+    pub(crate) fn has_other_recent_failure(&self, at: Timestamp) -> bool {
+        let is_recent = |other: &Timestamp| at.duration_since(*other).abs() < SECOND_FAILURE_PERIOD;
+        self.failures.iter().any(|other| *other != at && is_recent(other))
+    }
+}
+
+impl QuarantinedVersion {
+    fn is_selected_by(&self, name: &str) -> bool {
+        let digits = name.trim_start_matches("sha256:");
+        let is_digest = self.named.is_digest()
+            && digits.len() >= MIN_DIGEST_PREFIX
+            && self.named.version.starts_with(digits);
+        let exact = name.split_once('=').map(|(name, version)| NamedVersion::new(name, version));
+        is_digest
+            || self.has_name(name)
+            || self.named.version == name
+            || exact.is_some_and(|exact| self.covers(&exact))
+    }
+}
+
+impl QuarantineEntry {
+    fn validate(&self) -> Result<(), QuarantineRefusal> {
+        check_texts(&self.by, &self.reason)?;
+        if !(1..=MAX_VERSIONS_IN_ENTRY).contains(&self.versions.len()) {
+            return Err(QuarantineRefusal::VersionCount);
+        }
+        for QuarantinedVersion { named, packages, cves, .. } in &self.versions {
+            if packages.len().max(cves.len()) > MAX_DETAILS {
+                return Err(QuarantineRefusal::Full);
+            }
+            let mut words = [&named.name, &named.version].into_iter().chain(packages).chain(cves);
+            words.try_for_each(|word| check_word(word))?;
+        }
+        self.node.iter().chain([&self.id]).try_for_each(|word| check_word(word))
+    }
+}
+
+/// Names appear in commands that administrators paste, where none may look like an option.
+fn check_word(word: &str) -> Result<(), QuarantineRefusal> {
+    let is_valid = word.len() <= MAX_NAME_BYTES
+        && word.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-._:~^/".contains(&byte));
+    let invalid = || QuarantineRefusal::InvalidName(text::truncate_with_ellipsis(word, 80));
+    is_valid.then_some(()).ok_or_else(invalid)
+}
+
+fn check_texts(by: &str, reason: &str) -> Result<(), QuarantineRefusal> {
+    let is_short = by.len() <= MAX_NAME_BYTES && reason.len() <= MAX_REASON_BYTES;
+    is_short.then_some(()).ok_or(QuarantineRefusal::LongText)
+}

@@ -1,0 +1,230 @@
+//! The stored quarantine and its entries: what they cover, and how they are described.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    digest::encode_hex,
+    packages::{
+        choice::{code::KeepBackCode, kept_back::KeepBackReason},
+        plan::{PackageInclusionReason, Plan, PlanId},
+        version::NamedVersion,
+    },
+    text,
+};
+
+/// The newest format of [`Quarantine`] that this build can read.
+pub const QUARANTINE_SCHEMA: u32 = 1;
+/// The most bytes that a stored quarantine has. etcd accepts values of three times this size.
+pub const MAX_QUARANTINE_BYTES: usize = 500_000;
+
+/// The most package names, and the most CVE ids, that are kept with one version.
+pub(super) const MAX_DETAILS: usize = 20;
+const MAX_LISTED_NAMES: usize = 5;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Quarantine {
+    pub schema: u32,
+    /// Oldest first.
+    pub entries: Vec<QuarantineEntry>,
+    /// What was lifted or has ended lately, oldest first.
+    pub lifted: Vec<LiftedEntry>,
+    /// When machines added their last two entries.
+    pub failures: Vec<Timestamp>,
+}
+
+/// The versions that one failure, or one command, has quarantined.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct QuarantineEntry {
+    pub id: String,
+    pub versions: Vec<QuarantinedVersion>,
+    /// A host name, or an administrator.
+    pub by: String,
+    /// The id of the machine on which the versions failed; `None` for an administrator's entry.
+    pub node: Option<String>,
+    /// The update that failed.
+    pub plan: Option<PlanId>,
+    pub reason: String,
+    pub since: Timestamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct QuarantinedVersion {
+    #[serde(flatten)]
+    pub named: NamedVersion,
+    /// The binary packages of this source that were in the update.
+    #[serde(default)]
+    pub packages: Vec<String>,
+    /// Whether it is a security update.
+    #[serde(default)]
+    pub security: bool,
+    /// The CVE ids that its changelog names.
+    #[serde(default)]
+    pub cves: Vec<String>,
+}
+
+/// The record of versions that are no longer quarantined.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LiftedEntry {
+    /// The entry that had the versions.
+    pub id: String,
+    /// Names the first few versions.
+    pub versions: String,
+    pub by: String,
+    pub reason: String,
+    pub at: Timestamp,
+}
+
+impl Default for Quarantine {
+    fn default() -> Self {
+        let (entries, lifted, failures) = Default::default();
+        Self { schema: QUARANTINE_SCHEMA, entries, lifted, failures }
+    }
+}
+
+impl Quarantine {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns why `wanted` must not be installed, if it is quarantined. It may name a source, a
+    /// binary package, an image or a release.
+    #[must_use]
+    pub fn keep_back_reason(&self, wanted: &NamedVersion) -> Option<KeepBackReason> {
+        self.entries.iter().find_map(|entry| {
+            let found = entry.versions.iter().find(|version| version.covers(wanted))?;
+            let text = format!(
+                "{} is quarantined by {} (`{}` lifts that): {}",
+                found.named,
+                entry.by,
+                lift_command(&found.named.name),
+                entry.reason
+            );
+            let reason =
+                KeepBackReason::new(KeepBackCode::Quarantined, text::sanitize_to_one_line(&text));
+            Some(KeepBackReason { quarantine: Some(entry.id.clone()), ..reason })
+        })
+    }
+
+    /// Returns why `plan` must not be installed, if anything in it is quarantined.
+    #[must_use]
+    pub fn plan_refusal(&self, plan: &Plan) -> Option<KeepBackReason> {
+        if self.entries.is_empty() {
+            return None;
+        }
+        let packages = plan.packages.iter().flat_map(|package| {
+            [package.source_version(), NamedVersion::new(&package.name, &package.to)]
+        });
+        plan.whole_versions().chain(packages).find_map(|version| self.keep_back_reason(&version))
+    }
+}
+
+impl QuarantineEntry {
+    /// Creates an administrator's entry. `plan` adds what it knows about the versions.
+    #[must_use]
+    pub fn new(
+        versions: impl IntoIterator<Item = NamedVersion>,
+        plan: Option<&Plan>,
+        (by, reason): (&str, &str),
+        since: Timestamp,
+    ) -> Self {
+        let versions: BTreeSet<NamedVersion> = versions.into_iter().collect();
+        let digest = Sha256::digest(format!("{by} {since} {versions:?}"));
+        Self {
+            id: encode_hex(&digest[..6]),
+            versions: versions
+                .into_iter()
+                .map(|named| QuarantinedVersion::new(named, plan))
+                .collect(),
+            by: by.to_owned(),
+            node: None,
+            plan: None,
+            reason: reason.to_owned(),
+            since,
+        }
+    }
+
+    /// Notes which CVEs the versions fix. `cves_of` returns those of a binary package.
+    pub fn note_cves(&mut self, cves_of: impl Fn(&str) -> BTreeSet<String>) {
+        for version in &mut self.versions {
+            let all: BTreeSet<String> =
+                version.packages.iter().flat_map(|name| cves_of(name)).collect();
+            version.security |= !all.is_empty();
+            version.cves = all.into_iter().rev().take(MAX_DETAILS).collect();
+        }
+    }
+
+    /// Names the first few versions: `nginx 1.22.1-9, redis 5:7.0.15-1 and 3 more`.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        list_versions(&self.versions)
+    }
+
+    /// Says in one line what is quarantined, why, and which security fixes that holds back.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let fixes = self.security_fixes().map(|fixes| format!("; this holds back {fixes}"));
+        let (versions, fixes) = (self.summary(), fixes.unwrap_or_default());
+        let text = format!("{versions}, quarantined by {}: {}{fixes}", self.by, self.reason);
+        text::sanitize_to_one_line(&text)
+    }
+
+    /// Describes the security fixes among the versions, if there are any.
+    #[must_use]
+    pub fn security_fixes(&self) -> Option<String> {
+        let fixes = || self.versions.iter().filter(|version| version.security);
+        fixes().next()?;
+        let names = text::abbreviated_list(fixes().map(|fix| &*fix.named.name), MAX_LISTED_NAMES);
+        let cves = fixes().flat_map(|fix| &fix.cves).map(String::as_str);
+        Some(match text::abbreviated_list(cves, MAX_LISTED_NAMES) {
+            none if none.is_empty() => format!("security fixes in {names}"),
+            cves => format!("security fixes in {names} ({cves})"),
+        })
+    }
+
+    /// Returns the command that lifts the whole entry.
+    #[must_use]
+    pub fn lift_command(&self) -> String {
+        match &self.versions[..] {
+            [only] => lift_command(&only.named.name),
+            _ => lift_command(&self.id),
+        }
+    }
+}
+
+impl QuarantinedVersion {
+    fn new(named: NamedVersion, plan: Option<&Plan>) -> Self {
+        let packages = || {
+            let all = plan.iter().flat_map(|plan| &plan.packages);
+            all.filter(|package| package.source_version() == named)
+        };
+        let binaries: BTreeSet<String> = packages().map(|package| package.name.clone()).collect();
+        let security = packages()
+            .any(|package| package.inclusion_reason() == PackageInclusionReason::Security);
+        let packages = binaries.into_iter().take(MAX_DETAILS).collect();
+        Self { named, packages, security, cves: Vec::new() }
+    }
+
+    pub(super) fn has_name(&self, name: &str) -> bool {
+        self.named.name == name || self.packages.iter().any(|package| package == name)
+    }
+
+    /// An image is the same under any name, so its digest is enough.
+    pub(super) fn covers(&self, wanted: &NamedVersion) -> bool {
+        self.named.version == wanted.version && (wanted.is_digest() || self.has_name(&wanted.name))
+    }
+}
+
+pub(super) fn list_versions(versions: &[QuarantinedVersion]) -> String {
+    let named: Vec<String> = versions.iter().map(|version| version.named.to_string()).collect();
+    text::abbreviated_list(named.iter().map(String::as_str), MAX_LISTED_NAMES)
+}
+
+fn lift_command(name: &str) -> String {
+    format!("rebootctl quarantine lift {}", text::shell_quote(name))
+}

@@ -1,0 +1,66 @@
+//! What a machine tells the fleet about the quarantine: which entries it waits for, and which it has
+//! left behind.
+
+use std::collections::BTreeSet;
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::entries::{Quarantine, QuarantineEntry, QuarantinedVersion};
+use crate::packages::{choice::kept_back::KeptBackPackage, version::InstalledPackage};
+
+/// After this long, a version that a machine is not offered is not going to reach its mirror.
+const LONGEST_MIRROR_LAG: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+/// A machine's part of its record. Agents and hubs that know no quarantine leave it out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QuarantineStatus {
+    /// The entries for which the machine keeps an update back.
+    pub waiting: BTreeSet<String>,
+    /// The entries whose versions the machine could no longer install.
+    pub passed: BTreeSet<String>,
+}
+
+impl QuarantineStatus {
+    /// Evaluates the check at `checked`, which has found `kept_back` and the `superseded` entries.
+    pub(crate) fn after_check<'a>(
+        entries: impl Iterator<Item = &'a QuarantineEntry>,
+        kept_back: &[KeptBackPackage],
+        superseded: &BTreeSet<String>,
+        checked: Option<Timestamp>,
+    ) -> Self {
+        let waiting: BTreeSet<String> =
+            kept_back.iter().filter_map(|kept| kept.why.quarantine.clone()).collect();
+        let has_passed = |entry: &&QuarantineEntry| {
+            let is_old =
+                checked.is_some_and(|at| at.duration_since(entry.since) > LONGEST_MIRROR_LAG);
+            !waiting.contains(&entry.id) && (is_old || superseded.contains(&entry.id))
+        };
+        let passed = entries.filter(has_passed).map(|entry| entry.id.clone());
+        Self { passed: passed.collect(), waiting }
+    }
+}
+
+impl Quarantine {
+    /// Returns the entries of which a machine with these packages has newer versions, or no version.
+    /// Only a failure proves that a name is a package: an administrator may be early, or mean an image.
+    #[must_use]
+    pub fn superseded_entries(
+        &self,
+        installed: &[InstalledPackage],
+        is_newer: impl Fn(&str, &str) -> bool,
+    ) -> BTreeSet<String> {
+        let is_superseded = |bad: &QuarantinedVersion| {
+            let versions = installed.iter().flat_map(|package| [&package.source, &package.binary]);
+            let mut own = versions.filter(|own| own.name == bad.named.name).peekable();
+            match own.peek() {
+                _ if bad.named.is_digest() => false,
+                Some(_) => own.any(|own| is_newer(&own.version, &bad.named.version)),
+                None => !bad.packages.is_empty(),
+            }
+        };
+        let ended = self.entries.iter().filter(|entry| entry.versions.iter().all(is_superseded));
+        ended.map(|entry| entry.id.clone()).collect()
+    }
+}

@@ -1,0 +1,95 @@
+//! The executor's part of the quarantine: it keeps the copy that the agent hands over, and says what
+//! that means for this machine. The copy can only keep updates back.
+
+use lockkeeper_api::{error::Error, executor::UpdateCheckReport};
+use lockkeeper_core::{
+    packages::{
+        choice::KeptBackPackage,
+        version::{InstalledPackage, NamedVersion},
+    },
+    quarantine::{MAX_QUARANTINE_BYTES, Quarantine},
+    reboot::kernel_trial::boot_check,
+};
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_packages::{PackageError, package_manager, quarantine};
+
+use crate::{
+    container_images::recreate::journal::{read_recreate_journal, write_recreate_journal},
+    context::ExecutorContext,
+    conversions::{or_dbus_failed_error, or_dbus_package_error},
+};
+
+/// The agent adds this machine's own entries to the fleet's.
+const MAX_COPY_BYTES: usize = 4 * MAX_QUARANTINE_BYTES;
+
+/// Replaces the copy. A container image that has left the quarantine is allowed here again, too.
+pub(crate) async fn replace_copy(context: &ExecutorContext, new: Quarantine) -> Result<(), Error> {
+    let new = Quarantine { entries: new.entries, ..Quarantine::default() };
+    if serde_json::to_vec(&new).map_or(true, |json| json.len() > MAX_COPY_BYTES) {
+        return Err(Error::InvalidArgument("the quarantine is too large".to_owned()));
+    }
+    let old = quarantine::load_quarantine(&context.layout).ok();
+    if old.as_ref() == Some(&new) {
+        return Ok(());
+    }
+    let old = old.unwrap_or_default();
+    let has_left = |reference: &str, id: &str| {
+        let image = NamedVersion::new(reference, id);
+        old.keep_back_reason(&image).is_some() && new.keep_back_reason(&image).is_none()
+    };
+    let denied = read_recreate_journal(context).map(|journal| journal.denied).unwrap_or_default();
+    if denied.iter().any(|image| has_left(&image.reference, &image.id)) {
+        let _guard = context.retag_lock.preempt().await;
+        let mut journal = or_dbus_failed_error(read_recreate_journal(context))?;
+        journal.denied.retain(|image| !has_left(&image.reference, &image.id));
+        or_dbus_failed_error(write_recreate_journal(context, &journal))?;
+    }
+    or_dbus_package_error(quarantine::store_quarantine(&context.layout, &new))
+}
+
+/// Adds to a check's report the pulled container images that are quarantined, and the entries that
+/// newer versions have superseded here.
+pub(crate) async fn complete_check_report(
+    context: &ExecutorContext,
+    report: &mut UpdateCheckReport,
+) -> Result<(), PackageError> {
+    let quarantine = quarantine::load_quarantine(&context.layout)?;
+    if quarantine.is_empty() {
+        return Ok(());
+    }
+    let pulled = read_recreate_journal(context).map(|journal| journal.pulled).unwrap_or_default();
+    for pulled in pulled.iter().filter(|pulled| pulled.id != pulled.previous_id) {
+        let image = NamedVersion::new(&pulled.reference, &pulled.id);
+        let why = quarantine.keep_back_reason(&image);
+        report.kept_back.extend(why.map(|why| KeptBackPackage::for_image(&image, why)));
+    }
+    let manager = package_manager::detect_package_manager(&context.layout)?;
+    let installed = manager.installed_sources().await?;
+    report.superseded = quarantine.superseded_entries(&installed, |a, b| manager.is_newer(a, b));
+    Ok(())
+}
+
+/// Returns the installed packages of the kernel `release`.
+pub(crate) async fn kernel_packages(
+    layout: &SystemPathLayout,
+    release: &str,
+) -> Result<impl Iterator<Item = InstalledPackage>, PackageError> {
+    let installed = package_manager::detect_package_manager(layout)?.installed_sources().await?;
+    Ok(installed.into_iter().filter(move |package| package.binary.name.ends_with(release)))
+}
+
+/// Returns why the kernel `release` must not be started, if it has been quarantined since it was
+/// installed.
+pub(crate) async fn find_kernel_refusal(
+    layout: &SystemPathLayout,
+    release: &str,
+) -> Result<Option<String>, PackageError> {
+    let quarantine = quarantine::load_quarantine(layout)?;
+    if quarantine.is_empty() {
+        return Ok(None);
+    }
+    let mut versions =
+        kernel_packages(layout, release).await?.flat_map(|one| [one.source, one.binary]);
+    let why = versions.find_map(|version| quarantine.keep_back_reason(&version));
+    Ok(why.map(|why| boot_check::describe_quarantined_kernel(release, &why.text)))
+}

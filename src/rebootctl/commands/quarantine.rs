@@ -1,0 +1,186 @@
+//! `rebootctl quarantine`: lists, adds and lifts the versions that no machine installs.
+
+use std::fmt::Write as _;
+
+use lockkeeper_api::{
+    Json,
+    agent::{AgentStatusDoc, QuarantineDoc},
+};
+use lockkeeper_core::{
+    packages::{plan::Plan, version::NamedVersion},
+    quarantine::{Lift, Quarantine, QuarantineChange, QuarantineEntry},
+    text::{abbreviated_list, sanitize_to_one_line},
+};
+use lockkeeper_host::clock;
+
+use super::{
+    connection::{
+        LockConnection, agent_control_proxy, agent_status_proxy, fetch_local_agent_status,
+    },
+    halt::ensure_change_reaches_fleet,
+    lock::admin_identity,
+};
+use crate::{
+    error::CliError,
+    output::OutputFormat,
+    quarantine::{QuarantineArgs, QuarantineCommand, QuarantineOptions, format_quarantine},
+};
+
+pub async fn run_quarantine_command(args: QuarantineArgs) -> Result<u8, CliError> {
+    let options = match &args.command {
+        Some(QuarantineCommand::Add { options, .. } | QuarantineCommand::Lift { options, .. }) => {
+            options
+        }
+        None => &args.options,
+    };
+    let QuarantineOptions { json, target } = options;
+    if target.group.is_some() {
+        return Err(CliError::Failed(
+            "the quarantine holds for all groups: leave out --group".to_owned(),
+        ));
+    }
+    let (connection, output) =
+        (LockConnection::from_target(target), OutputFormat::from_json_flag(*json));
+    let (changed, text) = match &args.command {
+        None => return output.print(&connection.fetch_quarantine().await?, format_quarantine),
+        Some(QuarantineCommand::Add { versions, reason, .. }) => {
+            add_named(&connection, versions, reason).await?
+        }
+        Some(QuarantineCommand::Lift { names, reason, .. }) => {
+            (true, lift(&connection, names, reason).await?)
+        }
+    };
+    output.print_change(changed, &text)
+}
+
+async fn add_named(
+    connection: &LockConnection,
+    names: &[String],
+    reason: &str,
+) -> Result<(bool, String), CliError> {
+    let status = match connection {
+        LockConnection::Agent => Some(fetch_local_agent_status().await?),
+        LockConnection::Store(_) => None,
+    };
+    if let Some(status) = status.as_ref().filter(|status| status.strategy != "reboot") {
+        ensure_change_reaches_fleet(status, "quarantine add NAME=VERSION --reason \"…\"", &[])?;
+    }
+    let mut versions = Vec::new();
+    for typed in names {
+        let (name, version) =
+            typed.split_once('=').map_or((&**typed, None), |(name, version)| (name, Some(version)));
+        let offered = status.as_ref().and_then(|status| find_offered(status, name, version));
+        versions.push(match (offered, version) {
+            (Some(offered), _) => offered,
+            (None, Some(version)) => {
+                eprintln!("note: no such update is known here, so check the spelling: {}", sanitize_to_one_line(typed));
+                NamedVersion::new(name, version)
+            }
+            (None, None) => {
+                return Err(CliError::Failed(format!(
+                    "no update of {name:?} is known here, and nothing was changed: name it as NAME=VERSION"
+                )));
+            }
+        });
+    }
+    if status.as_ref().is_some_and(|status| status.strategy == "reboot") {
+        eprintln!("note: this machine shares no lock, so its quarantine applies to no other");
+    }
+    add(connection, versions, status.as_ref().and_then(|status| status.staged.as_ref()), reason)
+        .await
+}
+
+/// Returns the staged or kept-back update of the binary or source package `name`.
+fn find_offered(
+    status: &AgentStatusDoc,
+    name: &str,
+    version: Option<&str>,
+) -> Option<NamedVersion> {
+    let is_meant = |own: &NamedVersion| {
+        own.name == name && version.is_none_or(|version| version == own.version)
+    };
+    let staged = status.staged.iter().flat_map(|plan| &plan.packages).filter_map(|package| {
+        let source = package.source_version();
+        (is_meant(&source) || is_meant(&NamedVersion::new(&package.name, &package.to)))
+            .then_some(source)
+    });
+    let kept = status.kept_back.iter().map(|kept| NamedVersion::new(&kept.name, &kept.version));
+    staged.chain(kept.filter(is_meant)).next()
+}
+
+/// Quarantines `versions`, and returns whether that has changed anything, and what to print.
+pub(super) async fn add(
+    connection: &LockConnection,
+    versions: Vec<NamedVersion>,
+    plan: Option<&Plan>,
+    reason: &str,
+) -> Result<(bool, String), CliError> {
+    let before = Quarantine {
+        entries: connection.fetch_quarantine().await?.entries,
+        ..Quarantine::default()
+    };
+    let author = (&*admin_identity()?, reason);
+    let entry = QuarantineEntry::new(versions, plan, author, clock::wall_clock_now());
+    let summary = sanitize_to_one_line(&entry.summary());
+    if entry.versions.iter().all(|version| before.keep_back_reason(&version.named).is_some()) {
+        return Ok((false, format!("{summary} is quarantined already\n")));
+    }
+    let text = format!("{summary} is now quarantined; `{}` lifts that\n", entry.lift_command());
+    let change = QuarantineChange::Add(entry);
+    before.with_change(&change).map_err(|why| CliError::Failed(why.to_string()))?;
+    connection.change_quarantine(&change).await?;
+    Ok((true, text))
+}
+
+async fn lift(
+    connection: &LockConnection,
+    names: &[String],
+    reason: &str,
+) -> Result<String, CliError> {
+    let entries = connection.fetch_quarantine().await?.all().cloned().collect();
+    let before = Quarantine { entries, ..Quarantine::default() };
+    if let Some(unknown) = names.iter().find(|name| before.selected_by(name).is_empty()) {
+        let versions = before.entries.iter().flat_map(|entry| &entry.versions);
+        let known = abbreviated_list(versions.map(|version| version.named.name.as_str()), 10);
+        let known = if known.is_empty() { "nothing" } else { &known };
+        return Err(CliError::Failed(format!(
+            "{unknown:?} is not quarantined, and nothing was changed; quarantined: {known}"
+        )));
+    }
+    let mut text = String::new();
+    for name in names {
+        let change = QuarantineChange::Lift(Lift::new(
+            name,
+            (&admin_identity()?, reason),
+            clock::wall_clock_now(),
+        ));
+        before.with_change(&change).map_err(|why| CliError::Failed(why.to_string()))?;
+        connection.change_quarantine(&change).await?;
+        for entry in before.selected_by(name) {
+            let _ = writeln!(
+                text,
+                "{} is no longer quarantined",
+                sanitize_to_one_line(&entry.summary())
+            );
+        }
+    }
+    Ok(text)
+}
+
+impl LockConnection {
+    pub(super) async fn fetch_quarantine(&self) -> Result<QuarantineDoc, CliError> {
+        match self {
+            Self::Agent => Ok(agent_status_proxy().await?.quarantine().await?.parse()?),
+            Self::Store(store) => Ok(store.read_quarantine().await?.unwrap_or_default().into()),
+        }
+    }
+
+    async fn change_quarantine(&self, change: &QuarantineChange) -> Result<(), CliError> {
+        match self {
+            Self::Agent => {
+                Ok(agent_control_proxy().await?.change_quarantine(Json::new(change)?).await?)
+            }
+            Self::Store(store) => Ok(store.change_quarantine(change).await.map(drop)?),
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Tests which source a failed installation blames, and that plans leave out all its packages.
+
+use lockkeeper_core::{
+    packages::version::NamedVersion,
+    quarantine::{Quarantine, QuarantineEntry},
+};
+use lockkeeper_host::clock;
+use lockkeeper_packages::quarantine::{store_quarantine, suspects_of_failed_installation};
+
+use super::{
+    apply,
+    archive::{Archive, Package},
+    check, check_and_stage, check_for_plan, roll_back,
+    system::System,
+    version_changes,
+};
+
+/// The two packages of the source `web`, of which neither depends on the other, and two others.
+fn packages(version: &str, web_postinst: &str) -> [Package; 4] {
+    [
+        Package::new("web-server", version).field("Source", "web").script("postinst", web_postinst),
+        Package::new("web-common", version).field("Source", "web"),
+        Package::new("plugin", version).field("Depends", &format!("web-server (>= {version})")),
+        Package::new("other", version),
+    ]
+}
+
+#[tokio::test]
+async fn failed_script_blames_its_source_whose_packages_are_then_left_out_together() {
+    let archive = Archive::with(&packages("1.0", "true"));
+    let system = System::with(&archive, &["web-server", "web-common", "plugin", "other"]);
+    archive.publish(&packages("1.1", "exit 1"));
+    let plan = check_and_stage(&system).await;
+    apply(&system, &plan.id).await;
+    let suspects = suspects_of_failed_installation(&system.layout, &plan.id).unwrap().unwrap();
+    assert_eq!(suspects, [NamedVersion::new("web", "1.1")]);
+    roll_back(&system, &plan.id).await;
+
+    // Without the plan, the entry names no binary package, as on a machine that has others of the source.
+    let entry =
+        QuarantineEntry::new(suspects, None, ("web-1", "it failed"), clock::wall_clock_now());
+    let quarantine = Quarantine { entries: vec![entry], ..Quarantine::default() };
+    store_quarantine(&system.layout, &quarantine).unwrap();
+    let checked = check(&system.layout).await.unwrap();
+    assert_eq!(version_changes(&checked.plan.unwrap()), ["other 1.0 1.1"]);
+    let quarantined = checked.kept_back.iter().filter(|kept| kept.why.quarantine.is_some());
+    let names: Vec<&str> = quarantined.map(|kept| kept.name.as_str()).collect();
+    assert!(names.ends_with(&["web-common", "web-server"]), "{:?}", checked.kept_back);
+
+    archive.publish(&packages("1.2", "true"));
+    assert_eq!(check_for_plan(&system).await.packages.len(), 4);
+}
+
+#[tokio::test]
+async fn full_disk_blames_no_package() {
+    let archive = Archive::with(&packages("1.0", "true"));
+    let system = System::with(&archive, &["web-server"]);
+    archive.publish(&packages("1.1", "echo 'cp: No space left on device'; exit 1"));
+    let plan = check_and_stage(&system).await;
+    super::failure_reason(apply(&system, &plan.id).await);
+    assert_eq!(suspects_of_failed_installation(&system.layout, &plan.id).unwrap(), None);
+}
