@@ -114,6 +114,20 @@ def installed_by_hand(guest: Guest) -> None:
     steps.expect_boot(guest, 3, guest.new, is_trial=True)
 
 
+def quarantined_after_installation(guest: Guest) -> None:
+    """A kernel that is installed already when it is quarantined gets no trial, until that is lifted."""
+    steps.publish(guest, guest.new)
+    guest.run(f"apt-get -q update && apt-get -q -y install {guest.new.package}")
+    steps.publish(guest, guest.old)
+    version = steps.installed_version(guest, guest.new.package)
+    guest.run(f"rebootctl quarantine add {guest.new.package}={version} --reason 'it panics elsewhere' && rebootctl check")
+    guest.run("rebootctl reboot --now")
+    guest.wait_until("the reboot is refused", lambda: "it panics elsewhere" in steps.explain(guest).get("kernel-not-ready", ""), pause=10)
+    assert not guest.boots() and steps.read_pin(guest) == [f"lockkeeper_keep={guest.old.release}"], steps.read_pin(guest)
+    guest.start_reboot(f"rebootctl quarantine lift {guest.new.package} && rebootctl check")
+    steps.expect_boot(guest, 1, guest.new, is_trial=True)
+
+
 def masked_agent(guest: Guest) -> None:
     """Without the agent, the machine returns once, and reports the pin. Removing the package lifts the pin."""
     guest.run("ln -s /dev/null /etc/systemd/system/lockkeeperd.service")
@@ -239,6 +253,7 @@ STORIES = {
     "slow": Story(slow_boot, f"slow-{3 * DEADLINE}"),
     "truncated-initrd": Story(truncated_initrd),
     "by-hand": Story(installed_by_hand, "panic", Snapshot.IDLE),
+    "quarantined": Story(quarantined_after_installation, start=Snapshot.IDLE),
     "masked-agent": Story(masked_agent),
     "grub-reboot": Story(grub_reboot),
     "chosen-default": Story(chosen_default),

@@ -57,6 +57,7 @@ def allow(node: Node) -> None:
     assert refused.returncode == 1, refused
     assert f"denied: plan {plan[:12]}" in refused.stderr, refused.stderr
     assert f"`rebootctl allow {plan[:12]}`" in node.rebootctl("explain").stdout
-    assert node.rebootctl("allow", plan[:12]).stdout == f"allowed again: plan {plan[:12]}\n"
+    said = node.rebootctl("allow", plan[:12]).stdout
+    assert f"plan {plan[:12]}" in said and "lab-app 2.0 (on all machines)" in said, said
     until("it is staged again", lambda: (node.status()["staged"] or {}).get("id") == plan, 60, 0.3)
     assert not node.state()["denied"]

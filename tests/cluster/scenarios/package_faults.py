@@ -104,10 +104,10 @@ class Case:
         until("lab-a alone is updated", done, 90, 1, lambda: self.node.status())
         assert on(self.node, f"{self.number}.0", ["lab-b"]), self.node.versions(PACKAGES)
         self.clean()
-        assert self.kept() == {"lab-b": "failed"}, self.kept()
+        assert self.kept() == {"lab-b": "quarantined"}, self.kept()
         status = self.node.status()
         assert not status["locks"][0]["halt"], status["locks"]
-        assert status["verdict"]["code"] == "update-waits", status["verdict"]
+        assert status["verdict"]["code"] == "quarantined", status["verdict"]
         return status["verdict"]["text"]
 
     def clean(self) -> None:
@@ -324,8 +324,10 @@ def failing_postinst(case: Case) -> None:
     assert "lab-b" in reason and "it does not work" in reason, reason
     # The second is the wording of newer versions of dpkg.
     assert "post-installation script" in reason or "postinst maintainer script" in reason, reason
-    assert case.node.rebootctl("allow", "lab-b").stdout == "allowed again: package lab-b\n"
-    until("it has failed again", lambda: case.kept() == {"lab-b": "failed"}, 60)
+    before = case.node.status()["last_cycle"]
+    said = case.node.rebootctl("allow", "lab-b").stdout
+    assert said.startswith("allowed again: ") and "lab-b" in said, said
+    until("it has failed again", lambda: case.node.status()["last_cycle"] != before and case.kept() == {"lab-b": "quarantined"}, 60)
     case.number += 1
     case.offer()
     case.updated()

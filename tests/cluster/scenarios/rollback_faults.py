@@ -1,6 +1,6 @@
 """A rollback that works is reported as one: units that the bad version left failed are reset and judged again, and an
 error in the bookkeeping does not skip the reboot. A failure's reason is short, and has the program's own error. A
-maintainer script that hangs is reported with a command that ends it.
+maintainer script that hangs is reported with a command that ends it. A rollback that has failed can be tried again.
 """
 
 import json
@@ -25,7 +25,8 @@ LOGIN_SERVICE = f"[Service]\nExecStart=/bin/sh -c 'grep -qx 1.0 /usr/share/{APP}
 BAD_CONF = "/etc/nginx/conf.d/lab.conf"
 # Hangs once for each time that the file is created.
 HANG = "if rm /run/lab-hang 2> /dev/null; then sleep infinity; fi"
-GOOD = f"rm -f {BAD_CONF}\n{HANG}"
+REFUSES = "/run/lab-refuses"
+GOOD = f"rm -f {BAD_CONF}\n{HANG}\n[ ! -e {REFUSES} ]"
 BREAKS_SERVICES = f"""
 echo 'ssl_strict on;' > {BAD_CONF}
 systemctl restart nginx || true
@@ -48,7 +49,7 @@ def scenario(lab: Lab) -> None:
     node.write("/etc/systemd/system/login.service", LOGIN_SERVICE)
     node.write("/etc/systemd/system/old.service", "[Service]\nType=oneshot\nExecStart=/bin/false\n")
     node.script("systemctl unmask nginx; systemctl start nginx login.socket; ! systemctl start old")
-    for case in (doctor_warns_of_unsaved_packages, failed_units_are_judged_again, scripts_hang, repair_hangs):
+    for case in (doctor_warns_of_unsaved_packages, failed_units_are_judged_again, scripts_hang, rollback_is_tried_again, repair_hangs):
         case(lab, node)
         lab.say(f"{case.__name__}: passed")
 
@@ -96,6 +97,23 @@ def scripts_hang(lab: Lab, node: Node) -> None:
     lab.say(notes)
     assert "restarted.json" in notes and notes in node.rebootctl("status").stdout, notes
     node.script(f"test -s {notes.rpartition('log: ')[2]}")
+
+
+def rollback_is_tried_again(lab: Lab, node: Node) -> None:
+    """The new version's postinst fails, and makes the previous version's fail too."""
+    lab.repo.custom(APP, "4.0", postinst=f"touch {REFUSES}; exit 1")
+    lab.publish()
+    node.look()
+    until("the rollback has failed", lambda: "`rebootctl rollback`" in verdicts(node).get("failed", ""), 60, 0.5, node.explain)
+    assert "the update failed" in node.rebootctl("status", "--brief", check=False).stdout
+    [allow] = re.findall("`(rebootctl allow .*)`", verdicts(node)["denied"])
+    node.script(allow)
+    assert f"{APP} 4.0\n" not in node.rebootctl("quarantine").stdout
+    node.rebootctl("quarantine", "add", f"{APP}=4.0", "--reason", "it does fail")
+    node.script(f"rm {REFUSES}")
+    node.rebootctl("rollback", "--yes", "--wait")
+    assert on(node, "1.0", [APP]), node.versions([APP])
+    assert f"{APP} 4.0 stays quarantined" in node.rebootctl("resume").stdout
 
 
 def repair_hangs(lab: Lab, node: Node) -> None:

@@ -50,4 +50,4 @@ def install(node: Node, package: Path) -> None:
 
 def is_new(node: Node) -> bool:
     """Tells the two packages apart."""
-    return "0.1.0" not in node.rebootctl("--version").stdout
+    return node.rebootctl("quarantine", "--help", check=False).returncode == 0

@@ -1,0 +1,142 @@
+"""Three web servers with Debian's own packages, whose archive offers a bad version among many good updates."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+
+from . import manual
+from .fleet import Lab, each
+from .node import Node
+from .real_packages import Deb, RealPackages, with_fault
+from .wait import PATIENCE, until
+
+KIND = "web-server"
+GOOD_UPDATES = 60
+# `init` and `join` write the rest of the settings.
+SHORT_TIMES = f"""
+window = []
+check = {{ first = "1h", interval = "1h" }}
+drain.wait = "0s"
+verify = {{ grace = "2s", settle = "1s", timeout = "{10 * PATIENCE:.0f}s" }}
+fleet_lock.interval = "1s"
+"""
+TIMEOUT = 900
+
+
+class WebServers:
+    """Booted machines that have lockkeeper's packages in /root/build. They check for updates when one is offered."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.packages = RealPackages(KIND, lab.say)
+        self.nodes = [lab.node(f"web-{number}", KIND, fresh=True) for number in (1, 2, 3)]
+        lab.repo.release |= {"Origin": "Debian", "Label": "Debian", "Codename": self.packages.suite}
+        lab.repo.replace_all([])
+        lab.repo.publish()
+        for node in self.nodes:
+            # udev does not start in a container, but its postinst fails if the unit is masked.
+            for unit in ("nginx.service", "systemd-udevd.service"):
+                node.path(f"/etc/systemd/system/{unit}").unlink()
+            manual.give(node, lab.deb)
+            node.write("/etc/lockkeeper/conf.d/50-short.toml", SHORT_TIMES)
+            node.start()
+        each(self.nodes, Node.wait_up)
+        each(self.nodes, lambda node: node.script("apt-get -q update; apt-get -qy install /root/build/lockkeeper_*.deb", timeout=300))
+
+    def bad_nginx_stops_at_one_machine(self) -> None:
+        """Its postinst fails, because the program cannot start. Nobody helps."""
+        nginx = self._raised("nginx", 1)
+        good = self._good_updates()
+        self._offer(good | nginx, "nginx", "/usr/sbin/nginx")
+        first = self._await_all_but(good, nginx, "nginx")
+        assert not self._halt_reason(), self._halt_reason()
+        self._assert_everybody_is_told(first, "nginx")
+        self._fixed_version_reaches_all("nginx")
+
+    def bad_redis_stops_at_one_machine(self) -> None:
+        """It installs, and fails the health check. As the second failure in a week, it halts the group."""
+        redis = self._raised("redis-server", 1)
+        good = self.packages.raised(self._good_updates().values(), 2)
+        self._offer(good | redis, "redis-tools", "/usr/bin/redis-check-rdb")
+        reason = until("the group is halted", self._halt_reason, TIMEOUT, 1, self._verdicts)
+        assert "redis-server.service" in reason, reason
+        until("the slot is free", lambda: not self.nodes[0].status()["locks"][0]["holders"], TIMEOUT, 1, self._verdicts)
+        said = self.nodes[1].rebootctl("resume").stdout
+        self.lab.say(said.strip())
+        assert "stays quarantined; `rebootctl quarantine lift redis`" in said, said
+        first = self._await_all_but(good, redis, "redis-server")
+        self._assert_everybody_is_told(first, "redis")
+        self._fixed_version_reaches_all("redis-server")
+
+    def _good_updates(self) -> dict[str, Deb]:
+        """Debian's updates. If it has too few, the programs of the base are raised."""
+        installed = self.packages.installed
+        bad = {installed[name].source for name in ("nginx", "redis-server")}
+        good = {name: deb for name, deb in self.packages.updates.items() if deb.source not in bad}
+        for name, deb in installed.items():
+            if len(good) < GOOD_UPDATES and deb.source not in bad and name not in good:
+                good |= self.packages.updates_of([name])
+        return good
+
+    def _raised(self, name: str, number: int) -> dict[str, Deb]:
+        return self.packages.raised([self.packages.installed[one] for one in self.packages.with_siblings([name])], number)
+
+    def _offer(self, updates: dict[str, Deb], broken: str = "", program: str = "") -> None:
+        fault = f'echo "{program}: cannot start" >&2; exit 1'
+        files = (with_fault(deb, program, fault, self.lab.dir) if name == broken else deb.file for name, deb in updates.items())
+        self.lab.repo.replace_all(files)
+        self.lab.repo.publish()
+        # All of them stage the bad version before the first has tried it.
+        self.nodes[0].rebootctl("halt", "--reason", "until all have staged")
+        each(self.nodes, lambda node: node.run("rebootctl", "check", timeout=TIMEOUT))
+        assert all({change["name"] for change in node.status()["staged"]["packages"]} >= set(updates) for node in self.nodes)
+        self.nodes[0].rebootctl("resume")
+
+    def _await_installed(self, debs: dict[str, Deb], verdicts: set[str]) -> None:
+        versions = {name: deb.version for name, deb in debs.items()}
+
+        def has_ended(node: Node) -> bool:
+            return node.phase() == "steady" and node.versions(versions) == versions and node.explain()["verdict"]["code"] in verdicts
+
+        until(f"all have {len(debs)} updates", lambda: all(map(has_ended, self.nodes)), TIMEOUT, 1, self._verdicts)
+        for node in self.nodes:
+            until(f"nginx serves on {node.name}", lambda node=node: self.lab.net.answers(node.address, 80), 30)
+            assert node.script("redis-cli ping; dpkg --audit") == "PONG\n"
+
+    def _await_all_but(self, good: dict[str, Deb], bad: dict[str, Deb], name: str) -> Node:
+        """Returns the only machine that has ever unpacked the bad version."""
+        self._await_installed(good | {one: self.packages.installed[one] for one in bad}, {"quarantined", "denied"})
+        unpacked = [node for node in self.nodes if has_unpacked(node, bad.values())]
+        assert len(unpacked) == 1, [node.name for node in unpacked]
+        self.lab.say(f"only {unpacked[0].name} has unpacked {name} {bad[name].version}; all have the other {len(good)} updates")
+        return unpacked[0]
+
+    def _assert_everybody_is_told(self, first: Node, source: str) -> None:
+        other = next(node for node in self.nodes if node is not first)
+        [entry] = json.loads(other.rebootctl("quarantine", "--json").stdout)["entries"]
+        assert entry["by"] == first.name and [version["name"] for version in entry["versions"]] == [source], entry
+        assert "cannot start" in entry["reason"], entry
+
+        doctor = " ".join(other.rebootctl("doctor", check=False).stdout.split())
+        assert f"is quarantined by {first.name}" in doctor, doctor
+        self.lab.say(other.rebootctl("quarantine").stdout.strip())
+
+    def _fixed_version_reaches_all(self, name: str) -> None:
+        fixed = self._raised(name, 2)
+        self._offer(fixed)
+        self._await_installed(fixed, {"up-to-date"})
+        until("the entry ends", lambda: "nothing is quarantined" in self.nodes[0].rebootctl("quarantine").stdout, 60, 1)
+
+    def _halt_reason(self) -> str:
+        return (self.nodes[0].status()["locks"][0]["halt"] or {}).get("reason", "")
+
+    def _verdicts(self) -> list[str]:
+        return [f"{node.name}: {node.enter('rebootctl', 'explain', check=False).stdout}" for node in self.nodes]
+
+
+def has_unpacked(node: Node, debs: Iterable[Deb]) -> bool:
+    """Whether dpkg has ever begun to unpack one of these."""
+    upgrades = set(re.findall(r" upgrade (\S+):\S+ \S+ (\S+)", node.read("/var/log/dpkg.log")))
+    return any((deb.name, deb.version) in upgrades for deb in debs)
