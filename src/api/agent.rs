@@ -106,7 +106,7 @@ pub struct QuarantineDoc {
     pub entries: Vec<QuarantineEntry>,
     /// The failures of this machine that the lock store does not have.
     pub local: Vec<QuarantineEntry>,
-    /// What was lifted or has ended lately, oldest first.
+    /// The entries that were lifted or have ended lately, oldest first.
     pub lifted: Vec<LiftedEntry>,
 }
 

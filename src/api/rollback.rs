@@ -27,7 +27,7 @@ pub struct RollbackPreview {
     pub changed_since: Vec<String>,
     /// Why the rollback is impossible; `None` if it is possible.
     pub refused: Option<String>,
-    /// What to quarantine, so that no other machine installs the update.
+    /// The versions to quarantine, so that no other machine installs the update.
     #[serde(default)]
     pub versions: Vec<NamedVersion>,
 }

@@ -149,7 +149,7 @@ choices! {
         Stay = "stay",
     }
 
-    /// What happens to the group after a failed update has been rolled back.
+    /// Whether the group is halted after a failed update has been rolled back.
     AfterRollback, "policy after a rollback": {
         /// The group stays halted until an admin resumes it. The default.
         Halt = "halt",

@@ -14,7 +14,7 @@ const SHOWN_LIFTS: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct QuarantineArgs {
-    /// What to change; without it, the quarantine is listed.
+    /// The change to make; without it, the quarantine is listed.
     #[command(subcommand)]
     pub command: Option<QuarantineCommand>,
     /// The lock's store, and the format.

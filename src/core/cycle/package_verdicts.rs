@@ -58,7 +58,11 @@ pub(super) fn quarantined_verdict(state: &State) -> Option<Verdict> {
         crate::text::abbreviated_list(names, MAX_NAMED_PACKAGES),
         first.why.text
     );
-    Some(Verdict::new(VerdictCode::Quarantined, text))
+    let entries = state.quarantine.entries();
+    let awaited = entries
+        .filter(|entry| waiting.iter().any(|kept| kept.why.quarantine.as_ref() == Some(&entry.id)));
+    let since = awaited.map(|entry| entry.since).min().or(state.preparation.last_ok);
+    Some(Verdict { since, ..Verdict::new(VerdictCode::Quarantined, text) })
 }
 
 pub(super) fn rollback_refused_verdict(state: &State) -> Option<Verdict> {

@@ -1,5 +1,5 @@
-//! What an agent remembers of the [quarantine](crate::quarantine), and whether quarantining a failure
-//! lets the fleet go on without a halt.
+//! The agent's copy of the [quarantine](crate::quarantine), and the conditions under which the fleet
+//! goes on without a halt.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{
         choice::{KeepBackReason, KeptBackPackage},
         plan::Plan,
     },
-    quarantine::{Quarantine, QuarantineChange, status::QuarantineStatus},
+    quarantine::{Quarantine, QuarantineChange, QuarantineEntry, status::QuarantineStatus},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub struct QuarantineMemory {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Blame {
     pub entry: String,
-    /// What has named the suspects. `None` if the group must be halted in any case.
+    /// The evidence that names the suspects. `None` if the group must be halted in any case.
     pub evidence: Option<SuspectEvidence>,
 }
 
@@ -45,7 +45,7 @@ pub enum SuspectEvidence {
     Health,
 }
 
-/// What the lock store has done with a change of the quarantine.
+/// The lock store's answer to a change of the quarantine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum QuarantineReceipt {
     Stored {
@@ -65,11 +65,14 @@ impl QuarantineMemory {
         *self == Self::default()
     }
 
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &QuarantineEntry> {
+        self.fleet.entries.iter().chain(&self.local.entries)
+    }
+
     /// Returns the entries that apply to this machine.
     #[must_use]
     pub fn effective(&self) -> Quarantine {
-        let entries = self.fleet.entries.iter().chain(&self.local.entries).cloned().collect();
-        Quarantine { entries, ..Quarantine::default() }
+        Quarantine { entries: self.entries().cloned().collect(), ..Quarantine::default() }
     }
 
     /// Returns why this machine must not install `plan`, if anything in it is quarantined.
@@ -84,8 +87,7 @@ impl QuarantineMemory {
         kept_back: &[KeptBackPackage],
         checked: Option<Timestamp>,
     ) -> QuarantineStatus {
-        let entries = self.fleet.entries.iter().chain(&self.local.entries);
-        QuarantineStatus::after_check(entries, kept_back, &self.superseded, checked)
+        QuarantineStatus::after_check(self.entries(), kept_back, &self.superseded, checked)
     }
 
     /// Takes over what the store has. A failure of this `node` that is missing there, and was not

@@ -327,7 +327,7 @@ pub struct RebootRequest {
 pub struct DeniedPlan {
     pub reason: String,
     pub at: Timestamp,
-    /// The plan's versions were quarantined, and lifting that allows the plan too.
+    /// The cause was quarantined, so the plan is allowed again once nothing in it is.
     #[serde(default, skip_serializing_if = "is_false")]
     pub quarantined: bool,
 }

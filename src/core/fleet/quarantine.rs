@@ -1,4 +1,4 @@
-//! What follows from all machines' reports on the quarantine: whether they obey it, and which entries
+//! Evaluates all machines' reports on the quarantine: whether they obey it, and which entries
 //! have ended.
 
 use std::collections::BTreeSet;

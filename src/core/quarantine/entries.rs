@@ -31,7 +31,7 @@ pub struct Quarantine {
     pub schema: u32,
     /// Oldest first.
     pub entries: Vec<QuarantineEntry>,
-    /// What was lifted or has ended lately, oldest first.
+    /// The entries that were lifted or have ended lately, oldest first.
     pub lifted: Vec<LiftedEntry>,
     /// When machines added their last two entries.
     pub failures: Vec<Timestamp>,

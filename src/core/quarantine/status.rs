@@ -1,4 +1,4 @@
-//! What a machine tells the fleet about the quarantine: which entries it waits for, and which it has
+//! A machine's report to the fleet on the quarantine: which entries it waits for, and which it has
 //! left behind.
 
 use std::collections::BTreeSet;

@@ -78,7 +78,7 @@ async fn plan_from_simulation(
     let files = uris::query_downloads(layout, installs.iter().map(simulated_install_spec)).await?;
     let sources = SourcePackages::query(layout, installs).await?;
     let packages = installs.iter().map(|install| {
-        let source = Some(sources.of(install));
+        let source = Some(sources.source_of(install));
         to_package_change(install, &files).map(|change| PackageChange { source, ..change })
     });
     let plan = Plan::new(packages.collect::<Result<_, _>>()?);

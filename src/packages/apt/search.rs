@@ -248,8 +248,8 @@ async fn reject_with_their_source(
     }
     let sources = SourcePackages::query(layout, installs).await?;
     let objection = |install: &SimulatedInstall| {
-        let source = sources.of(install);
-        let sibling = failed.iter().find(|(other, _)| sources.of(other).name == source.name);
+        let source = sources.source_of(install);
+        let sibling = failed.iter().find(|(other, _)| sources.source_of(other).name == source.name);
         let why =
             rules.quarantine.keep_back_reason(&source).or(sibling.map(|(_, why)| why.clone()));
         why.map(|why| (install.clone(), why))

@@ -36,7 +36,7 @@ impl SourcePackages {
         Ok(Self(found.collect()))
     }
 
-    pub(super) fn of(&self, install: &SimulatedInstall) -> NamedVersion {
+    pub(super) fn source_of(&self, install: &SimulatedInstall) -> NamedVersion {
         let binary = NamedVersion::new(&install.name, &install.to);
         self.0.get(&binary).cloned().unwrap_or(binary)
     }

@@ -45,7 +45,7 @@ async fn request_rollback(
     if !args.yes && (args.script.json || !io::stdin().is_terminal()) {
         return Err(CliError::Failed("nothing was changed: add --yes to roll back".to_owned()));
     }
-    if !args.yes && !ask("Roll back this update?")? {
+    if !args.yes && !ask_yes_or_no("Roll back this update?")? {
         return Err(CliError::Failed("nothing was changed".to_owned()));
     }
     quarantine_if_wanted(args, preview).await?;
@@ -74,7 +74,7 @@ async fn quarantine_if_wanted(
             );
             return Ok(());
         }
-        None if ask("Keep the other machines from installing it?")? => {
+        None if ask_yes_or_no("Keep the other machines from installing it?")? => {
             "an administrator has rolled it back"
         }
         None => return Ok(()),
@@ -93,7 +93,7 @@ async fn is_in_fleet() -> bool {
         && LockConnection::Agent.fetch_quarantine().await.is_ok_and(|quarantine| quarantine.shared)
 }
 
-fn ask(question: &str) -> Result<bool, CliError> {
+fn ask_yes_or_no(question: &str) -> Result<bool, CliError> {
     write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

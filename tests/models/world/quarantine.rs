@@ -58,7 +58,7 @@ impl World {
             return EffectOutcome::Quarantined(QuarantineReceipt::Refused);
         };
         self.quarantine = Rc::new(quarantine.clone());
-        // What has been lifted may be installed again.
+        // Lifted versions may be installed again.
         let remaining = self.quarantined_releases(setup);
         for n in 0..self.nodes.len() {
             self.machine_mut(n).quarantined.retain(|version| remaining.contains(version));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use lockkeeper_core::{
     cycle::{
         event::{EffectOutcome, Event},
+        explain::explain_agent_state,
         policy::Policy,
         quarantine::QuarantineReceipt,
         state::{Phase, PhaseEffectStatus, PreparationTask, State},
@@ -214,6 +215,21 @@ fn machine_that_has_rolled_back_releases_its_slot_and_plans_the_rest() {
 }
 
 #[test]
+fn packages_are_installed_again_if_only_a_container_image_has_failed() {
+    let suspects = vec![NamedVersion::new("shop:1", &"ab".repeat(32))];
+    let mut agent = Agent::verifying(true);
+    agent.answer(EffectOutcome::Verified(HealthReport {
+        suspects,
+        ..unhealthy("shop is down", &[])
+    }));
+    agent.write_to(&Quarantine::default(), true);
+    agent.roll_back();
+    agent.answer(EffectOutcome::Undrained);
+    agent.answer(EffectOutcome::Released);
+    assert_eq!(agent.answer(checked(Some(plan(2)), Evidence::No)), "stage");
+}
+
+#[test]
 fn failed_rollback_halts_the_group_and_can_be_tried_again() {
     let mut agent = rolling_back_without_halt();
     assert_eq!(agent.answer(EffectOutcome::RollbackFailed("dpkg failed".to_owned())), "halt");
@@ -288,4 +304,11 @@ fn successful_update_is_followed_by_a_check_that_may_end_an_entry() {
     assert_eq!(agent.become_healthy(), "undrain");
     agent.answer(EffectOutcome::Undrained);
     assert_eq!(agent.answer(EffectOutcome::Released), "check");
+}
+
+#[test]
+fn wait_for_a_quarantined_version_counts_from_its_failure() {
+    let at = now(NIGHT, 0);
+    let verdict = explain_agent_state(&waiting_state(at), &policy("web-1"), at).verdict;
+    assert_eq!(verdict.since, Some(entry_for_plan(0).since));
 }

@@ -13,7 +13,7 @@ use crate::{
     quarantine::{Lift, QuarantineChange, QuarantineEntry},
 };
 
-/// What is known about the cause of a failed update.
+/// The possible causes of a failed update.
 pub(super) struct Suspicion {
     pub evidence: SuspectEvidence,
     /// The versions that the evidence names; may be empty.
@@ -34,12 +34,13 @@ impl StateMachine<'_> {
         let staged = self.state.staged.as_ref().map(|staged| &staged.plan);
         let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
         let Suspicion { evidence, suspects, new_images } = suspicion;
+        let has_suspects = !suspects.is_empty();
         // An order for an urgent fix promises that its first failure stops all machines.
-        let evidence = Some(evidence).filter(|_| !suspects.is_empty() && !is_ordered);
-        let versions = if suspects.is_empty() {
-            plan.into_iter().flat_map(Plan::changed_versions).chain(new_images).collect()
-        } else {
+        let evidence = Some(evidence).filter(|_| has_suspects && !is_ordered);
+        let versions = if has_suspects {
             suspects
+        } else {
+            plan.into_iter().flat_map(Plan::changed_versions).chain(new_images).collect()
         };
         if versions.is_empty() {
             return;
@@ -53,8 +54,9 @@ impl StateMachine<'_> {
         job.blame = Some(Blame { entry: entry.id.clone(), evidence });
         self.state.quarantine.local.entries.push(entry.clone());
         self.state.quarantine.unwritten = Some(QuarantineChange::Add(entry));
-        let is_covered =
-            plan.is_some_and(|plan| self.state.quarantine.plan_refusal(plan).is_some());
+        // A plan without a suspect, such as one beside a bad container image, is installed again.
+        let is_covered = has_suspects
+            || plan.is_some_and(|plan| self.state.quarantine.plan_refusal(plan).is_some());
         if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
             denied.quarantined = is_covered;
         }

@@ -36,7 +36,7 @@ pub struct Problem<'a> {
     /// Sorted by name. A halt lists the machine whose failure has caused it.
     pub machines: Vec<AffectedMachine<'a>>,
     pub since: Option<Timestamp>,
-    /// What the headline names in place of the machines.
+    /// Replaces the machines in the headline.
     #[serde(skip)]
     pub subject: Option<String>,
     /// Describes a halt or an entry of the quarantine; empty for the other kinds.
