@@ -39,9 +39,9 @@ pub struct Blame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SuspectEvidence {
-    /// dpkg has named the packages that it could not install.
+    /// dpkg has named the packages that it could not install in the running system.
     Script,
-    /// The suspects belong to what was unhealthy, or have failed their trial boot.
+    /// The suspects belong to what was unhealthy, or have failed in a boot.
     Health,
 }
 

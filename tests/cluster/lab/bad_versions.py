@@ -117,7 +117,7 @@ class WebServers:
         other = next(node for node in self.nodes if node is not first)
         [entry] = json.loads(other.rebootctl("quarantine", "--json").stdout)["entries"]
         assert entry["by"] == first.name and [version["name"] for version in entry["versions"]] == [source], entry
-        assert "cannot start" in entry["reason"], entry
+        assert source in entry["reason"], entry
 
         doctor = " ".join(other.rebootctl("doctor", check=False).stdout.split())
         assert f"is quarantined by {first.name}" in doctor, doctor

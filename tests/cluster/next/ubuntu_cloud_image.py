@@ -107,8 +107,8 @@ def doctor_after_a_day(lab: Lab, node: Node) -> None:
     # Not in a transient unit, which doctor would warn about.
     doctor = node.enter("/usr/bin/rebootctl", "doctor", "--json", check=False)
     problems = [finding for finding in json.loads(doctor.stdout)["findings"] if finding["severity"] in ("warning", "trouble")]
-    # The lab's nodes have no time service.
-    problems = [finding for finding in problems if finding["code"] != "clock-unsynchronised"]
+    # The lab's nodes have no time service, and send no messages.
+    problems = [finding for finding in problems if finding["code"] not in ("clock-unsynchronised", "no-messages")]
     assert doctor.returncode == 6 and [finding["code"] for finding in problems] == ["source-silent"], doctor
     assert VENDOR in json.dumps(problems), problems
     node.path(VENDOR).unlink()

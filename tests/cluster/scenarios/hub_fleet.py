@@ -1,5 +1,5 @@
 """Machines whose lock is a hub: two that were cloned with one machine id never go together, a halt from any of
-them keeps all from an update until any of them resumes, and an update that fails stops at the first.
+them keeps all from an update until any of them resumes, and an update that fails stops at the first, also after `resume`.
 """
 
 import shutil
@@ -77,11 +77,13 @@ def scenario(lab: Lab) -> None:
     others = [node for node in webs if node is not first]
     until("it is back on 1.1", lambda: first.phase() == "steady" and on(first, "1.1", SET), 90)
     before[first.name].assert_restored()
-    nobody_begins(lab, others, "1.1")
+    assert "lab-app 2.0 stays quarantined" in others[0].rebootctl("resume").stdout
+    nobody_begins(lab, webs, "1.1")
+    assert {node.explain()["verdict"]["code"] for node in others} <= {"quarantined", "checking"}
     lab.offer("2.1", SET)
     each(others, Node.look)
-    others[0].rebootctl("resume")
     one_at_a_time(webs, "2.1")
+    until("the entry ends", lambda: "nothing is quarantined" in first.rebootctl("quarantine").stdout, 30, 0.5)
 
 
 def with_hub(lab: Lab, node: Node) -> None:

@@ -67,6 +67,8 @@ def scenario(lab: Lab) -> None:
     assert on(node, "2.0", PLAIN), "the packages of that cycle were not rolled back"
     node.look()
     until("the image is denied", lambda: "it failed on this machine" in (verdict(node, "images-newer") or ""), 90, 0.3)
+    assert f"version:    {WEB} " in node.rebootctl("quarantine").stdout
+    until("the packages are staged again", lambda: node.status()["staged"], 60, 0.3, node.explain)
 
     publish(node, "third")
     node.look()

@@ -9,7 +9,7 @@ use lockkeeper_core::{
         explain::explain_agent_state,
         policy::Policy,
         quarantine::QuarantineReceipt,
-        state::{Phase, PhaseEffectStatus, PreparationTask, State},
+        state::{Job, Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
     },
     packages::version::NamedVersion,
@@ -195,6 +195,17 @@ fn group_goes_on_only_if_the_quarantine_is_known_to_contain_the_failure() {
         agent.answer(with_suspect());
         assert_eq!(agent.answer(EffectOutcome::Quarantined(receipt)), "halt");
         assert_eq!(agent.quarantined(), "package-1 1.3", "it still applies to this machine");
+    }
+}
+
+#[test]
+fn without_the_setting_a_failed_script_halts_the_group_only_in_an_offline_update() {
+    for (at_boot, expected) in [(false, "undo"), (true, "halt")] {
+        let mut agent = Agent::verifying(false);
+        let job = Job { at_boot, ..job(Some(plan(2).id)) };
+        agent.state.phase = Phase::Applying { job, attempts: 1 };
+        agent.answer(script_failure("the script of web failed"));
+        assert_eq!(agent.write_to(&Quarantine::default(), true), expected);
     }
 }
 

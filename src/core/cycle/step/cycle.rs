@@ -287,7 +287,9 @@ impl StateMachine<'_> {
                 self.abort_and_restage(job, reason);
             }
             EffectOutcome::PackagesFailed { reason, suspects } => {
-                self.fail_installation(job, reason, SuspectEvidence::Script, suspects);
+                let evidence =
+                    if job.at_boot { SuspectEvidence::Health } else { SuspectEvidence::Script };
+                self.fail_installation(job, reason, evidence, suspects);
             }
             EffectOutcome::ApplyFailed(reason) if job.is_system_image_update() => {
                 let staged = self.state.staged.iter();
