@@ -87,8 +87,11 @@ pub(super) fn denied_plan_verdict(state: &State) -> Option<Verdict> {
     // does while the quarantine keeps it from being offered.
     let is_unchecked =
         |last: &&LastCycle| state.preparation.last_ok.is_none_or(|checked| checked <= last.at);
-    let waits = quarantined_verdict(state).is_some();
-    let rolled_back = state.last.as_ref().filter(|last| waits || is_unchecked(last));
+    let is_quarantined = |last: &&LastCycle| {
+        let denied = last.plan.as_ref().and_then(|plan| state.denied.get(plan));
+        denied.is_some_and(|denied| denied.quarantined) && quarantined_verdict(state).is_some()
+    };
+    let rolled_back = state.last.as_ref().filter(|last| is_unchecked(last) || is_quarantined(last));
     let plans =
         [state.preparation.offered.as_ref(), rolled_back.and_then(|last| last.plan.as_ref())];
     plans.into_iter().flatten().find_map(|offered: &PlanId| {

@@ -9,7 +9,7 @@ use lockkeeper_core::{
         explain::explain_agent_state,
         policy::Policy,
         quarantine::QuarantineReceipt,
-        state::{Job, Phase, PhaseEffectStatus, PreparationTask, State},
+        state::{CycleOutcome, Job, LastCycle, Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
     },
     packages::version::NamedVersion,
@@ -22,7 +22,10 @@ use support::builders::{
     wall, with_running_effect,
 };
 
-use super::events::{acceptance, checked};
+use super::{
+    events::{acceptance, checked},
+    situations::denied_plans,
+};
 
 const DAY: i64 = 86_400;
 
@@ -322,4 +325,15 @@ fn wait_for_a_quarantined_version_counts_from_its_failure() {
     let at = now(NIGHT, 0);
     let verdict = explain_agent_state(&waiting_state(at), &policy("web-1"), at).verdict;
     assert_eq!(verdict.since, Some(entry_for_plan(0).since));
+}
+
+#[test]
+fn earlier_denial_is_not_reported_for_another_quarantined_version() {
+    let at = now(NIGHT, 0);
+    let mut state = waiting_state(at);
+    state.denied = denied_plans(plan(1).id);
+    let (ended, plan) = (CycleOutcome::RolledBack, Some(plan(1).id));
+    state.last =
+        Some(LastCycle { ended, at: wall(NIGHT - DAY), plan, accepted: None, rehearsal: false });
+    assert_eq!(explain_agent_state(&state, &policy("web-1"), at).verdict.code, "quarantined");
 }
