@@ -44,6 +44,7 @@ def scenario(lab: Lab) -> None:
     install(old, lab.deb)
     # The previous executor runs until it is idle, and would offer the bad version as a part of its plan.
     old.run("systemctl", "stop", "lockkeeper-executor.service")
+    old.look()
     old.rebootctl("resume")
     lab.wait_updated(nodes, "3.0", ["lab-tool"])
     assert " 1.0 3.0" not in "".join(line for line in old.read("/var/log/dpkg.log").splitlines() if "lab-app" in line)
