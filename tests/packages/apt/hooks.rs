@@ -11,6 +11,7 @@ use super::{
     archive::{Archive, Package, run},
     check, check_and_stage, failure_reason,
     interruptions::{apply_and_kill_dpkg, package_with_many_files},
+    quarantine::quarantine_suspects,
     refusal_reason, roll_back,
     system::System,
     version_changes,
@@ -195,12 +196,13 @@ async fn a_dkms_failure_keeps_back_only_the_kernel_and_quotes_the_hook() {
     {
         assert!(reason.contains(expected), "{reason}");
     }
+    quarantine_suspects(&system, &plan.id, &reason);
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
 
     let report = check(&system.layout).await.unwrap();
     assert_eq!(report.plan.as_ref().map(version_changes).unwrap_or_default(), ["app 1.0 1.1"]);
     let kept: Vec<_> = report.kept_back.iter().map(|k| (&*k.name, k.why.code.as_str())).collect();
-    assert_eq!(kept, [("linux-image-99-lab", "failed"), ("linux-image-lab", "needs")]);
+    assert_eq!(kept, [("linux-image-99-lab", "quarantined"), ("linux-image-lab", "needs")]);
     let why = &report.kept_back[0].why.text;
     assert!(why.contains("dkms exited with return code 11"), "{why}");
 }

@@ -1,7 +1,7 @@
 //! Tests which source a failed installation blames, and that plans leave out all its packages.
 
 use lockkeeper_core::{
-    packages::version::NamedVersion,
+    packages::{plan::PlanId, version::NamedVersion},
     quarantine::{Quarantine, QuarantineEntry},
 };
 use lockkeeper_host::clock;
@@ -14,6 +14,16 @@ use super::{
     system::System,
     version_changes,
 };
+
+/// Does the agent's part after a failed installation, and returns the suspects. The entry names no
+/// binary package, as for a machine that has other packages of those sources.
+pub fn quarantine_suspects(system: &System, plan: &PlanId, reason: &str) -> Vec<NamedVersion> {
+    let suspects = suspects_of_failed_installation(&system.layout, plan).unwrap().unwrap();
+    let at = clock::wall_clock_now();
+    let entries = vec![QuarantineEntry::new(suspects.clone(), None, ("web-1", reason), at)];
+    store_quarantine(&system.layout, &Quarantine { entries, ..Quarantine::default() }).unwrap();
+    suspects
+}
 
 /// The two packages of the source `web`, of which neither depends on the other, and two others.
 fn packages(version: &str, web_postinst: &str) -> [Package; 4] {
@@ -32,15 +42,10 @@ async fn failed_script_blames_its_source_whose_packages_are_then_left_out_togeth
     archive.publish(&packages("1.1", "exit 1"));
     let plan = check_and_stage(&system).await;
     apply(&system, &plan.id).await;
-    let suspects = suspects_of_failed_installation(&system.layout, &plan.id).unwrap().unwrap();
+    let suspects = quarantine_suspects(&system, &plan.id, "it failed");
     assert_eq!(suspects, [NamedVersion::new("web", "1.1")]);
     roll_back(&system, &plan.id).await;
 
-    // Without the plan, the entry names no binary package, as on a machine that has others of the source.
-    let entry =
-        QuarantineEntry::new(suspects, None, ("web-1", "it failed"), clock::wall_clock_now());
-    let quarantine = Quarantine { entries: vec![entry], ..Quarantine::default() };
-    store_quarantine(&system.layout, &quarantine).unwrap();
     let checked = check(&system.layout).await.unwrap();
     assert_eq!(version_changes(&checked.plan.unwrap()), ["other 1.0 1.1"]);
     let quarantined = checked.kept_back.iter().filter(|kept| kept.why.quarantine.is_some());
