@@ -5,13 +5,14 @@ use lockkeeper_api::{error::Error, executor::UpdateCheckReport};
 use lockkeeper_core::{
     packages::{
         choice::KeptBackPackage,
+        plan::PlanId,
         version::{InstalledPackage, NamedVersion},
     },
     quarantine::{MAX_QUARANTINE_BYTES, Quarantine},
     reboot::kernel_trial::boot_check,
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{PackageError, package_manager, quarantine};
+use lockkeeper_packages::{PackageError, kernel, package_manager, plans, quarantine};
 
 use crate::{
     container_images::recreate::journal::{read_recreate_journal, write_recreate_journal},
@@ -70,12 +71,36 @@ pub(crate) async fn complete_check_report(
 }
 
 /// Returns the installed packages of the kernel `release`.
-pub(crate) async fn kernel_packages(
+async fn kernel_packages(
     layout: &SystemPathLayout,
     release: &str,
 ) -> Result<impl Iterator<Item = InstalledPackage>, PackageError> {
     let installed = package_manager::detect_package_manager(layout)?.installed_sources().await?;
     Ok(installed.into_iter().filter(move |package| package.binary.name.ends_with(release)))
+}
+
+fn is_kernel_image(package: &InstalledPackage) -> bool {
+    kernel::kernel_release_from_package_name(&package.binary.name).is_some()
+}
+
+/// Returns the versions to quarantine for the failed kernel `release`. An entry learns the binary
+/// packages of a source from the plan. So a kernel that `plan` has not installed is named by its
+/// image's package, which is the name that `rebootctl allow` is given.
+pub(crate) async fn kernel_suspects(
+    layout: &SystemPathLayout,
+    release: &str,
+    plan: Option<&PlanId>,
+) -> Result<Vec<NamedVersion>, PackageError> {
+    let planned = plan.and_then(|id| plans::load_stored_plan(layout, id).ok());
+    let planned = planned.map(|plan| plan.packages).unwrap_or_default();
+    let suspect = |package: InstalledPackage| {
+        if planned.iter().any(|change| change.name == package.binary.name) {
+            Some(package.source)
+        } else {
+            is_kernel_image(&package).then_some(package.binary)
+        }
+    };
+    Ok(kernel_packages(layout, release).await?.filter_map(suspect).collect())
 }
 
 /// Returns why the kernel `release` must not be started, if it has been quarantined since it was
@@ -88,8 +113,8 @@ pub(crate) async fn find_kernel_refusal(
     if quarantine.is_empty() {
         return Ok(None);
     }
-    let mut versions =
-        kernel_packages(layout, release).await?.flat_map(|one| [one.source, one.binary]);
+    let images = kernel_packages(layout, release).await?.filter(is_kernel_image);
+    let mut versions = images.flat_map(|image| [image.source, image.binary]);
     let why = versions.find_map(|version| quarantine.keep_back_reason(&version));
     Ok(why.map(|why| boot_check::describe_quarantined_kernel(release, &why.text)))
 }

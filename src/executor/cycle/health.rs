@@ -43,8 +43,8 @@ pub(crate) async fn check_health(
             // Workloads may still be starting, so they say nothing yet about their packages.
             report.suspects.clear();
         }
-        let packages = or_dbus_package_error(quarantine::kernel_packages(layout, &release).await);
-        report.suspects.extend(packages.into_iter().flatten().map(|package| package.source));
+        let suspects = quarantine::kernel_suspects(layout, &release, plan).await;
+        report.suspects.extend(or_dbus_package_error(suspects).unwrap_or_default());
     }
     Ok(HealthReport { kernel, ..report })
 }
