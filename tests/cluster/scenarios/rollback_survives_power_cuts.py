@@ -64,6 +64,10 @@ def scenario(lab: Lab) -> None:
 
     cuts = int(os.environ.get("LOCKKEEPER_POWER_CUTS", len(durations)))
     for number, step in zip(range(2, cuts + 2), itertools.cycle(durations)):
+        # The last failure has quarantined these versions. `allow` starts a check, which must find nothing yet.
+        server.offer({})
+        server.allow()
+        server.stage()
         # Another plan each time, so that everything is staged again.
         server.offer(updates | server.packages.raised([updates["ca-certificates"]], number))
         delay = chances.uniform(0, durations[step])
