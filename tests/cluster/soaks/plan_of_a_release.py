@@ -42,6 +42,7 @@ def scenario(lab: Lab) -> None:
     assert not differences, machine_state.report(differences)
 
     server.offer(updates | packages.raised([updates[name] for name in packages.with_siblings(["nginx"])], 3))
+    server.allow()
     server.update()
     assert node.read(NGINX_CONF) == edited, "the good update has lost the edit"
 
