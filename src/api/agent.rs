@@ -387,8 +387,8 @@ interface! {
     /// Sends a test notification to every configured destination.
     fn send_test_notification as "NotifyTest"() -> Json<Vec<TransportTestResult>>;
     /// Allows an update that failed on this machine to be tried again, and checks for updates.
-    /// `name` is a version, a prefix of a plan's or an image's id, or an image name. What it names in
-    /// the quarantine is lifted for all machines.
+    /// `name` is a version, a prefix of a plan's or an image's id, or an image name. Matching
+    /// versions are lifted from the quarantine, for all machines.
     fn allow_denied_updates as "Allow"(name: &str) -> Json<DenialsToLift>;
     /// Adds to the quarantine or lifts it, for all machines, and checks for updates.
     fn change_quarantine(change: Json<QuarantineChange>);

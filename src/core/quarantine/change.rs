@@ -8,12 +8,15 @@ use super::entries::{
     LiftedEntry, MAX_DETAILS, MAX_QUARANTINE_BYTES, Quarantine, QuarantineEntry,
     QuarantinedVersion, list_versions,
 };
-use crate::{packages::version::NamedVersion, text};
+use crate::{
+    cycle::failure_reason::MAX_FAILURE_REASON_BYTES, packages::version::NamedVersion, text,
+};
 
 pub(super) const MAX_ENTRIES: usize = 50;
 pub(super) const MAX_VERSIONS_IN_ENTRY: usize = 1000;
 const MAX_NAME_BYTES: usize = 255;
-const MAX_REASON_BYTES: usize = 500;
+/// Every failure's reason must fit.
+const MAX_REASON_BYTES: usize = MAX_FAILURE_REASON_BYTES;
 /// The room that the entries leave for the list of lifted ones.
 const LIFTED_LIST_BYTES: usize = 100_000;
 /// The fewest digits with which an entry or a plan can be named, and an image.

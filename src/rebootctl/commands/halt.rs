@@ -201,6 +201,10 @@ async fn lock_group_for_endpoint(
     )))
 }
 
+pub(super) fn shares_lock(doc: &AgentStatusDoc) -> bool {
+    !["off", "reboot"].contains(&doc.strategy.as_str())
+}
+
 /// Checks that a change made through the local agent reaches other machines. If it would not, fails
 /// and suggests a command that does, unless this is a standalone machine.
 pub(super) fn ensure_change_reaches_fleet(
@@ -208,7 +212,7 @@ pub(super) fn ensure_change_reaches_fleet(
     verb: &str,
     groups: &[String],
 ) -> Result<(), CliError> {
-    if !["off", "reboot"].contains(&doc.strategy.as_str()) {
+    if shares_lock(doc) {
         return Ok(());
     }
     let settings =

@@ -7,6 +7,7 @@ use lockkeeper_api::rollback::RollbackPreview;
 
 use super::{
     connection::{LockConnection, agent_control_proxy, fetch_local_agent_status},
+    halt::shares_lock,
     quarantine,
     request::{RequestReport, report_request},
 };
@@ -89,7 +90,7 @@ async fn quarantine_if_wanted(
 
 async fn is_in_fleet() -> bool {
     let status = fetch_local_agent_status().await;
-    status.is_ok_and(|status| !["off", "reboot"].contains(&status.strategy.as_str()))
+    status.is_ok_and(|status| shares_lock(&status))
         && LockConnection::Agent.fetch_quarantine().await.is_ok_and(|quarantine| quarantine.shared)
 }
 
