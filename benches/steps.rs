@@ -18,13 +18,9 @@ use std::{
 
 use lockkeeper_chunks::{pack_image_into_chunks, wire};
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, Settings};
-use lockkeeper_core::{
-    channel::index::ChunkIndex,
-    images::ImageSlotName,
-    packages::{
-        choice::AllowedOrigins,
-        plan::{PlanId, SystemImage},
-    },
+use lockkeeper_core::packages::{
+    origin::AllowedOrigins,
+    plan::{PlanId, SystemImage},
 };
 use lockkeeper_download::{
     chunks::download_image_chunks,
@@ -40,6 +36,8 @@ use lockkeeper_executor::{
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
 use lockkeeper_packages::apt::plans::{self, TransactionDirection, TransactionOutcome};
+use lockkeeper_releases::index::ChunkIndex;
+use lockkeeper_slots::ImageSlotName;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

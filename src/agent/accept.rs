@@ -12,14 +12,12 @@ use lockkeeper_core::{
         verdict::Verdict,
     },
     error::format_error_chain,
+    health::HealthReport,
     lock::change::{SemaphoreAdminOp, SemaphoreChange},
     packages::plan::PlanId,
-    workloads::{
-        excuse::{WorkloadNotMissingError, find_missing_by_user_input},
-        health::HealthReport,
-    },
 };
 use lockkeeper_lock::LockStoreError;
+use lockkeeper_workloads::excuse::{WorkloadNotMissingError, find_missing_by_user_input};
 use zbus::Connection;
 
 use super::{input::read_clocks, snapshot::AgentSnapshot};

@@ -6,11 +6,11 @@ use std::time::Duration;
 use lockkeeper_config::settings::AlertSettings;
 use lockkeeper_core::{
     error::format_error_chain,
-    fleet::metrics::PROMETHEUS_ALERT_PREFIX,
     glob::matches_any_glob,
+    health::Evidence,
     text::{ControlCharReplacement, sanitized_prefix},
-    workloads::health::Evidence,
 };
+use lockkeeper_fleet::metrics::PROMETHEUS_ALERT_PREFIX;
 use lockkeeper_http::{self as http, HttpClientOptions};
 use serde::Deserialize;
 

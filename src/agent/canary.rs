@@ -8,13 +8,7 @@ use std::{
 };
 
 use lockkeeper_config::settings::CanarySettings;
-use lockkeeper_core::{
-    cycle::verdict::Verdict,
-    error::format_error_chain,
-    packages::canary::{
-        CANARY_RECORD_SCHEMA, CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions,
-    },
-};
+use lockkeeper_core::{cycle::verdict::Verdict, error::format_error_chain};
 use lockkeeper_host::{
     clock,
     layout::SystemPathLayout,
@@ -22,6 +16,9 @@ use lockkeeper_host::{
 };
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_packages::{PackageError, database::PackageDatabase};
+use lockkeeper_selection::canary::{
+    CANARY_RECORD_SCHEMA, CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions,
+};
 use lockkeeper_systemd::SystemdError;
 use tracing::warn;
 

@@ -12,7 +12,6 @@ use lockkeeper_config::{
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
-    container_images::pull,
     cycle::{
         adopt::{renew_slot_request_nonce, starts_new_slot_request},
         event::{AdminRequest, Event},
@@ -26,7 +25,6 @@ use lockkeeper_core::{
         verdict::{Verdict, VerdictCode},
     },
     error::format_error_chain,
-    fleet::duplicates,
     lock::{
         change::{SemaphoreAdminOp, SemaphoreChange},
         halts::HaltExpiryTracker,
@@ -36,9 +34,11 @@ use lockkeeper_core::{
     reboot::{reboot_kind, stale::StaleUnitsReport},
     time::{MonotonicTime, Now},
 };
+use lockkeeper_fleet::duplicates;
 use lockkeeper_host::{boot::boot_id, node};
 use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
+use lockkeeper_workloads::container_images::pull;
 use sd_notify::NotifyState;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};

@@ -10,13 +10,13 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::state::State,
     error::format_error_chain,
-    fleet::{
-        cycle_recorder::{CycleRecorder, reverse_packages},
-        documents::{DocumentId, DocumentRefs, MAX_DOCUMENT_BYTES, split_inventory},
-        pending::{CvesByPackage, PendingUpdates},
-        update_log::{CycleKind, PUBLISHED_LOG_PERIOD, PublishedLog, UpdateLogEntry},
-    },
-    packages::{choice::KeptBackPackage, plan::Plan},
+    packages::{kept_back::KeptBackPackage, plan::Plan},
+};
+use lockkeeper_fleet::{
+    cycle_recorder::{CycleRecorder, reverse_packages},
+    documents::{DocumentId, DocumentRefs, MAX_DOCUMENT_BYTES, split_inventory},
+    pending::{CvesByPackage, PendingUpdates},
+    update_log::{CycleKind, PUBLISHED_LOG_PERIOD, PublishedLog, UpdateLogEntry},
 };
 use lockkeeper_host::state_file;
 use lockkeeper_lock::{DocumentDir, configured};

@@ -2,13 +2,13 @@
 //! timestamps them.
 
 use lockkeeper_core::{
-    container_images::pull,
     cycle::{event::Event, progress::UpdateTaskProgress, verdict::Verdict},
     lock::semaphore::GroupViews,
     reboot::stale::StaleUnitsReport,
     time::{MonotonicTime, Now},
 };
 use lockkeeper_host::clock;
+use lockkeeper_workloads::container_images::pull;
 use tokio::sync::oneshot;
 
 use super::{history::PackageNews, notes::CheckNotes};

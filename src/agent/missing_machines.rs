@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use lockkeeper_api::executor::ExecutorProxy;
 use lockkeeper_core::{
     error::format_error_chain,
-    fleet::missing::{
-        MachineSilence, MissingMachineAction, MissingMachinePolicy, decide_missing_machine_action,
-    },
     lock::semaphore::{GroupViews, LockSlotHolder},
+};
+use lockkeeper_fleet::missing::{
+    MachineSilence, MissingMachineAction, MissingMachinePolicy, decide_missing_machine_action,
 };
 use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
 use tokio::{

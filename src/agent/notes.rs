@@ -4,10 +4,9 @@
 
 use std::path::{Path, PathBuf};
 
-use lockkeeper_core::{
-    channel::report::ChannelCheckReport, cycle::verdict::Verdict, error::format_error_chain,
-};
+use lockkeeper_core::{cycle::verdict::Verdict, error::format_error_chain};
 use lockkeeper_host::state_file;
+use lockkeeper_releases::report::ChannelCheckReport;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

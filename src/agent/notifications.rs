@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use lockkeeper_core::fleet::overview::{Fleet, FleetMachine};
+use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_notify::{DeliveryClient, NotificationSender};
 use tokio::sync::watch;

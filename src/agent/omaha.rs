@@ -6,24 +6,21 @@ use std::{path::Path, sync::Arc, time::Duration};
 use jiff::Timestamp;
 use lockkeeper_api::executor::ExecutorProxy;
 use lockkeeper_config::settings::{ChannelSettings, Settings, Strategy};
-use lockkeeper_core::{
-    channel::{
-        omaha::{
-            progress::{OmahaUpdateProgress, omaha_progress_between_states},
-            timing::OmahaCheckTiming,
-        },
-        pacing::PacerResponse,
-        release_state::ChannelNode,
-        report::ChannelCheckReport,
-    },
-    cycle::state::State,
-    error::format_error_chain,
-};
+use lockkeeper_core::{cycle::state::State, error::format_error_chain};
 use lockkeeper_download::{
     PacingServerError,
     omaha::{NodeUpdateDemand, OmahaClient, OmahaServer},
 };
 use lockkeeper_host::clock;
+use lockkeeper_releases::{
+    omaha::{
+        progress::{OmahaUpdateProgress, omaha_progress_between_states},
+        timing::OmahaCheckTiming,
+    },
+    pacing::PacerResponse,
+    release_state::ChannelNode,
+    report::ChannelCheckReport,
+};
 use semver::Version;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{debug, warn};

@@ -5,10 +5,8 @@ use std::{fs, path::Path};
 
 use jiff::Timestamp;
 use lockkeeper_channel::metadata::published_signatures;
-use lockkeeper_core::{
-    channel::signatures::expiry_warning,
-    cycle::verdict::{Verdict, VerdictCode},
-};
+use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_releases::signatures::expiry_warning;
 
 const ENABLED_TIMERS_DIR: &str = "/etc/systemd/system/timers.target.wants";
 

@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
-use lockkeeper_core::fleet::documents::DocumentId;
+use lockkeeper_fleet::documents::DocumentId;
 use lockkeeper_host::node;
 use lockkeeper_lock::{DocumentDir, NodeRecord, SlotStore, configured};
 use tokio::{

@@ -11,15 +11,14 @@ use std::{
 
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
-    cycle::policy::Policy,
-    error::format_error_chain,
-    fleet::{
-        describe::{NodeRecordInputs, build_node_record},
-        metrics,
-        record::{NodeRecord, NodeTimings, SoftwareVersions},
-        timeline::{CYCLE_TIMING_HISTORY_SCHEMA, CycleTimingHistory},
-    },
+    cycle::policy::Policy, error::format_error_chain, packages::version::SoftwareVersions,
     time::Now,
+};
+use lockkeeper_fleet::{
+    describe::{NodeRecordInputs, build_node_record},
+    metrics,
+    record::{NodeRecord, NodeTimings},
+    timeline::{CYCLE_TIMING_HISTORY_SCHEMA, CycleTimingHistory},
 };
 use lockkeeper_host::{node, state_file};
 use tracing::debug;

@@ -23,20 +23,21 @@ use lockkeeper_core::{
         request::InstallRequest,
     },
     error::format_error_chain,
-    fleet::{
-        documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents},
-        messages::outbox::TransportTestResult,
-        metrics,
-        overview::Fleet,
-    },
     lock::{change::SemaphoreChange, history::LockHistoryEntry},
-    packages::{denied::DenialsToLift, plan::PlanId},
+    packages::plan::PlanId,
     quarantine::{Lift, QuarantineChange},
-    workloads::outlook::RebootOutlook,
+};
+use lockkeeper_fleet::{
+    documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents},
+    messages::outbox::TransportTestResult,
+    metrics,
+    overview::Fleet,
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
 use lockkeeper_notify as notify;
+use lockkeeper_selection::denied::DenialsToLift;
+use lockkeeper_workloads::outlook::RebootOutlook;
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 use tracing::debug;
 use zbus::{Connection, fdo, message::Header, names::UniqueName, object_server::SignalEmitter};

@@ -9,8 +9,6 @@ use lockkeeper_api::agent::{
 };
 use lockkeeper_config::{notify::NotifySettings, settings::Settings};
 use lockkeeper_core::{
-    channel::report::ChannelCheckReport,
-    container_images::pull,
     cycle::{
         explain::{AgentExplanation, explain_agent_state},
         gate,
@@ -20,15 +18,17 @@ use lockkeeper_core::{
         state::{PreparationTask, State},
         verdict::{Verdict, VerdictCode},
     },
-    fleet::missing::MissingMachinePolicy,
+    health::Evidence,
     lock::semaphore::LockGroupView,
-    packages::{choice::KeptBackPackage, plan::PlanId},
+    packages::{kept_back::KeptBackPackage, plan::PlanId},
     reboot::stale::StaleUnitsReport,
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
-    workloads::health::Evidence,
 };
+use lockkeeper_fleet::missing::MissingMachinePolicy;
 use lockkeeper_lock::{NodeRecord, SlotStore};
+use lockkeeper_releases::report::ChannelCheckReport;
+use lockkeeper_workloads::container_images::pull;
 
 /// The agent's state, settings and explanation at one point in time.
 #[derive(Clone, Debug)]

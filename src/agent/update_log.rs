@@ -7,10 +7,8 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::UpdateLogDoc;
-use lockkeeper_core::{
-    error::format_error_chain,
-    fleet::update_log::{UPDATE_LOG_SCHEMA, UpdateLogEntry},
-};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_fleet::update_log::{UPDATE_LOG_SCHEMA, UpdateLogEntry};
 use lockkeeper_host::state_file::{self, StateFileError};
 use tracing::warn;
 

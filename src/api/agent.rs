@@ -11,22 +11,23 @@ use lockkeeper_core::{
         command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
         request::RequestStatus, state::LastCycle, verdict::Verdict,
     },
-    fleet::{
-        documents::{DocumentId, Documents},
-        messages::outbox::TransportTestResult,
-        overview::Fleet,
-        record::NodeRecord,
-        update_log::UpdateLogEntry,
-    },
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
         semaphore::{GroupHalt, LockGroupView, LockQueueTicket},
     },
-    packages::{choice::KeptBackPackage, denied::DenialsToLift, plan::Plan},
+    packages::{kept_back::KeptBackPackage, plan::Plan},
     quarantine::{LiftedEntry, Quarantine, QuarantineChange, QuarantineEntry},
-    workloads::outlook::RebootOutlook,
 };
+use lockkeeper_fleet::{
+    documents::{DocumentId, Documents},
+    messages::outbox::TransportTestResult,
+    overview::Fleet,
+    record::NodeRecord,
+    update_log::UpdateLogEntry,
+};
+use lockkeeper_selection::denied::DenialsToLift;
+use lockkeeper_workloads::outlook::RebootOutlook;
 use serde::{Deserialize, Serialize};
 use zbus::fdo;
 

@@ -6,15 +6,10 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_core::{
-    channel::{pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport},
-    container_images::pull,
     cycle::{progress::UpdateTaskProgress, state::FailureCause, verdict::Verdict},
-    fleet::pending::CvesByPackage,
-    images::ImageSlotName,
+    health::{Evidence, HealthReport, StartingWorkload},
     packages::{
-        canary::SoakedVersions,
-        choice::KeptBackPackage,
-        denied::{DenialsToLift, DeniedUpdates},
+        kept_back::KeptBackPackage,
         plan::{Plan, PlanId},
         stalled::MaintainerScriptSample,
         unfinished::UnfinishedPackages,
@@ -22,11 +17,18 @@ use lockkeeper_core::{
     },
     quarantine::Quarantine,
     reboot::stale::StaleUnitsReport,
-    workloads::remote_commands::Callers,
-    workloads::{
-        health::{Evidence, HealthReport, StartingWorkload},
-        outlook::RebootOutlook,
-    },
+};
+use lockkeeper_fleet::pending::CvesByPackage;
+use lockkeeper_releases::{
+    pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport,
+};
+use lockkeeper_selection::{
+    canary::SoakedVersions,
+    denied::{DenialsToLift, DeniedUpdates},
+};
+use lockkeeper_slots::ImageSlotName;
+use lockkeeper_workloads::{
+    container_images::pull, outlook::RebootOutlook, remote_commands::Callers,
 };
 use semver::Version;
 use serde::{Deserialize, Serialize};

@@ -16,10 +16,7 @@ use lockkeeper_config::{
     settings::{ServiceRestartSettings, Settings, WorkloadSettings},
 };
 use lockkeeper_core::{
-    digest::is_sha256,
-    error::format_error_chain,
-    images::{FailedImagePolicy, ImageSlotName},
-    packages::plan::PlanId,
+    digest::is_sha256, error::format_error_chain, packages::plan::PlanId,
     reboot::stale::StaleRestartMode,
 };
 use lockkeeper_executor::{
@@ -37,6 +34,7 @@ use lockkeeper_packages::{
     apt::{rollback::service_data, saved_packages},
     plans::{TransactionDirection, TransactionOutcome},
 };
+use lockkeeper_slots::{FailedImagePolicy, ImageSlotName};
 use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -2,15 +2,13 @@
 //! agent and the executor each run it.
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    channel::{
-        choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
-        listing::ChannelListing,
-        release::Release,
-        report::ChannelCheckReport,
-        signatures::expiry_warning,
-    },
-    cycle::verdict::{Verdict, VerdictCode},
+use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_releases::{
+    choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
+    listing::ChannelListing,
+    release::Release,
+    report::ChannelCheckReport,
+    signatures::expiry_warning,
 };
 use semver::Version;
 use tough::Transport;

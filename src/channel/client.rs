@@ -9,17 +9,14 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt};
-use lockkeeper_core::{
-    channel::{
-        index::ChunkIndex,
-        listing::ChannelListing,
-        release::{Release, ReleaseSystemSet, is_path_and_url_safe_name},
-        signatures::ChannelSignature,
-    },
-    digest::encode_hex,
-    packages::plan::SystemImage,
-};
+use lockkeeper_core::{digest::encode_hex, packages::plan::SystemImage};
 use lockkeeper_host::state_file;
+use lockkeeper_releases::{
+    index::ChunkIndex,
+    listing::ChannelListing,
+    release::{Release, ReleaseSystemSet, is_path_and_url_safe_name},
+    signatures::ChannelSignature,
+};
 use semver::Version;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;

@@ -2,7 +2,8 @@
 
 use std::{error::Error, fmt};
 
-use lockkeeper_core::{channel::signatures::SigningKeyRole, error::format_error_chain};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_releases::signatures::SigningKeyRole;
 use tough::{error::Error as Tuf, schema::RoleType};
 
 use super::names::{PLACEHOLDER_BASE_URL, metadata_number};

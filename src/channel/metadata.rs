@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::channel::signatures::{ChannelSignature, SignatureLifetimes, SigningKeyRole};
+use lockkeeper_releases::signatures::{ChannelSignature, SignatureLifetimes, SigningKeyRole};
 use serde::de::DeserializeOwned;
 use tough::schema::{Root, Signed, Snapshot, Targets, Timestamp};
 

@@ -1,6 +1,7 @@
 //! The names of a channel's files.
 
-use lockkeeper_core::{channel::release::ReleaseSystemSet, packages::plan::SystemImage};
+use lockkeeper_core::packages::plan::SystemImage;
+use lockkeeper_releases::release::ReleaseSystemSet;
 use semver::Version;
 
 /// The placeholder base URL that `tough` sees. The transport maps it to the channel's real location.

@@ -10,12 +10,10 @@ use std::{
 };
 
 use fastcdc::v2020::FastCDC;
-use lockkeeper_core::{
-    channel::index::{
-        AVERAGE_CHUNK_SIZE, ChunkIndex, ChunkIndexBuilder, ChunkIndexEntry, MAX_CHUNK_SIZE,
-        MIN_CHUNK_SIZE,
-    },
-    digest::encode_hex,
+use lockkeeper_core::digest::encode_hex;
+use lockkeeper_releases::index::{
+    AVERAGE_CHUNK_SIZE, ChunkIndex, ChunkIndexBuilder, ChunkIndexEntry, MAX_CHUNK_SIZE,
+    MIN_CHUNK_SIZE,
 };
 use sha2::{Digest as _, Sha256};
 use zstd::bulk::{Compressor, Decompressor};

@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_core::channel::index::{ChunkIndex, MAX_CHUNK_SIZE, collapse_into_ranges};
+use lockkeeper_releases::index::{ChunkIndex, MAX_CHUNK_SIZE, collapse_into_ranges};
 use rustix::fs::{SeekFrom, fstatvfs, seek};
 
 use super::{chunk_digest, split_into_chunks, wire::ChunkReader};

@@ -15,7 +15,7 @@ use std::{
     os::fd::OwnedFd,
 };
 
-use lockkeeper_core::channel::index::{ChunkIndex, MAX_CHUNK_SIZE};
+use lockkeeper_releases::index::{ChunkIndex, MAX_CHUNK_SIZE};
 use rustix::pipe::fcntl_setpipe_size;
 use tokio::net::unix::pipe::Sender;
 

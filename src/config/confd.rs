@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::template::keys::absolute_etcd_key;
+use lockkeeper_template::keys::absolute_etcd_key;
 
 /// An error in loading template resources.
 #[derive(Debug, thiserror::Error)]

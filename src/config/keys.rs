@@ -5,12 +5,12 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use jiff::civil::Time;
 use lockkeeper_core::{
-    fleet::{
-        problems::{DEFAULT_UNCHECKED_AFTER, Severity},
-        record::DEFAULT_SECURITY_LIMIT_SECS,
-    },
-    packages::choice::AllowedOrigins,
+    packages::origin::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
+};
+use lockkeeper_fleet::{
+    problems::{DEFAULT_UNCHECKED_AFTER, Severity},
+    record::DEFAULT_SECURITY_LIMIT_SECS,
 };
 use semver::VersionReq;
 use serde_json::Value;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use jiff::civil::Time;
 
 pub use super::{choices::WebhookFormat, webhooks::WebhookSettings};
-use lockkeeper_core::fleet::messages::{
+use lockkeeper_fleet::messages::{
     mail::is_safe_mail_address,
     outbox::{Destination, NotificationPolicy, NotifyTransport},
     webhook,

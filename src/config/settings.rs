@@ -14,14 +14,14 @@ pub use super::choices::{
 };
 use lockkeeper_core::{
     digest::encode_hex,
-    fleet::missing::MissingMachinePolicy,
     glob::{matches_any_glob, matches_glob},
     lock::semaphore::ETCD_MEMBERS_GROUP,
-    packages::age::MinimumAge,
-    packages::choice::AllowedOrigins,
+    packages::origin::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
     window::MaintenanceSchedule,
 };
+use lockkeeper_fleet::missing::MissingMachinePolicy;
+use lockkeeper_selection::age::MinimumAge;
 
 use super::{notify::NotifySettings, probes::HealthProbe, rate::DownloadRate};
 

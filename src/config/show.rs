@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use lockkeeper_core::{
-    packages::choice::AllowedOrigins,
+    packages::origin::AllowedOrigins,
     text::{self, DurationPrecision},
 };
 use semver::VersionReq;

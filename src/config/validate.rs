@@ -8,14 +8,14 @@ use std::{
 };
 
 use lockkeeper_core::{
-    fleet::{
-        messages::{digest::DigestSchedule, outbox::NotificationPolicy},
-        missing::MissingMachinePolicy,
-    },
-    packages::age::MinimumAge,
     text::{self, DurationPrecision},
     window::MaintenanceSchedule,
 };
+use lockkeeper_fleet::{
+    messages::{digest::DigestSchedule, outbox::NotificationPolicy},
+    missing::MissingMachinePolicy,
+};
+use lockkeeper_selection::age::MinimumAge;
 use semver::VersionReq;
 use url::Url;
 

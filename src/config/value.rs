@@ -7,12 +7,12 @@ use std::{
 };
 
 use lockkeeper_core::{
-    channel::release::is_path_and_url_safe_name,
     cycle::hook::HookPoint,
     lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
-    packages::choice::{AllowedOrigins, OriginPattern},
+    packages::origin::{AllowedOrigins, OriginPattern},
     text::{self, DurationPrecision},
 };
+use lockkeeper_releases::release::is_path_and_url_safe_name;
 use semver::VersionReq;
 use toml::de::DeValue;
 

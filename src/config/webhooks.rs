@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_core::{fleet::problems::Severity, lock::semaphore::is_valid_lock_group_name};
+use lockkeeper_core::lock::semaphore::is_valid_lock_group_name;
+use lockkeeper_fleet::problems::Severity;
 use serde_json::{Value, json};
 use toml::de::DeTable;
 

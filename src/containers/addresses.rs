@@ -4,9 +4,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use bollard::{models::EndpointSettings, query_parameters::KillContainerOptionsBuilder};
-use lockkeeper_core::workloads::address::{
-    ContainerNetworkAttachment, find_container_occupying_address,
-};
+use lockkeeper_workloads::address::{ContainerNetworkAttachment, find_container_occupying_address};
 use tokio::time::{Instant, sleep};
 
 use super::{EngineClient, error::ContainerError};

@@ -17,16 +17,14 @@ use bollard::{
     query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptionsBuilder},
 };
 use jiff::Timestamp;
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        container::ComposeLabels,
-        orphan::unknown_namespace_owners,
-        owner,
-        record::{Container, ContainerEngine, ContainerHealth, RestartPolicy, StoppedContainer},
-    },
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::restore_policies;
+use lockkeeper_workloads::{
+    container::ComposeLabels,
+    orphan::unknown_namespace_owners,
+    owner,
+    record::{Container, ContainerEngine, ContainerHealth, RestartPolicy, StoppedContainer},
+};
 
 use super::{error::ContainerError, podman_compat};
 
@@ -376,7 +374,7 @@ fn container_health_from_state(state: &ContainerState) -> ContainerHealth {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use lockkeeper_core::workloads::{
+    use lockkeeper_workloads::{
         container::ContainerStartCondition,
         restore_policy::{RestoreMode, RestorePolicy},
     };

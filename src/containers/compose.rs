@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::container_images::recreate::ComposeService;
 use lockkeeper_host::trust::{UntrustedFileError, resolve_trusted_file, resolve_trusted_program};
 use lockkeeper_systemd::{
     oneshot::OneshotError,
     scripts::{self, ScriptSpec},
 };
+use lockkeeper_workloads::container_images::recreate::ComposeService;
 use zbus::Connection;
 
 use super::{EngineClient, error::ContainerError};

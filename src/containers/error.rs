@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_core::workloads::record::ContainerEngine;
 use lockkeeper_systemd::SystemdError;
+use lockkeeper_workloads::record::ContainerEngine;
 
 /// A failure to reach or use a container engine.
 #[derive(Debug, thiserror::Error)]

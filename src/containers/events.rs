@@ -6,12 +6,10 @@ use std::{collections::HashMap, time::Duration};
 use bollard::{models::EventMessage, query_parameters::EventsOptionsBuilder};
 use futures_util::{StreamExt as _, pin_mut};
 use jiff::Timestamp;
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        container::ContainerEngine,
-        stop_reason::{WorkloadEvent, WorkloadEventKind},
-    },
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_workloads::{
+    container::ContainerEngine,
+    stop_reason::{WorkloadEvent, WorkloadEventKind},
 };
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;

@@ -8,7 +8,8 @@ use bollard::{
     query_parameters::{CreateImageOptionsBuilder, TagImageOptionsBuilder},
 };
 use futures_util::StreamExt as _;
-use lockkeeper_core::container_images::{name::TaggedImageReference, pull::ContainerImageUsage};
+use lockkeeper_core::image_name::TaggedImageReference;
+use lockkeeper_workloads::container_images::pull::ContainerImageUsage;
 use tokio::time::timeout;
 
 use super::{EngineClient, error::ContainerError};

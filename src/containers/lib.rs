@@ -16,12 +16,10 @@ use tokio::net::UnixStream;
 use tracing::warn;
 
 pub use self::{client::EngineClient, error::ContainerError};
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::record::{Container, ContainerEngine, StoppedContainer, SystemdUnit},
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::accounts::UnixCredentials;
 use lockkeeper_systemd::{Systemd, SystemdError, jobs::UnitJobOutcome};
+use lockkeeper_workloads::record::{Container, ContainerEngine, StoppedContainer, SystemdUnit};
 
 mod addresses;
 mod client;

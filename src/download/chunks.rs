@@ -6,7 +6,7 @@ use std::{io, mem::take, ops::Range, sync::Arc};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use lockkeeper_channel::TransportFetchError;
 use lockkeeper_chunks::{ChunkUnpacker, UnpackError, wire::CHUNK_STREAM_END_MARKER};
-use lockkeeper_core::channel::index::{ChunkIndex, ChunkIndexEntry};
+use lockkeeper_releases::index::{ChunkIndex, ChunkIndexEntry};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt as _},
     sync::mpsc,
@@ -185,7 +185,7 @@ fn group_chunks_into_range_requests(
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::channel::index::ChunkIndexBuilder;
+    use lockkeeper_releases::index::ChunkIndexBuilder;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use std::{io, path::PathBuf};
 
 use lockkeeper_channel::ChannelError;
-use lockkeeper_core::channel::{ChannelDocumentError, omaha::response::OmahaResponseError};
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
 use lockkeeper_http::HttpError;
+use lockkeeper_releases::{ChannelDocumentError, omaha::response::OmahaResponseError};
 use reqwest::StatusCode;
 use url::Url;
 

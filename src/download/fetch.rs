@@ -9,11 +9,9 @@ use lockkeeper_channel::{
     client::ChannelClient,
 };
 use lockkeeper_config::settings::ChannelSettings;
-use lockkeeper_core::{
-    channel::{choose::ChannelNodeFacts, index::ChunkIndex},
-    packages::plan::SystemImage,
-};
+use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_host::clock;
+use lockkeeper_releases::{choose::ChannelNodeFacts, index::ChunkIndex};
 use tracing::debug;
 use url::Url;
 

@@ -2,8 +2,8 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_core::channel::{graph::UpdateGraph, pacing::PacerResponse};
 use lockkeeper_http::{self as http, HttpError};
+use lockkeeper_releases::{graph::UpdateGraph, pacing::PacerResponse};
 use reqwest::header;
 use semver::Version;
 use url::Url;

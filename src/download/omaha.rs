@@ -4,24 +4,22 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use lockkeeper_config::settings::{ChannelSettings, PacingServer};
-use lockkeeper_core::{
-    channel::{
-        omaha::{
-            progress::{OmahaEvent, OmahaUpdateProgress},
-            request::{OmahaNode, OmahaRequest, RequestPurpose},
-            response::OmahaResponse,
-            timing::OmahaCheckTiming,
-            tracking::{
-                OmahaOfferDecision, OmahaOfferSource, TRACKED_OFFER_SCHEMA_VERSION,
-                TrackedOmahaOffer, decide_on_omaha_offer,
-            },
-        },
-        pacing::PacerResponse,
-    },
-    error::format_error_chain,
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{boot::boot_id, node, os_release::running_distribution, state_file};
 use lockkeeper_http::{self as http, HttpError};
+use lockkeeper_releases::{
+    omaha::{
+        progress::{OmahaEvent, OmahaUpdateProgress},
+        request::{OmahaNode, OmahaRequest, RequestPurpose},
+        response::OmahaResponse,
+        timing::OmahaCheckTiming,
+        tracking::{
+            OmahaOfferDecision, OmahaOfferSource, TRACKED_OFFER_SCHEMA_VERSION, TrackedOmahaOffer,
+            decide_on_omaha_offer,
+        },
+    },
+    pacing::PacerResponse,
+};
 use reqwest::{StatusCode, header, redirect};
 use semver::Version;
 use tokio::sync::Mutex;

@@ -14,22 +14,10 @@ use lockkeeper_channel::{
 };
 use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
-    channel::{
-        allowed::AllowedPackages,
-        choose::ChannelNodeFacts,
-        coverage::ReleaseCoverage,
-        pacing::PacerResponse,
-        pins::ContainerImagePin,
-        release::{NodeSystem, Release},
-        release_state::{
-            NodeReleaseState, PlanSourceRelease, RELEASE_STATE_SCHEMA_VERSION, RollbackTiming,
-        },
-        report::ChannelCheckReport,
-    },
     cycle::verdict::{Verdict, VerdictCode},
     error::format_error_chain,
     packages::{
-        choice::{KeepBackCode, KeptBackPackage},
+        kept_back::{KeepBackCode, KeptBackPackage},
         plan::{Plan, PlanId, SystemImage},
     },
 };
@@ -40,6 +28,18 @@ use lockkeeper_host::{
 };
 use lockkeeper_packages::{
     self as packages, PackageError, apt::channel_packages, package_manager, plans,
+};
+use lockkeeper_releases::{
+    allowed::AllowedPackages,
+    choose::ChannelNodeFacts,
+    coverage::ReleaseCoverage,
+    pacing::PacerResponse,
+    pins::ContainerImagePin,
+    release::{NodeSystem, Release},
+    release_state::{
+        NodeReleaseState, PlanSourceRelease, RELEASE_STATE_SCHEMA_VERSION, RollbackTiming,
+    },
+    report::ChannelCheckReport,
 };
 use semver::Version;
 

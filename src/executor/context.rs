@@ -11,15 +11,15 @@ use lockkeeper_config::settings::{
     HealthVerifySettings, ResurrectedPolicy, ServiceRestartSettings, Settings, WorkloadSettings,
 };
 use lockkeeper_core::packages::plan::PlanId;
-use lockkeeper_core::workloads::{
+use lockkeeper_host::{command::own_executable, layout::SystemPathLayout};
+use lockkeeper_systemd::Systemd;
+use lockkeeper_workloads::{
     cluster::ClusterManagers,
     fail_fast::FailureStreaks,
     record::{ContainerEngine, WorkloadRecord},
     start_attempts::StartAttempts,
     workload_state::RestartCounts,
 };
-use lockkeeper_host::{command::own_executable, layout::SystemPathLayout};
-use lockkeeper_systemd::Systemd;
 
 use super::{channel, work_lock::WorkLock};
 

@@ -52,7 +52,7 @@ pub enum WorkloadError {
     Pulling,
     /// A distribution upgrade could not be confirmed as complete.
     #[error(transparent)]
-    Upgrade(lockkeeper_core::packages::choice::upgrade::ConfirmDistroUpgradeError),
+    Upgrade(lockkeeper_selection::upgrade::ConfirmDistroUpgradeError),
     /// The state of the image slots could not be read.
     #[error(transparent)]
     Slots(ImageSlotError),

@@ -10,7 +10,6 @@ use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::{
     cycle::progress::UpdateTaskProgress,
     error::format_error_chain,
-    images::ImageSlotState,
     packages::plan::{Plan, PlanId, SystemImage},
 };
 use lockkeeper_host::{
@@ -22,6 +21,7 @@ use lockkeeper_images::slots::{
     receive::{self, MissingChunksFile},
 };
 use lockkeeper_packages::{PackageError, plans};
+use lockkeeper_slots::ImageSlotState;
 use lockkeeper_systemd::own_unit::{ExecutorUnit, ExecutorUnitError};
 use rustix::fs::{FileType, Stat, fstat};
 use zbus::Connection;

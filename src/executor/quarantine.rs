@@ -4,7 +4,7 @@
 use lockkeeper_api::{error::Error, executor::UpdateCheckReport};
 use lockkeeper_core::{
     packages::{
-        choice::KeptBackPackage,
+        kept_back::KeptBackPackage,
         plan::PlanId,
         version::{InstalledPackage, NamedVersion},
     },

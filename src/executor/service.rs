@@ -13,31 +13,28 @@ use lockkeeper_api::{
     rollback::RollbackPreview,
 };
 use lockkeeper_core::{
-    channel::{pacing::PacerResponse, release_state::ChannelNode},
-    container_images::pull,
     cycle::{
         config_test::config_test_failure_verdicts, hook::HookPoint, progress::UpdateTaskProgress,
     },
-    fleet::pending::CvesByPackage,
-    packages::{
-        canary::SoakedVersions,
-        denied::{DenialsToLift, DeniedUpdates},
-        stalled::MaintainerScriptSample,
-        unfinished::UnfinishedPackages,
-    },
+    health::{Evidence, HealthReport, StartingWorkload},
+    packages::{stalled::MaintainerScriptSample, unfinished::UnfinishedPackages},
     quarantine::Quarantine,
     reboot::stale::StaleUnitsReport,
-    workloads::remote_commands::Callers,
-    workloads::{
-        health::{Evidence, HealthReport, StartingWorkload},
-        outlook::RebootOutlook,
-    },
 };
+use lockkeeper_fleet::pending::CvesByPackage;
 use lockkeeper_host::{clock, command::own_executable, node};
 use lockkeeper_images::{image_plan::ImagePlan, storage::is_booted_from_unconfirmed_slot};
 use lockkeeper_packages::{
     ExpectedPlanState, plans::TransactionDirection, progress, rollback_retry, running_script,
     snapshot,
+};
+use lockkeeper_releases::{pacing::PacerResponse, release_state::ChannelNode};
+use lockkeeper_selection::{
+    canary::SoakedVersions,
+    denied::{DenialsToLift, DeniedUpdates},
+};
+use lockkeeper_workloads::{
+    container_images::pull, outlook::RebootOutlook, remote_commands::Callers,
 };
 use tokio::time::timeout;
 

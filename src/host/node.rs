@@ -11,7 +11,7 @@ use std::{
 
 use hmac::{Hmac, KeyInit, Mac};
 use lockkeeper_core::{
-    cycle::identity::MachineFingerprint, digest::encode_hex, fleet::record::SoftwareVersions,
+    cycle::identity::MachineFingerprint, digest::encode_hex, packages::version::SoftwareVersions,
 };
 use sha2::{Digest as _, Sha256};
 

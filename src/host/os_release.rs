@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::packages::choice::LinuxDistribution;
+use lockkeeper_core::packages::origin::LinuxDistribution;
 
 use super::layout::SystemPathLayout;
 

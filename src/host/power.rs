@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_core::health::Evidence;
 
 /// The sysfs directory that lists the machine's power supplies.
 pub const POWER_SUPPLY_DIR: &str = "/sys/class/power_supply";

@@ -9,7 +9,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::workloads::{
+use lockkeeper_workloads::{
     engine_commands, remote_commands::Process, running_jobs::ComposeDeploymentProcess,
 };
 

@@ -4,10 +4,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use lockkeeper_config::hub::{HubLockStoreKind, HubSettings};
-use lockkeeper_core::{
-    fleet::{messages::outbox::TransportTestResult, overview::Fleet},
-    lock::overdue::{HOLDERS_FIRST_SEEN_SCHEMA, HoldersFirstSeen, OverdueHolderTracker},
+use lockkeeper_core::lock::overdue::{
+    HOLDERS_FIRST_SEEN_SCHEMA, HoldersFirstSeen, OverdueHolderTracker,
 };
+use lockkeeper_fleet::{messages::outbox::TransportTestResult, overview::Fleet};
 use lockkeeper_host::{clock, state_file};
 use lockkeeper_lock::{
     LockStoreError, SlotStore,

@@ -2,15 +2,13 @@
 //! verified, and followers read them.
 
 use hyper::StatusCode;
-use lockkeeper_core::{
-    lock::semaphore::is_valid_lock_group_name,
-    packages::canary::{CANARY_RECORD_SCHEMA, CanaryVerifiedVersions},
-};
+use lockkeeper_core::lock::semaphore::is_valid_lock_group_name;
 use lockkeeper_host::node::is_shell_safe_name;
 use lockkeeper_lock::{
     LockStoreError,
     fleetlock::wire::{CanaryRequest, MAX_GROUP_NAME_BYTES},
 };
+use lockkeeper_selection::canary::{CANARY_RECORD_SCHEMA, CanaryVerifiedVersions};
 
 use super::{
     handler::{FleetLockRequestHandler, store_error_response},

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::fleet::record::NodeRecord;
+use lockkeeper_fleet::record::NodeRecord;
 use lockkeeper_lock::{
     LockStoreError,
     local::{LocalLockData, LocalStore, LockDataEdit, LockDatabase, StoredGroup},

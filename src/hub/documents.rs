@@ -1,8 +1,8 @@
 //! Our extensions to the FleetLock protocol through which agents publish and read the
-//! [documents](lockkeeper_core::fleet::documents) that node records refer to.
+//! [documents](lockkeeper_fleet::documents) that node records refer to.
 
 use hyper::StatusCode;
-use lockkeeper_core::fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, MAX_DOCUMENT_BYTES};
+use lockkeeper_fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, MAX_DOCUMENT_BYTES};
 use lockkeeper_lock::{LockStoreError, fleetlock::wire::DocumentsRequest};
 
 use super::{

@@ -10,10 +10,10 @@ use hyper::{
     header::AUTHORIZATION,
 };
 use lockkeeper_core::{
-    fleet::documents::MAX_DOCUMENT_BYTES,
     quarantine::MAX_QUARANTINE_BYTES,
     text::{DurationPrecision, format_duration},
 };
+use lockkeeper_fleet::documents::MAX_DOCUMENT_BYTES;
 use lockkeeper_lock::fleetlock::wire::{
     CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_CANARY_URL_PATH, HUB_DOCUMENTS_URL_PATH,
     HUB_FLEET_URL_PATH, HUB_GROUP_URL_PATH, HUB_NODE_RECORD_URL_PATH, HUB_QUARANTINE_URL_PATH,

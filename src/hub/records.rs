@@ -4,10 +4,8 @@
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use lockkeeper_core::{
-    fleet::{documents::DOCUMENTS_PER_REQUEST, record::RelayedRecord},
-    lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name},
-};
+use lockkeeper_core::lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name};
+use lockkeeper_fleet::{documents::DOCUMENTS_PER_REQUEST, record::RelayedRecord};
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     LockStoreError,

@@ -9,15 +9,15 @@ use lockkeeper_boot::kexec;
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     error::format_error_chain,
-    images::{ImageSlotName, ImageSlotState, StagedImageRecord, TrialBootMethod},
+    health::Evidence,
     packages::plan::{Plan, PlanId, SystemImage},
-    workloads::health::Evidence,
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
+use lockkeeper_slots::{ImageSlotName, ImageSlotState, StagedImageRecord, TrialBootMethod};
 use lockkeeper_systemd::{
     Systemd, SystemdError,
     login::LogindRebootResponse,

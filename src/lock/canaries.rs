@@ -1,7 +1,8 @@
 //! Stores and reads the package versions that canaries have verified, in any lock store.
 
-use lockkeeper_core::{fleet::overview::FleetMachine, packages::canary::CanaryVerifiedVersions};
+use lockkeeper_fleet::overview::FleetMachine;
 use lockkeeper_host::clock;
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 
 use super::{SlotStore, error::LockStoreError, local::canaries::CanaryFiles};
 

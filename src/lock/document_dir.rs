@@ -1,9 +1,9 @@
-//! Keeps [documents](lockkeeper_core::fleet::documents) in a directory, one file for each: an agent's
+//! Keeps [documents](lockkeeper_fleet::documents) in a directory, one file for each: an agent's
 //! own, or those of the clients of a hub with the embedded store.
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
-use lockkeeper_core::fleet::documents::{DocumentId, Documents};
+use lockkeeper_fleet::documents::{DocumentId, Documents};
 
 #[derive(Clone, Debug)]
 pub struct DocumentDir(PathBuf);

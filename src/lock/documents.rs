@@ -1,9 +1,9 @@
-//! Stores and reads the [documents](lockkeeper_core::fleet::documents) that node records refer to.
+//! Stores and reads the [documents](lockkeeper_fleet::documents) that node records refer to.
 //!
 //! A machine publishes its record first, and then the documents that the store lacks. Writers
 //! occasionally delete the documents that no record refers to.
 
-use lockkeeper_core::fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents};
+use lockkeeper_fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents};
 
 use super::{SlotStore, document_dir::DocumentDir, error::LockStoreError};
 

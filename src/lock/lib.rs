@@ -16,19 +16,19 @@ pub use self::{
     stored::{FencingToken, parse_stored_semaphore},
 };
 use self::{etcd::QuorumError, poll::PollOutcome};
-pub use lockkeeper_core::fleet::record::NodeRecord;
 use lockkeeper_core::{
-    fleet::{
-        missing::{MachineSilence, MissingMachines},
-        record::RelayedRecord,
-    },
+    health::Evidence,
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
         quorum::{EtcdCluster, EtcdLeadershipHandover},
         semaphore::{GroupViews, LockGroupView, LockSlotHolder},
     },
-    workloads::health::Evidence,
+};
+pub use lockkeeper_fleet::record::NodeRecord;
+use lockkeeper_fleet::{
+    missing::{MachineSilence, MissingMachines},
+    record::RelayedRecord,
 };
 
 mod canaries;

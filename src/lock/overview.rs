@@ -3,18 +3,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lockkeeper_core::{
-    fleet::{
-        duplicates,
-        overview::{Fleet, FleetMachine},
-        record::RelayedRecord,
-    },
-    lock::{
-        change::{SemaphoreAdminOp, SemaphoreChange},
-        history::LockHistoryEntry,
-        overdue::OverdueHolderTracker,
-        semaphore::GroupViews,
-    },
+use lockkeeper_core::lock::{
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    history::LockHistoryEntry,
+    overdue::OverdueHolderTracker,
+    semaphore::GroupViews,
+};
+use lockkeeper_fleet::{
+    duplicates,
+    overview::{Fleet, FleetMachine},
+    record::RelayedRecord,
 };
 use lockkeeper_host::clock;
 use tracing::warn;

@@ -7,13 +7,11 @@ use lockkeeper_config::{
     self as config,
     notify::{NotifySettings, WebhookFormat, WebhookSettings},
 };
-use lockkeeper_core::{
-    fleet::messages::{
-        mail::format_mail,
-        message::Notification,
-        outbox::{DeliveryFault, Destination, NotifyTransport, TransportTestResult},
-    },
-    text,
+use lockkeeper_core::text;
+use lockkeeper_fleet::messages::{
+    mail::format_mail,
+    message::Notification,
+    outbox::{DeliveryFault, Destination, NotifyTransport, TransportTestResult},
 };
 use lockkeeper_host::clock;
 use lockkeeper_http::{self as http, HttpClientOptions, HttpError, HttpProxy};

@@ -3,10 +3,8 @@
 
 use std::path::Path;
 
-use lockkeeper_core::{
-    error::format_error_chain,
-    fleet::messages::outbox::{NotificationOutbox, OUTBOX_SCHEMA},
-};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_fleet::messages::outbox::{NotificationOutbox, OUTBOX_SCHEMA};
 use lockkeeper_host::state_file;
 use lockkeeper_lock::{
     LockStoreError, SlotStore,

@@ -4,10 +4,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    fleet::{messages::outbox::NotificationOutbox, overview::Fleet},
-    lock::{overdue::OverdueHolderTracker, semaphore::GroupViews},
-};
+use lockkeeper_core::lock::{overdue::OverdueHolderTracker, semaphore::GroupViews};
+use lockkeeper_fleet::{messages::outbox::NotificationOutbox, overview::Fleet};
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::time::Instant;
 

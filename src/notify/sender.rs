@@ -9,7 +9,7 @@ use std::{
 };
 
 use lockkeeper_config as config;
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     messages::{
         digest::DigestCycles,
         outbox::{DeliveryFault, Destination, NotifyTransport},

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use lockkeeper_config::notify::{WebhookFormat, WebhookSettings};
-use lockkeeper_core::fleet::messages::{
+use lockkeeper_fleet::messages::{
     message::Notification,
     webhook::{WebhookTemplateError, render_webhook_body},
 };

@@ -6,11 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::packages::{
-    data_steps::DataPackages,
-    plan::{DataStep, Plan},
-};
+use lockkeeper_core::packages::plan::{DataStep, Plan};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
+use lockkeeper_selection::data_steps::DataPackages;
 use serde::{Deserialize, Serialize};
 
 use super::{PackageError, durable};

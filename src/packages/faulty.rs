@@ -1,8 +1,8 @@
 //! Loads and stores the list of package versions that are denied on this machine alone. The list is one
 //! file in the directory of plans.
 
-use lockkeeper_core::packages::choice::faulty::{FAULTY_VERSIONS_SCHEMA, FaultyVersions};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
+use lockkeeper_selection::faulty::{FAULTY_VERSIONS_SCHEMA, FaultyVersions};
 
 use super::{PackageError, durable};
 

@@ -4,9 +4,9 @@
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
 use lockkeeper_core::{
+    health::Evidence,
     packages::{deb_version, plan::Plan},
     reboot::reason::RebootReason,
-    workloads::health::Evidence,
 };
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 

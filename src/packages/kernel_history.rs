@@ -4,8 +4,9 @@
 
 use std::path::PathBuf;
 
-use lockkeeper_core::packages::{old_kernels::updated_known_good_kernels, plan::Plan};
+use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
+use lockkeeper_selection::old_kernels::updated_known_good_kernels;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -14,19 +14,23 @@ use lockkeeper_config::settings::{
     NewDependencyPolicy, PackageSettings, RemovalPolicy, SnapshotBackend,
 };
 use lockkeeper_core::{
-    channel::allowed::AllowedPackages,
     cycle::verdict::Verdict,
+    health::Evidence,
     packages::{
-        age::{AgeRule, YoungVersion},
-        canary::SoakedVersions,
-        choice::{KeptBackPackage, LinuxDistribution, PackageSelectionRules},
-        data_steps::DataStepRule,
+        kept_back::KeptBackPackage,
+        origin::LinuxDistribution,
         plan::{PackageChange, Plan, PlanId},
         version::{InstalledPackage, NamedVersion},
     },
-    workloads::health::Evidence,
 };
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
+use lockkeeper_releases::allowed::AllowedPackages;
+use lockkeeper_selection::{
+    PackageSelectionRules,
+    age::{AgeRule, YoungVersion},
+    canary::SoakedVersions,
+    data_steps::DataStepRule,
+};
 
 pub mod apt;
 pub mod data_steps;

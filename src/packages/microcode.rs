@@ -6,7 +6,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
-use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_core::health::Evidence;
 use lockkeeper_host::{boot::is_running_in_container, clock, layout::SystemPathLayout};
 
 /// The properties of a CPU that select its microcode, and the revision that it runs.

@@ -9,11 +9,9 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_config::settings::NoRollbackPolicy;
-use lockkeeper_core::{
-    channel::release_state::PlanSourceRelease,
-    packages::plan::{Plan, PlanId},
-};
+use lockkeeper_core::packages::plan::{Plan, PlanId};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
+use lockkeeper_releases::release_state::PlanSourceRelease;
 use serde::{Deserialize, Serialize};
 
 use super::{PackageError, durable, rollback_plan::RollbackPlan, snapshot::ArrangedSnapshot};

@@ -8,7 +8,8 @@ use lockkeeper_channel::{
     metadata::{snapshot_number, targets_number},
     names::{TIMESTAMP_PATH, metadata_number, metadata_path, target_path},
 };
-use lockkeeper_core::{channel::release::is_path_and_url_safe_name, digest::encode_hex};
+use lockkeeper_core::digest::encode_hex;
+use lockkeeper_releases::release::is_path_and_url_safe_name;
 use serde::de::DeserializeOwned;
 use tough::schema::{Signed, Snapshot, Targets, Timestamp as Freshness};
 

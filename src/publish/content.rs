@@ -12,16 +12,14 @@ use lockkeeper_channel::names::{
     chunk_index_file_name, is_release_content, package_file_name, package_index_file_name,
     release_file_name,
 };
-use lockkeeper_core::{
-    channel::{
-        ChannelDocumentError,
-        listing::ChannelListing,
-        release::{Release, ReleasePackage, ReleaseSystemSet, validate_image_version_and_size},
-        signatures::SignatureLifetimes,
-    },
-    packages::plan::SystemImage,
-};
+use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_host::digest;
+use lockkeeper_releases::{
+    ChannelDocumentError,
+    listing::ChannelListing,
+    release::{Release, ReleasePackage, ReleaseSystemSet, validate_image_version_and_size},
+    signatures::SignatureLifetimes,
+};
 use semver::Version;
 use serde::Serialize;
 

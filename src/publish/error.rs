@@ -7,7 +7,7 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_channel::metadata::MetadataReadError;
-use lockkeeper_core::channel::{ChannelDocumentError, InvalidSystemImage};
+use lockkeeper_releases::{ChannelDocumentError, InvalidSystemImage};
 use semver::Version;
 
 use crate::keys::SigningKeyError;

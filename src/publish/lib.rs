@@ -28,6 +28,6 @@ mod signers;
 mod signing;
 pub mod upload;
 
-pub use lockkeeper_core::channel::signatures::{SignatureLifetimes, SigningKeyRole};
+pub use lockkeeper_releases::signatures::{SignatureLifetimes, SigningKeyRole};
 
 pub use self::{dir_lock::ChannelDirLock, error::PublishError, publisher::ChannelPublisher};

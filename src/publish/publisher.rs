@@ -12,14 +12,12 @@ use lockkeeper_channel::{
     metadata::{CurrentMetadata, LIFETIME_FIELD, MetadataReadError, list_channel_files},
     names::{metadata_number, target_path},
 };
-use lockkeeper_core::{
-    channel::{
-        release::is_path_and_url_safe_name,
-        signatures::{ChannelSignature, SignatureLifetimes, SigningKeyRole},
-    },
-    digest::encode_hex,
-};
+use lockkeeper_core::digest::encode_hex;
 use lockkeeper_host::state_file;
+use lockkeeper_releases::{
+    release::is_path_and_url_safe_name,
+    signatures::{ChannelSignature, SignatureLifetimes, SigningKeyRole},
+};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use tough::schema::{KeyHolder, Root, Signed, Snapshot, Targets, Timestamp as Freshness};

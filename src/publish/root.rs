@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 use lockkeeper_channel::metadata::LIFETIME_FIELD;
-use lockkeeper_core::{channel::signatures::SigningKeyRole, error::format_error_chain};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_releases::signatures::SigningKeyRole;
 use serde_json::{Value, json};
 use tough::schema::{KeyHolder, RoleType, Root, Signed};
 

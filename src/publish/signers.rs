@@ -9,9 +9,8 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_channel::metadata::LIFETIME_FIELD;
-use lockkeeper_core::{
-    channel::signatures::SigningKeyRole, digest::encode_hex, error::format_error_chain,
-};
+use lockkeeper_core::{digest::encode_hex, error::format_error_chain};
+use lockkeeper_releases::signatures::SigningKeyRole;
 use serde_json::{Map, Value, json};
 use tough::schema::{RoleType, Root};
 

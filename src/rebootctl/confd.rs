@@ -15,11 +15,11 @@ use std::{
 };
 
 use lockkeeper_config::confd::TemplateResource;
-use lockkeeper_core::template::{ConfdTemplate, TemplateError, TemplateEtcdKeys, TemplateValue};
 use lockkeeper_host::{
     command::{CommandError, HostCommand},
     state_file::fsync_parent_dir,
 };
+use lockkeeper_template::{ConfdTemplate, TemplateError, TemplateEtcdKeys, TemplateValue};
 use tokio::time::timeout;
 
 /// Time limit for a resource's `check_cmd` or `reload_cmd`.

@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{cycle::hook::HookPoint, doctor::drains::HalfLinkedDrain};
+use lockkeeper_core::cycle::hook::HookPoint;
+use lockkeeper_doctor::drains::HalfLinkedDrain;
 use lockkeeper_host::{command::own_executable, state_file::fsync_parent_dir};
 use lockkeeper_systemd::scripts::{self, ScriptEntry};
 
@@ -166,7 +167,7 @@ fn link_error(action: &str, link: &Path, error: &io::Error) -> CliError {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
-    use lockkeeper_core::doctor::FindingSeverity;
+    use lockkeeper_doctor::FindingSeverity;
     use tempfile::TempDir;
 
     use super::*;

@@ -4,10 +4,10 @@
 use std::fmt::Write as _;
 
 use jiff::{Timestamp, tz::TimeZone};
-use lockkeeper_core::{
-    fleet::{forecast::OutageForecast, overview::FleetMachine, search::SearchResult},
-    text::{TimeStyle, format_local_time, format_time_ago, sanitize_and_truncate_line},
+use lockkeeper_core::text::{
+    TimeStyle, format_local_time, format_time_ago, sanitize_and_truncate_line,
 };
+use lockkeeper_fleet::{forecast::OutageForecast, overview::FleetMachine, search::SearchResult};
 
 use super::render::format_table;
 

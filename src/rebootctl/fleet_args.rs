@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use lockkeeper_config::duration;
-use lockkeeper_core::{
-    cycle::verdict::VerdictCode,
-    fleet::{
-        overview::{NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
-        search::FleetSearch,
-        select::MachineSortOrder,
-    },
+use lockkeeper_core::cycle::verdict::VerdictCode;
+use lockkeeper_fleet::{
+    overview::{NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+    search::FleetSearch,
+    select::MachineSortOrder,
 };
 
 /// Options that filter, sort and format the list of `nodes`.

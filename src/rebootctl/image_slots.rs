@@ -4,8 +4,8 @@
 use std::{fmt::Write as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
-use lockkeeper_core::images::{ImageSlotName, ImageSlotState, ImageSlotStatus, ImageSlotsReport};
 use lockkeeper_host::command::{HostCommand, last_lines};
+use lockkeeper_slots::{ImageSlotName, ImageSlotState, ImageSlotStatus, ImageSlotsReport};
 
 use super::{
     error::CliError,

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::doctor::{
+use lockkeeper_doctor::{
     CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity,
 };
 use lockkeeper_host::command::CommandError;

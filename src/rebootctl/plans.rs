@@ -12,7 +12,7 @@ use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::verdict::VerdictCode,
     packages::{
-        choice::{self, KeptBackPackage},
+        kept_back::KeptBackPackage,
         plan::{PackageChange, Plan, SystemImage},
     },
     text::{ControlCharReplacement, replace_control_chars},
@@ -187,7 +187,7 @@ pub(crate) fn excluded_kernel_warning(
 ) -> Option<String> {
     let origins = &settings.packages.origins;
     let texts = origins.pattern_strings(&os_release::running_distribution()).ok()??;
-    choice::excluded_kernel_warning(&status.kept_back, texts)
+    lockkeeper_selection::excluded_kernel_warning(&status.kept_back, texts)
 }
 
 #[cfg(test)]

@@ -7,13 +7,15 @@ use jiff::Timestamp;
 use lockkeeper_api::agent::{AcceptedFailuresDoc, AgentStatusDoc, LockGroupDoc, QueuedNodeDoc};
 use lockkeeper_core::{
     cycle::{explain::AgentExplanation, progress::UpdateTaskProgress, verdict::Verdict},
-    doctor::{DoctorFinding, FindingSeverity},
     lock::history::LockHistoryEntry,
     reboot::stale::{StaleUnitAction, StaleUnitsReport},
     text::{
         ControlCharReplacement, format_time_ago, format_utc, sanitize_to_one_line, sanitized_prefix,
     },
-    workloads::{boot::WorkloadAfterReboot, outlook::RebootOutlook, owner::WorkloadOwner},
+};
+use lockkeeper_doctor::{DoctorFinding, FindingSeverity};
+use lockkeeper_workloads::{
+    boot::WorkloadAfterReboot, outlook::RebootOutlook, owner::WorkloadOwner,
 };
 
 /// Formats a lock exactly as `locksmithctl status` does.
@@ -382,11 +384,8 @@ pub(super) fn format_table<const N: usize>(
 #[cfg(test)]
 mod tests {
     use lockkeeper_api::agent::{LockHolderDoc, LockStoreReadFailure};
-    use lockkeeper_core::{
-        lock::semaphore::GroupHalt,
-        reboot::stale::StaleUnit,
-        workloads::{outlook::WorkloadRebootPrediction, restore_policy::RestoreMode},
-    };
+    use lockkeeper_core::{lock::semaphore::GroupHalt, reboot::stale::StaleUnit};
+    use lockkeeper_workloads::{outlook::WorkloadRebootPrediction, restore_policy::RestoreMode};
 
     use super::*;
 

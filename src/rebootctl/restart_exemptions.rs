@@ -4,10 +4,8 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use lockkeeper_config::settings::ServiceRestartSettings;
-use lockkeeper_core::{
-    doctor::{ForeignRestartExemptions, RestartExemptionFile},
-    reboot::stale::StaleRestartMode,
-};
+use lockkeeper_core::reboot::stale::StaleRestartMode;
+use lockkeeper_doctor::{ForeignRestartExemptions, RestartExemptionFile};
 
 const POLICY_RC_D_PATH: &str = "usr/sbin/policy-rc.d";
 const NEEDRESTART_DROP_IN_DIR: &str = "etc/needrestart/conf.d";

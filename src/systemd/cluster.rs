@@ -3,10 +3,8 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::cluster::{ClusterManagerUnit, ClusterManagers},
-};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_workloads::cluster::{ClusterManagerUnit, ClusterManagers};
 
 use super::{Systemd, SystemdError};
 

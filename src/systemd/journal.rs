@@ -4,11 +4,9 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::stop_reason::{WorkloadEvent, WorkloadEventKind},
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::command::HostCommand;
+use lockkeeper_workloads::stop_reason::{WorkloadEvent, WorkloadEventKind};
 use serde::Deserialize;
 use tokio::time::timeout;
 use tracing::debug;

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use lockkeeper_core::{error::format_error_chain, workloads::health::Evidence};
+use lockkeeper_core::{error::format_error_chain, health::Evidence};
 use zbus::proxy::CacheProperties;
 
 use super::{

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::workloads::boot::GuestMachine;
+use lockkeeper_workloads::boot::GuestMachine;
 use zbus::{OwnedObjectPath, proxy::CacheProperties};
 
 use super::{

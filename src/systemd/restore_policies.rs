@@ -13,7 +13,7 @@ use std::{
 };
 
 use lockkeeper_config::duration::{self, DurationError};
-use lockkeeper_core::workloads::{
+use lockkeeper_workloads::{
     restore_policy::{RestorePolicy, escape_for_message},
     unit::SystemdUnit,
 };
@@ -149,7 +149,7 @@ fn parse_health_timeout(value: &str) -> Result<Duration, DurationError> {
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
 
-    use lockkeeper_core::workloads::restore_policy::RestoreMode;
+    use lockkeeper_workloads::restore_policy::RestoreMode;
 
     use super::*;
 

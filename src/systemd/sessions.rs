@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{error::format_error_chain, workloads::health::Evidence};
+use lockkeeper_core::{error::format_error_chain, health::Evidence};
 use rustix::fs::OFlags;
 use zbus::OwnedObjectPath;
 

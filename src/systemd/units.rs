@@ -9,16 +9,16 @@ use std::{
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use lockkeeper_core::{
-    baseline::observed::{Port, TransportProtocol},
     error::format_error_chain,
+    health::Evidence,
     reboot::stale::{ServiceRestartFacts, ServiceRestartObstacle},
-    workloads::{
-        boot::{BootDependencyGraph, PODMAN_RESTART_UNIT},
-        health::Evidence,
-        record::{SystemdUnit, Units},
-        restore_policy::RestorePolicy,
-        workload_state::RestartCounts,
-    },
+};
+use lockkeeper_workloads::{
+    baseline::observed::{Port, TransportProtocol},
+    boot::{BootDependencyGraph, PODMAN_RESTART_UNIT},
+    record::{SystemdUnit, Units},
+    restore_policy::RestorePolicy,
+    workload_state::RestartCounts,
 };
 use zbus::{OwnedObjectPath, OwnedVariant, proxy::CacheProperties};
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_core::channel::{
+use lockkeeper_releases::{
     choose::{ChannelNodeFacts, choose_release},
     listing::{ChannelListing, ReleaseOffer},
     rollout::Rollout,

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::{
     cycle::{effect::Effect, event::EffectOutcome},
+    health::{Evidence, HealthReport},
     packages::{
         plan::{Plan, PlanId},
         version::NamedVersion,
     },
     reboot::{kernel_trial::TrialStep, reboot_kind},
     time::BootId,
-    workloads::health::{Evidence, HealthReport},
 };
 use support::builders;
 

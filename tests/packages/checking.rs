@@ -2,7 +2,7 @@
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::{PackageSettings, Settings};
-use lockkeeper_core::packages::choice::AllowedOrigins;
+use lockkeeper_core::packages::origin::AllowedOrigins;
 use lockkeeper_executor::{UpdateSettings, packages};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::PackageError;

@@ -12,7 +12,7 @@ use std::{
 
 use lockkeeper_agent::alerts::check_firing_alerts;
 use lockkeeper_config::settings::AlertSettings;
-use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_core::health::Evidence;
 use lockkeeper_host::clock;
 use tempfile::TempDir;
 

@@ -13,10 +13,7 @@ use std::{
 
 use lockkeeper_channel::{metadata::list_channel_files, names::spooled_package_path};
 use lockkeeper_config::settings::ChannelSettings;
-use lockkeeper_core::{
-    channel::{choose::ChannelNodeFacts, release::ReleasePackage, release_state::NodeReleaseState},
-    packages::plan::PackageChange,
-};
+use lockkeeper_core::packages::plan::PackageChange;
 use lockkeeper_download::{
     fetch::fetch_channel, packages::fetch_kept_packages, remote::DownloadOptions,
 };
@@ -24,6 +21,9 @@ use lockkeeper_host::{clock, digest::sha256_hex_of_reader};
 use lockkeeper_publish::{
     ChannelPublisher, SignatureLifetimes,
     upload::{UploadError, publish_channel},
+};
+use lockkeeper_releases::{
+    choose::ChannelNodeFacts, release::ReleasePackage, release_state::NodeReleaseState,
 };
 use support::server::FileServer;
 use tempfile::TempDir;

@@ -27,9 +27,9 @@ use lockkeeper_core::{
         step::{next_wakeup, step},
         verdict::{Verdict, VerdictCode},
     },
+    health::Evidence,
     reboot::reboot_kind,
     time::MonotonicTime,
-    workloads::health::Evidence,
 };
 use support::builders::{
     NIGHT, NOON, SELECTION_RULES_ID, boot, done, effect_names, idle_state, job, now, plan, policy,

@@ -17,17 +17,16 @@ use std::{
 
 use lockkeeper_config::settings::LockSelection;
 use lockkeeper_core::{
-    container_images::recreate,
     cycle::{resume::resume_from_stored_state, state::State},
-    images::{self, ImageSlotName},
     lock::{history::LockHistoryEntry, semaphore::LockQueueTicket},
     packages::plan::PlanId,
-    workloads::record::WorkloadRecord,
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_lock::{NodeRecord, SlotStore, parse_stored_semaphore};
 use lockkeeper_packages::plans::{self, TransactionDirection};
+use lockkeeper_slots::{self, ImageSlotName};
+use lockkeeper_workloads::{container_images::recreate, record::WorkloadRecord};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -276,7 +275,10 @@ fn image_slots_from_releases_still_load() {
             a.confirmed && a.armed_in_boot.is_none() && !b.confirmed && b.armed_in_boot.is_some(),
             "{a:?} {b:?}"
         );
-        assert_eq!(parse_all_losslessly::<images::StagedImageRecord>(&root, "slot.json").len(), 2);
+        assert_eq!(
+            parse_all_losslessly::<lockkeeper_slots::StagedImageRecord>(&root, "slot.json").len(),
+            2
+        );
         assert!(storage.read_adoption_record().unwrap().unwrap().complete);
         assert_eq!(storage.previous_default_slot().unwrap(), Some(ImageSlotName::A));
         assert_eq!(storage.offered_image().unwrap(), Some(b.record.unwrap().image));

@@ -9,27 +9,14 @@ use std::{cell::OnceCell, collections::BTreeMap, fs, path::Path, time::Duration}
 use jiff::Timestamp;
 use lockkeeper_agent::alerts;
 use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
-use lockkeeper_core::{
-    channel::{
-        allowed::AllowedPackages,
-        choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
-        graph::UpdateGraph,
-        index::ChunkIndex,
-        listing::ChannelListing,
-        omaha::response::{OmahaOffer, OmahaResponse},
-        release::{NodeSystem, Release},
+use lockkeeper_core::{health::Evidence, lock::semaphore::is_valid_lock_group_name};
+use lockkeeper_fleet::{
+    messages::{
+        digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
+        message::Notification,
+        webhook,
     },
-    fleet::{
-        messages::{
-            digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
-            message::Notification,
-            webhook,
-        },
-        overview::{Fleet, FleetMachine},
-    },
-    lock::semaphore::is_valid_lock_group_name,
-    template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue},
-    workloads::health::Evidence,
+    overview::{Fleet, FleetMachine},
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
@@ -41,6 +28,16 @@ use lockkeeper_lock::{
     parse_stored_semaphore,
 };
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
+use lockkeeper_releases::{
+    allowed::AllowedPackages,
+    choose::{ChannelNodeFacts, ReleaseDirection, choose_release},
+    graph::UpdateGraph,
+    index::ChunkIndex,
+    listing::ChannelListing,
+    omaha::response::{OmahaOffer, OmahaResponse},
+    release::{NodeSystem, Release},
+};
+use lockkeeper_template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
 use semver::Version;
 
 /// Fuzzes a channel's release listing. An accepted listing must round-trip, and no release chosen
@@ -273,9 +270,7 @@ pub fn upstream(data: &[u8]) {
 /// Fuzzes an administrator's template, and the same text as a changelog. Rendering must terminate with either text or an error.
 pub fn template(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    assert!(
-        lockkeeper_core::fleet::pending::find_cve_ids(&text).iter().all(|id| text.contains(id))
-    );
+    assert!(lockkeeper_fleet::pending::find_cve_ids(&text).iter().all(|id| text.contains(id)));
     if let Ok(body) = webhook::render_webhook_body(
         &text,
         &Notification::new_test_message(&text, Timestamp::UNIX_EPOCH),

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use lockkeeper_api::error::is_unknown_method;
-use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
-    workloads::remote_commands::Callers,
-};
+use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_workloads::remote_commands::Callers;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::EffectContext;

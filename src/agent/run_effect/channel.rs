@@ -10,13 +10,6 @@ use lockkeeper_config::{
     settings::{ChannelSettings, PacingServer},
 };
 use lockkeeper_core::{
-    channel::{
-        choose::{ChannelNodeFacts, ReleaseDirection},
-        index::ChunkIndex,
-        pacing::PacerResponse,
-        release_state::ChannelNode,
-        report::ChannelCheckReport,
-    },
     cycle::event::RecheckHint,
     error::format_error_chain,
     packages::plan::{Plan, SystemImage},
@@ -27,6 +20,13 @@ use lockkeeper_download::{
     omaha::NodeUpdateDemand,
     packages,
     remote::{DownloadOptions, MirrorTransport},
+};
+use lockkeeper_releases::{
+    choose::{ChannelNodeFacts, ReleaseDirection},
+    index::ChunkIndex,
+    pacing::PacerResponse,
+    release_state::ChannelNode,
+    report::ChannelCheckReport,
 };
 use tracing::warn;
 

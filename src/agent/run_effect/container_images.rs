@@ -4,7 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use lockkeeper_api::executor::ExecutorProxy;
-use lockkeeper_core::{container_images::pull::ImagePullReport, error::format_error_chain};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_workloads::container_images::pull::ImagePullReport;
 
 use super::context::EffectContext;
 use crate::{

@@ -18,18 +18,15 @@ use lockkeeper_core::{
         state::{Job, JobPurpose},
     },
     error::format_error_chain,
+    health::{Evidence, StartingWorkload},
     lock::quorum::EtcdLeadershipHandover,
-    packages::plan::PlanId,
-    packages::unfinished::BrokenPackagePolicy,
+    packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
     reboot::kernel_trial::boot_check,
-    workloads::{
-        health::{Evidence, StartingWorkload},
-        remote_commands::Callers,
-    },
 };
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
 use lockkeeper_lock::SlotStore;
 use lockkeeper_systemd::Systemd;
+use lockkeeper_workloads::remote_commands::Callers;
 use tracing::{info, warn};
 
 use super::{

@@ -19,12 +19,12 @@ use lockkeeper_core::{
         state::{CycleOutcome, Phase, State},
     },
     error::format_error_chain,
-    fleet::pending::PendingUpdates,
+    health::HealthReport,
     lock::semaphore::LockSlotHolder,
     packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
     reboot::stale::StaleUnitsReport,
-    workloads::health::HealthReport,
 };
+use lockkeeper_fleet::pending::PendingUpdates;
 use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::{

@@ -7,10 +7,10 @@ use lockkeeper_core::{
         quarantine::QuarantineReceipt,
     },
     error::format_error_chain,
-    fleet::pending::PendingUpdates,
     quarantine::QuarantineChange,
     text,
 };
+use lockkeeper_fleet::pending::PendingUpdates;
 use lockkeeper_lock::LockStoreError;
 use tracing::{info, warn};
 

@@ -10,10 +10,10 @@ use lockkeeper_core::{
         event::EffectOutcome,
         state::{PreparationTask, State},
     },
-    fleet::pending::PendingUpdates,
     packages::plan::{Plan, PlanId, SystemImage},
 };
 use lockkeeper_download::chunks::{self, ChunkDownloadError};
+use lockkeeper_fleet::pending::PendingUpdates;
 use tracing::{info, warn};
 
 use super::{

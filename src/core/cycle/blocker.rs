@@ -9,7 +9,7 @@ use super::{
     job::Job,
     verdict::{Verdict, VerdictCode},
 };
-use crate::workloads::health::Evidence;
+use crate::health::Evidence;
 
 /// How long after boot a cycle waits for the system clock to synchronise.
 pub const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(600);

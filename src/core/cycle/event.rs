@@ -12,15 +12,15 @@ use super::{
     rollback::RollbackRequest,
 };
 use crate::{
+    health::{Evidence, HealthReport, StartingWorkload},
     lock::semaphore::GroupViews,
     packages::{
-        choice::KeptBackPackage,
+        kept_back::KeptBackPackage,
         plan::{Plan, PlanId},
         unfinished::UnfinishedPackages,
         version::NamedVersion,
     },
     quarantine::{Lift, Quarantine},
-    workloads::health::{Evidence, HealthReport, StartingWorkload},
 };
 
 /// An input to the state machine.

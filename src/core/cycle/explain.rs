@@ -22,11 +22,11 @@ use super::{
     verdict::{ConcernLevel, Verdict, VerdictCode},
 };
 use crate::{
-    fleet::outage,
+    cycle::outage,
+    health::Evidence,
     lock::semaphore::{GroupViews, LockGroupView, LockSlotHolder},
     reboot::rate_limit::already_rebooted_for,
     time::Now,
-    workloads::health::Evidence,
 };
 
 /// Why the agent is acting or waiting, as `rebootctl explain` shows it.

@@ -6,7 +6,7 @@ use crate::text::{
 };
 
 /// The maximum length of a failure reason: five lines of 100 characters.
-pub(crate) const MAX_FAILURE_REASON_BYTES: usize = 500;
+pub const MAX_FAILURE_REASON_BYTES: usize = 500;
 /// When two failure reasons are joined, the first is never shortened below this length.
 const MIN_FIRST_REASON_BYTES: usize = 300;
 /// The space reserved for the last clause of a failure reason, which names the log.

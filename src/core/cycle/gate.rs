@@ -9,11 +9,11 @@ use super::{
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
+    health::Evidence,
     packages::plan::PlanId,
     reboot::rate_limit::already_rebooted_for,
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
-    workloads::health::Evidence,
 };
 
 /// Returns the job for the next cycle, or `None` if the node has no pending work.
@@ -157,7 +157,8 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
 }
 
 /// Returns whether the machine has failed, and its next step is to go back by itself.
-pub(crate) fn will_roll_back(state: &State, policy: &Policy) -> bool {
+#[must_use]
+pub fn will_roll_back(state: &State, policy: &Policy) -> bool {
     matches!(&state.phase, Phase::Failed { job, cause, .. }
         if can_roll_back(policy, job, *cause) || job.must_leave_kernel(&state.boot_id))
 }
@@ -216,12 +217,7 @@ pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> R
 
 /// Checks whether `job` may stay in the queue. Unlike [`may_begin_cycle`], this ignores the
 /// staggered start time, which the job has already passed.
-pub(crate) fn may_stay_queued(
-    state: &State,
-    policy: &Policy,
-    now: Now,
-    job: &Job,
-) -> Result<(), Verdict> {
+pub fn may_stay_queued(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     match policy.mode {
         Mode::Active => {}
         Mode::Off => {

@@ -242,7 +242,8 @@ impl Job {
     }
 
     /// Returns the `rebootctl run` caller, if this job runs a command.
-    pub(crate) fn run_command_caller(&self) -> Option<&RunCommandCallerId> {
+    #[must_use]
+    pub fn run_command_caller(&self) -> Option<&RunCommandCallerId> {
         if let JobPurpose::Command(caller) = &self.purpose { Some(caller) } else { None }
     }
 

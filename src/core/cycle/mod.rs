@@ -14,6 +14,7 @@ pub mod hook;
 pub mod identity;
 pub mod invariants;
 pub mod job;
+pub mod outage;
 mod package_verdicts;
 pub mod policy;
 pub mod progress;

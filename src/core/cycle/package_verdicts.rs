@@ -8,7 +8,7 @@ use super::{
     state::{LastCycle, State},
     verdict::{Verdict, VerdictCode},
 };
-use crate::packages::{choice::KeepBackCode, plan::PlanId};
+use crate::packages::{kept_back::KeepBackCode, plan::PlanId};
 
 /// The most packages that one verdict lists by name.
 const MAX_NAMED_PACKAGES: usize = 5;

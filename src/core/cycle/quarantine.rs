@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::policy::Policy;
 use crate::{
     packages::{
-        choice::{KeepBackReason, KeptBackPackage},
+        kept_back::{KeepBackReason, KeptBackPackage},
         plan::Plan,
     },
     quarantine::{Quarantine, QuarantineChange, QuarantineEntry, status::QuarantineStatus},

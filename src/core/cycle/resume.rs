@@ -32,7 +32,7 @@ pub fn resume_from_stored_state(
         if !state.phase.job().is_some_and(|job| job.at_boot) {
             state.aborted_cycles = 0;
         }
-        state.reboot_needed = crate::workloads::health::Evidence::No;
+        state.reboot_needed = crate::health::Evidence::No;
     }
     if let Phase::Rebooting { job, .. } | Phase::Failed { job, cause: FailureCause::Reboot, .. } =
         &state.phase

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{time::MonotonicTime, workloads::health::StartingWorkload};
+use crate::{health::StartingWorkload, time::MonotonicTime};
 
 /// The workloads that were still starting at the last health poll, and the total time spent waiting
 /// for such workloads.

@@ -23,17 +23,17 @@ use super::{
     verdict::Verdict,
 };
 use crate::{
-    fleet::outage::UnplannedOutage,
+    cycle::outage::UnplannedOutage,
+    health::Evidence,
     lock::semaphore::GroupViews,
     packages::{
-        choice::KeptBackPackage,
+        kept_back::KeptBackPackage,
         plan::{Plan, PlanId},
         unfinished::PackageRepairTracker,
     },
     quarantine::status::QuarantineStatus,
     reboot::rate_limit::RebootHistory,
     time::{BootId, MonotonicTime, Now},
-    workloads::health::Evidence,
 };
 
 /// The format version of the state file. The agent refuses to read a newer version.

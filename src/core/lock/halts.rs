@@ -13,7 +13,7 @@ impl GroupHalt {
     /// Returns whether an administrator created this halt, rather than a machine whose update
     /// failed.
     #[must_use]
-    pub(crate) fn is_by_administrator(&self) -> bool {
+    pub fn is_by_administrator(&self) -> bool {
         self.by.starts_with("an admin") || self.expires.is_some()
     }
 

@@ -8,7 +8,7 @@ use super::quorum_error::EtcdClusterFault;
 pub use super::quorum_error::{
     ClusterUnhealthy, EtcdMemberProblem, MemberLocationUnknown, QuorumPause,
 };
-use crate::workloads::health::Evidence;
+use crate::health::Evidence;
 
 /// Maximum number of Raft log entries that a healthy voter may lag behind. etcd keeps this many for
 /// slow followers; a member that lags further needs a full snapshot first.
@@ -306,7 +306,7 @@ impl EtcdCluster {
     /// Returns a fault if so many voters run on this machine that it can never go down. Clusters of
     /// one or two voters, and clusters that run entirely on this machine, are exempt.
     #[must_use]
-    pub(crate) fn too_many_local_voters_fault(&self) -> Option<EtcdClusterFault> {
+    pub fn too_many_local_voters_fault(&self) -> Option<EtcdClusterFault> {
         let (voters, remote) =
             (self.voters().count(), self.voters().filter(|m| !m.is_local()).count());
         (remote < self.quorum_size() && remote > 0 && voters > 2).then(|| {
@@ -361,7 +361,7 @@ impl EtcdCluster {
     }
 
     /// Converts an etcd alarm into a fault that names the member which raised it.
-    pub(crate) fn alarm_fault(&self, alarm: &EtcdAlarm) -> EtcdClusterFault {
+    pub fn alarm_fault(&self, alarm: &EtcdAlarm) -> EtcdClusterFault {
         let member = self.member(alarm.member);
         let title = member.map_or_else(|| format!("{:x}", alarm.member), EtcdMember::display_name);
         EtcdClusterFault::Alarm { member: title, alarm: alarm.kind.clone() }

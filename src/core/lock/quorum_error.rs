@@ -22,7 +22,7 @@ pub enum EtcdMemberProblem {
 
 /// A problem in the etcd cluster that keeps a machine with an etcd member from going down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum EtcdClusterFault {
+pub enum EtcdClusterFault {
     #[error("etcd member {member} has raised the alarm {alarm}")]
     Alarm { member: String, alarm: String },
     #[error("etcd member {member} is unhealthy ({problem})")]

@@ -6,11 +6,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{
-    choice::kept_back::{KeepBackReason, KeptBackPackage},
-    version::NamedVersion,
+use super::version::NamedVersion;
+use crate::{
+    digest::{encode_hex, is_sha256},
+    packages::kept_back::{KeepBackReason, KeptBackPackage},
 };
-use crate::digest::{encode_hex, is_sha256};
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.
 ///
@@ -213,7 +213,7 @@ pub fn is_kernel_or_microcode(name: &str) -> bool {
 }
 
 /// A complete operating system image that is written to an image slot (see
-/// [`images`](crate::images)).
+/// [`images`](lockkeeper_slots)).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SystemImage {
@@ -225,7 +225,7 @@ pub struct SystemImage {
     pub size: u64,
 }
 
-/// An update of a product that converts its data (see [`data_steps`](super::data_steps)).
+/// An update of a product that converts its data (see [`data_steps`](lockkeeper_selection::data_steps)).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DataStep {
     pub product: String,

@@ -8,7 +8,7 @@ use crate::{
         blocker::{BlockerProbeResult, CycleBlockerKind},
         verdict::{Verdict, VerdictCode},
     },
-    workloads::health::Evidence,
+    health::Evidence,
 };
 
 /// Maximum number of packages that one message lists by name.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{container_images::name::short_image_id, digest::is_sha256};
+use crate::{digest::is_sha256, image_name::short_image_id};
 
 /// A version of a source package, a container image, a system image or a channel's release.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -50,6 +50,24 @@ impl fmt::Display for NamedVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.name, self.short_version())
     }
+}
+
+/// The software versions that a machine runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SoftwareVersions {
+    /// The lockkeeper version.
+    pub agent: String,
+    /// The Linux distribution.
+    pub system: String,
+    /// The version of the running kernel.
+    pub kernel: String,
+    /// The release of the machine's channel that it runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    /// The channel that the machine follows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub channel: Option<String>,
 }
 
 #[cfg(test)]

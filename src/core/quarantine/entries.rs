@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     digest::encode_hex,
     packages::{
-        choice::{code::KeepBackCode, kept_back::KeepBackReason},
+        kept_back::{KeepBackCode, KeepBackReason},
         plan::{PackageInclusionReason, Plan, PlanId},
         version::NamedVersion,
     },

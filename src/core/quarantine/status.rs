@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::entries::{Quarantine, QuarantineEntry, QuarantinedVersion};
-use crate::packages::{choice::kept_back::KeptBackPackage, version::InstalledPackage};
+use crate::packages::{kept_back::KeptBackPackage, version::InstalledPackage};
 
 /// After this long, a version that a machine is not offered is not going to reach its mirror.
 const LONGEST_MIRROR_LAG: SignedDuration = SignedDuration::from_hours(30 * 24);

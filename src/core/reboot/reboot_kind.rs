@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::reason::RebootReason;
 use crate::{
     cycle::verdict::{Verdict, VerdictCode},
+    health::Evidence,
     time::BootId,
-    workloads::health::Evidence,
 };
 
 /// Packages that require a reboot only to restart userspace programs, so a soft-reboot is enough.

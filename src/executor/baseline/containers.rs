@@ -4,17 +4,14 @@
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use lockkeeper_containers as containers;
-use lockkeeper_core::{
-    baseline::{observed::TestContainerOutcome, select::changes_container_stack},
-    error::format_error_chain,
-    glob::matches_any_glob,
-    workloads::{
-        record::{Container, ContainerEngine, RestartPolicy},
-        restore_policy::RestoreMode,
-    },
-};
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_packages::plans;
 use lockkeeper_systemd::scripts::{self, ScriptSpec};
+use lockkeeper_workloads::{
+    baseline::{observed::TestContainerOutcome, select::changes_container_stack},
+    record::{Container, ContainerEngine, RestartPolicy},
+    restore_policy::RestoreMode,
+};
 use tracing::warn;
 
 use super::helper;

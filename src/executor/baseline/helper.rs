@@ -9,15 +9,13 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use lockkeeper_core::{
-    baseline::{
-        BaselineFact,
-        observed::{
-            HostLookupResult, ListeningSocket, NetworkProbeTargets, NetworkState, Port, SSH_UNITS,
-            TcpReachability, TransportProtocol, WITNESS_PORT,
-        },
+use lockkeeper_core::glob::matches_any_glob;
+use lockkeeper_workloads::baseline::{
+    BaselineFact,
+    observed::{
+        HostLookupResult, ListeningSocket, NetworkProbeTargets, NetworkState, Port, SSH_UNITS,
+        TcpReachability, TransportProtocol, WITNESS_PORT,
     },
-    glob::matches_any_glob,
 };
 use tokio::{
     io::AsyncReadExt as _,

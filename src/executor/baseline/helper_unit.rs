@@ -2,11 +2,9 @@
 
 use std::{io, os::fd::OwnedFd};
 
-use lockkeeper_core::{
-    baseline::observed::{NetworkProbeTargets, NetworkState},
-    error::format_error_chain,
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::oneshot::{OneshotSpec, run_oneshot_unit};
+use lockkeeper_workloads::baseline::observed::{NetworkProbeTargets, NetworkState};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
     net::unix::pipe,

@@ -7,14 +7,12 @@ use std::{
     ops::RangeInclusive,
 };
 
-use lockkeeper_core::{
-    baseline::observed::{
-        DefaultRoute, InterfaceAddress, IpFamily, ListeningSocket, NetworkState, Port,
-        TransportProtocol,
-    },
-    error::format_error_chain,
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::command::HostCommand;
+use lockkeeper_workloads::baseline::observed::{
+    DefaultRoute, InterfaceAddress, IpFamily, ListeningSocket, NetworkState, Port,
+    TransportProtocol,
+};
 use serde::{Deserialize, de::DeserializeOwned};
 
 #[derive(Deserialize)]

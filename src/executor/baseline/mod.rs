@@ -1,5 +1,5 @@
 //! Takes the baseline before an update, and checks it at each health poll afterwards. The rules are
-//! in [`lockkeeper_core::baseline`]; this module makes the measurements.
+//! in [`lockkeeper_workloads::baseline`]; this module makes the measurements.
 
 mod containers;
 pub mod helper;
@@ -9,16 +9,15 @@ mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::{
+use lockkeeper_core::{glob::matches_any_glob, packages::plan::PlanId};
+use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
         judge::{BaselineComparison, BaselineFactStatus, network_probes_for_facts},
         observed::BaselineMeasurements,
         select::{is_renumbered, select_baseline_facts},
     },
-    glob::matches_any_glob,
-    packages::plan::PlanId,
-    workloads::record::WorkloadRecord,
+    record::WorkloadRecord,
 };
 use tokio::time::Instant;
 use tracing::{info, warn};

@@ -9,7 +9,8 @@ use std::{
 };
 
 use lockkeeper_config::settings::{Settings, Strategy};
-use lockkeeper_core::{
+use lockkeeper_core::glob::matches_any_glob;
+use lockkeeper_workloads::{
     baseline::{
         BaselineFact,
         observed::{
@@ -18,8 +19,8 @@ use lockkeeper_core::{
         },
         select::PortAndAddressSettings,
     },
-    glob::matches_any_glob,
-    workloads::{cluster::ClusterManagers, record::WorkloadRecord},
+    cluster::ClusterManagers,
+    record::WorkloadRecord,
 };
 use url::{Host, Url};
 

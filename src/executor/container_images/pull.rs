@@ -5,20 +5,20 @@
 
 use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{
-    channel::pins::ImagePinPolicy,
+    error::format_error_chain, glob::matches_any_glob, image_name::TaggedImageReference,
+};
+use lockkeeper_host::state_file;
+use lockkeeper_releases::pins::ImagePinPolicy;
+use lockkeeper_workloads::{
     container_images::{
-        name::TaggedImageReference,
         pull::{
             ContainerImageUsage, ContainerOwner, ImagePullOutcome, ImagePullReport,
             ImagePullResult, OutdatedContainer, RecreateDecision,
         },
         recreate::PulledImage,
     },
-    error::format_error_chain,
-    glob::matches_any_glob,
-    workloads::record::WorkloadRecord,
+    record::WorkloadRecord,
 };
-use lockkeeper_host::state_file;
 use tracing::info;
 
 use super::{

@@ -2,11 +2,10 @@
 //! previous image, also after an interrupted pull.
 
 use lockkeeper_containers::{self as containers, ContainerError, EngineClient};
-use lockkeeper_core::{
-    channel::pins::ImagePinPolicy, container_images::name::TaggedImageReference,
-    workloads::container::ContainerEngine,
-};
+use lockkeeper_core::image_name::TaggedImageReference;
 use lockkeeper_host::state_file;
+use lockkeeper_releases::pins::ImagePinPolicy;
+use lockkeeper_workloads::container::ContainerEngine;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

@@ -3,11 +3,11 @@
 
 use lockkeeper_api::error::Error;
 use lockkeeper_core::{
-    container_images::recreate::RecreateCycleStatus, packages::plan::PlanId,
-    reboot::kernel_trial::KernelTrialStatus, workloads::health::HealthReport,
+    health::HealthReport, packages::plan::PlanId, reboot::kernel_trial::KernelTrialStatus,
 };
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::ExpectedPlanState;
+use lockkeeper_workloads::container_images::recreate::RecreateCycleStatus;
 
 use crate::{
     container_images::recreate,

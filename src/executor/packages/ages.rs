@@ -1,11 +1,9 @@
 //! Applies `packages.min_age` to an update check, and stores when each version was first found.
 
-use lockkeeper_core::{
-    error::format_error_chain,
-    packages::age::{MinimumAge, VERSION_AGES_SCHEMA, VersionAges},
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 use lockkeeper_packages::{PackageError, PackageManager, ResolvedUpdates, SelectionCriteria};
+use lockkeeper_selection::age::{MinimumAge, VERSION_AGES_SCHEMA, VersionAges};
 
 /// Resolves the updates that are old enough, and starts the wait of those that are new.
 pub(super) async fn resolve_old_enough_updates(

@@ -1,8 +1,9 @@
 //! The reasons for which the executor refuses to start installing a plan.
 
-use lockkeeper_core::{channel::release_state::ChannelPlanObstacle, packages::plan::PlanId};
+use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::volatile_root::VolatileRootError;
 use lockkeeper_images::slots;
+use lockkeeper_releases::release_state::ChannelPlanObstacle;
 
 /// A reason why the installation of a plan must not start.
 #[derive(Debug, thiserror::Error)]

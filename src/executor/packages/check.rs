@@ -3,16 +3,14 @@
 use std::{collections::BTreeSet, ops::ControlFlow};
 
 use lockkeeper_api::executor::UpdateCheckReport;
-use lockkeeper_core::{
-    channel::allowed::AllowedPackages,
-    error::format_error_chain,
-    packages::{canary::SoakedVersions, data_steps::DataStepRule, plan::Plan},
-};
+use lockkeeper_core::{error::format_error_chain, packages::plan::Plan};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{
     PackageError, ResolvedUpdates, SelectionCriteria, package_manager, plans,
 };
+use lockkeeper_releases::allowed::AllowedPackages;
+use lockkeeper_selection::{canary::SoakedVersions, data_steps::DataStepRule};
 
 use super::{data_steps, rollback, staged_plan, whole_release};
 use crate::{

@@ -1,17 +1,13 @@
 //! Gives each update that converts data a plan of its own, and stores the steps that wait for
 //! approval.
 
-use lockkeeper_core::packages::{
-    choice::KeepBackCode,
-    data_steps::{AdmittedSteps, DataStepRule},
-    plan::DataStep,
-    version::NamedVersion,
-};
+use lockkeeper_core::packages::{kept_back::KeepBackCode, plan::DataStep, version::NamedVersion};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, PackageManager, ResolvedUpdates, SelectionCriteria,
     data_steps::{Approvals, load_data_packages},
 };
+use lockkeeper_selection::data_steps::{AdmittedSteps, DataStepRule};
 
 use super::ages;
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::packages::denied::{DenialsToLift, DeniedUpdates};
 use lockkeeper_host::{clock, os_release};
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::{apt::release_upgrade, data_steps::Approvals, faulty};
+use lockkeeper_selection::denied::{DenialsToLift, DeniedUpdates};
 use tokio::time::timeout;
 use tracing::info;
 use zbus::Connection;

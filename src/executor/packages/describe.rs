@@ -6,10 +6,8 @@ use std::collections::BTreeSet;
 use lockkeeper_api::executor::{
     Changelog, PackageDetails, PackageRollbackMethod, StagedPlanDetails,
 };
-use lockkeeper_core::{
-    fleet::pending::{CvesByPackage, find_cve_ids},
-    packages::plan::PlanId,
-};
+use lockkeeper_core::packages::plan::PlanId;
+use lockkeeper_fleet::pending::{CvesByPackage, find_cve_ids};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, package_manager, plans,

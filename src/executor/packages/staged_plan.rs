@@ -6,7 +6,7 @@
 use lockkeeper_core::{
     error::format_error_chain,
     packages::{
-        choice::{KeepBackCode, KeptBackPackage},
+        kept_back::{KeepBackCode, KeptBackPackage},
         plan::{PackageChange, Plan},
     },
 };

@@ -5,10 +5,7 @@ use lockkeeper_api::{
     executor::{RollbackReply, RollbackReport},
     rollback::{RollbackPackageChange, RollbackPreview},
 };
-use lockkeeper_core::{
-    container_images::recreate::RecreateCycleStatus, error::format_error_chain,
-    packages::plan::PlanId,
-};
+use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::{
@@ -17,6 +14,7 @@ use lockkeeper_packages::{
     data_steps,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
+use lockkeeper_workloads::container_images::recreate::RecreateCycleStatus;
 
 use super::transaction::{PackageTransactionUnit, TransactionRunError};
 use crate::{

@@ -1,7 +1,7 @@
 //! Makes a node that follows a channel install all of its release, or none of it.
 
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
     plan::{PackageInclusionReason, Plan},
 };
 use lockkeeper_host::layout::SystemPathLayout;

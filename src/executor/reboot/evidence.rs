@@ -1,10 +1,8 @@
 //! The `RebootEvidence` method: determines whether installed packages, a kernel trial, a snapshot
 //! rollback or a system image need a reboot to take effect.
 
-pub use lockkeeper_core::workloads::health::combine_evidence;
-use lockkeeper_core::{
-    error::format_error_chain, reboot::reason::RebootReason, workloads::health::Evidence,
-};
+pub use lockkeeper_core::health::combine_evidence;
+use lockkeeper_core::{error::format_error_chain, health::Evidence, reboot::reason::RebootReason};
 use lockkeeper_host::{layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 use lockkeeper_packages::{package_manager, snapshot};

@@ -7,13 +7,13 @@ use lockkeeper_config as config;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::format_error_chain,
+    health::Evidence,
     reboot::{
         reason::RebootReason,
         reboot_kind::{self, FastRebootMode, RebootKind, RebootKindInputs},
         stale::StaleUnitsReport,
     },
     time::BootId,
-    workloads::health::Evidence,
 };
 use lockkeeper_host::{boot, state_file};
 use lockkeeper_images::{image_plan, storage as image_slots};

@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_core::{
     error::format_error_chain,
+    health::Evidence,
     packages::plan::PlanId,
     reboot::stale::{
         AGENT_SYSTEMD_UNIT, SYSTEMD_MANAGER_UNIT, ServiceRestartFacts, StaleRestartMode,
         StaleRestartRules, StaleUnitAction, StaleUnitsReport, choose_stale_unit_action,
     },
-    workloads::health::Evidence,
 };
 use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_stale::{self as stale, restarted};

@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use lockkeeper_containers::{ContainerError, EngineClient};
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        record::{RecordedContainer, WorkloadRecord},
-        restore_policy::RestoreMode,
-    },
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_workloads::{
+    record::{RecordedContainer, WorkloadRecord},
+    restore_policy::RestoreMode,
 };
 use tracing::{info, warn};
 

@@ -8,11 +8,10 @@ use std::{
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    error::format_error_chain,
-    reboot::stale::StaleRestartMode,
-    workloads::{health::HealthReport, restore_policy::RestoreMode},
+    error::format_error_chain, health::HealthReport, reboot::stale::StaleRestartMode,
 };
 use lockkeeper_host::clock;
+use lockkeeper_workloads::restore_policy::RestoreMode;
 use tracing::{info, warn};
 
 use super::{attribution::SuspectPackageCache, record_file};

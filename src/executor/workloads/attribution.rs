@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use lockkeeper_core::{
     error::format_error_chain,
     packages::{plan::PlanId, version::NamedVersion},
-    workloads::suspect_packages,
 };
 use lockkeeper_packages::{PackageError, package_manager, plans};
+use lockkeeper_workloads::suspect_packages;
 use tracing::debug;
 
 use super::record_file;

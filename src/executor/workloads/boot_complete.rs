@@ -7,14 +7,12 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        check::{HealthCheckOutcome, HealthCheckResult},
-        record::SystemdUnit,
-    },
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::{SystemdError, jobs::UnitJobOutcome};
+use lockkeeper_workloads::{
+    check::{HealthCheckOutcome, HealthCheckResult},
+    record::SystemdUnit,
+};
 
 use crate::context::ExecutorContext;
 

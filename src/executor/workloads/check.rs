@@ -4,8 +4,8 @@
 use std::{fmt::Display, time::Duration};
 
 use lockkeeper_config::probes::HealthProbe;
-use lockkeeper_core::workloads::check::{HealthCheckOutcome, HealthCheckResult};
 use lockkeeper_systemd::scripts::UnrunnableScriptReason;
+use lockkeeper_workloads::check::{HealthCheckOutcome, HealthCheckResult};
 
 /// Whether a failing health check makes the node unhealthy.
 #[derive(Clone, Copy, PartialEq, Eq)]

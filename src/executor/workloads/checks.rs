@@ -10,12 +10,10 @@ use lockkeeper_config::{
     probes::{HealthProbe, ProbeTarget},
     settings::{BootCompletePolicy, Settings},
 };
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::check::{self, HealthCheckOutcome, HealthCheckResult},
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::trust;
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
+use lockkeeper_workloads::check::{self, HealthCheckOutcome, HealthCheckResult};
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::{debug, warn};
 

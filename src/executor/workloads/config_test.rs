@@ -8,10 +8,10 @@ use lockkeeper_core::{
     cycle::config_test::{self, ConfigTestFailures},
     error::format_error_chain,
     packages::plan::PlanId,
-    workloads::suspect_packages,
 };
 use lockkeeper_packages::{package_manager, plans};
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
+use lockkeeper_workloads::suspect_packages;
 use tokio::sync::Mutex;
 use tracing::warn;
 

@@ -3,15 +3,13 @@
 
 use jiff::Timestamp;
 use lockkeeper_containers as containers;
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        record::{ContainerEngine, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
-        restore_policy::RestoreMode,
-        stop_reason::{self, StopReason, workloads_failed_before},
-    },
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{clock, state_file};
+use lockkeeper_workloads::{
+    record::{ContainerEngine, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
+    restore_policy::RestoreMode,
+    stop_reason::{self, StopReason, workloads_failed_before},
+};
 use tracing::{info, warn};
 
 use super::{snapshot::WorkloadSnapshot, stopped_since_record::last_package_change};

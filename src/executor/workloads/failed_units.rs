@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::workloads::{record::WorkloadRecord, workload_state::ObservedWorkloads};
+use lockkeeper_workloads::{record::WorkloadRecord, workload_state::ObservedWorkloads};
 use tracing::info;
 
 use super::{observe::observe_with_stop_reasons, record_file};

@@ -2,12 +2,10 @@
 //! creating new ones.
 
 use lockkeeper_containers::{self as containers, ContainerError};
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        engine_commands::{self, ContainerKey},
-        record::{SystemdUnit, WorkloadRecord},
-    },
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_workloads::{
+    engine_commands::{self, ContainerKey},
+    record::{SystemdUnit, WorkloadRecord},
 };
 use tracing::{info, warn};
 

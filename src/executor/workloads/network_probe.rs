@@ -7,9 +7,10 @@
 use std::{io, os::unix::process::CommandExt as _, path::Path, process::Command, time::Duration};
 
 use lockkeeper_api::{PROBE_FAILED_EXIT_CODE, PROBE_NOT_RUN_EXIT_CODE};
-use lockkeeper_core::{error::format_error_chain, workloads::check::HealthCheckOutcome};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::scripts::{self, ScriptExit, ScriptResult, ScriptSpec};
+use lockkeeper_workloads::check::HealthCheckOutcome;
 
 use crate::context::ExecutorContext;
 

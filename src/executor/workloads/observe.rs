@@ -4,17 +4,14 @@
 use std::{collections::BTreeMap, path::Path};
 
 use lockkeeper_containers as containers;
-use lockkeeper_core::{
-    error::format_error_chain,
-    glob::matches_any_glob,
-    workloads::{
-        instances, nameless,
-        record::{RecordedContainer, Units, WorkloadRecord},
-        successor::find_container_successors,
-        workload_state::ObservedWorkloads,
-    },
-};
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::clock;
+use lockkeeper_workloads::{
+    instances, nameless,
+    record::{RecordedContainer, Units, WorkloadRecord},
+    successor::find_container_successors,
+    workload_state::ObservedWorkloads,
+};
 
 use super::{expected_stops, snapshot::WorkloadSnapshot};
 use crate::{context::ExecutorContext, error::WorkloadError};

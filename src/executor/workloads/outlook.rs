@@ -4,20 +4,17 @@
 use std::{path::Path, time::Duration};
 
 use lockkeeper_containers::{self as containers, ContainerInventory};
-use lockkeeper_core::{
-    baseline::ListedFact,
-    error::format_error_chain,
-    glob::matches_any_glob,
-    workloads::{
-        boot::BootDependencyGraph,
-        outlook::RebootOutlook,
-        record::{Container, WorkloadRecord},
-        risk,
-        supervisor::SUPERVISOR_UNIT_NAME as SUPERVISOR_UNIT,
-    },
-};
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::{boot, clock};
 use lockkeeper_systemd::Systemd;
+use lockkeeper_workloads::{
+    baseline::ListedFact,
+    boot::BootDependencyGraph,
+    outlook::RebootOutlook,
+    record::{Container, WorkloadRecord},
+    risk,
+    supervisor::SUPERVISOR_UNIT_NAME as SUPERVISOR_UNIT,
+};
 
 use super::{checks, supervisor, users};
 use crate::{

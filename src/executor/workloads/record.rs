@@ -4,17 +4,15 @@
 use std::time::Duration;
 
 use lockkeeper_containers as containers;
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        boot::BootDependencyGraph,
-        check,
-        owner::WorkloadStarter,
-        record::{WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
-        rootless::sanitize_user_messages,
-    },
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{clock, processes, state_file};
+use lockkeeper_workloads::{
+    boot::BootDependencyGraph,
+    check,
+    owner::WorkloadStarter,
+    record::{WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
+    rootless::sanitize_user_messages,
+};
 use tokio::time::timeout;
 use tracing::{info, warn};
 

@@ -1,10 +1,10 @@
 //! Loads and modifies the file that holds the workload record, the list of units and containers
 //! that ran before the update.
 
-use lockkeeper_core::workloads::record::{
+use lockkeeper_host::state_file;
+use lockkeeper_workloads::record::{
     ContainerEngine, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord,
 };
-use lockkeeper_host::state_file;
 use tracing::info;
 
 use crate::{context::ExecutorContext, error::WorkloadError};

@@ -8,15 +8,15 @@ use std::{
 
 use futures_util::future::join;
 use lockkeeper_core::error::format_error_chain;
-use lockkeeper_core::workloads::{
+use lockkeeper_host::clock;
+use lockkeeper_systemd::jobs::UnitJobOutcome;
+use lockkeeper_workloads::{
     engine_commands::is_generated_container_name,
     record::{RecordedContainer, RecordedUnit, SystemdUnit, WorkloadRecord},
     restore_policy::{MAX_HEALTH_TIMEOUT, RestoreMode},
     waves::{StartWave, group_into_waves},
     workload_state::{ObservedWorkloads, WorkloadState},
 };
-use lockkeeper_host::clock;
-use lockkeeper_systemd::jobs::UnitJobOutcome;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 

@@ -3,10 +3,8 @@
 
 use lockkeeper_config::settings::ResurrectedPolicy;
 use lockkeeper_containers::{self as containers, ContainerError, EngineClient};
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::record::{ContainerEngine, WorkloadRecord},
-};
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_workloads::record::{ContainerEngine, WorkloadRecord};
 use tracing::{info, warn};
 
 use crate::context::ExecutorContext;

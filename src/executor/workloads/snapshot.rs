@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_containers::EngineClient;
-use lockkeeper_core::workloads::{record::ContainerEngine, workload_state::ObservedWorkloads};
+use lockkeeper_workloads::{record::ContainerEngine, workload_state::ObservedWorkloads};
 
 /// The current state of the node's workloads, with a client for each container engine that
 /// responded.

@@ -5,17 +5,15 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use lockkeeper_containers::ContainerError;
-use lockkeeper_core::{
-    error::format_error_chain,
-    workloads::{
-        container::ContainerStartCondition,
-        order::ContainerStartOrder,
-        record::{ContainerHealth, RecordedContainer, WorkloadRecord},
-        restore_policy::RestoreMode,
-        workload_state::WorkloadState,
-    },
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::clock;
+use lockkeeper_workloads::{
+    container::ContainerStartCondition,
+    order::ContainerStartOrder,
+    record::{ContainerHealth, RecordedContainer, WorkloadRecord},
+    restore_policy::RestoreMode,
+    workload_state::WorkloadState,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 

@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _};
 
 use jiff::Timestamp;
 use lockkeeper_containers as containers;
-use lockkeeper_core::workloads::{
+use lockkeeper_host::{clock, layout::SystemPathLayout};
+use lockkeeper_workloads::{
     during_install::PostInstallSnapshot,
     record::{ContainerEngine, WorkloadRecord},
     stop_reason,
 };
-use lockkeeper_host::{clock, layout::SystemPathLayout};
 
 use crate::{context::ExecutorContext, error::WorkloadError};
 

@@ -6,13 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{
-    glob,
-    workloads::supervisor::{
-        SUPERVISOR_CONFIG_DIR, SUPERVISOR_UNIT_NAME, SupervisorConfig, SupervisordProcessNames,
-    },
-};
+use lockkeeper_core::glob;
 use lockkeeper_host::{cgroup, trust};
+use lockkeeper_workloads::supervisor::{
+    SUPERVISOR_CONFIG_DIR, SUPERVISOR_UNIT_NAME, SupervisorConfig, SupervisordProcessNames,
+};
 
 /// At most this many bytes of a configuration file or of a process's environment are read.
 const MAX_SUPERVISOR_FILE_BYTES: u64 = 256 << 10;

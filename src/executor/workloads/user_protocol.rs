@@ -1,7 +1,7 @@
 //! The JSON request and response that the executor exchanges with a per-user helper process
 //! (`as_user`).
 
-use lockkeeper_core::workloads::{
+use lockkeeper_workloads::{
     cluster::ClusterManagers, outlook::RebootOutlook, record::WorkloadRecord,
     rootless::WorkloadHealth,
 };

@@ -5,20 +5,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use lockkeeper_config::settings::ResurrectedPolicy;
-use lockkeeper_core::{
-    error::format_error_chain,
-    glob::matches_any_glob,
-    workloads::{
-        outlook::RebootOutlook,
-        record::WorkloadRecord,
-        rootless::{WorkloadHealth, sanitize_user_messages, sanitize_user_text},
-    },
-};
+use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::command::own_executable;
 use lockkeeper_systemd::{
     helper::{self, UserHelperSpec},
     jobs::UnitJobOutcome,
     lingering::LingeringUser,
+};
+use lockkeeper_workloads::{
+    outlook::RebootOutlook,
+    record::WorkloadRecord,
+    rootless::{WorkloadHealth, sanitize_user_messages, sanitize_user_text},
 };
 use tokio::{
     sync::Semaphore,

@@ -4,25 +4,25 @@ use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
-    baseline::BaselineFact,
     cycle::failure_reason,
     glob::matches_any_glob,
+    health::{HealthReport, StartingWorkload},
     packages::plan::PlanId,
-    workloads::remote_commands::{self, Callers},
-    workloads::{
-        check,
-        fail_fast::FailureStreaks,
-        health::{HealthReport, StartingWorkload},
-        record::{SystemdUnit, Units, WorkloadRecord},
-        restore_policy::RestoreMode,
-        rootless::WorkloadHealth,
-        running_jobs,
-        workload_state::{
-            ContainerMap, ObservedWorkloads, RestartCounts, find_newly_restarted_workloads,
-        },
-    },
 };
 use lockkeeper_host::{accounts::UnixCredentials, clock, node, processes};
+use lockkeeper_workloads::{
+    baseline::BaselineFact,
+    check,
+    fail_fast::FailureStreaks,
+    record::{SystemdUnit, Units, WorkloadRecord},
+    remote_commands::{self, Callers},
+    restore_policy::RestoreMode,
+    rootless::WorkloadHealth,
+    running_jobs,
+    workload_state::{
+        ContainerMap, ObservedWorkloads, RestartCounts, find_newly_restarted_workloads,
+    },
+};
 use tracing::warn;
 
 use super::{

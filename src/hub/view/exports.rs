@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     overview::FleetMachine,
     problems::find_problems,
     report::{PatchReport, PeriodSummary, log_documents},

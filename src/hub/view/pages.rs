@@ -4,15 +4,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use askama::Template;
 use lockkeeper_core::{
-    fleet::{
-        forecast::{DAY, OutageForecast, forecast_fleet_outages},
-        overview::{Fleet, FleetMachine},
-        problems::{Problem, ProblemKind, Severity, find_problems},
-        search::SearchResult,
-        update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
-    },
     lock::history::LockHistoryEntry,
     text::{DurationPrecision, format_duration, machine_count},
+};
+use lockkeeper_fleet::{
+    forecast::{DAY, OutageForecast, forecast_fleet_outages},
+    overview::{Fleet, FleetMachine},
+    problems::{Problem, ProblemKind, Severity, find_problems},
+    search::SearchResult,
+    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
 };
 
 use super::{

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_config::duration::parse_duration;
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     search::{BadCveId, FleetSearch},
     select::{MachineSelection, MachineSortOrder, UnknownSortOrder},
 };

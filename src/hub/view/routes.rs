@@ -11,7 +11,7 @@ use hyper::{
     http::request::Parts,
 };
 use lockkeeper_config as config;
-use lockkeeper_core::fleet::{metrics, update_log::PublishedLog};
+use lockkeeper_fleet::{metrics, update_log::PublishedLog};
 use lockkeeper_host::clock;
 use lockkeeper_lock::LockStoreError;
 

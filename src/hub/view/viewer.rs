@@ -11,13 +11,13 @@ use std::{
 
 use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::{
-    fleet::{
-        documents::Documents,
-        overview::{Fleet, FleetMachine},
-        search::SearchResult,
-    },
     lock::history::LockHistoryEntry,
     text::{DurationPrecision, format_duration},
+};
+use lockkeeper_fleet::{
+    documents::Documents,
+    overview::{Fleet, FleetMachine},
+    search::SearchResult,
 };
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_notify as notify;

@@ -1,6 +1,6 @@
 //! Tests the trial of a system image through the update cycle.
 
-use lockkeeper_core::images::FailedImagePolicy;
+use lockkeeper_slots::FailedImagePolicy;
 
 use super::*;
 use crate::slots::fixture;

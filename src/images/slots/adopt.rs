@@ -7,8 +7,8 @@ use lockkeeper_boot::boot_loader::{
     self,
     boot_variables::{BootVariable, BootVariableStore},
 };
-use lockkeeper_core::images::{self, ImageSlotName, ImageSlotState, TrialBootMethod};
 use lockkeeper_host::{command::HostCommand, digest::sha256_hex_of_reader};
+use lockkeeper_slots::{ImageSlotName, ImageSlotState, TrialBootMethod};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
@@ -162,7 +162,7 @@ impl ImageSlots {
         };
         let _lock = self.try_lock_for_changes()?;
         self.ensure_no_trial_by_update_cycle()?;
-        images::check_image_slots_removable(&self.read_boot_state()?)
+        lockkeeper_slots::check_image_slots_removable(&self.read_boot_state()?)
             .map_err(ImageSlotRefusal::State)?;
         self.storage
             .write_adoption_record(&SlotAdoptionRecord { complete: false, ..adopted.clone() })?;

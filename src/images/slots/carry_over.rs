@@ -4,14 +4,12 @@
 
 use std::{fs, io, path::Path};
 
-use lockkeeper_core::{
-    glob::matches_glob,
-    images::{
-        accounts::{self, AccountFileKind},
-        fstab,
-    },
-};
+use lockkeeper_core::glob::matches_glob;
 use lockkeeper_host::command::HostCommand;
+use lockkeeper_slots::{
+    accounts::{self, AccountFileKind},
+    fstab,
+};
 
 use super::{ImageSlotError, ImageSlotRefusal};
 use crate::storage::{BASE_SYSTEM_MOUNT, mounted_image::MountedImage};

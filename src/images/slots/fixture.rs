@@ -5,8 +5,8 @@ use std::{fs, path::Path};
 
 use lockkeeper_boot::boot_loader::boot_variables::BootVariable;
 use lockkeeper_config::settings::Settings;
-use lockkeeper_core::images::{ImageSlotName, StagedImageRecord, TrialBootMethod};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
+use lockkeeper_slots::{ImageSlotName, StagedImageRecord, TrialBootMethod};
 
 use super::ImageSlots;
 use crate::storage::{SlotAdoptionRecord, SlotStorage, verified_copy};

@@ -7,7 +7,8 @@ use std::{
 };
 
 use lockkeeper_boot::secure_boot;
-use lockkeeper_core::{images::ImageSlotBootState, packages::deb_version};
+use lockkeeper_core::packages::deb_version;
+use lockkeeper_slots::ImageSlotBootState;
 use rustix::system::uname;
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, free_space::ensure_free_space};

@@ -31,11 +31,6 @@ use lockkeeper_boot::{
     secure_boot::SignatureCheckError,
 };
 use lockkeeper_config::settings;
-use lockkeeper_core::images::{
-    self, FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState,
-    ImageSlotStateError, ImageSlotStatus, ImageSlotsReport, StagedImageRecord, TrialBootMethod,
-    derive_image_slot_state,
-};
 use lockkeeper_host::{
     boot::{self, BootIdError},
     command::CommandError,
@@ -43,6 +38,11 @@ use lockkeeper_host::{
     state_file::StateFileError,
 };
 use lockkeeper_packages::{PackageError, plans};
+use lockkeeper_slots::{
+    self, FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState,
+    ImageSlotStateError, ImageSlotStatus, ImageSlotsReport, StagedImageRecord, TrialBootMethod,
+    derive_image_slot_state,
+};
 use lockkeeper_systemd::update_link::{self, SystemUpdateLinkOwner};
 
 use crate::storage::{SlotAdoptionRecord, SlotStorage, verified_copy};
@@ -150,7 +150,7 @@ impl ImageSlots {
         let Some(((_, state), Some(record))) = selected else {
             return Err(ImageSlotRefusal::State(ImageSlotStateError::Empty(name)).into());
         };
-        images::check_trial_boot_allowed(name, state, &boot_state, retry)
+        lockkeeper_slots::check_trial_boot_allowed(name, state, &boot_state, retry)
             .map_err(ImageSlotRefusal::State)?;
         self.ensure_no_trial_by_update_cycle()?;
         self.clear_image_plan_results(&record.image)?;
@@ -197,7 +197,8 @@ impl ImageSlots {
         let _lock = self.lock_for_changes_if_set_up()?;
         self.ensure_no_trial_by_update_cycle()?;
         let boot_state = self.read_boot_state()?;
-        let name = images::confirmable_image_slot(&boot_state).map_err(ImageSlotRefusal::State)?;
+        let name = lockkeeper_slots::confirmable_image_slot(&boot_state)
+            .map_err(ImageSlotRefusal::State)?;
         self.confirm_slot(name)?;
         self.sync_to_disk()?;
         Ok(format!("slot {name} is confirmed and is now the default"))
@@ -296,7 +297,7 @@ impl ImageSlots {
         states: &[(ImageSlotName, ImageSlotState); 2],
         records: &[Option<StagedImageRecord>; 2],
     ) -> Result<ImageSlotName, ImageSlotError> {
-        let name = images::select_writable_image_slot(states, boot_state)
+        let name = lockkeeper_slots::select_writable_image_slot(states, boot_state)
             .map_err(ImageSlotRefusal::State)?;
         for ((_, state), record) in states.iter().zip(records) {
             if let (ImageSlotState::Bad(_), Some(record)) = (state, record) {

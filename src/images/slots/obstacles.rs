@@ -6,15 +6,15 @@ use lockkeeper_boot::{
     boot_loader::{self, BootDetectionError, boot_variables::BootVariableStore},
     kexec, secure_boot,
 };
-use lockkeeper_core::images::{
-    TrialBootMethod,
-    fstab::{self, IMAGE_SLOT_MOUNT_POINTS},
-};
 use lockkeeper_host::{
     boot,
     command::{CommandError, HostCommand},
     layout::SystemPathLayout,
     mounts,
+};
+use lockkeeper_slots::{
+    TrialBootMethod,
+    fstab::{self, IMAGE_SLOT_MOUNT_POINTS},
 };
 
 use super::{

@@ -6,13 +6,11 @@ use std::{io::Read, path::PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::executor::MissingImageData;
-use lockkeeper_core::{
-    channel::index::ChunkIndex,
-    images::{ImageSlotName, ImageSlotState},
-    packages::plan::{PlanId, SystemImage},
-};
+use lockkeeper_core::packages::plan::{PlanId, SystemImage};
 use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 use lockkeeper_packages::plans;
+use lockkeeper_releases::index::ChunkIndex;
+use lockkeeper_slots::{ImageSlotName, ImageSlotState};
 use serde::{Deserialize, Serialize};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, incoming::IncomingImage};

@@ -3,10 +3,8 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_core::images::{
-    FailedImagePolicy, ImageSlotBootState, ImageSlotName, StagedImageRecord,
-};
 use lockkeeper_host::state_file;
+use lockkeeper_slots::{FailedImagePolicy, ImageSlotBootState, ImageSlotName, StagedImageRecord};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots, carry_over,

@@ -8,8 +8,8 @@ use std::{
 };
 
 use lockkeeper_boot::boot_loader::{self, boot_variables::BootVariableStore};
-use lockkeeper_core::images::{ImageSlotName, StagedImageRecord};
 use lockkeeper_host::state_file;
+use lockkeeper_slots::{ImageSlotName, StagedImageRecord};
 use rustix::{
     fs::{statvfs, syncfs},
     mount::{MountFlags, UnmountFlags, mount, unmount},

@@ -4,9 +4,9 @@
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use lockkeeper_boot::boot_loader::boot_variables::BootVariable;
-use lockkeeper_core::images::{ImageSlotName, ImageSlotState, StagedImageRecord};
 use lockkeeper_host::layout::EXECUTOR_STATE_DIR;
 use lockkeeper_packages::plans::{self, TransactionDirection};
+use lockkeeper_slots::{ImageSlotName, ImageSlotState, StagedImageRecord};
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots};
 
@@ -333,8 +333,7 @@ impl ImageSlots {
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::images::FailedImagePolicy;
-    use lockkeeper_core::images::TrialBootMethod;
+    use lockkeeper_slots::{FailedImagePolicy, TrialBootMethod};
 
     use super::{super::fixture::SlotTestMachine, *};
 

@@ -47,15 +47,13 @@ use lockkeeper_boot::{
     },
     kexec,
 };
-use lockkeeper_core::{
-    images::{
-        ImageSlotBootState, ImageSlotName, ImageSlotOnDisk, StagedImageRecord, TrialBootMethod,
-    },
-    time::BootId,
-};
+use lockkeeper_core::time::BootId;
 use lockkeeper_host::{
     layout::SLOT_RUNTIME_DIR,
     state_file::{self, StateFileError, fsync_parent_dir},
+};
+use lockkeeper_slots::{
+    ImageSlotBootState, ImageSlotName, ImageSlotOnDisk, StagedImageRecord, TrialBootMethod,
 };
 
 const SLOT_FILES_SCHEMA_VERSION: u32 = 1;

@@ -1,8 +1,8 @@
 //! The state files in `/.slots` that belong to no single slot: adoption, denied images, the offered
 //! image, and the previous default.
 
-use lockkeeper_core::images::{ImageSlotName, TrialBootMethod};
 use lockkeeper_host::state_file::{self, StateFileError};
+use lockkeeper_slots::{ImageSlotName, TrialBootMethod};
 use serde::{Deserialize, Serialize};
 
 use super::{

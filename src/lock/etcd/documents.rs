@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp};
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     record::{NodeRecord, RelayedRecord},
 };

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp};
-use lockkeeper_core::fleet::messages::outbox::NotificationOutbox;
+use lockkeeper_fleet::messages::outbox::NotificationOutbox;
 use tokio::time::timeout;
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use etcd_client::{GetOptions, GetResponse, KeyValue, Txn, TxnOp};
-use lockkeeper_core::fleet::balancer_list::EtcdStoreVersion;
+use lockkeeper_fleet::balancer_list::EtcdStoreVersion;
 use tokio::time::{sleep, timeout};
 
 use super::{

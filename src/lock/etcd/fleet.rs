@@ -7,11 +7,9 @@ use std::{
 };
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp};
-use lockkeeper_core::{
-    cycle::state::SERVICE_STATUS_IN_SERVICE,
-    fleet::{duplicates, record::NodeRecord},
-    packages::canary::CanaryVerifiedVersions,
-};
+use lockkeeper_core::cycle::state::SERVICE_STATUS_IN_SERVICE;
+use lockkeeper_fleet::{duplicates, record::NodeRecord};
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 
 use super::{
     EtcdStore, KEYS_PER_RANGE_REQUEST, MAX_CONFLICT_ROUNDS, NODE_RECORD_PAGE_SIZE,

@@ -1,6 +1,7 @@
 //! The layout of lockkeeper's keys in etcd.
 
-use lockkeeper_core::{fleet::documents::DocumentId, lock::turn::LockWatchTarget};
+use lockkeeper_core::lock::turn::LockWatchTarget;
+use lockkeeper_fleet::documents::DocumentId;
 
 /// Builds the etcd key names for one fleet.
 #[derive(Clone, Debug)]

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, time::Duration};
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::{
     cycle::state::{SERVICE_STATUS_DOWN, SERVICE_STATUS_IN_SERVICE},
-    fleet::missing::{MachineSilence, MissingMachines},
     lock::{
         history::{LockHistoryAction, LockHistoryEntry},
         semaphore::GroupSemaphore,
     },
 };
+use lockkeeper_fleet::missing::{MachineSilence, MissingMachines};
 use lockkeeper_host::clock;
 use tokio::time::sleep;
 

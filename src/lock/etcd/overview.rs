@@ -4,13 +4,11 @@
 use std::sync::Arc;
 
 use etcd_client::{GetOptions, KeyValue, PutOptions, Txn, TxnOp};
-use lockkeeper_core::{
-    fleet::{
-        missing::MissingMachines,
-        overview::{Fleet, FleetMachine},
-        record::RelayedRecord,
-    },
-    lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP},
+use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP};
+use lockkeeper_fleet::{
+    missing::MissingMachines,
+    overview::{Fleet, FleetMachine},
+    record::RelayedRecord,
 };
 use lockkeeper_host::clock;
 use serde::de::DeserializeOwned;

@@ -5,11 +5,11 @@ use std::{net::IpAddr, time::Duration};
 
 use etcd_client::ResponseHeader;
 use lockkeeper_core::{
+    health::Evidence,
     lock::quorum::{
         ClusterUnhealthy, EtcdCluster, EtcdLeadershipHandover, EtcdMember, MemberLocationUnknown,
     },
     text::{self, DurationPrecision},
-    workloads::health::Evidence,
 };
 use tokio::time::{sleep, timeout};
 

@@ -1,6 +1,6 @@
 //! Publishes and reads the versions that canaries have verified, through lockkeeper-hub.
 
-use lockkeeper_core::packages::canary::{CANARY_RECORD_SCHEMA, CanaryVerifiedVersions};
+use lockkeeper_selection::canary::{CANARY_RECORD_SCHEMA, CanaryVerifiedVersions};
 use serde::de::DeserializeOwned;
 
 use super::{

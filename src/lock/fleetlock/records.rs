@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     overview::Fleet,
     record::NodeRecord,

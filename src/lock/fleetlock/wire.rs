@@ -2,15 +2,15 @@
 //! it. Shared by the client and the hub.
 
 use lockkeeper_core::{
-    fleet::{documents::DocumentId, record::NodeRecord},
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
         semaphore::{LockGroupView, is_valid_lock_group_name},
     },
-    packages::canary::CanaryVerifiedVersions,
     quarantine::QuarantineChange,
 };
+use lockkeeper_fleet::{documents::DocumentId, record::NodeRecord};
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use serde::{Deserialize, Serialize};
 
 /// The FleetLock path that takes a slot. Repeating the request while holding the slot changes

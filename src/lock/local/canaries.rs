@@ -10,11 +10,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{
-    error::format_error_chain, lock::semaphore::is_valid_lock_group_name,
-    packages::canary::CanaryVerifiedVersions,
-};
+use lockkeeper_core::{error::format_error_chain, lock::semaphore::is_valid_lock_group_name};
 use lockkeeper_host::{node::is_shell_safe_name, state_file};
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 
 use crate::{error::LockStoreError, stored::parse_versioned};
 

@@ -13,10 +13,8 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::{
-    digest::encode_hex,
-    fleet::{overview::FleetMachine, record::RelayedRecord},
-};
+use lockkeeper_core::digest::encode_hex;
+use lockkeeper_fleet::{overview::FleetMachine, record::RelayedRecord};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 

@@ -10,13 +10,13 @@ use std::{
 };
 
 use lockkeeper_core::{
-    fleet::record::NodeRecord,
     lock::{
         history::LockHistoryEntry,
         semaphore::{GroupSemaphore, LockQueueTicket, SEMAPHORE_SCHEMA},
     },
     quarantine::Quarantine,
 };
+use lockkeeper_fleet::record::NodeRecord;
 use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
 

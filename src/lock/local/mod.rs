@@ -13,7 +13,6 @@ use std::{
 };
 
 use lockkeeper_core::{
-    fleet::record::NodeRecord,
     lock::{
         change::{SemaphoreAdminOp, SemaphoreChange},
         history::{LockHistoryAction, LockHistoryEntry},
@@ -24,6 +23,7 @@ use lockkeeper_core::{
     },
     quarantine::{Quarantine, QuarantineChange},
 };
+use lockkeeper_fleet::record::NodeRecord;
 use lockkeeper_host::clock;
 use tokio::{
     sync::watch,

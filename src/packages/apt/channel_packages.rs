@@ -8,10 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{
-    channel::release::ReleasePackage, digest::encode_hex, packages::plan::PackageChange,
-};
+use lockkeeper_core::{digest::encode_hex, packages::plan::PackageChange};
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
+use lockkeeper_releases::release::ReleasePackage;
 use sha2::{Digest, Sha256};
 
 use super::{AptError, control, durable, repository, sources};

@@ -6,8 +6,8 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use lockkeeper_core::packages::choice::PackageSelectionRules;
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::PackageSelectionRules;
 
 use super::{
     AptError, apt_get, durable, releases,

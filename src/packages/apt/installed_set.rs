@@ -7,8 +7,8 @@ use std::{
     path::Path,
 };
 
-use lockkeeper_core::channel::release::ReleasePackage;
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
+use lockkeeper_releases::release::ReleasePackage;
 
 use super::{AptError, control, cpu_variants, index_targets, installed, uris};
 

@@ -2,7 +2,7 @@
 //! installed.
 
 use lockkeeper_boot::boot_loader;
-use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_core::health::Evidence;
 use lockkeeper_host::{boot::is_running_in_container, layout::SystemPathLayout};
 
 use super::installed;

@@ -4,12 +4,14 @@ use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_config::settings::{PhasedUpdatePolicy, SnapshotBackend};
-use lockkeeper_core::packages::version::InstalledPackage;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::format_error_chain,
-    packages::plan::{PackageChange, Plan, PlanId},
-    workloads::health::{Evidence, combine_evidence},
+    health::{Evidence, combine_evidence},
+    packages::{
+        plan::{PackageChange, Plan, PlanId},
+        version::InstalledPackage,
+    },
 };
 use lockkeeper_host::layout::SystemPathLayout;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason},
+    kept_back::{KeepBackCode, KeepBackReason},
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::layout::SystemPathLayout;

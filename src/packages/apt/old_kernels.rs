@@ -6,11 +6,12 @@
 
 use std::{fs, time::Duration};
 
-use lockkeeper_core::packages::{deb_version, old_kernels, plan::Plan};
+use lockkeeper_core::packages::{deb_version, plan::Plan};
 use lockkeeper_host::{
     command::{CommandOutput, HostCommand},
     layout::SystemPathLayout,
 };
+use lockkeeper_selection::old_kernels;
 
 use super::{
     AptError, apt_get, control, durable, hooks,

@@ -4,8 +4,8 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
     deb_version,
+    kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
 };
 use lockkeeper_host::layout::SystemPathLayout;
 

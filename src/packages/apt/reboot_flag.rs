@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt, path::Path};
 
-use lockkeeper_core::{reboot::reason::RebootReason, workloads::health::Evidence};
+use lockkeeper_core::{health::Evidence, reboot::reason::RebootReason};
 use lockkeeper_host::layout::SystemPathLayout;
 
 /// Returns whether `/run/reboot-required` exists, and which packages have requested the reboot.

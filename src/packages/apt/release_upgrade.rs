@@ -3,17 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::packages::{
-    choice::{
-        AptArchiveIdentity,
-        upgrade::{
-            DISTRO_RELEASE_STATE_SCHEMA, DistroReleaseComparison, DistroReleaseState,
-            DistroUpgrade, UpgradeProgressCounts,
-        },
-    },
-    deb_version,
-};
+use lockkeeper_core::packages::{deb_version, origin::AptArchiveIdentity};
 use lockkeeper_host::{layout::SystemPathLayout, os_release::read_distribution, state_file};
+use lockkeeper_selection::upgrade::{
+    DISTRO_RELEASE_STATE_SCHEMA, DistroReleaseComparison, DistroReleaseState, DistroUpgrade,
+    UpgradeProgressCounts,
+};
 
 use super::{AptError, durable, installed, releases, repair};
 

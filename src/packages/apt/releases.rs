@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::packages::choice::{AptArchiveIdentity, upgrade::ConfiguredArchive};
+use lockkeeper_core::packages::origin::AptArchiveIdentity;
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::upgrade::ConfiguredArchive;
 
 use super::{AptError, apt_get, index_targets, sources};
 

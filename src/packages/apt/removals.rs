@@ -1,12 +1,12 @@
 //! Handles packages that an update removes: looks them up, and checks whether the rules allow their
 //! removal.
 
-use lockkeeper_core::packages::{
-    choice::PackageSelectionRules,
-    plan::PackageRemoval,
+use lockkeeper_core::packages::plan::PackageRemoval;
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::{
+    PackageSelectionRules,
     removal::{self, PackageRemovalCandidate, PackageRemovalObstacle},
 };
-use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{
     AptError, apt_get,

@@ -1,12 +1,9 @@
 //! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
 
 use lockkeeper_config::settings::{NoRollbackPolicy, PhasedUpdatePolicy};
-use lockkeeper_core::packages::{
-    age::YoungVersion,
-    choice::PackageSelectionRules,
-    plan::{PackageChange, Plan},
-};
+use lockkeeper_core::packages::plan::{PackageChange, Plan};
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 
 use super::{
     AptError,

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_config::settings::PhasedUpdatePolicy;
-use lockkeeper_core::{
-    channel::allowed::AllowedPackages,
-    packages::{
-        choice::{CandidatePackage, KeepBackCode, KeepBackReason, PackageSelectionRules},
-        deb_version,
-        plan::PackageChange,
-        removal::PackageRemovalObstacle,
-    },
+use lockkeeper_core::packages::{
+    deb_version,
+    kept_back::{KeepBackCode, KeepBackReason},
+    plan::PackageChange,
 };
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_releases::allowed::AllowedPackages;
+use lockkeeper_selection::{
+    CandidatePackage, PackageSelectionRules, removal::PackageRemovalObstacle,
+};
 
 use super::{
     AptError, apt_get, cpu_variants, duplicate_versions,

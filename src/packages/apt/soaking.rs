@@ -11,13 +11,14 @@ use std::{fs, path::Path};
 use lockkeeper_core::{
     error::format_error_chain,
     packages::{
-        canary::SoakedVersions,
-        choice::{AllowedOrigins, KeepBackCode, KeptBackPackage},
         deb_version,
+        kept_back::{KeepBackCode, KeptBackPackage},
+        origin::AllowedOrigins,
         plan::{PackageChange, Plan},
     },
 };
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
+use lockkeeper_selection::canary::SoakedVersions;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -10,7 +10,7 @@ use std::{
 
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason},
+    kept_back::{KeepBackCode, KeepBackReason},
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point};

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_core::{
+    health::Evidence,
     packages::plan::{PackageChange, Plan, PlanId},
-    workloads::health::Evidence,
 };
 use lockkeeper_host::layout::SystemPathLayout;
 

@@ -1,7 +1,7 @@
 //! Decides whether an rpm system needs a reboot. Like `dnf needs-restarting -r`, it checks whether
 //! a core package such as the kernel or glibc was installed since this boot.
 
-use lockkeeper_core::{error::format_error_chain, packages::plan, workloads::health::Evidence};
+use lockkeeper_core::{error::format_error_chain, health::Evidence, packages::plan};
 use lockkeeper_host::{boot::is_running_in_container, clock, layout::SystemPathLayout};
 
 use super::installed::{self, InstalledRpm};

@@ -4,15 +4,13 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_config::settings::RemovalPolicy;
-use lockkeeper_core::packages::age::YoungVersion;
 use lockkeeper_core::packages::{
-    choice::{
-        AllowedOrigins, AptArchiveIdentity, CandidatePackage, KeepBackCode, KeepBackReason,
-        KeptBackPackage, PackageSelectionRules,
-    },
+    kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    origin::{AllowedOrigins, AptArchiveIdentity},
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::{CandidatePackage, PackageSelectionRules, age::YoungVersion};
 
 use super::{
     installed::{self, InstalledRpm},

@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use lockkeeper_core::channel::{
+use lockkeeper_host::clock;
+use lockkeeper_packages::distribution_and_arch;
+use lockkeeper_publish::ChannelPublisher;
+use lockkeeper_releases::{
     archive::AptArchive,
     listing::ReleaseOffer,
     release::{Release, ReleaseSystemSet},
     sets::merge_sets,
 };
-use lockkeeper_host::clock;
-use lockkeeper_packages::distribution_and_arch;
-use lockkeeper_publish::ChannelPublisher;
 
 use super::{
     args::{AddReleaseArgs, ReleaseContentArgs},

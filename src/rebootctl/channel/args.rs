@@ -4,10 +4,8 @@ use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
-use lockkeeper_core::channel::{
-    archive::AptArchive, pins::ContainerImagePin, release::ReleaseUrgency,
-};
 use lockkeeper_publish::SigningKeyRole;
+use lockkeeper_releases::{archive::AptArchive, pins::ContainerImagePin, release::ReleaseUrgency};
 use semver::{Version, VersionReq};
 
 use crate::{etcd_args::LockSelectorArgs, values::parse_duration_arg};

@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use jiff::Timestamp;
-use lockkeeper_core::channel::{
+use lockkeeper_publish::{ChannelPublisher, PublishError};
+use lockkeeper_releases::{
     edit::{ListingEditError, RolloutSchedule},
     listing::ChannelListing,
     release::ReleaseSystemSet,
     retention::SystemsByRelease,
     rollout::Rollout,
 };
-use lockkeeper_publish::{ChannelPublisher, PublishError};
 use semver::Version;
 
 use super::{

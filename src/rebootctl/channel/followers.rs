@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper_core::{channel::listing::ChannelListing, fleet::select::MachineSelection};
+use lockkeeper_fleet::select::MachineSelection;
+use lockkeeper_releases::listing::ChannelListing;
 use serde::Serialize;
 
 use super::warnings::warn;

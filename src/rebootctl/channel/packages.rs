@@ -2,16 +2,13 @@
 
 use std::path::Path;
 
-use lockkeeper_core::{
-    channel::release::{Release, ReleasePackage, ReleaseSystemSet},
-    error::format_error_chain,
-    text::abbreviated_list,
-};
+use lockkeeper_core::{error::format_error_chain, text::abbreviated_list};
 use lockkeeper_packages::apt::channel_packages;
 use lockkeeper_publish::{
     ChannelPublisher,
     availability::{Availability, check_urls},
 };
+use lockkeeper_releases::release::{Release, ReleasePackage, ReleaseSystemSet};
 
 use super::{set_file::PackageUrls, warnings::warn};
 use crate::{error::CliError, output::ProgressLines};

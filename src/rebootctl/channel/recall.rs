@@ -3,8 +3,9 @@
 use std::{fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
-use lockkeeper_core::{channel::listing::ChannelListing, text::abbreviated_list};
+use lockkeeper_core::text::abbreviated_list;
 use lockkeeper_publish::ChannelPublisher;
+use lockkeeper_releases::listing::ChannelListing;
 use semver::Version;
 
 use super::{

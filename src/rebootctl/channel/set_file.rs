@@ -3,11 +3,11 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use lockkeeper_core::channel::release::ReleaseSystemSet;
 use lockkeeper_packages::{
     apt::installed_set::{InstalledSet, query_installed_set},
     distribution_and_arch,
 };
+use lockkeeper_releases::release::ReleaseSystemSet;
 use serde_json::Value;
 
 use super::warnings::warn;

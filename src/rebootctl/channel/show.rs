@@ -3,15 +3,13 @@
 use std::{fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    channel::{
-        listing::{ChannelListing, ReleaseOffer},
-        rollout::Rollout,
-        signatures::ChannelSignature,
-    },
-    text::{abbreviated_list, sanitize_to_one_line},
-};
+use lockkeeper_core::text::{abbreviated_list, sanitize_to_one_line};
 use lockkeeper_publish::ChannelPublisher;
+use lockkeeper_releases::{
+    listing::{ChannelListing, ReleaseOffer},
+    rollout::Rollout,
+    signatures::ChannelSignature,
+};
 use serde_json::json;
 
 use super::followers::Followers;

@@ -2,8 +2,9 @@
 
 use std::io::{self, Write as _};
 
-use lockkeeper_core::{channel::listing::ChannelListing, text::abbreviated_list};
+use lockkeeper_core::text::abbreviated_list;
 use lockkeeper_publish::ChannelPublisher;
+use lockkeeper_releases::listing::ChannelListing;
 use semver::Version;
 
 use crate::output::format_for_terminal;

@@ -4,14 +4,12 @@ use std::{collections::BTreeMap, fmt::Write as _, path::Path};
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_config as config;
-use lockkeeper_core::{
-    fleet::{
-        report::{PatchReport, PeriodSummary, log_documents},
-        select::MachineSelection,
-        table::Table,
-        update_log::{LoggedPackage, UpdateLogEntry, update_log_table},
-    },
-    text::sanitize_to_one_line,
+use lockkeeper_core::text::sanitize_to_one_line;
+use lockkeeper_fleet::{
+    report::{PatchReport, PeriodSummary, log_documents},
+    select::MachineSelection,
+    table::Table,
+    update_log::{LoggedPackage, UpdateLogEntry, update_log_table},
 };
 use lockkeeper_host::clock;
 

@@ -4,14 +4,11 @@
 use std::{collections::BTreeSet, error::Error, path::Path, time::Duration};
 
 use lockkeeper_config::{self as config, confd};
-use lockkeeper_core::{
-    error::format_error_chain,
-    fleet::balancer_list::{self, EtcdStoreVersion, LoadBalancerBackends},
-    template::{TemplateEtcdKeys, keys::absolute_etcd_key},
-    time::exponential_backoff_delay,
-};
+use lockkeeper_core::{error::format_error_chain, time::exponential_backoff_delay};
+use lockkeeper_fleet::balancer_list::{self, EtcdStoreVersion, LoadBalancerBackends};
 use lockkeeper_host::state_file;
 use lockkeeper_lock::etcd::{EtcdConnectionSettings, feed::KeyFeed};
+use lockkeeper_template::{TemplateEtcdKeys, keys::absolute_etcd_key};
 
 use super::connection;
 use crate::{

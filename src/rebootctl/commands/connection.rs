@@ -8,12 +8,10 @@ use lockkeeper_api::{
     agent::{AgentStatusDoc, ControlProxy, LockGroupDoc, StatusProxy},
     error::is_unknown_method,
 };
-use lockkeeper_core::{
-    fleet::{
-        documents::{DOCUMENTS_PER_REQUEST, DocumentId},
-        overview::{Fleet, FleetMachine},
-    },
-    lock::{change::SemaphoreChange, history::LockHistoryEntry},
+use lockkeeper_core::lock::{change::SemaphoreChange, history::LockHistoryEntry};
+use lockkeeper_fleet::{
+    documents::{DOCUMENTS_PER_REQUEST, DocumentId},
+    overview::{Fleet, FleetMachine},
 };
 use lockkeeper_host::{clock, node};
 use lockkeeper_lock::{

@@ -1,5 +1,5 @@
 //! `rebootctl doctor`: gathers facts about this machine, the lock and etcd.
-//! `lockkeeper_core::doctor` turns them into findings.
+//! `lockkeeper_doctor` turns them into findings.
 
 use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
 
@@ -10,16 +10,15 @@ use lockkeeper_config::{
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
-    doctor::{
-        AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts,
-        DoctorMachineFacts, DoctorNodeFacts, UpdateStrategyKind, diagnose_machine_and_lock_store,
-        duplicates, has_trouble, messages, problems,
-    },
     error::format_error_chain,
-    fleet::problems::{DEFAULT_UNCHECKED_AFTER, find_problems},
     lock::semaphore::{ETCD_MEMBERS_GROUP, LockGroupView},
-    workloads::outlook::RebootOutlook,
 };
+use lockkeeper_doctor::{
+    AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts,
+    DoctorMachineFacts, DoctorNodeFacts, UpdateStrategyKind, diagnose_machine_and_lock_store,
+    duplicates, has_trouble, messages, problems,
+};
+use lockkeeper_fleet::problems::{DEFAULT_UNCHECKED_AFTER, find_problems};
 use lockkeeper_host::{
     accounts::UnixCredentials, clock, layout::SystemPathLayout, node, trust, volatile_root,
 };
@@ -30,6 +29,7 @@ use lockkeeper_lock::{
 };
 use lockkeeper_named_files as named_files;
 use lockkeeper_systemd::{Systemd, scripts};
+use lockkeeper_workloads::outlook::RebootOutlook;
 use serde::Serialize;
 
 use super::{

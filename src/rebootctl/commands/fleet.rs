@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_config as config;
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     forecast,
     overview::FleetMachine,
     search::{FleetSearch, SearchResult},

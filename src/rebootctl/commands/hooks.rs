@@ -7,10 +7,8 @@ use lockkeeper_config::{
     self as config,
     settings::{HookSettings, Settings},
 };
-use lockkeeper_core::{
-    cycle::hook::HookPoint,
-    doctor::{DoctorFinding, FindingSeverity, drains::HalfLinkedDrain, has_trouble},
-};
+use lockkeeper_core::cycle::hook::HookPoint;
+use lockkeeper_doctor::{DoctorFinding, FindingSeverity, drains::HalfLinkedDrain, has_trouble};
 use lockkeeper_systemd::scripts::{self, ScriptEntry};
 use serde::Serialize;
 

@@ -22,9 +22,9 @@ use lockkeeper_core::{
         state::{AGENT_STATE_FILE_NAME, AGENT_STATE_SCHEMA_VERSION, State},
     },
     error::format_error_chain,
-    fleet::missing::may_leave_fleet,
     time::BootId,
 };
+use lockkeeper_fleet::missing::may_leave_fleet;
 use lockkeeper_host::{boot::boot_id, foreground::TerminationSignals, node, state_file};
 use lockkeeper_lock::configured;
 use lockkeeper_systemd::{Systemd, jobs::UnitJobOutcome};

@@ -9,7 +9,6 @@ use std::{
 
 use lockkeeper_api::agent::LockGroupDoc;
 use lockkeeper_core::{
-    fleet::overview::{Fleet, FleetMachine},
     lock::{
         change::{SemaphoreAdminOp, SemaphoreChange},
         node_lookup::{self, NodeLookupCandidate, format_node_list},
@@ -17,6 +16,7 @@ use lockkeeper_core::{
     },
     text::sanitize_to_one_line,
 };
+use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_host::{clock, node};
 
 use super::connection::{

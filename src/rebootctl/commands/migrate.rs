@@ -1,15 +1,15 @@
-//! `rebootctl migrate`: imports another program's lock or settings. `lockkeeper_core::migrate`
+//! `rebootctl migrate`: imports another program's lock or settings. `lockkeeper_migrate`
 //! decides which changes to make.
 
 use std::path::Path;
 
 use lockkeeper_config::{self as config, settings::Strategy};
-use lockkeeper_core::migrate::{ForeignLockProgram, LockImportPlan, plan_lock_import};
 use lockkeeper_host::node;
 use lockkeeper_lock::{
     SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
 };
+use lockkeeper_migrate::{ForeignLockProgram, LockImportPlan, plan_lock_import};
 use serde::Serialize;
 
 use super::{connection, lock, unattended};

@@ -4,15 +4,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use lockkeeper_core::{
     cycle::request::RequestOutcome,
-    fleet::{
-        order_progress::OrderProgress,
-        overview::{Fleet, FleetMachine},
-    },
     lock::{
         change::SemaphoreAdminOp,
         order::{FleetOrder, is_valid_package_list},
     },
     text::{self, abbreviated_list},
+};
+use lockkeeper_fleet::{
+    order_progress::OrderProgress,
+    overview::{Fleet, FleetMachine},
 };
 use lockkeeper_host::clock;
 use serde_json::json;

@@ -1,5 +1,5 @@
 //! `rebootctl migrate unattended-upgrades`: writes the equivalent lockkeeper drop-in, and
-//! optionally disables unattended-upgrades. `lockkeeper_core::migrate::unattended` translates the
+//! optionally disables unattended-upgrades. `lockkeeper_migrate::unattended` translates the
 //! options.
 
 use std::{
@@ -9,12 +9,10 @@ use std::{
 };
 
 use lockkeeper_config::{self as config, settings::Strategy};
-use lockkeeper_core::{
-    doctor::UnattendedUpgradesActivity,
-    error::format_error_chain,
-    migrate::unattended::{
-        AptOptions, UnattendedConfigTranslation, UnmigratedOption, translate_unattended_options,
-    },
+use lockkeeper_core::error::format_error_chain;
+use lockkeeper_doctor::UnattendedUpgradesActivity;
+use lockkeeper_migrate::unattended::{
+    AptOptions, UnattendedConfigTranslation, UnmigratedOption, translate_unattended_options,
 };
 use serde::Serialize;
 

@@ -3,19 +3,17 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::{
-    lock::{
-        change::{SemaphoreAdminOp, SemaphoreChange},
-        history::LockHistoryAction,
-        semaphore::LockSlotHolder,
-    },
-    migrate::{
-        ForeignLockHolder, ForeignLockProgram, ForeignSemaphores, LockGroupBeforeImport,
-        LockImportGroupChanges, LockImportGroupOutcome, LockImportPlan,
-    },
+use lockkeeper_core::lock::{
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    history::LockHistoryAction,
+    semaphore::LockSlotHolder,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::wire};
+use lockkeeper_migrate::{
+    ForeignLockHolder, ForeignLockProgram, ForeignSemaphores, LockGroupBeforeImport,
+    LockImportGroupChanges, LockImportGroupOutcome, LockImportPlan,
+};
 
 /// Reads the current state in lockkeeper's store of each valid group in `found`.
 pub async fn read_destination_groups_before_import(

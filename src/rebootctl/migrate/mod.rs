@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::migrate::ForeignLockProgram;
 use lockkeeper_lock::{
     LockStoreError,
     etcd::{EtcdConnectionSettings, foreign},
 };
+use lockkeeper_migrate::ForeignLockProgram;
 
 mod etcd_v2;
 mod import;

@@ -7,14 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_core::{
-    doctor::UnattendedUpgradesActivity,
-    migrate::unattended::{AptOptions, UnattendedUpgradesSetup},
-};
+use lockkeeper_doctor::UnattendedUpgradesActivity;
 use lockkeeper_host::{
     command::{CommandError, HostCommand},
     state_file,
 };
+use lockkeeper_migrate::unattended::{AptOptions, UnattendedUpgradesSetup};
 use lockkeeper_systemd::unit_files::can_unit_get_started;
 
 /// The apt configuration file that disables unattended-upgrades. Removing lockkeeper's package also

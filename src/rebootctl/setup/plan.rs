@@ -6,7 +6,7 @@ use lockkeeper_config::{
     LoadedConfig, ValueOrigin,
     settings::{AfterRollback, Strategy},
 };
-use lockkeeper_core::migrate::unattended::UnattendedConfigTranslation;
+use lockkeeper_migrate::unattended::UnattendedConfigTranslation;
 use url::Url;
 
 use super::{
@@ -176,7 +176,7 @@ fn webhook_url_file(url_or_path: &str) -> Result<PlannedFile, CliError> {
 
 #[cfg(test)]
 pub(super) mod testing {
-    use lockkeeper_core::migrate::unattended::{AptOptions, translate_unattended_options};
+    use lockkeeper_migrate::unattended::{AptOptions, translate_unattended_options};
 
     use super::*;
 

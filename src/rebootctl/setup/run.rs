@@ -7,12 +7,10 @@ use std::{
 };
 
 use lockkeeper_config::load_config;
-use lockkeeper_core::{
-    doctor::UnattendedUpgradesActivity,
-    migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options},
-    text::sanitize_to_one_line,
-};
+use lockkeeper_core::text::sanitize_to_one_line;
+use lockkeeper_doctor::UnattendedUpgradesActivity;
 use lockkeeper_host::node;
+use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options};
 use lockkeeper_named_files::AGENT_SERVICE;
 
 use super::{

@@ -9,7 +9,7 @@ mod systemd;
 use std::{fs, future, net::TcpListener, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
 use lockkeeper_api::{EXECUTOR_BUS_NAME, error::is_unknown_method, executor::ExecutorProxy};
-use lockkeeper_core::workloads::health::HealthReport;
+use lockkeeper_core::health::HealthReport;
 use lockkeeper_executor::{ExecutorContext, serve};
 use lockkeeper_host::trust;
 use lockkeeper_systemd::{

@@ -14,7 +14,7 @@ use lockkeeper_api::{
     EXECUTOR_BUS_NAME, EXECUTOR_OBJECT_PATH, Json,
     executor::{ExecutorProxy, RebootReport},
 };
-use lockkeeper_core::workloads::health::Evidence;
+use lockkeeper_core::health::Evidence;
 use lockkeeper_executor::{
     ExecutorContext,
     serve::{self, DbusServiceError},

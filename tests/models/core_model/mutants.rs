@@ -10,11 +10,11 @@ use lockkeeper_core::{
         state::{CycleOutcome, FailureCause, Phase, PhaseEffectStatus, PreparationTask, State},
         step::{Step, step},
     },
+    health::Evidence,
     lock::semaphore::{GroupSemaphore, LockSlotHolder, SemaphoreRefusal},
     quarantine::{Lift, QuarantineChange},
     time::{BootId, Now},
     window::MaintenanceSchedule,
-    workloads::health::Evidence,
 };
 use support::builders::{NIGHT, wall};
 

@@ -6,8 +6,8 @@ use lockkeeper_core::{
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event, RecheckHint},
     },
+    health::Evidence,
     lock::semaphore::SemaphoreRefusal,
-    workloads::health::Evidence,
 };
 use support::builders::SELECTION_RULES_ID;
 

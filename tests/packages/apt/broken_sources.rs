@@ -4,7 +4,7 @@ use std::fs;
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
-use lockkeeper_core::{cycle::verdict::VerdictCode, packages::choice::AllowedOrigins};
+use lockkeeper_core::{cycle::verdict::VerdictCode, packages::origin::AllowedOrigins};
 use support::server::FileServer;
 
 use super::{

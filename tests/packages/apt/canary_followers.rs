@@ -3,11 +3,12 @@
 
 use lockkeeper_api::executor::InstallReport;
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, Settings};
-use lockkeeper_core::packages::{canary::SoakedVersions, choice::AllowedOrigins, plan::Plan};
+use lockkeeper_core::packages::{origin::AllowedOrigins, plan::Plan};
 use lockkeeper_executor::{
     UpdateSettings,
     packages::{check::check_for_package_updates, stage::stage_plan_packages},
 };
+use lockkeeper_selection::canary::SoakedVersions;
 
 use super::{
     apply,

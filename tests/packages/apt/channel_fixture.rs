@@ -5,19 +5,7 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 use jiff::Timestamp;
 use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
 use lockkeeper_config::settings::{ChannelSettings, NoRollbackPolicy, PackageSettings, Settings};
-use lockkeeper_core::{
-    channel::{
-        archive,
-        listing::ReleaseOffer,
-        release::{self, Release, ReleaseSystemSet},
-        report::ChannelCheckReport,
-        rollout::Rollout,
-    },
-    packages::{
-        choice::{AllowedOrigins, KeepBackCode},
-        plan::Plan,
-    },
-};
+use lockkeeper_core::packages::{kept_back::KeepBackCode, origin::AllowedOrigins, plan::Plan};
 use lockkeeper_executor::{
     UpdateSettings,
     channel::{self, ChannelDirs},
@@ -26,6 +14,13 @@ use lockkeeper_executor::{
 use lockkeeper_host::clock;
 use lockkeeper_packages as managers;
 use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
+use lockkeeper_releases::{
+    archive,
+    listing::ReleaseOffer,
+    release::{self, Release, ReleaseSystemSet},
+    report::ChannelCheckReport,
+    rollout::Rollout,
+};
 use semver::Version;
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::PackageSettings;
-use lockkeeper_core::packages::choice::AllowedOrigins;
+use lockkeeper_core::packages::origin::AllowedOrigins;
 use lockkeeper_packages::{
     apt::simulation::{self, Simulation},
     package_manager,

@@ -3,7 +3,7 @@
 use std::fs;
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
-use lockkeeper_core::packages::choice::KeepBackCode;
+use lockkeeper_core::packages::kept_back::KeepBackCode;
 use lockkeeper_executor::packages::{apply::verify_plan_packages, describe::describe_staged_plan};
 use lockkeeper_packages::{ExpectedPlanState, data_steps::Approvals};
 

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::UpdateCheckReport;
-use lockkeeper_core::packages::choice::{AllowedOrigins, KeepBackCode};
+use lockkeeper_core::packages::{kept_back::KeepBackCode, origin::AllowedOrigins};
 use lockkeeper_host::os_release;
 use lockkeeper_packages::apt::release_upgrade;
 

@@ -4,8 +4,8 @@
 use std::{cmp::Ordering, path::Path, process::Command};
 
 use lockkeeper_core::{
+    health::Evidence,
     packages::{deb_version, plan::PlanId},
-    workloads::health::Evidence,
 };
 use lockkeeper_executor::reboot::evidence::reboot_evidence;
 use lockkeeper_host::layout::SystemPathLayout;

@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use lockkeeper_channel::names::{package_file_name, spooled_package_path, target_path};
-use lockkeeper_core::packages::{choice::AllowedOrigins, plan::Plan};
+use lockkeeper_core::packages::{origin::AllowedOrigins, plan::Plan};
 
 use super::{
     archive::{Package, run},

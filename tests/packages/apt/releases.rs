@@ -3,20 +3,18 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
-use lockkeeper_core::{
-    channel::{
-        archive,
-        listing::{RecallAction, ReleaseOffer},
-        release::{self, ReleaseSystemSet},
-    },
-    packages::plan::SystemImage,
-};
+use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_executor::{
     channel,
     packages::{apply as verb, describe::describe_staged_plan},
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::plans;
+use lockkeeper_releases::{
+    archive,
+    listing::{RecallAction, ReleaseOffer},
+    release::{self, ReleaseSystemSet},
+};
 use semver::Version;
 use support::server::FileServer;
 

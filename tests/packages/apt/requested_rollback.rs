@@ -8,7 +8,7 @@ use lockkeeper_api::{
     rollback::RollbackPreview,
 };
 use lockkeeper_config::settings::NoRollbackPolicy;
-use lockkeeper_core::packages::{choice::KeepBackCode, plan::Plan};
+use lockkeeper_core::packages::{kept_back::KeepBackCode, plan::Plan};
 use lockkeeper_executor::{
     cycle::confirm::confirm_plan_and_keep_rollback,
     packages::{rollback, stage::stage_plan_packages},

@@ -5,12 +5,13 @@ use std::{fs, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, UpdateCheckReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, Settings};
-use lockkeeper_core::packages::{age::MinimumAge, choice::AllowedOrigins, plan::Plan};
+use lockkeeper_core::packages::{origin::AllowedOrigins, plan::Plan};
 use lockkeeper_executor::{
     UpdateSettings,
     packages::{check::check_for_package_updates, stage::stage_plan_packages},
 };
 use lockkeeper_packages::PackageError;
+use lockkeeper_selection::age::MinimumAge;
 
 use super::{
     apply,

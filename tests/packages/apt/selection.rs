@@ -2,11 +2,9 @@
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::{NewDependencyPolicy, PackageSettings, PhasedUpdatePolicy};
-use lockkeeper_core::packages::{
-    canary::{CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions},
-    choice::{AllowedOrigins, KeptBackPackage},
-};
+use lockkeeper_core::packages::{kept_back::KeptBackPackage, origin::AllowedOrigins};
 use lockkeeper_executor::{UpdateSettings, packages::check};
+use lockkeeper_selection::canary::{CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions};
 
 use super::{
     apply,

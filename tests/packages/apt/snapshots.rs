@@ -11,8 +11,8 @@ use std::{
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{NoRollbackPolicy, SnapshotBackend};
 use lockkeeper_core::{
+    health::Evidence,
     packages::plan::{Plan, PlanId},
-    workloads::health::Evidence,
 };
 use lockkeeper_executor::{
     cycle::confirm::{confirm_plan_and_keep_rollback, delete_confirmed_plan_files},

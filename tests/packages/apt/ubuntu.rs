@@ -5,7 +5,7 @@ use std::fs;
 
 use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_config::settings::PackageSettings;
-use lockkeeper_core::packages::choice::AllowedOrigins;
+use lockkeeper_core::packages::origin::AllowedOrigins;
 
 use super::{
     archive::{Archive, Package},

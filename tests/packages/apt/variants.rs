@@ -6,9 +6,10 @@ use std::{fs, process::Command};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{PackageSettings, Settings};
-use lockkeeper_core::packages::{canary::SoakedVersions, choice::AllowedOrigins, deb_version};
+use lockkeeper_core::packages::{deb_version, origin::AllowedOrigins};
 use lockkeeper_executor::{UpdateSettings, packages};
 use lockkeeper_packages::package_manager;
+use lockkeeper_selection::canary::SoakedVersions;
 use tempfile::TempDir;
 
 use super::{

@@ -1,8 +1,6 @@
 //! Tests that a node takes the newest release that has something for it, takes it whole, and says when it cannot.
 
-use lockkeeper_core::channel::{
-    archive::AptArchive, listing::RecallAction, release::ReleaseSystemSet,
-};
+use lockkeeper_releases::{archive::AptArchive, listing::RecallAction, release::ReleaseSystemSet};
 use semver::Version;
 
 use super::{

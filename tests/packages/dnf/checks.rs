@@ -2,14 +2,12 @@
 //! back.
 
 use lockkeeper_config::settings::{NewDependencyPolicy, RemovalPolicy};
-use lockkeeper_core::packages::{
-    canary::SoakedVersions,
-    choice::{AllowedOrigins, KeptBackPackage},
-};
+use lockkeeper_core::packages::{kept_back::KeptBackPackage, origin::AllowedOrigins};
 use lockkeeper_executor::{
     UpdateSettings, packages::check as verb, reboot::evidence::reboot_evidence,
 };
 use lockkeeper_packages::PackageError;
+use lockkeeper_selection::canary::SoakedVersions;
 use sha2::{Digest, Sha256};
 
 use super::{

@@ -104,8 +104,9 @@ fn source_files_have_no_import_cycles() {
 }
 
 #[test]
-fn core_is_pure() {
-    for path in rust_files(&src_dir().join("core")) {
+fn decisions_are_pure() {
+    let crates = "core workloads releases selection slots template fleet doctor migrate";
+    for path in crates.split(' ').flat_map(|name| rust_files(&src_dir().join(name))) {
         let code = code_without_comments(&path);
         for word in FORBIDDEN_IN_CORE {
             assert!(!code.contains(word), "{}: core may not use {word}", path.display());

@@ -6,8 +6,8 @@ use std::{
 };
 
 use lockkeeper_config::confd::{TemplateResource, load_template_resources};
-use lockkeeper_core::template::TemplateEtcdKeys;
 use lockkeeper_rebootctl::confd::{ConfdSyncOutcome, sync_confd_resource};
+use lockkeeper_template::TemplateEtcdKeys;
 
 /// A copy of the shipped resources that writes to a temporary directory, and logs reloads instead
 /// of performing them.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
+use lockkeeper_template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
 
 const KEYS: &[(&str, &str)] = &[
     ("/address/a", "192.0.2.1"),

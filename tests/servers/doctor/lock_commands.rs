@@ -2,13 +2,11 @@
 //! the lock store in `rebootctl` output.
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    fleet::record::NodeUpdateStatus,
-    lock::{
-        change::{SemaphoreAdminOp, SemaphoreChange},
-        semaphore::GroupHalt,
-    },
+use lockkeeper_core::lock::{
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    semaphore::GroupHalt,
 };
+use lockkeeper_fleet::record::NodeUpdateStatus;
 use support::{etcd::Cluster, wait::eventually};
 use tokio::process::Child;
 

@@ -3,9 +3,10 @@
 use std::{fs, sync::Arc};
 
 use jiff::Timestamp;
-use lockkeeper_core::{fleet::record::RelayedRecord, packages::canary::CanaryVerifiedVersions};
+use lockkeeper_fleet::record::RelayedRecord;
 use lockkeeper_hub::database::open_embedded_lock_store;
 use lockkeeper_lock::{NodeRecord, SlotStore};
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use support::{
     etcd::Cluster,
     hub::{NO_DELAY_POLICY, client, serve},

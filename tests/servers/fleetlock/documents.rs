@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use etcd_client::GetOptions;
-use lockkeeper_core::fleet::{
+use lockkeeper_fleet::{
     documents::{DocumentId, split_inventory},
     record::NodeUpdateStatus,
 };

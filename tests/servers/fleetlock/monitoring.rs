@@ -10,7 +10,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::fleet::record::{NodeUpdateStatus, SecurityWait};
+use lockkeeper_fleet::record::{NodeUpdateStatus, SecurityWait};
 use lockkeeper_http::{HttpClientOptions, build_single_server_client};
 use lockkeeper_lock::NodeRecord;
 use proptest::{

@@ -5,20 +5,21 @@ use std::{fs, path::Path, time::Duration};
 use jiff::Timestamp;
 use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::{
-    fleet::{documents::DocumentId, record::NodeUpdateStatus},
     lock::{
         change::SemaphoreAdminOp,
         order::FleetOrder,
         semaphore::{LockSlotHolder, SemaphoreRefusal},
     },
-    packages::{canary::CanaryVerifiedVersions, version::NamedVersion},
+    packages::version::NamedVersion,
     quarantine::{Lift, QuarantineEntry},
 };
+use lockkeeper_fleet::{documents::DocumentId, record::NodeUpdateStatus};
 use lockkeeper_hub::{ListenerSecrets, ServerLimits};
 use lockkeeper_lock::{
     LockStoreError, NodeRecord, SlotStore,
     fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
 };
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use serde_json::{Value, json};
 use support::{
     claims,

@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use lockkeeper_core::fleet::{metrics, record::NodeUpdateStatus};
+use lockkeeper_fleet::{metrics, record::NodeUpdateStatus};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     fleetlock::{FleetLockServer, FleetLockStore},

@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lockkeeper_core::packages::canary::CanaryVerifiedVersions;
 use lockkeeper_lock::{
     LockStoreError, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
     local::LocalStore,
 };
+use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use support::etcd::Cluster;
 
 use super::bench::PREFIX;

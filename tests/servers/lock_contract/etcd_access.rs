@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use lockkeeper_core::{lock::change::SemaphoreAdminOp, workloads::health::Evidence};
+use lockkeeper_core::{health::Evidence, lock::change::SemaphoreAdminOp};
 use lockkeeper_lock::{
     LockStoreError, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},

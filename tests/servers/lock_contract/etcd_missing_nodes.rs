@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use lockkeeper_core::{fleet::missing::MachineSilence, lock::history::LockHistoryAction};
+use lockkeeper_core::lock::history::LockHistoryAction;
+use lockkeeper_fleet::missing::MachineSilence;
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 
 use lockkeeper_core::{
+    health::Evidence,
     lock::quorum::{EtcdCluster as ClusterStatus, EtcdLeadershipHandover},
-    workloads::health::Evidence,
 };
 use lockkeeper_lock::SlotStore;
 use support::{etcd::Cluster, wait::eventually};

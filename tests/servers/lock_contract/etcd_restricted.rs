@@ -2,8 +2,8 @@
 //! call must not make a member count as unhealthy.
 
 use lockkeeper_core::{
+    health::Evidence,
     lock::quorum::{EtcdCluster, EtcdLeadershipHandover, RaftLeader},
-    workloads::health::Evidence,
 };
 use lockkeeper_lock::SlotStore;
 use support::wait::eventually;

@@ -1,10 +1,10 @@
 //! Contract tests for the quarantine, which every store keeps for all groups.
 
 use lockkeeper_core::{
-    fleet::record::NodeUpdateStatus,
     packages::version::NamedVersion,
     quarantine::{Lift, QuarantineChange, QuarantineEntry, status::QuarantineStatus},
 };
+use lockkeeper_fleet::record::NodeUpdateStatus;
 use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, NodeRecord};
 use tokio::task::JoinSet;

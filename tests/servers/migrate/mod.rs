@@ -9,13 +9,10 @@ mod unattended;
 use std::time::Duration;
 
 use crate::tls_etcd::{CertificateAuthority, VALID_YEAR};
-use lockkeeper_core::{
-    lock::{
-        change::{SemaphoreAdminOp, SemaphoreChange},
-        history::LockHistoryAction,
-        semaphore::{LockGroupView, LockSlotHolder},
-    },
-    migrate::{ForeignLockProgram, plan_lock_import},
+use lockkeeper_core::lock::{
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    history::LockHistoryAction,
+    semaphore::{LockGroupView, LockSlotHolder},
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{
@@ -23,6 +20,7 @@ use lockkeeper_lock::{
     etcd::{EtcdConnectionSettings, EtcdStore},
     fleetlock::wire,
 };
+use lockkeeper_migrate::{ForeignLockProgram, plan_lock_import};
 use lockkeeper_rebootctl::migrate;
 use support::etcd::{AccessOptions, Cluster};
 use tempfile::TempDir;

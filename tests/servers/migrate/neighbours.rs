@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::symlink};
 
-use lockkeeper_core::doctor::{
+use lockkeeper_doctor::{
     CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity,
 };
 use lockkeeper_rebootctl::neighbours;

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder},
-    migrate::{
-        ForeignLockProgram, LockGroupBeforeImport, LockImportGroupOutcome, plan_lock_import,
-    },
+use lockkeeper_core::lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder};
+use lockkeeper_migrate::{
+    ForeignLockProgram, LockGroupBeforeImport, LockImportGroupOutcome, plan_lock_import,
 };
 use support::claims;
 

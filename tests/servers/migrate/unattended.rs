@@ -6,9 +6,8 @@ use std::{fs, path::PathBuf, process::Output};
 use lockkeeper_config::settings::{
     BatteryPolicy, LoggedInUsersPolicy, MeteredPolicy, OldKernelPolicy, Settings, Strategy,
 };
-use lockkeeper_core::packages::choice::{
-    AptArchiveIdentity, CandidatePackage, LinuxDistribution, PackageSelectionRules,
-};
+use lockkeeper_core::packages::origin::{AptArchiveIdentity, LinuxDistribution};
+use lockkeeper_selection::{CandidatePackage, PackageSelectionRules};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -3,12 +3,10 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use lockkeeper_channel::{check::fetch_channel_and_choose_release, client::ChannelClient};
-use lockkeeper_core::{
-    channel::{choose::ChannelNodeFacts, pacing::PacerResponse},
-    error::format_error_chain,
-};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_download::graph::{CincinnatiGraphQuery, query_cincinnati_graph};
 use lockkeeper_host::clock;
+use lockkeeper_releases::{choose::ChannelNodeFacts, pacing::PacerResponse};
 use semver::Version;
 use support::server::{FileServer, HttpFault};
 

@@ -10,12 +10,12 @@ use std::{
 
 use lockkeeper_channel::ChannelErrorKind;
 use lockkeeper_chunks::wire;
-use lockkeeper_core::{
-    channel::index::ChunkIndex, images::ImageSlotName, packages::plan::SystemImage,
-};
+use lockkeeper_core::packages::plan::SystemImage;
 use lockkeeper_download::{chunks, remote::MirrorTransport};
 use lockkeeper_host::clock;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
+use lockkeeper_releases::index::ChunkIndex;
+use lockkeeper_slots::ImageSlotName;
 use support::server::{FileServer, HttpFault};
 
 use super::lab::{ChannelFixture, DOWNLOAD_OPTIONS};

@@ -15,16 +15,16 @@ use lockkeeper_channel::{
     client::{ChannelClient, VerifiedChannel},
 };
 use lockkeeper_config::settings::ChannelSettings;
-use lockkeeper_core::channel::{
+use lockkeeper_download::remote::{DownloadOptions, MirrorTransport};
+use lockkeeper_host::clock;
+use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
+use lockkeeper_releases::{
     choose::ChannelNodeFacts,
     listing::ReleaseOffer,
     release::{Release, ReleasePackage, ReleaseSystemSet},
     release_state::NodeReleaseState,
     rollout::Rollout,
 };
-use lockkeeper_download::remote::{DownloadOptions, MirrorTransport};
-use lockkeeper_host::clock;
-use lockkeeper_publish::{ChannelPublisher, SignatureLifetimes};
 use olpc_cjson::CanonicalFormatter;
 use semver::Version;
 use serde::Serialize as _;

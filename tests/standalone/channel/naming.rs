@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use lockkeeper_core::channel::report::ChannelCheckReport;
 use lockkeeper_download::fetch::fetch_channel;
+use lockkeeper_releases::report::ChannelCheckReport;
 
 use super::{
     cli::{PACKAGE_SET_JSON, run_failing, run_ok},

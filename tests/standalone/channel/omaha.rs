@@ -4,18 +4,16 @@
 use std::{fs, path::Path};
 
 use lockkeeper_config::settings::{ChannelSettings, PacingServer};
-use lockkeeper_core::{
-    channel::{
-        omaha::{
-            progress::OmahaUpdateProgress,
-            response::{OmahaOffer, OmahaResponse},
-            timing::OmahaCheckTiming,
-        },
-        pacing::PacerResponse,
-    },
-    cycle::state::FailureCause,
-};
+use lockkeeper_core::cycle::state::FailureCause;
 use lockkeeper_download::omaha::{NodeUpdateDemand, OmahaClient, OmahaServer};
+use lockkeeper_releases::{
+    omaha::{
+        progress::OmahaUpdateProgress,
+        response::{OmahaOffer, OmahaResponse},
+        timing::OmahaCheckTiming,
+    },
+    pacing::PacerResponse,
+};
 use semver::Version;
 use tempfile::TempDir;
 

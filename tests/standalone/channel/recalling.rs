@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lockkeeper_core::channel::{
+use lockkeeper_host::clock;
+use lockkeeper_releases::{
     choose::{ChannelNodeFacts, choose_release},
     listing::ChannelListing,
 };
-use lockkeeper_host::clock;
 use semver::Version;
 
 use super::cli::{PACKAGE_SET_JSON, run_failing, run_ok};

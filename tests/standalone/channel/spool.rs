@@ -9,9 +9,9 @@ use lockkeeper_channel::{
     client::ChannelClient,
     directory::DirectoryTransport,
 };
-use lockkeeper_core::channel::choose::ChannelNodeFacts;
 use lockkeeper_download::{remote::MirrorTransport, spool::SpoolingTransport};
 use lockkeeper_host::clock;
+use lockkeeper_releases::choose::ChannelNodeFacts;
 use semver::Version;
 use support::server::{FileServer, HttpFault};
 use tough::Transport;

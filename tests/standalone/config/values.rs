@@ -14,12 +14,12 @@ use lockkeeper_config::{
     },
 };
 use lockkeeper_core::{
-    fleet::missing::MissingMachinePolicy,
-    packages::choice::AllowedOrigins,
+    packages::origin::AllowedOrigins,
     reboot::{reboot_kind::FastRebootMode, stale::StaleRestartMode},
     text::{self, DurationPrecision},
     window::MonthlyWeekday,
 };
+use lockkeeper_fleet::missing::MissingMachinePolicy;
 use proptest::prelude::*;
 
 use super::{ETC_CONFIG, TestRoot, load_text};

@@ -9,11 +9,6 @@ use std::{
 
 use lockkeeper_core::{
     cycle::verdict::{ConcernLevel, VerdictCode},
-    doctor::{
-        DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
-        FindingSeverity, ForeignRestartExemptions, OtherUpdaters, UpdateStrategyKind,
-        diagnose_machine_and_lock_store, has_trouble,
-    },
     lock::{
         quorum::{
             EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus,
@@ -21,6 +16,11 @@ use lockkeeper_core::{
         },
         semaphore::{GroupSemaphore, LockGroupView},
     },
+};
+use lockkeeper_doctor::{
+    DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
+    FindingSeverity, ForeignRestartExemptions, OtherUpdaters, UpdateStrategyKind,
+    diagnose_machine_and_lock_store, has_trouble,
 };
 
 const MIB: u64 = 1 << 20;

@@ -10,10 +10,10 @@ use lockkeeper_core::{
         request::InstallRequest,
         state::FailureAcceptance,
     },
+    health::{Evidence, HealthReport, StartingWorkload},
     lock::semaphore::{GroupSemaphore, LockGroupView},
     packages::{plan::Plan, unfinished::UnfinishedPackages},
     quarantine::Lift,
-    workloads::health::{Evidence, HealthReport, StartingWorkload},
 };
 use support::builders::{NIGHT, SELECTION_RULES_ID, done, plan, rollback_request, wall};
 

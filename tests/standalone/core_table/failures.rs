@@ -14,10 +14,12 @@ use lockkeeper_core::{
         step::step,
         verdict::{Verdict, VerdictCode},
     },
-    packages::plan::DataStep,
-    packages::stalled::{MaintainerScriptProcess, MaintainerScriptSample, MaintainerScriptWatch},
+    health::{Evidence, HealthReport},
+    packages::{
+        plan::DataStep,
+        stalled::{MaintainerScriptProcess, MaintainerScriptSample, MaintainerScriptWatch},
+    },
     time::Now,
-    workloads::health::{Evidence, HealthReport},
 };
 use support::{
     builders::{NIGHT, boot, done, job, now, plan, policy, staged_state, with_running_effect},

@@ -10,8 +10,8 @@ use lockkeeper_core::{
         state::{PhaseEffectStatus, State},
         step::step,
     },
+    health::Evidence,
     lock::semaphore::{LockGroupView, LockSlotHolder},
-    workloads::health::Evidence,
 };
 use support::builders::{
     NOON, boot, completes_running_effect, done, idle_state, now, policy, staged_state, wall,

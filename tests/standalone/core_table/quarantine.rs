@@ -12,10 +12,10 @@ use lockkeeper_core::{
         state::{CycleOutcome, Job, LastCycle, Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
     },
+    health::{Evidence, HealthReport},
     packages::version::NamedVersion,
     quarantine::{Lift, Quarantine, QuarantineChange, QuarantineEntry},
     time::Now,
-    workloads::health::{Evidence, HealthReport},
 };
 use support::builders::{
     NIGHT, done, effect_names, idle_state, job, now, plan, policy, rollback_request, staged_state,

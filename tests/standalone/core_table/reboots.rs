@@ -13,8 +13,8 @@ use lockkeeper_core::{
         state::{FailureCause, Job, Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
     },
+    health::Evidence,
     packages::unfinished::{BrokenPackagePolicy, UnfinishedPackages},
-    workloads::health::Evidence,
 };
 use support::builders::{
     NIGHT, SELECTION_RULES_ID, boot, done, effect_names, idle_state, job, now, plan, policy,

@@ -14,10 +14,10 @@ use lockkeeper_core::{
         state::{Phase, PhaseEffectStatus, PreparationTask, State},
         step::step,
     },
-    fleet::{order_progress::OrderProgress, overview::Fleet},
+    health::{Evidence, HealthReport},
     lock::{order::FleetOrder, semaphore::LockGroupView},
-    workloads::health::{Evidence, HealthReport},
 };
+use lockkeeper_fleet::{order_progress::OrderProgress, overview::Fleet};
 use support::builders::{
     NOON, completes_running_effect, done, idle_state, now, plan, policy, rollback_request,
     staged_state, wall,

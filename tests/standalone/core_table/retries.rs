@@ -9,7 +9,7 @@ use lockkeeper_core::{
         step::step,
         verdict::VerdictCode,
     },
-    workloads::health::Evidence,
+    health::Evidence,
 };
 use support::builders::{
     NIGHT, NOON, SELECTION_RULES_ID, done, effect_names, idle_state, job, now, plan, policy, wall,

@@ -16,8 +16,8 @@ use lockkeeper_core::{
         state::{CycleOutcome, Phase, PhaseEffectStatus, State},
         step::{Step, step},
     },
+    health::{Evidence, HealthReport},
     time::Now,
-    workloads::health::{Evidence, HealthReport},
 };
 use support::builders::{
     NOON, boot, completes_running_effect, done, effect_names, idle_state, now, plan, policy,

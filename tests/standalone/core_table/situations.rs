@@ -14,11 +14,11 @@ use lockkeeper_core::{
         },
         verdict::{Verdict, VerdictCode},
     },
+    health::Evidence,
     lock::semaphore::{GroupSemaphore, LockGroupView},
     packages::plan::PlanId,
     reboot::rate_limit::{CompletedReboot, RebootHistory},
     time::{MonotonicTime, Now},
-    workloads::health::Evidence,
 };
 use support::builders::{
     NIGHT, NOON, SELECTION_RULES_ID, boot, idle_state, image_plan, job, now, plan, policy,

@@ -8,7 +8,7 @@ use lockkeeper_core::{
         state::{FailureCause, Phase, PhaseEffectStatus, State},
         step::{Step, step},
     },
-    workloads::health::{Evidence, HealthReport, StartingWorkload},
+    health::{Evidence, HealthReport, StartingWorkload},
 };
 use support::builders::{
     NIGHT, NOON, boot, done, effect_names, job, now, plan, policy, staged_state, wall,

@@ -22,16 +22,16 @@ use lockkeeper_core::{
         step::step,
         verdict::{ConcernLevel, Verdict, VerdictCode},
     },
-    doctor::{
-        AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, diagnose_machine_and_lock_store,
-        has_trouble,
-    },
+    health::{Evidence, StartingWorkload},
     lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder},
-    packages::choice::{KeepBackCode, KeepBackReason, KeptBackPackage},
+    packages::kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
     reboot::rate_limit::CompletedReboot,
     time::{MonotonicTime, Now},
     window::{MaintenanceFreeze, MaintenanceSchedule},
-    workloads::health::{Evidence, StartingWorkload},
+};
+use lockkeeper_doctor::{
+    AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, diagnose_machine_and_lock_store,
+    has_trouble,
 };
 use support::{
     builders::{

@@ -19,11 +19,11 @@ use crate::{
             RollbackResult,
         },
     },
+    health::Evidence,
     packages::{
-        choice::{KeepBackCode, KeepBackReason},
+        kept_back::{KeepBackCode, KeepBackReason},
         plan::PlanId,
     },
-    workloads::health::Evidence,
 };
 
 /// How long no cycle starts after an administrator has cancelled one.

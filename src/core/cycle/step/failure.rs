@@ -8,9 +8,9 @@ use crate::{
         quarantine::SuspectEvidence,
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
     },
+    health::HealthReport,
     packages::version::NamedVersion,
     reboot::kernel_trial::KernelTrialStatus,
-    workloads::health::HealthReport,
 };
 
 /// The most bytes of a failure reason that may be spent on the evidence that links the failure to

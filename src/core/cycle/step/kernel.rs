@@ -5,8 +5,8 @@
 use super::StateMachine;
 use crate::{
     cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus, RollbackResult},
+    health::HealthReport,
     packages::version::NamedVersion,
-    workloads::health::HealthReport,
 };
 
 impl StateMachine<'_> {

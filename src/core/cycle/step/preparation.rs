@@ -14,9 +14,9 @@ use crate::{
         state::StagedPlan,
         verdict::{Verdict, VerdictCode},
     },
-    packages::{choice::KeptBackPackage, plan::Plan, unfinished::UnfinishedPackages},
+    health::Evidence,
+    packages::{kept_back::KeptBackPackage, plan::Plan, unfinished::UnfinishedPackages},
     reboot::rate_limit::already_rebooted_for,
-    workloads::health::Evidence,
 };
 
 /// The delay before retrying after the first failed check. It doubles with each further failure.

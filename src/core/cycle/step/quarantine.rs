@@ -9,7 +9,7 @@ use crate::{
         request::InstallRequest,
         state::{HaltPolicy, Job},
     },
-    packages::{choice::KeptBackPackage, plan::Plan, version::NamedVersion},
+    packages::{kept_back::KeptBackPackage, plan::Plan, version::NamedVersion},
     quarantine::{Lift, QuarantineChange, QuarantineEntry},
 };
 

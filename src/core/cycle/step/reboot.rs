@@ -11,8 +11,8 @@ use crate::{
         invariants::MAX_REBOOT_REQUESTS,
         state::{FailureCause, Job},
     },
+    health::Evidence,
     reboot::{kernel_trial::boot_check, rate_limit::already_rebooted_for},
-    workloads::health::Evidence,
 };
 
 impl StateMachine<'_> {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::{EffectOutcome, Phase, StateMachine, cycle::MAX_EFFECT_ATTEMPTS};
 use crate::{
     cycle::state::{FailureCause, Job, PhaseEffectStatus},
+    health::{HealthReport, StartingWorkload},
     reboot::kernel_trial::KernelTrialStatus,
     time::MonotonicTime,
-    workloads::health::{HealthReport, StartingWorkload},
 };
 
 /// The interval between health polls on a failed node. It must be shorter than the executor's idle

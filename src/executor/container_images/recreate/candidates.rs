@@ -2,21 +2,18 @@
 //! by Compose, and why the others cannot.
 
 use lockkeeper_containers::{EngineClient, compose};
-use lockkeeper_core::{
+use lockkeeper_core::{error::format_error_chain, packages::version::NamedVersion};
+use lockkeeper_packages::quarantine::load_quarantine;
+use lockkeeper_systemd::SystemdError;
+use lockkeeper_workloads::{
+    container::ContainerEngine,
     container_images::{
         pull::{ContainerImageUsage, RecreateDecision, short_image_id},
         recreate::{ContainerRecreateMethod, ContainerRecreateObstacle, find_recreate_obstacle},
         related_services::{find_foreground_compose_unit, find_unverified_service_using_image},
     },
-    error::format_error_chain,
-    packages::version::NamedVersion,
-    workloads::{
-        container::ContainerEngine,
-        record::{RecordedContainer, Units, WorkloadRecord},
-    },
+    record::{RecordedContainer, Units, WorkloadRecord},
 };
-use lockkeeper_packages::quarantine::load_quarantine;
-use lockkeeper_systemd::SystemdError;
 use tokio::sync::OnceCell;
 
 use super::{ExecutorContext, WorkloadError, journal::read_recreate_journal};

@@ -1,10 +1,10 @@
 //! Reads and writes the journal file that tracks pulled container images and the containers being
 //! recreated from them.
 
-use lockkeeper_core::container_images::recreate::{
+use lockkeeper_host::state_file;
+use lockkeeper_workloads::container_images::recreate::{
     ContainerUpdateJournal, UPDATE_JOURNAL_SCHEMA_VERSION,
 };
-use lockkeeper_host::state_file;
 
 use crate::{context::ExecutorContext, error::WorkloadError};
 

@@ -9,19 +9,19 @@ use tracing::{info, warn};
 pub(crate) use self::candidates::{EngineRecreateContext, predict_container_recreation};
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
+    glob::matches_any_glob, image_name::TaggedImageReference, packages::version::NamedVersion,
+};
+use lockkeeper_packages::quarantine::load_quarantine;
+use lockkeeper_workloads::{
     container_images::{
-        name::TaggedImageReference,
         pull::short_image_id,
         recreate::{
             ContainerImageChange, ContainerToRecreate, ContainerUpdateJournal, ImageChangeStep,
             PulledImage, RecreateCycleStatus, sort_image_changes_by_dependency,
         },
     },
-    glob::matches_any_glob,
-    packages::version::NamedVersion,
-    workloads::record::WorkloadRecord,
+    record::WorkloadRecord,
 };
-use lockkeeper_packages::quarantine::load_quarantine;
 
 use self::{
     candidates::find_containers_to_recreate,

@@ -4,9 +4,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_containers::{self as containers, ContainerError, EngineClient, compose};
-use lockkeeper_core::{
+use lockkeeper_core::{error::format_error_chain, image_name::TaggedImageReference};
+use lockkeeper_systemd::SystemdError;
+use lockkeeper_workloads::{
+    container::{ContainerEngine, ContainerHealth},
     container_images::{
-        name::TaggedImageReference,
         pull::short_image_id,
         recreate::{
             ContainerImageChange, ContainerRecreateMethod, ContainerToRecreate,
@@ -14,13 +16,8 @@ use lockkeeper_core::{
         },
         rollback::{self, ContainerRollbackAction, ContainerRollbackObservation},
     },
-    error::format_error_chain,
-    workloads::{
-        container::{ContainerEngine, ContainerHealth},
-        record::{Container, WorkloadRecord},
-    },
+    record::{Container, WorkloadRecord},
 };
-use lockkeeper_systemd::SystemdError;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -462,7 +459,7 @@ async fn wait_for_all_containers_healthy(
 ) -> Result<Vec<String>, String> {
     let mut ids = Vec::new();
     for ContainerToRecreate { name, .. } in &change.containers {
-        let is_this_container = |c: &&lockkeeper_core::workloads::record::RecordedContainer| {
+        let is_this_container = |c: &&lockkeeper_workloads::record::RecordedContainer| {
             c.engine == change.engine && c.name == *name
         };
         let limit =

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use lockkeeper_core::{
     error::format_error_chain,
+    health::Evidence,
     packages::plan::Plan,
     reboot::{expected_restart::RunningServices, stale::StaleUnitAction},
-    workloads::health::Evidence,
 };
 use lockkeeper_packages::package_manager;
 use lockkeeper_stale::in_use::list_files_used_by_services;

@@ -8,9 +8,9 @@ use lockkeeper_boot::trial_timer::{self, Heartbeat};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     error::format_error_chain,
+    health::StartingWorkload,
     packages::plan::{Plan, PlanId},
     reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
-    workloads::health::StartingWorkload,
 };
 use lockkeeper_host::{boot, layout::SystemPathLayout};
 use lockkeeper_packages::{

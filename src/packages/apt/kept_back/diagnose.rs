@@ -3,11 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBackPackage, PackageSelectionRules},
-    removal::PackageRemovalObstacle,
-};
+use lockkeeper_core::packages::kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage};
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::{PackageSelectionRules, removal::PackageRemovalObstacle};
 
 use crate::apt::{AptError, apt_get, hidden, simulation};
 

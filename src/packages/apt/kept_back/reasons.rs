@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
-    choice::{KeepBackCode, KeepBackReason, KeptBackPackage, PackageSelectionRules},
     deb_version,
+    kept_back::{KeepBackCode, KeepBackReason, KeptBackPackage},
 };
 use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_selection::PackageSelectionRules;
 
 use super::diagnose::{self, unmet_recommends_reason};
 use crate::apt::{

@@ -1,11 +1,9 @@
 //! Builders for the fleets that the tests use.
 
-use lockkeeper_core::{
-    fleet::{
-        overview::{Fleet, FleetMachine},
-        record::{NodeRecord, NodeTimings, NodeUpdateStatus},
-    },
-    lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
+use lockkeeper_core::lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder};
+use lockkeeper_fleet::{
+    overview::{Fleet, FleetMachine},
+    record::{NodeRecord, NodeTimings, NodeUpdateStatus},
 };
 use support::builders::{NOON, wall};
 

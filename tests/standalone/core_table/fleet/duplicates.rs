@@ -1,13 +1,10 @@
 //! Tests the detection of machines that share a machine id, and therefore write the same node
 //! record.
 
-use lockkeeper_core::{
-    doctor,
-    fleet::{
-        duplicates::{hosts_sharing_machine_id, with_earlier_record_writers},
-        overview::{Fleet, FleetMachine},
-        record::{NodeRecord, NodeUpdateStatus, RecordWriterId},
-    },
+use lockkeeper_fleet::{
+    duplicates::{hosts_sharing_machine_id, with_earlier_record_writers},
+    overview::{Fleet, FleetMachine},
+    record::{NodeRecord, NodeUpdateStatus, RecordWriterId},
 };
 use support::builders::{NOON, wall};
 
@@ -63,8 +60,8 @@ fn node_list_and_doctor_report_the_duplicates_and_the_fix() {
     assert!(sentence.contains("/etc/machine-id") && !sentence.contains('\x1b'), "{sentence}");
     let mut findings = Vec::new();
     let fleet = Fleet { machines: [("id".to_owned(), machine)].into(), ..Fleet::default() };
-    doctor::duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
-    assert!(doctor::has_trouble(&findings));
+    lockkeeper_doctor::duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
+    assert!(lockkeeper_doctor::has_trouble(&findings));
     assert_eq!(findings[0].code, "duplicate-machine-id");
     assert!(findings[0].commands[0].contains("/etc/machine-id"));
 }

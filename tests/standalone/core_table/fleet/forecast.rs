@@ -2,14 +2,14 @@
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
-    fleet::{
-        describe::upcoming_window_openings,
-        forecast::{CycleEstimateSource, forecast_fleet_outages},
-        overview::Fleet,
-        record::{ALWAYS_OPEN_WINDOW, PendingMaintenance},
-    },
     lock::semaphore::{GroupHalt, LockQueueTicket},
     window::{MaintenanceFreeze, MaintenanceSchedule},
+};
+use lockkeeper_fleet::{
+    describe::upcoming_window_openings,
+    forecast::{CycleEstimateSource, forecast_fleet_outages},
+    overview::Fleet,
+    record::{ALWAYS_OPEN_WINDOW, PendingMaintenance},
 };
 use support::builders::{NOON, nightly_schedule, wall};
 

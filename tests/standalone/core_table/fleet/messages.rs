@@ -3,25 +3,23 @@
 
 use jiff::{civil::time, tz::TimeZone};
 use lockkeeper_config::notify::WebhookFormat;
-use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
-    fleet::{
-        forecast::DAY,
-        messages::{
-            digest::{DigestCycles, DigestSchedule},
-            mail::format_mail,
-            message::Notification,
-            outbox::{
-                DeliveryFault, Destination, NotificationOutbox, NotificationPolicy, NotifyTransport,
-            },
-            webhook,
+use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_fleet::{
+    forecast::DAY,
+    messages::{
+        digest::{DigestCycles, DigestSchedule},
+        mail::format_mail,
+        message::Notification,
+        outbox::{
+            DeliveryFault, Destination, NotificationOutbox, NotificationPolicy, NotifyTransport,
         },
-        overview::Fleet,
-        problems::Severity,
-        record::FinishedCycle,
+        webhook,
     },
-    migrate::unattended::translate_unattended_options,
+    overview::Fleet,
+    problems::Severity,
+    record::FinishedCycle,
 };
+use lockkeeper_migrate::unattended::translate_unattended_options;
 use serde_json::Value;
 use support::builders::{NOON, wall};
 

@@ -5,14 +5,14 @@ use lockkeeper_core::{
         state::{FailureCause, Phase, RollbackResult, State},
         verdict::{Verdict, VerdictCode},
     },
-    fleet::{
-        forecast::DAY,
-        overview::{Fleet, FleetMachine},
-        problems::{Severity, find_problems},
-        record::{FinishedCycle, NodeUpdateStatus, PendingMaintenance, SecurityWait},
-        timeline::CycleTimingHistory,
-    },
     quarantine::status::QuarantineStatus,
+};
+use lockkeeper_fleet::{
+    forecast::DAY,
+    overview::{Fleet, FleetMachine},
+    problems::{Severity, find_problems},
+    record::{FinishedCycle, NodeUpdateStatus, PendingMaintenance, SecurityWait},
+    timeline::CycleTimingHistory,
 };
 use support::builders::{
     NOON, idle_state, job, now, plan, staged_state, wall, with_running_effect,

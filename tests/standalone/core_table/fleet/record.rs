@@ -6,14 +6,15 @@ use lockkeeper_core::{
         policy::Policy,
         state::{CycleOutcome, LastCycle, Phase, State},
     },
-    fleet::{
-        describe::{NodeRecordInputs, build_node_record},
-        documents::DocumentRefs,
-        metrics,
-        overview::{Fleet, FleetMachine},
-        record::{NodeRecord, NodeTimings, RelayedRecord, SoftwareVersions},
-        timeline::CycleTimingHistory,
-    },
+    packages::version::SoftwareVersions,
+};
+use lockkeeper_fleet::{
+    describe::{NodeRecordInputs, build_node_record},
+    documents::DocumentRefs,
+    metrics,
+    overview::{Fleet, FleetMachine},
+    record::{NodeRecord, NodeTimings, RelayedRecord},
+    timeline::CycleTimingHistory,
 };
 use support::builders::{
     NOON, idle_state, job, nightly_schedule, now, policy, staged_state, wall, with_running_effect,

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 
 use lockkeeper_core::{
     cycle::state::{CycleOutcome, FailureCause, Phase, State},
-    fleet::{
-        cycle_recorder::CycleRecorder,
-        documents::{DocumentId, split_inventory},
-        messages::digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
-        overview::Fleet,
-        pending::{PendingUpdates, find_cve_ids},
-        report::{PatchReport, PeriodSummary},
-        search::FleetSearch,
-        select::MachineSelection,
-        update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
-    },
     packages::{
-        choice::{KeepBackCode, KeepBackReason},
+        kept_back::{KeepBackCode, KeepBackReason},
         plan::{Plan, testing::sample_package_change},
     },
+};
+use lockkeeper_fleet::{
+    cycle_recorder::CycleRecorder,
+    documents::{DocumentId, split_inventory},
+    messages::digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
+    overview::Fleet,
+    pending::{PendingUpdates, find_cve_ids},
+    report::{PatchReport, PeriodSummary},
+    search::FleetSearch,
+    select::MachineSelection,
+    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
 };
 use support::builders::{NOON, boot, job, now, staged_state, wall};
 

@@ -1,8 +1,0 @@
-//! Decisions about container image updates: which images to pull, which containers to recreate from
-//! them, and when to roll back. The executor carries them out.
-
-pub mod name;
-pub mod pull;
-pub mod recreate;
-pub mod related_services;
-pub mod rollback;

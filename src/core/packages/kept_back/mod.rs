@@ -1,0 +1,68 @@
+//! Types that report which package updates are kept back, and why.
+
+use serde::{Deserialize, Serialize};
+
+pub use self::code::KeepBackCode;
+use super::version::NamedVersion;
+
+mod code;
+
+/// Why a package is not updated.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeepBackReason {
+    pub code: KeepBackCode,
+    /// The explanation that is shown to the administrator.
+    pub text: String,
+    /// If the version's archive is excluded, a pattern for `packages.origins` that would allow it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<String>,
+    /// If the version is quarantined, the id of its entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quarantine: Option<String>,
+}
+
+impl KeepBackReason {
+    #[must_use]
+    pub fn new(code: KeepBackCode, text: impl Into<String>) -> Self {
+        Self { code, text: text.into(), archive: None, quarantine: None }
+    }
+}
+
+/// A package that is not updated although a newer version is available.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeptBackPackage {
+    /// Package name, without architecture.
+    pub name: String,
+    /// Debian architecture.
+    pub arch: String,
+    /// The installed version, or `None` for a new dependency.
+    pub installed: Option<String>,
+    /// The available version that is kept back.
+    pub version: String,
+    #[serde(flatten)]
+    pub why: KeepBackReason,
+    /// Whether the kept-back version is a security update.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub security: bool,
+}
+
+impl KeptBackPackage {
+    /// Lists a container image or a system image among the kept-back packages.
+    #[must_use]
+    pub fn for_image(image: &NamedVersion, why: KeepBackReason) -> Self {
+        let (name, version) = (image.name.clone(), image.short_version().to_owned());
+        Self { name, arch: "image".to_owned(), installed: None, version, why, security: false }
+    }
+
+    /// Returns whether this is a security update that stays kept back until an administrator acts.
+    #[must_use]
+    pub fn is_blocked_security_update(&self) -> bool {
+        let code = &self.why.code;
+        self.security
+            && (code.is_caused_by_other_packages()
+                || matches!(
+                    code,
+                    KeepBackCode::Held | KeepBackCode::Pinned | KeepBackCode::RolledBack
+                ))
+    }
+}

@@ -1,0 +1,39 @@
+//! `doctor` findings for shipped drain hooks that are linked at only some of their hook points.
+
+use lockkeeper_core::cycle::hook::HookPoint;
+use serde::Serialize;
+
+use super::finding::{DoctorFinding, trouble_finding, warning_finding};
+
+/// A shipped drain hook that is linked at some of its points, but not at all of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct HalfLinkedDrain {
+    pub name: String,
+    pub linked: Vec<HookPoint>,
+    pub missing: Vec<HookPoint>,
+}
+
+impl HalfLinkedDrain {
+    /// Returns the finding: trouble if the hook drains and never undrains, and otherwise a warning.
+    #[must_use]
+    pub fn diagnose(&self) -> DoctorFinding {
+        let name = &self.name;
+        let drains = [HookPoint::PreApply, HookPoint::PreReboot]
+            .iter()
+            .any(|point| self.linked.contains(point));
+        let missing: Vec<&str> = self.missing.iter().map(|point| point.name()).collect();
+        let problem = format!("the hook {name} is not linked at {}", missing.join(", "));
+        let finding = if drains && self.missing.contains(&HookPoint::InService) {
+            trouble_finding(
+                "drain-never-undone",
+                format!("{problem}, so this machine stays drained after an update"),
+            )
+        } else {
+            warning_finding(
+                "drain-half-linked",
+                format!("{problem}, so it does only a part of its job"),
+            )
+        };
+        finding.with_commands([format!("rebootctl hooks enable {name}")])
+    }
+}

@@ -1,0 +1,393 @@
+//! `doctor` findings about the local machine: its configuration, agent, clock and competing
+//! updaters.
+
+use super::{
+    drains::HalfLinkedDrain,
+    facts::{DoctorMachineFacts, UpdateStrategyKind},
+    finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
+    restart_exemptions, updater_conflicts, verdicts,
+};
+use lockkeeper_core::cycle::failure_reason;
+
+/// Returns the findings about this machine. `store_examined` is true if `doctor` also reads the
+/// lock store, which then reports the halts.
+pub(super) fn diagnose_local_machine(
+    machine: &DoctorMachineFacts,
+    store_examined: bool,
+) -> Vec<DoctorFinding> {
+    let agent_facts = machine.agent.as_ref().ok();
+    let explained = agent_facts.map(|agent| agent.verdicts.as_slice()).unwrap_or_default();
+    let halts = agent_facts.filter(|_| !store_examined).map(|agent| agent.halts.as_slice());
+    let is_enabled =
+        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
+    let file_findings = [
+        unrunnable_health_checks_finding(machine),
+        unrunnable_hooks_finding(machine),
+        executor_dir_symlink_finding(machine),
+        volatile_root_finding(machine),
+        kernel_origin_excluded_finding(machine),
+    ];
+    let findings: Vec<DoctorFinding> = [
+        diagnose_update_strategy(machine),
+        diagnose_agent(machine),
+        diagnose_system_clock(machine),
+        never_rebooted_finding(machine),
+    ]
+    .into_iter()
+    .chain(file_findings)
+    .flatten()
+    .chain(machine.credential_denied.as_deref().map(credential_denied_finding))
+    .chain(machine.half_linked_drains.iter().map(HalfLinkedDrain::diagnose))
+    .chain(machine.unusable_files.iter().map(unusable_file_finding))
+    .chain(verdicts::diagnose(explained))
+    .chain(verdicts::unplanned_outage_finding(explained))
+    .chain(verdicts::halt_findings(halts.unwrap_or_default()))
+    .chain(updater_conflicts::diagnose_updater_conflicts(machine))
+    .chain(restart_exemptions::diagnose_restart_exemptions(&machine.restart_exemptions, is_enabled))
+    .chain(no_package_rollback_finding(machine))
+    .chain(machine.failing_checks.iter().map(failing_health_check_finding))
+    .chain(machine.workloads_at_risk.iter().map(workload_at_risk_finding))
+    .collect();
+    if findings.is_empty() {
+        let version = machine.agent.as_ref().map_or("", |agent| &agent.version);
+        return vec![healthy_finding(
+            "machine-well",
+            format!("the agent (version {version}) runs and this machine's clock is synchronised"),
+        )];
+    }
+    findings
+}
+
+fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    match &machine.mode {
+        Err(why) => Some(
+            trouble_finding("configuration-bad", format!("the configuration has errors: {why}"))
+                .with_commands(["rebootctl config check".to_owned()]),
+        ),
+        Ok(UpdateStrategyKind::Off) => Some(note_finding(
+            "strategy-off",
+            "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
+        )),
+        Ok(UpdateStrategyKind::Standalone) => Some(note_finding(
+            "no-fleet",
+            "strategy is \"reboot\": this machine reboots on its own and does not take turns with other machines",
+        )),
+        Ok(UpdateStrategyKind::Fleet) => None,
+    }
+}
+
+fn diagnose_agent(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    match &machine.agent {
+        Err(why) => Some(
+            trouble_finding(
+                "agent-silent",
+                format!(
+                    "lockkeeperd does not respond: {why}; this machine is not updated, and any slot that it holds is not released"
+                ),
+            )
+            .with_commands([
+                "systemctl status lockkeeperd".to_owned(),
+                "journalctl -u lockkeeperd -n 50".to_owned(),
+                "systemctl enable --now lockkeeperd".to_owned(),
+            ]),
+        ),
+        Ok(_) => None,
+    }
+}
+
+fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    match &machine.clock_synchronised {
+        Ok(true) => None,
+        Ok(false) => Some(
+            warning_finding(
+                "clock-unsynchronised",
+                "this machine's clock is not synchronised: the lock does not depend on it, but \
+                 maintenance windows, freeze dates and certificates do",
+            )
+            .with_commands([
+                "timedatectl set-ntp true".to_owned(),
+                "timedatectl timesync-status".to_owned(),
+            ]),
+        ),
+        Err(why) => Some(note_finding(
+            "clock-unknown",
+            format!("cannot determine whether this machine's clock is synchronised: {why}"),
+        )),
+    }
+}
+
+/// Suggests a rehearsal if lockkeeper has never rebooted this machine. Services that do not survive
+/// a reboot should be found by day, not during the first update that needs one.
+fn never_rebooted_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let is_enabled =
+        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
+    let never = machine.agent.as_ref().is_ok_and(|agent| agent.never_rebooted);
+    let text = "lockkeeper has never rebooted this machine, so it is not known yet whether everything comes back by itself";
+    let rehearse = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
+    (is_enabled && never).then(|| note_finding("never-rebooted", text).with_commands([rehearse]))
+}
+
+fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let sentences = machine.unrunnable_checks.join("; ");
+    let text = format!("{sentences}; no update starts here until that is fixed");
+    let inspect = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
+    (!machine.unrunnable_checks.is_empty())
+        .then(|| trouble_finding("check-cannot-run", text).with_commands([inspect]))
+}
+
+fn unrunnable_hooks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let sentences = machine.unrunnable_hooks.join("; ");
+    let text = format!("{sentences}; a hook that cannot be run counts as failed");
+    let inspect = "rebootctl hooks    # lists all hooks".to_owned();
+    (!machine.unrunnable_hooks.is_empty())
+        .then(|| trouble_finding("hook-cannot-run", text).with_commands([inspect]))
+}
+
+fn executor_dir_symlink_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let text = machine.executor_dir_symlink.as_ref()?;
+    let commands = [
+        "systemctl stop lockkeeper-executor",
+        "folder=$(readlink -f /var/lib/lockkeeper-executor)",
+        "rm /var/lib/lockkeeper-executor && mkdir /var/lib/lockkeeper-executor",
+        "echo \"$folder /var/lib/lockkeeper-executor none bind 0 0\" >> /etc/fstab",
+        "mount /var/lib/lockkeeper-executor",
+    ];
+    Some(trouble_finding("folder-moved", text).with_commands(commands.map(str::to_owned)))
+}
+
+fn volatile_root_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let text = machine.volatile_root.as_ref()?;
+    let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
+    Some(trouble_finding("root-forgets", text).with_commands([inspect]))
+}
+
+fn unusable_file_finding(sentence: &String) -> DoctorFinding {
+    trouble_finding("file-unusable", sentence).with_commands(["rebootctl config check".to_owned()])
+}
+
+fn credential_denied_finding(file: &str) -> DoctorFinding {
+    let text =
+        format!("you may not read {file}, so only the agent's view of the lock was examined");
+    note_finding("etcd-not-examined", text).with_commands(["sudo rebootctl doctor".to_owned()])
+}
+
+fn kernel_origin_excluded_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let text = machine.kernel_origin_excluded.as_ref()?;
+    let line = text.split_once("packages.origins = ").map(|(_, line)| line);
+    let line = line.map(|line| format!("# in [packages]: origins = {line}"));
+    Some(warning_finding("kernel-left-out", text).with_commands(line))
+}
+
+fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let packages = failure_reason::join_sentences_within_limit(
+        &machine.without_rollback,
+        failure_reason::MAX_FAILURE_REASON_BYTES,
+    );
+    let text =
+        format!("if the staged update fails, these packages cannot be rolled back: {packages}");
+    let inspect = "rebootctl plan    # lists all of them".to_owned();
+    (!packages.is_empty()).then(|| warning_finding("no-rollback", text).with_commands([inspect]))
+}
+
+fn failing_health_check_finding(sentence: &String) -> DoctorFinding {
+    let text =
+        format!("{sentence}; because it already fails, it is ignored when an update is verified");
+    let inspect = "rebootctl config check  # is the check configured as intended?".to_owned();
+    warning_finding("check-fails", text).with_commands([inspect])
+}
+
+fn workload_at_risk_finding(sentence: &String) -> DoctorFinding {
+    let inspect = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
+    warning_finding("workload-at-risk", sentence).with_commands([inspect])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        facts::{AgedVerdict, DoctorAgentFacts},
+        finding::FindingSeverity,
+        testing::healthy_machine_facts,
+    };
+    use lockkeeper_core::{
+        cycle::verdict::{Verdict, VerdictCode},
+        lock::semaphore::GroupHalt,
+    };
+
+    fn single_machine_finding(machine: &DoctorMachineFacts) -> DoctorFinding {
+        let mut found = diagnose_local_machine(machine, false);
+        assert_eq!(found.len(), 1, "{found:?}");
+        found.remove(0)
+    }
+
+    #[test]
+    fn each_machine_problem_yields_its_finding() {
+        let broken = || Err("no such thing".to_owned());
+        let with_verdict = |word, long| {
+            let explained =
+                vec![AgedVerdict { verdict: Verdict::new(word, "it is so"), persistent: long }];
+            DoctorMachineFacts {
+                agent: Ok(DoctorAgentFacts { verdicts: explained, ..DoctorAgentFacts::default() }),
+                ..healthy_machine_facts()
+            }
+        };
+        let halted = |release: Option<&str>| {
+            let halt = GroupHalt {
+                reason: "web.service failed".to_owned(),
+                by: "web-1".to_owned(),
+                since: jiff::Timestamp::UNIX_EPOCH,
+                release: release.map(str::to_owned),
+                expires: None,
+            };
+            let halts = vec![("default".to_owned(), halt)];
+            DoctorMachineFacts {
+                agent: Ok(DoctorAgentFacts { halts, ..DoctorAgentFacts::default() }),
+                ..healthy_machine_facts()
+            }
+        };
+        let never_rebooted =
+            DoctorAgentFacts { never_rebooted: true, ..DoctorAgentFacts::default() };
+        let table = [
+            (healthy_machine_facts(), "machine-well", FindingSeverity::Ok),
+            (
+                DoctorMachineFacts { mode: broken(), ..healthy_machine_facts() },
+                "configuration-bad",
+                FindingSeverity::Trouble,
+            ),
+            (
+                DoctorMachineFacts { mode: Ok(UpdateStrategyKind::Off), ..healthy_machine_facts() },
+                "strategy-off",
+                FindingSeverity::Note,
+            ),
+            (
+                DoctorMachineFacts { agent: Ok(never_rebooted.clone()), ..healthy_machine_facts() },
+                "never-rebooted",
+                FindingSeverity::Note,
+            ),
+            (
+                DoctorMachineFacts {
+                    agent: Ok(never_rebooted),
+                    mode: Ok(UpdateStrategyKind::Off),
+                    ..healthy_machine_facts()
+                },
+                "strategy-off",
+                FindingSeverity::Note,
+            ),
+            (
+                DoctorMachineFacts {
+                    mode: Ok(UpdateStrategyKind::Standalone),
+                    ..healthy_machine_facts()
+                },
+                "no-fleet",
+                FindingSeverity::Note,
+            ),
+            (
+                DoctorMachineFacts {
+                    agent: Err("no such name".to_owned()),
+                    ..healthy_machine_facts()
+                },
+                "agent-silent",
+                FindingSeverity::Trouble,
+            ),
+            (halted(Some("p")), "halted", FindingSeverity::Trouble),
+            (halted(None), "halted", FindingSeverity::Warning),
+            (
+                DoctorMachineFacts {
+                    unrunnable_checks: vec!["check a cannot be run".to_owned()],
+                    ..healthy_machine_facts()
+                },
+                "check-cannot-run",
+                FindingSeverity::Trouble,
+            ),
+            (
+                DoctorMachineFacts {
+                    unrunnable_hooks: vec!["hook a cannot be run".to_owned()],
+                    ..healthy_machine_facts()
+                },
+                "hook-cannot-run",
+                FindingSeverity::Trouble,
+            ),
+            (
+                DoctorMachineFacts {
+                    unusable_files: vec!["notify.ca_file: no access".to_owned()],
+                    ..healthy_machine_facts()
+                },
+                "file-unusable",
+                FindingSeverity::Trouble,
+            ),
+            (
+                DoctorMachineFacts {
+                    executor_dir_symlink: Some("it is a link".to_owned()),
+                    ..healthy_machine_facts()
+                },
+                "folder-moved",
+                FindingSeverity::Trouble,
+            ),
+            (
+                DoctorMachineFacts {
+                    kernel_origin_excluded: Some("packages.origins = []".to_owned()),
+                    ..healthy_machine_facts()
+                },
+                "kernel-left-out",
+                FindingSeverity::Warning,
+            ),
+            (
+                DoctorMachineFacts {
+                    failing_checks: vec!["probe shop: 404".to_owned()],
+                    ..healthy_machine_facts()
+                },
+                "check-fails",
+                FindingSeverity::Warning,
+            ),
+            (
+                DoctorMachineFacts {
+                    workloads_at_risk: vec!["run-u7.service is lost".to_owned()],
+                    ..healthy_machine_facts()
+                },
+                "workload-at-risk",
+                FindingSeverity::Warning,
+            ),
+            (
+                DoctorMachineFacts {
+                    without_rollback: vec!["web 1: it is half installed".to_owned()],
+                    ..healthy_machine_facts()
+                },
+                "no-rollback",
+                FindingSeverity::Warning,
+            ),
+            (
+                with_verdict(VerdictCode::PackagesBroken, false),
+                "packages-broken",
+                FindingSeverity::Warning,
+            ),
+            (
+                with_verdict(VerdictCode::PackagesBroken, true),
+                "packages-broken",
+                FindingSeverity::Trouble,
+            ),
+            (with_verdict(VerdictCode::DiskFull, false), "disk-full", FindingSeverity::Trouble),
+            (with_verdict(VerdictCode::CheckFailed, false), "machine-well", FindingSeverity::Ok),
+            (with_verdict(VerdictCode::CheckFailed, true), "no-updates", FindingSeverity::Trouble),
+            (with_verdict(VerdictCode::WindowClosed, true), "machine-well", FindingSeverity::Ok),
+            (
+                DoctorMachineFacts { clock_synchronised: Ok(false), ..healthy_machine_facts() },
+                "clock-unsynchronised",
+                FindingSeverity::Warning,
+            ),
+            (
+                DoctorMachineFacts {
+                    clock_synchronised: Err("no such name".to_owned()),
+                    ..healthy_machine_facts()
+                },
+                "clock-unknown",
+                FindingSeverity::Note,
+            ),
+        ];
+        for (machine, code, severity) in table {
+            let found = single_machine_finding(&machine);
+            assert_eq!((found.code.as_str(), found.severity), (code, severity));
+            let has_fix = severity >= FindingSeverity::Warning || code == "never-rebooted";
+            assert_eq!(!found.commands.is_empty(), has_fix, "{code}");
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `doctor` findings for the fleet's [open problems](lockkeeper_fleet::problems).
+
+use super::finding::{DoctorFinding, FindingSeverity};
+use lockkeeper_core::text;
+use lockkeeper_fleet::problems::{Problem, ProblemKind, Severity};
+
+/// Adds a finding for each of the `problems` that no other finding reports, keeping the worst findings
+/// first. `own_node` is this machine's id, if its agent's verdicts are among the findings.
+pub fn add_fleet_problem_findings(
+    findings: &mut Vec<DoctorFinding>,
+    problems: Vec<Problem<'_>>,
+    own_node: Option<&str>,
+) {
+    use ProblemKind::{Clock, Down, Halted, NotBack, NotReporting, SecurityOverdue, UpdateOverdue};
+    for mut problem in problems {
+        let mentions = |prefix: &str, name: &str| {
+            findings
+                .iter()
+                .any(|finding| finding.code.starts_with(prefix) && finding.text.contains(name))
+        };
+        let is_reported = match problem.kind {
+            Halted => mentions("halted", problem.group.unwrap_or_default()),
+            NotBack => problem.machines.iter().all(|machine| mentions("holder-", machine.name)),
+            Down if problem
+                .machines
+                .iter()
+                .all(|machine| mentions("holder-failed", machine.name)) =>
+            {
+                true
+            }
+            NotReporting => mentions("node-", ""),
+            SecurityOverdue | UpdateOverdue | Clock => false,
+            _ => {
+                problem.machines.retain(|machine| Some(machine.id) != own_node);
+                problem.machines.is_empty()
+            }
+        };
+        if is_reported {
+            continue;
+        }
+        let severity = match problem.severity {
+            _ if problem.alarm => FindingSeverity::Trouble,
+            Severity::Info => FindingSeverity::Note,
+            Severity::Warning | Severity::Critical => FindingSeverity::Warning,
+        };
+        let since = problem.since.map(|since| format!(" since {since}")).unwrap_or_default();
+        let text = format!("{}{since}: {}", problem.kind.title(), problem.describe().join("; "));
+        let command = format!("{}  # {}", problem.command, problem.advice.to_lowercase());
+        findings.push(
+            DoctorFinding::new(severity, "fleet-problem", text::sanitize_to_one_line(&text))
+                .with_commands([command]),
+        );
+    }
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+}

@@ -1,0 +1,219 @@
+//! `doctor` findings about other programs that update this machine, such as unattended-upgrades.
+
+use super::{
+    facts::{DoctorMachineFacts, UpdateStrategyKind},
+    finding::{DoctorFinding, FindingSeverity, note_finding, trouble_finding, warning_finding},
+    updaters::{CronAptActivity, PackageKitActivity, UnattendedUpgradesActivity},
+};
+
+pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<DoctorFinding> {
+    let updaters = match &machine.other_updaters {
+        Ok(found) => found,
+        Err(why) => {
+            let text =
+                format!("cannot determine whether other programs update this machine: {why}");
+            return vec![note_finding("neighbours-unknown", text)];
+        }
+    };
+    let is_enabled =
+        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
+    // While lockkeeper is off, another updater is welcome, so report it only as a note.
+    let adjust_severity = |finding: DoctorFinding| {
+        let severity = if is_enabled { finding.severity } else { FindingSeverity::Note };
+        DoctorFinding { severity, ..finding }
+    };
+    let no_updater = matches!(machine.mode, Ok(UpdateStrategyKind::Off))
+        && updaters.switched_over
+        && updaters.unattended_upgrades == UnattendedUpgradesActivity::Inactive;
+    [
+        no_updater.then(no_updater_finding),
+        diagnose_unattended_upgrades(updaters.unattended_upgrades, is_enabled).map(adjust_severity),
+        diagnose_cron_apt(updaters.cron_apt).map(adjust_severity),
+        diagnose_package_kit(updaters.package_kit).map(adjust_severity),
+        updaters.snaps.then(snap_refresh_finding),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
+}
+
+fn no_updater_finding() -> DoctorFinding {
+    let text = "nothing installs updates here: unattended-upgrades was disabled in favour of lockkeeper, whose strategy is \"off\"";
+    warning_finding("nobody-updates", text).with_commands([
+        "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else".to_owned(),
+        "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again".to_owned(),
+    ])
+}
+
+fn diagnose_unattended_upgrades(
+    activity: UnattendedUpgradesActivity,
+    is_enabled: bool,
+) -> Option<DoctorFinding> {
+    let finding = match activity {
+        UnattendedUpgradesActivity::Inactive => return None,
+        UnattendedUpgradesActivity::Reboots if is_enabled => {
+            let text = "unattended-upgrades installs updates and reboots independently of lockkeeper: without a slot, \
+                outside the windows, and with no rollback";
+            trouble_finding("unattended-upgrades-reboots", text)
+        }
+        UnattendedUpgradesActivity::Installs | UnattendedUpgradesActivity::Reboots => {
+            let text = "unattended-upgrades installs updates independently of lockkeeper: without a slot, outside the \
+                windows, and with no rollback";
+            warning_finding("unattended-upgrades-runs", text)
+        }
+    };
+    let dry_run = "rebootctl migrate unattended-upgrades --dry-run  # shows its settings, and which have no equivalent";
+    let switch = "rebootctl migrate unattended-upgrades --switch-over";
+    let commands = [Some(dry_run), is_enabled.then_some(switch)];
+    Some(finding.with_commands(commands.into_iter().flatten().map(str::to_owned)))
+}
+
+fn diagnose_cron_apt(activity: CronAptActivity) -> Option<DoctorFinding> {
+    let text = "cron-apt installs updates independently of lockkeeper: without a slot, outside the windows, and with no rollback";
+    let commands = [
+        "grep -rn upgrade /etc/cron-apt/action.d  # add -d where it is missing, or else".to_owned(),
+        "apt-get remove cron-apt".to_owned(),
+    ];
+    (activity == CronAptActivity::Installs)
+        .then(|| warning_finding("cron-apt-runs", text).with_commands(commands))
+}
+
+fn diagnose_package_kit(activity: PackageKitActivity) -> Option<DoctorFinding> {
+    let mask = "systemctl mask packagekit-offline-update.service".to_owned();
+    if activity == PackageKitActivity::UpdatePending {
+        let text = "a user has requested an offline update: PackageKit will install it at the next reboot, even one by \
+            lockkeeper, and then reboot once more";
+        let cancel = "busctl call org.freedesktop.PackageKit /org/freedesktop/PackageKit \
+                      org.freedesktop.PackageKit.Offline Cancel  # cancels this update";
+        return Some(
+            warning_finding("package-kit-waits", text).with_commands([cancel.to_owned(), mask]),
+        );
+    }
+    let text = "PackageKit can install updates at a reboot if a user requests it (system-update.target); no update is requested now";
+    (activity == PackageKitActivity::Idle)
+        .then(|| note_finding("package-kit", text).with_commands([mask]))
+}
+
+fn snap_refresh_finding() -> DoctorFinding {
+    let text = "snapd refreshes the snaps of this machine, and restarts their services, without a slot \
+                and outside the windows";
+    note_finding("snaps-refresh", text).with_commands([
+        "snap refresh --hold  # refresh them yourself, with `snap refresh NAME`".to_owned(),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{testing::healthy_machine_facts, updaters::OtherUpdaters};
+
+    fn updater_conflict_finding_codes(
+        mode: UpdateStrategyKind,
+        neighbours: OtherUpdaters,
+    ) -> Vec<(String, FindingSeverity)> {
+        let machine = DoctorMachineFacts {
+            mode: Ok(mode),
+            other_updaters: Ok(neighbours),
+            ..healthy_machine_facts()
+        };
+        let found = diagnose_updater_conflicts(&machine);
+        assert!(found.iter().all(|finding| !finding.commands.is_empty()), "{found:?}");
+        found.into_iter().map(|finding| (finding.code, finding.severity)).collect()
+    }
+
+    fn code_and_severity(code: &str, severity: FindingSeverity) -> (String, FindingSeverity) {
+        (code.to_owned(), severity)
+    }
+
+    #[test]
+    fn severity_of_unattended_upgrades_depends_on_the_strategy() {
+        let with_activity =
+            |unattended_upgrades| OtherUpdaters { unattended_upgrades, ..OtherUpdaters::default() };
+        let (runs, reboots) = (
+            with_activity(UnattendedUpgradesActivity::Installs),
+            with_activity(UnattendedUpgradesActivity::Reboots),
+        );
+        let noted = [code_and_severity("unattended-upgrades-runs", FindingSeverity::Note)];
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Fleet, runs),
+            [code_and_severity("unattended-upgrades-runs", FindingSeverity::Warning)]
+        );
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Off, runs), noted);
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Off, reboots), noted);
+        let bad = [code_and_severity("unattended-upgrades-reboots", FindingSeverity::Trouble)];
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Standalone, reboots), bad);
+        assert_eq!(
+            updater_conflict_finding_codes(
+                UpdateStrategyKind::Standalone,
+                OtherUpdaters::default()
+            ),
+            []
+        );
+    }
+
+    #[test]
+    fn machine_without_any_updater_gets_a_warning() {
+        let switched = OtherUpdaters { switched_over: true, ..OtherUpdaters::default() };
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Off, switched),
+            [code_and_severity("nobody-updates", FindingSeverity::Warning)]
+        );
+        assert_eq!(updater_conflict_finding_codes(UpdateStrategyKind::Standalone, switched), []);
+        let on =
+            OtherUpdaters { unattended_upgrades: UnattendedUpgradesActivity::Installs, ..switched };
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Off, on),
+            [code_and_severity("unattended-upgrades-runs", FindingSeverity::Note)]
+        );
+    }
+
+    #[test]
+    fn cron_apt_package_kit_and_snaps_are_reported() {
+        let all = OtherUpdaters {
+            cron_apt: CronAptActivity::Installs,
+            package_kit: PackageKitActivity::Idle,
+            snaps: true,
+            ..OtherUpdaters::default()
+        };
+        let quiet = [
+            code_and_severity("package-kit", FindingSeverity::Note),
+            code_and_severity("snaps-refresh", FindingSeverity::Note),
+        ];
+        let cron = code_and_severity("cron-apt-runs", FindingSeverity::Warning);
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Fleet, all),
+            [&[cron][..], &quiet].concat()
+        );
+        let waits = OtherUpdaters {
+            package_kit: PackageKitActivity::UpdatePending,
+            ..OtherUpdaters::default()
+        };
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Fleet, waits),
+            [code_and_severity("package-kit-waits", FindingSeverity::Warning)]
+        );
+        assert_eq!(
+            updater_conflict_finding_codes(UpdateStrategyKind::Off, waits),
+            [code_and_severity("package-kit-waits", FindingSeverity::Note)]
+        );
+    }
+
+    #[test]
+    fn cron_apt_installs_only_where_an_action_says_so() {
+        for (actions, expected) in [
+            ("", CronAptActivity::Inactive),
+            ("update -o quiet=2\n", CronAptActivity::Inactive),
+            (
+                "autoclean -y\ndist-upgrade -d -y -o APT::Get::Show-Upgraded=true\n",
+                CronAptActivity::Inactive,
+            ),
+            ("dist-upgrade -qyd\n", CronAptActivity::Inactive),
+            ("upgrade --download-only -y\n", CronAptActivity::Inactive),
+            ("# upgrade -y\n", CronAptActivity::Inactive),
+            ("update\nupgrade -y -o Dpkg::Options::=--force-confold\n", CronAptActivity::Installs),
+            ("dist-upgrade -y -oDir::Cache=/var/d\n", CronAptActivity::Installs),
+        ] {
+            assert_eq!(CronAptActivity::from_action_files(actions), expected, "{actions}");
+        }
+    }
+}

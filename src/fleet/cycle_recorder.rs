@@ -1,0 +1,180 @@
+//! Derives the entries of the [update log](super::update_log) from the agent's successive states.
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    cycle::state::{CycleOutcome, Job, JobPurpose, Phase, SERVICE_STATUS_IN_SERVICE, State},
+    packages::plan::{PackageInclusionReason, Plan},
+    text,
+    time::BootId,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    pending::PendingUpdates,
+    update_log::{CycleKind, LoggedOutcome, LoggedPackage, UPDATE_LOG_SCHEMA, UpdateLogEntry},
+};
+
+const MAX_REASON_BYTES: usize = 600;
+
+/// The cycle for which the machine is out of service, if any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CycleRecorder(Option<OpenCycle>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct OpenCycle {
+    entry: UpdateLogEntry,
+    boot: BootId,
+    /// A cycle that ends before it has done more than drain is not logged, because a blocker can
+    /// cause one every few minutes.
+    is_logged: bool,
+}
+
+impl CycleRecorder {
+    /// Follows the agent to `state`, and returns the entries that are new or have changed.
+    pub fn observe(
+        &mut self,
+        state: &State,
+        pending: &PendingUpdates,
+        now: Timestamp,
+    ) -> Vec<UpdateLogEntry> {
+        let job = state.phase.job_holding_slot();
+        let is_down = state.phase.load_balancer_status() != SERVICE_STATUS_IN_SERVICE;
+        let is_same = |open: &OpenCycle| {
+            job.is_some_and(|job| (&job.plan, kind_of(job)) == (&open.entry.plan, open.entry.kind))
+        };
+        let mut changed = Vec::new();
+        if let Some(mut open) = self.0.take_if(|open| !is_down || !is_same(open)) {
+            let ended = match &state.phase {
+                Phase::Releasing { job, ended } if is_same(&open) => Some((job, *ended)),
+                _ => None,
+            };
+            open.finish(ended, now);
+            changed.extend(open.is_logged.then_some(open.entry));
+        }
+        if let Some(job) = job.filter(|_| is_down) {
+            let open = self.0.get_or_insert_with(|| OpenCycle::new(state, job, pending, now));
+            let before = open.clone();
+            open.update(state, job);
+            changed.extend((open.is_logged && *open != before).then(|| open.entry.clone()));
+        }
+        changed
+    }
+}
+
+fn kind_of(job: &Job) -> CycleKind {
+    match job.purpose {
+        JobPurpose::Update if job.plan.is_some() => CycleKind::Update,
+        JobPurpose::Update | JobPurpose::Rehearsal => CycleKind::Reboot,
+        JobPurpose::Image => CycleKind::Image,
+        JobPurpose::Rollback => CycleKind::Rollback,
+        JobPurpose::Command(_) => CycleKind::Command,
+    }
+}
+
+fn seconds_between(from: Timestamp, to: Timestamp) -> Option<u64> {
+    u64::try_from(to.as_second() - from.as_second()).ok()
+}
+
+fn list_packages(plan: &Plan, pending: &PendingUpdates, now: Timestamp) -> Vec<LoggedPackage> {
+    let changed = plan.packages.iter().map(|package| {
+        let known = pending.find(&package.name, &package.arch, &package.to);
+        LoggedPackage {
+            name: package.name.clone(),
+            arch: package.arch.clone(),
+            from: package.from.clone(),
+            to: Some(package.to.clone()),
+            security: known.is_some_and(|known| known.update.security)
+                || package.inclusion_reason() == PackageInclusionReason::Security,
+            cves: known.map(|known| known.update.cves.clone()).unwrap_or_default(),
+            waited_secs: known.and_then(|known| seconds_between(known.since, now)),
+        }
+    });
+    let removed = plan.removes.iter().map(|package| LoggedPackage {
+        name: package.name.clone(),
+        arch: package.arch.clone(),
+        from: Some(package.version.clone()),
+        to: None,
+        security: false,
+        cves: [].into(),
+        waited_secs: None,
+    });
+    changed.chain(removed).collect()
+}
+
+impl OpenCycle {
+    fn new(state: &State, job: &Job, pending: &PendingUpdates, now: Timestamp) -> Self {
+        let staged = state.staged.as_ref().map(|staged| &staged.plan);
+        let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
+        let mut entry = UpdateLogEntry {
+            schema: UPDATE_LOG_SCHEMA,
+            began: now,
+            ended: None,
+            kind: kind_of(job),
+            plan: job.plan.clone(),
+            subject: text::sanitize_and_truncate_line(&job.reason, 200),
+            packages: plan.map(|plan| list_packages(plan, pending, now)).unwrap_or_default(),
+            omitted_packages: 0,
+            rebooted: false,
+            out_of_service_secs: None,
+            outcome: LoggedOutcome::Running,
+            reason: String::new(),
+        };
+        entry.sort_packages();
+        Self { entry, boot: state.boot_id.clone(), is_logged: false }
+    }
+
+    fn update(&mut self, state: &State, job: &Job) {
+        self.entry.rebooted |= state.boot_id != self.boot;
+        match &state.phase {
+            Phase::Draining { .. } | Phase::Recording { .. } | Phase::Returning { .. } => return,
+            Phase::Undoing { .. } if job.is_rollback() => {}
+            Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } => {
+                self.entry.outcome = LoggedOutcome::Failed;
+                self.entry.reason = text::sanitize_and_truncate_line(reason, MAX_REASON_BYTES);
+            }
+            _ => {}
+        }
+        self.is_logged = true;
+    }
+
+    /// Ends the entry. Without `ended`, another cycle has taken over a failed machine.
+    fn finish(&mut self, ended: Option<(&Job, CycleOutcome)>, now: Timestamp) {
+        let entry = &mut self.entry;
+        entry.ended = Some(now);
+        entry.out_of_service_secs = seconds_between(entry.began, now);
+        let Some((job, ended)) = ended else {
+            if entry.outcome == LoggedOutcome::Running {
+                entry.outcome = LoggedOutcome::Aborted;
+            }
+            return;
+        };
+        let rollback = job.rollback_result.as_ref();
+        let is_requested_rollback = job.is_rollback() && entry.reason.is_empty();
+        entry.outcome = match ended {
+            CycleOutcome::Aborted => LoggedOutcome::Aborted,
+            _ if is_requested_rollback => LoggedOutcome::Done,
+            CycleOutcome::RolledBack => LoggedOutcome::RolledBack,
+            CycleOutcome::Done if job.accepted.is_some() => LoggedOutcome::Accepted,
+            CycleOutcome::Done => LoggedOutcome::Done,
+        };
+        if rollback.is_some_and(|rollback| !rollback.complete) {
+            entry.reason.push_str("; the rollback was not complete");
+        } else if entry.outcome == LoggedOutcome::Done && !entry.reason.is_empty() {
+            entry.reason.insert_str(0, "repaired after a failure: ");
+        }
+    }
+}
+
+/// Returns the changes that a rollback of the `update` makes.
+#[must_use]
+pub fn reverse_packages(update: UpdateLogEntry) -> Vec<LoggedPackage> {
+    let reverse = |package: LoggedPackage| LoggedPackage {
+        from: package.to,
+        to: package.from,
+        security: false,
+        cves: [].into(),
+        waited_secs: None,
+        ..package
+    };
+    update.packages.into_iter().map(reverse).collect()
+}

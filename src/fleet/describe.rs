@@ -1,0 +1,199 @@
+//! Builds the record that a machine publishes to the fleet from the state of its agent.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    cycle::{
+        explain::AgentExplanation,
+        gate,
+        job::Job,
+        policy::Policy,
+        request::RequestStatus,
+        state::State,
+        verdict::{Verdict, VerdictCode},
+    },
+    health::Evidence,
+    packages::{
+        kept_back::KeptBackPackage,
+        plan::{PackageInclusionReason, Plan, PlanId},
+        version::SoftwareVersions,
+    },
+    text,
+    time::Now,
+    window::{MaintenanceOpening, MaintenanceSchedule, MaintenanceWindowStatus},
+};
+
+use super::{
+    documents::DocumentRefs,
+    record::{
+        ALWAYS_OPEN_WINDOW, NodeRecord, NodeTimings, NodeUpdateStatus, PackageCount,
+        PendingMaintenance, RecordWriterId, SecurityWait,
+    },
+    timeline::{CycleTimingHistory, describe_job_packages_or_reason},
+};
+
+/// Number of upcoming maintenance windows that a record lists, and thus how far a forecast can see.
+const MAX_PUBLISHED_WINDOW_OPENINGS: usize = 14;
+/// Limits on the number and size of list entries, which keep a record small whatever happens on the
+/// machine.
+const MAX_NODE_RECORD_LIST_ENTRIES: usize = 6;
+const MAX_NODE_RECORD_ENTRY_BYTES: usize = 400;
+
+/// The inputs from which a machine's record is built.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeRecordInputs<'a> {
+    pub state: &'a State,
+    pub policy: &'a Policy,
+    /// The verdicts that `rebootctl explain` shows.
+    pub explanation: &'a AgentExplanation,
+    /// The agent's timing data from earlier cycles.
+    pub timeline: &'a CycleTimingHistory,
+    /// Packages whose available updates are not installed.
+    pub kept_back: &'a [KeptBackPackage],
+    /// The machine's lock groups.
+    pub groups: &'a [String],
+    pub versions: &'a SoftwareVersions,
+    /// The machine's configured lock and check intervals.
+    pub pace: NodeTimings,
+    pub security: Option<&'a SecurityWait>,
+    /// The setting `fleet.security_limit`.
+    pub security_limit: Duration,
+    pub documents: &'a DocumentRefs,
+}
+
+/// Builds the machine's record. The record does not contain `now`, so an idle agent has nothing new
+/// to publish.
+#[must_use]
+pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord {
+    let NodeRecordInputs { state, policy, explanation, timeline, kept_back, .. } = *inputs;
+    let job = state.phase.job().cloned().or_else(|| gate::pending_job(state, policy));
+    let place = policy.staggered_start_position(
+        job.as_ref().and_then(|job| job.plan.as_ref()).map_or("", PlanId::as_str),
+    );
+    let opening = policy.schedule.status_at(now.wall, place);
+    let pending_work = |job: Job| PendingMaintenance {
+        since: timeline.wanted_since.unwrap_or(state.entered.wall),
+        subject: describe_job_packages_or_reason(state, &job),
+        openings: if job.immediate {
+            vec![ALWAYS_OPEN_WINDOW]
+        } else {
+            upcoming_window_openings(&policy.schedule, place, now.wall)
+        },
+        blocked: gate::may_stay_queued(state, policy, now, &Job { immediate: true, ..job })
+            .is_err(),
+    };
+    let shorten = |also: &Verdict| Verdict {
+        text: text::sanitize_and_truncate_line(&also.text, MAX_NODE_RECORD_ENTRY_BYTES),
+        since: timeline.start_of(also),
+        ..also.clone()
+    };
+    let verdicts = explanation.also.iter().chain([&explanation.verdict]);
+    let broken_sources = verdicts.filter(|verdict| verdict.has_code(VerdictCode::SourceSilent));
+    let report = NodeUpdateStatus {
+        verdict: explanation.verdict.code.clone(),
+        verdict_since: timeline
+            .start_of(&explanation.verdict)
+            .filter(|_| explanation.verdict.may_block_updates()),
+        other_verdicts: explanation
+            .also
+            .iter()
+            .filter(|also| also.may_block_updates())
+            .take(2 * MAX_NODE_RECORD_LIST_ENTRIES)
+            .map(shorten)
+            .collect(),
+        groups: inputs.groups.to_vec(),
+        versions: inputs.versions.clone(),
+        staged: state
+            .staged
+            .as_ref()
+            .map(|staged| count_packages(&staged.plan))
+            .unwrap_or_default(),
+        kept_back: PackageCount {
+            all: kept_back.len(),
+            security: kept_back.iter().filter(|kept| kept.security).count(),
+        },
+        reboot: match &state.reboot_needed {
+            Evidence::Yes { reasons } => reasons
+                .iter()
+                .take(MAX_NODE_RECORD_LIST_ENTRIES)
+                .map(|why| text::sanitize_and_truncate_line(why, MAX_NODE_RECORD_ENTRY_BYTES))
+                .collect(),
+            Evidence::No | Evidence::Unknown { .. } => Vec::new(),
+        },
+        known_since: timeline.known_since,
+        last_check: state.preparation.last_ok,
+        source_broken_since: broken_sources.filter_map(|verdict| verdict.since).min(),
+        last_cycle: timeline.last_cycle.clone(),
+        window_open: opening.may_begin_cycle(),
+        next_opening: match opening {
+            MaintenanceWindowStatus::Open { .. } => None,
+            MaintenanceWindowStatus::OpenButWaiting { next, .. }
+            | MaintenanceWindowStatus::Closed { next }
+            | MaintenanceWindowStatus::Frozen { next, .. } => next,
+        },
+        pending_work: job.map(pending_work),
+        timings: NodeTimings { median_cycle_secs: timeline.median_cycle_secs(), ..inputs.pace },
+        writer: state.identity.as_ref().map(|identity| RecordWriterId {
+            installation: identity.installation.clone(),
+            boot: state.boot_id.0.clone(),
+        }),
+        earlier_writers: Vec::new(),
+        failed_since: timeline.failed_since,
+        will_roll_back: gate::will_roll_back(state, policy),
+        order: gate::request_status(state, policy).filter(|request| request.order.is_some()).map(
+            |request| RequestStatus {
+                reason: text::sanitize_and_truncate_line(&request.reason, 300),
+                ..request
+            },
+        ),
+        security: inputs.security.cloned(),
+        security_limit: Some(inputs.security_limit.as_secs()),
+        documents: inputs.documents.clone(),
+        takes_no_slot: false,
+        quarantine: Some(state.quarantine_status()),
+    };
+    NodeRecord {
+        name: policy.name.clone(),
+        phase: state.phase.name().to_owned(),
+        text: text::truncate_with_ellipsis(
+            &explanation.verdict.text,
+            10 * MAX_NODE_RECORD_ENTRY_BYTES,
+        ),
+        service: state.phase.load_balancer_status().to_owned(),
+        report: Some(Box::new(report)),
+        ..NodeRecord::default()
+    }
+}
+
+fn count_packages(plan: &Plan) -> PackageCount {
+    PackageCount {
+        all: plan.packages.len() + usize::from(plan.image.is_some()),
+        security: plan
+            .packages
+            .iter()
+            .filter(|package| package.inclusion_reason() == PackageInclusionReason::Security)
+            .count(),
+    }
+}
+
+/// Returns the upcoming time ranges in which a machine may begin a cycle; see
+/// [`PendingMaintenance::openings`]. `place` is the machine's position in the schedule's spread.
+#[must_use]
+pub fn upcoming_window_openings(
+    schedule: &MaintenanceSchedule,
+    place: f64,
+    now: Timestamp,
+) -> Vec<(i64, i64)> {
+    let remaining =
+        i64::try_from(schedule.min_remaining.as_secs()).unwrap_or(ALWAYS_OPEN_WINDOW.1).max(1);
+    let bounds = |span: MaintenanceOpening| {
+        let first =
+            schedule.earliest_staggered_start(span, place)?.as_second().max(ALWAYS_OPEN_WINDOW.0);
+        Some((
+            first,
+            span.closes.map_or(ALWAYS_OPEN_WINDOW.1, |closes| closes.as_second() - remaining),
+        ))
+    };
+    schedule.openings(now).filter_map(bounds).take(MAX_PUBLISHED_WINDOW_OPENINGS).collect()
+}

@@ -1,0 +1,25 @@
+//! The fleet-wide view of the machines that share a lock. Each agent publishes a record; the web
+//! page, `rebootctl nodes`, metrics, forecast and notifications are pure functions of these records
+//! and the locks.
+
+pub mod balancer_list;
+pub mod cycle_recorder;
+pub mod describe;
+pub mod documents;
+pub mod duplicates;
+pub mod forecast;
+pub mod messages;
+pub mod metrics;
+pub mod missing;
+pub mod order_progress;
+pub mod overview;
+pub mod pending;
+pub mod problems;
+mod quarantine;
+pub mod record;
+pub mod report;
+pub mod search;
+pub mod select;
+pub mod table;
+pub mod timeline;
+pub mod update_log;

@@ -1,0 +1,206 @@
+//! A snapshot of a whole fleet: the records of its machines and the state of its locks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::{
+    cycle::verdict::VerdictCode,
+    lock::semaphore::{GroupViews, LockSlotHolder},
+    quarantine::Quarantine,
+    text,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    duplicates,
+    record::{NodeRecord, NodeUpdateStatus, RelayedRecord, shared},
+};
+
+/// Replaces the verdict and service state of a machine that has stopped reporting, so that the
+/// machine does not appear healthy.
+pub const NOT_REPORTING_LABEL: &str = "not-heard";
+/// Replaces the verdict of an agent that is too old to publish one.
+pub const UNKNOWN_VERDICT: &str = "unknown";
+
+/// A snapshot of all machines and lock groups in a lock store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fleet {
+    /// The machines, by node id. FleetLock clients without an agent appear only in `groups`.
+    pub machines: BTreeMap<String, FleetMachine>,
+    /// The lock of each group.
+    pub groups: GroupViews,
+    /// Node ids of the machines that also need the slot of the `etcd-members` group, judging by
+    /// their earlier cycles.
+    pub members: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Quarantine::is_empty")]
+    pub quarantine: Quarantine,
+}
+
+/// One machine of a fleet; an entry of `rebootctl nodes --json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FleetMachine {
+    /// The record that the machine last published.
+    #[serde(flatten, with = "shared")]
+    pub record: Arc<NodeRecord>,
+    /// If the machine has stopped reporting: for at least how many seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent_secs: Option<u64>,
+}
+
+impl Fleet {
+    /// Returns each lock holder by node id, with the groups in which it holds a slot.
+    #[must_use]
+    pub fn holders(&self) -> BTreeMap<&str, (&LockSlotHolder, Vec<&str>)> {
+        let mut holders = BTreeMap::new();
+        for (group, view) in &self.groups {
+            for holder in &view.slots.holders {
+                let (known, groups) =
+                    holders.entry(holder.node.as_str()).or_insert((holder, Vec::new()));
+                groups.push(group.as_str());
+                if holder.overdue {
+                    *known = holder;
+                }
+            }
+        }
+        holders
+    }
+
+    /// Returns how many machines have each verdict, the most common first.
+    #[must_use]
+    pub fn verdict_counts(&self) -> Vec<(&str, usize)> {
+        let mut counts = BTreeMap::new();
+        for machine in self.machines.values() {
+            *counts.entry(machine.verdict()).or_insert(0) += 1;
+        }
+        let mut counts: Vec<_> = counts.into_iter().collect();
+        counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        counts
+    }
+}
+
+impl FleetMachine {
+    /// Creates the entry for a machine that is currently reporting.
+    #[must_use]
+    pub fn new_reporting(record: NodeRecord) -> Self {
+        Self { record: Arc::new(record), silent_secs: None }
+    }
+
+    /// Creates the entry for a hub's client. Such a client sends no heartbeat but reports after
+    /// each update check, so it counts as not reporting once it has missed two checks.
+    #[must_use]
+    pub fn from_relayed(relayed: &RelayedRecord, now: Timestamp) -> Self {
+        let check =
+            relayed.record.report.as_ref().map_or(0, |report| u64::from(report.timings.check));
+        let secs = u64::try_from(now.as_second() - relayed.received_at.as_second()).ok();
+        Self {
+            record: Arc::clone(&relayed.record),
+            silent_secs: secs.filter(|secs| *secs > 2 * check + 60),
+        }
+    }
+
+    /// Returns the machine's update status, if it publishes one.
+    #[must_use]
+    pub fn report(&self) -> Option<&NodeUpdateStatus> {
+        self.record.report.as_deref()
+    }
+
+    /// Returns the machine's verdict code, [`NOT_REPORTING_LABEL`] or [`UNKNOWN_VERDICT`].
+    #[must_use]
+    pub fn verdict(&self) -> &str {
+        if self.silent_secs.is_some() {
+            NOT_REPORTING_LABEL
+        } else {
+            self.report().map_or(UNKNOWN_VERDICT, |report| &report.verdict)
+        }
+    }
+
+    /// Returns the machine's verdicts that this build knows, each with its text and start.
+    pub fn verdicts(&self) -> impl Iterator<Item = (VerdictCode, &str, Option<Timestamp>)> {
+        let report = self.report();
+        let main = report.map(|report| (&report.verdict, &self.record.text, report.verdict_since));
+        let others = report.into_iter().flat_map(|report| &report.other_verdicts);
+        let all = main.into_iter().chain(others.map(|also| (&also.code, &also.text, also.since)));
+        all.filter_map(|(code, text, since)| {
+            Some((
+                *VerdictCode::ALL.iter().find(|known| known.code() == code)?,
+                text.as_str(),
+                since,
+            ))
+        })
+    }
+
+    /// Returns the text and the start of the machine's verdict with this code.
+    #[must_use]
+    pub fn find_verdict(&self, wanted: VerdictCode) -> Option<(&str, Option<Timestamp>)> {
+        self.verdicts().find_map(|(code, text, since)| (code == wanted).then_some((text, since)))
+    }
+
+    /// Returns whether the machine reports, is in service, and says that its checks succeed.
+    #[must_use]
+    pub fn are_checks_working(&self) -> bool {
+        use VerdictCode::{CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent};
+        self.service() == lockkeeper_core::cycle::state::SERVICE_STATUS_IN_SERVICE
+            && self.report().is_some_and(|report| report.last_check.is_some())
+            && !self.verdicts().any(|(code, ..)| {
+                [CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent].contains(&code)
+            })
+    }
+
+    /// Estimates the time on the machine's own clock, against which the times in its record have to be
+    /// measured. That is `now`, unless the time of its last check rules that out.
+    #[must_use]
+    pub fn own_time(&self, now: Timestamp) -> Timestamp {
+        let Some((report, checked)) =
+            self.report().and_then(|report| Some((report, report.last_check?)))
+        else {
+            return now;
+        };
+        let longest_gap = SignedDuration::from_secs(2 * i64::from(report.timings.check) + 3600);
+        let latest = checked.checked_add(longest_gap).unwrap_or(checked);
+        if now > latest && report.timings.check > 0 && self.are_checks_working() {
+            latest
+        } else {
+            now.max(checked)
+        }
+    }
+
+    /// Returns the machine's service state, or [`NOT_REPORTING_LABEL`].
+    #[must_use]
+    pub fn service(&self) -> &str {
+        if self.silent_secs.is_some() { NOT_REPORTING_LABEL } else { &self.record.service }
+    }
+
+    /// Returns the channel that the machine follows and the release that it runs: `stable 2026.9.0`.
+    #[must_use]
+    pub fn channel_and_release(&self) -> Option<String> {
+        let versions = &self.report()?.versions;
+        let release = versions.release.as_deref();
+        let named = |channel| format!("{channel} {}", release.unwrap_or("(none)"));
+        versions.channel.as_ref().map(named).or_else(|| versions.release.clone())
+    }
+
+    /// Returns the machine's lock groups; empty if it does not publish them.
+    #[must_use]
+    pub fn groups(&self) -> &[String] {
+        self.report().map_or(&[], |report| &report.groups)
+    }
+
+    /// Returns the machine's status as one line of text.
+    #[must_use]
+    pub fn status_line(&self) -> String {
+        let mut status = text::sanitize_and_truncate_line(&self.record.text, usize::MAX);
+        if let Some(duplicate) = duplicates::duplicate_machine_id_message(
+            &duplicates::hosts_sharing_machine_id(&self.record),
+        ) {
+            status = format!("{status}; {duplicate}");
+        }
+        match self.silent_secs {
+            Some(secs) => format!("has not reported for {} min; last status: {status}", secs / 60),
+            None => status,
+        }
+    }
+}

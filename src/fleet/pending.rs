@@ -1,0 +1,203 @@
+//! Tracks the updates that a machine has not installed: since when each has waited, and which CVEs
+//! its changelog names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    packages::{
+        kept_back::KeptBackPackage,
+        plan::{PackageChange, PackageInclusionReason, Plan},
+    },
+    text,
+};
+use serde::{Deserialize, Serialize};
+
+use super::record::SecurityWait;
+
+/// The CVE ids in the new changelog entries of staged packages, by package name.
+pub type CvesByPackage = BTreeMap<String, BTreeSet<String>>;
+
+/// A newer version of a package. It has no times, so that equal machines publish equal lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AvailableUpdate {
+    pub name: String,
+    pub arch: String,
+    /// The installed version; `None` for a new dependency.
+    pub from: Option<String>,
+    pub to: String,
+    /// It comes from a security archive, or its changelog names a CVE.
+    pub security: bool,
+    pub cves: BTreeSet<String>,
+    /// The changelog of this version has been read, so `cves` has all that it names.
+    pub changelog_read: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingUpdate {
+    pub update: AvailableUpdate,
+    /// When a check first found this version, or an earlier one that it has replaced. An ordinary
+    /// update does not count towards the wait of a security update that replaces it.
+    pub since: Timestamp,
+}
+
+/// The updates that the last successful check found, whether planned or kept back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingUpdates(Vec<PendingUpdate>);
+
+impl AvailableUpdate {
+    fn from_planned(package: &PackageChange) -> Self {
+        Self {
+            name: package.name.clone(),
+            arch: package.arch.clone(),
+            from: package.from.clone(),
+            to: package.to.clone(),
+            security: package.inclusion_reason() == PackageInclusionReason::Security,
+            ..Self::default()
+        }
+    }
+
+    fn from_kept_back(package: &KeptBackPackage) -> Self {
+        Self {
+            name: package.name.clone(),
+            arch: package.arch.clone(),
+            from: package.installed.clone(),
+            to: package.version.clone(),
+            security: package.security && package.installed.is_some(),
+            ..Self::default()
+        }
+    }
+
+    fn is_version(&self, name: &str, arch: &str, to: &str) -> bool {
+        self.name == name && self.arch == arch && self.to == to
+    }
+}
+
+impl PendingUpdates {
+    /// Replaces the updates by those of a successful check.
+    pub fn record_check(
+        &mut self,
+        plan: Option<&Plan>,
+        kept_back: &[KeptBackPackage],
+        now: Timestamp,
+    ) {
+        let planned =
+            plan.iter().flat_map(|plan| &plan.packages).map(AvailableUpdate::from_planned);
+        let found = planned.chain(kept_back.iter().map(AvailableUpdate::from_kept_back));
+        self.0 = found.map(|update| self.continue_wait(update, now)).collect();
+    }
+
+    /// Carries over what is known about `update`, or about an earlier version that it replaces. A
+    /// security update stays one when a point release moves it to the main archive.
+    fn continue_wait(&self, mut update: AvailableUpdate, now: Timestamp) -> PendingUpdate {
+        let replaced = || {
+            self.0.iter().find(|PendingUpdate { update: old, .. }| {
+                (&old.name, &old.arch, &old.from) == (&update.name, &update.arch, &update.from)
+            })
+        };
+        let Some(old) = self.find(&update.name, &update.arch, &update.to).or_else(replaced) else {
+            return PendingUpdate { update, since: now };
+        };
+        let since = if update.security && !old.update.security { now } else { old.since.min(now) };
+        update.security |= old.update.security;
+        if update.from == old.update.from {
+            update.cves.clone_from(&old.update.cves);
+            update.changelog_read = old.update.changelog_read && update.to == old.update.to;
+        }
+        PendingUpdate { update, since }
+    }
+
+    /// Returns the packages of `plan` whose changelogs have not been read. That of a new package
+    /// would name every CVE of its history.
+    #[must_use]
+    pub fn unread_changelogs(&self, plan: &Plan) -> Vec<String> {
+        let is_unread = |package: &&PackageChange| {
+            let pending = self.find(&package.name, &package.arch, &package.to);
+            package.from.is_some() && pending.is_none_or(|pending| !pending.update.changelog_read)
+        };
+        plan.packages.iter().filter(is_unread).map(|package| package.name.clone()).collect()
+    }
+
+    /// Notes what the changelogs of the staged `plan` name.
+    pub fn record_cves(&mut self, plan: &Plan, found: &CvesByPackage) {
+        for PendingUpdate { update, .. } in &mut self.0 {
+            if let Some(cves) = found.get(&update.name).filter(|_| is_in_plan(update, plan)) {
+                update.cves.clone_from(cves);
+                update.changelog_read = true;
+                update.security |= !cves.is_empty();
+            }
+        }
+    }
+
+    pub fn remove_installed(&mut self, name: &str, arch: &str, version: &str) {
+        self.0.retain(|pending| !pending.update.is_version(name, arch, version));
+    }
+
+    #[must_use]
+    pub fn find(&self, name: &str, arch: &str, version: &str) -> Option<&PendingUpdate> {
+        self.0.iter().find(|pending| pending.update.is_version(name, arch, version))
+    }
+
+    #[must_use]
+    pub fn updates(&self) -> Vec<&AvailableUpdate> {
+        self.0.iter().map(|pending| &pending.update).collect()
+    }
+
+    /// Summarizes the pending security updates, if there are any.
+    #[must_use]
+    pub fn security_wait(&self) -> Option<SecurityWait> {
+        let security = || self.0.iter().filter(|pending| pending.update.security);
+        let names: BTreeSet<&str> = security().map(|pending| &*pending.update.name).collect();
+        Some(SecurityWait {
+            since: security().map(|pending| pending.since).min()?,
+            count: names.len(),
+            packages: text::abbreviated_list(names, 5),
+        })
+    }
+}
+
+fn is_in_plan(update: &AvailableUpdate, plan: &Plan) -> bool {
+    plan.packages.iter().any(|package| update.is_version(&package.name, &package.arch, &package.to))
+}
+
+/// Returns the CVE ids in a changelog.
+#[must_use]
+pub fn find_cve_ids(changelog: &str) -> BTreeSet<String> {
+    let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
+    let id = |rest: &str| {
+        let (year, number) = rest.split_once('-')?;
+        let length = digits(number);
+        (year.len() == 4 && digits(year) == 4 && (4..=19).contains(&length))
+            .then(|| format!("CVE-{year}-{}", &number[..length]))
+    };
+    changelog.split("CVE-").skip(1).filter_map(id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn only_complete_cve_ids_are_found() {
+        let text = "Fix CVE-2024-1234, (CVE-2023-100001). CVE-2024-1234.patch CVE-2024-XXXX CVE-24-1234 CVE-";
+        assert_eq!(Vec::from_iter(find_cve_ids(text)), ["CVE-2023-100001", "CVE-2024-1234"]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(47),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_cve_id_is_found_in_any_text(before in "(CVE-|[0-9é -]){0,20}", after in "(CVE-|[0-9é -]){0,20}") {
+            let text = format!("{before}CVE-2026-12345 {after}");
+            let found = find_cve_ids(&text);
+            prop_assert!(found.contains("CVE-2026-12345"));
+            prop_assert!(found.iter().all(|id| text.contains(id)));
+        }
+    }
+}

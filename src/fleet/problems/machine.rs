@@ -1,0 +1,200 @@
+//! Finds the problems that one machine's record shows.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::{
+    cycle::{
+        state::SERVICE_STATUS_IN_SERVICE,
+        verdict::{ConcernLevel, VerdictCode},
+    },
+    text::{self, DurationPrecision},
+};
+
+use super::kind::{ProblemKind, Severity};
+use crate::{overview::FleetMachine, record::NodeUpdateStatus};
+
+/// After this long, a verdict that needs an administrator, or a silence, causes a message.
+const PASSING_TROUBLE: SignedDuration = SignedDuration::from_mins(30);
+/// After this long, any other verdict that holds up updates is a problem.
+const LASTING_WAIT: SignedDuration = SignedDuration::from_hours(24);
+const LARGE_CLOCK_LEAD: SignedDuration = SignedDuration::from_hours(36);
+/// Longer than the wait for a monthly maintenance window.
+const UPDATE_WAIT_LIMIT: SignedDuration = SignedDuration::from_hours(36 * 24);
+/// The verdicts that have a kind of problem of their own.
+const NOT_BLOCKED: [VerdictCode; 5] = [
+    VerdictCode::ScriptStalled,
+    VerdictCode::Failed,
+    VerdictCode::SecurityWaits,
+    VerdictCode::CheckFailed,
+    VerdictCode::SourceSilent,
+];
+
+/// One machine's part in a problem.
+pub(super) struct Symptom {
+    pub kind: ProblemKind,
+    /// Tells problems of the same kind apart; may be empty.
+    pub cause: &'static str,
+    pub severity: Severity,
+    pub since: Option<Timestamp>,
+    pub text: String,
+}
+
+fn symptom(
+    kind: ProblemKind,
+    severity: Severity,
+    since: Option<Timestamp>,
+    text: String,
+) -> Symptom {
+    Symptom { kind, cause: "", severity, since, text }
+}
+
+fn format_secs(secs: u64) -> String {
+    text::format_duration(Duration::from_secs(secs), DurationPrecision::OneUnit)
+}
+
+/// Returns the symptoms of `machine`. `is_in_cycle` says that it holds a slot for its own cycle, or
+/// is overdue; it is then not expected to report, and its verdicts are about the cycle.
+pub(super) fn find_symptoms(
+    machine: &FleetMachine,
+    is_in_cycle: bool,
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> Vec<Symptom> {
+    let mut found: Vec<Symptom> = find_failure(machine).into_iter().collect();
+    found.extend(find_silence(machine, now).filter(|_| !is_in_cycle));
+    let Some(report) = machine.report() else { return found };
+    let own_now = machine.own_time(now);
+    found.extend(machine.find_verdict(VerdictCode::ScriptStalled).map(|(text, since)| {
+        symptom(ProblemKind::ScriptStalled, Severity::Warning, since, text.to_owned())
+    }));
+    found.extend(find_overdue_security_updates(machine, report, own_now));
+    if found.iter().any(|symptom| symptom.kind == ProblemKind::Down) {
+        return found;
+    }
+    found.extend(
+        unchecked_after.and_then(|limit| find_missed_checks(machine, report, own_now, limit)),
+    );
+    if is_in_cycle {
+        return found;
+    }
+    found.extend(find_wrong_clock(own_now.duration_since(now)));
+    found.extend(find_blocking_verdicts(machine, report, own_now));
+    let waiting = report.pending_work.as_ref();
+    if let Some(work) =
+        waiting.filter(|work| own_now.duration_since(work.since) > UPDATE_WAIT_LIMIT)
+    {
+        let text = format!("{} ({})", work.subject, machine.verdict());
+        found.push(symptom(ProblemKind::UpdateOverdue, Severity::Warning, Some(work.since), text));
+    }
+    found
+}
+
+fn find_failure(machine: &FleetMachine) -> Option<Symptom> {
+    let since = machine.report().and_then(|report| report.failed_since);
+    let will_roll_back = machine.report().is_some_and(|report| report.will_roll_back);
+    (since.is_some() || (machine.record.phase == "failed" && !will_roll_back))
+        .then(|| symptom(ProblemKind::Down, Severity::Critical, since, machine.status_line()))
+}
+
+fn find_silence(machine: &FleetMachine, now: Timestamp) -> Option<Symptom> {
+    let silence = SignedDuration::from_secs(machine.silent_secs?.try_into().ok()?);
+    let (since, status) = (now.checked_sub(silence).ok(), &machine.record.text);
+    // It takes no slot, or an administrator has freed its slot, so no lock shows it as overdue.
+    if machine.record.service != SERVICE_STATUS_IN_SERVICE && machine.record.phase != "steady" {
+        let text = format!("has not reported since it went out of service; last status: {status}");
+        return Some(symptom(ProblemKind::NotBack, Severity::Critical, since, text));
+    }
+    let severity = if silence < PASSING_TROUBLE { Severity::Info } else { Severity::Warning };
+    Some(symptom(ProblemKind::NotReporting, severity, since, format!("last status: {status}")))
+}
+
+fn find_overdue_security_updates(
+    machine: &FleetMachine,
+    report: &NodeUpdateStatus,
+    now: Timestamp,
+) -> Option<Symptom> {
+    let (wait, limit) = (report.security_wait()?, report.security_limit_secs()?);
+    let waited = u64::try_from(now.duration_since(wait.since).as_secs()).ok()?;
+    (waited > limit).then(|| {
+        let text = format!(
+            "waiting for more than {} ({}): {}",
+            format_secs(limit),
+            machine.verdict(),
+            wait.packages
+        );
+        symptom(ProblemKind::SecurityOverdue, Severity::Warning, Some(wait.since), text)
+    })
+}
+
+fn find_missed_checks(
+    machine: &FleetMachine,
+    report: &NodeUpdateStatus,
+    now: Timestamp,
+    limit: Duration,
+) -> Option<Symptom> {
+    // A machine that checks once a week is not late after two days.
+    let limit = limit.as_secs().max(2 * u64::from(report.timings.check));
+    let if_late = |since: Option<Timestamp>, cause: VerdictCode| {
+        let age = u64::try_from(now.duration_since(since?).as_secs()).ok()?;
+        let why = machine.find_verdict(cause).map_or(&*machine.record.text, |(text, _)| text);
+        (age >= limit)
+            .then(|| symptom(ProblemKind::Unchecked, Severity::Warning, since, why.to_owned()))
+    };
+    if_late(report.last_check.or(report.known_since), VerdictCode::CheckFailed)
+        .or_else(|| if_late(report.source_broken_since, VerdictCode::SourceSilent))
+}
+
+fn find_wrong_clock(offset: SignedDuration) -> Option<Symptom> {
+    let text = if offset > PASSING_TROUBLE {
+        "its last check is dated in the future, so its clock or this one is wrong"
+    } else if -offset > LASTING_WAIT {
+        "its last check is dated long ago although none has failed: its clock or this one is wrong, \
+         or it was switched off until just now"
+    } else {
+        return None;
+    };
+    // A lead shrinks until the next check, so a small one would open and close all the time.
+    let is_small = offset.is_positive() && offset < LARGE_CLOCK_LEAD;
+    let severity = if is_small { Severity::Info } else { Severity::Warning };
+    Some(symptom(ProblemKind::Clock, severity, None, text.to_owned()))
+}
+
+fn find_blocking_verdicts<'a>(
+    machine: &'a FleetMachine,
+    report: &'a NodeUpdateStatus,
+    now: Timestamp,
+) -> impl Iterator<Item = Symptom> + 'a {
+    let was_rolled_back = report.last_cycle.as_ref().is_some_and(|cycle| cycle.rolled_back);
+    machine.verdicts().filter_map(move |(code, text, since)| {
+        let has_lasted = |limit| since.is_none_or(|since| now.duration_since(since) > limit);
+        let warning = |kind, text: &str| symptom(kind, Severity::Warning, since, text.to_owned());
+        let severity = match code.concern() {
+            _ if code == VerdictCode::SecurityWaits => {
+                return Some(warning(ProblemKind::SecurityKeptBack, text));
+            }
+            _ if matches!(code, VerdictCode::ChannelExpires | VerdictCode::ChannelExpired) => {
+                return Some(Symptom {
+                    cause: code.code(),
+                    ..warning(ProblemKind::Signatures, text)
+                });
+            }
+            _ if code == VerdictCode::Quarantined => {
+                return Some(warning(ProblemKind::Quarantined, text));
+            }
+            _ if code == VerdictCode::Denied && was_rolled_back => {
+                return Some(warning(ProblemKind::RolledBack, &format!("back in service; {text}")));
+            }
+            // The fleet's lock shows a halt, except that of a machine with a lock of its own.
+            _ if code == VerdictCode::Halted && !report.takes_no_slot => return None,
+            _ if NOT_BLOCKED.contains(&code) => return None,
+            ConcernLevel::NeedsAction if !has_lasted(PASSING_TROUBLE) => Severity::Info,
+            ConcernLevel::NeedsAction => Severity::Warning,
+            ConcernLevel::Warning | ConcernLevel::Transient if has_lasted(LASTING_WAIT) => {
+                Severity::Warning
+            }
+            ConcernLevel::Warning | ConcernLevel::Transient | ConcernLevel::None => return None,
+        };
+        Some(Symptom { cause: code.code(), severity, ..warning(ProblemKind::Blocked, text) })
+    })
+}

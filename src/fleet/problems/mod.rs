@@ -1,0 +1,293 @@
+//! The one list of a fleet's open problems. The web page, `doctor`, notifications, the dead man's
+//! switch and the metrics all use it, so they cannot disagree.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    cycle::state::SERVICE_STATUS_IN_SERVICE,
+    lock::semaphore::{GroupHalt, LockSlotHolder},
+    quarantine::QuarantineEntry,
+    text,
+};
+use serde::Serialize;
+
+pub use self::kind::{ProblemKind, Severity};
+use self::machine::{Symptom, find_symptoms};
+use super::overview::Fleet;
+
+mod kind;
+mod machine;
+
+/// The default of `notify.unchecked_after`.
+pub const DEFAULT_UNCHECKED_AFTER: Duration = Duration::from_secs(2 * 24 * 3600);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem<'a> {
+    /// Stays the same from the start of the problem to its end: `down/NODE`, `halted/GROUP`,
+    /// `blocked/VERDICT` or just the kind.
+    pub id: String,
+    pub kind: ProblemKind,
+    pub severity: Severity,
+    /// Whether the problem sets off the dead man's switch.
+    pub alarm: bool,
+    /// The halted group, or the one in which a machine is overdue.
+    pub group: Option<&'a str>,
+    /// Sorted by name. A halt lists the machine whose failure has caused it.
+    pub machines: Vec<AffectedMachine<'a>>,
+    pub since: Option<Timestamp>,
+    /// Replaces the machines in the headline.
+    #[serde(skip)]
+    pub subject: Option<String>,
+    /// Describes a halt or an entry of the quarantine; empty for the other kinds.
+    pub text: String,
+    /// When and where to run `command`.
+    pub advice: &'static str,
+    pub command: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct AffectedMachine<'a> {
+    pub id: &'a str,
+    pub name: &'a str,
+    pub severity: Severity,
+    pub since: Option<Timestamp>,
+    pub text: String,
+}
+
+/// The machines of a problem that have the same text.
+#[derive(Debug)]
+pub struct ProblemLine<'a> {
+    pub machines: Vec<&'a AffectedMachine<'a>>,
+    pub text: &'a str,
+}
+
+/// Returns the open problems, most urgent first. A machine counts as unchecked after
+/// `unchecked_after`, or never.
+#[must_use]
+pub fn find_problems(
+    fleet: &Fleet,
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> Vec<Problem<'_>> {
+    let holders = fleet.holders();
+    let mut found = BTreeMap::new();
+    for (id, machine) in &fleet.machines {
+        let is_in_cycle = holders
+            .get(id.as_str())
+            .is_some_and(|(holder, _)| holder.overdue || !holder.is_manual());
+        let mut symptoms = find_symptoms(machine, is_in_cycle, now, unchecked_after);
+        // The fleet's entries have problems of their own.
+        if fleet.quarantine.entries.iter().any(|entry| machine.waits_for(entry)) {
+            symptoms.retain(|symptom| symptom.kind != ProblemKind::Quarantined);
+        }
+        for symptom in symptoms {
+            add_symptom(&mut found, id, &machine.record.name, symptom);
+        }
+    }
+    for (holder, groups) in holders.values().filter(|(holder, _)| holder.overdue) {
+        add_overdue_holder(&mut found, fleet, holder, groups);
+    }
+    let halts = fleet.groups.iter().filter_map(|(group, view)| {
+        // A failure must not hide behind a longer halt by an administrator.
+        let failure = view.slots.more_halts.iter().find(|halt| !halt.is_by_administrator());
+        let first = view.slots.halt.as_ref()?;
+        Some(halt_problem(
+            fleet,
+            group,
+            failure.filter(|_| first.is_by_administrator()).unwrap_or(first),
+        ))
+    });
+    let quarantined = fleet.quarantine.entries.iter().map(|entry| quarantine_problem(fleet, entry));
+    let mut problems: Vec<Problem<'_>> =
+        found.into_values().chain(halts).chain(quarantined).collect();
+    for problem in &mut problems {
+        problem.machines.sort_by_key(|machine| machine.name);
+    }
+    problems.sort_by_key(|problem| problem.kind);
+    problems
+}
+
+fn add_symptom<'a, 'm>(
+    found: &'m mut BTreeMap<String, Problem<'a>>,
+    node: &'a str,
+    name: &'a str,
+    Symptom { kind, cause, severity, since, text }: Symptom,
+) -> &'m mut Problem<'a> {
+    use ProblemKind::{Clock, SecurityOverdue, Unchecked};
+    let id = match if kind.is_outage() { node } else { cause } {
+        "" => kind.code().to_owned(),
+        detail => format!("{}/{detail}", kind.code()),
+    };
+    let (advice, command) = kind.advice();
+    let problem = found.entry(id).or_insert_with_key(|id| Problem {
+        id: id.clone(),
+        kind,
+        severity,
+        alarm: kind.is_outage() || matches!(kind, SecurityOverdue | Unchecked),
+        group: None,
+        machines: Vec::new(),
+        since,
+        subject: None,
+        text: String::new(),
+        advice,
+        command: command.to_owned(),
+    });
+    problem.severity = problem.severity.max(severity);
+    problem.alarm |= kind == Clock && severity > Severity::Info;
+    problem.since = problem.since.into_iter().chain(since).min();
+    // A machine can have several verdicts with one code.
+    if problem.machines.last().is_none_or(|last| last.id != node) {
+        problem.machines.push(AffectedMachine { id: node, name, severity, since, text });
+    }
+    problem
+}
+
+fn add_overdue_holder<'a>(
+    found: &mut BTreeMap<String, Problem<'a>>,
+    fleet: &Fleet,
+    holder: &'a LockSlotHolder,
+    groups: &[&'a str],
+) {
+    let last = fleet
+        .machines
+        .get(&holder.node)
+        .map(|machine| format!("; last status: {}", machine.record.text));
+    let text = format!(
+        "has held its slot in {} for longer than expected{}",
+        groups.join(" and "),
+        last.unwrap_or_default()
+    );
+    let symptom = Symptom {
+        kind: ProblemKind::NotBack,
+        cause: "",
+        severity: Severity::Critical,
+        since: Some(holder.since),
+        text,
+    };
+    let problem = add_symptom(found, &holder.node, &holder.name, symptom);
+    let end_of_options = if holder.node.starts_with('-') { "-- " } else { "" };
+    problem.group = groups.first().copied();
+    problem.advice = "If it is permanently gone, run on any machine of the fleet";
+    problem.command =
+        format!("rebootctl unlock {end_of_options}{}", text::shell_quote(&holder.node));
+}
+
+fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &'a GroupHalt) -> Problem<'a> {
+    let failed = fleet.machines.iter().find(|(_, machine)| machine.record.name == halt.by);
+    let failed = failed.filter(|_| !halt.is_by_administrator()).map(|(id, machine)| {
+        let is_rolling_back = machine.report().is_some_and(|report| report.failed_since.is_none());
+        let text = match machine.service() {
+            SERVICE_STATUS_IN_SERVICE => "is back in service",
+            _ if is_rolling_back && machine.silent_secs.is_none() => "is being rolled back",
+            _ => "is still out of service",
+        };
+        AffectedMachine {
+            id,
+            name: &machine.record.name,
+            severity: Severity::Warning,
+            since: Some(halt.since),
+            text: text.to_owned(),
+        }
+    });
+    let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
+    Problem {
+        id: format!("{}/{group}", ProblemKind::Halted.code()),
+        kind: ProblemKind::Halted,
+        severity: Severity::Warning,
+        alarm: !halt.is_by_administrator(),
+        group: Some(group),
+        machines: failed.into_iter().collect(),
+        since: Some(halt.since),
+        subject: None,
+        text: format!("{group}: halted by {}{until}: {}", halt.by, halt.reason),
+        advice: "To resume the group",
+        command: format!("rebootctl resume --group={}", text::shell_quote(group)),
+    }
+}
+
+/// An entry causes no message until a machine waits for it.
+fn quarantine_problem<'a>(fleet: &'a Fleet, entry: &QuarantineEntry) -> Problem<'a> {
+    let waiting = fleet.machines.iter().filter(|(_, machine)| machine.waits_for(entry));
+    let machines: Vec<_> = waiting
+        .map(|(id, machine)| AffectedMachine {
+            id,
+            name: &machine.record.name,
+            severity: Severity::Warning,
+            since: Some(entry.since),
+            text: "waiting for a newer version".to_owned(),
+        })
+        .collect();
+    Problem {
+        id: format!("{}/{}", ProblemKind::Quarantined.code(), entry.id),
+        kind: ProblemKind::Quarantined,
+        severity: if machines.is_empty() { Severity::Info } else { Severity::Warning },
+        alarm: false,
+        group: None,
+        machines,
+        since: Some(entry.since),
+        subject: Some(entry.summary()),
+        text: entry.describe(),
+        advice: "To let the machines try again, run on any of them",
+        command: entry.lift_command(),
+    }
+}
+
+impl Problem<'_> {
+    /// Names the affected machines in a few words, the quarantined versions, or the halted group and its
+    /// failed machine.
+    #[must_use]
+    pub fn names(&self) -> String {
+        let names = text::abbreviated_list(self.machines.iter().map(|machine| machine.name), 3);
+        match self.group.filter(|_| self.kind == ProblemKind::Halted) {
+            None => self.subject.clone().unwrap_or(names),
+            Some(group) if names.is_empty() => group.to_owned(),
+            Some(group) => format!("{group}, by {names}"),
+        }
+    }
+
+    /// Returns the one-line form: `Not back: db-1`.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        format!("{}: {}", self.kind.title(), self.names())
+    }
+
+    /// Groups the machines by their text, the most common first.
+    #[must_use]
+    pub fn lines(&self) -> Vec<ProblemLine<'_>> {
+        let mut by_text = BTreeMap::<&str, Vec<_>>::new();
+        for machine in &self.machines {
+            by_text.entry(&machine.text).or_default().push(machine);
+        }
+        let mut lines: Vec<_> =
+            by_text.into_iter().map(|(text, machines)| ProblemLine { machines, text }).collect();
+        lines.sort_by_key(|line| (Reverse(line.machines.len()), line.machines[0].name));
+        lines
+    }
+
+    /// Describes the problem in at most a dozen lines, without the advice.
+    #[must_use]
+    pub fn describe(&self) -> Vec<String> {
+        const MAX_LINES: usize = 10;
+        let names = |machines: &[&AffectedMachine<'_>]| {
+            text::abbreviated_list(machines.iter().map(|machine| machine.name), 8)
+        };
+        let lines = self.lines();
+        let others: Vec<_> =
+            lines.iter().skip(MAX_LINES).flat_map(|line| line.machines.clone()).collect();
+        let first = lines
+            .iter()
+            .take(MAX_LINES)
+            .map(|line| format!("{}: {}", names(&line.machines), line.text));
+        let halt = Some(self.text.clone()).filter(|text| !text.is_empty());
+        let others = (!others.is_empty()).then(|| format!("also {}", names(&others)));
+        halt.into_iter().chain(first).chain(others).collect()
+    }
+}
+
+/// Returns the problems that set off the dead man's switch, one per line; empty if there are none.
+#[must_use]
+pub fn dead_mans_switch_alarm_text(problems: &[Problem<'_>]) -> String {
+    let alarms = problems.iter().filter(|problem| problem.alarm).take(50);
+    alarms.map(Problem::headline).collect::<Vec<_>>().join("\n")
+}

@@ -1,0 +1,288 @@
+//! The status record that each machine publishes to the lock store. The web page, the metrics, the
+//! notifications and the forecast all read it.
+
+use jiff::Timestamp;
+use lockkeeper_core::{
+    cycle::{
+        request::RequestStatus,
+        verdict::{Verdict, VerdictCode},
+    },
+    packages::version::SoftwareVersions,
+    quarantine::status::QuarantineStatus,
+};
+use serde::{Deserialize, Serialize};
+
+use super::documents::DocumentRefs;
+
+/// The default of `fleet.security_limit`, which also applies to agents that publish none.
+pub const DEFAULT_SECURITY_LIMIT_SECS: u64 = 7 * 24 * 3600;
+
+/// The status that a machine publishes to the fleet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeRecord {
+    /// Host name.
+    pub name: String,
+    /// Name of the machine's current cycle phase.
+    pub phase: String,
+    /// The text of the machine's current verdict.
+    pub text: String,
+    /// `in-service`, `draining` or `down`; also stored alone under `/service/<node>`.
+    pub service: String,
+    /// The machine's cloud instance id, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+    /// The address at which load balancers reach the machine, if configured; stored separately
+    /// under `/address/<node>`.
+    #[serde(skip)]
+    pub address: Option<String>,
+    /// The machine's update status. Agents of version 0.1.0 publish none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report: Option<Box<NodeUpdateStatus>>,
+}
+
+impl NodeRecord {
+    /// Returns whether the machine only reports to the fleet, and takes no part in its lock.
+    #[must_use]
+    pub fn takes_no_slot(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.takes_no_slot)
+    }
+
+    /// Returns the record for a fleet to which the machine only reports.
+    #[must_use]
+    pub fn without_slot(mut self) -> Self {
+        if let Some(report) = &mut self.report {
+            (report.takes_no_slot, report.groups) = (true, Vec::new());
+        }
+        self
+    }
+}
+
+/// The update status of a machine. All times are by the machine's own clock.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeUpdateStatus {
+    /// The code of the machine's main verdict.
+    pub verdict: String,
+    /// Since when the main verdict has applied, if it may block updates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict_since: Option<Timestamp>,
+    /// The other verdicts from `rebootctl explain` that may block updates.
+    #[serde(rename = "also")]
+    pub other_verdicts: Vec<Verdict>,
+    /// The machine's lock groups.
+    pub groups: Vec<String>,
+    pub versions: SoftwareVersions,
+    /// Packages that are ready to install. An image counts as one.
+    pub staged: PackageCount,
+    /// Packages that have a newer version which will not be installed.
+    pub kept_back: PackageCount,
+    /// The reasons why a reboot is pending; empty if none is.
+    pub reboot: Vec<String>,
+    /// When the agent first reported.
+    pub known_since: Option<Timestamp>,
+    /// Time of the last successful check for updates.
+    pub last_check: Option<Timestamp>,
+    /// Since when update checks have been skipping a broken package source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_broken_since: Option<Timestamp>,
+    /// The last cycle that changed the machine.
+    pub last_cycle: Option<FinishedCycle>,
+    /// Whether the machine's schedule allows a cycle to begin now.
+    pub window_open: bool,
+    /// When the machine's schedule next allows a cycle to begin, if it does not now.
+    pub next_opening: Option<Timestamp>,
+    /// The update or reboot that the machine is waiting to perform.
+    #[serde(rename = "wanted")]
+    pub pending_work: Option<PendingMaintenance>,
+    /// The machine's typical cycle duration and configured intervals.
+    #[serde(rename = "pace")]
+    pub timings: NodeTimings,
+    /// The agent that wrote this record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub writer: Option<RecordWriterId>,
+    /// The agents that recently wrote this record in other boots; filled in when the record is
+    /// stored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_writers: Vec<EarlierRecordWriter>,
+    /// When a failure left the machine out of service, until it is in service again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_since: Option<Timestamp>,
+    /// The cycle has failed, and the machine is about to roll it back by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub will_roll_back: bool,
+    /// The security updates that are not installed, for whatever reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub security: Option<SecurityWait>,
+    /// The setting `fleet.security_limit` in seconds; 0 for no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub security_limit: Option<u64>,
+    #[serde(skip_serializing_if = "DocumentRefs::is_empty")]
+    pub documents: DocumentRefs,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_no_slot: bool,
+    /// How far the machine has got with the fleet's latest order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub order: Option<RequestStatus>,
+    /// Set if the machine obeys the fleet's quarantine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quarantine: Option<QuarantineStatus>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecurityWait {
+    /// When the oldest of the updates was found.
+    pub since: Timestamp,
+    pub count: usize,
+    /// The first few names.
+    pub packages: String,
+}
+
+impl NodeUpdateStatus {
+    /// Returns the pending security updates. For an agent that does not track them, their age is
+    /// that of its pending work or of its verdict about them.
+    #[must_use]
+    pub fn security_wait(&self) -> Option<SecurityWait> {
+        let count = self.staged.security.saturating_add(self.kept_back.security);
+        if self.security.is_some() || count == 0 {
+            return self.security.clone();
+        }
+        let staged = self.pending_work.as_ref().filter(|_| self.staged.security > 0);
+        let kept =
+            self.other_verdicts.iter().filter(|also| also.has_code(VerdictCode::SecurityWaits));
+        let since = kept.filter_map(|also| also.since).chain(staged.map(|work| work.since)).min();
+        Some(SecurityWait {
+            since: since.or(self.last_check)?,
+            count,
+            packages: format!("{count} package(s)"),
+        })
+    }
+
+    /// Returns how long a security update may wait, if that is limited.
+    #[must_use]
+    pub fn security_limit_secs(&self) -> Option<u64> {
+        Some(self.security_limit.unwrap_or(DEFAULT_SECURITY_LIMIT_SECS)).filter(|secs| *secs > 0)
+    }
+}
+
+/// Identifies the agent that wrote a record, so that machines with the same machine id can be
+/// detected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecordWriterId {
+    /// The random id of the agent's installation.
+    pub installation: String,
+    /// The boot id under which the agent wrote the record.
+    pub boot: String,
+}
+
+/// An agent that previously wrote the same node record, in another boot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EarlierRecordWriter {
+    /// The earlier writer's host name.
+    pub name: String,
+    /// The random id of the earlier writer's installation.
+    pub installation: String,
+    /// The earlier writer's boot id.
+    pub boot: String,
+    /// The earlier writer ran on a different machine with the same machine id.
+    pub duplicate: bool,
+    /// Number of update checks that later writers have reported since this writer was overwritten.
+    pub checks: u8,
+}
+
+/// A number of packages, and how many of them are security updates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackageCount {
+    /// The total number of packages.
+    pub all: usize,
+    /// The number of security updates, which `all` includes.
+    pub security: usize,
+}
+
+impl std::fmt::Display for PackageCount {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.security {
+            0 => write!(out, "{}", self.all),
+            security => write!(out, "{} ({security} security)", self.all),
+        }
+    }
+}
+
+/// Summary of a finished update cycle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FinishedCycle {
+    /// When the cycle ended.
+    pub at: Timestamp,
+    /// The names of the updated packages, or the reason for the reboot.
+    #[serde(rename = "what")]
+    pub subject: String,
+    /// The update failed and was rolled back.
+    pub rolled_back: bool,
+}
+
+/// An update or reboot that a machine is waiting to perform.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PendingMaintenance {
+    /// Since when the machine has continuously had pending work.
+    pub since: Timestamp,
+    /// The names of the packages to update, or the reason for the reboot.
+    #[serde(rename = "what")]
+    pub subject: String,
+    /// Something other than the schedule and the lock keeps the work from starting.
+    pub blocked: bool,
+    /// For each upcoming maintenance window, the first and last second (Unix time) at which the
+    /// work may begin.
+    pub openings: Vec<(i64, i64)>,
+}
+
+/// The opening (first and last Unix second) of a machine that may begin a cycle at any time.
+pub const ALWAYS_OPEN_WINDOW: (i64, i64) = (0, 253_402_207_200);
+
+/// A machine's typical cycle duration and configured intervals, in seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeTimings {
+    /// The median time for which the machine held its lock slot in its recent cycles.
+    #[serde(rename = "took")]
+    pub median_cycle_secs: Option<u32>,
+    /// The setting `lock.expected`: how long the machine expects to hold its lock slot.
+    pub expected: u32,
+    /// The setting `lock.settle`: how long the group waits after the machine releases its slot.
+    pub settle: u32,
+    /// The longest regular interval between two update checks.
+    pub check: u32,
+}
+
+/// A node record that a hub stores on behalf of one of its clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayedRecord {
+    /// Node id.
+    pub node: String,
+    /// When the hub received the record, by its own clock.
+    #[serde(rename = "heard")]
+    pub received_at: Timestamp,
+    #[serde(with = "shared")]
+    pub record: std::sync::Arc<NodeRecord>,
+}
+
+/// Serde adapter that serializes an `Arc<T>` as a plain `T`.
+pub(super) mod shared {
+    use std::sync::Arc;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<T: Serialize, S: Serializer>(
+        value: &Arc<T>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        T::serialize(value, to)
+    }
+
+    pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Arc<T>, D::Error> {
+        T::deserialize(from).map(Arc::new)
+    }
+}

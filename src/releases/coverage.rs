@@ -1,0 +1,148 @@
+//! Compares a node's packages and its plan with a release. A node installs a release only if the plan
+//! covers all of it, because nobody has tested a part.
+
+use std::collections::BTreeMap;
+
+use super::{
+    allowed::{AllowedPackages, ReleaseVersionMismatch},
+    choose::ReleaseDirection,
+};
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    packages::{
+        deb_version::compare_deb_versions,
+        kept_back::{KeepBackCode, KeptBackPackage},
+        plan::Plan,
+    },
+    text::abbreviated_list,
+};
+
+/// The maximum number of packages that a verdict names.
+const MAX_NAMED_PACKAGES: usize = 5;
+
+/// How a node would differ from a release after installing a plan.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ReleaseCoverage {
+    /// Each package of the release that would be missing, with the reason if it is known.
+    pub missing: Vec<String>,
+    /// How many packages would be newer than in the release.
+    pub newer: usize,
+    /// Why the release cannot be installed, and which updates no release brings.
+    pub concerns: Vec<Verdict>,
+}
+
+impl AllowedPackages {
+    /// Compares the release with the `installed` versions (by `name:arch`) as `plan` would leave them.
+    /// Packages that the node's own rules hold back are not missing, nor are those that depend on them.
+    #[must_use]
+    pub fn coverage(
+        &self,
+        mut installed: BTreeMap<String, String>,
+        plan: Option<&Plan>,
+        kept_back: &[KeptBackPackage],
+    ) -> ReleaseCoverage {
+        let unlisted = self.unlisted_packages_verdict(&installed, kept_back);
+        for removal in plan.iter().flat_map(|plan| &plan.removes) {
+            installed.remove(&format!("{}:{}", removal.name, removal.arch));
+        }
+        for change in plan.iter().flat_map(|plan| &plan.packages) {
+            let key = format!("{}:{}", change.name, change.arch);
+            installed.retain(|known, _| !self.is_same_package(known, &key));
+            installed.insert(key, change.to.clone());
+        }
+        let find_kept = |mismatch: &ReleaseVersionMismatch<'_>| {
+            kept_back.iter().find(|kept| self.is_same_package(&package_key(kept), mismatch.package))
+        };
+        let (newer, mut missing): (Vec<_>, Vec<_>) = self
+            .version_mismatches(&installed)
+            .into_iter()
+            .map(|mismatch| (mismatch, find_kept(&mismatch)))
+            .partition(|(mismatch, _)| {
+                is_newer(mismatch) && self.direction() == ReleaseDirection::Forward
+            });
+        let count = missing.len();
+        missing.retain(|(mismatch, kept)| !kept.is_some_and(|kept| is_by_own_rule(mismatch, kept)));
+        let has_code = |kept: Option<&KeptBackPackage>, code: KeepBackCode| {
+            kept.is_some_and(|kept| kept.why.code == code)
+        };
+        if missing.len() < count {
+            missing.retain(|(_, kept)| !has_code(*kept, KeepBackCode::Needs));
+        }
+        // The canaries have a verdict of their own.
+        let awaits_canary = missing.iter().any(|(_, kept)| has_code(*kept, KeepBackCode::Canary));
+        let missing: Vec<String> =
+            missing.iter().map(|(mismatch, kept)| self.describe_missing(mismatch, *kept)).collect();
+        let incomplete = (!missing.is_empty() && !awaits_canary).then(|| {
+            let named = missing[..missing.len().min(MAX_NAMED_PACKAGES)].join("; ");
+            let remedy = match self.kept_index {
+                None => "; only a release made with --keep-packages outlasts the archives",
+                Some(_) => "",
+            };
+            let text = format!(
+                "{} is not installed, because {} of its packages cannot be: {named}{remedy}",
+                self.description(),
+                missing.len(),
+            );
+            Verdict::new(VerdictCode::ReleaseIncomplete, text)
+        });
+        let concerns = incomplete.into_iter().chain(unlisted).collect();
+        ReleaseCoverage { missing, newer: newer.len(), concerns }
+    }
+
+    fn describe_missing(
+        &self,
+        mismatch: &ReleaseVersionMismatch<'_>,
+        kept: Option<&KeptBackPackage>,
+    ) -> String {
+        let ReleaseVersionMismatch { package, wanted, .. } = mismatch;
+        let why = match kept.filter(|kept| kept.version == wanted.version) {
+            Some(kept) => &kept.why.text,
+            None if is_newer(mismatch) && !self.requires_downgrade() => {
+                "it would be a downgrade, which needs `recall --back-to`"
+            }
+            None if self.kept_index.is_some() => "apt does not choose it",
+            None => "no archive has it",
+        };
+        format!("{package} {} ({why})", wanted.version)
+    }
+
+    /// Reports the installed packages that the release does not list, if any of them has an update.
+    fn unlisted_packages_verdict(
+        &self,
+        installed: &BTreeMap<String, String>,
+        kept_back: &[KeptBackPackage],
+    ) -> Option<Verdict> {
+        let is_unlisted = |package: &str| self.find_package(package).is_none();
+        let waiting: Vec<&KeptBackPackage> = kept_back
+            .iter()
+            .filter(|kept| kept.why.code == KeepBackCode::Release && kept.installed.is_some())
+            .filter(|kept| is_unlisted(&package_key(kept)))
+            .collect();
+        (!waiting.is_empty()).then(|| {
+            let text = format!(
+                "{} installed package(s) are not in {}, and {} of them have updates ({} security): {}; give the \
+                 publisher the output of `rebootctl channel set` from an updated machine like this one",
+                installed.keys().filter(|package| is_unlisted(package)).count(),
+                self.description(),
+                waiting.len(),
+                waiting.iter().filter(|kept| kept.security).count(),
+                abbreviated_list(waiting.iter().map(|kept| kept.name.as_str()), MAX_NAMED_PACKAGES)
+            );
+            Verdict::new(VerdictCode::NotInRelease, text)
+        })
+    }
+}
+
+fn package_key(kept: &KeptBackPackage) -> String {
+    format!("{}:{}", kept.name, kept.arch)
+}
+
+fn is_newer(mismatch: &ReleaseVersionMismatch<'_>) -> bool {
+    compare_deb_versions(mismatch.installed, &mismatch.wanted.version).is_gt()
+}
+
+/// Returns whether a hold, a pin or `[packages]` keeps the release's version off this node.
+fn is_by_own_rule(mismatch: &ReleaseVersionMismatch<'_>, kept: &KeptBackPackage) -> bool {
+    kept.why.code.is_by_admin()
+        || (kept.why.code == KeepBackCode::Origin && kept.version == mismatch.wanted.version)
+}

@@ -1,0 +1,360 @@
+//! Derives the update progress to report to an Omaha server from changes of the agent's state.
+
+use lockkeeper_core::cycle::state::{
+    CycleOutcome, FailureCause, Job, Phase, PreparationTask, State,
+};
+use semver::Version;
+
+use super::event::{OmahaErrorCode, OmahaEventResult, OmahaEventType};
+
+/// A step in an update's progress that is reported to an Omaha server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OmahaUpdateProgress {
+    DownloadStarted,
+    DownloadFailed,
+    /// The update is downloaded and verified.
+    Downloaded,
+    /// The update is installed. The node reboots next, or goes straight to its health checks.
+    Installed,
+    /// The node passed its health checks after the update.
+    Healthy,
+    /// The node postponed the update without changing anything.
+    Deferred,
+    /// The update failed on this node.
+    Failed(FailureCause),
+    /// The node was rolled back to its previous release.
+    RolledBack,
+    /// The update was started but will not be continued.
+    Abandoned,
+}
+
+impl OmahaUpdateProgress {
+    /// Returns the Omaha event type, result and error code for this progress.
+    #[must_use]
+    pub const fn event_codes(self) -> (OmahaEventType, OmahaEventResult, Option<OmahaErrorCode>) {
+        match self {
+            Self::DownloadStarted => {
+                (OmahaEventType::DownloadStarted, OmahaEventResult::Success, None)
+            }
+            Self::Downloaded => (OmahaEventType::DownloadFinished, OmahaEventResult::Success, None),
+            // Do not send event 3/1: Nebraska treats it as the end of the update, except for
+            // Flatcar's own application.
+            Self::Installed => (OmahaEventType::Installed, OmahaEventResult::Success, None),
+            Self::Healthy => (OmahaEventType::Update, OmahaEventResult::SuccessRebooted, None),
+            Self::Deferred => (OmahaEventType::Update, OmahaEventResult::Deferred, None),
+            Self::DownloadFailed => {
+                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Download))
+            }
+            Self::Failed(FailureCause::Apply) => {
+                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Install))
+            }
+            Self::RolledBack => {
+                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::RolledBack))
+            }
+            Self::Failed(FailureCause::Reboot | FailureCause::Health) | Self::Abandoned => {
+                (OmahaEventType::Update, OmahaEventResult::Error, Some(OmahaErrorCode::Other))
+            }
+        }
+    }
+}
+
+/// Returns the update progress between two agent states, in the order in which to report it.
+#[must_use]
+pub fn omaha_progress_between_states(old: &State, new: &State) -> Vec<OmahaUpdateProgress> {
+    [download_progress(old, new), omaha_progress_between_phases(&old.phase, &new.phase)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn download_progress(old: &State, new: &State) -> Option<OmahaUpdateProgress> {
+    match (&old.preparation.task, &new.preparation.task) {
+        (PreparationTask::Staging { plan, .. }, PreparationTask::Staging { plan: same, .. })
+            if plan.id == same.id =>
+        {
+            None
+        }
+        (_, PreparationTask::Staging { .. }) => Some(OmahaUpdateProgress::DownloadStarted),
+        (PreparationTask::Staging { plan, .. }, _) => {
+            let is_staged = new.staged.as_ref().is_some_and(|staged| staged.plan.id == plan.id);
+            if is_staged {
+                Some(OmahaUpdateProgress::Downloaded)
+            } else {
+                // A download that an agent restart interrupted is not a failure: it simply starts
+                // again.
+                (new.preparation.failures > old.preparation.failures)
+                    .then_some(OmahaUpdateProgress::DownloadFailed)
+            }
+        }
+        _ => None,
+    }
+}
+
+fn omaha_progress_between_phases(old: &Phase, new: &Phase) -> Option<OmahaUpdateProgress> {
+    let installs_plan =
+        |phase: &Phase| phase.job().is_some_and(|job| job.plan.is_some() && !job.is_rollback());
+    if old.name() == new.name() || !installs_plan(old) {
+        return None;
+    }
+    let is_before_rollback = |job: &Job| job.rollback_result.is_none();
+    match (old, new) {
+        (_, Phase::Failed { job, cause, .. }) if is_before_rollback(job) => {
+            Some(OmahaUpdateProgress::Failed(*cause))
+        }
+        (Phase::Undoing { .. }, Phase::Deciding { .. }) => Some(OmahaUpdateProgress::RolledBack),
+        (Phase::Deciding { .. }, Phase::Rebooting { job, .. } | Phase::Restoring { job })
+            if is_before_rollback(job) =>
+        {
+            Some(OmahaUpdateProgress::Installed)
+        }
+        // The node rebooted to install the update, but nothing was changed.
+        (Phase::Applying { .. }, Phase::Restoring { .. }) => Some(OmahaUpdateProgress::Deferred),
+        (Phase::Returning { .. }, Phase::Releasing { .. }) => None,
+        (_, Phase::Returning { ended, .. } | Phase::Releasing { ended, .. }) => match ended {
+            CycleOutcome::Done => Some(OmahaUpdateProgress::Healthy),
+            CycleOutcome::Aborted => Some(OmahaUpdateProgress::Deferred),
+            CycleOutcome::RolledBack => None,
+        },
+        _ => None,
+    }
+}
+
+/// An event that reports an update's progress to an Omaha server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OmahaEvent {
+    pub kind: OmahaEventType,
+    pub outcome: OmahaEventResult,
+    /// The error code, set if `outcome` is [`OmahaEventResult::Error`].
+    pub code: Option<OmahaErrorCode>,
+    /// The release that ran before the update, or `None` if there was none.
+    pub previous: Option<Version>,
+    /// The release that the update installs, if known.
+    pub next: Option<Version>,
+}
+
+impl OmahaEvent {
+    /// Creates an event that tells the server that no update is in progress on this node.
+    #[must_use]
+    pub fn update_abandoned(current: Option<&Version>) -> Self {
+        let (kind, outcome, code) = OmahaUpdateProgress::Abandoned.event_codes();
+        Self { kind, outcome, code, previous: current.cloned(), next: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use lockkeeper_core::{
+        cycle::{
+            effect::EffectId,
+            state::{RollbackResult, StagedPlan},
+        },
+        packages::plan::{Plan, testing},
+        time::{BootId, MonotonicTime, Now},
+    };
+
+    use super::*;
+
+    fn sample_agent_state() -> State {
+        let now = Now { wall: Timestamp::UNIX_EPOCH, mono: MonotonicTime(0) };
+        State::new("n".to_owned(), BootId("b".to_owned()), now)
+    }
+
+    fn sample_plan() -> Plan {
+        let change = testing::sample_package_change("tool", "amd64", None, "1");
+        Plan::new(vec![change]).unwrap()
+    }
+
+    fn sample_staging_state() -> State {
+        let task = PreparationTask::Staging {
+            id: EffectId(1),
+            plan: sample_plan(),
+            choice: String::new(),
+        };
+        let mut state = sample_agent_state();
+        state.preparation.task = task;
+        state
+    }
+
+    fn sample_update_job() -> Job {
+        Job {
+            plan: Some(sample_plan().id),
+            reason: String::new(),
+            always_reboot: false,
+            immediate: false,
+            at_boot: false,
+            ..Job::default()
+        }
+    }
+
+    fn rolled_back_job() -> Job {
+        let reason = String::new();
+        let undone =
+            RollbackResult { cause: FailureCause::Health, reason, complete: true, halted: true };
+        Job { rollback_result: Some(undone), ..sample_update_job() }
+    }
+
+    fn sample_rebooting_phase(job: Job) -> Phase {
+        Phase::Rebooting { job, boot: BootId("b".to_owned()), reasons: Vec::new(), requests: 0 }
+    }
+
+    fn sample_failed_phase(job: Job, cause: FailureCause) -> Phase {
+        Phase::Failed { job, cause, reason: String::new(), halted: false, healthy_since: None }
+    }
+
+    #[test]
+    fn download_reports_its_start_and_one_result() {
+        assert_eq!(
+            omaha_progress_between_states(&sample_agent_state(), &sample_staging_state()),
+            [OmahaUpdateProgress::DownloadStarted]
+        );
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &sample_staging_state()),
+            []
+        );
+        let mut staged = sample_agent_state();
+        staged.staged = Some(StagedPlan {
+            plan: sample_plan(),
+            at: Timestamp::UNIX_EPOCH,
+            choice: String::new(),
+        });
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &staged),
+            [OmahaUpdateProgress::Downloaded]
+        );
+        let mut failed = sample_agent_state();
+        failed.preparation.failures = 1;
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &failed),
+            [OmahaUpdateProgress::DownloadFailed]
+        );
+        assert_eq!(
+            omaha_progress_between_states(&sample_staging_state(), &sample_agent_state()),
+            [],
+            "an agent restart is not a failed download"
+        );
+    }
+
+    #[test]
+    fn each_cycle_transition_is_reported_once() {
+        let applying = Phase::Applying { job: sample_update_job(), attempts: 1 };
+        let verifying =
+            Phase::Verifying { job: sample_update_job(), healthy_since: None, failing: Vec::new() };
+        let undoing = |job| Phase::Undoing {
+            job,
+            cause: FailureCause::Health,
+            reason: String::new(),
+            halted: true,
+            attempts: 1,
+        };
+        let deciding = |job| Phase::Deciding { job };
+        let returning = |job, ended| Phase::Returning { job, ended };
+        let gave_back = CycleOutcome::Aborted;
+        for (old, new, expected) in [
+            (applying.clone(), deciding(sample_update_job()), None),
+            (
+                deciding(sample_update_job()),
+                sample_rebooting_phase(sample_update_job()),
+                Some(OmahaUpdateProgress::Installed),
+            ),
+            (
+                deciding(sample_update_job()),
+                Phase::Restoring { job: sample_update_job() },
+                Some(OmahaUpdateProgress::Installed),
+            ),
+            (
+                sample_rebooting_phase(sample_update_job()),
+                Phase::Restoring { job: sample_update_job() },
+                None,
+            ),
+            (
+                Phase::Confirming { job: sample_update_job() },
+                returning(sample_update_job(), CycleOutcome::Done),
+                Some(OmahaUpdateProgress::Healthy),
+            ),
+            (
+                returning(sample_update_job(), CycleOutcome::Done),
+                Phase::Releasing { job: sample_update_job(), ended: CycleOutcome::Done },
+                None,
+            ),
+            (
+                applying.clone(),
+                sample_failed_phase(sample_update_job(), FailureCause::Apply),
+                Some(OmahaUpdateProgress::Failed(FailureCause::Apply)),
+            ),
+            (
+                verifying,
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                Some(OmahaUpdateProgress::Failed(FailureCause::Health)),
+            ),
+            (
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                None,
+            ),
+            (
+                sample_failed_phase(sample_update_job(), FailureCause::Health),
+                undoing(sample_update_job()),
+                None,
+            ),
+            (
+                undoing(sample_update_job()),
+                deciding(rolled_back_job()),
+                Some(OmahaUpdateProgress::RolledBack),
+            ),
+            (
+                undoing(sample_update_job()),
+                sample_failed_phase(rolled_back_job(), FailureCause::Health),
+                None,
+            ),
+            (deciding(rolled_back_job()), Phase::Restoring { job: rolled_back_job() }, None),
+            (
+                Phase::Confirming { job: rolled_back_job() },
+                sample_failed_phase(rolled_back_job(), FailureCause::Health),
+                None,
+            ),
+            (
+                Phase::Confirming { job: rolled_back_job() },
+                returning(rolled_back_job(), CycleOutcome::RolledBack),
+                None,
+            ),
+            (
+                Phase::Preflight { job: sample_update_job() },
+                Phase::Releasing { job: sample_update_job(), ended: gave_back },
+                Some(OmahaUpdateProgress::Deferred),
+            ),
+            (
+                Phase::Draining { job: sample_update_job() },
+                returning(sample_update_job(), gave_back),
+                Some(OmahaUpdateProgress::Deferred),
+            ),
+            (
+                returning(sample_update_job(), gave_back),
+                Phase::Releasing { job: sample_update_job(), ended: gave_back },
+                None,
+            ),
+            (
+                applying,
+                Phase::Restoring { job: Job { plan: None, ..sample_update_job() } },
+                Some(OmahaUpdateProgress::Deferred),
+            ),
+        ] {
+            assert_eq!(
+                omaha_progress_between_phases(&old, &new),
+                expected,
+                "{} → {}",
+                old.name(),
+                new.name()
+            );
+        }
+        // A reboot without a plan is not reported as an update.
+        let reboot = || Job { plan: None, ..sample_update_job() };
+        assert_eq!(
+            omaha_progress_between_phases(
+                &Phase::Deciding { job: reboot() },
+                &sample_rebooting_phase(reboot())
+            ),
+            None
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! The package versions that an administrator has rolled back on this machine, and those that had
+//! failed here before there was a [quarantine](lockkeeper_core::quarantine). Plans leave them out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use lockkeeper_core::packages::{
+    kept_back::{KeepBackCode, KeepBackReason},
+    plan::{Plan, PlanId},
+};
+use serde::{Deserialize, Serialize};
+
+use super::candidate::CandidatePackage;
+
+/// The newest schema version of [`FaultyVersions`] that this build can read.
+pub const FAULTY_VERSIONS_SCHEMA: u32 = 1;
+
+/// A package version that failed to install on this machine, or was rolled back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FaultyVersion {
+    /// Package name, without architecture.
+    pub name: String,
+    /// Debian architecture.
+    pub arch: String,
+    pub version: String,
+    /// The package manager's error message, or why the version was rolled back.
+    pub why: String,
+    /// When the version failed or was rolled back.
+    pub at: Timestamp,
+    /// The plan that was rolled back. `None` if the installation failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_of: Option<PlanId>,
+}
+
+/// The stored list of package versions that are not tried again on this machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultyVersions {
+    schema: u32,
+    packages: Vec<FaultyVersion>,
+}
+
+impl Default for FaultyVersions {
+    fn default() -> Self {
+        Self { schema: FAULTY_VERSIONS_SCHEMA, packages: Vec::new() }
+    }
+}
+
+impl FaultyVersions {
+    /// Adds the versions that the rolled-back `plan` had upgraded to. The plan's new packages are
+    /// not denied, because a newer version of another package may need them.
+    #[must_use]
+    pub fn with_rollback(mut self, plan: &Plan, at: Timestamp) -> Self {
+        for package in plan.packages.iter().filter(|package| package.from.is_some()) {
+            self.packages.retain(|old| (&old.name, &old.arch) != (&package.name, &package.arch));
+            self.packages.push(FaultyVersion {
+                name: package.name.clone(),
+                arch: package.arch.clone(),
+                version: package.to.clone(),
+                why: "an administrator has rolled it back".to_owned(),
+                at,
+                rollback_of: Some(plan.id.clone()),
+            });
+        }
+        self
+    }
+
+    /// Returns the names of the rolled-back packages, grouped by plan.
+    #[must_use]
+    pub fn rolled_back_packages_by_plan(&self) -> BTreeMap<PlanId, BTreeSet<String>> {
+        let mut rollbacks = BTreeMap::<_, BTreeSet<_>>::new();
+        for FaultyVersion { name, rollback_of, .. } in &self.packages {
+            if let Some(plan) = rollback_of {
+                rollbacks.entry(plan.clone()).or_default().insert(name.clone());
+            }
+        }
+        rollbacks
+    }
+
+    /// Removes the packages `names` from the list, so that they are tried again.
+    #[must_use]
+    pub fn without_packages(mut self, names: &[String]) -> Self {
+        self.packages.retain(|faulty| !names.contains(&faulty.name));
+        self
+    }
+
+    /// Returns the names of all packages that have a faulty version.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.packages.iter().map(|faulty| &faulty.name)
+    }
+
+    /// Returns a reason to keep `candidate` back if it is a faulty version.
+    #[must_use]
+    pub fn keep_back_reason(&self, candidate: &CandidatePackage<'_>) -> Option<KeepBackReason> {
+        let faulty = self.packages.iter().find(|faulty| {
+            (faulty.name.as_str(), faulty.arch.as_str(), faulty.version.as_str())
+                == (candidate.name, candidate.arch, candidate.version)
+        })?;
+        let FaultyVersion { name, why, rollback_of, .. } = faulty;
+        if let Some(plan) = rollback_of {
+            let text =
+                format!("{why} (`rebootctl allow {}` allows that update again)", plan.short());
+            return Some(KeepBackReason::new(KeepBackCode::RolledBack, text));
+        }
+        let text = format!(
+            "it could not be installed here: {why} (`rebootctl allow {name}` allows another attempt)"
+        );
+        Some(KeepBackReason::new(KeepBackCode::Failed, text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample_candidate_package<'a>(name: &'a str, version: &'a str) -> CandidatePackage<'a> {
+        CandidatePackage { name, arch: "all", version, is_new: false, releases: &[] }
+    }
+
+    #[test]
+    fn only_a_stored_failed_version_is_kept_back_until_it_is_allowed() {
+        let stored = r#"{"schema":1,"packages":[{"name":"a","arch":"all","version":"2",
+            "why":"its script failed","at":"2026-12-01T00:00:00Z"}]}"#;
+        let memory: FaultyVersions = serde_json::from_str(stored).unwrap();
+        let why = memory.keep_back_reason(&sample_candidate_package("a", "2")).unwrap();
+        assert!(
+            why.text.contains("its script failed") && why.text.contains("rebootctl allow a"),
+            "{why:?}"
+        );
+        for (name, version) in [("a", "3"), ("a", "1"), ("b", "2"), ("x", "2")] {
+            assert_eq!(
+                memory.keep_back_reason(&sample_candidate_package(name, version)),
+                None,
+                "{name} {version}"
+            );
+        }
+        assert_eq!(memory.without_packages(&["a".to_owned()]), FaultyVersions::default());
+    }
+}

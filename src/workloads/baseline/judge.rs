@@ -1,0 +1,226 @@
+//! Compares the facts of the baseline with the measurements after an update. Each rule blames the
+//! update only on local evidence: an outage of another machine must not roll it back.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use super::{
+    BaselineFact,
+    observed::{
+        BaselineMeasurements, ListeningSocket, NetworkProbeTargets, NetworkState, TcpReachability,
+        TestContainerOutcome, TransportProtocol,
+    },
+    select::{count_tcp_ports, required_workload_of_unit},
+};
+use crate::record::WorkloadRecord;
+
+/// The result of comparing one fact.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BaselineFactStatus {
+    Holds,
+    /// The fact does not hold. The text says what is wrong.
+    Violated(String),
+    /// The fact cannot be judged now, for example because its workload is down, which is reported
+    /// or excused by itself.
+    Undecided,
+}
+
+/// Returns the connections that are needed to judge `facts`.
+#[must_use]
+pub fn network_probes_for_facts(facts: &[&BaselineFact]) -> NetworkProbeTargets {
+    let mut probes = NetworkProbeTargets::default();
+    for fact in facts {
+        match fact {
+            BaselineFact::Port { port, .. } if port.transport == TransportProtocol::Udp => {
+                probes.udp_ports.insert(port.number);
+            }
+            BaselineFact::Ssh { port, .. } => probes.ssh_ports.extend([port]),
+            BaselineFact::Dns { name, servers } => {
+                probes.names.push(name.clone());
+                probes.name_servers.extend(servers);
+            }
+            BaselineFact::Connectivity { lock, witnesses } => {
+                probes.lock.extend(lock.iter().map(ToString::to_string));
+                probes.witnesses.extend(witnesses);
+            }
+            BaselineFact::ContainerNetwork { witness, .. } => probes.witnesses.push(*witness),
+            _ => {}
+        }
+    }
+    probes
+}
+
+/// The machine after an update, for comparison with the baseline in `record`.
+#[derive(Clone, Copy, Debug)]
+pub struct BaselineComparison<'a> {
+    pub record: &'a WorkloadRecord,
+    pub now: &'a BaselineMeasurements,
+    /// The names of the recorded workloads that run.
+    pub running: &'a BTreeSet<String>,
+}
+
+impl BaselineComparison<'_> {
+    #[must_use]
+    pub fn judge_fact(&self, fact: &BaselineFact) -> BaselineFactStatus {
+        let network = &self.now.network;
+        match fact {
+            BaselineFact::Port { owner, .. } if !self.running.contains(owner) => {
+                BaselineFactStatus::Undecided
+            }
+            BaselineFact::Port { port, owner, public, well_known, owner_ports } => {
+                let open = network.listeners.iter().filter(|now| now.port == *port);
+                let mut open =
+                    open.filter(|now| !self.is_other_recorded_listener(now, owner)).peekable();
+                if open.peek().is_some() {
+                    fact_status_from_condition(
+                        !public || open.any(ListeningSocket::is_non_loopback),
+                        || {
+                            format!(
+                                "port {port} is open only on loopback ({owner} listened on more)"
+                            )
+                        },
+                    )
+                } else {
+                    // A program that chooses its ports at random has as many as before.
+                    let open_now = count_tcp_ports(network, self.record).remove(owner);
+                    let has_moved = !well_known && open_now.is_some_and(|now| now >= *owner_ports);
+                    fact_status_from_condition(has_moved, || {
+                        format!("port {port} is no longer open ({owner} listened on it)")
+                    })
+                }
+            }
+            // An update may mask or remove the unit, which excuses any other workload.
+            BaselineFact::Ssh { port, owner }
+                if !network.ssh.contains_key(port) && !self.running.contains(owner) =>
+            {
+                let is_ignored = self.record.units.iter().all(|unit| unit.name != *owner);
+                fact_status_from_condition(is_ignored, || {
+                    format!("sshd no longer answers on port {port}: {owner} is not running")
+                })
+            }
+            // If a running unit has no listener, the fact about its port reports that.
+            BaselineFact::Ssh { port, .. } => {
+                fact_status_from_probe(network.ssh.get(port), |error| {
+                    format!("sshd no longer answers on port {port}: {error}")
+                })
+            }
+            BaselineFact::DefaultRoute { family } => fact_status_from_condition(
+                network.routes.iter().any(|route| route.family == *family),
+                || format!("the {family} default route is gone"),
+            ),
+            BaselineFact::Address { address } => {
+                fact_status_from_condition(!network.is_remote(*address), || {
+                    format!("the static address {address} is gone")
+                })
+            }
+            BaselineFact::Dns { name, .. } => match network.names.get(name) {
+                None => BaselineFactStatus::Undecided,
+                Some(lookup) => match &lookup.error {
+                    None => BaselineFactStatus::Holds,
+                    // The name servers are down, or the name was removed.
+                    Some(_) if lookup.servers.is_empty() => BaselineFactStatus::Undecided,
+                    Some(error) => {
+                        BaselineFactStatus::Violated(format!("{name} no longer resolves: {error}"))
+                    }
+                },
+            },
+            BaselineFact::Connectivity { lock, witnesses } => {
+                judge_connectivity(lock, witnesses, network)
+            }
+            BaselineFact::ContainerStart { engine } => match self.now.containers.get(engine) {
+                None => BaselineFactStatus::Undecided,
+                Some(TestContainerOutcome::NotStarted(error)) => BaselineFactStatus::Violated(
+                    format!("{engine} can no longer start containers: {error}"),
+                ),
+                Some(_) => BaselineFactStatus::Holds,
+            },
+            BaselineFact::ContainerNetwork { engine, witness } => {
+                match self.now.containers.get(engine) {
+                    Some(TestContainerOutcome::Connected) => BaselineFactStatus::Holds,
+                    Some(TestContainerOutcome::Isolated)
+                        if network.witnesses.get(witness) == Some(&TcpReachability::Answered) =>
+                    {
+                        BaselineFactStatus::Violated(format!(
+                            "{engine} containers can no longer reach {}, although the host can",
+                            witness.ip()
+                        ))
+                    }
+                    _ => BaselineFactStatus::Undecided,
+                }
+            }
+            BaselineFact::ConfigTest { unit } => {
+                fact_status_from_probe(self.now.config_tests.get(unit), |error| {
+                    format!("the configuration test of {unit} fails: {error}")
+                })
+            }
+            BaselineFact::Unknown => BaselineFactStatus::Undecided,
+        }
+    }
+
+    /// Returns whether the socket belongs to another workload that had the same port before, on
+    /// another address. Name servers often share port 53 in this way.
+    fn is_other_recorded_listener(&self, socket: &ListeningSocket, owner: &str) -> bool {
+        let other =
+            required_workload_of_unit(self.record, &socket.unit).filter(|other| other != owner);
+        other.is_some_and(|other| self.record.baseline.iter().any(|fact| {
+            matches!(fact, BaselineFact::Port { port, owner, .. } if *port == socket.port && *owner == other)
+        }))
+    }
+
+    /// Returns a clause that names the unit which has taken a port of the stopped workload `owner`.
+    #[must_use]
+    pub fn describe_port_holder(&self, owner: &str) -> Option<String> {
+        self.record.baseline.iter().filter(|fact| fact.owning_workload() == Some(owner)).find_map(
+            |fact| {
+                let BaselineFact::Port { port, .. } = fact else { return None };
+                let holder = self.now.network.listeners.iter().find(|now| {
+                    now.port == *port
+                        && !["", "init.scope", owner].contains(&now.unit.as_str())
+                        && !self.is_other_recorded_listener(now, owner)
+                })?;
+                Some(format!("{} now holds its port {port}", holder.unit))
+            },
+        )
+    }
+}
+
+fn fact_status_from_condition(holds: bool, problem: impl FnOnce() -> String) -> BaselineFactStatus {
+    if holds { BaselineFactStatus::Holds } else { BaselineFactStatus::Violated(problem()) }
+}
+
+fn fact_status_from_probe(
+    result: Option<&Result<(), String>>,
+    problem: impl FnOnce(&str) -> String,
+) -> BaselineFactStatus {
+    match result {
+        None => BaselineFactStatus::Undecided,
+        Some(Ok(())) => BaselineFactStatus::Holds,
+        Some(Err(error)) => BaselineFactStatus::Violated(problem(error)),
+    }
+}
+
+/// A silent lock store may be down. The machine counts as cut off only if it has no route to the
+/// store, or if the witnesses are silent too.
+fn judge_connectivity(
+    lock: &[SocketAddr],
+    witnesses: &[SocketAddr],
+    network: &NetworkState,
+) -> BaselineFactStatus {
+    let store: Vec<_> = lock.iter().filter_map(|address| network.lock.get(address)).collect();
+    if !store.is_empty() && store.iter().all(|result| **result == TcpReachability::NoRoute) {
+        return BaselineFactStatus::Violated(
+            "this machine is cut off: it has no route to the lock store".to_owned(),
+        );
+    }
+    if store.contains(&&TcpReachability::Answered) || network.answering_witnesses().next().is_some()
+    {
+        return BaselineFactStatus::Holds;
+    }
+    let Some(witness) = witnesses.first().map(SocketAddr::ip) else {
+        return BaselineFactStatus::Undecided;
+    };
+    BaselineFactStatus::Violated(if lock.is_empty() {
+        format!("this machine is cut off: {witness} no longer answers")
+    } else {
+        format!("this machine is cut off: neither the lock store nor {witness} answers")
+    })
+}

@@ -1,0 +1,160 @@
+//! The baseline: facts about the machine's reachability that held before an update, and must hold
+//! again after it. systemd may call everything running while sshd refuses every login.
+//!
+//! [`observed`] describes what the executor measures, [`select`] turns the measurements before the
+//! update into facts, and [`judge`] compares each fact with the measurements after it.
+
+pub mod judge;
+pub mod observed;
+pub mod select;
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
+
+use serde::{Deserialize, Serialize};
+
+use self::observed::{IpFamily, Port};
+use crate::container::ContainerEngine;
+
+/// Something that worked before the update. Facts are stored in the workload record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case")]
+pub enum BaselineFact {
+    /// The workload `owner` listened on a port.
+    Port {
+        port: Port,
+        owner: String,
+        /// Whether it listened on more than loopback.
+        public: bool,
+        /// Whether `/etc/services` names the port. A program may choose any other port at random.
+        well_known: bool,
+        /// How many TCP ports `owner` had open in all.
+        owner_ports: usize,
+    },
+    /// The SSH server of the unit `owner` sent its banner.
+    Ssh {
+        port: u16,
+        owner: String,
+    },
+    DefaultRoute {
+        family: IpFamily,
+    },
+    /// The machine had this statically configured address.
+    Address {
+        address: IpAddr,
+    },
+    /// A host name resolved. `servers` are the remote name servers that knew it.
+    Dns {
+        name: String,
+        servers: Vec<IpAddr>,
+    },
+    /// These addresses of other machines answered. `witnesses` are gateways and name servers, which
+    /// tell an outage of the lock store from this machine being cut off.
+    Connectivity {
+        lock: Vec<SocketAddr>,
+        witnesses: Vec<SocketAddr>,
+    },
+    /// The engine started a new container.
+    ContainerStart {
+        engine: ContainerEngine,
+    },
+    /// A new container reached `witness`.
+    ContainerNetwork {
+        engine: ContainerEngine,
+        witness: SocketAddr,
+    },
+    /// The unit's program in `config-tests.d` succeeded.
+    ConfigTest {
+        unit: String,
+    },
+    /// A fact that a later version has stored. It is not checked.
+    #[serde(other)]
+    Unknown,
+}
+
+impl BaselineFact {
+    /// The name of [`Self::Connectivity`].
+    pub const CONNECTIVITY_NAME: &str = "network access";
+
+    /// Returns the name that `verify.ignore` and `rebootctl accept` take. It contains a space, which
+    /// tells it from a unit name.
+    #[must_use]
+    pub fn name(&self) -> String {
+        match self {
+            Self::Port { port, .. } => format!("port {port}"),
+            Self::Ssh { port, .. } => format!("ssh {port}"),
+            Self::DefaultRoute { family } => format!("route {}", family.to_string().to_lowercase()),
+            Self::Address { address } => format!("address {address}"),
+            Self::Dns { name, .. } => format!("dns {name}"),
+            Self::Connectivity { .. } => Self::CONNECTIVITY_NAME.to_owned(),
+            Self::ContainerStart { engine } => format!("engine {engine}"),
+            Self::ContainerNetwork { engine, .. } => format!("containers {engine}"),
+            Self::ConfigTest { unit } => format!("config {unit}"),
+            Self::Unknown => "unknown fact".to_owned(),
+        }
+    }
+
+    /// Returns the workload that the fact is about, if any.
+    #[must_use]
+    pub fn owning_workload(&self) -> Option<&str> {
+        match self {
+            Self::Port { owner, .. } | Self::Ssh { owner, .. } => Some(owner),
+            Self::ConfigTest { unit } => Some(unit),
+            _ => None,
+        }
+    }
+
+    /// Returns the container engine that the fact is about, if any.
+    #[must_use]
+    pub const fn engine(&self) -> Option<ContainerEngine> {
+        match self {
+            Self::ContainerStart { engine } | Self::ContainerNetwork { engine, .. } => {
+                Some(*engine)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether observing the fact makes connections or starts programs. Such a fact is
+    /// observed only until it has held once, so that sshd does not log a probe every second.
+    #[must_use]
+    pub const fn is_probed(&self) -> bool {
+        !matches!(self, Self::Port { .. } | Self::DefaultRoute { .. } | Self::Address { .. })
+    }
+}
+
+impl fmt::Display for BaselineFact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Port { owner, public: true, .. } => write!(f, "{owner} listens"),
+            Self::Port { owner, .. } => write!(f, "{owner} listens on loopback"),
+            Self::Ssh { owner, .. } => write!(f, "{owner} sends its banner"),
+            Self::DefaultRoute { family } => write!(f, "there is an {family} default route"),
+            Self::Address { .. } => f.write_str("the static address is configured"),
+            Self::Dns { .. } => f.write_str("the name resolves"),
+            Self::Connectivity { .. } => f.write_str("other machines answer"),
+            Self::ContainerStart { engine } => write!(f, "{engine} starts containers"),
+            Self::ContainerNetwork { witness, .. } => write!(f, "they reach {}", witness.ip()),
+            Self::ConfigTest { .. } => f.write_str("the configuration test succeeds"),
+            Self::Unknown => f.write_str("a later version of lockkeeper has recorded it"),
+        }
+    }
+}
+
+/// A fact as `rebootctl workloads` lists it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedFact {
+    pub name: String,
+    pub text: String,
+}
+
+impl From<&BaselineFact> for ListedFact {
+    fn from(fact: &BaselineFact) -> Self {
+        Self { name: fact.name(), text: fact.to_string() }
+    }
+}
+
+#[cfg(test)]
+mod tests;

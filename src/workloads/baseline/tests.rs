@@ -1,0 +1,269 @@
+//! Tests which facts are selected, and how they are judged after a change.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use jiff::Timestamp;
+
+use super::{
+    BaselineFact,
+    judge::{BaselineComparison, BaselineFactStatus},
+    observed::{
+        BaselineMeasurements, DefaultRoute, HostLookupResult, InterfaceAddress, IpFamily,
+        ListeningSocket, NetworkState, Port, TcpReachability, TestContainerOutcome,
+        TransportProtocol,
+    },
+    select::{PortAndAddressSettings, select_baseline_facts},
+};
+use crate::record::{ContainerEngine, SystemdUnit, WorkloadRecord};
+
+const SAMPLE_UNIT_NAMES: [&str; 4] = ["web.service", "app.service", "cron.service", "ssh.socket"];
+
+fn sample_listening_socket(number: u16, unit: &str) -> ListeningSocket {
+    let (address, unit) = ("0.0.0.0".parse().unwrap(), unit.to_owned());
+    ListeningSocket { port: Port::tcp(number), address, backlog: 128, unit }
+}
+
+fn sample_interface_address(address: &str, interface: &str, expires: bool) -> InterfaceAddress {
+    InterfaceAddress { address: address.parse().unwrap(), interface: interface.into(), expires }
+}
+
+fn sample_lock_store_address() -> SocketAddr {
+    "192.0.2.9:2379".parse().unwrap()
+}
+
+fn sample_gateway_address() -> SocketAddr {
+    "192.0.2.1:53".parse().unwrap()
+}
+
+/// A server with everything that the baseline records, and with much that it must not.
+fn sample_server_measurements() -> BaselineMeasurements {
+    let udp = |number| Port { number, transport: TransportProtocol::Udp };
+    let lookup = HostLookupResult { error: None, servers: vec![sample_gateway_address().ip()] };
+    let network = NetworkState {
+        listeners: vec![
+            sample_listening_socket(80, "web.service"),
+            sample_listening_socket(7001, "app.service"),
+            sample_listening_socket(22, "init.scope"),
+            sample_listening_socket(40_000, "app.service"),
+            sample_listening_socket(8000, "cron.service"),
+            sample_listening_socket(6010, "session-1.scope"),
+            ListeningSocket { backlog: 1, ..sample_listening_socket(30_000, "web.service") },
+            ListeningSocket { port: udp(17_000), ..sample_listening_socket(0, "app.service") },
+            ListeningSocket { port: udp(68), ..sample_listening_socket(0, "app.service") },
+        ],
+        ephemeral_ports: Some(32_768..=60_999),
+        addresses: vec![
+            sample_interface_address("192.0.2.5", "eth0", false),
+            sample_interface_address("192.0.2.100", "eth0", false),
+            sample_interface_address("198.51.100.5", "eth1", true),
+            sample_interface_address("203.0.113.5", "eth2", false),
+            sample_interface_address("172.17.0.1", "docker0", false),
+        ],
+        routes: vec![DefaultRoute {
+            family: IpFamily::Ipv4,
+            interface: "eth0".to_owned(),
+            gateway: Some(sample_gateway_address().ip()),
+        }],
+        ssh: [(22, Ok(()))].into(),
+        names: [("deb.example.com".to_owned(), lookup)].into(),
+        lock: [(sample_lock_store_address(), TcpReachability::Answered)].into(),
+        witnesses: [(sample_gateway_address(), TcpReachability::Answered)].into(),
+    };
+    BaselineMeasurements {
+        network,
+        containers: [(ContainerEngine::Docker, TestContainerOutcome::Connected)].into(),
+        config_tests: [("web.service".into(), Ok(())), ("old.service".into(), Err("bad".into()))]
+            .into(),
+    }
+}
+
+fn workload_record_with_baseline(
+    before: &BaselineMeasurements,
+    ignore: &[String],
+) -> WorkloadRecord {
+    let unit = |name: &str| SystemdUnit {
+        name: name.to_owned(),
+        active: "active".to_owned(),
+        sub: "running".to_owned(),
+        file: format!("/etc/systemd/system/{name}"),
+        ..SystemdUnit::default()
+    };
+    let units = SAMPLE_UNIT_NAMES.map(|name| (name.to_owned(), unit(name))).into();
+    let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &[]);
+    let dhcp = Port { number: 68, transport: TransportProtocol::Udp };
+    let settings = PortAndAddressSettings {
+        well_known_ports: [Port::tcp(22), Port::tcp(80), dhcp].into(),
+        socket_units: [(Port::tcp(22), "ssh.socket".to_owned())].into(),
+        configured_addresses: ["192.0.2.5", "203.0.113.5"].map(|ip| ip.parse().unwrap()).into(),
+        has_cluster_manager: false,
+    };
+    WorkloadRecord { baseline: select_baseline_facts(before, &record, &settings, ignore), ..record }
+}
+
+fn violated_fact_names(record: &WorkloadRecord, now: &BaselineMeasurements) -> Vec<String> {
+    let running: BTreeSet<String> = SAMPLE_UNIT_NAMES.map(str::to_owned).into();
+    let comparison = BaselineComparison { record, now, running: &running };
+    let facts = record.baseline.iter();
+    facts
+        .filter(|fact| matches!(comparison.judge_fact(fact), BaselineFactStatus::Violated(_)))
+        .map(BaselineFact::name)
+        .collect()
+}
+
+#[test]
+fn only_lasting_facts_are_selected() {
+    let names = |ignore: &[String]| -> Vec<String> {
+        workload_record_with_baseline(&sample_server_measurements(), ignore)
+            .baseline
+            .iter()
+            .map(BaselineFact::name)
+            .collect()
+    };
+    assert_eq!(
+        names(&[]).join(", "),
+        "ssh 22, port 22/tcp, port 80/tcp, port 7001/tcp, route ipv4, address 192.0.2.5, \
+         address 203.0.113.5, dns deb.example.com, network access, engine docker, \
+         containers docker, config web.service"
+    );
+    assert!(!names(&["port 80/*".to_owned()]).contains(&"port 80/tcp".to_owned()));
+    assert!(names(&["*".to_owned()]).is_empty());
+}
+
+#[test]
+fn changes_are_blamed_on_the_update_only_with_local_evidence() {
+    type Change = fn(&mut BaselineMeasurements);
+    fn set_reachability(
+        now: &mut BaselineMeasurements,
+        lock: TcpReachability,
+        witness: TcpReachability,
+    ) {
+        now.network.lock.insert(sample_lock_store_address(), lock);
+        now.network.witnesses.insert(sample_gateway_address(), witness);
+    }
+    fn make_dns_lookup_fail(now: &mut BaselineMeasurements) -> &mut HostLookupResult {
+        let lookup = now.network.names.values_mut().next().unwrap();
+        lookup.error = Some("no".to_owned());
+        lookup
+    }
+    use TcpReachability::{Answered, NoRoute, Silent};
+    let cases: [(&str, Change, &str); 18] = [
+        ("nothing changes", |_| {}, ""),
+        ("a port closes", |now| drop(now.network.listeners.remove(1)), "port 7001/tcp"),
+        ("a random port moves", |now| now.network.listeners[1].port.number = 7002, ""),
+        ("a well-known port moves", |now| now.network.listeners[0].port.number = 81, "port 80/tcp"),
+        (
+            "a port retreats to loopback",
+            |now| now.network.listeners[0].address = "::1".parse().unwrap(),
+            "port 80/tcp",
+        ),
+        ("sshd resets", |now| drop(now.network.ssh.insert(22, Err("reset".into()))), "ssh 22"),
+        ("the route goes", |now| now.network.routes.clear(), "route ipv4"),
+        ("the address goes", |now| drop(now.network.addresses.remove(0)), "address 192.0.2.5"),
+        ("floating and DHCP addresses go", |now| drop(now.network.addresses.drain(1..3)), ""),
+        ("the resolver breaks", |now| _ = make_dns_lookup_fail(now), "dns deb.example.com"),
+        ("the name server is down", |now| make_dns_lookup_fail(now).servers.clear(), ""),
+        ("the lock store is down", |now| set_reachability(now, Silent, Answered), ""),
+        ("the gateway is down", |now| set_reachability(now, Answered, Silent), ""),
+        ("nothing answers", |now| set_reachability(now, Silent, Silent), "network access"),
+        ("no route to the store", |now| set_reachability(now, NoRoute, Answered), "network access"),
+        (
+            "the runtime breaks",
+            |now| {
+                drop(now.containers.insert(
+                    ContainerEngine::Docker,
+                    TestContainerOutcome::NotStarted("no".into()),
+                ));
+            },
+            "engine docker",
+        ),
+        (
+            "the firewall loses its rules",
+            |now| {
+                drop(
+                    now.containers.insert(ContainerEngine::Docker, TestContainerOutcome::Isolated),
+                );
+            },
+            "containers docker",
+        ),
+        (
+            "containers and host both lose the gateway",
+            |now| {
+                now.containers.insert(ContainerEngine::Docker, TestContainerOutcome::Isolated);
+                set_reachability(now, Answered, Silent);
+            },
+            "",
+        ),
+    ];
+    let record = workload_record_with_baseline(&sample_server_measurements(), &[]);
+    for (name, change, expected) in cases {
+        let mut now = sample_server_measurements();
+        change(&mut now);
+        assert_eq!(violated_fact_names(&record, &now).join(", "), expected, "{name}");
+    }
+}
+
+#[test]
+fn an_outage_of_a_lock_store_on_the_gateway_is_not_blamed_on_the_update() {
+    let mut now = sample_server_measurements();
+    let store = SocketAddr::new(sample_gateway_address().ip(), 2379);
+    now.network.lock = [(store, TcpReachability::Answered)].into();
+    let record = workload_record_with_baseline(&now, &[]);
+    now.network.lock.insert(store, TcpReachability::Silent);
+    now.network.witnesses.insert(sample_gateway_address(), TcpReachability::Silent);
+    assert!(violated_fact_names(&record, &now).is_empty());
+}
+
+#[test]
+fn a_stopped_workload_has_no_port_violation_but_its_port_holder_is_named() {
+    let (record, mut now) = (
+        workload_record_with_baseline(&sample_server_measurements(), &[]),
+        sample_server_measurements(),
+    );
+    now.network.listeners[0].unit = "other.service".to_owned();
+    now.network.listeners.remove(1);
+    let comparison = BaselineComparison { record: &record, now: &now, running: &BTreeSet::new() };
+    assert!(
+        record
+            .baseline
+            .iter()
+            .all(|fact| !matches!(comparison.judge_fact(fact), BaselineFactStatus::Violated(_)))
+    );
+    let holder = comparison.describe_port_holder("web.service");
+    assert_eq!(holder.as_deref(), Some("other.service now holds its port 80/tcp"));
+}
+
+#[test]
+fn a_fact_of_a_later_version_is_read() {
+    assert_eq!(
+        serde_json::from_str::<BaselineFact>(r#"{"kind":"new","x":1}"#).unwrap(),
+        BaselineFact::Unknown
+    );
+}
+
+#[test]
+fn an_ssh_server_that_the_update_has_masked_is_missed() {
+    let (record, mut now) = (
+        workload_record_with_baseline(&sample_server_measurements(), &[]),
+        sample_server_measurements(),
+    );
+    now.network.ssh.clear();
+    let comparison = BaselineComparison { record: &record, now: &now, running: &BTreeSet::new() };
+    assert!(matches!(comparison.judge_fact(&record.baseline[0]), BaselineFactStatus::Violated(_)));
+}
+
+#[test]
+fn a_workload_on_the_same_port_does_not_hide_a_lost_listener() {
+    let mut now = sample_server_measurements();
+    now.network.listeners.push(sample_listening_socket(80, "app.service"));
+    let record = workload_record_with_baseline(&now, &[]);
+    now.network.listeners.pop();
+    assert_eq!(violated_fact_names(&record, &now), ["port 80/tcp"]);
+}
+
+#[test]
+fn an_address_that_is_about_to_be_replaced_is_no_fact() {
+    let mut now = sample_server_measurements();
+    now.network.addresses[0].address = "192.0.2.6".parse().unwrap();
+    let record = workload_record_with_baseline(&now, &[]);
+    assert!(record.baseline.iter().all(|fact| fact.name() != "address 192.0.2.6"));
+}

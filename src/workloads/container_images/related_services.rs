@@ -1,0 +1,129 @@
+//! Finds systemd services that make it unsafe to recreate a container: services that use the same
+//! image, and services that run the container's Compose project in the foreground.
+
+use std::path::Path;
+
+use super::recreate::ComposeService;
+use crate::{
+    engine_commands,
+    record::{SystemdUnit, Units},
+};
+
+/// Returns a service that uses the image `reference` and would pick up a new image at its next
+/// start, without any health check.
+///
+/// Active services in `exempt` are ignored. These are restarted and checked as part of the update,
+/// or their containers belong to another engine.
+#[must_use]
+pub fn find_unverified_service_using_image<'a>(
+    services: &'a Units,
+    reference: &str,
+    exempt: &[&str],
+) -> Option<&'a str> {
+    let would_use_new_image = |unit: &&SystemdUnit| {
+        (unit.active != "active" || !exempt.contains(&unit.name.as_str()))
+            && unit
+                .exec_start_pre
+                .iter()
+                .chain(&unit.exec_start)
+                .any(|c| engine_commands::command_uses_container_image(c, reference))
+    };
+    services.values().find(would_use_new_image).map(|unit| unit.name.as_str())
+}
+
+/// Returns the active systemd service that runs the Compose project of `compose` in the foreground.
+/// That service would exit, and might take the project down, if lockkeeper recreated the project's
+/// containers.
+#[must_use]
+pub fn find_foreground_compose_unit<'a>(
+    services: &'a Units,
+    compose: &ComposeService,
+) -> Option<&'a str> {
+    let is_for_project = |unit: &SystemdUnit, command: &[String]| {
+        Path::new(&unit.working_directory) == compose.directory
+            || command.iter().any(|word| {
+                let value = word.split_once('=').map_or(word.as_str(), |(_, value)| value);
+                value.contains(&*compose.directory.to_string_lossy())
+                    || value == compose.project
+                    || compose.files.iter().any(|file| Path::new(value) == file)
+            })
+    };
+    let holds = |unit: &&SystemdUnit| {
+        unit.active == "active"
+            && unit
+                .exec_start
+                .iter()
+                .any(|c| engine_commands::is_foreground_compose_up(c) && is_for_project(unit, c))
+    };
+    services.values().find(holds).map(|unit| unit.name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::unit::testing::running_service;
+
+    #[test]
+    fn finds_services_that_use_the_image_or_run_the_compose_project() {
+        let unit = |name: &str, active: &str, start: &str| SystemdUnit {
+            active: active.to_owned(),
+            exec_start: vec![start.split(' ').map(str::to_owned).collect()],
+            ..running_service(name)
+        };
+        let nightly = unit("nightly.service", "inactive", "/usr/bin/docker run --rm shop:1 tidy");
+        let up = "/usr/bin/docker compose -f /srv/shop/compose.yml up";
+        let services = |all: &[&SystemdUnit]| -> Units {
+            all.iter().map(|unit| (unit.name.clone(), (*unit).clone())).collect()
+        };
+        let running = SystemdUnit { active: "active".to_owned(), ..nightly.clone() };
+        let name = "nightly.service";
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&nightly]), "shop:1", &[]),
+            Some(name)
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&nightly]), "shop:1", &[name]),
+            Some(name)
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&nightly]), "shop:2", &[]),
+            None
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&running]), "shop:1", &[]),
+            Some(name)
+        );
+        assert_eq!(
+            find_unverified_service_using_image(&services(&[&running]), "shop:1", &[name]),
+            None
+        );
+
+        let shop = ComposeService {
+            project: "shop".to_owned(),
+            service: "web".to_owned(),
+            files: vec!["/srv/shop/compose.yml".into()],
+            directory: "/srv/shop".into(),
+            hash: String::new(),
+            scale: 1,
+        };
+        for (name, active, start, directory, expected) in [
+            ("shop.service", "active", up, "", true),
+            ("shop.service", "active", "/usr/bin/docker-compose up", "/srv/shop", true),
+            ("shop.service", "active", "/usr/bin/docker-compose -p shop up", "/", true),
+            ("shop.service", "inactive", up, "", false),
+            ("other.service", "active", "/usr/bin/docker-compose up", "/srv/other", false),
+            ("shop.service", "active", "/usr/bin/docker-compose up -d", "/srv/shop", false),
+        ] {
+            let unit = SystemdUnit {
+                working_directory: directory.to_owned(),
+                ..unit(name, active, start)
+            };
+            let services = services(&[&unit]);
+            assert_eq!(
+                find_foreground_compose_unit(&services, &shop),
+                expected.then_some(name),
+                "{start}"
+            );
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Finds units that newly fail after an update, including units that are not in the workload
+//! record, and decides which of them to reset or start again.
+
+use super::{
+    record::{SystemdUnit, WorkloadRecord},
+    restore_policy::RestoreMode,
+    workload_state::ObservedWorkloads,
+};
+
+impl ObservedWorkloads {
+    /// Returns whether systemd needs a `daemon-reload`, because the file of a recorded unit exists
+    /// but systemd has not found it.
+    #[must_use]
+    pub fn needs_daemon_reload(&self, record: &WorkloadRecord) -> bool {
+        record.units.iter().any(|recorded| {
+            let gone = self.units.get(&recorded.name).is_some_and(|now| now.load == "not-found");
+            gone && recorded.restore != RestoreMode::No
+                && self.existing_unit_files.contains(&recorded.file)
+        })
+    }
+
+    /// Returns the newly failed units that are pulled in at boot. They may merely have been started
+    /// too early.
+    pub fn newly_failed_boot_units<'a>(
+        &'a self,
+        record: &'a WorkloadRecord,
+    ) -> impl Iterator<Item = String> + 'a {
+        let pulled = |unit: &&SystemdUnit| {
+            unit.active == "failed"
+                && unit.load == "loaded"
+                && !unit.wanted_by.is_empty()
+                && !unit.name.starts_with("systemd-")
+        };
+        self.newly_failed_units(record).filter(pulled).map(|unit| unit.name.clone())
+    }
+
+    /// Returns the failed recorded units that can be reset safely, because they count as missing
+    /// whether their state is `failed` or `inactive`.
+    #[must_use]
+    pub fn units_to_reset_before_rollback(&self, record: &WorkloadRecord) -> Vec<String> {
+        let recorded = record.units.iter().filter(|unit| unit.restore != RestoreMode::No);
+        let now = recorded.filter_map(|unit| self.units.get(&unit.name));
+        let failed = now.filter(|unit| unit.active == "failed");
+        let always_on =
+            failed.filter(|unit| unit.triggered_by.is_empty() && !unit.stop_when_unneeded);
+        always_on.map(|unit| unit.name.clone()).collect()
+    }
+
+    /// Returns the newly failed units that the restore step does not start, in two lists. The first
+    /// has the socket- or D-Bus-activated services, which any client could start, each preceded by
+    /// its sockets. The second has the remaining units, such as oneshot jobs, which may be unsafe
+    /// to run again.
+    #[must_use]
+    pub fn units_to_reset_after_rollback(
+        &self,
+        record: &WorkloadRecord,
+    ) -> (Vec<String>, Vec<String>) {
+        let restored: Vec<String> = self.newly_failed_boot_units(record).collect();
+        let failed = self.newly_failed_units(record).filter(|unit| unit.active == "failed");
+        let remaining = failed.filter(|unit| !restored.contains(&unit.name));
+        let is_recorded = |name: &&String| {
+            record.units.iter().any(|unit| unit.name == **name && unit.restore != RestoreMode::No)
+        };
+        let (mut on_demand, mut others) = (Vec::new(), Vec::new());
+        for unit in remaining {
+            let sockets =
+                unit.triggered_by.iter().filter(|by| by.rsplit('.').next() == Some("socket"));
+            let sockets: Vec<&String> = sockets.filter(is_recorded).collect();
+            if is_daemon(unit) && !(sockets.is_empty() && unit.bus_name.is_empty()) {
+                // Hitting the start limit also fails the socket. List the socket first, because
+                // systemd refuses to start a socket whose service is already running.
+                on_demand.extend(sockets.into_iter().chain([&unit.name]).cloned());
+            } else {
+                others.push(unit.name.clone());
+            }
+        }
+        (on_demand, others)
+    }
+
+    /// Returns the units that are failing now but were not failing before the update.
+    pub fn newly_failed_units<'a>(
+        &'a self,
+        record: &'a WorkloadRecord,
+    ) -> impl Iterator<Item = &'a SystemdUnit> + 'a {
+        let known = |u: &SystemdUnit| {
+            record.failing.contains(&u.name)
+                || record.units.iter().any(|r| r.name == u.name)
+                || self.failed_before.contains(&u.name)
+                || self.stop_reasons.contains_key(&u.name)
+                || u.nofail
+                || is_timer_started_oneshot(u)
+        };
+        self.units.values().filter(move |u| u.is_failing() && !known(u))
+    }
+}
+
+/// Returns whether `unit` is a long-running service. Template instances are excluded, because an
+/// instance may serve a single connection and cannot start without it.
+fn is_daemon(unit: &SystemdUnit) -> bool {
+    unit.load == "loaded" && unit.service_type != "oneshot" && !unit.name.contains('@')
+}
+
+/// Returns whether `unit` is a oneshot job started by a timer, which will run it again anyway.
+fn is_timer_started_oneshot(unit: &SystemdUnit) -> bool {
+    unit.service_type == "oneshot"
+        && unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::{
+        record::Units,
+        stop_reason::StopReason,
+        unit::testing::{running_service, to_strings},
+    };
+
+    fn unit_in_state(name: &str, active: &str, sub: &str, result: &str) -> SystemdUnit {
+        let [active, sub, result] = [active, sub, result].map(str::to_owned);
+        SystemdUnit { active, sub, result, ..running_service(name) }
+    }
+
+    fn sample_failed_unit(name: &str) -> SystemdUnit {
+        unit_in_state(name, "failed", "failed", "exit-code")
+    }
+
+    fn units_by_name(units: &[SystemdUnit]) -> Units {
+        units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect()
+    }
+
+    #[test]
+    fn only_new_failures_are_reported_and_each_only_once() {
+        let looping = SystemdUnit {
+            restarts: 2,
+            ..unit_in_state("loop.service", "activating", "auto-restart", "signal")
+        };
+        let before =
+            units_by_name(&[sample_failed_unit("old.service"), running_service("web.service")]);
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
+        let units = ["old.service", "new.service", "web.service"].map(sample_failed_unit);
+        let units = units_by_name(&[units.to_vec(), vec![looping]].concat());
+        let now = ObservedWorkloads { units, ..ObservedWorkloads::default() };
+        assert_eq!(
+            now.failure_messages(&record),
+            [
+                "web.service is failed (exit-code)",
+                "loop.service waits to be restarted (signal, restarted 2 times so far)",
+                "new.service is failed (exit-code)",
+            ]
+        );
+        assert_eq!(now.newly_failed_boot_units(&record).collect::<Vec<_>>(), ["new.service"]);
+    }
+
+    #[test]
+    fn earlier_failures_and_timer_jobs_do_not_count_against_the_update() {
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &Units::new(), &[]);
+        let job =
+            SystemdUnit { service_type: "oneshot".to_owned(), ..sample_failed_unit("job.service") };
+        let by = |by: &str| SystemdUnit { triggered_by: to_strings(&[by]), ..job.clone() };
+        for (unit, counts) in [
+            (job.clone(), true),
+            (by("job.timer"), false),
+            (by("job.path"), true),
+            (SystemdUnit { service_type: "simple".to_owned(), ..by("job.timer") }, true),
+            (sample_failed_unit("legacy.service"), false),
+            (sample_failed_unit("stopped.service"), false),
+            (SystemdUnit { nofail: true, ..sample_failed_unit("mnt-backup.mount") }, false),
+        ] {
+            let now = ObservedWorkloads {
+                units: units_by_name(std::slice::from_ref(&unit)),
+                failed_before: to_strings(&["legacy.service"]),
+                stop_reasons: [("stopped.service".to_owned(), StopReason::Stopped)].into(),
+                ..ObservedWorkloads::default()
+            };
+            assert_eq!(now.failure_messages(&record).len(), usize::from(counts), "{unit:?}");
+        }
+    }
+
+    #[test]
+    fn a_rollback_resets_only_new_failures_and_starts_no_job() {
+        let unwanted = |name| SystemdUnit { wanted_by: Vec::new(), ..sample_failed_unit(name) };
+        let by_socket =
+            |name| SystemdUnit { triggered_by: to_strings(&["a.socket"]), ..unwanted(name) };
+        let before = [
+            by_socket("old.service"),
+            running_service("web.service"),
+            running_service("engine.service"),
+            running_service("a.socket"),
+        ];
+        let record =
+            WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units_by_name(&before), &[]);
+        let units = units_by_name(&[
+            by_socket("old.service"),
+            sample_failed_unit("web.service"),
+            by_socket("engine.service"),
+            sample_failed_unit("firewall.service"),
+            by_socket("ssh.service"),
+            by_socket("ssh@1.service"),
+            SystemdUnit { service_type: "oneshot".to_owned(), ..by_socket("job.service") },
+            SystemdUnit { load: "not-found".to_owned(), ..sample_failed_unit("removed.service") },
+        ]);
+        let now = ObservedWorkloads { units, ..ObservedWorkloads::default() };
+        assert_eq!(now.units_to_reset_before_rollback(&record), ["web.service"]);
+        let (on_demand, others) = now.units_to_reset_after_rollback(&record);
+        assert_eq!(on_demand, ["a.socket", "ssh.service"]);
+        assert_eq!(others, ["job.service", "removed.service", "ssh@1.service"]);
+    }
+
+    #[test]
+    fn unit_file_that_appears_after_boot_needs_a_daemon_reload() {
+        let before = units_by_name(&[running_service("app.service")]);
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
+        let gone = SystemdUnit {
+            load: "not-found".to_owned(),
+            ..unit_in_state("app.service", "inactive", "dead", "")
+        };
+        let now =
+            ObservedWorkloads { units: units_by_name(&[gone]), ..ObservedWorkloads::default() };
+        assert!(!now.needs_daemon_reload(&record));
+        let now =
+            ObservedWorkloads { existing_unit_files: vec![record.units[0].file.clone()], ..now };
+        assert!(now.needs_daemon_reload(&record));
+    }
+}

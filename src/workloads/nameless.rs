@@ -1,0 +1,171 @@
+//! Handles containers with engine-generated names. A unit or script that runs such a container
+//! creates a new one at each boot, and the old one remains. Starting the old one as well would add
+//! one more copy with each update.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    engine_commands::{ContainerKey, is_generated_container_name},
+    record::{Container, RecordedContainer, WorkloadRecord},
+    workload_state::ContainerMap,
+};
+
+/// Maps each stopped unnamed container in the record to the name of its replacement. A replacement
+/// is a running unnamed container with the same image and command that was created after the record
+/// was taken.
+#[must_use]
+pub fn find_unnamed_container_replacements(
+    record: &WorkloadRecord,
+    observed: &ContainerMap,
+    running: &[Container],
+) -> BTreeMap<ContainerKey, String> {
+    let known: BTreeSet<&str> =
+        record.containers.iter().map(|recorded| recorded.id.as_str()).collect();
+    let mut others: Vec<&Container> = running
+        .iter()
+        .filter(|other| {
+            !known.contains(other.id.as_str()) && is_generated_container_name(&other.name)
+        })
+        .filter(|other| other.created.is_some_and(|created| created > record.taken))
+        .collect();
+    let mut found = BTreeMap::new();
+    for recorded in record.containers.iter().filter(|own| is_unnamed_container_down(own, observed))
+    {
+        let same = |other: &&Container| {
+            (other.engine, &other.image, &other.command)
+                == (recorded.engine, &recorded.image, &recorded.command)
+        };
+        if let Some(at) = others.iter().position(same) {
+            found.insert(
+                (recorded.engine, recorded.name.clone()),
+                others.swap_remove(at).name.clone(),
+            );
+        }
+    }
+    found
+}
+
+/// Returns whether the recorded container has an engine-generated name and is not running.
+#[must_use]
+pub fn is_unnamed_container_down(recorded: &RecordedContainer, observed: &ContainerMap) -> bool {
+    let now = observed.get(&(recorded.engine, recorded.name.clone()));
+    is_generated_container_name(&recorded.name)
+        && !now.is_some_and(|now| now.running || now.restarting)
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::{
+        container::testing::running_container,
+        record::{SystemdUnit, Units},
+        unit::testing::{running_service, to_strings},
+        workload_state::{ObservedWorkloads, WorkloadState},
+    };
+
+    fn timestamp_at_second(second: i64) -> Option<Timestamp> {
+        Timestamp::from_second(second).ok()
+    }
+
+    /// Returns a queue worker container that was created and started at `second`.
+    fn sample_worker_container(name: &str, second: i64) -> Container {
+        Container {
+            id: format!("{name}-id"),
+            image: "myqueue".to_owned(),
+            command: to_strings(&["work"]),
+            created: timestamp_at_second(second),
+            started: timestamp_at_second(second),
+            ..running_container(name)
+        }
+    }
+
+    fn sample_workload_record(units: &[SystemdUnit], containers: &[Container]) -> WorkloadRecord {
+        let units: Units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
+        WorkloadRecord::new(String::new(), timestamp_at_second(100).unwrap(), &units, containers)
+    }
+
+    /// Returns the containers that lockkeeper would start after a boot that left `old` stopped and
+    /// created `new`.
+    fn containers_to_start(
+        record: &WorkloadRecord,
+        old: &[Container],
+        new: &[Container],
+    ) -> Vec<String> {
+        let old = old.iter().map(|container| {
+            let stopped =
+                Container { running: false, status: "exited".to_owned(), ..container.clone() };
+            ((container.engine, container.name.clone()), stopped)
+        });
+        let containers: ContainerMap = old.collect();
+        let followed = find_unnamed_container_replacements(record, &containers, new);
+        let now = ObservedWorkloads {
+            containers,
+            replacements: followed,
+            ..ObservedWorkloads::default()
+        };
+        let down =
+            record.containers.iter().filter(|recorded| match now.container_state(recorded) {
+                WorkloadState::Down(_) => true,
+                WorkloadState::Gone(_) => false,
+                other => panic!("{recorded}: {other:?}"),
+            });
+        down.map(|recorded| recorded.name.clone()).collect()
+    }
+
+    #[test]
+    fn engine_generated_names_are_recognised() {
+        for (name, expected) in [
+            ("brave_bohr", true),
+            ("brave_bohr3", true),
+            ("queue", false),
+            ("shop-db-1", false),
+            ("shop_db_1", false),
+            ("_x", false),
+        ] {
+            assert_eq!(is_generated_container_name(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn unnamed_container_is_not_started_if_it_was_replaced() {
+        let old =
+            [sample_worker_container("brave_bohr", 1), sample_worker_container("calm_curie", 2)];
+        let record = sample_workload_record(&[], &old);
+        let other = Container {
+            command: to_strings(&["serve"]),
+            ..sample_worker_container("deft_dirac", 200)
+        };
+        let before = sample_worker_container("eager_euler", 50);
+        let named = sample_worker_container("worker", 200);
+        assert_eq!(
+            containers_to_start(&record, &old, &[other, before, named]),
+            ["brave_bohr", "calm_curie"]
+        );
+        assert_eq!(
+            containers_to_start(&record, &old, &[sample_worker_container("fond_fermi", 200)]),
+            ["calm_curie"]
+        );
+        let both = [
+            sample_worker_container("fond_fermi", 200),
+            sample_worker_container("glad_gauss", 201),
+        ];
+        assert_eq!(containers_to_start(&record, &old, &both), [""; 0]);
+    }
+
+    #[test]
+    fn unnamed_container_created_by_a_unit_is_left_to_that_unit() {
+        let start = to_strings(&["/usr/bin/docker", "run", "myqueue"]);
+        let unit = SystemdUnit {
+            exec_start: vec![start],
+            since: timestamp_at_second(30),
+            ..running_service("queue.service")
+        };
+        let old =
+            [sample_worker_container("brave_bohr", 1), sample_worker_container("calm_curie", 31)];
+        let record = sample_workload_record(&[unit], &old);
+        assert_eq!(record.containers[1].unit.as_deref(), Some("queue.service"));
+        assert_eq!(containers_to_start(&record, &old, &[]), ["brave_bohr"]);
+    }
+}

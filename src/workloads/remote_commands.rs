@@ -1,0 +1,144 @@
+//! Finds the commands that run over SSH, such as Ansible's tasks, and the sessions and services that
+//! wait for lockkeeper. An update waits for the former, and must not wait for the latter.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::text;
+use serde::{Deserialize, Serialize};
+
+/// Shorter commands, such as those of monitoring, are not waited for.
+const SHORTEST_COMMAND: SignedDuration = SignedDuration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub struct Process {
+    pub pid: u32,
+    pub parent: u32,
+    /// The kernel's short name for the process.
+    pub name: String,
+    pub command: Vec<String>,
+    /// Root's own; a setuid program that a user has started is not.
+    pub is_root: bool,
+    pub started: Timestamp,
+    pub unit: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Callers {
+    /// The services and session scopes in which `rebootctl` waits for a cycle.
+    pub waiting_units: BTreeSet<String>,
+    /// A sentence for each command over SSH that an update waits for.
+    pub remote_commands: Vec<String>,
+}
+
+impl Process {
+    fn is_sshd(&self) -> bool {
+        self.name.starts_with("sshd")
+    }
+
+    fn is_rebootctl(&self) -> bool {
+        self.name == "rebootctl"
+    }
+
+    fn waits_for_cycle(&self) -> bool {
+        let is_flag = |word: &String| word.starts_with("--wait") || word.starts_with("--timeout");
+        self.is_rebootctl()
+            && (self.command.get(1).is_some_and(|verb| verb == "run" || verb == "wait")
+                || self.command.iter().any(is_flag))
+    }
+
+    /// A login shell has a dash before its name.
+    fn is_login_shell(&self) -> bool {
+        self.command.first().is_none_or(|name| name.starts_with('-'))
+    }
+}
+
+/// Returns `first` and its descendants.
+fn process_tree<'a>(first: &'a Process, all: &'a [Process]) -> Vec<&'a Process> {
+    let (mut tree, mut next) = (vec![first], 0);
+    // The scan is not atomic, so reused ids could form a loop.
+    while let Some(parent) = tree.get(next).map(|process| process.pid).filter(|_| next < all.len())
+    {
+        tree.extend(all.iter().filter(|process| process.parent == parent));
+        next += 1;
+    }
+    tree
+}
+
+/// A command counts for `limit` from its start, and only if part of it runs as root: other users
+/// cannot delay an update.
+#[must_use]
+pub fn find_callers(processes: &[Process], limit: Duration, now: Timestamp) -> Callers {
+    let servers: BTreeSet<u32> =
+        processes.iter().filter(|one| one.is_sshd()).map(|one| one.pid).collect();
+    let describe = |first: &Process| {
+        let (tree, until) =
+            (process_tree(first, processes), first.started.checked_add(limit).ok()?);
+        let counts = now < until
+            && now.duration_since(first.started) >= SHORTEST_COMMAND
+            && tree.iter().any(|process| process.is_root)
+            && !tree.iter().any(|process| process.is_rebootctl());
+        // The arguments may hold secrets.
+        counts.then(|| {
+            format!(
+                "a command over SSH ({}, process {}) has been running since {}; waiting for it until {} at most",
+                text::sanitize_to_one_line(&first.name),
+                first.pid,
+                text::format_utc(first.started),
+                text::format_utc(until)
+            )
+        })
+    };
+    let commands = processes.iter().filter(|process| {
+        servers.contains(&process.parent) && !process.is_sshd() && !process.is_login_shell()
+    });
+    let waiting = processes.iter().filter(|process| process.waits_for_cycle());
+    Callers {
+        waiting_units: waiting.filter_map(|process| process.unit.clone()).collect(),
+        remote_commands: commands.filter_map(describe).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `chain` is a line of descendants of sshd; a `#` marks those of root.
+    fn callers_of(chain: &[&str], age_secs: i64) -> (usize, usize) {
+        let commands = ["#sshd: admin@notty"].iter().chain(chain).zip(1..);
+        let processes = commands.map(|(line, pid): (&&str, u32)| {
+            let command: Vec<String> =
+                line.trim_start_matches('#').split(' ').map(str::to_owned).collect();
+            Process {
+                pid,
+                parent: pid - 1,
+                name: command[0].trim_matches(['-', ':']).to_owned(),
+                command,
+                is_root: line.starts_with('#'),
+                started: Timestamp::UNIX_EPOCH,
+                unit: Some("session-3.scope".to_owned()),
+            }
+        });
+        let now = Timestamp::from_second(age_secs).unwrap();
+        let found = find_callers(&processes.collect::<Vec<_>>(), Duration::from_secs(900), now);
+        (found.remote_commands.len(), found.waiting_units.len())
+    }
+
+    #[test]
+    fn only_recent_commands_of_root_delay_an_update() {
+        let task = ["sh -c task", "sudo python3", "#python3 module"];
+        for (chain, age_secs, expected) in [
+            (&task[..], 10, (1, 0)),
+            (&task[..], 1, (0, 0)),
+            (&task[..], 900, (0, 0)),
+            (&task[..2], 10, (0, 0)),
+            (&[], 10, (0, 0)),
+            (&["#-bash", "#top"], 10, (0, 0)),
+            (&["#sh -c task", "#rebootctl reboot --now"], 10, (0, 0)),
+            (&["#sh -c task", "#rebootctl apply --timeout=5m"], 10, (0, 1)),
+            (&["#-bash", "#rebootctl run -- true"], 10, (0, 1)),
+        ] {
+            assert_eq!(callers_of(chain, age_secs), expected, "{chain:?} after {age_secs} s");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Detects reboot risks that the workload record does not cover, so that they can be reported in
+//! advance: manual mounts that would be lost, and port conflicts between services and containers.
+
+use jiff::Timestamp;
+
+use super::{
+    boot::BootDependencyGraph,
+    record::{Container, SystemdUnit, Units},
+};
+
+/// Directories under which container engines, the kernel and login sessions manage their own
+/// mounts.
+const MANAGED_MOUNT_DIRS: [&str; 17] = [
+    "/boot",
+    "/dev",
+    "/proc",
+    "/run",
+    "/snap",
+    "/sys",
+    "/tmp",
+    "/var/lib/containerd",
+    "/var/lib/containers",
+    "/var/lib/docker",
+    "/var/lib/incus",
+    "/var/lib/kubelet",
+    "/var/lib/lxc",
+    "/var/lib/lxcfs",
+    "/var/lib/lxd",
+    "/var/lib/machines",
+    "/var/lib/snapd",
+];
+
+/// Returns the mount point and file system type of each file system that was mounted by hand since
+/// the boot. These mounts have no unit file, so nothing mounts them again after a reboot.
+pub(crate) fn find_manual_mounts(
+    boot: &BootDependencyGraph,
+) -> impl Iterator<Item = (String, &str)> {
+    let automatic: Vec<String> =
+        boot.units.values().filter(|unit| unit.service_type == "autofs").map(mount_point).collect();
+    let by_hand = boot.units.values().filter(move |unit| {
+        let path = mount_point(unit);
+        let managed_dirs =
+            MANAGED_MOUNT_DIRS.iter().copied().chain(automatic.iter().map(String::as_str));
+        unit.kind() == "mount"
+            && unit.active == "active"
+            && (unit.file.is_empty() || unit.transient)
+            && path != "/"
+            && !managed_dirs.into_iter().any(|dir| is_path_below_dir(&path, dir))
+            && is_later(unit.since, boot.finished_at)
+    });
+    by_hand.map(|unit| (mount_point(unit), unit.service_type.as_str()))
+}
+
+/// Returns the mount point of a mount unit, by unescaping the unit's name (systemd.unit(5)).
+fn mount_point(unit: &SystemdUnit) -> String {
+    let name = unit.name.rsplit_once('.').map_or(unit.name.as_str(), |(name, _)| name);
+    let mut path = vec![b'/'];
+    let mut rest = name.as_bytes();
+    while let Some((letter, after)) = rest.split_first() {
+        let code = after.get(1..3).and_then(|digits| std::str::from_utf8(digits).ok());
+        match code.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
+            Some(byte) if rest.starts_with(b"\\x") => {
+                path.push(byte);
+                rest = &after[3..];
+            }
+            _ => {
+                path.push(if *letter == b'-' { b'/' } else { *letter });
+                rest = after;
+            }
+        }
+    }
+    if name == "-" {
+        path.truncate(1);
+    }
+    String::from_utf8_lossy(&path).into_owned()
+}
+
+fn is_path_below_dir(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns a warning for each possible port conflict after a reboot: an enabled service was
+/// stopped, and a container that listens on host ports was started afterwards. The boot starts
+/// both, and one may not get its port.
+#[must_use]
+pub fn port_conflict_warnings(
+    boot: &BootDependencyGraph,
+    stopped: &Units,
+    containers: &[Container],
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for unit in stopped.values().filter(|unit| was_stopped_since_boot(unit, boot)) {
+        let later = |container: &&Container| {
+            container.running
+                && !container.ports.is_empty()
+                && is_later(container.started, unit.stopped_at)
+        };
+        for container in containers.iter().filter(later) {
+            let Container { name, engine, ports, .. } = container;
+            let ports = ports.join(", ");
+            warnings.push(format!(
+                "{} is stopped but enabled, so it starts at the next boot and may take a port from container \
+                    {name} ({engine}), which was started later (ports: {ports}); if they conflict, run `systemctl \
+                    disable {}`",
+                unit.name, unit.name
+            ));
+        }
+    }
+    warnings
+}
+
+/// Returns whether the service starts at boot but was stopped after the boot finished.
+fn was_stopped_since_boot(unit: &SystemdUnit, boot: &BootDependencyGraph) -> bool {
+    unit.active == "inactive"
+        && unit.load == "loaded"
+        && unit.service_type != "oneshot"
+        && unit.triggered_by.is_empty()
+        && unit.is_workload()
+        && boot.starts_at_boot(unit)
+        && is_later(unit.stopped_at, boot.finished_at)
+}
+
+/// Returns whether `at` is later than `than`, or `false` if either time is unknown.
+fn is_later(at: Option<Timestamp>, than: Option<Timestamp>) -> bool {
+    at.zip(than).is_some_and(|(at, than)| at > than)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{container::testing::running_container, unit::testing::running_service};
+
+    fn timestamp_at_second(second: i64) -> Option<Timestamp> {
+        Timestamp::from_second(second).ok()
+    }
+
+    fn sample_boot_graph(units: &[SystemdUnit]) -> BootDependencyGraph {
+        let units = units.iter().map(|unit| (unit.name.clone(), unit.clone())).collect();
+        let default = "multi-user.target".to_owned();
+        BootDependencyGraph {
+            units,
+            default_target: default,
+            finished_at: timestamp_at_second(100),
+            ..BootDependencyGraph::default()
+        }
+    }
+
+    #[test]
+    fn manual_mounts_are_distinguished_from_managed_mounts() {
+        let mount = |name: &str, kind: &str| SystemdUnit {
+            file: String::new(),
+            service_type: kind.to_owned(),
+            since: timestamp_at_second(200),
+            wanted_by: Vec::new(),
+            ..running_service(name)
+        };
+        let by_hand = mount("srv-shop\\x2ddata.mount", "nfs4");
+        let boot = sample_boot_graph(&[
+            SystemdUnit {
+                since: timestamp_at_second(50),
+                ..mount("srv-of\\x2dthe\\x2dhost.mount", "ext4")
+            },
+            SystemdUnit {
+                file: "/run/systemd/generator/srv.mount".to_owned(),
+                ..mount("srv.mount", "xfs")
+            },
+            SystemdUnit { active: "inactive".to_owned(), ..mount("mnt.mount", "ext4") },
+            mount("run-user-1000.mount", "tmpfs"),
+            mount("var-lib-docker-overlay2-ab-merged.mount", "overlay"),
+            mount("-.mount", "ext4"),
+            mount("net.mount", "autofs"),
+            mount("net-nas-files.mount", "nfs4"),
+            mount("running.mount", "ext4"),
+            by_hand,
+        ]);
+        let found: Vec<_> = find_manual_mounts(&boot).collect();
+        let expected = [("/running".to_owned(), "ext4"), ("/srv/shop-data".to_owned(), "nfs4")];
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn stopped_but_enabled_service_is_reported_as_a_port_conflict() {
+        let boot = sample_boot_graph(&[]);
+        let apache = SystemdUnit {
+            active: "inactive".to_owned(),
+            sub: "dead".to_owned(),
+            since: timestamp_at_second(200),
+            stopped_at: timestamp_at_second(200),
+            ..running_service("apache2.service")
+        };
+        let nginx = Container {
+            ports: vec!["80".to_owned()],
+            started: timestamp_at_second(300),
+            ..running_container("nginx")
+        };
+        let disabled = SystemdUnit { wanted_by: Vec::new(), ..apache.clone() };
+        let ended_at_boot = SystemdUnit { stopped_at: timestamp_at_second(50), ..apache.clone() };
+        let never_ran = SystemdUnit { stopped_at: None, ..apache.clone() };
+        let masked = SystemdUnit { load: "masked".to_owned(), ..apache.clone() };
+        let not_installed = SystemdUnit { load: "not-found".to_owned(), ..apache.clone() };
+        let job = SystemdUnit { service_type: "oneshot".to_owned(), ..apache.clone() };
+        let before = Container { started: timestamp_at_second(150), ..nginx.clone() };
+        let without_ports = Container { ports: Vec::new(), ..nginx.clone() };
+        for (unit, container, warns) in [
+            (&apache, &nginx, true),
+            (&apache, &before, false),
+            (&apache, &without_ports, false),
+            (&disabled, &nginx, false),
+            (&ended_at_boot, &nginx, false),
+            (&never_ran, &nginx, false),
+            (&masked, &nginx, false),
+            (&not_installed, &nginx, false),
+            (&job, &nginx, false),
+        ] {
+            let stopped = Units::from([(unit.name.clone(), unit.clone())]);
+            let warnings = port_conflict_warnings(&boot, &stopped, std::slice::from_ref(container));
+            assert_eq!(warnings.len(), usize::from(warns), "{unit:?} {container:?}: {warnings:?}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Finds running jobs that an update should wait for. A backup or deployment often stops a service
+//! temporarily. If a reboot interrupted the job, the service would stay down, because the workload
+//! record would not list it as running.
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::text;
+
+use super::unit::{SystemdUnit, Units};
+
+/// How long after its start a oneshot job or a Compose command is waited for. The limit exists
+/// because some never finish.
+const MAX_WAIT_FOR_ONESHOT_OR_COMPOSE: SignedDuration = SignedDuration::from_hours(2);
+
+/// A running Compose command that is changing containers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ComposeDeploymentProcess {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    pub started: Timestamp,
+}
+
+/// Returns a message for each activity that an update should wait for: services that are still
+/// starting and, for a limited time, `oneshot` jobs and Compose deployments.
+#[must_use]
+pub fn describe_jobs_delaying_update(
+    units: &Units,
+    deployments: &[ComposeDeploymentProcess],
+    now: Timestamp,
+) -> Vec<String> {
+    let job = |name: &str, since: Timestamp| {
+        let until = since.saturating_add(MAX_WAIT_FOR_ONESHOT_OR_COMPOSE).unwrap_or(since);
+        (now < until).then(|| {
+            let (since, until) = (text::format_utc(since), text::format_utc(until));
+            format!("{name} has been running since {since}; waiting for it until {until} at most")
+        })
+    };
+    let unit = |unit: &SystemdUnit| match unit.since {
+        Some(since) if unit.is_running_oneshot() => job(&unit.name, since),
+        _ => Some(unit.describe_state()),
+    };
+    let units =
+        units.values().filter(|unit| unit.is_workload() && unit.is_still_starting(Some(now)));
+    // One deployment often has two processes: Compose itself and the Docker CLI that launched it.
+    let first = deployments.iter().min_by_key(|process| process.started);
+    let compose = first.and_then(|first| {
+        job(&text::sanitize_and_truncate_line(&first.command.join(" "), 120), first.started)
+    });
+    units.filter_map(unit).chain(compose).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::unit::testing::{running_service, to_strings};
+
+    #[test]
+    fn waiting_is_limited_for_jobs_but_not_for_starting_services() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let starting = |name: &str, kind: &str| SystemdUnit {
+            active: "activating".to_owned(),
+            sub: "start".to_owned(),
+            service_type: kind.to_owned(),
+            since: Some(at(0)),
+            ..running_service(name)
+        };
+        let units: Units = [
+            starting("backup.service", "oneshot"),
+            starting("db.service", "notify"),
+            starting("lockkeeper-check.service", "oneshot"),
+            running_service("web.service"),
+        ]
+        .map(|unit| (unit.name.clone(), unit))
+        .into();
+        let compose = |second| ComposeDeploymentProcess {
+            command: to_strings(&["docker", "compose", "up", "-d"]),
+            started: at(second),
+        };
+        let messages_at =
+            |now| describe_jobs_delaying_update(&units, &[compose(3601), compose(3600)], at(now));
+        let db = "db.service is activating (start)";
+        let until = |name: &str, since: &str, until: &str| {
+            format!(
+                "{name} has been running since 1970-01-01T{since}Z; waiting for it until 1970-01-01T{until}Z at most"
+            )
+        };
+        let compose = until("docker compose up -d", "01:00:00", "03:00:00");
+        assert_eq!(
+            messages_at(7199),
+            [until("backup.service", "00:00:00", "02:00:00"), db.to_owned(), compose.clone()]
+        );
+        assert_eq!(messages_at(7200), [db.to_owned(), compose]);
+        assert_eq!(messages_at(3 * 3600), [db]);
+
+        let command = to_strings(&["docker", "compose", "up", "a\n\u{1b}[2J", &"b".repeat(9000)]);
+        let text = describe_jobs_delaying_update(
+            &Units::new(),
+            &[ComposeDeploymentProcess { command, started: at(0) }],
+            at(1),
+        )
+        .concat();
+        assert!(text.len() < 300 && !text.contains(char::is_control), "{text:?}");
+    }
+}

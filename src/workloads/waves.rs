@@ -1,0 +1,95 @@
+//! Groups stopped workloads into batches for restoring, so that units and containers are started in
+//! the same interleaved order as before the reboot.
+
+use jiff::Timestamp;
+
+use super::record::WorkloadRecord;
+
+/// A batch of workloads that are started together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StartWave {
+    /// The names of units to start together. systemd orders them itself.
+    Units(Vec<String>),
+    /// The indices of containers in the workload record.
+    Containers(Vec<usize>),
+}
+
+/// Sorts `units` and `containers` (indices into the record) by their previous start time, and
+/// groups consecutive workloads of the same kind into waves. Workloads without a known start time
+/// come first, units before containers.
+#[must_use]
+pub fn group_into_waves(
+    record: &WorkloadRecord,
+    units: &[String],
+    containers: &[usize],
+) -> Vec<StartWave> {
+    enum StartWaveMember<'a> {
+        Unit(&'a String),
+        Container(usize),
+    }
+    let started = |name: &String| -> Option<Timestamp> {
+        record.units.iter().find(|unit| unit.name == *name)?.started
+    };
+    let units = units.iter().map(|name| (started(name), StartWaveMember::Unit(name)));
+    let containers = containers
+        .iter()
+        .map(|at| (record.containers[*at].started, StartWaveMember::Container(*at)));
+    let mut all: Vec<(Option<Timestamp>, StartWaveMember<'_>)> = units.chain(containers).collect();
+    all.sort_by_key(|(started, _)| *started);
+    let mut waves = Vec::new();
+    for (_, member) in all {
+        match (member, waves.last_mut()) {
+            (StartWaveMember::Unit(name), Some(StartWave::Units(names))) => {
+                names.push(name.clone());
+            }
+            (StartWaveMember::Unit(name), _) => waves.push(StartWave::Units(vec![name.clone()])),
+            (StartWaveMember::Container(at), Some(StartWave::Containers(indices))) => {
+                indices.push(at);
+            }
+            (StartWaveMember::Container(at), _) => waves.push(StartWave::Containers(vec![at])),
+        }
+    }
+    waves
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        container::{Container, testing::running_container},
+        record::Units,
+        unit::{SystemdUnit, testing::running_service},
+    };
+
+    #[test]
+    fn units_and_containers_are_started_in_their_previous_order() {
+        let at = |second: i64| Timestamp::from_second(second).ok();
+        let unit = |name: &str, second| {
+            (name.to_owned(), SystemdUnit { since: second, ..running_service(name) })
+        };
+        let units = Units::from([
+            unit("app.service", at(30)),
+            unit("old.service", at(1)),
+            unit("unknown.service", None),
+            unit("web.service", at(31)),
+        ]);
+        let container =
+            |name: &str, second| Container { started: at(second), ..running_container(name) };
+        let containers = [container("db", 10), container("cache", 20), container("proxy", 40)];
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &containers);
+        let named =
+            |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let all: Vec<String> = units.keys().cloned().collect();
+        assert_eq!(
+            group_into_waves(&record, &all, &[0, 1, 2]),
+            [
+                StartWave::Units(named(&["unknown.service", "old.service"])),
+                StartWave::Containers(vec![0, 1]),
+                StartWave::Units(named(&["app.service", "web.service"])),
+                StartWave::Containers(vec![2]),
+            ]
+        );
+        assert_eq!(group_into_waves(&record, &[], &[1]), [StartWave::Containers(vec![1])]);
+        assert!(group_into_waves(&record, &[], &[]).is_empty());
+    }
+}
