@@ -35,7 +35,7 @@ use lockkeeper_executor::{
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::{slots::incoming::IncomingImage, storage::SlotStorage};
-use lockkeeper_packages::apt::plans::{self, TransactionDirection, TransactionOutcome};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 use lockkeeper_releases::index::ChunkIndex;
 use lockkeeper_slots::ImageSlotName;
 

@@ -11,11 +11,10 @@ use lockkeeper_config::settings::CanarySettings;
 use lockkeeper_core::{cycle::verdict::Verdict, error::format_error_chain};
 use lockkeeper_host::{
     clock,
-    layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
 use lockkeeper_lock::{LockStoreError, SlotStore};
-use lockkeeper_packages::{PackageError, database::PackageDatabase};
+use lockkeeper_packages::PackageError;
 use lockkeeper_selection::canary::{
     CANARY_RECORD_SCHEMA, CanarySoakTracker, CanaryVerifiedVersions, SoakedVersions,
 };
@@ -100,14 +99,11 @@ pub(super) async fn update_verified_versions(
     if before.is_none() && !healthy {
         return Ok(None);
     }
-    // Only the package database is read, so the state directory is not needed.
-    let layout = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
-    let database = PackageDatabase::detect(&layout)?;
-    let installed = database.installed_versions(&layout).await?;
+    let installed = crate::installed::read_installed_versions().await?;
     let mut verified = before.clone().unwrap_or_else(|| CanaryVerifiedVersions::new(name));
     name.clone_into(&mut verified.name);
-    verified.update_from_installed(installed, healthy, |version, than| {
-        database.is_newer(version, than)
+    verified.update_from_installed(installed.by_package, healthy, |version, than| {
+        (installed.compare)(version, than).is_gt()
     });
     if before.as_ref() != Some(&verified) {
         state_file::write_state_file(&file, &verified)?;

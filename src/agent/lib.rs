@@ -17,6 +17,7 @@ mod history;
 mod hooks;
 mod identity;
 mod input;
+mod installed;
 mod last_good;
 mod lock_switch;
 mod missing_machines;

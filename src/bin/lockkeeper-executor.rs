@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use lockkeeper_api::PROBE_NOT_RUN_EXIT_CODE;
+use lockkeeper_apt::{rollback::service_data, saved_packages};
 use lockkeeper_config::{
     self as config,
     settings::{ServiceRestartSettings, Settings, WorkloadSettings},
@@ -30,10 +31,7 @@ use lockkeeper_executor::{
 use lockkeeper_host::layout::{EXECUTOR_STATE_DIR, SystemPathLayout};
 use lockkeeper_images::{image_plan::ImageTrialCommand, slots::ImageSlots};
 use lockkeeper_logging as logging;
-use lockkeeper_packages::{
-    apt::{rollback::service_data, saved_packages},
-    plans::{TransactionDirection, TransactionOutcome},
-};
+use lockkeeper_packages::plans::{TransactionDirection, TransactionOutcome};
 use lockkeeper_slots::{FailedImagePolicy, ImageSlotName};
 use lockkeeper_systemd::Systemd;
 use tokio::signal::unix::{SignalKind, signal};

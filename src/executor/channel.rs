@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use lockkeeper_apt::channel_packages;
 use lockkeeper_channel::{
     ChannelError, ChannelErrorKind,
     check::{ChannelCheckResult, fetch_channel_and_choose_release},
@@ -26,9 +27,7 @@ use lockkeeper_host::{
     layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
-use lockkeeper_packages::{
-    self as packages, PackageError, apt::channel_packages, package_manager, plans,
-};
+use lockkeeper_packages::{self as packages, PackageError, plans};
 use lockkeeper_releases::{
     allowed::AllowedPackages,
     choose::ChannelNodeFacts,
@@ -43,7 +42,7 @@ use lockkeeper_releases::{
 };
 use semver::Version;
 
-use crate::packages::blocker::PlanBlocker;
+use crate::{package_manager, packages::blocker::PlanBlocker};
 
 /// The directory into which the agent downloads channel metadata.
 pub(crate) const CHANNEL_METADATA_SPOOL_DIR: &str = "/var/lib/lockkeeper/channel/spool";

@@ -17,6 +17,7 @@ mod error;
 mod image_arrival;
 mod lock;
 mod object;
+pub mod package_manager;
 pub mod packages;
 mod quarantine;
 pub mod reboot;

@@ -2,6 +2,7 @@
 //! that means for this machine. The copy can only keep updates back.
 
 use lockkeeper_api::{error::Error, executor::UpdateCheckReport};
+use lockkeeper_apt::kernel;
 use lockkeeper_core::{
     packages::{
         kept_back::KeptBackPackage,
@@ -12,12 +13,13 @@ use lockkeeper_core::{
     reboot::kernel_trial::boot_check,
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{PackageError, kernel, package_manager, plans, quarantine};
+use lockkeeper_packages::{PackageError, plans, quarantine};
 
 use crate::{
     container_images::recreate::journal::{read_recreate_journal, write_recreate_journal},
     context::ExecutorContext,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
+    package_manager,
 };
 
 /// The agent adds this machine's own entries to the fleet's.

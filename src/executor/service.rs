@@ -26,7 +26,6 @@ use lockkeeper_host::{clock, command::own_executable, node};
 use lockkeeper_images::{image_plan::ImagePlan, storage::is_booted_from_unconfirmed_slot};
 use lockkeeper_packages::{
     ExpectedPlanState, plans::TransactionDirection, progress, rollback_retry, running_script,
-    snapshot,
 };
 use lockkeeper_releases::{pacing::PacerResponse, release_state::ChannelNode};
 use lockkeeper_selection::{
@@ -563,7 +562,7 @@ impl ExecutorMethods for AuthorizedCall {
                 return self.clean_up_cycle(Some(plan)).or(Ok(()));
             }
             // Free the snapshot first: confirming deletes the plan's reference to it.
-            snapshot::discard_pre_install_snapshot(&self.context.layout, plan).await;
+            lockkeeper_snapshots::discard_pre_install_snapshot(&self.context.layout, plan).await;
             or_dbus_package_error(confirm::confirm_plan_and_keep_rollback(
                 &self.context.layout,
                 plan,

@@ -63,6 +63,12 @@ pub fn is_boot_id(text: &str) -> bool {
         && text.bytes().enumerate().all(fits)
 }
 
+/// Returns the release of the running kernel, as `uname -r` prints it.
+#[must_use]
+pub fn running_kernel_release() -> String {
+    rustix::system::uname().release().to_string_lossy().into_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -115,7 +115,7 @@ pub fn running_software_versions() -> SoftwareVersions {
     SoftwareVersions {
         agent: env!("CARGO_PKG_VERSION").to_owned(),
         system: system.unwrap_or("Linux").trim_matches(['"', '\'']).to_owned(),
-        kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
+        kernel: crate::boot::running_kernel_release(),
         release: None,
         channel: None,
     }

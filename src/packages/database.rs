@@ -1,12 +1,8 @@
-//! Reads the database of installed packages. The agent uses this and not a `PackageManager`, which would link all
-//! the code that installs packages into it.
+//! Detects whether dpkg or rpm manages a system.
 
-use std::collections::BTreeMap;
-
-use lockkeeper_core::packages::deb_version;
 use lockkeeper_host::{layout::SystemPathLayout, os_release::read_distribution};
 
-use crate::{apt, dnf, error::PackageError};
+use crate::error::PackageError;
 
 /// The possible locations of rpm's database, for each of its formats (`%_dbpath`, `%_db_backend`).
 const RPM_DATABASES: [&str; 6] = [
@@ -45,29 +41,6 @@ impl PackageDatabase {
             (true, true) => {
                 Err(PackageError::NoManager("both a dpkg status file and an rpm database"))
             }
-        }
-    }
-
-    /// Returns the version of every installed package, keyed by `name:arch`. Fails if a package is
-    /// broken.
-    pub async fn installed_versions(
-        self,
-        layout: &SystemPathLayout,
-    ) -> Result<BTreeMap<String, String>, PackageError> {
-        match self {
-            Self::Dpkg => apt::installed::query_versions(layout).await,
-            Self::Rpm => Ok(dnf::installed::newest_versions(
-                dnf::installed::query_installed_rpms(layout).await?,
-            )),
-        }
-    }
-
-    /// Returns whether `version` is newer than `than` in this database's version order.
-    #[must_use]
-    pub fn is_newer(self, version: &str, than: &str) -> bool {
-        match self {
-            Self::Dpkg => deb_version::compare_deb_versions(version, than).is_gt(),
-            Self::Rpm => dnf::version::compare_rpm_versions(version, than).is_gt(),
         }
     }
 }

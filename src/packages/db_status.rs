@@ -57,7 +57,7 @@ impl PackageDbLastWrite {
 }
 
 /// Returns the process that holds any of the lock files `paths`.
-pub(crate) fn find_lock_holder<const N: usize>(
+pub fn find_lock_holder<const N: usize>(
     paths: [PathBuf; N],
 ) -> Result<Option<LockHolder>, PackageError> {
     for path in paths {

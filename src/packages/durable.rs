@@ -19,7 +19,7 @@ pub fn write_world_readable_file(path: &Path, text: &str) -> Result<(), PackageE
 }
 
 /// Writes and syncs a file that only root can read, replacing any existing file.
-pub(crate) fn write_root_only_file(path: &Path, text: &str) -> Result<(), PackageError> {
+pub fn write_root_only_file(path: &Path, text: &str) -> Result<(), PackageError> {
     remove_file_or_dir(path)?;
     write_with_mode(path, text, 0o600)
 }
@@ -48,19 +48,19 @@ pub fn create_dir(path: &Path) -> Result<(), PackageError> {
 }
 
 /// Replaces `path` with an empty directory that only root may enter.
-pub(crate) fn recreate_private_dir(path: &Path) -> Result<(), PackageError> {
+pub fn recreate_private_dir(path: &Path) -> Result<(), PackageError> {
     remove_file_or_dir(path)?;
     fs::DirBuilder::new().mode(0o700).create(path).map_err(PackageError::io("create", path))
 }
 
 /// Replaces `path` with an empty directory.
-pub(crate) fn recreate_dir(path: &Path) -> Result<(), PackageError> {
+pub fn recreate_dir(path: &Path) -> Result<(), PackageError> {
     remove_file_or_dir(path)?;
     create_dir(path)
 }
 
 /// Fills the directory `to` with links to the files of `from` that `keep` accepts.
-pub(crate) fn link_files(
+pub fn link_files(
     from: &Path,
     to: &Path,
     keep: impl Fn(&Path) -> bool,

@@ -7,7 +7,7 @@ use lockkeeper_host::{
     command::CommandError, state_file::StateFileError, volatile_root::VolatileRootError,
 };
 
-use super::{shortage::SpaceShortage, snapshot::SnapshotError};
+use super::shortage::SpaceShortage;
 
 /// An error while checking for, staging, installing or rolling back packages.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ pub enum PackageError {
     },
     /// A snapshot of the root file system cannot be taken or restored.
     #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
+    Snapshot(Box<dyn std::error::Error + Send + Sync>),
     /// Snapshots are configured, but this package manager does not support them.
     #[error("packages.snapshot is not possible with this system's package manager")]
     SnapshotsUnsupported,
@@ -103,7 +103,8 @@ pub enum PackageError {
 }
 
 /// Formats `remedies` for appending to a message, each preceded by a semicolon.
-pub(crate) fn format_remedies(remedies: &[String]) -> String {
+#[must_use]
+pub fn format_remedies(remedies: &[String]) -> String {
     remedies.iter().flat_map(|remedy| ["; ", remedy]).collect()
 }
 
@@ -134,10 +135,7 @@ impl PackageError {
 
     /// Returns a closure for `map_err` that adds the operation and path to an I/O error. A full
     /// file system is reported as [`Self::Full`].
-    pub(crate) fn io(
-        operation: &'static str,
-        path: impl Into<PathBuf>,
-    ) -> impl FnOnce(io::Error) -> Self {
+    pub fn io(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

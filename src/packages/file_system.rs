@@ -17,7 +17,7 @@ use super::{
 /// An amount of space and a number of inodes on the file system that contains a path. Usually the
 /// amount that must be free.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SpaceRequirement {
+pub struct SpaceRequirement {
     path: PathBuf,
     bytes: u64,
     files: u64,
@@ -36,7 +36,7 @@ impl SpaceRequirement {
 
     /// Sets the number of inodes that must be free.
     #[must_use]
-    pub(crate) fn with_inodes(self, files: u64) -> Self {
+    pub fn with_inodes(self, files: u64) -> Self {
         Self { files, ..self }
     }
 
@@ -80,7 +80,7 @@ pub fn find_shortage(needs: Vec<SpaceRequirement>) -> Result<Option<SpaceShortag
 }
 
 /// Like [`find_shortage`], but counts `reclaimable` as free space on its file system.
-pub(crate) fn find_shortage_after_freeing(
+pub fn find_shortage_after_freeing(
     needs: Vec<SpaceRequirement>,
     reclaimable: &SpaceRequirement,
 ) -> Result<Option<SpaceShortage>, PackageError> {
@@ -112,7 +112,7 @@ pub(crate) fn find_shortage_after_freeing(
 /// Returns the space that removing a directory would free. Files with other hard links do not
 /// count.
 #[must_use]
-pub(crate) fn space_freed_by_removing(dir: &Path) -> SpaceRequirement {
+pub fn space_freed_by_removing(dir: &Path) -> SpaceRequirement {
     let mut taken = SpaceRequirement { path: dir.to_owned(), bytes: 0, files: 0 };
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(meta) = entry.metadata() else { continue };

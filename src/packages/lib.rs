@@ -32,30 +32,23 @@ use lockkeeper_selection::{
     data_steps::DataStepRule,
 };
 
-pub mod apt;
 pub mod data_steps;
 pub mod database;
 pub mod db_status;
-mod dnf;
 pub mod durable;
 pub mod error;
 pub mod faulty;
-mod file_system;
-pub mod kernel;
-pub mod kernel_history;
-mod locks;
-mod log;
-mod microcode;
-pub mod package_manager;
+pub mod file_system;
+pub mod locks;
+pub mod log;
 pub mod plans;
 pub mod progress;
 pub mod quarantine;
-mod refusal;
+pub mod refusal;
 pub mod rollback_plan;
 pub mod rollback_retry;
 pub mod running_script;
-mod shortage;
-pub mod snapshot;
+pub mod shortage;
 pub mod stage;
 
 /// The boxed future that the async methods of [`PackageManager`] return.
@@ -105,7 +98,8 @@ impl SelectionCriteria {
     }
 
     /// Returns the versions that wait for a canary's soak time or for their minimum age, or have.
-    fn soaking_versions(&self) -> Option<SoakedVersions> {
+    #[must_use]
+    pub fn soaking_versions(&self) -> Option<SoakedVersions> {
         let by_age = self.min_age.as_ref().map(|rule| &rule.known);
         match (self.canary.clone(), by_age) {
             (Some((_, verified)), Some(by_age)) => Some(verified.also_waiting_for(by_age)),
@@ -325,53 +319,4 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
 
     /// Determines whether installed updates need a reboot to take effect.
     fn reboot_evidence(&self) -> BoxFuture<'_, Evidence>;
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::package_manager::detect_package_manager;
-
-    fn detected_package_manager_name(files: &[(&str, &str)]) -> String {
-        let dir = tempfile::tempdir().unwrap();
-        for (path, text) in files {
-            let path = dir.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        }
-        let layout = SystemPathLayout::for_root_dir(dir.path(), dir.path(), dir.path());
-        match detect_package_manager(&layout) {
-            Ok(manager) => {
-                let text = format!("{manager:?}");
-                text.split_whitespace().next().unwrap().to_owned()
-            }
-            Err(error) => error.to_string(),
-        }
-    }
-
-    #[test]
-    fn the_package_manager_is_detected_from_the_package_database() {
-        let dpkg = ("var/lib/dpkg/status", "");
-        let rpm = ("var/lib/rpm/rpmdb.sqlite", "");
-        let debian = ("etc/os-release", "ID=raspbian\nID_LIKE=debian\n");
-        assert_eq!(detected_package_manager_name(&[dpkg]), "Apt");
-        assert_eq!(detected_package_manager_name(&[rpm]), "Dnf");
-        assert_eq!(detected_package_manager_name(&[dpkg, rpm, debian]), "Apt");
-        assert_eq!(
-            detected_package_manager_name(&[dpkg, rpm, ("etc/os-release", "ID=fedora\n")]),
-            "Dnf"
-        );
-        for (files, expected_error) in [
-            (&[][..], "neither a dpkg status file nor an rpm database"),
-            (&[dpkg, rpm][..], "both a dpkg status file and an rpm database"),
-        ] {
-            assert!(
-                detected_package_manager_name(files).ends_with(expected_error),
-                "{}",
-                detected_package_manager_name(files)
-            );
-        }
-    }
 }

@@ -67,7 +67,7 @@ fn describe_process(pid: u32) -> String {
 
 /// Identifies the holder of a lock that is known to be taken.
 #[must_use]
-pub(crate) fn identify_holder(path: &Path) -> LockHolder {
+pub fn identify_holder(path: &Path) -> LockHolder {
     let inode = fs::metadata(path).map_or(0, |meta| meta.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
     LockHolder {

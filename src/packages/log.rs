@@ -17,7 +17,7 @@ const MAX_LOG_READ_BYTES: u64 = 8 << 20;
 
 /// The log of one transaction attempt. All attempts append to the same file.
 #[derive(Debug)]
-pub(crate) struct TransactionLog {
+pub struct TransactionLog {
     path: PathBuf,
     /// The open log file, which the package manager and its child processes write to.
     pub file: File,
@@ -45,7 +45,7 @@ impl TransactionLog {
 
     /// Like [`Self::read`], but empty if the log is unreadable, which must not change a transaction's outcome.
     #[must_use]
-    pub(crate) fn read_attempt_or_empty(&self) -> String {
+    pub fn read_attempt_or_empty(&self) -> String {
         self.read_current_attempt()
             .inspect_err(|error| tracing::warn!("{}", format_error_chain(error)))
             .unwrap_or_default()

@@ -14,7 +14,7 @@ use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use lockkeeper_releases::release_state::PlanSourceRelease;
 use serde::{Deserialize, Serialize};
 
-use super::{PackageError, durable, rollback_plan::RollbackPlan, snapshot::ArrangedSnapshot};
+use super::{PackageError, durable, rollback_plan::RollbackPlan};
 
 const PLAN_FILE_SCHEMA_VERSION: u32 = 1;
 /// The subdirectory of a plan with the files that its rollback replaced in /etc. It is never deleted.
@@ -118,18 +118,19 @@ impl fmt::Display for TransactionOutcome {
     }
 }
 
-fn plan_file_path(layout: &SystemPathLayout, id: &PlanId, name: &str) -> PathBuf {
+#[must_use]
+pub fn plan_file_path(layout: &SystemPathLayout, id: &PlanId, name: &str) -> PathBuf {
     layout.plan_dir(id).join(name)
 }
 
-fn write_plan_file<T: Serialize>(path: &Path, content: T) -> Result<(), PackageError> {
+pub fn write_plan_file<T: Serialize>(path: &Path, content: T) -> Result<(), PackageError> {
     Ok(state_file::write_state_file(
         path,
         &VersionedPlanFile { schema: PLAN_FILE_SCHEMA_VERSION, content },
     )?)
 }
 
-fn read_plan_file<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, PackageError> {
+pub fn read_plan_file<T: for<'a> Deserialize<'a>>(path: &Path) -> Result<Option<T>, PackageError> {
     Ok(state_file::read_state_file::<VersionedPlanFile<T>>(path, PLAN_FILE_SCHEMA_VERSION)?
         .map(|document| document.content))
 }
@@ -395,33 +396,8 @@ pub fn load_rollback_plan(
     read_plan_file(&plan_file_path(layout, id, "back.json"))
 }
 
-/// Records that a snapshot is arranged for a plan, or that it has been taken.
-pub(crate) fn store_arranged_snapshot(
-    layout: &SystemPathLayout,
-    id: &PlanId,
-    arranged: &ArrangedSnapshot,
-) -> Result<(), PackageError> {
-    write_plan_file(&plan_file_path(layout, id, "snapshot.json"), arranged)
-}
-
-/// Returns the snapshot that is arranged for a plan, if any.
-pub fn arranged_snapshot(
-    layout: &SystemPathLayout,
-    id: &PlanId,
-) -> Result<Option<ArrangedSnapshot>, PackageError> {
-    read_plan_file(&plan_file_path(layout, id, "snapshot.json"))
-}
-
-/// Deletes the record of a plan's snapshot, so that the plan is installed without one.
-pub(crate) fn clear_arranged_snapshot(
-    layout: &SystemPathLayout,
-    id: &PlanId,
-) -> Result<(), PackageError> {
-    Ok(state_file::remove_state_file(&plan_file_path(layout, id, "snapshot.json"))?)
-}
-
 /// Records which packages the administrator had on hold before the rollback started.
-pub(crate) fn store_holds_before_rollback(
+pub fn store_holds_before_rollback(
     layout: &SystemPathLayout,
     id: &PlanId,
     held: &[String],
@@ -443,7 +419,7 @@ pub fn load_holds_before_rollback(
 }
 
 /// Records the files, users and packages that the rollback left unchanged, one sentence each.
-pub(crate) fn set_rollback_notes(
+pub fn set_rollback_notes(
     layout: &SystemPathLayout,
     id: &PlanId,
     notes: &[String],
@@ -498,7 +474,7 @@ pub fn plan_with_kept_rollback(layout: &SystemPathLayout) -> Result<Option<PlanI
 
 /// Deletes the rollback of a plan. The order of deletions ensures that an interruption never makes
 /// a confirmed plan look unconfirmed.
-pub(crate) fn discard_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
+pub fn discard_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
     state_file::remove_state_file(&plan_file_path(layout, id, "back.json"))?;
     durable::remove_file_or_dir(&layout.rollback_dir(id))?;
     Ok(state_file::remove_state_file(&plan_file_path(layout, id, "confirmed.json"))?)
@@ -550,10 +526,7 @@ pub fn prune_image_plans(layout: &SystemPathLayout, keep: &PlanId) -> Result<(),
 
 /// Removes all plans of packages except `keep`, the one whose rollback is kept, and those that are under way or
 /// on trial.
-pub(crate) fn prune_package_plans(
-    layout: &SystemPathLayout,
-    keep: &PlanId,
-) -> Result<(), PackageError> {
+pub fn prune_package_plans(layout: &SystemPathLayout, keep: &PlanId) -> Result<(), PackageError> {
     for id in list_package_plans(layout)? {
         if id != *keep && !is_plan_in_use(layout, &id) && !has_kept_rollback(layout, &id) {
             remove_plan_dir(layout, &id)?;

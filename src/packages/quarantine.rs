@@ -44,7 +44,7 @@ pub fn store_quarantine(
 
 /// Records the packages that have made the installation of a plan fail. Each installation begins
 /// with none, so that it does not inherit those of an earlier one.
-pub(crate) fn store_blamed_packages(
+pub fn store_blamed_packages(
     layout: &SystemPathLayout,
     id: &PlanId,
     names: Vec<String>,

@@ -1,9 +1,11 @@
 //! The reasons why an installation or a rollback is refused, with the messages that administrators
 //! see.
 
+use std::fmt;
+
 use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 
-use crate::{PackageError, apt::simulation::SimulationDifference, locks::LockHolder};
+use crate::{PackageError, locks::LockHolder};
 
 const CHANGED_SINCE_STAGING: &str = "the system has changed since staging";
 
@@ -56,4 +58,16 @@ pub enum TransactionRefusal {
     UpdateNeeded(Vec<String>),
     #[error("apt refuses the rollback: {output}")]
     AptRefuses { output: String },
+}
+
+/// The differences between apt's simulation and the expected changes: each kind of difference, with its
+/// packages.
+#[derive(Debug)]
+pub struct SimulationDifference(pub Vec<(&'static str, Vec<String>)>);
+
+impl fmt::Display for SimulationDifference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = self.0.iter().map(|(kind, names)| format!("{kind} {}", names.join(", ")));
+        f.write_str(&parts.collect::<Vec<_>>().join("; "))
+    }
 }

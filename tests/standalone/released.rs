@@ -25,7 +25,7 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_lock::{NodeRecord, SlotStore, parse_stored_semaphore};
 use lockkeeper_packages::plans::{self, TransactionDirection};
-use lockkeeper_slots::{self, ImageSlotName};
+use lockkeeper_slots::ImageSlotName;
 use lockkeeper_workloads::{container_images::recreate, record::WorkloadRecord};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;

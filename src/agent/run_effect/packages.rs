@@ -1,7 +1,7 @@
 //! Lists the installed packages, asks the executor about half-installed ones, has it repair them, and
 //! reads whether a reboot is needed.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use lockkeeper_api::{Json, error::is_unknown_method};
 use lockkeeper_core::{
@@ -9,8 +9,6 @@ use lockkeeper_core::{
     packages::unfinished::UnfinishedPackages,
 };
 
-use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::database::PackageDatabase;
 use tracing::debug;
 
 use super::{
@@ -41,12 +39,9 @@ impl EffectContext {
     }
 
     pub(super) async fn send_installed_packages(&self) {
-        // Only the package database is read, so the state directory is not needed.
-        let layout = SystemPathLayout::for_running_system(Path::new("/nonexistent"));
-        let installed =
-            async { PackageDatabase::detect(&layout)?.installed_versions(&layout).await };
-        let installed = installed
+        let installed = crate::installed::read_installed_versions()
             .await
+            .map(|installed| installed.by_package)
             .inspect_err(|error| debug!("cannot list the installed packages: {error}"));
         self.send_package_news(PackageNews::Installed(installed.ok()));
     }

@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use crate::package_manager;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
-    PackageError, package_manager,
+    PackageError,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 

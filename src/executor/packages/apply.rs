@@ -3,15 +3,14 @@
 
 use jiff::Timestamp;
 use lockkeeper_api::{error::Error, executor::InstallReport};
+use lockkeeper_apt::rollback::service_data;
 use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan::{self, ImagePlan};
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError,
-    apt::rollback::service_data,
-    package_manager,
     plans::{self, TransactionDirection, TransactionOutcome},
-    quarantine, snapshot,
+    quarantine,
 };
 
 use super::{
@@ -22,6 +21,7 @@ use crate::{
     channel,
     context::ExecutorContext,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
+    package_manager,
     rules::UpdateSettings,
 };
 
@@ -171,7 +171,7 @@ pub async fn verify_plan_packages(
     expected: ExpectedPlanState,
 ) -> Result<Vec<String>, PackageError> {
     let plan = plans::load_stored_plan(layout, id)?;
-    if let Some(left) = snapshot::snapshot_rollback_awaiting_reboot(layout).await? {
+    if let Some(left) = lockkeeper_snapshots::snapshot_rollback_awaiting_reboot(layout).await? {
         let why =
             "the node still runs on the root file system that was rolled back, and must reboot";
         return Ok(vec![format!("plan {left}: {why}")]);

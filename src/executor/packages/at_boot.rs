@@ -16,7 +16,7 @@ use lockkeeper_host::{
     state_file::{self, StateFileError},
 };
 use lockkeeper_packages::{
-    PackageError, package_manager,
+    PackageError,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_systemd::{
@@ -33,6 +33,7 @@ use super::{
 use crate::{
     context::ExecutorContext,
     error::WorkloadError,
+    package_manager,
     reboot::{
         kernel_trial::{self, helper::HelperVerb},
         request,

@@ -6,9 +6,7 @@ use lockkeeper_api::executor::UpdateCheckReport;
 use lockkeeper_core::{error::format_error_chain, packages::plan::Plan};
 use lockkeeper_host::{clock, layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
-use lockkeeper_packages::{
-    PackageError, ResolvedUpdates, SelectionCriteria, package_manager, plans,
-};
+use lockkeeper_packages::{PackageError, ResolvedUpdates, SelectionCriteria, plans};
 use lockkeeper_releases::allowed::AllowedPackages;
 use lockkeeper_selection::{canary::SoakedVersions, data_steps::DataStepRule};
 
@@ -16,6 +14,7 @@ use super::{data_steps, rollback, staged_plan, whole_release};
 use crate::{
     channel::ChannelOffer,
     image_arrival::{self as arrival, SystemImageDecision},
+    package_manager,
     reboot::evidence,
     rules::UpdateSettings,
 };

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use lockkeeper_apt::release_upgrade;
 use lockkeeper_host::{clock, os_release};
 use lockkeeper_images::image_plan::ImagePlan;
-use lockkeeper_packages::{apt::release_upgrade, data_steps::Approvals, faulty};
+use lockkeeper_packages::{data_steps::Approvals, faulty};
 use lockkeeper_selection::denied::{DenialsToLift, DeniedUpdates};
 use tokio::time::timeout;
 use tracing::info;

@@ -10,11 +10,11 @@ use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_fleet::pending::{CvesByPackage, find_cve_ids};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
-    PackageError, package_manager, plans,
+    PackageError, plans,
     rollback_plan::{RestoreMethod, RollbackEntry},
 };
 
-use crate::reboot::kernel_trial;
+use crate::{package_manager, reboot::kernel_trial};
 
 /// Returns the details of a staged plan: why each package is included and how it would be rolled
 /// back.

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
+use lockkeeper_apt::kernel_history::KernelHistory;
 use lockkeeper_config::settings::OldKernelPolicy;
 use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
-use lockkeeper_host::{command::own_executable, layout::SystemPathLayout};
-use lockkeeper_images::storage::SlotStorage;
-use lockkeeper_packages::{
-    PackageError, kernel::running_kernel_release, kernel_history::KernelHistory, package_manager,
-    plans,
+use lockkeeper_host::{
+    boot::running_kernel_release, command::own_executable, layout::SystemPathLayout,
 };
+use lockkeeper_images::storage::SlotStorage;
+use lockkeeper_packages::{PackageError, plans};
 use lockkeeper_systemd::transient;
 use zbus::Connection;
 
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     context::ExecutorContext,
+    package_manager,
     reboot::kernel_trial::helper::{self, HelperVerb},
     rules::UpdateSettings,
 };

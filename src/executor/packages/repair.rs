@@ -3,8 +3,8 @@
 
 use std::{path::Path, time::Duration};
 
+use crate::package_manager;
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::package_manager;
 use lockkeeper_systemd::transient::{self, TransientUnitError, TransientUnitState};
 use zbus::Connection;
 

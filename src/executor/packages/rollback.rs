@@ -14,10 +14,13 @@ use lockkeeper_core::{
     packages::plan::{PackageChange, Plan},
 };
 use lockkeeper_host::{clock, layout::SystemPathLayout};
-use lockkeeper_packages::{PackageError, PackageManager, faulty, package_manager, plans};
+use lockkeeper_packages::{PackageError, PackageManager, faulty, plans};
 
 use super::{transaction::PackageTransactionUnit, undo};
-use crate::{context::ExecutorContext, conversions::or_dbus_package_error, reboot::kernel_trial};
+use crate::{
+    context::ExecutorContext, conversions::or_dbus_package_error, package_manager,
+    reboot::kernel_trial,
+};
 
 /// The first lockkeeper version whose agent can resume a requested rollback. An older agent would
 /// install the plan again.

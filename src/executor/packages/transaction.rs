@@ -8,7 +8,6 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, PackageManager,
     data_steps::{self, Approvals},
-    package_manager,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_systemd::transient::{
@@ -18,7 +17,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use zbus::Connection;
 
 use super::unfinished;
-use crate::{error::KernelTrialError, reboot::kernel_trial::helper as kernel_trial};
+use crate::{
+    error::KernelTrialError, package_manager, reboot::kernel_trial::helper as kernel_trial,
+};
 
 /// How often a package transaction may be started before it counts as failed.
 const MAX_PACKAGE_TRANSACTION_ATTEMPTS: u32 = 2;

@@ -5,13 +5,12 @@ use lockkeeper_api::{
     executor::{RollbackReply, RollbackReport},
     rollback::{RollbackPackageChange, RollbackPreview},
 };
+use lockkeeper_apt::exact;
 use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::{
-    PackageError,
-    apt::exact,
-    data_steps,
+    PackageError, data_steps,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 use lockkeeper_workloads::container_images::recreate::RecreateCycleStatus;

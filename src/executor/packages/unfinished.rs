@@ -13,12 +13,11 @@ use lockkeeper_host::{clock, layout::SystemPathLayout, state_file};
 use lockkeeper_packages::{
     PackageDbStatus,
     db_status::{HalfInstalledPackage, PackageDbLastWrite},
-    package_manager,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{context::ExecutorContext, error::WorkloadError, reboot::evidence};
+use crate::{context::ExecutorContext, error::WorkloadError, package_manager, reboot::evidence};
 
 const PACKAGE_HISTORY_SCHEMA_VERSION: u32 = 1;
 /// For this many seconds after another program has changed packages, more changes may follow, so a

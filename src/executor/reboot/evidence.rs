@@ -1,11 +1,11 @@
 //! The `RebootEvidence` method: determines whether installed packages, a kernel trial, a snapshot
 //! rollback or a system image need a reboot to take effect.
 
+use crate::package_manager;
 pub use lockkeeper_core::health::combine_evidence;
 use lockkeeper_core::{error::format_error_chain, health::Evidence, reboot::reason::RebootReason};
 use lockkeeper_host::{layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
-use lockkeeper_packages::{package_manager, snapshot};
 
 use super::kernel_trial;
 
@@ -55,7 +55,7 @@ pub(crate) async fn next_boot_switches_root(layout: &SystemPathLayout) -> bool {
 /// Reports a needed reboot if a snapshot rollback is pending, because it takes effect only at the
 /// next boot.
 async fn snapshot_rollback_evidence(layout: &SystemPathLayout) -> Evidence {
-    match snapshot::snapshot_rollback_awaiting_reboot(layout).await {
+    match lockkeeper_snapshots::snapshot_rollback_awaiting_reboot(layout).await {
         Ok(None) => Evidence::No,
         Ok(Some(plan)) => Evidence::Yes {
             reasons: vec![format!("the root from before plan {plan} waits for the next boot")],

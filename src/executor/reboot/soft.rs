@@ -2,6 +2,7 @@
 //! survives a soft-reboot, so the reasons that each soft-reboot resolved are stored in a state
 //! file.
 
+use lockkeeper_apt::reboot_flag;
 use lockkeeper_boot::{boot_files, boot_loader::KernelBootSpec};
 use lockkeeper_config as config;
 use lockkeeper_core::{
@@ -17,7 +18,6 @@ use lockkeeper_core::{
 };
 use lockkeeper_host::{boot, state_file};
 use lockkeeper_images::{image_plan, storage as image_slots};
-use lockkeeper_packages::apt::reboot_flag;
 use serde::{Deserialize, Serialize};
 
 use super::{evidence, kernel_trial, kexec, stale};

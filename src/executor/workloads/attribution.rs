@@ -7,12 +7,12 @@ use lockkeeper_core::{
     error::format_error_chain,
     packages::{plan::PlanId, version::NamedVersion},
 };
-use lockkeeper_packages::{PackageError, package_manager, plans};
+use lockkeeper_packages::{PackageError, plans};
 use lockkeeper_workloads::suspect_packages;
 use tracing::debug;
 
 use super::record_file;
-use crate::context::ExecutorContext;
+use crate::{context::ExecutorContext, package_manager};
 
 /// Caches which updated packages the failed workloads use, so that the package manager is not
 /// queried at every health check.

@@ -9,13 +9,13 @@ use lockkeeper_core::{
     error::format_error_chain,
     packages::plan::PlanId,
 };
-use lockkeeper_packages::{package_manager, plans};
+use lockkeeper_packages::plans;
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptExit, ScriptSpec};
 use lockkeeper_workloads::suspect_packages;
 use tokio::sync::Mutex;
 use tracing::warn;
 
-use crate::context::ExecutorContext;
+use crate::{context::ExecutorContext, package_manager};
 
 /// Well below the two minutes that the agent waits for `Against`.
 const CONFIG_TEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,7 +7,9 @@ use lockkeeper_boot::boot_loader::{
     self,
     boot_variables::{BootVariable, BootVariableStore},
 };
-use lockkeeper_host::{command::HostCommand, digest::sha256_hex_of_reader};
+use lockkeeper_host::{
+    boot::running_kernel_release, command::HostCommand, digest::sha256_hex_of_reader,
+};
 use lockkeeper_slots::{ImageSlotName, ImageSlotState, TrialBootMethod};
 
 use super::{
@@ -19,7 +21,6 @@ use super::{
     },
     initrd,
     initrd_tool::InitrdTool,
-    kernel::running_kernel_release,
     obstacles,
     write::write_file_creating_parents,
 };

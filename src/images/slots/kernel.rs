@@ -8,8 +8,8 @@ use std::{
 
 use lockkeeper_boot::secure_boot;
 use lockkeeper_core::packages::deb_version;
+use lockkeeper_host::boot::running_kernel_release;
 use lockkeeper_slots::ImageSlotBootState;
-use rustix::system::uname;
 
 use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, free_space::ensure_free_space};
 use crate::storage::{mounted_image::MountedImage, verified_copy};
@@ -37,10 +37,6 @@ struct ImageKernel {
     release: String,
     kernel: PathBuf,
     config: PathBuf,
-}
-
-pub(super) fn running_kernel_release() -> String {
-    uname().release().to_string_lossy().into_owned()
 }
 
 impl ImageSlots {

@@ -39,9 +39,8 @@ use lockkeeper_host::{
 };
 use lockkeeper_packages::{PackageError, plans};
 use lockkeeper_slots::{
-    self, FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState,
-    ImageSlotStateError, ImageSlotStatus, ImageSlotsReport, StagedImageRecord, TrialBootMethod,
-    derive_image_slot_state,
+    FailedImagePolicy, ImageSlotBootState, ImageSlotName, ImageSlotState, ImageSlotStateError,
+    ImageSlotStatus, ImageSlotsReport, StagedImageRecord, TrialBootMethod, derive_image_slot_state,
 };
 use lockkeeper_systemd::update_link::{self, SystemUpdateLinkOwner};
 

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use lockkeeper_apt::channel_packages;
 use lockkeeper_core::{error::format_error_chain, text::abbreviated_list};
-use lockkeeper_packages::apt::channel_packages;
 use lockkeeper_publish::{
     ChannelPublisher,
     availability::{Availability, check_urls},

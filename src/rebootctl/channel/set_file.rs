@@ -3,10 +3,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use lockkeeper_packages::{
-    apt::installed_set::{InstalledSet, query_installed_set},
-    distribution_and_arch,
-};
+use lockkeeper_apt::installed_set::{InstalledSet, query_installed_set};
+use lockkeeper_packages::distribution_and_arch;
 use lockkeeper_releases::release::ReleaseSystemSet;
 use serde_json::Value;
 

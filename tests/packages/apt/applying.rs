@@ -4,6 +4,7 @@
 use std::{fs, time::Duration};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_apt::{repository, transaction};
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::cycle::progress::UpdateTaskProgress;
 use lockkeeper_executor::packages::{
@@ -14,10 +15,8 @@ use lockkeeper_executor::packages::{
 use lockkeeper_host::clock;
 use lockkeeper_packages::{
     ExpectedPlanState,
-    apt::{
-        plans::{self, TransactionDirection, TransactionOutcome},
-        progress, repository, transaction,
-    },
+    plans::{self, TransactionDirection, TransactionOutcome},
+    progress,
 };
 
 use super::{

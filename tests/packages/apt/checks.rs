@@ -3,9 +3,10 @@
 use std::{fs, process::Command};
 
 use lockkeeper_api::executor::InstallReport;
+use lockkeeper_apt::apt_get::apt_command_with_private_lists;
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_executor::packages::stage::stage_plan_packages;
-use lockkeeper_packages::apt::{apt_get::apt_command_with_private_lists, plans};
+use lockkeeper_packages::plans;
 
 use super::{
     apply,

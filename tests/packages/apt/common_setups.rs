@@ -5,12 +5,10 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use lockkeeper_api::executor::UpdateCheckReport;
+use lockkeeper_apt::simulation::{self, Simulation};
 use lockkeeper_config::settings::PackageSettings;
 use lockkeeper_core::packages::origin::AllowedOrigins;
-use lockkeeper_packages::{
-    apt::simulation::{self, Simulation},
-    package_manager,
-};
+use lockkeeper_executor::package_manager;
 use support::server::FileServer;
 
 use super::{

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use lockkeeper_api::executor::UpdateCheckReport;
+use lockkeeper_apt::release_upgrade;
 use lockkeeper_core::packages::{kept_back::KeepBackCode, origin::AllowedOrigins};
 use lockkeeper_host::os_release;
-use lockkeeper_packages::apt::release_upgrade;
 
 use super::{
     archive::{Archive, Package},

@@ -14,14 +14,11 @@ use std::{
 };
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_apt::{exact::preview_etc_changes, repository};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_packages::{
-    apt::{
-        exact::preview_etc_changes,
-        plans::{self, TransactionDirection},
-        repository,
-    },
     durable,
+    plans::{self, TransactionDirection},
     rollback_plan::RestoreMethod,
 };
 use rustix::fs::XattrFlags;

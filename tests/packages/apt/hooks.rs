@@ -4,7 +4,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
-use lockkeeper_packages::apt::plans::{self, TransactionDirection};
+use lockkeeper_packages::plans::{self, TransactionDirection};
 
 use super::{
     apply,

@@ -8,12 +8,10 @@ use std::{
 };
 
 use lockkeeper_api::executor::InstallReport;
+use lockkeeper_apt::repository;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_executor::packages::transaction::run_and_record_package_transaction;
-use lockkeeper_packages::apt::{
-    plans::{self, TransactionDirection, TransactionOutcome},
-    repository,
-};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 
 use super::{
     WAIT_TIMEOUT, apply,

@@ -3,9 +3,12 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use lockkeeper_api::executor::InstallReport;
+use lockkeeper_apt::kernel_history::KernelHistory;
 use lockkeeper_core::packages::plan::Plan;
-use lockkeeper_executor::{cycle::confirm::delete_confirmed_plan_files, packages::old_kernels};
-use lockkeeper_packages::{self as packages, kernel_history::KernelHistory, package_manager};
+use lockkeeper_executor::{
+    cycle::confirm::delete_confirmed_plan_files, package_manager, packages::old_kernels,
+};
+use lockkeeper_packages as packages;
 
 use super::{
     apply,

@@ -53,7 +53,7 @@ use lockkeeper_executor::packages::{
     stage::stage_plan_packages, transaction::run_and_record_package_transaction,
 };
 use lockkeeper_host::clock;
-use lockkeeper_packages::apt::plans::{self, TransactionDirection, TransactionOutcome};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 use system::System;
 
 use crate::checking::{check, check_with};

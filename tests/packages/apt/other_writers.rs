@@ -10,8 +10,8 @@ use std::{
 };
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_apt::exact::preview_etc_changes;
 use lockkeeper_executor::packages::describe::describe_staged_plan;
-use lockkeeper_packages::apt::exact::preview_etc_changes;
 
 use super::{
     apply,

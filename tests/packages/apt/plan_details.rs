@@ -3,9 +3,9 @@
 use std::{fs, process::Command};
 
 use lockkeeper_api::executor::{PackageDetails, PackageRollbackMethod, StagedPlanDetails};
+use lockkeeper_apt::AptError;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_executor::packages::describe::{describe_staged_plan, read_plan_changelogs};
-use lockkeeper_packages::apt::AptError;
 
 use super::{
     archive::{Archive, Package, run},

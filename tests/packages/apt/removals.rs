@@ -2,10 +2,11 @@
 //! restores them.
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport, UpdateCheckReport};
+use lockkeeper_apt::repository;
 use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, RemovalPolicy};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::packages::stage::stage_plan_packages;
-use lockkeeper_packages::apt::{plans, repository};
+use lockkeeper_packages::plans;
 
 use super::{
     apply,

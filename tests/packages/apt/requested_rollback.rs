@@ -7,6 +7,7 @@ use lockkeeper_api::{
     executor::{InstallReport, RollbackReport},
     rollback::RollbackPreview,
 };
+use lockkeeper_apt::repository;
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::{kept_back::KeepBackCode, plan::Plan};
 use lockkeeper_executor::{
@@ -14,10 +15,7 @@ use lockkeeper_executor::{
     packages::{rollback, stage::stage_plan_packages},
 };
 use lockkeeper_host::clock;
-use lockkeeper_packages::{
-    apt::{plans, repository},
-    faulty,
-};
+use lockkeeper_packages::{faulty, plans};
 use sha2::{Digest, Sha256};
 
 use super::{

@@ -12,7 +12,7 @@ use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_executor::packages::stage::stage_plan_packages;
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{apt::plans, rollback_plan::RestoreMethod};
+use lockkeeper_packages::{plans, rollback_plan::RestoreMethod};
 
 use super::{
     apply,

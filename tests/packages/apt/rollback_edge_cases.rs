@@ -4,12 +4,10 @@
 use std::fs;
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_apt::repository;
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::packages::undo::rollback_outcome_to_report;
-use lockkeeper_packages::apt::{
-    plans::{self, TransactionDirection},
-    repository,
-};
+use lockkeeper_packages::plans::{self, TransactionDirection};
 
 use super::{
     apply,

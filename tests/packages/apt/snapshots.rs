@@ -26,7 +26,6 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     ExpectedPlanState, PackageError, durable,
     plans::{self, TransactionDirection},
-    snapshot,
 };
 
 use super::{
@@ -92,7 +91,11 @@ impl BtrfsNode {
         let error = self.stage_with_snapshot(&plan).await.unwrap_err();
         assert_eq!(error.kind(), "snapshot");
         assert!(!plans::is_staged(&self.system.layout, &plan.id));
-        assert!(plans::arranged_snapshot(&self.system.layout, &plan.id).unwrap().is_none());
+        assert!(
+            lockkeeper_snapshots::arranged_snapshot(&self.system.layout, &plan.id)
+                .unwrap()
+                .is_none()
+        );
         let text = error.to_string();
         let text = text.strip_prefix("packages.snapshot cannot be used on this machine: ");
         text.unwrap().to_owned()
@@ -421,9 +424,10 @@ async fn a_btrfs_snapshot_is_rejected_on_another_file_system() {
     let archive = Archive::with(&[Package::new("alpha", "1.0")]);
     let system = System::with(&archive, &["alpha"]);
     run(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(system.root().join("run")));
-    let error = snapshot::require_snapshottable_root(&system.layout, SnapshotBackend::Btrfs)
-        .await
-        .unwrap_err();
+    let error =
+        lockkeeper_snapshots::require_snapshottable_root(&system.layout, SnapshotBackend::Btrfs)
+            .await
+            .unwrap_err();
     run(Command::new("umount").arg(system.root().join("run")));
     let text = error.to_string();
     assert!(text.contains("does not say where the root file system comes from"), "{text}");
@@ -439,7 +443,7 @@ async fn a_kernel_update_takes_no_lvm_snapshot_because_it_would_not_restore_the_
     stage_plan_packages(layout, &plan.id, NoRollbackPolicy::Allow).await.unwrap();
     prepare_snapshot(layout, &plan.id, SnapshotBackend::LvmThin).await.unwrap();
     assert!(plans::is_staged(layout, &plan.id));
-    assert!(plans::arranged_snapshot(layout, &plan.id).unwrap().is_none());
+    assert!(lockkeeper_snapshots::arranged_snapshot(layout, &plan.id).unwrap().is_none());
 }
 
 #[tokio::test]
@@ -451,7 +455,7 @@ async fn an_lvm_snapshot_is_rejected_for_an_unsupported_file_system_or_mount_lay
         Path::new(""),
     );
     let check = async |layout: &SystemPathLayout| {
-        snapshot::require_snapshottable_root(layout, SnapshotBackend::LvmThin)
+        lockkeeper_snapshots::require_snapshottable_root(layout, SnapshotBackend::LvmThin)
             .await
             .unwrap_err()
             .to_string()

@@ -8,16 +8,13 @@ use std::{
 };
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport, UpdateCheckReport};
+use lockkeeper_apt::{AptError, repository};
 use lockkeeper_config::settings::{NoRollbackPolicy, OnFailure, PackageSettings};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::packages::stage::stage_plan_packages;
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
-    apt::{
-        AptError,
-        plans::{self, TransactionDirection, TransactionOutcome},
-        repository,
-    },
+    plans::{self, TransactionDirection, TransactionOutcome},
     rollback_plan::RestoreMethod,
 };
 

@@ -4,6 +4,7 @@
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use lockkeeper_api::executor::InstallReport;
+use lockkeeper_apt::{AptError, repository};
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_executor::{
@@ -11,11 +12,7 @@ use lockkeeper_executor::{
     packages::{stage::stage_plan_packages, transaction::run_and_record_package_transaction},
 };
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::apt::{
-    AptError,
-    plans::{self, TransactionDirection, TransactionOutcome},
-    repository,
-};
+use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};
 
 use super::{
     apply, archive::Package, check_and_stage, check_for_plan, file_names, refusal_reason,

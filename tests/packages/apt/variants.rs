@@ -7,8 +7,7 @@ use std::{fs, process::Command};
 use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::{PackageSettings, Settings};
 use lockkeeper_core::packages::{deb_version, origin::AllowedOrigins};
-use lockkeeper_executor::{UpdateSettings, packages};
-use lockkeeper_packages::package_manager;
+use lockkeeper_executor::{UpdateSettings, package_manager, packages};
 use lockkeeper_selection::canary::SoakedVersions;
 use tempfile::TempDir;
 

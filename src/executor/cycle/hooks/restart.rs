@@ -9,13 +9,13 @@ use lockkeeper_core::{
     packages::plan::Plan,
     reboot::{expected_restart::RunningServices, stale::StaleUnitAction},
 };
-use lockkeeper_packages::package_manager;
 use lockkeeper_stale::in_use::list_files_used_by_services;
 use tracing::info;
 
 use crate::{
     container_images::recreate::journal::read_recreate_journal,
     context::ExecutorContext,
+    package_manager,
     reboot::{evidence, stale},
 };
 

@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use lockkeeper_apt::{kernel, kernel_history::KernelHistory};
 use lockkeeper_boot::{
     boot_loader::pin::{self, KernelPin},
     crash_log, trial_timer,
@@ -14,11 +15,7 @@ use lockkeeper_core::{
         kernel_log, next_trial,
     },
 };
-use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::{
-    kernel::{self, running_kernel_release},
-    kernel_history::KernelHistory,
-};
+use lockkeeper_host::{boot::running_kernel_release, layout::SystemPathLayout};
 use tracing::{info, warn};
 
 use super::{check, store};

@@ -4,6 +4,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use lockkeeper_apt::kernel;
 use lockkeeper_boot::trial_timer::{self, Heartbeat};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
@@ -12,11 +13,11 @@ use lockkeeper_core::{
     packages::plan::{Plan, PlanId},
     reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
 };
-use lockkeeper_host::{boot, layout::SystemPathLayout};
-use lockkeeper_packages::{
-    kernel::{self, running_kernel_release},
-    plans,
+use lockkeeper_host::{
+    boot::{self, running_kernel_release},
+    layout::SystemPathLayout,
 };
+use lockkeeper_packages::plans;
 use lockkeeper_systemd::own_unit::ExecutorUnit;
 use tracing::{info, warn};
 

@@ -6,6 +6,7 @@ use std::{
     path::PathBuf,
 };
 
+use lockkeeper_apt::kernel::added_kernel_releases;
 use lockkeeper_boot::{
     boot_loader::pin::{KernelMenu, read_kernel_menu},
     kexec::kexec_replaces_all_reboots,
@@ -17,11 +18,10 @@ use lockkeeper_core::{
     reboot::kernel_trial::{BootFacts, KERNEL_TRIAL_SCHEMA, KernelTrial, TrialObstacle},
 };
 use lockkeeper_host::{
-    boot::{self, BootIdError},
+    boot::{self, BootIdError, running_kernel_release},
     layout::SystemPathLayout,
     state_file::{self, StateFileError},
 };
-use lockkeeper_packages::kernel::{added_kernel_releases, running_kernel_release};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::error::KernelTrialError;

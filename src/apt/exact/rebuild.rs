@@ -1,0 +1,297 @@
+//! Rebuilds an installed package from dpkg's database and the installed files (deb(5)).
+//!
+//! The .deb is not compressed. That makes saving and unpacking fast, and lets a manifest refer to
+//! the files inside it.
+//!
+//! A conffile is included only if it is unchanged. dpkg would record an edited one as the package's default,
+//! and the next update would then overwrite it without a backup.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fs::File,
+    io::{self, BufWriter, Read, Seek, SeekFrom, Write},
+    os::unix::ffi::OsStrExt as _,
+    path::Path,
+};
+
+use lockkeeper_core::digest::encode_hex;
+use lockkeeper_packages::PackageError;
+use md5::{Digest as _, Md5};
+use tar::{Builder, EntryType, Header};
+
+use super::{
+    copies::{HashingReader, has_room},
+    database::{self, DPKG_INFO_DIR, DpkgDatabase},
+    limits::MAX_FILE_BYTES,
+    manifest::{
+        FileEntries, FileKind, ManifestFileEntry, SavedCopy, percent_decode_to_os_string,
+        split_dir_and_file_name,
+    },
+    root::{SystemRoot, ignore_not_found},
+};
+use crate::control;
+
+const TAR_BLOCK_SIZE: u64 = 512;
+
+/// An installed package that is to be rebuilt into a .deb.
+pub struct PackageToRebuild<'a> {
+    pub root: &'a mut SystemRoot,
+    pub database: &'a DpkgDatabase,
+    /// The package's stanza in dpkg's status file.
+    pub stanza: &'a str,
+}
+
+impl<'a> PackageToRebuild<'a> {
+    /// Writes the rebuilt .deb to `file` in `rollback_dir`, and returns the regular files in the
+    /// package.
+    pub(crate) fn write_deb(
+        &mut self,
+        rollback_dir: &Path,
+        file: &str,
+    ) -> Result<FileEntries, PackageError> {
+        let info = self.dpkg_info_files();
+        let list = info.iter().find(|(kind, _)| kind == "list").ok_or_else(|| {
+            PackageError::io("find its file list in", DPKG_INFO_DIR)(io::ErrorKind::NotFound.into())
+        })?;
+        let mut paths = database::read_dpkg_file_list(self.root, &list.1)?;
+        let (unchanged, changed) = self.partition_conffiles()?;
+        paths.retain(|path| !changed.contains(path));
+
+        let deb_path = rollback_dir.join(file);
+        let failed = || PackageError::io("write", &deb_path);
+        let control = self
+            .build_control_archive(&info, &unchanged)
+            .map_err(PackageError::io("read", DPKG_INFO_DIR))?;
+        let deb = File::create(&deb_path).map_err(failed())?;
+        let mut deb = BufWriter::with_capacity(1 << 20, deb);
+        let start = write_deb_up_to_data_tar(&mut deb, &control).map_err(failed())?;
+        let mut data = DebDataTarWriter {
+            tar: Builder::new(CountingWriter { inner: deb, position: start }),
+            rollback_dir,
+            file,
+            files: FileEntries::new(),
+            by_stamp: HashMap::new(),
+        };
+        let parents: BTreeSet<&str> =
+            paths.iter().map(|path| split_dir_and_file_name(path).0).collect();
+        for path in &paths {
+            let mut location = self.database.real_file_location(
+                self.root,
+                self.stanza_field_value("Package"),
+                path,
+            );
+            // A directory or conffile of the package may be a symbolic link on this machine, as
+            // /lib is.
+            if parents.contains(path.as_str()) || unchanged.contains(path) {
+                location = self.root.resolve_all_symlinks(&location);
+            }
+            data.append(self.root, path, &location).map_err(|error| match error.kind() {
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => failed()(error),
+                _ => PackageError::io("read", &location)(error),
+            })?;
+        }
+        data.tar.into_inner().and_then(|written| finish_deb(written, start)).map_err(failed())?;
+        Ok(data.files)
+    }
+
+    fn stanza_field_value(&self, name: &str) -> &'a str {
+        control::stanza_field(self.stanza, name).unwrap_or_default()
+    }
+
+    /// Returns the kind and path of each of the package's files in /var/lib/dpkg/info.
+    fn dpkg_info_files(&self) -> Vec<(String, String)> {
+        let name = self.stanza_field_value("Package");
+        let qualified = format!("{name}:{}", self.stanza_field_value("Architecture"));
+        let own = self.database.info_paths.iter().filter_map(|path| {
+            let (package, kind) = database::parse_info_path(path)?;
+            (package == name || package == qualified).then(|| (kind.to_owned(), path.clone()))
+        });
+        own.collect()
+    }
+
+    /// Splits the package's conffiles into those that still have their shipped content, and all
+    /// others.
+    fn partition_conffiles(
+        &mut self,
+    ) -> Result<(BTreeSet<String>, BTreeSet<String>), PackageError> {
+        let (mut unchanged, mut changed) = (BTreeSet::new(), BTreeSet::new());
+        let package = self.stanza_field_value("Package");
+        for (path, shipped) in database::parse_conffiles(self.stanza) {
+            let location = self.database.real_file_location(self.root, package, &path);
+            let location = self.root.resolve_all_symlinks(&location);
+            let content = self.root.open(&location).map(|file| file.take(MAX_FILE_BYTES));
+            let digest = ignore_not_found(content.and_then(md5_hex))
+                .map_err(PackageError::io("read", &location))?;
+            let is_unchanged = shipped.is_some() && digest.as_deref() == shipped;
+            if is_unchanged { &mut unchanged } else { &mut changed }.insert(path);
+        }
+        Ok((unchanged, changed))
+    }
+
+    fn build_control_archive(
+        &mut self,
+        info: &[(String, String)],
+        conffiles: &BTreeSet<String>,
+    ) -> io::Result<Vec<u8>> {
+        let mut tar = Builder::new(Vec::new());
+        let mut add = |name: &str, mode: u32, content: &[u8]| {
+            let mut header = Header::new_gnu();
+            header.set_mode(mode);
+            header.set_uid(0);
+            header.set_gid(0);
+            header.set_size(content.len() as u64);
+            tar.append_data(&mut header, name, content)
+        };
+        add("control", 0o644, database::reconstruct_control_file(self.stanza).as_bytes())?;
+        if !conffiles.is_empty() {
+            let lines: String = conffiles.iter().flat_map(|path| [path, "\n"]).collect();
+            add("conffiles", 0o644, percent_decode_to_os_string(&lines).as_bytes())?;
+        }
+        for (kind, path) in info {
+            if !matches!(kind.as_str(), "list" | "list-new" | "conffiles" | "control")
+                && let Some(entry) = self.root.read_file_state(path)?
+            {
+                add(kind, entry.access.mode, &self.root.read_file_or_empty(path)?)?;
+            }
+        }
+        tar.into_inner()
+    }
+}
+
+pub(super) fn md5_hex(mut file: impl Read) -> io::Result<String> {
+    let (mut hasher, mut buffer) = (Md5::new(), vec![0; 64 << 10]);
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(encode_hex(&hasher.finalize())),
+            count => hasher.update(&buffer[..count]),
+        }
+    }
+}
+
+/// The `data.tar` member of a .deb while it is being written.
+struct DebDataTarWriter<'a> {
+    tar: Builder<CountingWriter>,
+    rollback_dir: &'a Path,
+    file: &'a str,
+    /// The regular files added so far, keyed by their location on this machine.
+    files: FileEntries,
+    /// The path and location of each regular file, keyed by inode and ctime, to recognize hard
+    /// links.
+    by_stamp: HashMap<(u64, (i64, i64)), (String, String)>,
+}
+
+impl DebDataTarWriter<'_> {
+    /// Adds the file at `location` under the name `path`. A file that does not exist is left out.
+    fn append(&mut self, root: &mut SystemRoot, path: &str, location: &str) -> io::Result<()> {
+        let Some(mut entry) = root.read_file_state(location)? else { return Ok(()) };
+        let (mut header, name) = (tar_header(&entry), percent_decode_to_os_string(&path[1..]));
+        let size = match &entry.kind {
+            FileKind::Directory => {
+                header.set_entry_type(EntryType::Directory);
+                return self.tar.append_data(&mut header, name, io::empty());
+            }
+            FileKind::Symlink { target } => {
+                header.set_entry_type(EntryType::Symlink);
+                return self.tar.append_link(
+                    &mut header,
+                    name,
+                    percent_decode_to_os_string(target),
+                );
+            }
+            FileKind::File { size } => *size,
+        };
+        let inode = (entry.stamp.inode, entry.stamp.ctime);
+        if let Some((first, first_location)) = self.by_stamp.get(&inode)
+            // dpkg does not create hard links to conffiles.
+            && !location.starts_with("/etc/")
+            && !first_location.starts_with("/etc/")
+        {
+            // The same file may be listed twice, below /lib and below /usr/lib.
+            if first_location != location {
+                header.set_entry_type(EntryType::Link);
+                self.tar.append_link(
+                    &mut header,
+                    name,
+                    percent_decode_to_os_string(&first[1..]),
+                )?;
+                entry.copy.clone_from(&self.files[first_location].copy);
+                self.files.insert(location.to_owned(), entry);
+            }
+            return Ok(());
+        }
+        // Leave room for the update. A service account may have inflated a file that it owns.
+        if size > MAX_FILE_BYTES && !has_room(self.rollback_dir, size.saturating_mul(2)) {
+            return Err(io::Error::other(format!("its {} MiB would fill the disk", size >> 20)));
+        }
+        // If the file changes while it is read, its stamp changes too, so it is saved again before
+        // the installation.
+        let mut content = HashingReader::new(root.open(location)?.chain(io::repeat(0)).take(size));
+        header.set_size(size);
+        self.tar.append_data(&mut header, name, &mut content)?;
+        let offset = self.tar.get_ref().position - size.next_multiple_of(TAR_BLOCK_SIZE);
+        entry.copy =
+            Some(SavedCopy { file: self.file.to_owned(), offset, blake3: content.digest() });
+        self.by_stamp.insert(inode, (path.to_owned(), location.to_owned()));
+        self.files.insert(location.to_owned(), entry);
+        Ok(())
+    }
+}
+
+fn tar_header(entry: &ManifestFileEntry) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(EntryType::Regular);
+    header.set_mode(entry.access.mode);
+    header.set_uid(entry.access.uid.into());
+    header.set_gid(entry.access.gid.into());
+    header.set_mtime(entry.stamp.mtime.0.try_into().unwrap_or(0));
+    header.set_size(0);
+    header
+}
+
+/// A writer that tracks its position without a system call.
+struct CountingWriter {
+    inner: BufWriter<File>,
+    position: u64,
+}
+
+impl Write for CountingWriter {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        let count = self.inner.write(buffer)?;
+        self.position += count as u64;
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// Returns the header of a member of an ar(5) archive. All members written here have an even size,
+/// so none needs padding.
+fn ar_member_header(name: &str, size: u64) -> String {
+    format!("{name:<16}{:<12}{:<6}{:<6}{:<8}{size:<10}`\n", 0, 0, 0, 100_644)
+}
+
+/// Writes a .deb up to the content of `data.tar`, and returns the offset of that content.
+fn write_deb_up_to_data_tar(deb: &mut BufWriter<File>, control: &[u8]) -> io::Result<u64> {
+    writeln!(deb, "!<arch>\n{}2.0", ar_member_header("debian-binary", 4))?;
+    deb.write_all(ar_member_header("control.tar", control.len() as u64).as_bytes())?;
+    deb.write_all(control)?;
+    deb.write_all(ar_member_header("data.tar", 0).as_bytes())?;
+    deb.stream_position()
+}
+
+/// Completes a .deb by filling in the size of `data.tar`, whose content begins at `start`.
+fn finish_deb(
+    CountingWriter { inner: mut deb, position }: CountingWriter,
+    start: u64,
+) -> io::Result<()> {
+    let header = ar_member_header("data.tar", position - start);
+    let expected = ar_member_header("data.tar", 0).len();
+    if header.len() != expected {
+        return Err(io::Error::other("it is too large for the package format"));
+    }
+    deb.seek(SeekFrom::Start(start - expected as u64))?;
+    deb.write_all(header.as_bytes())?;
+    deb.flush()
+}

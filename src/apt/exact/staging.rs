@@ -1,0 +1,129 @@
+//! Prepares a rollback during staging, while the machine is still in service: rebuilds the
+//! installed packages, and lists the files of the new ones.
+
+use std::path::{Path, PathBuf};
+
+use lockkeeper_core::packages::plan::{PackageChange, Plan, PlanId};
+use lockkeeper_host::{layout::SystemPathLayout, mounts};
+use lockkeeper_packages::PackageError;
+
+use super::{
+    database::DpkgDatabase,
+    manifest::{FileEntries, FileManifest, ManifestMoment, PathsByPackage, percent_encode_bytes},
+    rebuild::PackageToRebuild,
+    root::SystemRoot,
+};
+use crate::{program::noninteractive_command, repository};
+
+/// Rebuilds the installed packages that one plan replaces or removes.
+#[derive(Debug)]
+pub(crate) struct PackageRebuilder {
+    rollback_dir: PathBuf,
+    root: SystemRoot,
+    database: DpkgDatabase,
+    files: FileEntries,
+}
+
+impl PackageRebuilder {
+    pub fn new(layout: &SystemPathLayout, id: &PlanId) -> Result<Self, PackageError> {
+        let mut root = SystemRoot::new(layout.root());
+        let database = DpkgDatabase::read(&mut root)?;
+        Ok(Self {
+            rollback_dir: layout.rollback_dir(id),
+            root,
+            database,
+            files: FileEntries::new(),
+        })
+    }
+
+    /// Rebuilds an installed package into a .deb. `stanza` is the package's entry in dpkg's status.
+    pub(crate) fn rebuild_deb(
+        &mut self,
+        package: &PackageChange,
+        stanza: &str,
+    ) -> Result<(), PackageError> {
+        let file = repository::deb_path(Path::new(""), package);
+        let mut source =
+            PackageToRebuild { root: &mut self.root, database: &self.database, stanza };
+        self.files.extend(source.write_deb(&self.rollback_dir, &file.to_string_lossy())?);
+        Ok(())
+    }
+
+    /// Stores the manifest of the rebuilt packages, which must already be on disk. `shipped` comes
+    /// from [`list_paths_in_staged_debs`].
+    pub fn store_manifest(self, shipped: PathsByPackage) -> Result<(), PackageError> {
+        let manifest = FileManifest { shipped, files: self.files, ..FileManifest::default() };
+        manifest.store(&self.rollback_dir, ManifestMoment::Staged)
+    }
+}
+
+/// Returns whether a plan has a staging manifest, which older versions of lockkeeper did not write.
+pub(crate) fn has_staging_manifest(layout: &SystemPathLayout, id: &PlanId) -> bool {
+    ManifestMoment::Staged.manifest_path(&layout.rollback_dir(id)).exists()
+}
+
+/// Returns the paths in each staged package. Packages that the plan removes get an empty set.
+pub async fn list_paths_in_staged_debs(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+) -> Result<PathsByPackage, PackageError> {
+    let mut shipped = PathsByPackage::new();
+    for package in &plan.packages {
+        let deb = repository::deb_path(&layout.plan_dir(&plan.id), package);
+        shipped
+            .entry(package.name.clone())
+            .or_default()
+            .extend(list_deb_contents(layout, &deb).await?);
+    }
+    for removed in &plan.removes {
+        shipped.entry(removed.name.clone()).or_default();
+    }
+    Ok(shipped)
+}
+
+/// Returns the paths in a .deb file.
+pub async fn list_deb_contents(
+    layout: &SystemPathLayout,
+    deb: &Path,
+) -> Result<Vec<String>, PackageError> {
+    // Use one thread, because each further decompressor thread would take tens of megabytes.
+    let list = noninteractive_command(layout, "dpkg-deb")
+        .env("DPKG_DEB_THREADS_MAX", "1")
+        .arg("--contents");
+    Ok(list.arg(deb).output().await?.lines().filter_map(parse_listing_line).collect())
+}
+
+/// Extracts the path from a line of tar's listing, such as `-rw-r--r-- root/root 4 2026-01-01 00:00
+/// ./usr/share/x`.
+fn parse_listing_line(line: &str) -> Option<String> {
+    let mut name = line;
+    for _ in 0..5 {
+        name = name.split_once(' ')?.1.trim_start_matches(' ');
+    }
+    let name = match line.as_bytes().first()? {
+        b'l' => name.split_once(" -> ")?.0,
+        b'h' => name.split_once(" link to ")?.0,
+        _ => name,
+    };
+    let name = name.strip_prefix("./").unwrap_or(name).trim_matches('/');
+    let path = mounts::unescape_mount_table_path(&format!("/{}", name.replace(r"\\", r"\134")));
+    (!name.is_empty()).then(|| percent_encode_bytes(path.as_os_str().as_encoded_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_with_special_characters_are_parsed_from_a_tar_listing() {
+        let listing = r"drwxr-xr-x root/root         0 2026-01-01 00:00 ./
+drwxr-xr-x root/root         0 2026-01-01 00:00 usr/
+-rw-r--r-- root/root         4 2026-01-01 00:00 ./usr/a -> b
+lrwxrwxrwx root/root         0 2026-01-01 00:00 ./usr/c -> ../x
+hrw-r--r-- root/root         0 2026-01-01 00:00 ./usr/d link to ./usr/a -> b
+-rw-r--r-- root/root         4 2026-01-01 00:00 ./usr/e\\x2d\377%
+";
+        let found: Vec<_> = listing.lines().filter_map(parse_listing_line).collect();
+        assert_eq!(found, ["/usr", "/usr/a -> b", "/usr/c", "/usr/d", r"/usr/e\x2d%FF%25"]);
+    }
+}

@@ -1,0 +1,108 @@
+//! Narrows a plan down to the packages that an administrator has named (`rebootctl apply PACKAGE`).
+
+use std::collections::BTreeSet;
+
+use lockkeeper_config::settings::PhasedUpdatePolicy;
+use lockkeeper_core::packages::{
+    kept_back::{KeepBackCode, KeepBackReason},
+    plan::{PackageChange, Plan},
+};
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_packages::ResolvedUpdates;
+
+use super::{
+    AptError, apt_get,
+    search::{VersionVisibility, simulate_apt_get},
+    simulation::is_apt_name_for,
+};
+
+fn refusal(message: String) -> AptError {
+    AptError::Failed { operation: "choosing the named packages", message }
+}
+
+/// Returns the installed packages from the sources that `names` name or come from: the fix of `openssl` is in
+/// `libssl3`, which it does not require in the same version.
+async fn with_same_source(
+    layout: &SystemPathLayout,
+    names: &[String],
+) -> Result<BTreeSet<String>, AptError> {
+    let query =
+        apt_get::dpkg_query_command(layout).args(["-W", "-f", "${Package} ${source:Package}\n"]);
+    let listed = query.output().await?;
+    let installed = || listed.lines().filter_map(|line| line.split_once(' '));
+    let matching = installed()
+        .filter(|(name, source)| names.iter().any(|wanted| wanted == name || wanted == source));
+    let sources: BTreeSet<&str> = matching.map(|(_, source)| source).collect();
+    Ok(installed()
+        .filter(|(_, source)| sources.contains(source))
+        .map(|(name, _)| name.to_owned())
+        .collect())
+}
+
+/// Keeps the updates of `names` in `found`, with what they need. The result is a part of the plan that
+/// the machine's rules allow. Fails if the rules keep one of the named updates back.
+pub(super) async fn keep_only_named(
+    layout: &SystemPathLayout,
+    found: ResolvedUpdates,
+    names: &[String],
+    phased: PhasedUpdatePolicy,
+) -> Result<ResolvedUpdates, AptError> {
+    let wanted = with_same_source(layout, names).await?;
+    if wanted.is_empty() {
+        return Ok(ResolvedUpdates { none_installed: true, ..ResolvedUpdates::default() });
+    }
+    let planned = || found.plan.iter().flat_map(|plan| &plan.packages);
+    let mut kept_back = found.kept_back.clone();
+    if let Some(kept) = kept_back.iter().find(|kept| {
+        wanted.contains(&kept.name) && planned().all(|package| package.name != kept.name)
+    }) {
+        return Err(refusal(format!(
+            "{} {} is kept back: {}",
+            kept.name, kept.version, kept.why.text
+        )));
+    }
+    let Some(whole) = &found.plan else { return Ok(found) };
+    let spec =
+        |package: &PackageChange| format!("{}:{}={}", package.name, package.arch, package.to);
+    let specs: Vec<String> =
+        planned().filter(|package| wanted.contains(&package.name)).map(spec).collect();
+    let mut plan = None;
+    if !specs.is_empty() {
+        let command: Vec<&str> =
+            ["install", "--"].into_iter().chain(specs.iter().map(String::as_str)).collect();
+        let needed =
+            simulate_apt_get(layout, &command, phased, VersionVisibility::WithoutHidden).await?;
+        let packages: Vec<_> = planned()
+            .filter(|package| {
+                needed.installs.iter().any(|install| {
+                    (&install.name, &install.arch, &install.to)
+                        == (&package.name, &package.arch, &package.to)
+                })
+            })
+            .cloned()
+            .collect();
+        let removes: Vec<_> = whole
+            .removes
+            .iter()
+            .filter(|removal| {
+                needed
+                    .removes
+                    .iter()
+                    .any(|name| is_apt_name_for(name, &removal.name, &removal.arch))
+            })
+            .cloned()
+            .collect();
+        if (packages.len(), removes.len()) != (needed.installs.len(), needed.removes.len()) {
+            return Err(refusal("they cannot be installed without the other updates".to_owned()));
+        }
+        plan = Plan::new(packages).map(|plan| plan.with_removals(removes));
+    }
+    let why = KeepBackReason::new(KeepBackCode::NotRequested, "an urgent fix goes first");
+    let is_planned = |name: &str| {
+        plan.iter().flat_map(|plan| &plan.packages).any(|package| package.name == name)
+    };
+    kept_back.extend(
+        whole.all_packages_as_kept_back(&why).into_iter().filter(|kept| !is_planned(&kept.name)),
+    );
+    Ok(ResolvedUpdates { plan, kept_back, ..ResolvedUpdates::default() })
+}

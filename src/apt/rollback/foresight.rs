@@ -1,0 +1,76 @@
+//! Simulates a plan's rollback while it is staged, on a copy of dpkg's status in which the plan is
+//! installed.
+
+use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_packages::{TransactionRefusal, log::TransactionLog, plans};
+
+use super::{checks, prepared::PreparedRollback};
+use crate::{
+    AptError, control,
+    exact::PackagesKeptAtNewVersion,
+    installed::DpkgPackage,
+    repair,
+    repository::{self, LocalRepository},
+    status,
+};
+
+/// Returns why the rollback of a staged plan would be refused. A plan with unsaved packages has its
+/// warning already, and apt cannot simulate anything while dpkg has unfinished work.
+pub async fn foresee_rollback_refusal(
+    layout: &SystemPathLayout,
+    plan: &Plan,
+) -> Result<Option<TransactionRefusal>, AptError> {
+    let Some(rollback_plan) = plans::load_rollback_plan(layout, &plan.id)? else { return Ok(None) };
+    if !rollback_plan.unsaved_packages().is_empty()
+        || repair::has_unfinished_dpkg_work(layout).await?
+    {
+        return Ok(None);
+    }
+    let saved = LocalRepository::for_rollback(layout, &plan.id, rollback_plan.saved_packages());
+    repository::build_local_repository_index(layout, &saved).await?;
+    let status = status_after_installation(
+        &status::dpkg_status_without_holds(layout)?,
+        &repository::read_staged_packages_index(layout, &plan.id)?,
+        plan,
+    );
+    let installed: Vec<DpkgPackage> = control::stanzas(&status).filter_map(parse_stanza).collect();
+    let ready = PreparedRollback {
+        plan: plan.clone(),
+        rollback_plan,
+        saved,
+        retained: PackagesKeptAtNewVersion::default(),
+        log: TransactionLog::open(layout.rollback_dir(&plan.id).join("preview.log"))?,
+        _lock: None,
+    };
+    checks::simulate_rollback(layout, &ready, &installed, &status).await
+}
+
+/// Replaces the stanzas of the plan's packages in `status` with those in the stage's `index`.
+fn status_after_installation(status: &str, index: &str, plan: &Plan) -> String {
+    let new = plan.packages.iter().map(|package| (&package.name, &package.arch));
+    let changed: Vec<_> = new.chain(plan.removes.iter().map(|p| (&p.name, &p.arch))).collect();
+    let is_changed = |stanza: &&str| {
+        let (name, arch, _) = control::stanza_name_arch_version(stanza).unwrap_or_default();
+        // A package may change between `all` and the machine's architecture.
+        changed
+            .iter()
+            .any(|own| own.0 == name && (own.1 == arch || own.1 == "all" || arch == "all"))
+    };
+    let kept = control::stanzas(status).filter(|stanza| !is_changed(stanza));
+    let kept = kept.map(|stanza| format!("{}\n\n", stanza.trim()));
+    let added = control::stanzas(index).map(str::trim);
+    kept.chain(added.map(|stanza| format!("{stanza}\nStatus: install ok installed\n\n"))).collect()
+}
+
+fn parse_stanza(stanza: &str) -> Option<DpkgPackage> {
+    let (name, arch, version) = control::stanza_name_arch_version(stanza)?;
+    Some(DpkgPackage {
+        name: name.to_owned(),
+        arch: arch.to_owned(),
+        version: version.to_owned(),
+        status: control::stanza_field(stanza, "Status")?.rsplit(' ').next()?.to_owned(),
+        needs_reinstall: false,
+        bytes: 0,
+    })
+}

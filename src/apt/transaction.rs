@@ -1,0 +1,367 @@
+//! Installs a staged plan offline, and judges the result by dpkg's database.
+
+use std::{io::Write as _, time::Duration};
+
+use lockkeeper_core::{
+    cycle::failure_reason,
+    error::format_error_chain,
+    packages::plan::{PackageChange, PackageRemoval, Plan, PlanId},
+};
+use lockkeeper_host::{clock, layout::SystemPathLayout};
+use lockkeeper_packages::{
+    TransactionRefusal,
+    log::TransactionLog,
+    plans::{self, TransactionOutcome},
+    quarantine,
+    refusal::SimulationDifference,
+};
+
+use super::{
+    AptError, apt_get,
+    exact::{WriteWatcher, capture},
+    installed,
+    locks::{self, DailyLock},
+    log_errors,
+    repair::{self, DpkgState},
+    repository::{self, LocalRepository},
+    simulation::Simulation,
+    stage,
+};
+
+/// An installation that is ready to run: the stage is verified, and other package managers are
+/// locked out.
+#[derive(Debug)]
+pub struct PreparedInstallation {
+    plan: Plan,
+    before: DpkgState,
+    log: TransactionLog,
+    _lock: DailyLock,
+    /// Records who writes to `/etc`, until the state after the installation is recorded.
+    _watcher: Option<WriteWatcher>,
+}
+
+/// Prepares an installation: verifies the stage, waits up to `lock_timeout` for other package
+/// managers, finishes an interrupted dpkg run, and checks with a simulation that apt would install
+/// exactly the rest of the plan.
+///
+/// After an error or a refusal, the installation has not begun.
+pub async fn prepare_installation(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+    lock_timeout: Duration,
+) -> Result<Result<PreparedInstallation, TransactionRefusal>, AptError> {
+    let plan = plans::load_stored_plan(layout, id)?;
+    quarantine::store_blamed_packages(layout, id, Vec::new())?;
+    if !plans::is_staged(layout, id) {
+        return Ok(Err(TransactionRefusal::NotStaged(id.clone())));
+    }
+    let stage = LocalRepository::for_stage(layout, &plan);
+    repository::verify_debs(&stage).await?;
+    let lock = match locks::acquire_apt_daily_lock(layout, lock_timeout).await? {
+        Ok(lock) => lock,
+        Err(held) => return Ok(Err(TransactionRefusal::Locked(held))),
+    };
+    let mut watcher = capture::record_file_changes_before_retry(layout, id)?;
+    let log = TransactionLog::open(layout.plan_dir(id).join("apply.log"))?;
+    if repair::has_unfinished_dpkg_work(layout).await? {
+        repair::unpack_damaged_packages_again(layout, &stage, &log.file).await?;
+        repair::configure_pending(layout, &log.file).await?;
+    }
+    repository::build_local_repository_index(layout, &stage).await?;
+    let simulation = repository::simulate_local_repository_install(layout, &stage).await?;
+    let installed = installed::query_dpkg_packages(layout).await?;
+    if let Some(why) = refuse_if_version_changed(&plan, &installed) {
+        return Ok(Err(why));
+    }
+    if let Some(why) = compare_simulation_with_plan(&plan, &installed, simulation) {
+        return Ok(Err(explain_simulation_difference(
+            &plan,
+            &installed,
+            &installed::query_held(layout).await?,
+            why,
+        )));
+    }
+    let started = clock::time_since_boot();
+    match capture::record_files_before_installation(layout, &plan, &installed, &mut watcher).await {
+        Err(AptError::Full { .. })
+            if plans::discard_kept_rollback(layout, "the next update needs the space")? =>
+        {
+            capture::record_files_before_installation(layout, &plan, &installed, &mut watcher)
+                .await?;
+        }
+        saved => saved?,
+    }
+    log_duration(&log, "saved the state before the update", started);
+    let before = repair::read_dpkg_state(layout).await?;
+    Ok(Ok(PreparedInstallation { plan, before, log, _lock: lock, _watcher: watcher }))
+}
+
+/// The maximum number of apt runs in one attempt. A killed dpkg leaves a package half unpacked,
+/// which only another installation of its .deb repairs.
+const MAX_APT_RUNS: u32 = 2;
+
+/// How long to wait for a dpkg that keeps running after its apt-get was killed, for example for
+/// lack of memory.
+const ORPHANED_DPKG_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Installs the prepared plan. The outcome is judged by dpkg's database, and apt's exit code is
+/// only a hint.
+pub async fn install_prepared_plan(
+    layout: &SystemPathLayout,
+    ready: PreparedInstallation,
+) -> Result<TransactionOutcome, AptError> {
+    let stage = LocalRepository::for_stage(layout, &ready.plan);
+    for round in 1..=MAX_APT_RUNS {
+        let upgrade = apt_get::with_install_options(
+            repository::local_repository_install_command(layout, &stage).await?,
+        );
+        let status = upgrade.run_detached(&ready.log.file).await?;
+        if !status.success()
+            && let Some(held) = locks::wait_for_dpkg(layout, ORPHANED_DPKG_TIMEOUT).await?
+        {
+            tracing::warn!("apt-get has exited, but dpkg is still running: {held}");
+        }
+        if status.success() || repair::read_dpkg_state(layout).await? == ready.before {
+            break;
+        }
+        // A maintainer script was killed because it hung, and another round would run it again.
+        if log_errors::script_was_killed(&ready.log.read_attempt_or_empty()) {
+            break;
+        }
+        tracing::warn!(%status, round, "apt-get failed; finishing the remaining work with dpkg");
+        repair::unpack_damaged_packages_again(layout, &stage, &ready.log.file).await?;
+        repair::configure_pending(layout, &ready.log.file).await?;
+        let next = repository::simulate_local_repository_install(layout, &stage).await;
+        if next.is_ok_and(|next| next.installs.is_empty() && next.removes.is_empty()) {
+            break;
+        }
+    }
+    let unapplied =
+        installed::unapplied_changes(&ready.plan, &installed::query_dpkg_packages(layout).await?);
+    let (after, log) = (repair::read_dpkg_state(layout).await?, ready.log.read_attempt_or_empty());
+    let reasons = log_errors::summarize_apt_log_errors(&log);
+    let outcome = determine_install_outcome(unapplied, &ready.before, &after, &reasons);
+    if matches!(outcome, TransactionOutcome::Complete) && !reasons.is_empty() {
+        tracing::warn!("everything is installed, but there were errors: {reasons}");
+    }
+    if matches!(outcome, TransactionOutcome::Failed { .. }) {
+        let blamed = log_errors::find_failed_packages(&log);
+        if let Err(error) = quarantine::store_blamed_packages(layout, &ready.plan.id, blamed) {
+            tracing::warn!("cannot record which packages failed: {}", format_error_chain(&error));
+        }
+    }
+    // Writing this line also updates the log's mtime, which marks the end of the transaction for
+    // the `after` manifest.
+    let _ = writeln!(&ready.log.file, "lockkeeper: dpkg has finished");
+    let started = clock::time_since_boot();
+    match capture::record_files_after_installation(layout, &ready.plan.id) {
+        Ok(()) => log_duration(&ready.log, "recorded the state after the update", started),
+        // Not fatal: a rollback records the state itself if the manifest is missing.
+        Err(error) => {
+            tracing::warn!(
+                "cannot record the state after the update: {}",
+                format_error_chain(&error)
+            );
+        }
+    }
+    Ok(outcome)
+}
+
+fn log_duration(log: &TransactionLog, action: &str, started: Duration) {
+    let milliseconds = clock::time_since_boot().saturating_sub(started).as_millis();
+    let _ = writeln!(&log.file, "lockkeeper: {action} in {milliseconds} ms");
+}
+
+/// Refuses the plan if a package is at neither its version from planning time nor the planned
+/// version, because a rollback would then not restore the previous state. Partly installed packages
+/// are ignored.
+fn refuse_if_version_changed(
+    plan: &Plan,
+    installed: &[installed::DpkgPackage],
+) -> Option<TransactionRefusal> {
+    let mut removes = plan.removes.iter().filter_map(|removal| {
+        let now = installed::find_unremoved(installed, removal)
+            .filter(|current| current.is_complete())?;
+        (now.version != removal.version).then(|| TransactionRefusal::VersionChanged {
+            name: now.name.clone(),
+            now: now.version.clone(),
+            before: Some(removal.version.clone()),
+        })
+    });
+    let changed = plan.packages.iter().find_map(|wanted| {
+        let now = installed::find_dpkg_entry_for_change(installed, wanted)
+            .filter(|current| current.is_complete())?;
+        let expected = [Some(&wanted.to), wanted.from.as_ref()].contains(&Some(&now.version));
+        (!expected).then(|| TransactionRefusal::VersionChanged {
+            name: wanted.name.clone(),
+            now: now.version.clone(),
+            before: wanted.from.clone(),
+        })
+    });
+    changed.or_else(|| removes.next())
+}
+
+/// Explains an unexpected simulation result by a change since staging, such as a removed or held
+/// package, if dpkg's database shows one.
+fn explain_simulation_difference(
+    plan: &Plan,
+    installed: &[installed::DpkgPackage],
+    held: &[String],
+    difference: SimulationDifference,
+) -> TransactionRefusal {
+    for package in plan.packages.iter().filter(|package| package.from.is_some()) {
+        let found = installed::find_dpkg_entry_for_change(installed, package)
+            .filter(|current| !current.is_absent());
+        let is_held = found
+            .is_some_and(|current| held.contains(&format!("{}:{}", current.name, current.arch)));
+        if found.is_none() {
+            return TransactionRefusal::Removed { name: package.name.clone(), difference };
+        }
+        if is_held {
+            return TransactionRefusal::OnHold { name: package.name.clone(), difference };
+        }
+    }
+    TransactionRefusal::Differs(difference)
+}
+
+/// Compares apt's simulation with the part of the plan that is not installed yet. Returns `None` if
+/// they match.
+fn compare_simulation_with_plan(
+    plan: &Plan,
+    installed: &[installed::DpkgPackage],
+    mut next: Simulation,
+) -> Option<SimulationDifference> {
+    let at_version = |p: &PackageChange| {
+        installed::find_dpkg_entry_for_change(installed, p)
+            .is_some_and(|current| current.version == p.to && !current.needs_reinstall)
+    };
+    let (unpacked, missing): (Vec<_>, Vec<_>) = plan.packages.iter().cloned().partition(at_version);
+    // apt may unpack an already unpacked package again, which changes no version.
+    next.installs.retain(|install| {
+        !unpacked
+            .iter()
+            .any(|p| (&p.name, &p.arch, &p.to) == (&install.name, &install.arch, &install.to))
+    });
+    let pending_removals = plan
+        .removes
+        .iter()
+        .filter(|removal| installed::find_unremoved(installed, removal).is_some());
+    let pending_removals: Vec<PackageRemoval> = pending_removals.cloned().collect();
+    stage::compare_simulation_with_changes(&missing, &pending_removals, &next)
+}
+
+/// How many bytes of a failure reason may be used for the states of packages.
+const MAX_PACKAGE_SUMMARY_BYTES: usize = 140;
+
+fn determine_install_outcome(
+    unapplied: Vec<String>,
+    before: &DpkgState,
+    after: &DpkgState,
+    errors: &str,
+) -> TransactionOutcome {
+    let mut problems = unapplied;
+    let is_new = |text: &&String| !before.broken.contains(text) && !problems.contains(text);
+    let newly_broken: Vec<String> = after.broken.iter().filter(is_new).cloned().collect();
+    problems.extend(newly_broken);
+    if after.is_interrupted {
+        problems.push("dpkg was interrupted".to_owned());
+    }
+    if problems.is_empty() {
+        return TransactionOutcome::Complete;
+    }
+    if before == after {
+        let reason = if errors.is_empty() { "apt changed nothing" } else { errors };
+        return TransactionOutcome::Refused { reason: reason.to_owned() };
+    }
+    // List the failed packages before the packages that only wait for them.
+    problems.sort_by_key(|sentence| !sentence.contains(" is half-"));
+    let mut reason =
+        failure_reason::join_sentences_within_limit(&problems, MAX_PACKAGE_SUMMARY_BYTES);
+    if !errors.is_empty() {
+        reason = format!("{reason} ({errors})");
+    }
+    TransactionOutcome::Failed { reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use lockkeeper_core::packages::plan::testing::sample_update_plan;
+
+    use super::*;
+    use crate::simulation;
+
+    fn dpkg_state(inode: u64, broken: &[&str]) -> DpkgState {
+        DpkgState::for_test((inode, 0, 0), false, broken.iter().map(|s| (*s).to_owned()).collect())
+    }
+
+    #[test]
+    fn installation_is_complete_despite_previously_broken_packages() {
+        let broken = dpkg_state(1, &["old 1 is half-configured"]);
+        let after = dpkg_state(2, &["old 1 is half-configured"]);
+        assert_eq!(
+            determine_install_outcome(vec![], &broken, &after, "old fails"),
+            TransactionOutcome::Complete
+        );
+    }
+
+    #[test]
+    fn a_package_outside_the_plan_that_broke_is_a_failure() {
+        let after = dpkg_state(2, &["other 1 is triggers-pending"]);
+        let TransactionOutcome::Failed { reason } =
+            determine_install_outcome(vec![], &dpkg_state(1, &[]), &after, "")
+        else {
+            panic!("expected a failed outcome");
+        };
+        assert_eq!(reason, "other 1 is triggers-pending");
+    }
+
+    #[test]
+    fn outcome_is_refused_only_if_dpkg_changed_nothing() {
+        let unapplied = || vec!["a is at 1, not 2".to_owned()];
+        let same = determine_install_outcome(
+            unapplied(),
+            &dpkg_state(1, &[]),
+            &dpkg_state(1, &[]),
+            "locked",
+        );
+        assert_eq!(same, TransactionOutcome::Refused { reason: "locked".into() });
+        let touched = determine_install_outcome(
+            unapplied(),
+            &dpkg_state(1, &[]),
+            &dpkg_state(2, &[]),
+            "preinst failed",
+        );
+        assert_eq!(
+            touched,
+            TransactionOutcome::Failed { reason: "a is at 1, not 2 (preinst failed)".into() }
+        );
+    }
+
+    #[test]
+    fn an_interrupted_dpkg_is_never_a_success() {
+        let after = DpkgState::for_test((2, 0, 0), true, vec![]);
+        assert!(matches!(
+            determine_install_outcome(vec![], &dpkg_state(1, &[]), &after, ""),
+            TransactionOutcome::Failed { .. }
+        ));
+    }
+
+    #[test]
+    fn resumed_plan_expects_only_the_remaining_packages() {
+        let plan = sample_update_plan(&["a", "b"]);
+        let have = "a\tall\t2\tinstalled\tok\t1\nb\tall\t1\tinstalled\tok\t1\n";
+        let have = installed::parse_dpkg_query_output(have).unwrap();
+        let next = |text| simulation::parse_apt_simulation(text).unwrap();
+        assert!(
+            compare_simulation_with_plan(&plan, &have, next("Inst b [1] (2 s [all])")).is_none()
+        );
+        let twice = "Inst b [1] (2 s [all])\nInst a [2] (2 s [all])";
+        assert!(compare_simulation_with_plan(&plan, &have, next(twice)).is_none());
+        let nothing = compare_simulation_with_plan(&plan, &have, next("")).unwrap();
+        assert_eq!(nothing.to_string(), "without b:all=2");
+        let more =
+            compare_simulation_with_plan(&plan, &have, next("Inst b [1] (2 s [all])\nRemv c [1]"))
+                .unwrap();
+        assert_eq!(more.to_string(), "removing c");
+    }
+}
