@@ -9,14 +9,9 @@ use lockkeeper_core::{
     error::format_error_chain,
     reboot::kernel_trial::boot_check::{InitrdContents, KernelFiles, ModuleNames, module_names},
 };
-use lockkeeper_host::{
-    command::{HostCommand, last_lines},
-    layout::SystemPathLayout,
-    mounts,
-};
+use lockkeeper_host::{command::last_lines, layout::SystemPathLayout, mounts};
 
-/// The programs of initramfs-tools and of dracut that list an initrd.
-const INITRD_LISTERS: [&str; 2] = ["/usr/bin/lsinitramfs", "/usr/bin/lsinitrd"];
+use crate::initrd_tool::InitrdTool;
 
 /// Compares the `next` kernel's modules with those that the `running` kernel uses.
 #[must_use]
@@ -74,10 +69,11 @@ pub async fn inspect_initrd(initrd: &Path) -> InitrdContents {
     if !initrd.exists() {
         return InitrdContents::Missing;
     }
-    let Some(lister) = INITRD_LISTERS.into_iter().find(|path| Path::new(path).exists()) else {
+    let tool = InitrdTool::detect(Path::new("/"));
+    if !tool.programs().iter().all(|program| Path::new(program).exists()) {
         return InitrdContents::Unknown;
-    };
-    match HostCommand::new(lister).arg(initrd).run_unchecked().await {
+    }
+    match tool.list_command(initrd).run_unchecked().await {
         // `lsinitrd` reports a truncated archive only on standard error.
         Ok(done) if done.status.success() && !done.stderr.contains("premature end") => {
             InitrdContents::from_listing(&done.stdout)

@@ -1,6 +1,5 @@
-//! The executor's side of the timer that resets a new kernel's trial boot. The timer itself is
-//! `units/usr/lib/lockkeeper/boot/kernel-timer`, and the two share a directory in `/run`. The timer of
-//! an image slot, `slot-timer`, reads the heartbeats too.
+//! The kernel arguments and the timer that end a failed trial boot, of a new kernel or of an image slot. The
+//! timer itself is `units/usr/lib/lockkeeper/boot/trial-timer`, which reads the files that are written here.
 
 use std::{fs, io, time::Duration};
 
@@ -15,14 +14,33 @@ const PANIC_SYSCTL: &str = "proc/sys/kernel/panic";
 /// How many seconds after a panic a kernel on trial reboots.
 const TRIAL_PANIC_DELAY: i32 = 10;
 
-/// Returns the kernel arguments of a trial boot. `panic=` also makes the initrd of initramfs-tools
-/// reboot instead of opening a shell, and the `rd.` arguments do that for dracut.
+/// Returns the kernel arguments with which a machine reboots if its kernel or initrd fails. `panic=` also makes the
+/// initrd of initramfs-tools reboot instead of opening a shell, and the `rd.` arguments do that for dracut.
+fn reboot_on_failure_arguments(root_timeout: Duration) -> String {
+    let seconds = root_timeout.as_secs();
+    format!("panic={TRIAL_PANIC_DELAY} rd.shell=0 rd.emergency=reboot rd.timeout={seconds}")
+}
+
+/// Returns the arguments of a new kernel's trial boot.
 #[must_use]
-pub fn trial_arguments(deadline: Duration) -> String {
-    let seconds = deadline.as_secs();
-    format!(
-        "panic={TRIAL_PANIC_DELAY} rd.shell=0 rd.emergency=reboot rd.timeout={seconds} {DEADLINE_ARGUMENT}{seconds}"
-    )
+pub fn kernel_trial_arguments(deadline: Duration) -> String {
+    format!("{} {DEADLINE_ARGUMENT}{}", reboot_on_failure_arguments(deadline), deadline.as_secs())
+}
+
+/// Returns the kernel arguments of every boot of a slot. Its initrd finds the deadline in the slot.
+#[must_use]
+pub fn slot_arguments() -> String {
+    reboot_on_failure_arguments(Duration::from_secs(180))
+}
+
+/// Returns a kernel's command line without the arguments that belong to its boot entry, or to a trial.
+#[must_use]
+pub fn inheritable_arguments(cmdline: &str) -> String {
+    let own = reboot_on_failure_arguments(Duration::ZERO);
+    let own = own.split(' ').filter_map(|word| word.split_inclusive('=').next());
+    let dropped: Vec<&str> = own.chain(["initrd=", "BOOT_IMAGE=", "lockkeeper."]).collect();
+    let is_kept = |word: &&str| !dropped.iter().any(|prefix| word.starts_with(prefix));
+    cmdline.split_whitespace().filter(is_kept).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns whether this boot has a timer that has not been stopped.
@@ -86,4 +104,26 @@ fn replace_panic_delay(layout: &SystemPathLayout, old: i32, new: i32) -> io::Res
         fs::write(layout.path_under_root(PANIC_SYSCTL), new.to_string())?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `adopt` copies that script to `/etc`, where it has to work without the package.
+    #[test]
+    fn the_grub_entries_of_slots_have_the_same_arguments() {
+        let entries = include_str!("../../units/usr/share/lockkeeper/slots/grub-entries");
+        assert!(entries.contains(&format!(" {}\"", slot_arguments())));
+    }
+
+    #[test]
+    fn the_arguments_of_a_trial_are_not_inherited() {
+        let expected = "root=UUID=x ro quiet";
+        let kernel = kernel_trial_arguments(Duration::from_secs(60));
+        for own in [String::new(), kernel, format!("{} lockkeeper.slot=a", slot_arguments())] {
+            let cmdline = format!("initrd=\\token\\6.1\\initrd.img {expected} {own}\n");
+            assert_eq!(inheritable_arguments(&cmdline), expected);
+        }
+    }
 }

@@ -14,7 +14,7 @@ use super::{
     calls::{CallCounter, wait_for_config_change},
     context::ExecutorContext,
     object::{CallerUidGate, SharedExecutorState},
-    reboot::{kernel_trial, kexec},
+    reboot::{heartbeat, kexec},
 };
 
 /// The executor exits after this long without a D-Bus call.
@@ -61,7 +61,7 @@ pub async fn serve_dbus_until_idle(
         () = calls.wait_until_idle(idle) => debug!("idle, exiting"),
         () = wait_for_config_change(&calls, &config) => info!("the configuration has changed, exiting"),
         () = stop => info!("received a stop request, exiting"),
-        never = kernel_trial::send_heartbeats(&executor.context) => match never {},
+        never = heartbeat::send_heartbeats(&executor.context) => match never {},
         () = bus.closed() => return Err(DbusServiceError::Closed),
     }
     // Once the name is released, the bus starts a new process for further calls. Finish the calls

@@ -53,7 +53,7 @@ use super::{
         unfinished,
     },
     quarantine,
-    reboot::{evidence, kernel_trial, request, soft, stale},
+    reboot::{evidence, heartbeat, kernel_trial, request, soft, stale},
     workloads::{config_test, outlook, record, record_file, restore, verify},
 };
 use crate::image_arrival as arrival;
@@ -536,7 +536,7 @@ impl ExecutorMethods for AuthorizedCall {
     async fn still_starting_workloads(&self) -> Result<Json<Vec<StartingWorkload>>, Error> {
         let starting =
             or_dbus_failed_error(verify::list_still_starting_workloads(&self.context).await)?;
-        kernel_trial::note_starting_workloads(&self.context, &starting);
+        heartbeat::note_starting_workloads(&self.context, &starting);
         json_reply(&starting)
     }
 

@@ -64,11 +64,12 @@ fn find_obstacle(
     if !has_entries || !generator.is_ok_and(|file| file.permissions().mode() & 0o100 != 0) {
         return Some(TrialObstacle::NoGrubEntries);
     }
-    find_unwritable_storage(layout).map(TrialObstacle::GrubCannotWrite)
+    find_unwritable_grub_storage(layout).map(TrialObstacle::GrubCannotWrite)
 }
 
 /// Returns the kind of file system or device under `/boot/grub`, if GRUB cannot write to it.
-fn find_unwritable_storage(layout: &SystemPathLayout) -> Option<String> {
+#[must_use]
+pub fn find_unwritable_grub_storage(layout: &SystemPathLayout) -> Option<String> {
     let Ok(mount) = mounts::mount_containing(layout, "/boot/grub".as_ref()) else {
         return Some("an unknown file system".to_owned());
     };

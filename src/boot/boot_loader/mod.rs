@@ -14,7 +14,10 @@ use self::{
     efi_variables::{LOADER_VENDOR_GUID, decode_efi_string},
     systemd_boot::SystemdBootSettings,
 };
-pub use self::{error::BootDetectionError, grub::without_kernel_pin_block};
+pub use self::{
+    error::BootDetectionError, grub::without_kernel_pin_block,
+    grub_pin::find_unwritable_grub_storage, systemd_boot::format_systemd_boot_entry,
+};
 
 pub mod boot_variables;
 mod efi_variables;

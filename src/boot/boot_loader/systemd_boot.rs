@@ -172,6 +172,23 @@ pub(super) fn find_conf_field_value<'a>(text: &'a str, name: &str) -> Option<&'a
     pairs.into_iter().find(|(known, _)| *known == name).map(|(_, value)| value.trim())
 }
 
+/// Returns an entry for a trial boot, or for the fallback from one: the fields of `template` under a new title and
+/// sort key, with more kernel `arguments`.
+#[must_use]
+pub fn format_systemd_boot_entry(
+    title: &str,
+    sort_key: &str,
+    template: &str,
+    arguments: &str,
+) -> String {
+    let mut lines = vec![format!("title {title}"), format!("sort-key {sort_key}")];
+    let is_replaced =
+        |line: &str| matches!(line.split_whitespace().next(), Some("title" | "sort-key"));
+    lines.extend(template.lines().filter(|line| !is_replaced(line)).map(str::to_owned));
+    lines.extend((!arguments.is_empty()).then(|| format!("options {arguments}")));
+    lines.join("\n") + "\n"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

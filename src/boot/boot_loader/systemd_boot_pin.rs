@@ -82,16 +82,10 @@ fn release_of(entry: &str) -> Option<&str> {
 fn copy_entry(stock: &[Entry], release: &str, suffix: &str, arguments: &str) -> Option<Entry> {
     let (name, text) = stock.iter().find(|(_, text)| release_of(text) == Some(release))?;
     let prefix = name.split_once(release).map_or("", |(prefix, _)| prefix);
-    let order = u8::from(suffix == KEEP_SUFFIX);
-    let mut lines =
-        vec![format!("title lockkeeper: Linux {release}"), format!("sort-key 0{order}")];
-    let is_replaced =
-        |line: &str| matches!(line.split_whitespace().next(), Some("title" | "sort-key"));
-    lines.extend(text.lines().filter(|line| !is_replaced(line)).map(str::to_owned));
-    if !arguments.is_empty() {
-        lines.push(format!("options {arguments} {NO_BLESSING_ARGUMENT}"));
-    }
-    Some((format!("{prefix}{PIN_ENTRY_MARKER}{suffix}"), lines.join("\n") + "\n"))
+    let (title, order) = (format!("lockkeeper: Linux {release}"), u8::from(suffix == KEEP_SUFFIX));
+    let text =
+        systemd_boot::format_systemd_boot_entry(&title, &format!("0{order}"), text, arguments);
+    Some((format!("{prefix}{PIN_ENTRY_MARKER}{suffix}"), text))
 }
 
 /// Makes lockkeeper's entries match `pin`.
@@ -105,9 +99,9 @@ pub(super) fn write_pin(layout: &SystemPathLayout, pin: Option<&KernelPin<'_>>) 
     let directory: PathBuf = layout.path_under_root(mount_point).join("loader/entries");
     let (ours, stock): (Vec<Entry>, Vec<Entry>) = all.into_iter().partition(is_pin_entry);
     let keep = pin.and_then(|pin| copy_entry(&stock, pin.kept, KEEP_SUFFIX, ""));
-    let trial = pin
-        .and_then(|pin| pin.one_shot)
-        .and_then(|(new, arguments)| copy_entry(&stock, new, TRIAL_SUFFIX, arguments));
+    let trial = pin.and_then(|pin| pin.one_shot).and_then(|(new, arguments)| {
+        copy_entry(&stock, new, TRIAL_SUFFIX, &format!("{arguments} {NO_BLESSING_ARGUMENT}"))
+    });
     let wanted: Vec<Entry> = keep.into_iter().chain(trial).collect();
     for (name, _) in ours.iter().filter(|(name, _)| wanted.iter().all(|(kept, _)| kept != name)) {
         fs::remove_file(directory.join(name))?;

@@ -15,7 +15,7 @@ use crate::{
     object::SharedExecutorState,
     packages::apply,
     quarantine,
-    reboot::kernel_trial,
+    reboot::{heartbeat, kernel_trial},
     workloads::{after_rollback, verify},
 };
 
@@ -33,7 +33,7 @@ pub(crate) async fn check_health(
         },
         report => report?,
     };
-    kernel_trial::note_starting_workloads(&executor.context, &report.awaited);
+    heartbeat::note_starting_workloads(&executor.context, &report.awaited);
     let layout = &executor.context.layout;
     let has_fallen_back = matches!(kernel, Some(KernelTrialStatus::FellBack { .. }));
     if (has_fallen_back || (kernel.is_some() && !report.is_healthy()))

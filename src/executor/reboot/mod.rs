@@ -2,6 +2,7 @@
 //! soft-reboot. A new kernel gets a trial boot.
 
 pub mod evidence;
+pub(crate) mod heartbeat;
 pub mod kernel_trial;
 pub(crate) mod kexec;
 pub(crate) mod request;

@@ -3,9 +3,12 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt as _, path::Path};
 
-use lockkeeper_boot::boot_loader::{
-    self,
-    boot_variables::{BootVariable, BootVariableStore},
+use lockkeeper_boot::{
+    boot_loader::{
+        self,
+        boot_variables::{BootVariable, BootVariableStore},
+    },
+    initrd_tool::InitrdTool,
 };
 use lockkeeper_host::{
     boot::running_kernel_release, command::HostCommand, digest::sha256_hex_of_reader,
@@ -18,10 +21,9 @@ use super::{
         COMPATIBLE_GRUB_DIGEST, COMPATIBLE_INITRD_DIGESTS, GRUB_DEFAULT_SAVED_VALUE,
         GRUB_MENU_PATH, GRUB_SUPPORT_FILE, INITRAMFS_TOOLS_SUPPORT_FILES,
         PACKAGED_SUPPORT_FILES_DIR, SupportFile, all_support_files, grub_default_entry,
+        initrd_support_files,
     },
-    initrd,
-    initrd_tool::InitrdTool,
-    obstacles,
+    initrd, obstacles,
     write::write_file_creating_parents,
 };
 use crate::storage::SlotAdoptionRecord;
@@ -67,7 +69,7 @@ impl ImageSlots {
 
     fn boot_support_files(&self) -> impl Iterator<Item = &'static SupportFile> {
         let for_grub = self.has_grub().then_some(&GRUB_SUPPORT_FILE);
-        self.base_system_initrd_tool().support_files().iter().chain(for_grub)
+        initrd_support_files(self.base_system_initrd_tool()).iter().chain(for_grub)
     }
 
     /// Checks that the machine supports image slots, and returns how trial boots can be started.
@@ -295,7 +297,7 @@ impl ImageSlots {
     ) -> Result<(), ImageSlotError> {
         let tool = self.base_system_initrd_tool();
         for release in releases {
-            tool.rebuild(release).await?;
+            initrd::rebuild_initrd(tool, release).await?;
         }
         if self.has_grub() {
             HostCommand::new("update-grub").output().await?;

@@ -1,6 +1,6 @@
 //! The initrd and GRUB support files that `adopt` installs for image slots.
 
-use lockkeeper_boot::boot_loader::without_kernel_pin_block;
+use lockkeeper_boot::{boot_loader::without_kernel_pin_block, initrd_tool::InitrdTool};
 
 /// The directory in which the package ships the support files.
 pub(super) const PACKAGED_SUPPORT_FILES_DIR: &str = "/usr/share/lockkeeper/slots";
@@ -42,6 +42,13 @@ pub(super) static GRUB_SUPPORT_FILE: SupportFile = SupportFile {
     purpose: "an entry for each slot, at the end of GRUB's menu",
 };
 
+pub(super) fn initrd_support_files(tool: InitrdTool) -> &'static [SupportFile] {
+    match tool {
+        InitrdTool::InitramfsTools => &INITRAMFS_TOOLS_SUPPORT_FILES,
+        InitrdTool::Dracut => &DRACUT_SUPPORT_FILES,
+    }
+}
+
 pub(super) fn all_support_files() -> impl Iterator<Item = &'static SupportFile> {
     INITRAMFS_TOOLS_SUPPORT_FILES.iter().chain(&DRACUT_SUPPORT_FILES).chain([&GRUB_SUPPORT_FILE])
 }
@@ -63,11 +70,6 @@ pub(super) const COMPATIBLE_INITRD_DIGESTS: [[&str; 2]; 2] = [
 pub(super) const COMPATIBLE_GRUB_DIGEST: &str =
     "95acbed1158249cc105680b484f6bba89dbab2b0fdc1816a50ecc097d973ebb6";
 
-/// The kernel arguments with which a slot reboots if its kernel or initrd fails. [`GRUB_SUPPORT_FILE`]
-/// has the same.
-pub(super) const REBOOT_ON_FAILURE_OPTIONS: &str =
-    "panic=10 rd.shell=0 rd.emergency=reboot rd.timeout=180";
-
 pub(super) const GRUB_MENU_PATH: &str = "/boot/grub/grub.cfg";
 
 /// The value of `default` in a GRUB menu that was generated with `GRUB_DEFAULT=saved`.
@@ -81,15 +83,4 @@ pub(super) fn grub_default_entry(menu: &str) -> Option<&str> {
     let mut values =
         lines.filter_map(|rest| rest.strip_suffix('"')).filter(|value| *value != "${next_entry}");
     values.next().filter(|_| values.next().is_none())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_grub_entries_have_the_options_that_reboot_after_a_failure() {
-        let entries = include_str!("../../../units/usr/share/lockkeeper/slots/grub-entries");
-        assert!(entries.contains(&format!(" {REBOOT_ON_FAILURE_OPTIONS}\"")));
-    }
 }

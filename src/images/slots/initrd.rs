@@ -5,13 +5,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lockkeeper_boot::{
+    initrd_tool::{DRACUT, InitrdTool, UPDATE_INITRAMFS},
+    trial_timer::slot_arguments,
+};
 use lockkeeper_core::reboot::kernel_trial::boot_check::module_names;
 use lockkeeper_host::{command::HostCommand, mounts};
 
 use super::{
     ImageSlotError, ImageSlotRefusal, ImageSlots,
-    files::{INITRAMFS_TOOLS_SUPPORT_FILES, PACKAGED_SUPPORT_FILES_DIR, REBOOT_ON_FAILURE_OPTIONS},
-    initrd_tool::{DRACUT, InitrdTool, UPDATE_INITRAMFS},
+    files::{INITRAMFS_TOOLS_SUPPORT_FILES, PACKAGED_SUPPORT_FILES_DIR},
     write::write_file_creating_parents,
 };
 use crate::storage::mounted_image::MountedImage;
@@ -35,33 +38,26 @@ done
 shift 2
 exec "$@""#;
 
-impl InitrdTool {
-    /// Rebuilds the initrd in `/boot` for the kernel `release`.
-    pub(super) async fn rebuild(self, release: &str) -> Result<(), ImageSlotError> {
-        if self == Self::InitramfsTools {
-            HostCommand::new(UPDATE_INITRAMFS).args(["-u", "-k", release]).output().await?;
-            return Ok(());
-        }
-        // dracut overwrites its target in place, and deletes it if the disk is full.
-        let initrd = format!("/boot/initrd.img-{release}");
-        let new = format!("{initrd}.new");
-        let dracut = HostCommand::new(DRACUT).env("NO_POST_UPDATE_HOOKS", "1");
-        dracut.args(["--quiet", "--force", &new, release]).output().await?;
-        fs::File::open(&new)
-            .and_then(|file| file.sync_all())
-            .and_then(|()| fs::rename(&new, &initrd))
-            .map_err(ImageSlotError::io(format!("replace {initrd}")))?;
-        if Path::new(POST_UPDATE_HOOKS_DIR).is_dir() {
-            let arguments = ["--arg", release, "--arg", &initrd, POST_UPDATE_HOOKS_DIR];
-            HostCommand::new("run-parts").args(arguments).output().await?;
-        }
-        Ok(())
+/// Rebuilds the initrd in `/boot` for the kernel `release`.
+pub(super) async fn rebuild_initrd(tool: InitrdTool, release: &str) -> Result<(), ImageSlotError> {
+    if tool == InitrdTool::InitramfsTools {
+        HostCommand::new(UPDATE_INITRAMFS).args(["-u", "-k", release]).output().await?;
+        return Ok(());
     }
-
-    async fn list(self, initrd: &Path) -> Result<String, ImageSlotError> {
-        let [_, lister] = self.programs();
-        Ok(HostCommand::new(lister).arg(initrd).output().await?)
+    // dracut overwrites its target in place, and deletes it if the disk is full.
+    let initrd = format!("/boot/initrd.img-{release}");
+    let new = format!("{initrd}.new");
+    let dracut = HostCommand::new(DRACUT).env("NO_POST_UPDATE_HOOKS", "1");
+    dracut.args(["--quiet", "--force", &new, release]).output().await?;
+    fs::File::open(&new)
+        .and_then(|file| file.sync_all())
+        .and_then(|()| fs::rename(&new, &initrd))
+        .map_err(ImageSlotError::io(format!("replace {initrd}")))?;
+    if Path::new(POST_UPDATE_HOOKS_DIR).is_dir() {
+        let arguments = ["--arg", release, "--arg", &initrd, POST_UPDATE_HOOKS_DIR];
+        HostCommand::new("run-parts").args(arguments).output().await?;
     }
+    Ok(())
 }
 
 /// Returns the releases of the installed kernels that have an initrd in `/boot`.
@@ -89,7 +85,8 @@ impl ImageSlots {
         &self,
         initrd: &Path,
     ) -> Result<(), ImageSlotError> {
-        if has_slot_script(&self.running_system_initrd_tool().list(initrd).await?) {
+        if has_slot_script(&self.running_system_initrd_tool().list_command(initrd).output().await?)
+        {
             return Ok(());
         }
         Err(ImageSlotRefusal::InitrdWithoutSlots(initrd.to_owned()).into())
@@ -144,7 +141,7 @@ impl ImageSlots {
         };
         command.arg(&initrd).arg(release).output().await?;
         fs::remove_dir_all(&work).map_err(failed("remove"))?;
-        let listing = tool.list(&initrd).await?;
+        let listing = tool.list_command(&initrd).output().await?;
         let built_in =
             mounted.read_text_file(&format!("/usr/lib/modules/{release}/modules.builtin"));
         let built_in = built_in.map_err(ImageSlotError::io("read the image's modules.builtin"))?;
@@ -212,10 +209,10 @@ impl ImageSlots {
 /// version does not make it reboot after a failure, and it activates only volumes that are named.
 async fn dracut_arguments(lvm_root: Option<&str>) -> Result<String, ImageSlotError> {
     let Some(device) = lvm_root else {
-        return Ok(REBOOT_ON_FAILURE_OPTIONS.to_owned());
+        return Ok(slot_arguments());
     };
     let query = HostCommand::new("lvs").args(["--noheadings", "--options=lv_full_name", device]);
-    Ok(format!("{REBOOT_ON_FAILURE_OPTIONS} rd.lvm.lv={}", query.output().await?.trim()))
+    Ok(format!("{} rd.lvm.lv={}", slot_arguments(), query.output().await?.trim()))
 }
 
 fn has_slot_script(listing: &str) -> bool {

@@ -10,7 +10,6 @@ pub(crate) mod fixture;
 mod free_space;
 pub mod incoming;
 mod initrd;
-mod initrd_tool;
 mod kernel;
 mod obstacles;
 pub mod receive;

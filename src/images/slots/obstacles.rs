@@ -4,6 +4,7 @@ use std::{fs, io, path::Path};
 
 use lockkeeper_boot::{
     boot_loader::{self, BootDetectionError, boot_variables::BootVariableStore},
+    initrd_tool::InitrdTool,
     kexec, secure_boot,
 };
 use lockkeeper_host::{
@@ -17,9 +18,8 @@ use lockkeeper_slots::{
     fstab::{self, IMAGE_SLOT_MOUNT_POINTS},
 };
 
-use super::{
-    files::{GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, all_support_files, grub_default_entry},
-    initrd_tool::InitrdTool,
+use super::files::{
+    GRUB_DEFAULT_SAVED_VALUE, GRUB_MENU_PATH, all_support_files, grub_default_entry,
 };
 use crate::storage::SlotStorage;
 
@@ -28,11 +28,6 @@ const DIRS_REQUIRED_ON_ROOT_FS: [&str; 3] = ["/usr", "/var", "/etc"];
 /// Supported `grub-probe` results for the directories that GRUB must read (`ext2` includes ext4).
 const GRUB_READABLE_FILE_SYSTEMS: [&str; 2] = ["ext2", "btrfs"];
 const SUPPORTED_GRUB_ABSTRACTIONS: [&str; 2] = ["", "lvm"];
-/// The directory of GRUB's environment block.
-const GRUB_ENV_DIR: &str = "/boot/grub";
-/// The only `grub-probe` result (file system, abstraction) with which GRUB can write its
-/// environment block at boot.
-const GRUB_WRITABLE_FS_AND_ABSTRACTION: (&str, &str) = ("ext2", "");
 const REQUIRED_GRUB_PROGRAMS: [&str; 2] = ["/usr/sbin/update-grub", "/usr/sbin/grub-probe"];
 
 /// A reason why a machine cannot be set up for image slots. `Display` includes the cause.
@@ -129,20 +124,12 @@ pub(super) async fn detect_trial_boot_method(
             Err(error) => obstacles.push(SlotAdoptionObstacle::Probe(error)),
         }
     }
-    let boot_method = match grub_probe(GRUB_ENV_DIR).await {
-        Ok((kind, abstraction)) if (&*kind, &*abstraction) == GRUB_WRITABLE_FS_AND_ABSTRACTION => {
-            TrialBootMethod::BootLoader
-        }
-        Ok(_) => {
-            obstacles.extend(
-                kexec::missing_kexec_prerequisite(layout).map(SlotAdoptionObstacle::NoKexec),
-            );
-            TrialBootMethod::Kexec
-        }
-        Err(error) => {
-            obstacles.push(SlotAdoptionObstacle::Probe(error));
-            TrialBootMethod::default()
-        }
+    let boot_method = if boot_loader::find_unwritable_grub_storage(layout).is_none() {
+        TrialBootMethod::BootLoader
+    } else {
+        obstacles
+            .extend(kexec::missing_kexec_prerequisite(layout).map(SlotAdoptionObstacle::NoKexec));
+        TrialBootMethod::Kexec
     };
     if obstacles.is_empty() { Ok(boot_method) } else { Err(obstacles) }
 }

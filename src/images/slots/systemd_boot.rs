@@ -7,7 +7,10 @@ use std::{
     path::PathBuf,
 };
 
-use lockkeeper_boot::boot_loader::{self, boot_variables::BootVariableStore};
+use lockkeeper_boot::{
+    boot_loader::{self, boot_variables::BootVariableStore},
+    trial_timer,
+};
 use lockkeeper_host::state_file;
 use lockkeeper_slots::{ImageSlotName, StagedImageRecord};
 use rustix::{
@@ -15,7 +18,7 @@ use rustix::{
     mount::{MountFlags, UnmountFlags, mount, unmount},
 };
 
-use super::{ImageSlotError, ImageSlotRefusal, ImageSlots, files::REBOOT_ON_FAILURE_OPTIONS};
+use super::{ImageSlotError, ImageSlotRefusal, ImageSlots};
 use crate::storage::verified_copy;
 
 /// lockkeeper's directory on systemd-boot's partition.
@@ -94,12 +97,15 @@ impl ImageSlots {
             }
         }
         let cmdline = fs::read_to_string(self.layout.path_under_root("proc/cmdline"));
-        let options = inheritable_kernel_options(
+        let options = trial_timer::inheritable_arguments(
             &cmdline.map_err(ImageSlotError::io("read the kernel's command line"))?,
         );
-        let text = format!(
-            "title Slot {name} of lockkeeper\nsort-key {SLOT_BOOT_ENTRY_SORT_KEY}-{name}\nlinux /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/vmlinuz\n\
-             initrd /{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}/initrd.img\noptions {options} {REBOOT_ON_FAILURE_OPTIONS} lockkeeper.slot={name}\n"
+        let dir = format!("/{BOOT_PARTITION_LOCKKEEPER_DIR}/{name}");
+        let text = boot_loader::format_systemd_boot_entry(
+            &format!("Slot {name} of lockkeeper"),
+            &format!("{SLOT_BOOT_ENTRY_SORT_KEY}-{name}"),
+            &format!("linux {dir}/vmlinuz\ninitrd {dir}/initrd.img"),
+            &format!("{options} {} lockkeeper.slot={name}", trial_timer::slot_arguments()),
         );
         let (entries, entry) =
             (partition.0.join(SYSTEMD_BOOT_ENTRIES_DIR), self.loader_entry_id(name));
@@ -139,37 +145,5 @@ fn remove_if_exists(path: &std::path::Path) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
-    }
-}
-
-/// Returns the running kernel's command line without the options that are specific to its boot
-/// entry.
-fn inheritable_kernel_options(cmdline: &str) -> String {
-    let dropped_prefixes = [
-        "initrd=",
-        "BOOT_IMAGE=",
-        "panic=",
-        "rd.shell=",
-        "rd.emergency=",
-        "rd.timeout=",
-        "lockkeeper.",
-    ];
-    let is_kept = |word: &&str| !dropped_prefixes.iter().any(|other| word.starts_with(other));
-    cmdline.split_whitespace().filter(is_kept).collect::<Vec<_>>().join(" ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slot_inherits_the_running_kernel_command_line() {
-        let in_base_system = "initrd=\\token\\6.1\\initrd.img root=UUID=x ro quiet\n";
-        let expected = "root=UUID=x ro quiet";
-        assert_eq!(inheritable_kernel_options(in_base_system), expected);
-        let in_a_slot = format!(
-            "initrd=\\lockkeeper\\a\\initrd.img {expected} {REBOOT_ON_FAILURE_OPTIONS} lockkeeper.slot=a\n"
-        );
-        assert_eq!(inheritable_kernel_options(&in_a_slot), expected);
     }
 }

@@ -135,7 +135,7 @@ mod tests {
         let installer = installer.arg("install").arg(programs.path());
         installer.env("PREFIX", "/opt/lk").env("DESTDIR", root).output().await.unwrap();
         let units = root.join("usr/lib/systemd/system");
-        assert!(units.join("sysinit.target.wants/lockkeeper-kernel-timer.service").is_symlink());
+        assert!(units.join("sysinit.target.wants/lockkeeper-trial-timer.service").is_symlink());
         let mode = |path: &str| fs::metadata(root.join(path)).unwrap().mode() & 0o777;
         assert_eq!(mode("opt/lk/share/lockkeeper/hooks/kubectl"), 0o755);
         assert!(root.join("opt/lk/sbin/lockkeeper-hub").is_file());

@@ -50,7 +50,7 @@ def good(guest: Guest) -> None:
 
 
 def is_timer_waiting(guest: Guest) -> bool:
-    return guest.attempt("systemctl is-active lockkeeper-kernel-timer.service")[0] == 0
+    return guest.attempt("systemctl is-active lockkeeper-trial-timer.service")[0] == 0
 
 
 def fall_back(guest: Guest, *reason_parts: str) -> None:

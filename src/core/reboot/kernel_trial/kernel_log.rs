@@ -1,5 +1,5 @@
 //! Explains why a trial boot ended, from the kernel messages that pstore or the journal has kept.
-//! They include the messages of the trial's timer, `units/usr/lib/lockkeeper/boot/kernel-timer`.
+//! They include the messages of the trial's timer, `units/usr/lib/lockkeeper/boot/trial-timer`.
 
 use crate::text::sanitize_and_truncate_line;
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_timer_prints_the_messages_that_are_recognised_here() {
-        let timer = include_str!("../../../../units/usr/lib/lockkeeper/boot/kernel-timer");
+        let timer = include_str!("../../../../units/usr/lib/lockkeeper/boot/trial-timer");
         for message in [INITRD_STARTED, ROOT_MOUNTED, TIMER_EXPIRED] {
             assert!(timer.contains(&format!("$prefix {message}")), "{message}");
         }

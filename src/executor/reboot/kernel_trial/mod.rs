@@ -2,14 +2,13 @@
 //! are the hooks for the executor's methods. They read the state inside the sandbox, and start the
 //! [`helper`] only if there is a new kernel or a pin.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use lockkeeper_apt::kernel;
-use lockkeeper_boot::trial_timer::{self, Heartbeat};
+use lockkeeper_boot::trial_timer;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     error::format_error_chain,
-    health::StartingWorkload,
     packages::plan::{Plan, PlanId},
     reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
 };
@@ -30,8 +29,6 @@ mod store;
 
 const HELPER_UNIT: &str = "lockkeeper-kernel.service";
 const HELPER_TIMEOUT: Duration = Duration::from_secs(600);
-/// A third of the shortest `reboot.kernel_deadline`.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 async fn run_helper(context: &ExecutorContext, verb: HelperVerb) -> Result<(), KernelTrialError> {
     let _guard = context.kernel_helper_lock.lock().await;
@@ -177,7 +174,7 @@ pub(crate) fn kexec_arguments(layout: &SystemPathLayout) -> Option<String> {
     match load_own_trial(layout).ok()? {
         Some(trial) if trial.is_running_or_failed() => None,
         Some(trial) if trial.one_shot_kernel().is_some() => {
-            Some(trial_timer::trial_arguments(store::load_settings(layout).kernel_deadline))
+            Some(trial_timer::kernel_trial_arguments(store::load_settings(layout).kernel_deadline))
         }
         _ => Some(String::new()),
     }
@@ -234,25 +231,4 @@ pub(crate) fn failed_kernel_package(layout: &SystemPathLayout) -> Option<String>
 
 pub(crate) async fn allow_failed_kernel(context: &ExecutorContext) -> Result<(), KernelTrialError> {
     run_helper(context, HelperVerb::Allow).await
-}
-
-/// Notes for [`send_heartbeats`] which workloads the agent is told to wait for.
-pub(crate) fn note_starting_workloads(context: &ExecutorContext, starting: &[StartingWorkload]) {
-    context.has_starting_workloads.store(!starting.is_empty(), Ordering::Relaxed);
-}
-
-/// Holds off the timer of a trial boot while the executor serves the agent. A service may be starting
-/// forever, and the reboot from a failed kernel may be refused, so those waits do not. Never returns.
-pub(crate) async fn send_heartbeats(context: &ExecutorContext) -> std::convert::Infallible {
-    let layout = &context.layout;
-    while trial_timer::are_heartbeats_needed(layout) {
-        let is_waiting = context.has_starting_workloads.load(Ordering::Relaxed)
-            || failed_kernel_package(layout).is_some();
-        let heartbeat = if is_waiting { Heartbeat::Waiting } else { Heartbeat::Working };
-        if let Err(error) = trial_timer::send_heartbeat(layout, heartbeat) {
-            warn!("cannot extend the trial boot's timer: {error}");
-        }
-        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-    }
-    std::future::pending().await
 }

@@ -27,32 +27,6 @@ boot_timer() (
     wait
 )
 
-# Sets `sectors` to the total that all disks have read and written. The path is relative, because /run moves to the
-# real root together with /proc, and the initrd's timer moves with /run.
-count_sectors() {
-    sectors=0
-    while read -r _ _ disk _ _ sectors_read _ _ _ sectors_written _; do
-        # Partitions and virtual devices would count the same sectors again.
-        [ -e "../../sys/block/$disk/device" ] || continue
-        sectors=$((sectors + sectors_read + sectors_written))
-    done < ../../proc/diskstats
-}
-
-# disks_are_busy SECONDS: succeeds if the disks have moved more since the last call than logging does, 64 KiB a second.
-disks_are_busy() {
-    sectors_before=$sectors
-    count_sectors
-    [ $((sectors - sectors_before)) -ge $(($1 * 128)) ]
-}
-
-# Succeeds if the executor has reported since the last call that it waits for a workload to start.
-waiting=
-executor_is_waiting() {
-    waiting_before=$waiting
-    [ ! -e /run/lockkeeper-kernel-trial/waiting ] || read -r waiting < /run/lockkeeper-kernel-trial/waiting
-    [ "$waiting" != "$waiting_before" ]
-}
-
 uptime_seconds() {
     read -r seconds _ < /proc/uptime
     echo "${seconds%.*}"

@@ -10,7 +10,7 @@ install() {
     local unit=lockkeeper-initrd-timer.service
     dracut_module_included systemd || return 0
     inst_multiple mkdir sleep
-    inst_script /usr/lib/lockkeeper/boot/kernel-timer
+    inst_script /usr/lib/lockkeeper/boot/trial-timer
     inst_simple /usr/lib/lockkeeper/boot/timer.sh
     inst_simple "$moddir/$unit" "$systemdsystemunitdir/$unit"
     mkdir -p "$initdir$systemdsystemunitdir/sysinit.target.wants"

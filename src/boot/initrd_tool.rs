@@ -2,14 +2,14 @@
 
 use std::{fs, path::Path};
 
-use super::files::{DRACUT_SUPPORT_FILES, INITRAMFS_TOOLS_SUPPORT_FILES, SupportFile};
+use lockkeeper_host::command::HostCommand;
 
-pub(super) const UPDATE_INITRAMFS: &str = "/usr/sbin/update-initramfs";
-pub(super) const DRACUT: &str = "/usr/bin/dracut";
+pub const UPDATE_INITRAMFS: &str = "/usr/sbin/update-initramfs";
+pub const DRACUT: &str = "/usr/bin/dracut";
 
 /// A program that builds initrds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum InitrdTool {
+pub enum InitrdTool {
     InitramfsTools,
     Dracut,
 }
@@ -18,7 +18,8 @@ impl InitrdTool {
     /// Returns the tool that builds the initrds of the system at `root`. Both may be installed, but
     /// only one is called for a new kernel: initramfs-tools if it provides `update-initramfs`. Newer
     /// packages of dracut have a program of that name too.
-    pub(super) fn detect(root: &Path) -> Self {
+    #[must_use]
+    pub fn detect(root: &Path) -> Self {
         let in_root = |path: &str| root.join(path.trim_start_matches('/'));
         match fs::read_to_string(in_root(UPDATE_INITRAMFS)) {
             Ok(script) if !script.contains("dracut") => Self::InitramfsTools,
@@ -27,7 +28,8 @@ impl InitrdTool {
         }
     }
 
-    pub(super) fn name(self) -> &'static str {
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Self::InitramfsTools => "update-initramfs",
             Self::Dracut => "dracut",
@@ -35,25 +37,24 @@ impl InitrdTool {
     }
 
     /// The programs that rebuild and list the machine's initrds.
-    pub(super) fn programs(self) -> [&'static str; 2] {
+    #[must_use]
+    pub fn programs(self) -> [&'static str; 2] {
         match self {
             Self::InitramfsTools => [UPDATE_INITRAMFS, "/usr/bin/lsinitramfs"],
             Self::Dracut => [DRACUT, "/usr/bin/lsinitrd"],
         }
     }
 
-    pub(super) fn support_files(self) -> &'static [SupportFile] {
-        match self {
-            Self::InitramfsTools => &INITRAMFS_TOOLS_SUPPORT_FILES,
-            Self::Dracut => &DRACUT_SUPPORT_FILES,
-        }
+    /// Returns the command that lists the files in an initrd.
+    #[must_use]
+    pub fn list_command(self, initrd: &Path) -> HostCommand {
+        HostCommand::new(self.programs()[1]).arg(initrd)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slots::write::write_file_creating_parents;
 
     #[test]
     fn the_tool_that_is_called_for_new_kernels_is_detected() {
@@ -71,8 +72,9 @@ mod tests {
                 (DRACUT, has_dracut.then_some("")),
             ];
             for (path, text) in files.into_iter().filter_map(|(path, text)| Some((path, text?))) {
-                write_file_creating_parents(&root.path().join(&path[1..]), text.as_bytes(), 0o755)
-                    .unwrap();
+                let path = root.path().join(&path[1..]);
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, text).unwrap();
             }
             assert_eq!(InitrdTool::detect(root.path()), expected, "{update_initramfs:?}");
         }
