@@ -2,12 +2,7 @@
 
 use std::fmt::Write as _;
 
-use quick_xml::escape::escape;
-
-const PAGE_STYLE: &str = "@page { size: landscape; margin: 1cm } \
-    body { font: 10pt/1.35 system-ui, sans-serif } table { border-collapse: collapse; width: 100% } \
-    th, td { border-bottom: 1px solid #999; padding: .25em .6em .25em 0; text-align: left; vertical-align: top } \
-    tr { break-inside: avoid }";
+use askama::Template;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Table {
@@ -30,32 +25,16 @@ impl Table {
     /// Returns a self-contained web page with `title`, the `paragraphs` and the table.
     #[must_use]
     pub fn to_html(&self, title: &str, paragraphs: &[String]) -> String {
-        let title = escape(title);
-        let mut page = format!(
-            "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<title>{title}</title>\n\
-             <style>{PAGE_STYLE}</style>\n<h1>{title}</h1>\n"
-        );
-        for paragraph in paragraphs {
-            let _ = writeln!(page, "<p>{}</p>", escape(paragraph));
-        }
-        page.push_str("<table>\n<thead><tr>");
-        for column in &self.columns {
-            let _ = write!(page, "<th scope=\"col\">{}</th>", escape(*column));
-        }
-        page.push_str("</tr></thead>\n");
-        for row in &self.rows {
-            page.push_str("<tr>");
-            for cell in row {
-                let _ = write!(
-                    page,
-                    "<td>{}</td>",
-                    escape(lockkeeper_core::text::sanitize_to_one_line(cell))
-                );
-            }
-            page.push_str("</tr>\n");
-        }
-        page + "</table>\n</html>\n"
+        TablePage { table: self, title, paragraphs }.to_string()
     }
+}
+
+#[derive(Template)]
+#[template(path = "table.html")]
+struct TablePage<'a> {
+    table: &'a Table,
+    title: &'a str,
+    paragraphs: &'a [String],
 }
 
 /// Quotes a cell. An apostrophe keeps a spreadsheet from taking the text for a formula, also after
