@@ -284,7 +284,9 @@ impl StatusMethods for AgentCallContext {
         let Some(plan) = staged_plan_id(&self.snapshots) else { return to_json_reply(&None) };
         match ExecutorProxy::new(&self.bus).await?.describe_staged_plan(plan.as_str()).await {
             // The plan was removed in the meantime.
-            Err(error) if is_unknown_plan_error(&error) => to_json_reply(&None),
+            Err(error) if lockkeeper_api::error::is_dbus_error_named(&error, "UnknownPlan") => {
+                to_json_reply(&None)
+            }
             response => response
                 .map(Json::into_some)
                 .map_err(|error| dbus_failure(format_error_chain(&error))),
@@ -527,10 +529,6 @@ impl ControlMethods for AgentCallContext {
 
 fn staged_plan_id(snapshots: &watch::Receiver<AgentSnapshot>) -> Option<PlanId> {
     snapshots.borrow().state.staged.as_ref().map(|staged| staged.plan.id.clone())
-}
-
-fn is_unknown_plan_error(error: &zbus::Error) -> bool {
-    matches!(error, zbus::Error::MethodError(name, ..) if name.ends_with(".UnknownPlan"))
 }
 
 /// Returns the active lock store and the group to use. An empty `group` means this node's first

@@ -59,10 +59,16 @@ pub fn parse_error_reply(error: &zbus::Error) -> Option<(String, String)> {
     }
 }
 
+/// Returns whether `error` is a reply whose name has the last component `suffix`. Matching
+/// `MethodError` is not enough: zbus reports the bus's standard errors as another variant.
+#[must_use]
+pub fn is_dbus_error_named(error: &zbus::Error, suffix: &str) -> bool {
+    parse_error_reply(error).is_some_and(|(name, _)| name.rsplit('.').next() == Some(suffix))
+}
+
 /// Returns whether the called service lacks the method, which happens when it has been running
 /// since before an upgrade.
 #[must_use]
 pub fn is_unknown_method(error: &zbus::Error) -> bool {
-    parse_error_reply(error)
-        .is_some_and(|(name, _)| name == "org.freedesktop.DBus.Error.UnknownMethod")
+    is_dbus_error_named(error, "UnknownMethod")
 }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use futures_util::StreamExt;
+use lockkeeper_api::error::is_dbus_error_named;
 use lockkeeper_core::error::format_error_chain;
 use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
 use zbus::OwnedObjectPath;
@@ -54,7 +55,7 @@ impl FinishedJobSubscription {
         let stream =
             manager.receive_job_removed().await.map_err(wrap_dbus_call_error("watching jobs"))?;
         match manager.subscribe().await {
-            Err(zbus::Error::MethodError(name, ..)) if name.ends_with(".AlreadySubscribed") => {}
+            Err(error) if is_dbus_error_named(&error, "AlreadySubscribed") => {}
             other => other.map_err(wrap_dbus_call_error("Subscribe"))?,
         }
         let (sender, removed) = mpsc::unbounded_channel();

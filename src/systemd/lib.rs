@@ -94,14 +94,3 @@ impl Systemd {
 fn wrap_dbus_call_error(call: impl Into<String>) -> impl FnOnce(zbus::Error) -> SystemdError {
     move |source| SystemdError::Call { call: call.into(), source }
 }
-
-/// Returns whether the last component of the D-Bus error's name is `suffix`. zbus reports the bus's
-/// standard errors as a separate variant, so both variants are checked.
-fn is_dbus_error_named(error: &zbus::Error, suffix: &str) -> bool {
-    let name = match error {
-        zbus::Error::MethodError(name, ..) => name.to_string(),
-        zbus::Error::FDO(inner) => inner.name().to_string(),
-        _ => return false,
-    };
-    name.rsplit('.').next() == Some(suffix)
-}

@@ -1,11 +1,10 @@
 //! Lists the users with lingering enabled (`loginctl enable-linger`), whose service manager runs
 //! from boot without a login session.
 
+use lockkeeper_api::error::is_dbus_error_named;
 use zbus::OwnedObjectPath;
 
-use super::{
-    Systemd, SystemdError, is_dbus_error_named, units::DbusPropertyMap, wrap_dbus_call_error,
-};
+use super::{Systemd, SystemdError, units::DbusPropertyMap, wrap_dbus_call_error};
 
 /// A user with lingering enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]

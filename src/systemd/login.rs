@@ -3,11 +3,12 @@
 
 use std::fs;
 
+use lockkeeper_api::error::is_dbus_error_named;
 use lockkeeper_core::{error::format_error_chain, health::Evidence};
 use zbus::proxy::CacheProperties;
 
 use super::{
-    Systemd, SystemdError, is_dbus_error_named,
+    Systemd, SystemdError,
     proxies::{BusDaemonProxy, InhibitorRow, LoginProxy, ManagerProxy},
     wrap_dbus_call_error,
 };

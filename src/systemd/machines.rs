@@ -3,12 +3,11 @@
 
 use std::{fs, path::Path};
 
+use lockkeeper_api::error::is_dbus_error_named;
 use lockkeeper_workloads::boot::GuestMachine;
 use zbus::{OwnedObjectPath, proxy::CacheProperties};
 
-use super::{
-    Systemd, SystemdError, is_dbus_error_named, proxies::MachinesProxy, wrap_dbus_call_error,
-};
+use super::{Systemd, SystemdError, proxies::MachinesProxy, wrap_dbus_call_error};
 
 /// This directory has a symlink for each guest that libvirt starts automatically.
 const LIBVIRT_AUTOSTART_DIR: &str = "/etc/libvirt/qemu/autostart";

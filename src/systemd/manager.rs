@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use lockkeeper_api::error::is_dbus_error_named;
 use tokio::time::{Instant, sleep};
 
-use super::{Systemd, SystemdError, is_dbus_error_named, wrap_dbus_call_error};
+use super::{Systemd, SystemdError, wrap_dbus_call_error};
 
 /// How often systemd is polled while waiting for units to stop or for a re-execution to finish.
 const SYSTEMD_POLL_INTERVAL: Duration = Duration::from_millis(100);

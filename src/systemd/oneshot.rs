@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_api::error::is_dbus_error_named;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::time::{Instant, sleep};
 use zbus::{Connection, Fd, OwnedObjectPath, Variant};
@@ -105,7 +106,7 @@ pub(crate) async fn run_oneshot_with_stdin_fd(
     loop {
         match unit.manager.start_transient_unit(oneshot.name, "fail", &properties, &[]).await {
             Ok(_) => break,
-            Err(zbus::Error::MethodError(error, ..)) if error.ends_with(".UnitExists") => {
+            Err(error) if is_dbus_error_named(&error, "UnitExists") => {
                 unit.remove_if_ended().await?;
             }
             Err(source) => return Err(unit.wrap_dbus_error("run")(source)),

@@ -7,13 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lockkeeper_api::error::is_dbus_error_named;
 use lockkeeper_core::{error::format_error_chain, health::Evidence};
 use rustix::fs::OFlags;
 use zbus::OwnedObjectPath;
 
-use super::{
-    Systemd, SystemdError, is_dbus_error_named, units::DbusPropertyMap, wrap_dbus_call_error,
-};
+use super::{Systemd, SystemdError, units::DbusPropertyMap, wrap_dbus_call_error};
 
 /// The login session of a human user.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use lockkeeper_api::error::is_dbus_error_named;
 use zbus::{Connection, Variant};
 
 use super::proxies::ManagerProxy;
@@ -64,7 +65,7 @@ pub async fn start_transient_service(
     let properties = transient_unit_properties(description, &program, arguments);
     match manager.start_transient_unit(name, "fail", &properties, &[]).await {
         Ok(_) => Ok(TransientUnitStartOutcome::New),
-        Err(zbus::Error::MethodError(error, ..)) if error.ends_with(".UnitExists") => {
+        Err(error) if is_dbus_error_named(&error, "UnitExists") => {
             Ok(TransientUnitStartOutcome::AlreadyExists)
         }
         Err(source) => Err(transient_unit_error("start", name, source)),

@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
+use lockkeeper_api::error::parse_error_reply;
 use lockkeeper_core::{
     error::format_error_chain,
     health::Evidence,
@@ -289,9 +290,7 @@ impl Systemd {
         name: &str,
     ) -> Result<Option<(String, ServiceRestartFacts)>, SystemdError> {
         match self.read_restart_facts(name).await {
-            Err(SystemdError::Call { call, source: zbus::Error::MethodError(error, ..) })
-                if is_unit_specific_error(&error) =>
-            {
+            Err(SystemdError::Call { call, source: error }) if is_unit_specific_error(&error) => {
                 tracing::debug!("{call} failed: {error}");
                 Ok(None)
             }
@@ -354,7 +353,7 @@ impl Systemd {
         let proxy = proxy.map_err(wrap_dbus_call_error(format!("the path of {name}")))?;
         match proxy.get("org.freedesktop.systemd1.Service", "NRestarts").await {
             Ok(count) => Ok((u32::try_from(count).unwrap_or_default() > 0).then_some(name)),
-            Err(zbus::Error::MethodError(error, ..)) if is_unit_specific_error(&error) => Ok(None),
+            Err(error) if is_unit_specific_error(&error) => Ok(None),
             Err(error) => Err(wrap_dbus_call_error(format!("NRestarts of {name}"))(error)),
         }
     }
@@ -362,9 +361,11 @@ impl Systemd {
 
 /// Returns whether a D-Bus error concerns one unit and not the connection: it comes from systemd
 /// itself, the unit has no object, or its name is invalid.
-fn is_unit_specific_error(error: &str) -> bool {
-    error.starts_with("org.freedesktop.systemd1.")
-        || matches!(error.rsplit('.').next(), Some("UnknownObject" | "InvalidArgs"))
+fn is_unit_specific_error(error: &zbus::Error) -> bool {
+    parse_error_reply(error).is_some_and(|(name, _)| {
+        name.starts_with("org.freedesktop.systemd1.")
+            || matches!(name.rsplit('.').next(), Some("UnknownObject" | "InvalidArgs"))
+    })
 }
 
 /// One entry of a property such as `ExecStart`: program, arguments, whether failure is ignored, and
@@ -541,5 +542,12 @@ mod tests {
             ["ConditionPathExists=|/a", "ConditionPathExists=|!/b"]
         );
         assert_eq!(format_unmet_conditions(&[row(false, false, "/untested", 0)]), [""; 0]);
+    }
+
+    #[test]
+    fn a_unit_that_has_gone_does_not_fail_a_query() {
+        let reply = |error| zbus::Error::FDO(Box::new(error));
+        assert!(is_unit_specific_error(&reply(zbus::fdo::Error::UnknownObject(String::new()))));
+        assert!(!is_unit_specific_error(&reply(zbus::fdo::Error::NoReply(String::new()))));
     }
 }

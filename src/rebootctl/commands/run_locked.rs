@@ -154,7 +154,7 @@ impl LockedCommandSession<'_> {
             };
             match response {
                 Ok(response) => return Ok(response.parse()?),
-                Err(error @ zbus::Error::MethodError(..)) => {
+                Err(error) if lockkeeper_api::error::parse_error_reply(&error).is_some() => {
                     self.print_status_and_sleep(&CliError::from(error).to_string()).await;
                 }
                 Err(error) => return Err(error.into()),
