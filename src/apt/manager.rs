@@ -239,9 +239,7 @@ async fn check_for_updates(
     request: &SelectionCriteria,
 ) -> Result<ResolvedUpdates, AptError> {
     let mut rules = request.selection_rules(layout)?;
-    // With a channel, the release alone decides which versions are available, so soaking packages
-    // are not saved.
-    let soaking = request.soaking_versions().filter(|_| request.release.is_none());
+    let soaking = request.soaking_versions();
     let store = if let Some(ripe) = &soaking {
         rules.saved_packages_uri =
             Some(format!("file:{}/", layout.soaking_packages_dir().display()));

@@ -58,7 +58,7 @@ pub fn restore_removal_scripts<'a>(
 /// Returns the possible file names of a package's removal scripts. dpkg names those of multi-arch
 /// packages `name:arch.script`.
 fn removal_script_file_names(package: &PackageChange) -> impl Iterator<Item = String> {
-    let names = [package.name.clone(), format!("{}:{}", package.name, package.arch)];
+    let names = [package.name.clone(), package.name_arch_key()];
     names.into_iter().flat_map(|name| REMOVAL_SCRIPTS.map(|script| format!("{name}.{script}")))
 }
 

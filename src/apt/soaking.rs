@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AptError,
     download::download_packages,
-    installed,
+    installed::{self, DpkgPackage},
     repository::{self, LocalRepository},
 };
 
@@ -58,8 +58,9 @@ impl<'a> SoakingPackageStore<'a> {
     ) -> Result<Self, AptError> {
         let mut store =
             Self { layout, verified, origins: format!("{origins:?}"), batches: Vec::new() };
+        let installed = installed::query_dpkg_packages(layout).await?;
         for entry in fs::read_dir(layout.soaking_packages_dir()).into_iter().flatten().flatten() {
-            match store.load_batch(&entry.path()).await? {
+            match store.load_batch(&entry.path(), &installed).await {
                 Some(batch) => store.batches.push(batch),
                 None => durable::remove_file_or_dir(&entry.path())?,
             }
@@ -67,17 +68,14 @@ impl<'a> SoakingPackageStore<'a> {
         Ok(store)
     }
 
-    async fn load_batch(&self, directory: &Path) -> Result<Option<Plan>, AptError> {
+    async fn load_batch(&self, directory: &Path, installed: &[DpkgPackage]) -> Option<Plan> {
         let manifest = state_file::read_state_file::<SoakingBatchManifest>(
             &directory.join(SOAKING_BATCH_MANIFEST_FILE),
             SOAKING_BATCH_SCHEMA_VERSION,
         );
-        let Ok(Some(SoakingBatchManifest { origins, plan, .. })) = manifest else {
-            return Ok(None);
-        };
-        let installed = installed::query_dpkg_packages(self.layout).await?;
+        let SoakingBatchManifest { origins, plan, .. } = manifest.ok()??;
         let is_useful = |package: &PackageChange| {
-            let current = installed::find_dpkg_entry_for_change(&installed, package)
+            let current = installed::find_dpkg_entry_for_change(installed, package)
                 .filter(|current| current.is_complete());
             // A halted canary group lists no versions, but its versions become valid again after
             // `resume`.
@@ -93,7 +91,7 @@ impl<'a> SoakingPackageStore<'a> {
             && repository::verify_debs(&LocalRepository::for_soaking_batch(self.layout, &plan))
                 .await
                 .is_ok();
-        Ok(keep.then_some(plan))
+        keep.then_some(plan)
     }
 
     /// Returns a sources.list line for each batch with a version that has finished soaking.
@@ -133,8 +131,7 @@ impl<'a> SoakingPackageStore<'a> {
             .any(|kept| {
                 let name = format!("{}:{}", kept.name, kept.arch);
                 let is_saved = |version: &String| {
-                    self.saved_packages()
-                        .any(|p| package_name_with_arch(p) == name && p.to == *version)
+                    self.saved_packages().any(|p| p.name_arch_key() == name && p.to == *version)
                 };
                 self.verified
                     .soaking_until
@@ -184,14 +181,10 @@ impl<'a> SoakingPackageStore<'a> {
     }
 
     fn has_finished_soaking(&self, package: &PackageChange) -> bool {
-        self.verified.is_allowed(&package_name_with_arch(package), &package.to)
+        self.verified.is_allowed(&package.name_arch_key(), &package.to)
     }
 
     fn is_soaking(&self, package: &PackageChange) -> bool {
-        self.verified.soak_end(&package_name_with_arch(package), &package.to).is_some()
+        self.verified.soak_end(&package.name_arch_key(), &package.to).is_some()
     }
-}
-
-fn package_name_with_arch(package: &PackageChange) -> String {
-    format!("{}:{}", package.name, package.arch)
 }

@@ -98,8 +98,12 @@ impl SelectionCriteria {
     }
 
     /// Returns the versions that wait for a canary's soak time or for their minimum age, or have.
+    /// With a channel there are none: its release alone decides which versions are on offer.
     #[must_use]
     pub fn soaking_versions(&self) -> Option<SoakedVersions> {
+        if self.release.is_some() {
+            return None;
+        }
         let by_age = self.min_age.as_ref().map(|rule| &rule.known);
         match (self.canary.clone(), by_age) {
             (Some((_, verified)), Some(by_age)) => Some(verified.also_waiting_for(by_age)),

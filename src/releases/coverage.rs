@@ -46,7 +46,7 @@ impl AllowedPackages {
             installed.remove(&format!("{}:{}", removal.name, removal.arch));
         }
         for change in plan.iter().flat_map(|plan| &plan.packages) {
-            let key = format!("{}:{}", change.name, change.arch);
+            let key = change.name_arch_key();
             installed.retain(|known, _| !self.is_same_package(known, &key));
             installed.insert(key, change.to.clone());
         }

@@ -20,14 +20,17 @@ use super::{
     limits::MAX_FILE_BYTES,
     manifest::{
         FileEntries, FileManifest, INSTALLATION_WRITES, ManifestFileEntry, ManifestMoment,
-        paths_differing_in_manifests, split_dir_and_file_name,
+        paths_differing_in_manifests,
     },
     root::SystemRoot,
     scope::{self, FileScanner},
     staging,
     writes::WriteWatcher,
 };
-use crate::installed::{self, DpkgPackage};
+use crate::{
+    exact::paths::split_dir_and_file_name,
+    installed::{self, DpkgPackage},
+};
 
 /// An interrupted transaction is assumed to have run for this many seconds after its last log line,
 /// or until the next boot if that is earlier. Later file changes are not attributed to it.

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{
-    manifest::percent_encode_bytes,
     records::{DPKG_DIVERSIONS_PATH, SharedFileRecordFormat, SharedFileRecords},
     root::SystemRoot,
 };
-use crate::control;
+use crate::{control, exact::paths::percent_encode_bytes};
 use lockkeeper_packages::PackageError;
 
 /// The directory with each package's file list, maintainer scripts and other control files.

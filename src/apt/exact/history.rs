@@ -11,13 +11,13 @@ use super::{
     managed::{self, ShippedFiles},
     manifest::{
         FileEntries, FileKind, FileManifest, INSTALLATION_WRITES, ManifestFileEntry,
-        is_path_within_dir, is_same_file_state, parent_dirs, paths_differing_in_manifests,
-        split_dir_and_file_name,
+        is_same_file_state, paths_differing_in_manifests,
     },
     records::{ACCOUNT_FILES, SharedFileRecordFormat},
     scope,
     writes::{Writer, Writes},
 };
+use crate::exact::paths::{is_path_within_dir, parent_dirs, split_dir_and_file_name};
 
 #[derive(Debug)]
 pub struct RollbackFileHistory {

@@ -11,6 +11,8 @@ use std::{
 use lockkeeper_core::glob::matches_glob;
 use serde::{Deserialize, Serialize};
 
+use super::paths::{parent_dirs, percent_encode_bytes};
+
 /// The largest configuration file that is saved. Holes count, because they have to be read.
 pub(super) const MAX_FILE_BYTES: u64 = 32 << 20;
 /// The most entries and bytes that other users than root may own below one directory of `/etc`.
@@ -32,10 +34,11 @@ pub(crate) struct LeftAlone {
 impl LeftAlone {
     /// Reads `packages.never_restore`. An invalid configuration must not stop a rollback, which
     /// still has the globs that its manifests have recorded.
-    pub fn configured(root: &Path, encode: impl Fn(&[u8]) -> String) -> Self {
+    pub fn configured(root: &Path) -> Self {
         let loaded = lockkeeper_config::load_config(root).into_iter();
         let globs = loaded.flat_map(|loaded| loaded.settings.packages.never_restore);
-        let globs = globs.map(|glob| encode(glob.trim_end_matches('/').as_bytes())).collect();
+        let globs =
+            globs.map(|glob| percent_encode_bytes(glob.trim_end_matches('/').as_bytes())).collect();
         Self { globs, skipped: BTreeMap::new() }
     }
 
@@ -51,7 +54,7 @@ impl LeftAlone {
     }
 
     pub fn contains(&self, path: &str) -> bool {
-        iter::once(path).chain(parents(path)).any(|path| {
+        iter::once(path).chain(parent_dirs(path)).any(|path| {
             self.skipped.contains_key(path)
                 || self.globs.iter().any(|glob| matches_glob(glob, path))
         })
@@ -60,7 +63,7 @@ impl LeftAlone {
     /// Returns a sentence for each path that could not be saved.
     pub fn describe_skipped(&self) -> Vec<String> {
         let is_topmost = |(path, _): &(&String, _)| {
-            !parents(path).any(|parent| self.skipped.contains_key(parent))
+            !parent_dirs(path).any(|parent| self.skipped.contains_key(parent))
         };
         let topmost: Vec<_> = self.skipped.iter().filter(is_topmost).collect();
         let named = topmost.iter().take(MAX_NAMED_PATHS);
@@ -92,10 +95,6 @@ impl Quota {
         let parent = path.rsplit_once('/').map_or(path, |(parent, _)| parent);
         (*entries > MAX_USER_ENTRIES || *bytes > MAX_USER_BYTES).then(|| (parent, over_quota()))
     }
-}
-
-fn parents(path: &str) -> impl Iterator<Item = &str> {
-    path.rmatch_indices('/').map(|(index, _)| &path[..index])
 }
 
 pub(super) fn over_quota() -> String {

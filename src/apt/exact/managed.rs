@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, io::Cursor, path::Path};
 
 use super::{
     copies, database,
-    manifest::{
-        FileKind, FileManifest, ManifestFileEntry, is_path_within_dir, split_dir_and_file_name,
-    },
+    manifest::{FileKind, FileManifest, ManifestFileEntry},
     rebuild::md5_hex,
     records::DPKG_STATUS_PATH,
 };
-use crate::control;
+use crate::{
+    control,
+    exact::paths::{is_path_within_dir, split_dir_and_file_name},
+};
 
 /// The files that maintainer scripts regenerate from the contributions of all packages.
 const GENERATED_FILES: [&str; 3] =

@@ -15,6 +15,7 @@ mod history;
 mod limits;
 mod managed;
 mod manifest;
+mod paths;
 mod rebuild;
 mod records;
 mod rollback;

@@ -23,13 +23,13 @@ use super::{
     copies::{HashingReader, has_room},
     database::{self, DPKG_INFO_DIR, DpkgDatabase},
     limits::MAX_FILE_BYTES,
-    manifest::{
-        FileEntries, FileKind, ManifestFileEntry, SavedCopy, percent_decode_to_os_string,
-        split_dir_and_file_name,
-    },
+    manifest::{FileEntries, FileKind, ManifestFileEntry, SavedCopy},
     root::{SystemRoot, ignore_not_found},
 };
-use crate::control;
+use crate::{
+    control,
+    exact::paths::{percent_decode_to_os_string, split_dir_and_file_name},
+};
 
 const TAR_BLOCK_SIZE: u64 = 512;
 

@@ -20,8 +20,7 @@ use super::{
     database::{self, InstalledVersions},
     history::RollbackFileHistory,
     manifest::{
-        FileManifest, ManifestFileEntry, ManifestMoment, ROLLBACK_WRITES, is_path_within_dir,
-        is_same_file_state,
+        FileManifest, ManifestFileEntry, ManifestMoment, ROLLBACK_WRITES, is_same_file_state,
     },
     records::{DPKG_DIVERSIONS_PATH, DPKG_STATUS_PATH, SharedFileRecordFormat},
     root::SystemRoot,
@@ -33,7 +32,7 @@ use super::{
     },
     writes::WriteWatcher,
 };
-use crate::{hooks::AptHooks, program::noninteractive_command};
+use crate::{exact::paths::is_path_within_dir, hooks::AptHooks, program::noninteractive_command};
 
 /// The result of a restore pass, as messages for the administrator.
 #[derive(Debug, Default)]

@@ -26,8 +26,8 @@ use rustix::{
     io::Errno,
 };
 
-use super::manifest::{
-    FileInodeAndTimes, FileKind, FileOwnerModeXattrs, ManifestFileEntry,
+use super::manifest::{FileInodeAndTimes, FileKind, FileOwnerModeXattrs, ManifestFileEntry};
+use crate::exact::paths::{
     percent_decode_to_os_string, percent_encode_bytes, split_dir_and_file_name,
 };
 

@@ -8,16 +8,14 @@ use lockkeeper_packages::PackageError;
 use super::{
     database::{self, DPKG_INFO_DIR, DpkgDatabase},
     limits::{self, LeftAlone, MAX_USER_ENTRIES, Quota},
-    manifest::{
-        FileEntries, FileKind, FileManifest, PathsByPackage, is_path_within_dir, parent_dirs,
-        percent_encode_bytes,
-    },
+    manifest::{FileEntries, FileKind, FileManifest, PathsByPackage},
     records::{
         APT_EXTENDED_STATES_PATH, DPKG_DIVERSIONS_PATH, DPKG_STATOVERRIDE_PATH, DPKG_STATUS_PATH,
         SharedFileRecordFormat, SharedFileRecords,
     },
     root::SystemRoot,
 };
+use crate::exact::paths::{is_path_within_dir, parent_dirs, percent_encode_bytes};
 
 /// `/etc`, and the directories in which maintainer scripts track their changes to it. If only one
 /// side were restored, the next update would mistake the difference for a change by the
@@ -87,7 +85,7 @@ pub(super) fn leads_to_config_path(directory: &str) -> bool {
 
 /// Returns the paths that are left alone by today's configuration, or by one of the `manifests`.
 pub(super) fn left_alone(root: &SystemRoot, manifests: &[&FileManifest]) -> LeftAlone {
-    let configured = LeftAlone::configured(root.path(), percent_encode_bytes);
+    let configured = LeftAlone::configured(root.path());
     manifests.iter().fold(configured, |all, manifest| all.and(&manifest.left_alone))
 }
 

@@ -9,11 +9,11 @@ use lockkeeper_packages::PackageError;
 
 use super::{
     database::DpkgDatabase,
-    manifest::{FileEntries, FileManifest, ManifestMoment, PathsByPackage, percent_encode_bytes},
+    manifest::{FileEntries, FileManifest, ManifestMoment, PathsByPackage},
     rebuild::PackageToRebuild,
     root::SystemRoot,
 };
-use crate::{program::noninteractive_command, repository};
+use crate::{exact::paths::percent_encode_bytes, program::noninteractive_command, repository};
 
 /// Rebuilds the installed packages that one plan replaces or removes.
 #[derive(Debug)]

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     database::{self, InstalledVersions},
     history::RollbackFileHistory,
-    manifest::{FileKind, ManifestFileEntry, is_path_within_dir, is_same_file_state},
+    manifest::{FileKind, ManifestFileEntry, is_same_file_state},
     records::{DPKG_STATUS_PATH, SharedFileRecordFormat},
     scope,
 };
+use crate::exact::paths::is_path_within_dir;
 
 /// One of the two passes in which a rollback restores files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -149,9 +149,8 @@ async fn load_or_record_holds(
         return Ok(held);
     }
     let mut held = installed::query_held(layout).await?;
-    let is_rolled_back = |name: &String| {
-        ready.saved.packages().iter().any(|p| format!("{}:{}", p.name, p.arch) == *name)
-    };
+    let is_rolled_back =
+        |name: &String| ready.saved.packages().iter().any(|p| p.name_arch_key() == *name);
     held.retain(is_rolled_back);
     plans::store_holds_before_rollback(layout, &ready.plan.id, &held)?;
     Ok(held)

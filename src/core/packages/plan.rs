@@ -166,6 +166,11 @@ impl PackageInclusionReason {
 }
 
 impl PackageChange {
+    #[must_use]
+    pub fn name_arch_key(&self) -> String {
+        format!("{}:{}", self.name, self.arch)
+    }
+
     /// Returns the source of the new version, or that version itself if its source is unknown.
     #[must_use]
     pub fn source_version(&self) -> NamedVersion {

@@ -101,13 +101,10 @@ async fn resolve_update_plan(
             }
             found => found?,
         };
-    // With a channel, the release alone decides which versions are on offer.
-    if let (Some((group, soaked)), None) = (&criteria.canary, &criteria.release) {
+    if let Some((group, soaked)) = criteria.soaking_versions().and(criteria.canary.as_ref()) {
         let is_soaked = |plan: &Plan| {
             plan.packages.iter().all(|staged| {
-                soaked
-                    .keep_back_reason(group, &staged_plan::package_key(staged), &staged.to)
-                    .is_none()
+                soaked.keep_back_reason(group, &staged.name_arch_key(), &staged.to).is_none()
             })
         };
         let choice = &settings.selection_fingerprint;

@@ -25,7 +25,7 @@ pub(super) async fn staged_plan_to_keep(
 ) -> Result<Option<Plan>, PackageError> {
     let is_offered = |staged: &PackageChange| {
         found.plan.iter().flat_map(|plan| &plan.packages).any(|offered| {
-            package_key(offered) == package_key(staged)
+            offered.name_arch_key() == staged.name_arch_key()
                 && !manager.is_newer(&staged.to, &offered.to)
         })
     };
@@ -71,14 +71,10 @@ async fn is_staged_plan_installable(
 ) -> Result<bool, PackageError> {
     let installed = manager.installed_versions().await?;
     let unchanged = |staged: &PackageChange| {
-        staged.from.is_none() || installed.get(&package_key(staged)) == staged.from.as_ref()
+        staged.from.is_none() || installed.get(&staged.name_arch_key()) == staged.from.as_ref()
     };
     if !plan.packages.iter().all(unchanged) || !manager.is_stage_intact(plan).await {
         return Ok(false);
     }
     manager.simulate_staged_install(plan).await.map(|()| true)
-}
-
-pub(super) fn package_key(package: &PackageChange) -> String {
-    format!("{}:{}", package.name, package.arch)
 }

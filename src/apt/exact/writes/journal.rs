@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::exact::{
-    manifest::{is_path_within_dir, parent_dirs},
+    paths::{is_path_within_dir, parent_dirs},
     records::ACCOUNT_FILES,
 };
 
@@ -193,7 +193,7 @@ mod tests {
     use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::{Writer::*, *};
-    use crate::exact::manifest::percent_encode_bytes;
+    use crate::exact::paths::percent_encode_bytes;
 
     #[test]
     fn another_programs_write_counts_more_than_the_transactions() {

@@ -29,10 +29,10 @@ use self::{
 };
 use super::{
     limits::LeftAlone,
-    manifest::parent_dirs,
     root::SystemRoot,
     scope::{self, FileScanner},
 };
+use crate::exact::paths::parent_dirs;
 
 /// How often the kernel's queues are emptied. They hold thousands of entries.
 const READ_INTERVAL: Duration = Duration::from_millis(5);

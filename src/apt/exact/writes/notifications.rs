@@ -6,7 +6,7 @@ use nix::sys::fanotify::{EventFFlags, Fanotify, InitFlags, MarkFlags, MaskFlags}
 use rustix::io::Errno;
 
 use crate::exact::{
-    manifest::percent_encode_bytes,
+    paths::percent_encode_bytes,
     root::{SystemRoot, ignore_not_found},
 };
 
