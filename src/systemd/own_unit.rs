@@ -1,7 +1,7 @@
 //! Runs a subcommand of the executor in a separate transient unit. This is for work that the
 //! executor's own sandbox forbids, such as writing to an image slot.
 
-use std::{io, os::fd::OwnedFd, time::Duration};
+use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 
 use lockkeeper_host::command::own_executable;
 use zbus::Connection;
@@ -40,11 +40,20 @@ impl ExecutorUnit<'_> {
         bus: &Connection,
         input: Option<OwnedFd>,
     ) -> Result<ScriptResult, ExecutorUnitError> {
-        let program = own_executable().map_err(ExecutorUnitError::Program)?;
+        self.run_program(&own_executable().map_err(ExecutorUnitError::Program)?, bus, input).await
+    }
+
+    /// Like [`Self::run`], for a caller that knows where the executor's `program` is.
+    pub async fn run_program(
+        self,
+        program: &Path,
+        bus: &Connection,
+        input: Option<OwnedFd>,
+    ) -> Result<ScriptResult, ExecutorUnitError> {
         let spec = ScriptSpec {
             unit: self.unit,
             description: self.description,
-            program: &program,
+            program,
             arguments: self.arguments,
             environment: &[],
             input: &[],

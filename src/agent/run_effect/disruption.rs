@@ -15,6 +15,7 @@ use lockkeeper_core::{
         event::EffectOutcome,
         gate,
         hook::HookPoint,
+        state::State,
         state::{Job, JobPurpose},
     },
     error::format_error_chain,
@@ -49,20 +50,24 @@ use crate::{
 /// How long before the disruption logged-in users get their last warning.
 const FINAL_USER_WARNING_PERIOD: Duration = Duration::from_secs(10);
 
-/// Whether cycles are restricted to certain times, in which case the clock must be synchronised.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum CycleTimeRestriction {
-    /// Maintenance windows or freezes are configured.
-    Scheduled,
-    AnyTime,
+/// What decides which blockers count.
+pub(super) struct BlockerCheck {
+    config: BlockerSettings,
+    job: Option<Job>,
+    broken: BrokenPackagePolicy,
+    /// Maintenance windows or freezes are configured, so the clock must be synchronised.
+    is_scheduled: bool,
 }
 
-impl CycleTimeRestriction {
-    pub(super) fn from_settings(Settings { schedule, .. }: &Settings) -> Self {
-        if schedule.windows.is_empty() && schedule.freezes.is_empty() {
-            Self::AnyTime
-        } else {
-            Self::Scheduled
+impl BlockerCheck {
+    pub(super) fn new(state: &State, Settings { blockers, schedule, .. }: &Settings) -> Self {
+        let job = state.phase.job().cloned();
+        let repairs = job.as_ref().is_some_and(|job| gate::needs_package_repair_step(state, job));
+        Self {
+            config: blockers.clone(),
+            job,
+            broken: if repairs { BrokenPackagePolicy::Repair } else { BrokenPackagePolicy::Block },
+            is_scheduled: !schedule.windows.is_empty() || !schedule.freezes.is_empty(),
         }
     }
 }
@@ -81,31 +86,25 @@ pub(super) enum RebootCause {
 /// Checks for blockers before the node queues for a slot.
 pub(super) async fn check_blockers_before_queueing(
     mut context: EffectContext,
-    config: BlockerSettings,
-    job: Option<Job>,
-    broken: BrokenPackagePolicy,
-    timing: CycleTimeRestriction,
+    check: BlockerCheck,
 ) -> EffectResult {
-    if job.as_ref().is_some_and(|job| !job.immediate) {
+    if check.job.as_ref().is_some_and(|job| !job.immediate) {
         container_images::wait_for_container_pull(&context).await;
     }
     // This only saves a turn in the queue: the quarantine is read again with the slot held.
     let _ = tokio::time::timeout(STORE_TIMEOUT, context.read_quarantine()).await;
-    find_blockers(&context, &config, job.as_ref(), broken, timing).await
+    find_blockers(&context, &check).await
 }
 
 /// Checks for blockers again once the slot is held. Downloads are cancelled only if nothing else
 /// blocks the cycle.
 pub(super) async fn check_blockers_holding_lock(
     mut context: EffectContext,
-    config: BlockerSettings,
-    job: Option<Job>,
-    broken: BrokenPackagePolicy,
-    timing: CycleTimeRestriction,
+    check: BlockerCheck,
 ) -> EffectResult {
-    let mut outcome = find_blockers(&context, &config, job.as_ref(), broken, timing).await?;
+    let mut outcome = find_blockers(&context, &check).await?;
     if let (EffectOutcome::Probed { inhibitors, quorum, blockers }, Some(job)) =
-        (&mut outcome, &job)
+        (&mut outcome, &check.job)
         && gate::check_inhibitors_and_quorum(inhibitors, quorum).is_ok()
         && blocker::ensure_job_not_blocked(job, blockers).is_ok()
     {
@@ -138,19 +137,14 @@ async fn cancel_downloads(context: &EffectContext) -> Result<Evidence, EffectErr
 }
 
 /// Collects everything that forbids disrupting the node now, and runs the pre-lock hooks.
-async fn find_blockers(
-    context: &EffectContext,
-    config: &BlockerSettings,
-    job: Option<&Job>,
-    broken: BrokenPackagePolicy,
-    timing: CycleTimeRestriction,
-) -> EffectResult {
+async fn find_blockers(context: &EffectContext, check: &BlockerCheck) -> EffectResult {
+    let job = check.job.as_ref();
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.check_inhibitors().await;
     let callers = context.find_callers().await?;
-    let mut blockers = check_configured_blockers(&systemd, config, &callers).await;
+    let mut blockers = check_configured_blockers(&systemd, &check.config, &callers).await;
     blockers.extend(match context.scan_unfinished_packages().await {
-        Ok(unfinished) => unfinished.blockers(broken).to_vec(),
+        Ok(unfinished) => unfinished.blockers(check.broken).to_vec(),
         Err(error) => {
             vec![BlockerProbeResult::new(
                 CycleBlockerKind::PackagesAtWork,
@@ -163,7 +157,7 @@ async fn find_blockers(
         find_work_blocking_disruption(context).await,
     ));
     let uptime = clock::time_since_boot();
-    if timing == CycleTimeRestriction::Scheduled && uptime < blocker::CLOCK_SYNC_TIMEOUT {
+    if check.is_scheduled && uptime < blocker::CLOCK_SYNC_TIMEOUT {
         blockers.push(BlockerProbeResult::for_clock_sync(
             uptime,
             systemd.is_clock_synchronised().await.unwrap_or(false),

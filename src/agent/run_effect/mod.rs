@@ -14,14 +14,14 @@ use lockkeeper_core::{
         config_test::ConfigTestScope,
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
-        failure_reason, gate,
+        failure_reason,
         hook::HookPoint,
         state::{CycleOutcome, Phase, State},
     },
     error::format_error_chain,
     health::HealthReport,
     lock::semaphore::LockSlotHolder,
-    packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
+    packages::plan::PlanId,
     reboot::stale::StaleUnitsReport,
 };
 use lockkeeper_fleet::pending::PendingUpdates;
@@ -34,7 +34,7 @@ use tokio::{
 
 use self::{
     context::{EffectContext, EffectResult, LastUpdateResult},
-    disruption::{CycleTimeRestriction, RebootCause},
+    disruption::{BlockerCheck, RebootCause},
     lock::{halt_lock_groups, leave_lock_queue, release_lock_slot},
     packages::query_reboot_needed,
 };
@@ -196,30 +196,21 @@ impl EffectRunner {
                     staging::stage_update_plan(context, plan, contents),
                 );
             }
-            Effect::Probe | Effect::Preflight => {
-                let (job, config) = (state.phase.job().cloned(), settings.blockers.clone());
-                let repairs =
-                    job.as_ref().is_some_and(|job| gate::needs_package_repair_step(state, job));
-                let broken =
-                    if repairs { BrokenPackagePolicy::Repair } else { BrokenPackagePolicy::Block };
-                let timing = CycleTimeRestriction::from_settings(settings);
-                if effect == Effect::Probe {
-                    self.spawn_effect_task(
-                        effect_name,
-                        id,
-                        disruption::check_blockers_before_queueing(
-                            context, config, job, broken, timing,
-                        ),
-                    );
-                } else {
-                    self.spawn_effect_task(
-                        effect_name,
-                        id,
-                        disruption::check_blockers_holding_lock(
-                            context, config, job, broken, timing,
-                        ),
-                    );
-                }
+            Effect::Probe => {
+                let check = BlockerCheck::new(state, settings);
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    disruption::check_blockers_before_queueing(context, check),
+                );
+            }
+            Effect::Preflight => {
+                let check = BlockerCheck::new(state, settings);
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    disruption::check_blockers_holding_lock(context, check),
+                );
             }
             Effect::Drain => {
                 let config = settings.blockers.clone();

@@ -9,7 +9,10 @@ use std::{io, os::unix::process::CommandExt as _, path::Path, process::Command, 
 use lockkeeper_api::{PROBE_FAILED_EXIT_CODE, PROBE_NOT_RUN_EXIT_CODE};
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::command::own_executable;
-use lockkeeper_systemd::scripts::{self, ScriptExit, ScriptResult, ScriptSpec};
+use lockkeeper_systemd::{
+    own_unit::ExecutorUnit,
+    scripts::{ScriptExit, ScriptResult},
+};
 use lockkeeper_workloads::check::HealthCheckOutcome;
 
 use crate::context::ExecutorContext;
@@ -36,16 +39,13 @@ pub(super) async fn run_network_probe(
     } else {
         &[NETWORK_PROBE_SUBCOMMAND, probe, &root]
     };
-    let order = ScriptSpec {
+    let unit = ExecutorUnit {
         unit: &format!("lockkeeper-ask-{probe}.service"),
         description: "lockkeeper: network probe",
-        program: &program,
         arguments,
-        environment: &[],
-        input: &[],
         limit: limit + PROBE_PROCESS_STARTUP_MARGIN,
     };
-    match scripts::run_script_in_unit(context.systemd.bus(), &order).await {
+    match unit.run_program(&program, context.systemd.bus(), None).await {
         Ok(ended) => interpret_probe_exit(label, &ended),
         Err(error) => unrunnable_probe_outcome(label, &format_error_chain(&error)),
     }
