@@ -59,17 +59,24 @@ where
     Ok(lines.finish().with(filter))
 }
 
-/// Drops empty directives from a log filter, and translates the module paths of version 0.1, which
-/// was a single crate.
+/// The module paths of earlier versions, each with what replaces it, in this order.
+const MOVED_MODULES: [(&str, &str); 9] = [
+    ("lockkeeper::daemon", "lockkeeper_agent"),
+    ("lockkeeper::cli", "lockkeeper_rebootctl"),
+    ("lockkeeper::dbus", "lockkeeper_api"),
+    ("lockkeeper::adapters::", "lockkeeper_"),
+    ("lockkeeper::adapters", "lockkeeper"),
+    ("lockkeeper::", "lockkeeper_"),
+    ("lockkeeper_packages::apt", "lockkeeper_apt"),
+    ("lockkeeper_packages::dnf", "lockkeeper_dnf"),
+    ("lockkeeper_packages::snapshot", "lockkeeper_snapshots"),
+];
+
+/// Drops empty directives from a log filter, and translates [`MOVED_MODULES`].
 fn normalize_log_filter(filter: &str) -> String {
     let directives: Vec<&str> =
         filter.split(',').filter(|directive| !directive.is_empty()).collect();
-    directives
-        .join(",")
-        .replace("lockkeeper::daemon", "lockkeeper_agent")
-        .replace("lockkeeper::adapters::", "lockkeeper_")
-        .replace("lockkeeper::adapters", "lockkeeper")
-        .replace("lockkeeper::", "lockkeeper_")
+    MOVED_MODULES.iter().fold(directives.join(","), |filter, (old, new)| filter.replace(old, new))
 }
 
 /// Formats a log event as `message key=value`. The journal adds timestamps itself and treats each
@@ -174,6 +181,10 @@ mod tests {
     fn filters_of_earlier_versions_keep_working() {
         for filter in ["lockkeeper::daemon=debug", "lockkeeper=debug", "debug,"] {
             let log = || tracing::debug!(target: "lockkeeper_agent::driver", "step");
+            assert_eq!(capture_log(filter, LogFormat::Journal, log), "<7>step\n", "{filter}");
+        }
+        for filter in ["lockkeeper::adapters::apt=debug", "lockkeeper_packages::apt::stage=debug"] {
+            let log = || tracing::debug!(target: "lockkeeper_apt::stage", "step");
             assert_eq!(capture_log(filter, LogFormat::Journal, log), "<7>step\n", "{filter}");
         }
     }
