@@ -146,18 +146,18 @@ impl PostInstallSnapshot {
     }
 
     /// Returns whether a container should stay down: its engine says that it was asked to stop or
-    /// remove it, or it ran to completion while its engine was running.
+    /// remove it, or it was removed or ran to completion while its engine was running.
     fn should_container_stay_down(&self, recorded: &RecordedContainer, taken: Timestamp) -> bool {
         if !self.queried_engines.contains(&recorded.engine) {
             return false;
         }
         let is_requested = self.stop_reasons.contains_key(&recorded.to_string());
-        let Some(now) = self.containers.get(&(recorded.engine, recorded.name.clone())) else {
-            // Engines remove only `--rm` containers automatically, so a user removed any other.
-            return !recorded.removes_itself;
-        };
         let begun =
             self.engine_start_times.get(&recorded.engine).copied().unwrap_or(taken).max(taken);
+        let Some(now) = self.containers.get(&(recorded.engine, recorded.name.clone())) else {
+            // A running engine removes only `--rm` containers by itself, but a restarted one may have lost any.
+            return !recorded.removes_itself && (is_requested || begun == taken);
+        };
         let ended = now.finished.is_some_and(|at| at > begun);
         // The exit status cannot tell a requested stop from a kill by a script or for lack of memory.
         ended && (is_requested || now.exit_code == 0) && !now.restarting && now.status != "paused"
@@ -306,6 +306,10 @@ mod tests {
             (Some(ended(150, 137)), 160, true, true),
             (Some(ended(170, 137)), 160, true, false),
             (None, 1, true, false),
+            (None, 1, false, false),
+            (None, 160, true, false),
+            // The engine no longer knows the container after its own update.
+            (None, 160, false, true),
         ] {
             let record = sample_workload_record(
                 &Units::new(),
