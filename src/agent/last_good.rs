@@ -139,7 +139,7 @@ mod tests {
         let (LoadedConfig { settings, .. }, why) = load_config_or_last_good(paths).unwrap();
         let why = why.unwrap();
         assert!(why.contains("strategie") && why.contains("stays in force"), "{why}");
-        (settings.strategy, settings.schedule.windows.len())
+        (settings.strategy, settings.windows.len())
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl OmahaHandle {
         let may_act = settings.strategy != Strategy::Off;
         Self {
             timing: OmahaCheckTiming::from_schedule(
-                may_act.then_some(&settings.schedule),
+                may_act.then_some(&settings.maintenance_schedule()),
                 clock::wall_clock_now(),
             ),
             ..self.clone()

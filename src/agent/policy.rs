@@ -7,7 +7,7 @@ use lockkeeper_core::cycle::policy::{Mode, Policy};
 pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Policy {
     Policy {
         mode: if settings.strategy == Strategy::Off { Mode::Off } else { Mode::Active },
-        schedule: settings.schedule.clone(),
+        schedule: settings.maintenance_schedule(),
         first_check_delay: settings.check.first,
         check_interval: settings.check.interval,
         check_spread: settings.check.spread,
@@ -18,7 +18,7 @@ pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Poli
         at_boot: settings.packages.apply == ApplyMode::Offline,
         roll_back: settings.packages.on_failure == OnFailure::RollBack,
         continues_after_rollback: settings.packages.after_rollback == AfterRollback::Continue,
-        accepts_orders: settings.accept_orders,
+        accepts_orders: settings.fleet.accept_orders,
         node: node.to_owned(),
         name: name.to_owned(),
     }

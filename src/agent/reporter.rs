@@ -89,7 +89,7 @@ impl TimelineAndMetricsWriter {
                 ..node::running_software_versions()
             },
             security: security.as_ref(),
-            security_limit: settings.security_limit,
+            security_limit: settings.fleet.security_limit,
             documents: history.documents(),
             pace: NodeTimings {
                 median_cycle_secs: None,
@@ -108,7 +108,7 @@ impl TimelineAndMetricsWriter {
             &snapshot.node,
             &record,
             now.wall,
-            settings.notify.policy.unchecked_after,
+            settings.notify.policy().unchecked_after,
         );
         if metrics != self.metrics {
             match write_world_readable(Path::new(METRICS_PATH), &metrics) {

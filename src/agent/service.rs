@@ -235,7 +235,7 @@ impl StatusMethods for AgentCallContext {
             node,
             record,
             read_clocks().wall,
-            notify.policy.unchecked_after,
+            notify.policy().unchecked_after,
         ))
     }
 

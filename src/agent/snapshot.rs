@@ -95,7 +95,7 @@ impl AgentSnapshot {
             name: policy.name.clone(),
             record: NodeRecord::default(),
             notify: settings.notify.clone(),
-            fleet: settings.fleet,
+            fleet: settings.fleet.missing_machine_policy(),
             config_problem: config_problem.map(str::to_owned),
             store: Arc::clone(store),
             fleet_store: Arc::clone(store),

@@ -5,123 +5,79 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use url::Url;
 
 use super::{
-    error::ConfigErrorKind,
-    reader::{ConfigFileReader, TomlNode},
-    value::{ValueProblem, read_and_parse_string, string_list_reader},
+    names::{has_blank, is_word},
+    reader::ValueProblem,
+    value::{ValueType, accept_if, invalid, read_list, text_or_empty},
 };
 
-/// Reads `etcd.endpoints`: at least one URL, either all `http` or all `https`.
-pub(super) fn read_etcd_endpoints(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<Vec<String>> {
-    let endpoints = string_list_reader(validate_etcd_endpoint)(reader, key, node)?;
-    let trim_slash = |url: &String| url.trim_end_matches('/').to_owned();
-    let endpoints: Vec<String> = endpoints.iter().map(trim_slash).collect();
-    if endpoints.is_empty() {
-        let help = "list at least one, such as \"http://192.0.2.10:2379\"".to_owned();
-        reader.report_error(ConfigErrorKind::BadValue, key, node, "has no endpoint", help);
-        return None;
-    }
-    if any_endpoint_uses_tls(&endpoints) && !endpoints.iter().all(|url| url.starts_with("https://"))
-    {
-        let help = "use https:// for all endpoints, so that no traffic is unencrypted";
-        reader.report_error(
-            ConfigErrorKind::BadValue,
-            key,
-            node,
-            "mixes http and https",
-            help.to_owned(),
-        );
-        return None;
-    }
-    Some(endpoints)
+const HTTP_URL: &str = "URL, `http://` or `https://`";
+
+pub(crate) fn etcd_endpoints() -> ValueType<Vec<String>> {
+    ValueType::new("list of `http://HOST:PORT` or of `https://HOST:PORT`, at least one", |input| {
+        let endpoints = read_list(input, etcd_endpoint)?;
+        if endpoints.is_empty() {
+            let help = "list at least one, such as \"http://192.0.2.10:2379\"";
+            return input.bad_value("has no endpoint", help);
+        }
+        if endpoints.iter().any(|url| is_https(url) != is_https(&endpoints[0])) {
+            let help = "use https:// for all endpoints, so that no traffic is unencrypted";
+            return input.bad_value("mixes http and https", help);
+        }
+        Some(endpoints)
+    })
 }
 
-/// Reads a server's base URL. An empty string means unset.
-pub(super) fn read_base_url(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<String> {
-    read_and_parse_string(reader, key, node, |text| {
-        parse_base_url("https://monitoring.example.com", text)
-    })
+pub(crate) fn is_https(url: &str) -> bool {
+    url.starts_with("https://")
+}
+
+/// A server's base URL.
+pub(crate) fn base_url() -> ValueType<String> {
+    text_or_empty(HTTP_URL, |text| parse_base_url("https://monitoring.example.com", text))
 }
 
 fn parse_base_url(example: &str, text: &str) -> Result<String, ValueProblem> {
     let help = format!("write the base URL, such as {example:?}");
     let scheme = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
-    let is_invalid = |letter: char| letter.is_whitespace() || letter.is_control();
-    if text.is_empty() {
-        return Ok(String::new());
-    }
     let Some(rest) = scheme.filter(|rest| !rest.is_empty() && !rest.starts_with('/')) else {
-        return Err((format!("{text:?} is not an HTTP or HTTPS URL"), Some(help)));
+        return Err(invalid(text, "is not an HTTP or HTTPS URL", &help));
     };
-    if rest.contains(is_invalid) || rest.contains(['?', '#', '@']) {
-        return Err((
-            format!("{text:?} must not contain credentials, a query, a fragment or whitespace"),
-            Some(help),
-        ));
-    }
-    Ok(text.to_owned())
+    let problem = "must not contain credentials, a query, a fragment or whitespace";
+    accept_if(!has_blank(rest) && !rest.contains(['?', '#', '@']), text, problem, &help)
 }
 
-/// Validates one entry of `channel.urls`.
-pub(super) fn validate_channel_url(text: &str) -> Result<(), ValueProblem> {
+/// A URL that is used as it is.
+pub(crate) fn full_url(example: &'static str) -> ValueType<String> {
+    text_or_empty(HTTP_URL, move |text| parse_full_url(example, text))
+}
+
+pub(crate) fn parse_full_url(example: &str, text: &str) -> Result<String, ValueProblem> {
+    parse_base_url(example, text)?;
+    accept_if(Url::parse(text).is_ok(), text, "is not a URL", &format!("write {example:?}"))
+}
+
+pub(crate) fn fleet_lock_url() -> ValueType<String> {
+    text_or_empty(HTTP_URL, |text| {
+        parse_base_url("https://lock.example.com", text)?;
+        let has_path = text.trim_end_matches('/').ends_with("/v1") || text.contains("/v1/");
+        let help = "remove /v1 and everything after it; lockkeeper appends the protocol's paths";
+        accept_if(!has_path, text, "is not the base URL", help)
+    })
+}
+
+/// Parses one of a channel's mirrors.
+pub(crate) fn channel_url(text: &str) -> Result<String, ValueProblem> {
     let example = "https://www.example.com/channel";
+    let help = format!("write {example:?}");
     if text.is_empty() {
-        let help = format!("write {example:?}, or [] for none");
-        return Err(("contains an empty URL".to_owned(), Some(help)));
+        return Err(("contains an empty URL".to_owned(), Some(help + ", or [] for none")));
     }
-    let base = parse_base_url(example, text)?;
-    Url::parse(&base).map(drop).map_err(|error| {
-        (format!("{text:?} is not a URL: {error}"), Some(format!("write {example:?}")))
-    })
+    Url::parse(&parse_base_url(example, text)?)
+        .map(|_| text.to_owned())
+        .map_err(|error| invalid(text, &format!("is not a URL: {error}"), &help))
 }
 
-/// Returns a reader for a full URL (`channel.graph_url`, `channel.omaha_url`). An empty string
-/// means unset.
-pub(super) fn full_url_reader(
-    example: &'static str,
-) -> impl Fn(&mut ConfigFileReader<'_>, &str, &TomlNode<'_>) -> Option<String> {
-    move |reader, key, node| {
-        read_and_parse_string(reader, key, node, |text| {
-            let base = parse_base_url(example, text)?;
-            if base.is_empty() || Url::parse(&base).is_ok() {
-                return Ok(base);
-            }
-            Err((format!("{text:?} is not a URL"), Some(format!("write {example:?}"))))
-        })
-    }
-}
-
-/// Reads `fleet_lock.url`. An empty string means unset.
-pub(super) fn read_fleet_lock_url(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<String> {
-    read_and_parse_string(reader, key, node, |text| {
-        let rest = &parse_base_url("https://lock.example.com", text)?;
-        if rest.trim_end_matches('/').ends_with("/v1") || rest.contains("/v1/") {
-            let help =
-                "remove /v1 and everything after it; lockkeeper appends the protocol's paths"
-                    .to_owned();
-            return Err((format!("{text:?} is not the base URL"), Some(help)));
-        }
-        Ok(text.to_owned())
-    })
-}
-
-/// Returns whether any of the endpoints uses HTTPS.
-pub(super) fn any_endpoint_uses_tls(endpoints: &[String]) -> bool {
-    endpoints.iter().any(|url| url.starts_with("https://"))
-}
-
-fn validate_etcd_endpoint(text: &str) -> Result<(), ValueProblem> {
+fn etcd_endpoint(text: &str) -> Result<String, ValueProblem> {
     let help = || {
         let help =
             "write https://HOST:PORT or http://HOST:PORT, such as \"http://192.0.2.10:2379\"";
@@ -142,7 +98,7 @@ fn validate_etcd_endpoint(text: &str) -> Result<(), ValueProblem> {
     if !is_host_name_or_ip(host) {
         return Err((format!("{text:?} has an invalid host name or address"), help()));
     }
-    Ok(())
+    Ok(text.trim_end_matches('/').to_owned())
 }
 
 /// Returns whether `text` has the form `HOST:PORT`.
@@ -170,20 +126,9 @@ fn is_host_name_or_ip(host: &str) -> bool {
     })
 }
 
-/// Reads `balancer.address`: an IP address or a host name, without a port. An empty string means
-/// unset.
-#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-pub(super) fn read_balancer_address(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<Option<String>> {
-    read_and_parse_string(reader, key, node, |text| {
-        let is_host_char = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
-        if text.parse::<IpAddr>().is_ok() || text.chars().all(is_host_char) {
-            return Ok((!text.is_empty()).then(|| text.to_owned()));
-        }
-        let help = "write an IP address or a host name, without a port".to_owned();
-        Err((format!("{text:?} is not a valid address"), Some(help)))
-    })
+/// Parses an IP address or a host name, without a port.
+pub(crate) fn host(text: &str) -> Result<String, ValueProblem> {
+    let is_valid = text.parse::<IpAddr>().is_ok() || is_word(text, "-._");
+    let help = "write an IP address or a host name, without a port";
+    accept_if(is_valid, text, "is not a valid address", help)
 }

@@ -58,6 +58,17 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
+    pub(crate) fn at(
+        place: FileLocation,
+        key: &str,
+        kind: ConfigErrorKind,
+        problem: &str,
+        help: Option<&str>,
+    ) -> Self {
+        let (key, problem, help) = (key.to_owned(), problem.to_owned(), help.map(str::to_owned));
+        Self { file: place.file.clone(), location: Some(place), key, kind, problem, help }
+    }
+
     fn message(&self) -> String {
         let location = match &self.location {
             Some(place) => place.to_string(),

@@ -24,7 +24,7 @@ pub const CONFIG_SOURCE_PRECEDENCE: [&str; 6] = [
     "/run/lockkeeper/conf.d/*.toml",
 ];
 
-/// The file that the package ships, relative to the root. It lists each key with its default.
+/// The file that the package ships, relative to the root. It describes each key in comments.
 pub(super) const SHIPPED_DEFAULTS_PATH: &str = "usr/lib/lockkeeper/lockkeeper.toml";
 
 /// Configuration files larger than this many bytes are rejected.

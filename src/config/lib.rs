@@ -1,25 +1,23 @@
 //! Loads the configuration: parses each TOML file, merges the files by precedence, and validates
 //! the result.
 //!
-//! ```text
-//! files ─► Fragment (one file) ─► MergedConfig (all files) ─► Settings (validated)
-//! ```
-//!
-//! [`load`] reads all of a machine's files, and [`load_single_config_file`] reads a single file on top of the
-//! defaults. Both report all errors at once. The `keys` module defines every configuration key, and
-//! `layers` defines which files are read.
+//! [`load_config`] reads all of a machine's files, and [`load_single_config_file`] reads a single
+//! file on top of the defaults. Both report all errors at once. [`settings`] and [`hub`] declare
+//! the keys with the macro in `keys`, and `layers` defines which files are read.
 
 mod address;
 mod choices;
 pub mod confd;
+mod conflicts;
 pub mod duration;
 mod entries;
 mod error;
-mod fragment;
 pub mod hub;
 mod image_slots;
 mod keys;
 mod layers;
+mod merge;
+mod names;
 pub mod notify;
 mod origin;
 pub mod probes;
@@ -32,25 +30,24 @@ mod times;
 pub mod unused;
 mod validate;
 mod value;
-mod webhooks;
+mod windows;
 mod zones;
 
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::show::EffectiveValue;
+pub use self::show::{EffectiveValue, KeyReference};
 pub use error::{ConfigError, ConfigErrorKind, ConfigErrors, INVALID_CONFIG_EXIT_CODE};
-pub use keys::known_keys;
+pub use keys::describe_keys;
 pub use layers::CONFIG_SOURCE_PRECEDENCE;
+pub use merge::OverriddenKey;
 pub use origin::{FileLocation, ValueOrigin};
 use settings::Settings;
 pub use zones::{SystemTimeZone, system_time_zone};
 
-pub use keys::OverriddenKey;
-
-use keys::MergedConfig;
 use layers::ConfigFileLayer;
+use merge::Merged;
 use zones::TimeZoneResolver;
 
 /// A valid configuration, with the origin of each value.
@@ -118,26 +115,21 @@ fn merge_and_validate_layers(
     zones: &TimeZoneResolver,
     mut errors: Vec<ConfigError>,
 ) -> Result<LoadedConfig, ConfigErrors> {
-    let (mut merged, mut overridden) = (MergedConfig::built_in(), Vec::new());
-    for layer in layers {
-        let (fragment, layer_errors) =
-            fragment::parse_config_fragment(&layer.path, &layer.text, zones);
-        errors.extend(layer_errors);
-        merged.overlay(fragment, &mut overridden);
-    }
+    let Merged { mut settings, values: keys, mut overridden } =
+        merge::merge_layers(layers, zones, suggest::unknown_key_hint, &mut errors);
     let files: Vec<&Path> = layers.iter().map(|layer| &*layer.path).collect();
-    errors.extend(validate::find_conflicting_settings(&merged, &files));
+    errors.extend(validate::find_conflicting_settings(&settings, &keys, &files));
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
-    // The shipped file only repeats the defaults, so overriding it is not worth reporting.
+    // The shipped file of earlier versions repeats the defaults: overriding it is no news.
     overridden.retain(|key| !key.location.file.ends_with(layers::SHIPPED_DEFAULTS_PATH));
-    let keys = merged.effective_values();
+    settings.drop_unused_sections();
     let files = files.into_iter().map(Path::to_owned).collect();
     let source =
         |layer: &ConfigFileLayer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());
     let sources = ConfigSources(layers.iter().map(source).collect());
-    Ok(LoadedConfig { settings: merged.into_settings(), keys, files, overridden, sources })
+    Ok(LoadedConfig { settings, keys, files, overridden, sources })
 }
 
 impl LoadedConfig {

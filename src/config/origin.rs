@@ -52,19 +52,6 @@ impl fmt::Display for ValueOrigin {
     }
 }
 
-/// A configuration value together with its origin.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct ValueWithOrigin<T> {
-    pub(super) value: T,
-    pub(super) origin: ValueOrigin,
-}
-
-impl<T> ValueWithOrigin<T> {
-    pub(super) fn built_in_default(value: T) -> Self {
-        Self { value, origin: ValueOrigin::BuiltIn }
-    }
-}
-
 /// Turns byte offsets into lines and columns.
 pub(super) struct LineLocator<'a> {
     file: Arc<Path>,

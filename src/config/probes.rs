@@ -1,25 +1,47 @@
-//! Parses `[[probe]]` entries: HTTP, TCP or command checks that a machine must pass to be healthy.
+//! The keys of `[[probe]]` entries: HTTP, TCP or command checks that a machine must pass to be
+//! healthy.
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use serde_json::Value;
-use toml::de::{DeTable, DeValue};
 
 use super::{
     address,
-    entries::{check_entry_keys_known, read_optional_key, read_required_key},
-    error::ConfigErrorKind,
-    origin::ValueWithOrigin,
-    reader::{ConfigFileReader, TomlNode},
-    show::{EffectiveValue, ToConfigValue},
-    value::{self, ValueProblem, duration_reader, read_and_parse_string, string_list_reader},
+    entries::Entry,
+    keys::keys,
+    names::is_word,
+    reader::{Input, ValueProblem},
+    show::ToConfigValue,
+    value::{
+        MINUTE, SECOND, ValueType, accept_if, duration, invalid, optional_path, read_integer,
+        read_list, text,
+    },
 };
 
-const DEFAULT_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
-const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The HTTP status codes that count as success if a probe does not set `status`.
-const DEFAULT_HTTP_SUCCESS_STATUSES: RangeInclusive<u16> = 200..=299;
+keys! {
+    struct ProbeKeys {
+        /// The probe's name, which must be unique. Required.
+        name: String = String::new(),
+            text("at most 64 letters, digits, `.`, `_` and `-`", probe_name).example(r#""shop""#);
+        /// Succeeds if a GET request returns an accepted status. Redirects are not followed.
+        http: String = String::new(), text("URL, `http://` or `https://`", probe_url)
+            .example(r#""http://127.0.0.1:8080/healthz""#);
+        /// With `http`: the accepted statuses.
+        status: RangeInclusive<u16> = 200..=299,
+            ValueType::new("100 to 599, or a range such as `\"200-399\"`", read_statuses);
+        /// With `http`: the CA of the server's certificate, instead of the system's CAs.
+        ca_file: Option<PathBuf> = None, optional_path();
+        /// Succeeds if the connection is accepted.
+        tcp: String = String::new(),
+            text("`HOST:PORT`", tcp_address).example(r#""127.0.0.1:5432""#);
+        /// Succeeds if the program exits with status 0.
+        command: Vec<String> = Vec::new(),
+            ValueType::new("list: a program's absolute path, and its arguments", read_command)
+                .example(r#"["/usr/local/bin/check-queue", "--fast"]"#);
+        /// Time limit for the probe.
+        timeout: Duration = 5 * SECOND, duration(Duration::from_millis(100), 2 * MINUTE);
+    }
+}
 
 /// `[[probe]]`: a check that the machine must pass to be healthy.
 #[derive(Clone, Debug, PartialEq)]
@@ -27,7 +49,7 @@ pub struct HealthProbe {
     /// The probe's unique name, matching `^[a-zA-Z0-9._-]+$`.
     pub name: String,
     pub target: ProbeTarget,
-    /// The probe fails if it takes longer than this (default 5s).
+    /// The probe fails if it takes longer than this.
     pub timeout: Duration,
 }
 
@@ -38,7 +60,7 @@ pub enum ProbeTarget {
     Http {
         /// An `http://` or `https://` URL.
         url: String,
-        /// The status codes that count as success (default 200 to 299).
+        /// The status codes that count as success.
         status: RangeInclusive<u16>,
         /// CA certificates for verifying the server (default: the system's trust store).
         ca_file: Option<PathBuf>,
@@ -50,254 +72,87 @@ pub enum ProbeTarget {
     Command(Vec<String>),
 }
 
-/// A parsed `[[probe]]` entry, with the origin of each value.
-#[derive(Clone)]
-pub(super) struct ProbeEntry {
-    pub(super) name: ValueWithOrigin<String>,
-    http: ValueWithOrigin<Option<String>>,
-    status: ValueWithOrigin<HttpStatusRange>,
-    ca_file: ValueWithOrigin<Option<PathBuf>>,
-    tcp: ValueWithOrigin<Option<String>>,
-    command: ValueWithOrigin<Option<Vec<String>>>,
-    timeout: ValueWithOrigin<Duration>,
-    target: ProbeTarget,
-}
-
-#[derive(Clone)]
-struct HttpStatusRange(RangeInclusive<u16>);
-
-impl ProbeEntry {
-    pub(super) const KEYS: &[&str] = &[
-        "probe.name",
-        "probe.http",
-        "probe.status",
-        "probe.ca_file",
-        "probe.tcp",
-        "probe.command",
-        "probe.timeout",
-    ];
-
-    pub(super) fn effective_values(&self, prefix: &str) -> Vec<EffectiveValue> {
-        let mut keys = vec![EffectiveValue::new(&format!("{prefix}.name"), &self.name)];
-        match self.target {
-            ProbeTarget::Http { .. } => keys.extend([
-                EffectiveValue::new(&format!("{prefix}.http"), &self.http),
-                EffectiveValue::new(&format!("{prefix}.status"), &self.status),
-                EffectiveValue::new(&format!("{prefix}.ca_file"), &self.ca_file),
-            ]),
-            ProbeTarget::Tcp(_) => {
-                keys.push(EffectiveValue::new(&format!("{prefix}.tcp"), &self.tcp));
-            }
-            ProbeTarget::Command(_) => {
-                keys.push(EffectiveValue::new(&format!("{prefix}.command"), &self.command));
-            }
-        }
-        keys.push(EffectiveValue::new(&format!("{prefix}.timeout"), &self.timeout));
-        keys
+pub(crate) fn build_probe(keys: ProbeKeys, entry: &mut Entry<'_>) -> Option<HealthProbe> {
+    let ProbeKeys { name, http, status, ca_file, tcp, command, timeout } = keys;
+    entry.require("name", "add name = \"shop\"");
+    let input = entry.is_valid.then(|| entry.input.clone())?;
+    if ["http", "tcp", "command"].into_iter().filter_map(|key| entry.given(key)).count() != 1 {
+        return input.conflict("needs exactly one target", "set one of http, tcp and command");
     }
-
-    pub(super) fn into_probe(self) -> HealthProbe {
-        HealthProbe { name: self.name.value, target: self.target, timeout: self.timeout.value }
+    if http.is_empty() && entry.given("status").is_some() {
+        return input.subkey("status").conflict("has no effect without http", "remove this key");
     }
-}
-
-/// Reads one `[[probe]]` entry.
-pub(super) fn read_probe_entry(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-    table: &DeTable<'_>,
-) -> Option<ProbeEntry> {
-    let all_known = check_entry_keys_known(reader, key, table, ProbeEntry::KEYS);
-    let name = read_required_key(reader, key, node, table, "name", read_probe_name);
-    let http = read_optional_key(reader, key, table, "http", read_probe_url, |_| {
-        ValueWithOrigin::built_in_default(None)
-    });
-    let status = read_optional_key(reader, key, table, "status", read_probe_http_status, |_| {
-        ValueWithOrigin::built_in_default(HttpStatusRange(DEFAULT_HTTP_SUCCESS_STATUSES))
-    });
-    let ca_file =
-        read_optional_key(reader, key, table, "ca_file", value::read_optional_path, |_| {
-            ValueWithOrigin::built_in_default(None)
-        });
-    let tcp = read_optional_key(reader, key, table, "tcp", read_probe_tcp_address, |_| {
-        ValueWithOrigin::built_in_default(None)
-    });
-    let command = read_optional_key(reader, key, table, "command", read_probe_command, |_| {
-        ValueWithOrigin::built_in_default(None)
-    });
-    let timeout = read_optional_key(
-        reader,
-        key,
-        table,
-        "timeout",
-        duration_reader(MIN_PROBE_TIMEOUT, MAX_PROBE_TIMEOUT),
-        |_| ValueWithOrigin::built_in_default(DEFAULT_PROBE_TIMEOUT),
-    );
-    let (name, http, status) = (name?, http?, status?);
-    let (ca_file, tcp, command, timeout) = (ca_file?, tcp?, command?, timeout?);
-    if !all_known {
-        return None;
+    if ca_file.is_some() && !address::is_https(&http) {
+        let help = "use an https:// URL, or remove this key";
+        return input.subkey("ca_file").conflict("has no effect without https", help);
     }
-    let target = build_probe_target(reader, key, node, &http, &status, &ca_file, &tcp, &command)?;
-    Some(ProbeEntry { name, http, status, ca_file, tcp, command, timeout, target })
-}
-
-/// Builds a probe's target. Reports an error unless exactly one of `http`, `tcp` and `command` is
-/// set and the other keys apply to it.
-#[expect(clippy::too_many_arguments, reason = "one argument per key of the entry")]
-fn build_probe_target(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-    http: &ValueWithOrigin<Option<String>>,
-    status: &ValueWithOrigin<HttpStatusRange>,
-    ca_file: &ValueWithOrigin<Option<PathBuf>>,
-    tcp: &ValueWithOrigin<Option<String>>,
-    command: &ValueWithOrigin<Option<Vec<String>>>,
-) -> Option<ProbeTarget> {
-    let mut report = |subkey: &str, problem: &str, help: &str| {
-        let key = if subkey.is_empty() { key.to_owned() } else { format!("{key}.{subkey}") };
-        reader.report_error(ConfigErrorKind::Conflict, &key, node, problem, help.to_owned());
+    entry.hide_defaults(&["http", "tcp", "command"]);
+    let target = if http.is_empty() {
+        entry.values.retain(|value| !matches!(&*value.key, "status" | "ca_file"));
+        if command.is_empty() { ProbeTarget::Tcp(tcp) } else { ProbeTarget::Command(command) }
+    } else {
+        ProbeTarget::Http { url: http, status, ca_file }
     };
-    let target = match (&http.value, &tcp.value, &command.value) {
-        (Some(url), None, None) => ProbeTarget::Http {
-            url: url.clone(),
-            status: status.value.0.clone(),
-            ca_file: ca_file.value.clone(),
-        },
-        (None, Some(address), None) => ProbeTarget::Tcp(address.clone()),
-        (None, None, Some(argv)) => ProbeTarget::Command(argv.clone()),
-        _ => {
-            report("", "needs exactly one target", "set one of http, tcp and command");
-            return None;
-        }
+    Some(HealthProbe { name, target, timeout })
+}
+
+fn probe_name(text: &str) -> Result<String, ValueProblem> {
+    let help = "use at most 64 letters, digits, \".\", \"_\" and \"-\"";
+    accept_if(is_word(text, "._-") && text.len() <= 64, text, "is not a valid probe name", help)
+}
+
+fn probe_url(text: &str) -> Result<String, ValueProblem> {
+    let is_plain = |url: url::Url| {
+        ["http", "https"].contains(&url.scheme())
+            && url.username().is_empty()
+            && url.password().is_none()
+            && url.fragment().is_none()
     };
-    let url = http.value.as_deref().unwrap_or_default();
-    if url.is_empty() && status.origin.location().is_some() {
-        report("status", "has no effect without http", "remove this key");
-        return None;
-    }
-    if ca_file.value.is_some() && !url.starts_with("https://") {
-        report("ca_file", "has no effect without https", "use an https:// URL, or remove this key");
-        return None;
-    }
-    Some(target)
+    let is_valid = text.contains("://") && url::Url::parse(text).is_ok_and(is_plain);
+    let help = "write a URL such as \"http://127.0.0.1:8080/healthz\"";
+    accept_if(is_valid, text, "is not an HTTP or HTTPS URL", help)
 }
 
-fn read_probe_name(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<String> {
-    read_and_parse_string(reader, key, node, |text| {
-        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if !text.is_empty() && text.len() <= 64 && text.bytes().all(is_name_byte) {
-            return Ok(text.to_owned());
-        }
-        let help = "use at most 64 letters, digits, \".\", \"_\" and \"-\"".to_owned();
-        Err((format!("{text:?} is not a valid probe name"), Some(help)))
-    })
-}
-
-#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_probe_url(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<Option<String>> {
-    read_and_parse_string(reader, key, node, |text| {
-        let is_valid = |url: &url::Url| {
-            ["http", "https"].contains(&url.scheme())
-                && url.username().is_empty()
-                && url.password().is_none()
-                && url.fragment().is_none()
-        };
-        if text.contains("://") && url::Url::parse(text).is_ok_and(|url| is_valid(&url)) {
-            return Ok(Some(text.to_owned()));
-        }
-        let help = "write a URL such as \"http://127.0.0.1:8080/healthz\"".to_owned();
-        Err((format!("{text:?} is not an HTTP or HTTPS URL"), Some(help)))
-    })
-}
-
-/// Reads a probe's `status`: one code such as `200`, or a range such as `"200-399"`.
-fn read_probe_http_status(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<HttpStatusRange> {
-    if let DeValue::Integer(_) = node.get_ref() {
-        let status = value::integer_reader(100, 599)(reader, key, node)?;
-        let status = u16::try_from(status).ok()?;
-        return Some(HttpStatusRange(status..=status));
+fn read_statuses(input: &Input<'_>) -> Option<RangeInclusive<u16>> {
+    if input.toml().is_integer() {
+        let status = u16::try_from(read_integer(input, 100, 599)?).ok()?;
+        return Some(status..=status);
     }
-    read_and_parse_string(reader, key, node, |text| {
-        let bad = || -> ValueProblem {
-            let help = "write a status such as 204, or a range such as \"200-399\"".to_owned();
-            (format!("{text:?} is not an HTTP status or range"), Some(help))
-        };
-        let number = |part: &str| {
-            let digits = part.len() == 3 && part.bytes().all(|byte| byte.is_ascii_digit());
-            let number = if digits { part.parse::<u16>().ok() } else { None };
-            number.filter(|number| (100..=599).contains(number)).ok_or_else(bad)
-        };
+    let number = |part: &str| {
+        let number = part.parse().ok().filter(|number| (100..=599).contains(number));
+        number.filter(|_| part.len() == 3)
+    };
+    input.parse(|text| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let range = number(first.trim())?..=number(last.trim())?;
-        if range.is_empty() { Err(bad()) } else { Ok(HttpStatusRange(range)) }
-    })
-}
-
-#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_probe_tcp_address(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<Option<String>> {
-    read_and_parse_string(reader, key, node, |text| {
-        if address::is_host_and_port(text) {
-            return Ok(Some(text.to_owned()));
+        let help = "write a status such as 204, or a range such as \"200-399\"";
+        match (number(first.trim()), number(last.trim())) {
+            (Some(first), Some(last)) if first <= last => Ok(first..=last),
+            _ => Err(invalid(text, "is not an HTTP status or range", help)),
         }
-        let help = "write HOST:PORT, such as \"127.0.0.1:5432\" or \"[::1]:5432\"".to_owned();
-        Err((format!("{text:?} is not an address"), Some(help)))
     })
 }
 
-#[expect(clippy::option_option, reason = "outer `None` means invalid, inner `None` unset")]
-fn read_probe_command(
-    reader: &mut ConfigFileReader<'_>,
-    key: &str,
-    node: &TomlNode<'_>,
-) -> Option<Option<Vec<String>>> {
-    let reject_nul = |text: &str| {
+fn tcp_address(text: &str) -> Result<String, ValueProblem> {
+    let help = "write HOST:PORT, such as \"127.0.0.1:5432\" or \"[::1]:5432\"";
+    accept_if(address::is_host_and_port(text), text, "is not an address", help)
+}
+
+fn read_command(input: &Input<'_>) -> Option<Vec<String>> {
+    let argv = read_list(input, |text| {
         let problem = || (format!("argument {text:?} contains a NUL character"), None);
-        if text.contains('\0') { Err(problem()) } else { Ok(()) }
-    };
-    let argv = string_list_reader(reject_nul)(reader, key, node)?;
+        if text.contains('\0') { Err(problem()) } else { Ok(text.to_owned()) }
+    })?;
     if argv.first().is_some_and(|program| program.starts_with('/')) {
-        return Some(Some(argv));
+        return Some(argv);
     }
     let help = "write a list such as [\"/usr/local/bin/check-db\", \"--fast\"]";
-    reader.report_error(
-        ConfigErrorKind::BadValue,
-        key,
-        node,
-        "must begin with the absolute path of a program",
-        help.to_owned(),
-    );
-    None
+    input.bad_value("must begin with the absolute path of a program", help)
 }
 
-impl ToConfigValue for HttpStatusRange {
+/// A range of HTTP statuses.
+impl ToConfigValue for RangeInclusive<u16> {
     fn to_config_value(&self) -> Value {
-        let (first, last) = (self.0.start(), self.0.end());
+        let (first, last) = (self.start(), self.end());
         if first == last { Value::from(*first) } else { Value::String(format!("{first}-{last}")) }
-    }
-}
-
-/// An unset command is shown as an empty list.
-impl ToConfigValue for Option<Vec<String>> {
-    fn to_config_value(&self) -> Value {
-        self.clone().unwrap_or_default().to_config_value()
     }
 }

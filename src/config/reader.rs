@@ -1,7 +1,6 @@
-//! Reads values from a parsed TOML file and collects errors with their locations. Used for both the
-//! agent's and the hub's configuration.
+//! Reads values from a parsed TOML file and collects errors with their locations.
 
-use std::{path::Path, sync::Arc};
+use std::{cell::RefCell, path::Path, sync::Arc};
 
 use lockkeeper_core::text::{ControlCharReplacement, replace_control_chars};
 use toml::{
@@ -11,33 +10,37 @@ use toml::{
 
 use super::{
     error::{ConfigError, ConfigErrorKind},
-    origin::{FileLocation, LineLocator, ValueOrigin, ValueWithOrigin},
+    origin::{FileLocation, LineLocator},
     zones::TimeZoneResolver,
 };
 
-/// A TOML value with its byte range in the file.
-pub(super) type TomlNode<'t> = Spanned<DeValue<'t>>;
+/// Describes an invalid value: the error message, and an optional hint on how to fix it.
+pub(crate) type ValueProblem = (String, Option<String>);
 
-/// Reads values from one configuration file and collects the errors in them.
-pub(super) struct ConfigFileReader<'a> {
-    lines: LineLocator<'a>,
-    pub(super) zones: &'a TimeZoneResolver,
-    errors: Vec<ConfigError>,
+/// A value in a configuration file. Its methods convert it, or report why they cannot.
+#[derive(Clone)]
+pub(crate) struct Input<'a> {
+    /// The dotted key that errors name. Empty for the whole file.
+    pub(crate) key: String,
+    pub(crate) zones: &'a TimeZoneResolver,
+    node: &'a Spanned<DeValue<'a>>,
+    lines: &'a LineLocator<'a>,
+    errors: &'a RefCell<Vec<ConfigError>>,
 }
 
 /// Parses `text`, the content of `file`, and passes the top-level table to `walk`. Returns the
 /// syntax errors and the errors that `walk` reported, sorted by location.
-pub(super) fn parse_and_walk_toml(
+pub(crate) fn parse_and_walk_toml(
     file: &Arc<Path>,
     text: &str,
     zones: &TimeZoneResolver,
-    walk: impl FnOnce(&mut ConfigFileReader<'_>, &DeTable<'_>),
+    walk: impl FnOnce(&Input<'_>),
 ) -> Vec<ConfigError> {
-    let mut reader =
-        ConfigFileReader { lines: LineLocator::new(file, text), zones, errors: Vec::new() };
     let (table, syntax) = DeTable::parse_recoverable(text);
-    walk(&mut reader, table.get_ref());
-    let mut errors = reader.errors;
+    let node = &Spanned::new(table.span(), DeValue::Table(table.into_inner()));
+    let (lines, errors) = (&LineLocator::new(file, text), RefCell::default());
+    walk(&Input { key: String::new(), zones, node, lines, errors: &errors });
+    let mut errors = errors.into_inner();
     let syntax_errors: Vec<ConfigError> =
         syntax.iter().map(|error| toml_syntax_error(file, text, error)).collect();
     if !syntax_errors.is_empty() {
@@ -70,43 +73,75 @@ fn toml_syntax_error(file: &Arc<Path>, text: &str, error: &toml::de::Error) -> C
     }
 }
 
-impl ConfigFileReader<'_> {
-    /// Reads a value with `read`, and attaches its location in the file.
-    pub(super) fn read_with_location<T>(
-        &mut self,
-        key: &str,
-        node: &TomlNode<'_>,
-        read: impl FnOnce(&mut Self, &str, &TomlNode<'_>) -> Option<T>,
-    ) -> Option<ValueWithOrigin<T>> {
-        let value = read(self, key, node)?;
-        Some(ValueWithOrigin {
-            value,
-            origin: ValueOrigin::File(self.lines.line_and_column_at(node.span().start)),
-        })
+impl<'a> Input<'a> {
+    pub(crate) fn toml(&self) -> &'a DeValue<'a> {
+        self.node.get_ref()
     }
 
-    /// Records an error about the value of `key`.
-    pub(super) fn report_error(
-        &mut self,
-        kind: ConfigErrorKind,
-        key: &str,
-        node: &TomlNode<'_>,
-        problem: impl Into<String>,
-        help: impl Into<Option<String>>,
-    ) {
-        let location = self.lines.line_and_column_at(node.span().start);
-        self.push_error(location, kind, key, problem.into(), help.into());
+    pub(crate) fn location(&self) -> FileLocation {
+        self.lines.line_and_column_at(self.node.span().start)
     }
 
-    /// Records that the value of `key` has the wrong type.
-    pub(super) fn report_wrong_type(
-        &mut self,
-        key: &str,
-        node: &TomlNode<'_>,
-        expected: &str,
-        help: Option<String>,
-    ) {
-        let found = match node.get_ref() {
+    /// Returns this value under the key `name` within it: the place for errors about that key.
+    pub(crate) fn subkey(&self, name: &str) -> Self {
+        let dot = if self.key.is_empty() { "" } else { "." };
+        Self { key: format!("{}{dot}{name}", self.key), ..self.clone() }
+    }
+
+    /// Returns the names and values in a table; none for any other type.
+    pub(crate) fn members(&self) -> impl Iterator<Item = (&'a Spanned<DeString<'a>>, Self)> {
+        let members = self.toml().as_table().into_iter().flatten();
+        members.map(|(name, node)| (name, Self { node, ..self.subkey(name.get_ref()) }))
+    }
+
+    /// Returns the elements of an array. Any other value counts as an array of one.
+    pub(crate) fn elements(&self) -> Vec<Self> {
+        match self.toml() {
+            DeValue::Array(all) => all.iter().map(|node| Self { node, ..self.clone() }).collect(),
+            _ => vec![self.clone()],
+        }
+    }
+
+    /// Converts a string with `parse`.
+    pub(crate) fn parse<T>(&self, parse: impl Fn(&str) -> Result<T, ValueProblem>) -> Option<T> {
+        match self.toml() {
+            DeValue::String(text) => self.accept(parse(text)),
+            _ => self.wrong_type("a string", None),
+        }
+    }
+
+    /// Converts each of the [`Self::elements`] with `parse`, and reports all that are invalid.
+    pub(crate) fn parse_each<T>(
+        &self,
+        parse: impl Fn(&str) -> Result<T, ValueProblem>,
+    ) -> Option<Vec<T>> {
+        let all: Vec<_> = self.elements().iter().map(|element| element.parse(&parse)).collect();
+        all.into_iter().collect()
+    }
+
+    /// Returns the converted value, or reports the problem.
+    pub(crate) fn accept<T>(&self, converted: Result<T, ValueProblem>) -> Option<T> {
+        let report = |(problem, help): ValueProblem| {
+            self.report(ConfigErrorKind::BadValue, &problem, help.as_deref());
+        };
+        converted.map_err(report).ok()
+    }
+
+    /// Reports an invalid value, and returns `None`.
+    pub(crate) fn bad_value<T>(&self, problem: &str, help: &str) -> Option<T> {
+        self.report(ConfigErrorKind::BadValue, problem, Some(help));
+        None
+    }
+
+    /// Reports a conflict with another value, and returns `None`.
+    pub(crate) fn conflict<T>(&self, problem: &str, help: &str) -> Option<T> {
+        self.report(ConfigErrorKind::Conflict, problem, Some(help));
+        None
+    }
+
+    /// Reports a value of the wrong type, and returns `None`.
+    pub(crate) fn wrong_type<T>(&self, expected: &str, help: Option<&str>) -> Option<T> {
+        let found = match self.toml() {
             DeValue::Integer(_) => "an integer",
             DeValue::Array(_) => "an array",
             DeValue::String(_) => "a string",
@@ -115,72 +150,22 @@ impl ConfigFileReader<'_> {
             DeValue::Datetime(_) => "a date or time",
             DeValue::Table(_) => "a table",
         };
-        self.report_error(
-            ConfigErrorKind::WrongType,
-            key,
-            node,
-            format!("needs {expected}, found {found}"),
-            help,
-        );
+        self.report(ConfigErrorKind::WrongType, &format!("needs {expected}, found {found}"), help);
+        None
     }
 
-    /// Records that `path` is an unknown key. The error points at `name`, the key's last component.
-    pub(super) fn report_unknown_key(
-        &mut self,
-        name: &Spanned<DeString<'_>>,
-        path: &str,
-        help: String,
-    ) {
-        let location = self.lines.line_and_column_at(name.span().start);
-        self.push_error(
-            location,
+    /// Reports that the key is unknown. The error points at `name`, the key's last component.
+    pub(crate) fn report_unknown_key(&self, name: &Spanned<DeString<'_>>, help: &str) {
+        let node = &Spanned::new(name.span(), DeValue::String(name.get_ref().clone()));
+        Input { node, ..self.clone() }.report(
             ConfigErrorKind::UnknownKey,
-            path,
-            "unknown key".to_owned(),
+            "unknown key",
             Some(help),
         );
     }
 
-    fn push_error(
-        &mut self,
-        location: FileLocation,
-        kind: ConfigErrorKind,
-        key: &str,
-        problem: String,
-        help: Option<String>,
-    ) {
-        let (file, key) =
-            (location.file.clone(), replace_control_chars(key, ControlCharReplacement::Mark, &[]));
-        self.errors.push(ConfigError { file, location: Some(location), key, kind, problem, help });
-    }
-
-    /// Reads an array of tables, written as `[[key]]` or inline. Returns `None` if any entry is
-    /// invalid.
-    pub(super) fn read_table_list<T>(
-        &mut self,
-        key: &str,
-        node: &TomlNode<'_>,
-        read: impl Fn(&mut Self, &str, &TomlNode<'_>, &DeTable<'_>) -> Option<T>,
-    ) -> Option<ValueWithOrigin<Vec<T>>> {
-        let DeValue::Array(array) = node.get_ref() else {
-            let help = format!("write [[{key}]], with double brackets, above each entry");
-            self.report_wrong_type(key, node, "a list of tables", Some(help));
-            return None;
-        };
-        let read_one = |(index, node): (usize, &TomlNode<'_>)| {
-            let key = format!("{key}[{index}]");
-            if let DeValue::Table(table) = node.get_ref() {
-                return read(self, &key, node, table);
-            }
-            self.report_wrong_type(&key, node, "a table", None);
-            None
-        };
-        // Read every entry before failing, so that all errors are reported.
-        let entries: Vec<Option<T>> = array.iter().enumerate().map(read_one).collect();
-        let value = entries.into_iter().collect::<Option<Vec<T>>>()?;
-        Some(ValueWithOrigin {
-            value,
-            origin: ValueOrigin::File(self.lines.line_and_column_at(node.span().start)),
-        })
+    pub(crate) fn report(&self, kind: ConfigErrorKind, problem: &str, help: Option<&str>) {
+        let key = replace_control_chars(&self.key, ControlCharReplacement::Mark, &[]);
+        self.errors.borrow_mut().push(ConfigError::at(self.location(), &key, kind, problem, help));
     }
 }

@@ -1,19 +1,17 @@
-//! Converts configuration values to the form that `rebootctl config show` prints.
+//! Configuration keys and values in the form that `rebootctl config show` and the reference print.
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+use jiff::civil::Date;
 use lockkeeper_core::{
     packages::origin::AllowedOrigins,
     text::{self, DurationPrecision},
 };
 use semver::VersionReq;
 use serde_json::Value;
+use url::Url;
 
-use super::{
-    choices::KeywordSetting,
-    origin::{ValueOrigin, ValueWithOrigin},
-    rate::DownloadRate,
-};
+use super::{choices::KeywordSetting, origin::ValueOrigin, rate::DownloadRate};
 
 /// A configuration key with its effective value, after all files are merged.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,66 +24,63 @@ pub struct EffectiveValue {
     pub origin: ValueOrigin,
 }
 
-impl EffectiveValue {
-    pub(super) fn new(key: &str, value: &ValueWithOrigin<impl ToConfigValue>) -> Self {
-        Self {
-            key: key.to_owned(),
-            value: value.value.to_config_value(),
-            origin: value.origin.clone(),
-        }
-    }
+/// What the reference and the shipped example say about a key.
+#[derive(Clone, Debug)]
+pub struct KeyReference {
+    /// The dotted key.
+    pub name: String,
+    /// In Markdown, like `accepts` and `section_description`.
+    pub description: &'static str,
+    pub section_description: &'static str,
+    /// The type and its limits.
+    pub accepts: String,
+    pub default: Value,
+    /// A value in TOML, for a key that has no default.
+    pub example: Option<&'static str>,
+    /// For a list such as `[[window]]`, the keys of an entry.
+    pub entry_keys: Vec<KeyReference>,
 }
 
 /// Converts a setting to the value that represents it in a configuration file.
-pub(super) trait ToConfigValue {
+pub(crate) trait ToConfigValue: 'static {
     fn to_config_value(&self) -> Value;
 }
 
+/// Implements [`ToConfigValue`] for types that are shown as their `Display` text.
+macro_rules! shown_as_text {
+    ($($type:ty),*) => {$(
+        impl ToConfigValue for $type {
+            fn to_config_value(&self) -> Value {
+                self.to_string().into()
+            }
+        }
+    )*};
+}
+shown_as_text!(String, VersionReq, DownloadRate, Date, SocketAddr, Url);
+
 impl ToConfigValue for Duration {
     fn to_config_value(&self) -> Value {
-        Value::String(text::format_duration(*self, DurationPrecision::Exact))
+        text::format_duration(*self, DurationPrecision::Exact).into()
     }
 }
 
-impl ToConfigValue for String {
+/// Paths come from TOML strings, so the conversion loses nothing.
+impl ToConfigValue for PathBuf {
     fn to_config_value(&self) -> Value {
-        Value::String(self.clone())
+        self.to_string_lossy().into()
     }
 }
 
 /// An unset value is shown as an empty string.
-impl ToConfigValue for Option<String> {
+impl<T: ToConfigValue> ToConfigValue for Option<T> {
     fn to_config_value(&self) -> Value {
-        Value::String(self.clone().unwrap_or_default())
+        self.as_ref().map_or_else(|| "".into(), T::to_config_value)
     }
 }
 
-/// An unset path is shown as an empty string. Paths come from TOML strings, so the conversion loses
-/// nothing.
-impl ToConfigValue for Option<PathBuf> {
+impl<T: ToConfigValue> ToConfigValue for Vec<T> {
     fn to_config_value(&self) -> Value {
-        let text = self.as_ref().map(|path| path.to_string_lossy().into_owned());
-        Value::String(text.unwrap_or_default())
-    }
-}
-
-/// An unset version range is shown as an empty string.
-impl ToConfigValue for Option<VersionReq> {
-    fn to_config_value(&self) -> Value {
-        Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())
-    }
-}
-
-/// An unset rate is shown as an empty string.
-impl ToConfigValue for Option<DownloadRate> {
-    fn to_config_value(&self) -> Value {
-        Value::String(self.as_ref().map(ToString::to_string).unwrap_or_default())
-    }
-}
-
-impl ToConfigValue for Vec<String> {
-    fn to_config_value(&self) -> Value {
-        self.iter().cloned().map(Value::String).collect()
+        self.iter().map(T::to_config_value).collect()
     }
 }
 

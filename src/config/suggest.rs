@@ -30,10 +30,17 @@ pub(super) fn format_alternatives<'a>(words: impl IntoIterator<Item = &'a str>) 
     }
 }
 
+/// Returns a hint for the unknown key `name`: a similar key, or else all of them.
+pub(super) fn closest_or_all(name: &str, known: &[&str]) -> String {
+    match closest_spelling_match(name, known.iter().copied()) {
+        Some(found) => format!("did you mean \"{found}\"?"),
+        None => format!("expected one of {}", format_alternatives(known.iter().copied())),
+    }
+}
+
 /// Returns a hint for the unknown key `path`: a similar key, the same name in another section, or
 /// the command that lists all keys.
-pub(super) fn unknown_key_hint(path: &str, known: impl Iterator<Item = &'static str>) -> String {
-    let known: Vec<&str> = known.collect();
+pub(super) fn unknown_key_hint(path: &str, known: &[&str]) -> String {
     let (section, word) = split_key_section_and_name(path);
     let siblings = known.iter().copied().filter(|key| split_key_section_and_name(key).0 == section);
     let same_word = known.iter().copied().filter(|key| split_key_section_and_name(key).1 == word);

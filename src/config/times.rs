@@ -5,7 +5,7 @@ use jiff::civil::{Time, Weekday};
 use lockkeeper_core::window::MonthlyWeekday;
 use serde_json::Value;
 
-use super::{show::ToConfigValue, suggest, value::ValueProblem};
+use super::{reader::ValueProblem, show::ToConfigValue, suggest};
 
 /// The days of the week with their short and long names, Monday first.
 pub(super) const DAY_NAMES: [(Weekday, &str, &str); 7] = [
@@ -63,7 +63,7 @@ const MONTH_NAMES: [&str; 12] = [
 
 /// The days on which a maintenance window starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct WindowDays {
+pub struct WindowDays {
     pub(super) weekly: Vec<Weekday>,
     pub(super) monthly: Vec<MonthlyWeekday>,
 }
@@ -187,7 +187,7 @@ fn parse_weekday(text: &str) -> Result<Weekday, ValueProblem> {
 
 /// The months in which a maintenance window opens, from 1 to 12.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct WindowMonths(pub(super) Vec<i8>);
+pub struct WindowMonths(pub(super) Vec<i8>);
 
 impl WindowMonths {
     /// Merges several sets of months into one, sorted and without duplicates.

@@ -47,10 +47,10 @@ impl OmahaServer {
     /// Returns the channel's pacing server, if it uses the Omaha protocol.
     #[must_use]
     pub fn from_settings(channel: &ChannelSettings) -> Option<Self> {
-        let Some(PacingServer::Omaha { url, app }) = &channel.pacer else { return None };
+        let Some(PacingServer::Omaha { url, app }) = channel.pacer() else { return None };
         let track = channel.name.clone();
-        let source = OmahaOfferSource { server: url.to_string(), app: app.clone(), track };
-        Some(Self { url: url.clone(), ca_file: channel.ca_file.clone(), source })
+        let source = OmahaOfferSource { server: url.to_string(), app, track };
+        Some(Self { url, ca_file: channel.ca_file.clone(), source })
     }
 }
 

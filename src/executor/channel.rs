@@ -172,14 +172,14 @@ pub async fn evaluate_channel(
     paced: Option<PacerResponse>,
 ) -> Result<ChannelOffer, ChannelFollowError> {
     let mut memory = dirs.load_release_history()?;
-    let unanswered_pacer = channel.pacer.as_ref().filter(|_| paced.is_none());
+    let unanswered_pacer = channel.pacer().filter(|_| paced.is_none());
     // Without a response from the pacing server, consider only the previously allowed release. The
     // channel may have recalled that release since.
     let previously_allowed = || PacerResponse {
         versions: memory.allowed.iter().cloned().collect(),
         ..PacerResponse::default()
     };
-    let paced = paced.or_else(|| unanswered_pacer.map(|_| previously_allowed()));
+    let paced = paced.or_else(|| unanswered_pacer.as_ref().map(|_| previously_allowed()));
     let system = node_system(layout).await?;
     let node = ChannelNodeFacts {
         system: Some(system.clone()),

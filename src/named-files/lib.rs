@@ -210,8 +210,8 @@ impl NamedFileChecker {
         let headers = |path: &Path| {
             notify::read_headers_from_file(path).map(drop).map_err(|error| error.to_string())
         };
-        for webhook in &settings.webhooks {
-            let key = |field: &str| match &webhook.name {
+        for (name, webhook) in settings.all_webhooks() {
+            let key = |field: &str| match name {
                 None => format!("notify.webhook_{field}"),
                 Some(name) => format!("{field} of webhook {name}"),
             };

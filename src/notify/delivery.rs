@@ -126,10 +126,11 @@ impl DeliveryClient {
         if !self.notify.fleet_name.is_empty() {
             message.subject = format!("{}: {}", self.notify.fleet_name, message.subject);
         }
-        let is_target = |webhook: &&WebhookSettings| {
-            destination.transport == NotifyTransport::Webhook && webhook.name == destination.name
+        let is_target = |(name, _): &(Option<&str>, _)| {
+            destination.transport == NotifyTransport::Webhook
+                && *name == destination.name.as_deref()
         };
-        if let Some(webhook) = self.notify.webhooks.iter().find(is_target) {
+        if let Some((_, webhook)) = self.notify.all_webhooks().find(is_target) {
             return self.send_webhook(webhook, &message).await;
         }
         message.lines.extend(Some(self.notify.page_url.clone()).filter(|url| !url.is_empty()));

@@ -133,7 +133,7 @@ impl NotificationSender {
         fleet: &Fleet,
         destinations: &[Destination],
     ) {
-        let (policy, outbox) = (self.delivery.notify.policy, &mut state.lease.outbox);
+        let (policy, outbox) = (self.delivery.notify.policy(), &mut state.lease.outbox);
         let (now, zone) = (clock::wall_clock_now(), config::system_time_zone(Path::new("/")).zone);
         let alarm = outbox.alarm().to_owned();
         outbox.queue_problems(fleet, policy, destinations, now);

@@ -169,8 +169,8 @@ fn print_config_check_result(
         "good: strategy {}, group {}, {}, {}",
         settings.strategy.name(),
         settings.lock.groups.join("+"),
-        count_with_noun(settings.schedule.windows.len(), "window"),
-        count_with_noun(settings.schedule.freezes.len(), "freeze"),
+        count_with_noun(settings.windows.len(), "window"),
+        count_with_noun(settings.freezes.len(), "freeze"),
     )?;
     Ok(0)
 }

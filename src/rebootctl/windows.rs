@@ -65,11 +65,8 @@ pub fn show_maintenance_windows(
         Ok(loaded) => loaded,
         Err(errors) => return print_config_errors(&errors, err),
     };
-    let report = MaintenanceWindowsReport::new(
-        &loaded.settings.schedule,
-        args.at.unwrap_or(context.now),
-        context,
-    );
+    let schedule = loaded.settings.maintenance_schedule();
+    let report = MaintenanceWindowsReport::new(&schedule, args.at.unwrap_or(context.now), context);
     if args.json {
         writeln!(out, "{:#}", report.to_json())?;
     } else {

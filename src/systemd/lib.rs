@@ -24,7 +24,7 @@ pub mod update_link;
 
 use std::path::{Path, PathBuf};
 
-use zbus::{DBusError as _, ObjectPath, proxy::CacheProperties};
+use zbus::{ObjectPath, proxy::CacheProperties};
 
 use proxies::PropertiesProxy;
 

@@ -1,5 +1,5 @@
-//! Generates the manual pages and shell completions from the command-line definitions and the
-//! shipped files, and checks that the committed copies are up to date.
+//! Generates the manual pages and shell completions from the command-line definitions, and
+//! checks that the committed copies are up to date.
 //!
 //! Run `BLESS=1 cargo test --test repository manual::` to regenerate them.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
@@ -7,6 +7,8 @@
     clippy::disallowed_methods,
     reason = "reads BLESS from the environment, and runs lockkeeper's programs"
 )]
+
+mod configuration;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -139,53 +141,52 @@ fn shell_completions_are_up_to_date() {
     }
 }
 
-/// The configuration pages embed the shipped files, whose comments explain each key. Other tests
-/// check that those files match the defaults.
+/// The configuration pages tell where the files are, and where each key is described.
 #[test]
-fn configuration_pages_match_the_shipped_files() {
-    for (page, shipped, installed, summary, program) in [
+fn configuration_pages_are_up_to_date() {
+    for (name, installed, summary, program, description, keys) in [
         (
-            "lockkeeper.toml.5",
-            "units/lockkeeper.toml",
+            "lockkeeper.toml",
             "/etc/lockkeeper/lockkeeper.toml",
             "configuration of lockkeeper",
             "lockkeeperd",
+            "The files are read in this order, and later files override earlier ones: \
+             /usr/lib/lockkeeper/lockkeeper.toml, /etc/lockkeeper/lockkeeper.toml, and then the \
+             *.toml drop-ins in /usr/lib/lockkeeper/conf.d, /etc/lockkeeper/conf.d and \
+             /run/lockkeeper/conf.d, sorted by file name. Run rebootctl config check to find errors, \
+             and systemctl reload lockkeeperd to apply changes.",
+            "/usr/lib/lockkeeper/lockkeeper.toml describes every key, with its type, limits and \
+             built-in value; so does /usr/share/doc/lockkeeper/docs/configuration.md. rebootctl \
+             config show prints the effective values.",
         ),
         (
-            "lockkeeper-hub.toml.5",
-            "units/hub/usr/share/lockkeeper-hub/hub.toml",
+            "lockkeeper-hub.toml",
             "/etc/lockkeeper-hub/hub.toml",
             "configuration of lockkeeper's hub",
             "lockkeeper-hub",
+            "Run lockkeeper-hub --check-config to find errors, and systemctl restart lockkeeper-hub \
+             to apply changes.",
+            "/usr/share/lockkeeper-hub/hub.toml describes the hub's own keys, with their types, \
+             limits and built-in values. The sections [etcd] and [notify] have the same keys as the \
+             agent's, which configuration.md in lockkeeper's manual describes.",
         ),
     ] {
-        let name = page.trim_end_matches(".5");
         let source = format!("lockkeeper {}", env!("CARGO_PKG_VERSION"));
         let mut roff = Roff::new();
         roff.control("TH", [&*name.to_uppercase(), "5", "", &*source, "lockkeeper"]);
         roff.control("SH", ["NAME"]).text([roman(format!("{name} - {summary}"))]);
         roff.control("SH", ["SYNOPSIS"]).text([bold(installed)]);
-        if program == "lockkeeperd" {
-            roff.control("SH", ["DESCRIPTION"]).text([roman(
-                "Unknown keys are rejected. The files are read in this order, and later files override earlier \
-                    ones: /usr/lib/lockkeeper/lockkeeper.toml, /etc/lockkeeper/lockkeeper.toml, and then the \
-                    *.toml drop-ins in /usr/lib/lockkeeper/conf.d, /etc/lockkeeper/conf.d and \
-                    /run/lockkeeper/conf.d, sorted by file name. Run systemctl reload lockkeeperd to apply \
-                    changes.",
-            )]);
-        }
-        roff.control("SH", ["SHIPPED CONFIGURATION"]).control("EX", []);
-        for line in fs::read_to_string(repo_root().join(shipped)).unwrap().lines() {
-            roff.text([roman(line)]);
-        }
-        roff.control("EE", []);
+        roff.control("SH", ["DESCRIPTION"])
+            .text([roman("The format is TOML. Unknown keys are rejected.")]);
+        roff.text([roman(description)]).control("SH", ["KEYS"]).text([roman(keys)]);
         roff.control("SH", ["SEE ALSO"]).text([
             bold(program),
             roman("(8), "),
             bold("rebootctl"),
             roman("(1), /usr/share/doc/lockkeeper/docs"),
         ]);
-        assert_up_to_date(&repo_root().join(MAN_DIR).join(page), roff.to_roff().as_bytes());
+        let page = repo_root().join(MAN_DIR).join(format!("{name}.5"));
+        assert_up_to_date(&page, roff.to_roff().as_bytes());
     }
 }
 

@@ -115,9 +115,7 @@ async fn fetch_as_node(
         urls: vec![url.parse().unwrap()],
         root: dir.join("keys/1.root.json"),
         ca_file: Some(dir.join("cert.pem")).filter(|file| file.exists()),
-        pacer: None,
-        within: None,
-        trust_packages: true,
+        ..ChannelSettings::default()
     };
     let (state, options) = (dir.join(node), DownloadOptions::default());
     let facts =

@@ -50,7 +50,7 @@ pub(super) async fn fetch_channel_if_followed(
     let node = ChannelNodeFacts::from_release_state(&releases, id, channel.within.clone(), None)?;
     let node = ChannelNodeFacts { system, ..node };
     let fetched = fetch_release_metadata(context, channel, &node).await?;
-    let Some(pacer) = &channel.pacer else { return Ok(None) };
+    let Some(pacer) = &channel.pacer() else { return Ok(None) };
     // The pacing server may count the nodes that it allows to update, so request an update only if
     // it would be installed, and never for a rollback. The channel's metadata is already fetched,
     // even if the server does not respond.

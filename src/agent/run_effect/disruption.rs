@@ -60,14 +60,14 @@ pub(super) struct BlockerCheck {
 }
 
 impl BlockerCheck {
-    pub(super) fn new(state: &State, Settings { blockers, schedule, .. }: &Settings) -> Self {
+    pub(super) fn new(state: &State, settings: &Settings) -> Self {
         let job = state.phase.job().cloned();
         let repairs = job.as_ref().is_some_and(|job| gate::needs_package_repair_step(state, job));
         Self {
-            config: blockers.clone(),
+            config: settings.blockers.clone(),
             job,
             broken: if repairs { BrokenPackagePolicy::Repair } else { BrokenPackagePolicy::Block },
-            is_scheduled: !schedule.windows.is_empty() || !schedule.freezes.is_empty(),
+            is_scheduled: !settings.windows.is_empty() || !settings.freezes.is_empty(),
         }
     }
 }

@@ -11,7 +11,7 @@ pub(super) async fn resolve_old_enough_updates(
     layout: &SystemPathLayout,
     criteria: &SelectionCriteria,
 ) -> Result<ResolvedUpdates, PackageError> {
-    let minimum = criteria.packages.min_age;
+    let minimum = criteria.packages.minimum_age();
     // A channel paces its releases itself, and a recall must not wait.
     if minimum == MinimumAge::default() || criteria.release.is_some() || !criteria.only.is_empty() {
         return manager.resolve_available_updates(criteria).await;

@@ -68,7 +68,7 @@ impl CachedFleetReader {
     #[must_use]
     pub fn new(store: SlotStore, hub: &HubSettings) -> Self {
         let (outbox, unchecked_after) =
-            (hub.notification_outbox_path(), hub.notify.policy.unchecked_after);
+            (hub.notification_outbox_path(), hub.notify.policy().unchecked_after);
         Self { store, outbox, unchecked_after, last: Mutex::default() }
     }
 

@@ -97,7 +97,7 @@ pub async fn run_doctor_command(
         duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
         let own = config::load_config(root).ok().filter(|_| facts.machine.is_some());
         let unchecked_after = own.map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| {
-            own.settings.notify.policy.unchecked_after
+            own.settings.notify.policy().unchecked_after
         });
         let own_node = facts.machine.as_ref().and_then(|_| node::read_own_node_id().ok());
         let open = find_problems(&fleet, clock::wall_clock_now(), unchecked_after);

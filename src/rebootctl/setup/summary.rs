@@ -25,8 +25,7 @@ pub(super) fn describe_windows(config: &LoadedConfig) -> String {
             None => format!("{days} {start} for {}{months}", field("length")?),
         })
     };
-    let windows: Vec<String> =
-        (0..config.settings.schedule.windows.len()).filter_map(describe).collect();
+    let windows: Vec<String> = (0..config.settings.windows.len()).filter_map(describe).collect();
     if windows.is_empty() { "any".to_owned() } else { windows.join("; ") }
 }
 
@@ -37,7 +36,7 @@ pub(super) fn describe_updates(config: &LoadedConfig) -> String {
 pub(super) fn describe_messages(config: &LoadedConfig) -> String {
     let notify = &config.settings.notify;
     let mut receivers = notify.mail_to.clone();
-    receivers.extend((!notify.webhooks.is_empty()).then(|| "webhook".to_owned()));
+    receivers.extend(notify.all_webhooks().next().map(|_| "webhook".to_owned()));
     if receivers.is_empty() { "none".to_owned() } else { receivers.join(", ") }
 }
 

@@ -15,7 +15,7 @@ fn load(keys: &str) -> Result<LoadedConfig, ConfigErrors> {
 }
 
 fn load_schedule(keys: &str) -> MaintenanceSchedule {
-    load(keys).unwrap().settings.schedule
+    load(keys).unwrap().settings.maintenance_schedule()
 }
 
 #[test]

@@ -145,10 +145,8 @@ impl ChannelFixture {
             name: "stable".to_owned(),
             urls: Vec::new(),
             root: self.dir.path().join("channel/public/metadata/1.root.json"),
-            ca_file: None,
-            pacer: None,
-            within: None,
             trust_packages: self.trust_packages,
+            ..ChannelSettings::default()
         };
         let packages =
             PackageSettings { origins: self.origins.clone(), ..Settings::default().packages };

@@ -11,7 +11,6 @@ use lockkeeper_executor::{
     packages::{check::check_for_package_updates, stage::stage_plan_packages},
 };
 use lockkeeper_packages::PackageError;
-use lockkeeper_selection::age::MinimumAge;
 
 use super::{
     apply,
@@ -24,7 +23,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 async fn check(system: &System, only: &[&str]) -> Result<UpdateCheckReport, PackageError> {
     let Settings { packages, containers, download, .. } = Settings::default();
-    let min_age = MinimumAge { normal: 3 * DAY, security: Duration::ZERO };
+    let min_age = 3 * DAY;
     let rules = UpdateSettings {
         packages: PackageSettings { origins: AllowedOrigins::All, min_age, ..packages },
         only: only.iter().map(|name| (*name).to_owned()).collect(),

@@ -48,26 +48,13 @@ fn every_commented_out_setting_in_the_shipped_file_is_valid() {
     let hub = load(&text).unwrap();
     let built_in = HubSettings::default();
     assert_eq!(hub.store, HubLockStoreKind::Embedded);
-    assert_eq!((&hub.notify, hub.expected), (&built_in.notify, built_in.expected));
+    assert_eq!(hub.expected, built_in.expected);
     assert_eq!(hub.groups, [("default".to_owned(), 1)].into());
     assert!(hub.join_token_file.is_some() && hub.admin_token_file.is_some());
     assert!(hub.token_file.is_some() && hub.tls.unwrap().client_ca_file.is_some());
     assert_eq!((hub.listen, hub.ticket_ttl), (built_in.listen, built_in.ticket_ttl));
     assert_eq!((hub.settle, hub.ask_again), (built_in.settle, built_in.ask_again));
-    assert_eq!(hub.etcd.user.as_deref(), Some("lockkeeper-hub"));
-    assert!(hub.etcd.ca_file.is_some() && hub.etcd.password_file.is_some());
-    assert!(hub.etcd.cert_file.is_some() && hub.etcd.key_file.is_some());
-    assert_eq!(hub.etcd.endpoints, built_in.etcd.endpoints);
     assert_eq!(hub.embedded_path, built_in.embedded_path);
-}
-
-#[test]
-fn the_manual_documents_every_key() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/fleet-lock.md");
-    let manual = std::fs::read_to_string(path).unwrap();
-    for key in hub::HUB_KEYS_WITHOUT_NOTIFY {
-        assert!(manual.contains(&format!("`{key}")), "{key}");
-    }
 }
 
 #[test]
@@ -84,6 +71,10 @@ fn errors_give_their_location_and_a_fix() {
         (
             "notify.mail_from = \"a\\nb\"",
             "1:20: notify.mail_from: \"a\\nb\" is not a mail address; write one address in ASCII, such as \"root\" or \"ops@example.com\"",
+        ),
+        (
+            "auth.token_file = \"\"",
+            "1:19: auth.token_file: \"\" is not an absolute path; begin with \"/\"",
         ),
         ("lisen = \"[::]:1\"", "1:1: lisen: unknown key; did you mean \"listen\"?"),
         (

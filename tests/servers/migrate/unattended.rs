@@ -254,9 +254,9 @@ fn supported_options_are_migrated_and_the_rest_listed() {
     assert_eq!(settings.packages.old_kernels, OldKernelPolicy::Keep);
     assert_eq!(settings.packages.deny, ["linux-*", "libxen*", "xen*"]);
     assert_eq!(settings.packages.allow, ["libstdc++6", "linux*", "xen*"]);
-    let window = &settings.schedule.windows[0];
+    let window = &settings.windows[0];
     assert_eq!(window.start, jiff::civil::time(3, 30, 0, 0));
-    assert_eq!(settings.schedule.windows.len(), 1);
+    assert_eq!(settings.windows.len(), 1);
 }
 
 #[test]

@@ -105,9 +105,7 @@ impl ChannelFixture {
             urls: servers.iter().map(|server| server.url.clone()).collect(),
             root: self.dir.path().join("root.json"),
             ca_file: None,
-            pacer: None,
-            within: None,
-            trust_packages: true,
+            ..ChannelSettings::default()
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path};
 
-use lockkeeper_config::settings::{ChannelSettings, PacingServer};
+use lockkeeper_config::settings::ChannelSettings;
 use lockkeeper_core::cycle::state::FailureCause;
 use lockkeeper_download::omaha::{NodeUpdateDemand, OmahaClient, OmahaServer};
 use lockkeeper_releases::{
@@ -76,15 +76,11 @@ fn new_client(dir: &TempDir, node: &str) -> OmahaClient {
 }
 
 fn server_settings(omaha: &MockOmahaServer, app: &str) -> OmahaServer {
-    let pacer = PacingServer::Omaha { url: omaha.url.clone(), app: app.to_owned() };
     let channel = ChannelSettings {
         name: TRACK.to_owned(),
-        urls: Vec::new(),
-        root: "/nonexistent".into(),
-        ca_file: None,
-        pacer: Some(pacer),
-        within: None,
-        trust_packages: true,
+        omaha_url: omaha.url.to_string(),
+        omaha_app: app.to_owned(),
+        ..ChannelSettings::default()
     };
     OmahaServer::from_settings(&channel).unwrap()
 }

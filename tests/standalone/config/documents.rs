@@ -1,13 +1,11 @@
 //! Checks that the shipped configuration file and the manual agree with the code.
 
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::{fs, path::PathBuf};
 
-use lockkeeper_config::{
-    self as config, CONFIG_SOURCE_PRECEDENCE, LoadedConfig, known_keys, settings::Settings,
-};
+use lockkeeper_config::{CONFIG_SOURCE_PRECEDENCE, settings::Settings};
 use lockkeeper_core::window::SCHEDULE_SEARCH_HORIZON;
 
-use super::TestRoot;
+use super::load_text;
 
 fn repo_path(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -17,73 +15,35 @@ fn read_repo_file(path: &str) -> String {
     fs::read_to_string(repo_path(path)).unwrap()
 }
 
-fn load_shipped_config() -> LoadedConfig {
-    config::load_single_config_file(&repo_path("units/lockkeeper.toml")).unwrap()
-}
-
+/// During an upgrade the previous executor reads this file, and it rejects unknown keys.
 #[test]
-fn shipped_file_matches_the_defaults() {
-    let (shipped, built_in) = (load_shipped_config(), TestRoot::new(&[]).load().unwrap());
-    assert_eq!(shipped.settings, Settings::default());
-    assert_eq!(built_in.settings, Settings::default());
+fn shipped_file_sets_no_key() {
     let text = read_repo_file("units/lockkeeper.toml");
-    let released = read_repo_file("tests/fixtures/released/bd3603d/interface.txt");
-    for (shipped, built_in) in shipped.keys.iter().zip(&built_in.keys) {
-        let key = shipped.key.as_str();
-        assert_eq!((&shipped.key, &shipped.value), (&built_in.key, &built_in.value));
-        if ["window", "freeze", "probe"].contains(&key) {
-            assert!(shipped.origin.location().is_none(), "{key}");
-        } else if released.split_whitespace().any(|word| word == key) {
-            assert!(shipped.origin.location().is_some(), "{key} is missing from the shipped file");
-        } else {
-            // New keys must be commented out: during an upgrade the previous executor reads this
-            // file, and it rejects unknown keys.
-            let comment = format!("\n# {} = {}", key.rsplit('.').next().unwrap(), shipped.value);
-            assert!(
-                shipped.origin.location().is_none() && text.contains(&comment),
-                "{key} must be a comment"
-            );
-        }
-    }
+    assert_eq!(text.parse::<toml::Table>().unwrap(), toml::Table::new());
 }
 
 #[test]
-fn examples_in_the_shipped_file_are_valid() {
+fn settings_in_the_shipped_file_are_the_defaults_or_valid_examples() {
     let text = read_repo_file("units/lockkeeper.toml");
-    let example = text.lines().map(|line| {
-        let bare = line.strip_prefix("# ").unwrap_or(line);
-        let is_toml = bare.starts_with("[[")
-            || bare.split_once(" = ").is_some_and(|(key, _)| !key.contains(' '));
-        if is_toml { bare } else { line }
-    });
-    let machine = TestRoot::new(&[("example.toml", &example.collect::<Vec<_>>().join("\n"))]);
-    let loaded = config::load_single_config_file(&machine.path("example.toml")).unwrap();
-    assert_eq!(loaded.settings.schedule.windows.len(), 1);
-    assert_eq!(loaded.settings.schedule.freezes.len(), 1);
-    assert_eq!(loaded.settings.probes.len(), 3);
-}
+    let (_introduction, text) = text.split_once("\n\n").unwrap();
+    let is_setting = |line: &&str| !line.starts_with(' ') || line.starts_with("  ");
+    let lines: Vec<_> =
+        text.lines().filter_map(|line| line.strip_prefix('#')).filter(is_setting).collect();
+    let lists = lines.iter().position(|line| line.starts_with("[[")).unwrap();
+    let loaded = load_text(&lines[..lists].join("\n")).unwrap();
+    assert_eq!(loaded.settings, Settings::default());
+    let unset = loaded.keys.iter().filter(|key| key.origin.location().is_none());
+    assert_eq!(unset.map(|key| &key.key).collect::<Vec<_>>(), ["window", "freeze", "probe"]);
 
-#[test]
-fn manual_documents_exactly_the_known_keys_with_their_defaults() {
-    let manual = read_repo_file("docs/configuration.md");
-    let rows = manual.lines().filter_map(|line| line.strip_prefix("| `"));
-    let keys: Vec<(String, String)> = rows
-        .map(|row| {
-            let (key, rest) = row.split_once('`').unwrap();
-            (key.to_owned(), rest.to_owned())
-        })
-        .collect();
-    let documented: BTreeSet<&str> = keys.iter().map(|(key, _)| key.as_str()).collect();
-    assert_eq!(documented, known_keys().collect::<BTreeSet<_>>());
-    assert_eq!(documented.len(), keys.len(), "a key is documented twice");
-    for built_in in TestRoot::new(&[]).load().unwrap().keys {
-        let row = keys.iter().find(|(key, _)| *key == built_in.key);
-        let value = built_in.value.to_string();
-        assert!(
-            row.is_none_or(|(_, row)| row.contains(&format!("`{value}`"))),
-            "the manual must give {value} for {}",
-            built_in.key
-        );
+    // A probe has only one target.
+    for others in
+        [&["tcp", "command"][..], &["http", "status", "command"], &["http", "status", "tcp"]]
+    {
+        let mut entries = lines[lists..].to_vec();
+        entries.retain(|line| !others.iter().any(|key| line.starts_with(key)));
+        let Settings { windows, freezes, probes, .. } =
+            load_text(&entries.join("\n")).unwrap().settings;
+        assert_eq!([windows.len(), freezes.len(), probes.len()], [1; 3]);
     }
 }
 

@@ -117,20 +117,14 @@ fn keys_are_merged_across_files_but_lists_are_replaced() {
     ]);
     let loaded = machine.load().unwrap();
     assert_eq!(loaded.settings.workloads.ignore, ["c"]);
-    let windows = &loaded.settings.schedule.windows;
+    let windows = &loaded.settings.windows;
     assert_eq!(windows.iter().map(|window| window.start.hour()).collect::<Vec<_>>(), [3]);
-    assert_eq!(
-        loaded.settings.schedule.freezes.len(),
-        1,
-        "the later file does not override the freezes"
-    );
+    assert_eq!(loaded.settings.freezes.len(), 1, "the later file does not override the freezes");
     assert_eq!(machine.origin(&loaded, "window[0].start"), format!("/{ETC_CONFIG}:4"));
     assert_eq!(machine.origin(&loaded, "freeze[0].from"), format!("/{SHIPPED}:10"));
     machine.write("run/lockkeeper/conf.d/none.toml", "window = []\nfreeze = []\n");
     let loaded = machine.load().unwrap();
-    assert!(
-        loaded.settings.schedule.windows.is_empty() && loaded.settings.schedule.freezes.is_empty()
-    );
+    assert!(loaded.settings.windows.is_empty() && loaded.settings.freezes.is_empty());
     assert_eq!(machine.origin(&loaded, "window"), "/run/lockkeeper/conf.d/none.toml:1");
 }
 

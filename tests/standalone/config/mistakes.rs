@@ -49,7 +49,7 @@ fn unknown_keys_are_rejected_with_a_suggestion() {
         ),
         (
             "[[window]]\nstart = \"02:00\"\nlength = \"1h\"\nuntil = \"03:00\"",
-            "4:1: window[0].until: unknown key; expected one of \"days\", \"months\", \"start\", \"length\", \"end\" or \"time_zone\"",
+            "4:1: window[0].until: unknown key; expected one of \"days\", \"start\", \"length\", \"end\", \"months\" or \"time_zone\"",
         ),
         (
             "[[freeze]]\nfrom = \"2026-01-01\"\nto = \"2026-01-02\"\nreasons = \"x\"",

@@ -4,6 +4,7 @@
 
 mod cli;
 mod documents;
+mod every_key;
 mod layers;
 mod mistakes;
 mod named_files;

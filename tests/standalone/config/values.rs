@@ -90,7 +90,7 @@ fn every_key_sets_its_settings_field() {
     assert_eq!(urls, ["https://www.example.com/c", "https://192.0.2.1/c"]);
     assert_eq!(channel.root, Path::new("/etc/r.json"));
     assert_eq!(channel.ca_file.as_deref(), Some(Path::new("/etc/ca.pem")));
-    let graph = channel.pacer.as_ref().unwrap();
+    let graph = channel.pacer().unwrap();
     assert_eq!(graph.url().as_str(), "https://updates.example.com/v1/graph");
     assert_eq!(channel.within.as_ref().unwrap().to_string(), "<2027");
     assert_eq!(settings.lock.groups, ["web.a-1"]);
@@ -102,7 +102,7 @@ fn every_key_sets_its_settings_field() {
     assert_eq!(settings.etcd.prefix, "/a/b");
     assert_eq!(settings.etcd.timeout, Duration::from_millis(500));
     let rules = MissingMachinePolicy { forget_after: None, free_slots_after: Some(secs(2 * 3600)) };
-    assert_eq!(settings.fleet, rules);
+    assert_eq!(settings.fleet.missing_machine_policy(), rules);
     assert_eq!(settings.drain.wait, secs(6));
     assert_eq!(settings.balancer.address.as_deref(), Some("2001:db8::7"));
     assert_eq!(
@@ -196,17 +196,17 @@ fn days_accept_names_lists_and_wrapping_ranges() {
     for (text, expected) in rows {
         let loaded =
             load_valid(&format!("[[window]]\ndays = {text}\nstart = \"02:00\"\nlength = \"4h\"\n"));
-        assert_eq!(loaded.settings.schedule.windows[0].days, expected, "{text}");
+        assert_eq!(loaded.settings.windows[0].days, expected, "{text}");
     }
     let loaded = load_valid("[[window]]\nstart = \"02:00\"\nlength = \"4h\"\n");
-    assert_eq!(loaded.settings.schedule.windows[0].days, week, "the default is every day");
+    assert_eq!(loaded.settings.windows[0].days, week, "the default is every day");
 }
 
 #[test]
 fn informal_spellings_of_values_are_accepted() {
     let window = |text: &str| {
         let mut loaded = load_valid(&format!("[[window]]\n{text}\n"));
-        loaded.settings.schedule.windows.remove(0)
+        loaded.settings.windows.remove(0)
     };
     for (start, clock) in [
         ("\"9:00\"", time(9, 0, 0, 0)),
@@ -277,7 +277,7 @@ fn times_and_dates_may_be_strings_or_native_toml_values() {
         "window = [{ start = \"23:59\", length = \"7d\" }, { start = 02:30, length = \"4h\" }, { start = 00:00:00, length = \"4h\" }]\n\
          [[freeze]]\nfrom = 2026-12-20\nto = \"2027-01-03\"\nreason = \"year end\"\n",
     );
-    let schedule = &loaded.settings.schedule;
+    let schedule = &loaded.settings.maintenance_schedule();
     let starts: Vec<_> = schedule.windows.iter().map(|window| window.start).collect();
     assert_eq!(starts, [time(23, 59, 0, 0), time(2, 30, 0, 0), time(0, 0, 0, 0)]);
     let freeze = &schedule.freezes[0];
@@ -290,7 +290,7 @@ fn zone_names_are_case_insensitive_and_shown_canonically() {
     let loaded = load_valid(
         "[[window]]\nstart = \"02:00\"\nlength = \"4h\"\ntime_zone = \"europe/berlin\"\n",
     );
-    let zone = &loaded.settings.schedule.windows[0].zone;
+    let zone = &loaded.settings.windows[0].zone;
     assert_eq!(zone.iana_name(), Some("Europe/Berlin"));
     let shown = loaded.keys.iter().find(|key| key.key == "window[0].time_zone").unwrap();
     assert_eq!(shown.value, "Europe/Berlin");
@@ -302,8 +302,7 @@ fn time_zone_defaults_to_the_system_zone_and_reports_its_source() {
     let detected_zone = |machine: &TestRoot| {
         let loaded = machine.load().unwrap();
         let key = loaded.keys.iter().find(|key| key.key == "window[0].time_zone").unwrap();
-        let offset =
-            loaded.settings.schedule.windows[0].zone.to_offset(jiff::Timestamp::UNIX_EPOCH);
+        let offset = loaded.settings.windows[0].zone.to_offset(jiff::Timestamp::UNIX_EPOCH);
         (key.value.as_str().unwrap().to_owned(), offset.seconds() / 3600, key.origin.to_string())
     };
     let expect = |name: &str, hours, origin: &str| (name.to_owned(), hours, origin.to_owned());
