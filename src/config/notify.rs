@@ -27,7 +27,7 @@ use super::{
     show::ToConfigValue,
     times::parse_clock_time,
     value::{
-        DAY, ValueType, ZERO, absolute_path, accept_if, any_text, duration, keyword, list,
+        DAY, ValueType, ZERO, absolute_path, accept_if, any_text, boolean, duration, keyword, list,
         optional, optional_path, text, text_or_empty,
     },
 };
@@ -62,6 +62,8 @@ keys! {
         digest: DigestInterval = DigestInterval::Daily, keyword();
         /// The digest's time, in the sender's zone.
         digest_at: Time = jiff::civil::time(8, 0, 0, 0), text("clock time", parse_clock_time);
+        /// Whether to send the digest even when there is nothing to report.
+        digest_always: bool = false, boolean();
     }
 
     struct WebhookSettings {
@@ -119,7 +121,7 @@ impl NotifySettings {
     #[must_use]
     pub fn policy(&self) -> NotificationPolicy {
         let weekly = self.digest == DigestInterval::Weekly;
-        let digest = DigestSchedule { weekly, at: self.digest_at, always: false };
+        let digest = DigestSchedule { weekly, at: self.digest_at, always: self.digest_always };
         NotificationPolicy {
             unchecked_after: Some(self.unchecked_after).filter(|time| !time.is_zero()),
             digest: (self.digest != DigestInterval::Off).then_some(digest),
