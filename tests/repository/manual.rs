@@ -30,7 +30,7 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Zsh, "usr/share/zsh/vendor-completions/_rebootctl"),
     (Shell::Fish, "usr/share/fish/vendor_completions.d/rebootctl.fish"),
 ];
-/// The exit codes of `rebootctl`, as defined in `src/rebootctl/error.rs`.
+/// The exit codes of `rebootctl`, as defined in `src/programs/rebootctl/error.rs`.
 const EXIT_CODES: [(&str, &str); 7] = [
     ("0", "Success."),
     ("1", "The command failed or was refused; the error message gives the reason."),

@@ -1,6 +1,6 @@
-//! Checks architecture rules that the compiler cannot: `core` is pure, the executor links no
-//! network client, files are short and have no import cycles, and ARCHITECTURE.md lists every
-//! crate.
+//! Checks architecture rules that the compiler cannot: decisions are pure, no crate uses a later
+//! layer, the executor links no network client, files are short and have no import cycles, and
+//! ARCHITECTURE.md lists every crate.
 #![allow(clippy::unwrap_used, reason = "a test that cannot read the tree has failed")]
 
 mod imports;
@@ -10,8 +10,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// I/O, clock and async APIs that the `core` crate must not use.
-const FORBIDDEN_IN_CORE: &[&str] = &[
+/// The directories of `src` that hold crates, the lowest layer first.
+const LAYERS: [&str; 5] = ["decisions", "common", "system", "network", "programs"];
+
+/// The line limit for a crate, with its unit tests. A change to a crate recompiles all of it.
+const MAX_CRATE_LINES: usize = 20_000;
+
+/// I/O, clock and async APIs that the crates in `src/decisions` must not use.
+const FORBIDDEN_IN_DECISIONS: &[&str] = &[
     "std::fs",
     "std::net",
     "std::process",
@@ -47,7 +53,7 @@ fn src_dir() -> PathBuf {
 /// Returns the module path of a source file.
 fn module_path(path: &Path) -> imports::RustPath {
     let inside = path.strip_prefix(src_dir()).unwrap().with_extension("");
-    let words = inside.iter().map(|word| word.to_str().unwrap().to_owned());
+    let words = inside.iter().skip(1).map(|word| word.to_str().unwrap().to_owned());
     words.filter(|word| word != "mod" && word != "lib").collect()
 }
 
@@ -58,12 +64,51 @@ fn code_without_comments(path: &Path) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
+/// Returns the name and the directory of each crate in a layer.
+fn crates_in(layer: &str) -> impl Iterator<Item = (String, PathBuf)> {
+    let entries = fs::read_dir(src_dir().join(layer)).unwrap().map(Result::unwrap);
+    entries.map(|entry| (entry.file_name().into_string().unwrap(), entry.path()))
+}
+
+fn depends_on(crate_dir: &Path, name: &str) -> bool {
+    let manifest = fs::read_to_string(crate_dir.join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = manifest.parse().unwrap();
+    manifest["dependencies"].get(format!("lockkeeper-{name}")).is_some()
+}
+
 #[test]
 fn every_crate_is_in_the_overview() {
     let overview = fs::read_to_string(src_dir().join("../ARCHITECTURE.md")).unwrap();
-    for entry in fs::read_dir(src_dir()).unwrap() {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        assert!(overview.contains(&format!("\n| `{name}` |")), "ARCHITECTURE.md lacks {name}");
+    for (name, _) in LAYERS.into_iter().flat_map(crates_in) {
+        assert!(overview.contains(&format!(" | `{name}` |")), "ARCHITECTURE.md lacks {name}");
+    }
+}
+
+#[test]
+fn no_crate_uses_a_later_layer() {
+    for (index, layer) in LAYERS.into_iter().enumerate() {
+        for (name, dir) in crates_in(layer) {
+            for (later, _) in LAYERS[index + 1..].iter().copied().flat_map(crates_in) {
+                assert!(!depends_on(&dir, &later), "{name} uses {later}");
+            }
+        }
+    }
+}
+
+/// So a change to these crates does not rebuild the agent, the executor or the hub.
+#[test]
+fn only_rebootctl_uses_the_doctor_and_the_migration() {
+    let users = LAYERS.into_iter().flat_map(crates_in);
+    let users = users.filter(|(_, dir)| depends_on(dir, "doctor") || depends_on(dir, "migrate"));
+    assert_eq!(users.map(|(name, _)| name).collect::<Vec<_>>(), ["migrate", "rebootctl"]);
+}
+
+#[test]
+fn crates_stay_within_the_line_limit() {
+    for (name, dir) in LAYERS.into_iter().flat_map(crates_in) {
+        let count = |path: &PathBuf| fs::read_to_string(path).unwrap().lines().count();
+        let lines: usize = rust_files(&dir).iter().map(count).sum();
+        assert!(lines <= MAX_CRATE_LINES, "{name} has {lines} lines");
     }
 }
 
@@ -105,11 +150,10 @@ fn source_files_have_no_import_cycles() {
 
 #[test]
 fn decisions_are_pure() {
-    let crates = "core workloads releases selection slots template fleet doctor migrate";
-    for path in crates.split(' ').flat_map(|name| rust_files(&src_dir().join(name))) {
+    for path in rust_files(&src_dir().join("decisions")) {
         let code = code_without_comments(&path);
-        for word in FORBIDDEN_IN_CORE {
-            assert!(!code.contains(word), "{}: core may not use {word}", path.display());
+        for word in FORBIDDEN_IN_DECISIONS {
+            assert!(!code.contains(word), "{}: decisions may not use {word}", path.display());
         }
     }
 }

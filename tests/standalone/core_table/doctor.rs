@@ -409,9 +409,9 @@ const FINDING_CONSTRUCTORS: [&str; 5] = [
     "DoctorFinding::new(severity, ",
 ];
 
-/// Returns the finding codes that occur in `src/core/doctor`, outside its tests.
+/// Returns the finding codes that occur in `src/decisions/doctor`, outside its tests.
 fn finding_codes_in_source() -> BTreeSet<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core/doctor");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decisions/doctor");
     let mut codes_found = BTreeSet::new();
     for file in fs::read_dir(root).unwrap() {
         let text = fs::read_to_string(file.unwrap().path()).unwrap();

@@ -1,0 +1,287 @@
+//! Recognizes the updates that convert a product's data, so that its previous version can no longer
+//! use them. Such a *data step* waits for approval, and is never rolled back automatically.
+
+use std::collections::BTreeMap;
+
+use lockkeeper_core::{
+    glob::matches_glob,
+    packages::{
+        kept_back::{KeepBackCode, KeepBackReason},
+        plan::{DataStep, Plan},
+        version::NamedVersion,
+    },
+};
+use serde::Deserialize;
+
+/// One table of `data-packages.toml`. docs/data.md describes the keys.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Product {
+    packages: Vec<String>,
+    series: usize,
+    #[serde(default)]
+    steps: Vec<String>,
+    #[serde(default)]
+    one_way_patches: bool,
+    #[serde(default)]
+    approved: bool,
+    #[serde(default)]
+    why: String,
+    #[serde(default, rename = "source")]
+    _source: String,
+}
+
+/// The products that keep data, by name.
+#[derive(Clone, Debug, Default)]
+pub struct DataPackages {
+    products: BTreeMap<String, Product>,
+    /// The tables as they were written, so that a later file can replace single keys.
+    tables: BTreeMap<String, toml::Table>,
+}
+
+impl DataPackages {
+    /// Adds the tables of a file. Its keys replace those of an earlier table with the same name.
+    ///
+    /// # Errors
+    /// A sentence, if the text is not such a file.
+    pub fn with_file(mut self, text: &str) -> Result<Self, String> {
+        let tables: BTreeMap<String, toml::Table> =
+            toml::from_str(text).map_err(|error| error.message().to_owned())?;
+        for (name, keys) in tables {
+            let table = self.tables.entry(name.clone()).or_default();
+            table.extend(keys);
+            let product: Product = (table.clone().try_into())
+                .map_err(|error: toml::de::Error| format!("[{name}]: {}", error.message()))?;
+            let is_numbers =
+                |step: &String| join(&leading_numbers(step)) == *step && !step.is_empty();
+            if let Some(step) = product.steps.iter().find(|step| !is_numbers(step)) {
+                return Err(format!(
+                    "[{name}]: write a step as numbers such as \"8.0.35\", not {step:?}"
+                ));
+            }
+            if let Some(package) = product.packages.iter().find(|name| name.contains([' ', ','])) {
+                return Err(format!("[{name}]: {package:?} is not the name of one package"));
+            }
+            if product.series == 0 && product.steps.is_empty() && !product.one_way_patches {
+                return Err(format!(
+                    "[{name}]: with series = 0 and no steps, no update would wait"
+                ));
+            }
+            self.products.insert(name, product);
+        }
+        Ok(self)
+    }
+
+    /// Returns the data step that installing `new` would be. A package that is not `installed` is
+    /// compared with the others of its product, because some names contain the series.
+    #[must_use]
+    pub fn find_step(&self, new: &NamedVersion, installed: &[NamedVersion]) -> Option<DataStep> {
+        let products = self.products.iter().filter(|(_, product)| product.includes(&new.name));
+        let steps = products.filter_map(|(name, product)| product.find_step(name, new, installed));
+        steps.max_by_key(|step| step.approval.is_some())
+    }
+
+    /// Returns one data step for each product that `plan` converts, or was found to convert.
+    #[must_use]
+    pub fn steps_of(&self, plan: &Plan, installed: &[NamedVersion]) -> Vec<DataStep> {
+        let replaced = plan.packages.iter().filter_map(|p| Some((&p.name, p.from.as_ref()?)));
+        let removed = plan.removes.iter().map(|p| (&p.name, &p.version));
+        let before =
+            replaced.chain(removed).map(|(name, version)| NamedVersion::new(name, version));
+        let before: Vec<NamedVersion> = before.chain(installed.iter().cloned()).collect();
+        let new = plan.packages.iter().map(|package| NamedVersion::new(&package.name, &package.to));
+        let mut steps: Vec<DataStep> =
+            new.filter_map(|new| self.find_step(&new, &before)).collect();
+        steps.extend(plan.converts.iter().cloned());
+        steps.sort_by_key(|step| step.product.clone());
+        steps.dedup_by_key(|step| step.product.clone());
+        steps
+    }
+}
+
+impl Product {
+    fn find_step(
+        &self,
+        name: &str,
+        new: &NamedVersion,
+        installed: &[NamedVersion],
+    ) -> Option<DataStep> {
+        let installed = || installed.iter().filter(|old| self.includes(&old.name));
+        let to = leading_numbers(&new.version);
+        let series = |numbers: &[u64]| join(&numbers[..self.series.min(numbers.len())]);
+        let closest = |old: &&NamedVersion| {
+            let from = leading_numbers(&old.version);
+            (old.name == new.name, series(&from) == series(&to), from)
+        };
+        let from = leading_numbers(&installed().max_by_key(closest)?.version);
+        let is_crossed =
+            |step: &String| (from < leading_numbers(step)) != (to < leading_numbers(step));
+        let is_major = series(&from) != series(&to) || self.steps.iter().any(is_crossed);
+        if !(is_major || (self.one_way_patches && from != to)) {
+            return None;
+        }
+        Some(DataStep {
+            product: name.to_owned(),
+            package: installed().map(|old| &old.name).min_by_key(|name| name.len())?.clone(),
+            from: join(&from),
+            to: join(&to),
+            why: self.why.clone(),
+            approval: (is_major && !self.approved)
+                .then(|| format!("{name} {} {}", series(&from), series(&to))),
+        })
+    }
+
+    /// In a name, `#` stands for a run of digits and dots.
+    fn includes(&self, package: &str) -> bool {
+        let mut numbered: Vec<char> =
+            package.chars().map(|c| if c.is_ascii_digit() || c == '.' { '#' } else { c }).collect();
+        numbered.dedup_by(|a, b| (*a, *b) == ('#', '#'));
+        let numbered = String::from_iter(numbered);
+        self.packages
+            .iter()
+            .any(|glob| matches_glob(glob, package) || matches_glob(glob, &numbered))
+    }
+}
+
+/// Returns the numbers with which the upstream version begins: `[10, 11, 6]` for `1:10.11.6-0+deb12u1`.
+fn leading_numbers(version: &str) -> Vec<u64> {
+    let upstream = version.split_once(':').map_or(version, |(_, rest)| rest);
+    let upstream = upstream.rsplit("really").next().unwrap_or(upstream).trim_start_matches('.');
+    let end = upstream.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(upstream.len());
+    upstream[..end].split('.').map_while(|number| number.parse().ok()).collect()
+}
+
+fn join(numbers: &[u64]) -> String {
+    numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(".")
+}
+
+/// Which of the data steps that need no further approval a plan may contain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AdmittedSteps {
+    #[default]
+    None,
+    OfProduct(String),
+    All,
+}
+
+/// Keeps data steps out of a plan until they are approved and it is their turn.
+#[derive(Clone, Debug, Default)]
+pub struct DataStepRule {
+    pub known: DataPackages,
+    pub installed: Vec<NamedVersion>,
+    /// The [`DataStep::approval`] of each step that an administrator has approved.
+    pub approved: Vec<String>,
+    pub admitted: AdmittedSteps,
+}
+
+impl DataStepRule {
+    #[must_use]
+    pub fn keep_back_reason(&self, new: &NamedVersion) -> Option<KeepBackReason> {
+        let step = self.known.find_step(new, &self.installed)?;
+        if step.awaits_approval(&self.approved) {
+            let text = format!(
+                "{step}; make a backup, then approve it with `rebootctl allow {}`",
+                step.package
+            );
+            return Some(KeepBackReason::new(KeepBackCode::ConvertsData, text));
+        }
+        let is_admitted = [AdmittedSteps::All, AdmittedSteps::OfProduct(step.product)];
+        let text = "it converts data, so it follows the other updates in a cycle of its own";
+        (!is_admitted.contains(&self.admitted))
+            .then(|| KeepBackReason::new(KeepBackCode::NotRequested, text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    fn shipped() -> DataPackages {
+        let text = include_str!("../../../units/usr/share/lockkeeper/data-packages.toml");
+        DataPackages::default().with_file(text).unwrap()
+    }
+
+    /// `versions` is `NAME=VERSION …`: the installed packages, then the new one.
+    fn classify(known: &DataPackages, versions: &str) -> &'static str {
+        let all = versions.split(' ').filter_map(|text| text.split_once('='));
+        let mut all: Vec<_> = all.map(|(name, version)| NamedVersion::new(name, version)).collect();
+        match known.find_step(&all.pop().unwrap(), &all) {
+            None => "ordinary",
+            Some(step) if step.awaits_approval(&[]) => "waits",
+            Some(_) => "one way",
+        }
+    }
+
+    #[test]
+    fn a_new_series_waits_and_a_patch_release_does_not() {
+        for (name, old, patch, next) in [
+            ("mariadb-server", "1:10.11.6-0+deb12u1", "1:10.11.14-0+deb12u2", "1:11.8.3-0+deb13u1"),
+            ("MariaDB-server", "10.6.1-1.el9", "10.6.20-1.el9", "10.11.1-1.el9"),
+            (
+                "mysql-server",
+                "8.0.42-0ubuntu0.24.04.1",
+                "8.0.43-0ubuntu0.24.04.2",
+                "8.4.6-0ubuntu3",
+            ),
+            ("mysql-server-8.0", "8.0.28-0ubuntu4", "8.0.28-0ubuntu5", "8.0.43-0ubuntu0.22.04.1"),
+            ("postgresql", "15+248", "15+248+deb12u1", "17+278"),
+            ("redis-server", "5:7.0.11-1", "5:7.0.15-1~deb12u6", "5:8.0.2-3"),
+            ("valkey-server", "7.2.7+dfsg1-0ubuntu0.1", "7.2.11+dfsg1-0ubuntu0.2", "8.1.1+dfsg1-3"),
+            ("mongodb-org-server", "7.0.1", "7.0.14", "8.0.0"),
+            ("rabbitmq-server", "3.12.1-1ubuntu1", "3.12.1-1ubuntu1.2", "4.0.5-6"),
+            ("etcd-server", "3.4.23-4+b4", "3.4.30-1", "3.5.16-4"),
+            ("influxdb2", "2.6.0-1", "2.6.1-1", "2.7.0-1"),
+            ("grafana-enterprise", "11.2.0", "11.2.2+security-01", "12.0.0"),
+        ] {
+            let step = |to| classify(&shipped(), &format!("{name}={old} {name}={to}"));
+            assert_eq!([step(patch), step(next)], ["ordinary", "waits"], "{name}");
+        }
+        for (versions, expected) in [
+            ("elasticsearch=8.15.0 elasticsearch=8.15.1", "one way"),
+            ("opensearch=2.19.0 opensearch=3.0.0", "waits"),
+            ("gitlab-ce=17.0.1-ce.0 gitlab-ce=17.0.2-ce.0", "one way"),
+            ("gitlab-ee=17.0.1-ee.0 gitlab-ee=17.1.0-ee.0", "waits"),
+            ("gitlab-runner=17.0.1 gitlab-runner=18.0.0", "ordinary"),
+            ("postgresql-common=248 postgresql-common=278", "ordinary"),
+            ("postgresql-15=15.4-1 postgresql-17=17.2-1 postgresql-15=15.8-1", "ordinary"),
+            ("postgresql-15=15.4-1 postgresql-17=17.2-1", "waits"),
+            ("postgresql-15=15.4-1 postgresql-15-postgis-3=3.3.2", "ordinary"),
+            ("mysql-server-8.0=8.0.43-1 mysql-server-8.4=8.4.6-1", "waits"),
+            ("redis-server=5:8.0.2-3 redis-server=5:8.2.0+really8.0.3-1", "ordinary"),
+            ("redis-server=5:8.0.2-3 redis-server=5:7.0.15-1", "waits"),
+            ("nginx=1 redis-server=5:8.0.2-3", "ordinary"),
+        ] {
+            assert_eq!(classify(&shipped(), versions), expected, "{versions}");
+        }
+    }
+
+    #[test]
+    fn an_administrators_file_adds_products_and_replaces_single_keys() {
+        let own = "[shop]\npackages = [\"shop\"]\nseries = 1\n[redis]\napproved = true";
+        let known = shipped().with_file(own).unwrap();
+        assert_eq!(classify(&known, "shop=1.9 shop=2.0"), "waits");
+        assert_eq!(classify(&known, "redis-server=7.0.1 redis-server=8.0.0"), "one way");
+        for (text, error) in [
+            ("[shop]\nseries = 1", "[shop]: missing field `packages`"),
+            ("[redis]\naproved = true", "[redis]: unknown field `aproved`"),
+            ("[redis]\nsteps = [\"v8\"]", "[redis]: write a step as numbers"),
+            ("[redis]\nseries = 0", "[redis]: with series = 0"),
+            ("[redis]\npackages = [\"a, b\"]", "[redis]: \"a, b\" is not the name"),
+            ("series = 1", "invalid type"),
+        ] {
+            let found = shipped().with_file(text).unwrap_err();
+            assert!(found.starts_with(error), "{found}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(42), ..ProptestConfig::default() })]
+
+        #[test]
+        fn epoch_and_revision_do_not_change_the_numbers(numbers in prop::collection::vec(any::<u64>(), 1..4), rest in "[-+~][a-z0-9.]{0,5}") {
+            prop_assert_eq!(leading_numbers(&format!("5:{}{rest}", join(&numbers))), numbers);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The input for hooks: a JSON document on standard input, with its main fields repeated as
+//! environment variables for shell scripts. docs/hooks.md describes both.
+
+use lockkeeper_api::{executor::HookCycleInfo, rollback::RollbackPackageChange};
+use lockkeeper_config as config;
+use lockkeeper_core::{
+    cycle::{hook::HookPoint, state::FailureCause},
+    error::format_error_chain,
+    packages::plan::PlanId,
+};
+use lockkeeper_host::{boot, node};
+use lockkeeper_packages::plans;
+use serde::Serialize;
+
+use super::restart;
+use crate::{context::ExecutorContext, error::WorkloadError};
+
+/// The schema version of the JSON document that hooks receive.
+const HOOK_INPUT_SCHEMA_VERSION: u32 = 1;
+
+/// A package change as listed in the JSON input for hooks.
+#[derive(Serialize)]
+struct HookPackage {
+    name: String,
+    arch: String,
+    from: Option<String>,
+    to: String,
+}
+
+#[derive(Serialize)]
+struct HookDocument<'a> {
+    schema: u32,
+    hook: HookPoint,
+    node: String,
+    name: String,
+    groups: Vec<String>,
+    boot_id: String,
+    phase: &'a str,
+    reason: &'a str,
+    reboot_expected: bool,
+    restart_expected: bool,
+    plan: Option<&'a str>,
+    rollback: bool,
+    image: Option<&'a str>,
+    packages: Option<Vec<HookPackage>>,
+    cause: Option<FailureCause>,
+    failing: Option<&'a str>,
+}
+
+/// The serialized JSON document and the environment variables that are passed to a hook.
+pub(super) struct HookInput {
+    json: String,
+    environment: Vec<String>,
+}
+
+impl HookInput {
+    /// Builds the input for the hooks of `point`. The node's identity and the plan's contents come
+    /// from the executor's own sources, not from the agent.
+    pub async fn build(
+        context: &ExecutorContext,
+        point: HookPoint,
+        cycle: &HookCycleInfo,
+    ) -> Result<Self, WorkloadError> {
+        let plan = cycle.plan.as_ref().map(|id| plans::load_stored_plan(&context.layout, id));
+        let plan = plan.and_then(|loaded| {
+            loaded
+                .inspect_err(|error| {
+                    tracing::warn!(
+                        "cannot load the plan, so hooks receive no package list: {}",
+                        format_error_chain(error)
+                    );
+                })
+                .ok()
+        });
+        let image = plan.as_ref().and_then(|plan| plan.image.clone());
+        let plan_needs_reboot = image.is_some()
+            || plan.as_ref().is_some_and(|plan| !plan.packages_needing_reboot().is_empty());
+        let reboot_expected = cycle.reboots || cycle.plan.is_none() || plan_needs_reboot;
+        // The prediction scans all processes, so it is made only for the drain.
+        let restart_expected = match &plan {
+            Some(plan) if point == HookPoint::PreApply && !reboot_expected && !cycle.rollback => {
+                restart::is_restart_expected(context, plan).await
+            }
+            _ => true,
+        };
+        let packages =
+            plan.map(|plan| {
+                if cycle.rollback {
+                    let installed = |RollbackPackageChange { name, arch, from, to }| {
+                        Some(HookPackage { name, arch, from, to: to? })
+                    };
+                    return RollbackPackageChange::for_plan(&plan)
+                        .into_iter()
+                        .filter_map(installed)
+                        .collect();
+                }
+                let to_hook_package = |p: lockkeeper_core::packages::plan::PackageChange| {
+                    HookPackage { name: p.name, arch: p.arch, from: p.from, to: p.to }
+                };
+                plan.packages.into_iter().map(to_hook_package).collect()
+            });
+        let fields = HookDocument {
+            schema: HOOK_INPUT_SCHEMA_VERSION,
+            hook: point,
+            node: node::read_own_node_id()?,
+            name: node::host_name()?,
+            groups: config::load_config(&context.config_root)
+                .map_or_else(|_| Vec::new(), |l| l.settings.lock.groups),
+            boot_id: boot::boot_id()?,
+            phase: &cycle.phase,
+            reason: &cycle.reason,
+            reboot_expected,
+            restart_expected,
+            plan: cycle.plan.as_ref().map(PlanId::as_str),
+            rollback: cycle.rollback,
+            image: image.as_ref().map(|image| image.version.as_str()),
+            packages,
+            cause: cycle.cause,
+            failing: cycle.failing.as_deref(),
+        };
+        let environment = vec![
+            format!("LOCKKEEPER_HOOK={}", point.name()),
+            format!("LOCKKEEPER_NODE={}", fields.node),
+            format!("LOCKKEEPER_NAME={}", fields.name),
+            format!("LOCKKEEPER_PLAN={}", fields.plan.unwrap_or_default()),
+            format!("LOCKKEEPER_RESTART_EXPECTED={restart_expected}"),
+        ];
+        let text = serde_json::to_string_pretty(&fields).map_err(WorkloadError::HookInput)?;
+        Ok(Self { json: text + "\n", environment })
+    }
+
+    pub fn json(&self) -> &str {
+        &self.json
+    }
+
+    pub fn environment(&self) -> &[String] {
+        &self.environment
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_exactly_the_fields() {
+        let fields = HookDocument {
+            schema: HOOK_INPUT_SCHEMA_VERSION,
+            hook: HookPoint::PreApply,
+            node: String::new(),
+            name: String::new(),
+            groups: Vec::new(),
+            boot_id: String::new(),
+            phase: "",
+            reason: "",
+            reboot_expected: false,
+            restart_expected: false,
+            plan: None,
+            rollback: false,
+            image: None,
+            packages: None,
+            cause: Some(FailureCause::Health),
+            failing: None,
+        };
+        let written = serde_json::to_value(&fields).unwrap();
+        assert_eq!((&written["hook"], &written["cause"]), (&"pre-apply".into(), &"health".into()));
+        let written: BTreeSet<String> = written.as_object().unwrap().keys().cloned().collect();
+        let manual = include_str!("../../../../../docs/hooks.md");
+        let rows = manual.split_once("| field |").unwrap().1.split_once("\n\n").unwrap().0;
+        let names = rows.lines().skip(2).filter_map(|row| row.split('|').nth(1));
+        let listed: BTreeSet<String> = names
+            .flat_map(|names| names.split('`').skip(1).step_by(2))
+            .map(str::to_owned)
+            .collect();
+        assert_eq!(listed, written);
+    }
+}

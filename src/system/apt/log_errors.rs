@@ -1,0 +1,233 @@
+//! Extracts the errors from the log of a failed apt or dpkg run, and finds the packages that caused
+//! them.
+
+use std::collections::BTreeSet;
+
+use lockkeeper_core::cycle::failure_reason;
+
+/// How many bytes of a failure reason may be used for errors quoted from the log.
+const MAX_ERROR_SUMMARY_BYTES: usize = 400;
+
+/// Summarizes the first errors in a log: apt's `E:` lines, and dpkg's errors with their
+/// explanation. The output of a failed maintainer script or apt hook is quoted. Packages that only
+/// wait for a failed dependency are omitted.
+pub(super) fn summarize_apt_log_errors(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().collect();
+    let (mut errors, mut consequences, mut packages) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (index, line) in lines.iter().enumerate() {
+        // "Sub-process … returned an error code" only repeats dpkg's error.
+        if let Some(text) =
+            line.strip_prefix("E: ").filter(|text| !text.starts_with("Sub-process "))
+        {
+            let is_of_a_hook = HOOK_ERROR_PREFIXES.iter().any(|begin| text.starts_with(begin));
+            errors.push(append_quote(
+                text,
+                &if is_of_a_hook { quote_script_output(&lines[..index]) } else { String::new() },
+            ));
+        } else if let Some(text) = line.strip_prefix("dpkg: error ") {
+            let why = explain_dpkg_error(&lines, index);
+            let sentence = format!("{text} {why}").trim_end().to_owned();
+            if is_follow_on_error(&why) {
+                consequences.push(sentence);
+            } else if text
+                .strip_prefix("processing ")
+                .and_then(parse_package_name)
+                .is_none_or(|name| packages.insert(name))
+            {
+                errors.push(sentence);
+            }
+        }
+    }
+    failure_reason::join_sentences_within_limit(
+        if errors.is_empty() { &consequences } else { &errors },
+        MAX_ERROR_SUMMARY_BYTES,
+    )
+}
+
+fn is_follow_on_error(explanation: &str) -> bool {
+    explanation.starts_with("dependency problems") || explanation.starts_with("triggers looping")
+}
+
+/// Returns whether a maintainer script was ended with kill(1), as administrators do when it hangs.
+pub(super) fn script_was_killed(log: &str) -> bool {
+    let signals = ["killed by signal (Terminated)", "killed by signal (Killed)"];
+    log.lines()
+        .any(|line| line.contains("script") && signals.iter().any(|signal| line.contains(signal)))
+}
+
+/// Prefixes of the errors with which apt reports a failed hook.
+const HOOK_ERROR_PREFIXES: [&str; 2] = ["Problem executing scripts ", "Failure running script "];
+
+/// Returns the packages that caused their own failure. Packages that
+/// failed because of a dependency are omitted, and no package is blamed for a machine error such as
+/// a full disk.
+pub(super) fn find_failed_packages(log: &str) -> Vec<String> {
+    if failure_reason::shows_machine_fault(log) {
+        return Vec::new();
+    }
+    let mut blamed: Vec<String> = Vec::new();
+    let lines: Vec<&str> = log.lines().collect();
+    for (index, line) in lines.iter().enumerate() {
+        let Some(name) = line.strip_prefix("dpkg: error processing ").and_then(parse_package_name)
+        else {
+            continue;
+        };
+        let why = explain_dpkg_error(&lines, index);
+        if !is_follow_on_error(&why) && !blamed.iter().any(|known| known == name) {
+            blamed.push(name.to_owned());
+        }
+    }
+    blamed
+}
+
+/// Extracts `web` from dpkg's `package web:amd64 (--configure):` or `archive /stage/web_1.0_all.deb
+/// (--unpack):`.
+fn parse_package_name(text: &str) -> Option<&str> {
+    let (kind, rest) = text.split_once(' ')?;
+    let (subject, _) = rest.split_once(" (--")?;
+    let name = match kind {
+        "package" => subject.split(':').next()?,
+        "archive" => subject.rsplit('/').next()?.split('_').next()?,
+        _ => return None,
+    };
+    (!name.is_empty()).then_some(name)
+}
+
+/// Returns the explanation below dpkg's error in `lines[index]`. If a maintainer script failed, its
+/// output is appended.
+fn explain_dpkg_error(lines: &[&str], index: usize) -> String {
+    let below =
+        lines.get(index + 1).copied().filter(|next| next.starts_with(' ')).unwrap_or_default();
+    append_quote(
+        below.trim(),
+        &if below.contains("script") {
+            quote_script_output(&lines[..index])
+        } else {
+            String::new()
+        },
+    )
+}
+
+fn append_quote(text: &str, quote: &str) -> String {
+    if quote.is_empty() { text.to_owned() } else { format!("{text}: {quote}") }
+}
+
+/// Prefixes of the log lines that dpkg and apt print themselves, as opposed to the output of
+/// scripts.
+const APT_AND_DPKG_PREFIXES: [&str; 12] = [
+    "(Reading database",
+    "Selecting previously",
+    "Preparing to unpack",
+    "Unpacking ",
+    "Setting up ",
+    "Processing triggers for",
+    "Removing ",
+    "Purging configuration files",
+    "Errors were encountered",
+    "dpkg: ",
+    "E: ",
+    "W: ",
+];
+
+/// Prefixes of apt's progress lines, which `lockkeeper_packages::progress` parses.
+const PROGRESS_PREFIXES: [&str; 4] = ["dlstatus:", "pmstatus:", "pmerror:", "pmconffile:"];
+
+/// Returns the error message of the script or hook whose output is at the end of `lines`.
+fn quote_script_output(lines: &[&str]) -> String {
+    let starts_with =
+        |line: &str, starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
+    let start = lines
+        .iter()
+        .rposition(|line| starts_with(line, &APT_AND_DPKG_PREFIXES))
+        .map_or(0, |own| own + 1);
+    let output =
+        lines[start..].iter().copied().filter(|line| !starts_with(line, &PROGRESS_PREFIXES));
+    failure_reason::extract_error_from_output(&output.collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FAILING_POSTINST_LOG: &str =
+        include_str!("../../../tests/fixtures/apt/debian-12/failing-postinst.txt");
+
+    #[test]
+    fn summary_has_apt_and_dpkg_errors_with_their_explanations() {
+        assert_eq!(
+            summarize_apt_log_errors(FAILING_POSTINST_LOG),
+            "processing package alpha (--configure): installed alpha package post-installation \
+             script subprocess returned error exit status 1"
+        );
+        assert_eq!(summarize_apt_log_errors("Setting up x ...\n"), "");
+    }
+
+    #[test]
+    fn failed_package_is_blamed_but_its_dependents_are_not() {
+        assert_eq!(find_failed_packages(FAILING_POSTINST_LOG), ["alpha"]);
+        let more = "dpkg: error processing package beta:amd64 (--configure):\n \
+                    dependency problems - leaving unconfigured\n\
+                    dpkg: error processing archive /st/debs/gamma_1%3a2_all.deb (--unpack):\n \
+                    new gamma package pre-installation script subprocess returned error exit status 3\n";
+        assert_eq!(
+            find_failed_packages(&format!("{FAILING_POSTINST_LOG}{more}{FAILING_POSTINST_LOG}")),
+            ["alpha", "gamma"]
+        );
+    }
+
+    #[test]
+    fn nginx_is_quoted_once_with_its_own_error() {
+        let log = include_str!("../../../tests/fixtures/apt/debian-12/nginx-postinst.txt");
+        let why = "installed nginx package post-installation script subprocess returned error exit status 1: \
+                   [emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
+        assert_eq!(
+            summarize_apt_log_errors(log),
+            format!("processing package nginx (--configure): {why}")
+        );
+        assert_eq!(find_failed_packages(log), ["nginx"]);
+    }
+
+    #[test]
+    fn no_package_is_blamed_for_a_full_disk() {
+        let log = "dpkg: error processing archive /st/a_2_all.deb (--unpack):\n cannot copy extracted data \
+                   for './x' to '/x.dpkg-new': failed to write (No space left on device)\n";
+        assert_eq!(find_failed_packages(log), [""; 0]);
+        assert_eq!(
+            find_failed_packages("dpkg: error: dpkg frontend lock was locked by another process\n"),
+            [""; 0]
+        );
+        assert_eq!(
+            find_failed_packages("dpkg: error processing \ndpkg: error processing package (--\n"),
+            [""; 0]
+        );
+    }
+
+    #[test]
+    fn only_script_and_hook_output_is_quoted() {
+        let log = "Setting up linux-image-99 (1) ...\npmstatus:linux-image-99:50.0:Configuring\n\
+                   one\ntwo\r\x1b[1mthree\n\n  four\nfive\nrun-parts: dkms exited with return code 11\n\
+                   pmerror:linux-image-99:50.0:failed\n\
+                   dpkg: error processing package linux-image-99 (--configure):\n \
+                   installed linux-image-99 package post-installation script subprocess returned error exit status 1\n\
+                   dpkg: dependency problems prevent configuration of meta:\n meta depends on linux-image-99; however:\n\
+                   dpkg: error processing package meta (--configure):\n dependency problems - leaving unconfigured\n";
+        let expected =
+            "exit status 1: [1mthree; four; five; run-parts: dkms exited with return code 11";
+        assert!(
+            summarize_apt_log_errors(log).contains(expected),
+            "{}",
+            summarize_apt_log_errors(log)
+        );
+        assert!(
+            !summarize_apt_log_errors(log).contains("dependency problems"),
+            "{}",
+            summarize_apt_log_errors(log)
+        );
+        let refused = "** commit first\nE: Problem executing scripts DPkg::Pre-Invoke 'keeper'\n\
+                       E: Sub-process returned an error code\n";
+        assert_eq!(
+            summarize_apt_log_errors(refused),
+            "Problem executing scripts DPkg::Pre-Invoke 'keeper': ** commit first"
+        );
+    }
+}

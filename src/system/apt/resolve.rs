@@ -1,0 +1,140 @@
+//! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
+
+use lockkeeper_config::settings::{NoRollbackPolicy, PhasedUpdatePolicy};
+use lockkeeper_core::packages::plan::{PackageChange, Plan};
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_packages::ResolvedUpdates;
+use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
+
+use super::{
+    AptError,
+    kept_back::reasons,
+    named,
+    releases::PolicyTable,
+    removals,
+    search::{UpgradeSearch, find_download, simulated_install_spec},
+    simulation::{SimulatedInstall, Simulation},
+    source_packages::SourcePackages,
+    space,
+    uris::{self, PackageDownload},
+};
+
+/// Resolves the plan that the private lists and `rules` allow, limited to the packages that fit on
+/// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
+/// release requests it. If plans without a rollback are refused, the rollback must fit on disk too.
+///
+/// `only` limits the plan to named packages. `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
+/// sources were hidden.
+pub async fn resolve_plan(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
+    only: &[String],
+    phased: PhasedUpdatePolicy,
+    without_rollback: NoRollbackPolicy,
+    policy_with_stale: PolicyTable,
+) -> Result<ResolvedUpdates, AptError> {
+    let mut search = UpgradeSearch::begin(layout, rules, phased, policy_with_stale).await?;
+    // Dropping one package may also drop its dependents and free enough space, so start by dropping
+    // only one.
+    let mut max_dropped = 1;
+    let plan = loop {
+        search.resolve_until_allowed(layout, rules, phased).await?;
+        let plan = plan_from_simulation(layout, &search.proposal).await?;
+        let Some(wanted) = &plan else { break plan };
+        let dropped =
+            space::select_packages_to_drop(layout, wanted, without_rollback, max_dropped).await?;
+        if dropped.is_empty() {
+            break plan;
+        }
+        search.drop_packages(dropped)?;
+        search.simulate_again(layout, phased).await?;
+        max_dropped *= 2;
+    };
+    let too_young = search.refused.iter().filter_map(|((name, arch, version), why)| {
+        YoungVersion::from_rejection(name, arch, version, &why.code)
+    });
+    let too_young = too_young.collect();
+    let kept_back = reasons::explain_kept_back(layout, rules, &search, phased).await?;
+    let found = ResolvedUpdates { plan, kept_back, too_young, none_installed: false };
+    if only.is_empty() {
+        return Ok(found);
+    }
+    // This also writes the constraints, if no version has been rejected.
+    search.simulate_again(layout, phased).await?;
+    named::keep_only_named(layout, found, only, phased).await
+}
+
+async fn plan_from_simulation(
+    layout: &SystemPathLayout,
+    simulation: &Simulation,
+) -> Result<Option<Plan>, AptError> {
+    let installs = &simulation.installs;
+    if installs.is_empty() {
+        return Ok(None);
+    }
+    let files = uris::query_downloads(layout, installs.iter().map(simulated_install_spec)).await?;
+    let sources = SourcePackages::query(layout, installs).await?;
+    let packages = installs.iter().map(|install| {
+        let source = Some(sources.source_of(install));
+        to_package_change(install, &files).map(|change| PackageChange { source, ..change })
+    });
+    let plan = Plan::new(packages.collect::<Result<_, _>>()?);
+    let removes = removals::removals_from_apt_names(layout, &simulation.removes).await?;
+    Ok(plan.map(|plan| plan.with_removals(removes)))
+}
+
+fn to_package_change(
+    install: &SimulatedInstall,
+    files: &[PackageDownload],
+) -> Result<PackageChange, AptError> {
+    let file = find_download(install, files);
+    let (Some(size), Some(sha256)) = (file.map(|f| f.size), file.and_then(|f| f.sha256.clone()))
+    else {
+        return Err(AptError::NoDigest { package: format!("{} {}", install.name, install.to) });
+    };
+    Ok(PackageChange {
+        name: install.name.clone(),
+        arch: install.arch.clone(),
+        from: install.from.clone(),
+        to: install.to.clone(),
+        sha256,
+        size,
+        origin: install.origin.clone(),
+        source: None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulation;
+
+    #[test]
+    fn recorded_output_for_a_cpu_variant_gives_a_change_and_a_reinstall() {
+        let upgrade =
+            include_str!("../../../tests/fixtures/apt/debian-testing/variant-upgrade.txt");
+        let files = include_str!("../../../tests/fixtures/apt/debian-testing/variant-uris.txt");
+        let installs = simulation::parse_apt_simulation(upgrade).unwrap().installs;
+        let [update, same] = &installs[..] else { panic!("{installs:?}") };
+        assert!(same.is_reinstall() && !update.is_reinstall());
+        let found =
+            to_package_change(update, &uris::parse_print_uris_output(files).unwrap()).unwrap();
+        assert_eq!((&*found.name, &*found.arch, &*found.to), ("lab-fast", "amd64", "1:2.0"));
+        assert!(files.contains(&format!("_amd64v3.deb {} SHA256:{}", found.size, found.sha256)));
+    }
+
+    #[test]
+    fn package_without_a_sha256_is_an_error() {
+        let install = simulation::parse_apt_simulation("Inst a [1] (2 Lab:stable [all])")
+            .unwrap()
+            .installs
+            .remove(0);
+        for lines in ["", "'x' a_2_all.deb 5 MD5Sum:0", "'x' a_2_amd64.deb 5 SHA256:0"] {
+            let files = uris::parse_print_uris_output(lines).unwrap();
+            assert!(
+                matches!(to_package_change(&install, &files), Err(AptError::NoDigest { .. })),
+                "{lines}"
+            );
+        }
+    }
+}
