@@ -1,4 +1,4 @@
-//! All of lockkeeper's decision logic, as pure and total functions: no clock, no I/O and no async.
+//! The decisions of the update cycle, as pure and total functions: no clock, no I/O and no async.
 //!
 //! ```text
 //! Event ─► step(state, policy, now, event) ─► state, effects ─► (agent runs them) ─► Event

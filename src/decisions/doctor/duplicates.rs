@@ -1,8 +1,9 @@
 //! `doctor` findings for machines that share a machine id.
 
-use super::finding::{DoctorFinding, trouble_finding};
 use lockkeeper_core::cycle::verdict::VerdictCode;
 use lockkeeper_fleet::{duplicates, overview::Fleet};
+
+use super::finding::{DoctorFinding, trouble_finding};
 
 /// Returns the commands that fix a duplicate machine id.
 pub(super) fn machine_id_fix_commands() -> Vec<String> {

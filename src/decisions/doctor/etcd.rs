@@ -1,11 +1,12 @@
 //! `doctor` findings about the etcd cluster that stores the lock: quorum, members, alarms, versions
 //! and size.
 
+use lockkeeper_core::lock::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
+
 use super::{
     facts::DoctorLockStoreFacts,
     finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
 };
-use lockkeeper_core::lock::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
 
 /// The oldest supported etcd version, as major and minor number.
 const MIN_ETCD_VERSION: (u64, u64) = (3, 4);

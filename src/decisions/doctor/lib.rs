@@ -1,7 +1,7 @@
 //! Diagnoses problems with the lock, its etcd cluster and this machine, and suggests commands that
 //! fix them.
 //!
-//! `rebootctl doctor` gathers the facts and prints the findings; this module only derives the
+//! `rebootctl doctor` gathers the facts and prints the findings; this crate only derives the
 //! findings from the facts. docs/doctor.md lists every finding.
 
 pub use self::{

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use lockkeeper_core::lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder};
+
 use super::{
     facts::{DoctorLockStoreFacts, DoctorNodeFacts},
     finding::{
@@ -9,7 +11,6 @@ use super::{
         warning_finding,
     },
 };
-use lockkeeper_core::lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder};
 
 pub(super) fn diagnose_lock_store(store: &DoctorLockStoreFacts) -> Vec<DoctorFinding> {
     if store.cluster.as_ref().map_or(true, |cluster| !cluster.has_quorum()) {

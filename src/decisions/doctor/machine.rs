@@ -1,13 +1,14 @@
 //! `doctor` findings about the local machine: its configuration, agent, clock and competing
 //! updaters.
 
+use lockkeeper_core::cycle::failure_reason;
+
 use super::{
     drains::HalfLinkedDrain,
     facts::{DoctorMachineFacts, UpdateStrategyKind},
     finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
     restart_exemptions, updater_conflicts, verdicts,
 };
-use lockkeeper_core::cycle::failure_reason;
 
 /// Returns the findings about this machine. `store_examined` is true if `doctor` also reads the
 /// lock store, which then reports the halts.
@@ -203,15 +204,16 @@ fn workload_at_risk_finding(sentence: &String) -> DoctorFinding {
 
 #[cfg(test)]
 mod tests {
+    use lockkeeper_core::{
+        cycle::verdict::{Verdict, VerdictCode},
+        lock::semaphore::GroupHalt,
+    };
+
     use super::*;
     use crate::{
         facts::{AgedVerdict, DoctorAgentFacts},
         finding::FindingSeverity,
         testing::healthy_machine_facts,
-    };
-    use lockkeeper_core::{
-        cycle::verdict::{Verdict, VerdictCode},
-        lock::semaphore::GroupHalt,
     };
 
     fn single_machine_finding(machine: &DoctorMachineFacts) -> DoctorFinding {

@@ -1,8 +1,9 @@
 //! `doctor` findings for the fleet's [open problems](lockkeeper_fleet::problems).
 
-use super::finding::{DoctorFinding, FindingSeverity};
 use lockkeeper_core::text;
 use lockkeeper_fleet::problems::{Problem, ProblemKind, Severity};
+
+use super::finding::{DoctorFinding, FindingSeverity};
 
 /// Adds a finding for each of the `problems` that no other finding reports, keeping the worst findings
 /// first. `own_node` is this machine's id, if its agent's verdicts are among the findings.

@@ -1,15 +1,16 @@
 //! Turns the verdicts of `rebootctl explain` that block updates on this machine into `doctor`
 //! findings with suggested fixes.
 
+use lockkeeper_core::{
+    cycle::verdict::{ConcernLevel, Verdict, VerdictCode},
+    lock::semaphore::GroupHalt,
+};
+
 use super::{
     duplicates,
     facts::AgedVerdict,
     finding::{DoctorFinding, FindingSeverity},
     lock,
-};
-use lockkeeper_core::{
-    cycle::verdict::{ConcernLevel, Verdict, VerdictCode},
-    lock::semaphore::GroupHalt,
 };
 
 /// Verdicts that keep no update from being installed, but that an administrator should know of.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::record::{EarlierRecordWriter, NodeRecord, NodeUpdateStatus};
 use lockkeeper_core::text;
+
+use super::record::{EarlierRecordWriter, NodeRecord, NodeUpdateStatus};
 
 /// An earlier writer is forgotten once the current one has reported this many update checks without
 /// being overwritten.

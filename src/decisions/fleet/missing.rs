@@ -167,8 +167,9 @@ pub fn may_leave_fleet(phase: &Phase) -> bool {
 #[cfg(test)]
 mod tests {
 
-    use super::*;
     use lockkeeper_core::lock::semaphore::testing;
+
+    use super::*;
 
     const MINUTE: Duration = Duration::from_secs(60);
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::overview::{Fleet, FleetMachine};
 use lockkeeper_core::quarantine::{QuarantineEntry, status::QuarantineStatus};
+
+use super::overview::{Fleet, FleetMachine};
 
 impl FleetMachine {
     fn quarantine_status(&self) -> Option<&QuarantineStatus> {

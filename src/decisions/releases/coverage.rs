@@ -3,10 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    allowed::{AllowedPackages, ReleaseVersionMismatch},
-    choose::ReleaseDirection,
-};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     packages::{
@@ -15,6 +11,11 @@ use lockkeeper_core::{
         plan::Plan,
     },
     text::abbreviated_list,
+};
+
+use super::{
+    allowed::{AllowedPackages, ReleaseVersionMismatch},
+    choose::ReleaseDirection,
 };
 
 /// The maximum number of packages that a verdict names.

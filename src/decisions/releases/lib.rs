@@ -3,7 +3,7 @@
 //! A channel is a signed [`listing::ChannelListing`] of releases with their rollouts. A release is
 //! a signed [`release::Release`], with an exact set of packages for each system. The crate
 //! `lockkeeper-channel` verifies the signatures (TUF,
-//! <https://theupdateframework.github.io/specification/latest/>). This module treats the documents
+//! <https://theupdateframework.github.io/specification/latest/>). This crate treats the documents
 //! as plain data, and only [`choose::choose_release`] decides which release a node gets.
 //!
 //! ```text

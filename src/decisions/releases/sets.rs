@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
-use super::release::{ReleasePackage, ReleaseSystemSet};
 use lockkeeper_core::{packages::deb_version::compare_deb_versions, text::abbreviated_list};
+
+use super::release::{ReleasePackage, ReleaseSystemSet};
 
 /// Two sets for one system have different files for the same packages.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -238,8 +238,9 @@ impl DenialsToLift {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use lockkeeper_workloads::container::ContainerEngine;
+
+    use super::*;
 
     fn sample_plan_id(digits: &str) -> PlanId {
         PlanId::parse(&format!("{digits:0<64}")).unwrap()

@@ -4,9 +4,6 @@
 //! result, each with a reason. The caller hides the rejected versions from the package manager and
 //! resolves again.
 
-pub use self::candidate::CandidatePackage;
-use self::upgrade::DistroUpgrade;
-use crate::{age::AgeRule, canary::SoakedVersions, data_steps::DataStepRule};
 use lockkeeper_core::{
     glob::matches_any_glob,
     packages::{
@@ -20,6 +17,10 @@ use lockkeeper_core::{
     quarantine::Quarantine,
 };
 use lockkeeper_releases::allowed::AllowedPackages;
+
+pub use self::candidate::CandidatePackage;
+use self::upgrade::DistroUpgrade;
+use crate::{age::AgeRule, canary::SoakedVersions, data_steps::DataStepRule};
 
 pub mod age;
 pub mod canary;

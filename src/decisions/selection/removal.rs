@@ -1,7 +1,8 @@
 //! Decides whether an update may remove an installed package.
 
-use crate::PackageSelectionRules;
 use lockkeeper_core::glob::matches_any_glob;
+
+use crate::PackageSelectionRules;
 
 /// An installed package that an update would remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +64,9 @@ pub fn package_removal_obstacle(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use lockkeeper_core::packages::origin::{AllowedOrigins, LinuxDistribution};
+
+    use super::*;
 
     #[test]
     fn essential_held_and_denied_packages_are_not_removable() {

@@ -1,5 +1,5 @@
 //! The two image slots, each of which can hold a whole operating system beside the *base system*
-//! (the ordinary installation, which messages call "the machine's own system"). This module derives
+//! (the ordinary installation, which messages call "the machine's own system"). This crate derives
 //! a slot's state from its files and decides which operations are allowed; `lockkeeper-images` does
 //! the I/O.
 //!

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use lockkeeper_core::image_name::is_same_image_reference;
+
 use super::{
     container::{Container, ContainerEngine},
     unit::SystemdUnit,
 };
-use lockkeeper_core::image_name::is_same_image_reference;
 
 /// Identifies a container by its engine and name.
 pub type ContainerKey = (ContainerEngine, String);

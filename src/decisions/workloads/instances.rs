@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use lockkeeper_core::glob;
+
 use super::{
     owner::WorkloadStarter,
     record::{SystemdUnit, Units, WorkloadRecord},
 };
-use lockkeeper_core::glob;
 
 /// Returns the recorded instances that may have been replaced, each with a glob for all instances
 /// of its template. Such an instance is down in `now`, and was the only one of its template that

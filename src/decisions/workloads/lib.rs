@@ -1,4 +1,4 @@
-//! Workloads are systemd units and containers. This module decides which of them to record before
+//! Workloads are systemd units and containers. This crate decides which of them to record before
 //! an update, who is responsible for starting them after a reboot, and whether they have come back.
 //! The executor gathers the facts and acts on the results.
 

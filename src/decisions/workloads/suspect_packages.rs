@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::record::{RecordedUnit, Units};
 use lockkeeper_core::packages::{plan::Plan, version::NamedVersion};
+
+use super::record::{RecordedUnit, Units};
 
 /// The packages that all containers of an engine depend on, keyed by the engine's suffix in
 /// workload names.

@@ -10,12 +10,6 @@ use std::{
     time::Duration,
 };
 
-pub use self::{
-    document_dir::DocumentDir,
-    error::LockStoreError,
-    stored::{FencingToken, parse_stored_semaphore},
-};
-use self::{etcd::QuorumError, poll::PollOutcome};
 use lockkeeper_core::{
     health::Evidence,
     lock::{
@@ -30,6 +24,13 @@ use lockkeeper_fleet::{
     missing::{MachineSilence, MissingMachines},
     record::RelayedRecord,
 };
+
+pub use self::{
+    document_dir::DocumentDir,
+    error::LockStoreError,
+    stored::{FencingToken, parse_stored_semaphore},
+};
+use self::{etcd::QuorumError, poll::PollOutcome};
 
 mod canaries;
 pub mod configured;

@@ -1,5 +1,4 @@
-//! Package updates with apt or dnf: choosing packages, staging them, installing them offline, and rolling
-//! back, from saved packages or from a [`snapshot`] of the root.
+//! What package updates with apt and with dnf have in common.
 //!
 //! [`PackageManager`] is the interface to both package managers. [`plans`] stores each plan and its progress.
 

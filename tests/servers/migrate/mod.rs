@@ -8,7 +8,6 @@ mod unattended;
 
 use std::time::Duration;
 
-use crate::tls_etcd::{CertificateAuthority, VALID_YEAR};
 use lockkeeper_core::lock::{
     change::{SemaphoreAdminOp, SemaphoreChange},
     history::LockHistoryAction,
@@ -25,6 +24,8 @@ use lockkeeper_rebootctl::migrate;
 use support::etcd::{AccessOptions, Cluster};
 use tempfile::TempDir;
 use tokio::process::Command;
+
+use crate::tls_etcd::{CertificateAuthority, VALID_YEAR};
 
 const PREFIX: &str = "/lockkeeper/v1";
 const LOCKSMITH_PREFIX: &str = "coreos.com/updateengine/rebootlock";

@@ -1,5 +1,5 @@
-//! Pure decisions about packages: which versions are installed, kept back or removed. The crate
-//! `packages` feeds these functions with data from apt or dnf and acts on the results.
+//! Packages as the cycle sees them: plans, versions, origins, and updates that are kept back or
+//! unfinished. The crate `lockkeeper-selection` decides which versions may be installed.
 
 pub mod deb_version;
 pub mod kept_back;

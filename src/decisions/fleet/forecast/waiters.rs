@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::{overview::Fleet, record::ALWAYS_OPEN_WINDOW};
 use lockkeeper_core::lock::semaphore::{ETCD_MEMBERS_GROUP, MAX_GROUPS_PER_NODE};
+
+use crate::{overview::Fleet, record::ALWAYS_OPEN_WINDOW};
 
 /// A machine with pending work, as the forecast sees it.
 pub(super) struct MachineWithPendingWork<'a> {

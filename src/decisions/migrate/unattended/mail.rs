@@ -1,11 +1,12 @@
 //! Translates the mail options of unattended-upgrades (`Mail`, `MailReport` and `Sender`) into
 //! `[notify]` settings.
 
+use lockkeeper_fleet::messages::mail::is_safe_mail_address;
+
 use super::{
     options::AptOptions,
     translation::{UnattendedConfigTranslation, UnmigratedOption, toml_array, toml_string},
 };
-use lockkeeper_fleet::messages::mail::is_safe_mail_address;
 
 const MAIL_APT_OPTION: &str = "Unattended-Upgrade::Mail";
 const MAIL_REPORT_APT_OPTION: &str = "Unattended-Upgrade::MailReport";

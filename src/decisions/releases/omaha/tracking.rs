@@ -201,9 +201,10 @@ pub fn decide_on_omaha_offer(
 
 #[cfg(test)]
 mod tests {
+    use lockkeeper_core::cycle::state::FailureCause;
+
     use super::*;
     use crate::omaha::event::{OmahaErrorCode, OmahaEventResult, OmahaEventType};
-    use lockkeeper_core::cycle::state::FailureCause;
 
     fn sample_tracked_offer() -> TrackedOmahaOffer {
         let [server, app, track] = ["http://x.example.com/", "app", "stable"].map(str::to_owned);

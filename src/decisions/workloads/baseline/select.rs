@@ -6,6 +6,8 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use lockkeeper_core::{glob::matches_any_glob, packages::plan::Plan};
+
 use super::{
     BaselineFact,
     observed::{
@@ -14,7 +16,6 @@ use super::{
     },
 };
 use crate::{record::WorkloadRecord, restore_policy::RestoreMode};
-use lockkeeper_core::{glob::matches_any_glob, packages::plan::Plan};
 
 /// Units that open ports for jobs, or for roles that may move to another machine. A container
 /// that runs has its published ports, so the engines' own need no check.

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+pub use lockkeeper_core::image_name::short_image_id;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     image_name::is_same_image_reference,
@@ -11,7 +12,6 @@ use lockkeeper_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{container::ContainerEngine, record::RecordedContainer};
-pub use lockkeeper_core::image_name::short_image_id;
 
 /// An image reference and the running containers that were created from it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -197,8 +197,9 @@ impl ImagePullReport {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use lockkeeper_core::image_name::TaggedImageReference;
+
+    use super::*;
 
     #[test]
     fn only_mutable_registry_references_parse_as_tags() {

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use crate::package_manager;
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
     PackageError,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
+
+use crate::package_manager;
 
 /// Deletes a plan's staged packages and rollback data, unless its transaction is still in progress.
 /// The plan's document, result and log remain until another plan is staged. Idempotent.

@@ -3,7 +3,6 @@
 
 use std::{path::Path, time::Duration};
 
-use crate::package_manager;
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_systemd::transient::{self, TransientUnitError, TransientUnitState};
 use zbus::Connection;
@@ -13,6 +12,7 @@ use super::{
     transaction::{self, TransactionRunError},
     unfinished,
 };
+use crate::package_manager;
 
 /// The `lockkeeper-executor` subcommand that finishes an interrupted dpkg run.
 pub const DPKG_REPAIR_SUBCOMMAND: &str = "run-repair";

@@ -1,11 +1,12 @@
 //! The `Stage` method: downloads and verifies everything that a plan needs, before the node is
 //! drained.
 
-use crate::package_manager;
 use lockkeeper_config::settings::{NoRollbackPolicy, SnapshotBackend};
 use lockkeeper_core::packages::plan::PlanId;
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{self as packages, PackageError, plans};
+
+use crate::package_manager;
 
 /// Downloads and verifies a plan's packages, prepares its rollback, and marks the plan as staged.
 /// Idempotent.

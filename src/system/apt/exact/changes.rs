@@ -9,13 +9,14 @@ use std::{
     path::Path,
 };
 
+use lockkeeper_packages::{PackageError, plans};
+
 use super::{
     copies::{self, SavedCopyReader},
     manifest::{FileKind, ManifestFileEntry},
     root::{SystemRoot, copy_with_holes, ignore_not_found},
 };
 use crate::exact::paths::{is_path_within_dir, percent_decode_to_os_string};
-use lockkeeper_packages::{PackageError, plans};
 
 #[derive(Debug)]
 enum FileRestoreAction {

@@ -7,13 +7,14 @@ use std::{
     path::Path,
 };
 
-use super::{
-    manifest::{FileEntries, FileKind, FileManifest, ManifestFileEntry, ManifestMoment, SavedCopy},
-    root::{SystemRoot, copy_with_holes, ignore_not_found},
-};
 use lockkeeper_packages::{
     PackageError,
     file_system::{self, SpaceRequirement},
+};
+
+use super::{
+    manifest::{FileEntries, FileKind, FileManifest, ManifestFileEntry, ManifestMoment, SavedCopy},
+    root::{SystemRoot, copy_with_holes, ignore_not_found},
 };
 
 /// How much all files together may grow between their scan and their copy.

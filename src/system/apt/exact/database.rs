@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use lockkeeper_packages::PackageError;
+
 use super::{
     records::{DPKG_DIVERSIONS_PATH, SharedFileRecordFormat, SharedFileRecords},
     root::SystemRoot,
 };
 use crate::{control, exact::paths::percent_encode_bytes};
-use lockkeeper_packages::PackageError;
 
 /// The directory with each package's file list, maintainer scripts and other control files.
 pub(crate) const DPKG_INFO_DIR: &str = "/var/lib/dpkg/info";

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use lockkeeper_packages::PackageError;
+
 use super::{
     accounts::{self, UnixAccount},
     changes::FileChange,
@@ -16,7 +18,6 @@ use super::{
     root::{SystemRoot, ignore_not_found},
     target::PathRestoreDecider,
 };
-use lockkeeper_packages::PackageError;
 
 /// Computes the changes that one restore pass makes to shared files.
 pub(crate) struct SharedFileMerger<'a> {
