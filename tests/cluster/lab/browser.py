@@ -1,4 +1,4 @@
-"""Debian's Chromium inside the lab's network, steered over its DevTools pipe."""
+"""Chromium or Chrome inside the lab's network, steered over its DevTools pipe."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import base64
 import contextlib
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -20,13 +21,15 @@ class Browser:
     """One tab. Use it with `contextlib.closing`."""
 
     def __init__(self, net: Net, profile: Path) -> None:
+        program = shutil.which("chromium", path=os.defpath) or shutil.which("google-chrome", path=os.defpath)
+        assert program, "no browser: install Debian's chromium, or Google Chrome on Ubuntu, whose Chromium is a confined snap"
         self.events: list[dict] = []
         self._pipe, theirs = socket.socketpair()
         self._pipe.settimeout(180 * PATIENCE)
         self._received, self._number, self._session = b"", 0, {}
         options = ["--headless", "--remote-debugging-pipe", "--disable-gpu", "--disable-background-networking", "--no-proxy-server", "--hide-scrollbars"]
         options += ["--no-sandbox"] if os.geteuid() == 0 else []
-        command = ["nsenter", f"--net={net.path}", "chromium", *options, f"--user-data-dir={profile}", "about:blank"]
+        command = ["nsenter", f"--net={net.path}", program, *options, f"--user-data-dir={profile}", "about:blank"]
         with theirs:
             self._process = subprocess.Popen(
                 ["sh", "-c", 'exec "$@" 3<&0 4<&0 </dev/null', "sh", *command], env={"PATH": os.defpath, "HOME": str(profile)},
