@@ -1,4 +1,4 @@
-"""The root file system a node starts from: a stock Debian with systemd, etcd and two engines.
+"""The root file system a node starts from: a stock Debian or Ubuntu with systemd, etcd and two engines.
 
 Built once by mmdebstrap and kept in a cache directory under a name that is a digest of what it is
 made of; nodes put an overlay on it and never write to it.
@@ -9,17 +9,26 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+import platform
 import re
+import shlex
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from . import host, new_versions
+from . import archives, host, new_versions
 
 CACHE = Path(os.environ.get("LOCKKEEPER_LAB_CACHE", "/var/cache/lockkeeper-lab"))
-# The Debian that nodes are of, where a scenario asks for no other: `make test-next` has its own.
-SUITE = os.environ.get("LOCKKEEPER_LAB_SUITE", "bookworm")
+UBUNTU_SUITES = ("jammy", "noble", "resolute")
+HOST_SUITE = platform.freedesktop_os_release().get("VERSION_CODENAME")
+# The release of the nodes, unless a scenario asks for another. A package that was built on the host may need its glibc.
+SUITE = os.environ.get("LOCKKEEPER_LAB_SUITE") or (HOST_SUITE if HOST_SUITE in ("trixie", *UBUNTU_SUITES) else "bookworm")
+UBUNTU = """
+    apt busybox-static ca-certificates crun curl dbus docker-compose-v2 docker.io fuse-overlayfs gpgv haproxy iproute2 jq
+    libpam-systemd nginx podman procps socat systemd systemd-sysv tzdata
+"""
 PACKAGES = {
     "bookworm": """
     apt busybox-static ca-certificates crun curl dbus docker.io etcd-client etcd-server
@@ -36,6 +45,9 @@ PACKAGES = {
     fuse-overlayfs gpgv iproute2 jq libpam-systemd podman procps socat systemd systemd-sysv tzdata usrmerge
     etcd-client/bookworm etcd-server/bookworm libc6/bookworm libc-bin/bookworm
     """,
+    "jammy": f"{UBUNTU} adduser containernetworking-plugins usrmerge",
+    "noble": f"{UBUNTU} etcd-client etcd-server netavark",
+    "resolute": f"{UBUNTU} etcd-client etcd-server netavark",
     "provisioning": """
     apt ca-certificates cloud-init dbus gpgv iproute2 libpam-systemd openssh-server procps python3 python3-apt systemd
     systemd-sysv tzdata
@@ -45,6 +57,8 @@ PACKAGES = {
     pacemaker pacemaker-cli-utils procps systemd systemd-sysv tzdata
     """,
 }
+# Ubuntu 22.04's etcd 3.3 is too old for lockkeeper.
+FROM_DEBIAN_12 = {"jammy": ["etcd-client", "etcd-server"]}
 # A kind of base that is named after what it is for, and the Debian it is of.
 SUITES = {"provisioning": "bookworm", "pacemaker": "bookworm"}
 PACKAGES["testing"] = PACKAGES["trixie"]
@@ -85,6 +99,8 @@ for _kind, (_suite, _packages) in OUTDATED.items():
 
 def base(say: Callable[[str], None], kind: str = SUITE) -> Path:
     """The directory of a kind of base, built if it is not there yet (about a minute)."""
+    if kind not in PACKAGES:
+        raise SystemExit(f"the lab has no base {kind}; there are: {', '.join(PACKAGES)}")
     suite = SUITES.get(kind, kind)
     packages = sorted(PACKAGES[kind].split())
     recipe = " ".join([suite, *packages])
@@ -93,8 +109,10 @@ def base(say: Callable[[str], None], kind: str = SUITE) -> Path:
     with open(f"{target}.lock", "w", encoding="ascii") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not target.is_dir():
-            mirror = debian_archive() if kind in OUTDATED else os.environ.get("LOCKKEEPER_LAB_MIRROR")
-            _build(target, suite, packages, mirror, say)
+            sources = archives.sources(suite)
+            with tempfile.TemporaryDirectory() as downloads:
+                debs = [archives.download("bookworm", name, Path(downloads)) for name in FROM_DEBIAN_12.get(kind, [])]
+                _build(target, suite, packages, sources[:1] if kind in OUTDATED else sources, debs, say)
     return target
 
 
@@ -105,7 +123,7 @@ def debian_archive(label: str = "Debian") -> str:
     return host.command(Path(__file__).parents[3] / "scripts/debian-archive", label).stdout.strip()
 
 
-def _build(target: Path, suite: str, packages: list[str], mirror: str | None, say: Callable[[str], None]) -> None:
+def _build(target: Path, suite: str, packages: list[str], sources: list[str], debs: list[Path], say: Callable[[str], None]) -> None:
     say(f"building the base system ({suite}, {len(packages)} packages named) in {target}")
     partial = target.with_suffix(".partial")
     shutil.rmtree(partial, ignore_errors=True)
@@ -114,9 +132,13 @@ def _build(target: Path, suite: str, packages: list[str], mirror: str | None, sa
         args.insert(1, '--aptopt=Acquire::Check-Valid-Until "false"')
     if suite == "bullseye":  # its index has expired; scripts/test-oldest names the mirror
         args[1:1] = ['--aptopt=Acquire::Check-Valid-Until "false"', '--aptopt=APT::Default-Release "bullseye"']
-        args += [f"deb {mirror} {name} main" for name in (suite, "bookworm")]
-    elif mirror:
-        args.append(mirror)
+        sources = [sources[0], archives.sources("bookworm")[0]]
+    if suite in UBUNTU_SUITES:  # otherwise the host's machine id decides which updates the base gets
+        args.insert(1, '--aptopt=APT::Get::Always-Include-Phased-Updates "true"')
+    for deb in debs:
+        install = f'cp {shlex.quote(str(deb))} "$1/extra.deb" && chroot "$1" dpkg --install /extra.deb && rm "$1/extra.deb"'
+        args.insert(1, f"--customize-hook={install}")
+    args += sources
     lines = []
     with subprocess.Popen(args, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as builder:
         assert builder.stdout
@@ -130,4 +152,7 @@ def _build(target: Path, suite: str, packages: list[str], mirror: str | None, sa
     built_by = ("etc/apt/apt.conf.d/99mmdebstrap", "etc/dpkg/dpkg.cfg.d/99mmdebstrap")  # its options are not for the nodes
     for name in ("etc/machine-id", "etc/hostname", "etc/resolv.conf", "etc/apt/sources.list", *built_by):
         (partial / name).unlink(missing_ok=True)
+    if suite in UBUNTU_SUITES:  # Docker 29's default image store needs an overlay, and overlays do not stack
+        (partial / "etc/docker").mkdir(exist_ok=True)
+        (partial / "etc/docker/daemon.json").write_text('{"features": {"containerd-snapshotter": false}}\n', encoding="ascii")
     partial.rename(target)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlencode
 
-from . import host
+from . import archives, host
 from .base import CACHE
 from .cli import REPOSITORY
 from .fleet import Lab
@@ -63,8 +63,7 @@ def unpack(node: Node, package: str) -> None:
     deb = CACHE / f"{package}.deb"
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         if not deb.exists():
-            host.command("apt-get", "download", package, cwd=folder)
-            next(Path(folder).iterdir()).rename(deb)
+            archives.download("bookworm", package, Path(folder)).rename(deb)
         host.command("dpkg-deb", "-x", deb, folder)
         host.command("cp", "-a", f"{folder}/usr", node.root)
 

@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from email.utils import formatdate
 from pathlib import Path
 
-from . import net
+from . import archives, net
 from .host import command
 from .machine import Machine
 
@@ -66,7 +66,7 @@ class Repo:
     """The archive: a directory tree, its key, and its web server."""
 
     pause = 5  # seconds that a slow package takes
-    components = ("main",)  # all but the first are empty
+    components = ("main",)
 
     def __init__(self, directory: Path, network: net.Net | None, port: int = PORT) -> None:
         """`network`: where it is served; `None`: nowhere, it is only made."""
@@ -179,11 +179,11 @@ class Repo:
         """The index of one architecture, given the entries of all packages."""
         return packages
 
-    def _suite(self, suite: str, packages: str, says: dict[str, str], more: str = "") -> None:
+    def _suite(self, suite: str, packages: str, says: dict[str, str], more: str = "", universe: str = "") -> None:
         for component, of in itertools.product(self.components, self.architectures()):
             place = self._tree / f"dists/{suite}/{component}/binary-{of}"
             place.mkdir(parents=True, exist_ok=True)
-            index = self.index(packages, of).encode() if component == "main" else b""
+            index = self.index({"main": packages, "universe": universe}.get(component, ""), of).encode()
             _index(place / "Packages", index)
             _index(place / "Packages.gz", gzip.compress(index, mtime=0))
         self._sign(more.encode() + _release(self._tree / "dists" / suite, says), "archive", suite)
@@ -273,11 +273,9 @@ def architecture() -> str:
 
 
 def download(folder: Path, package: str) -> Path:
-    """Fetches a package from the archives this machine knows."""
+    """Fetches a package of Debian 12 into a new folder."""
     folder.mkdir()
-    command("apt-get", "-q", "download", package, cwd=folder, timeout=300)
-    [deb] = folder.glob("*.deb")
-    return deb
+    return archives.download("bookworm", package, folder)
 
 
 def field(deb: Path, name: str) -> str:
