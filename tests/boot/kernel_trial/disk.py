@@ -8,6 +8,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+from lab import archives
 from lab.host import command
 from lab.repo import Repo, field
 
@@ -138,11 +139,11 @@ DRACUT_SCRIPTS = {
 
 
 def download_kernels() -> Kernels:
-    """Downloads the three newest cloud kernels of the host's oldest kernel series, unless they are cached."""
+    """Downloads the three newest cloud kernels of Debian 12, unless they are cached."""
     pattern = re.compile(r"linux-image-(\d+\.\d+\.0)-(\d+)-cloud-amd64")
-    matches = map(pattern.fullmatch, command("apt-cache", "pkgnames", "linux-image-").stdout.split())
+    matches = map(pattern.fullmatch, run.kernel_names())
     names = [match[0] for match in sorted(filter(None, matches), key=lambda match: int(match[2]))]
-    assert len(names) >= 3, f"the host's apt sources need three cloud kernels of Debian 12, and have {names}"
+    assert len(names) >= 3, f"Debian 12's archive needs three cloud kernels, and has {names}"
     return Kernels(*(Kernel(name.removeprefix("linux-image-"), run.kernel_package(name)) for name in names[-3:]))
 
 
@@ -151,7 +152,7 @@ def build_base(variant: Variant) -> Path:
     packages = ",".join(f"{COMMON_PACKAGES} {variant.packages}".split())
     target = run.CACHE / f"{run.SUITE}-{hashlib.sha256(packages.encode()).hexdigest()[:12]}.tar"
     if not target.exists():
-        archive = command(run.REPOSITORY / "scripts/debian-archive").stdout.strip()
+        archive = archives.sources(run.SUITE)[0]
         partial = target.with_suffix(".partial.tar")
         command("mmdebstrap", "--quiet", "--variant=minbase", f"--include={packages}", run.SUITE, partial, archive, timeout=1800)
         partial.rename(target)
