@@ -3,7 +3,7 @@
 test:
   tags: [debian-12]
   timeout: 3 hours
-  script: make test
+  script: .ci/run
   artifacts:
     when: on_failure
     paths: [build/cluster]

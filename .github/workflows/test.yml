@@ -1,15 +1,27 @@
-# Needs a runner of your own: Debian 12, as root, with cargo in PATH. The tests mount file systems and boot machines.
-# No pull_request here: it would run a stranger's code as root.
 name: test
-on: [push, workflow_dispatch]
+on:
+  pull_request:
+  push:
+    branches: [main]
 permissions:
   contents: read
+concurrency:
+  group: test-${{ github.ref }}
+  cancel-in-progress: true
+env:
+  # Pinned, so that the lints of a new Rust cannot fail an unchanged tree. packages.yml builds with the same version.
+  RUSTUP_TOOLCHAIN: 1.95.0
 jobs:
   test:
-    runs-on: [self-hosted, debian-12]
-    timeout-minutes: 180
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-26.04]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: make test
