@@ -182,6 +182,14 @@ NEXT := ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_
 test-oldest: needs-lab $(DEB)
 	$(SUDO) scripts/test-oldest $(DEB)
 
+## test-look-alike: nodes from a local archive with Ubuntu's layout and Debian's packages, and scenarios on them
+test-look-alike: needs-lab $(DEB)
+	$(SUDO) tests/cluster/ubuntu-archive --deb $(DEB)
+
+## lint-workflows: checks GitHub's workflows with actionlint; needs micromamba
+lint-workflows:
+	scripts/lint-workflows
+
 ## fuzz: libFuzzer tries every parser that reads what comes over a network, FUZZ_SECONDS each
 FUZZ_SECONDS ?= 60
 fuzz: needs-build
@@ -206,6 +214,7 @@ test-newer-apt: needs-test
 
 ## test-long: all of the above, or those in PARTS, before a release; takes hours, and continues where it stopped
 PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak test-oldest test-next fuzz $(VMS:%=boot-%)
+PARTS += test-look-alike lint-workflows
 test-long:
 	@scripts/test-long $(PARTS)
 
