@@ -138,6 +138,8 @@ class Lab:
             else:
                 etcd.no_member(node)
             workloads.prepare(node, self._run.dir / "web.tar")
+            if with_workloads and suite == "trixie":
+                workloads.configure_podman(node)
             if not with_workloads and not engines:
                 workloads.without_engines(node)
         for node in nodes:
