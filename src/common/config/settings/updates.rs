@@ -170,9 +170,8 @@ keys! {
     /// [Image slots](images.md), which hold whole systems next to the machine's own.
     struct ImageSlotSettings {
         /// If an [image that is being tried](images.md#trying) is not confirmed within this time
-        /// after its initrd has started, the machine is reset and starts the previous system. In an
-        /// update cycle, the times of `[verify]` are added. A service that is still starting
-        /// extends it.
+        /// after its boot has last made [progress](kernels.md#slow-boots), the machine is reset and
+        /// starts the previous system. In an update cycle, the times of `[verify]` are added.
         deadline: Duration = 10 * MINUTE, duration(30 * SECOND, HOUR);
         /// Files that are copied from the running system into a slot when an image is staged. Users
         /// and groups are merged. `/etc/fstab` is copied without its lines for `/` and `/boot/efi`.
