@@ -96,7 +96,7 @@ pub struct PackageDetails {
     pub name: String,
     /// Debian architecture.
     pub arch: String,
-    /// Why the package is in the plan ([`InclusionReason`](lockkeeper_core::packages::plan::InclusionReason)).
+    /// Why the package is in the plan ([`PackageInclusionReason`](lockkeeper_core::packages::plan::PackageInclusionReason)).
     pub why: String,
     /// For a newly installed package, the packages in the plan that depend on it or recommend it.
     pub needed_by: Vec<String>,

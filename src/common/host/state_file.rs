@@ -53,7 +53,7 @@ fn state_file_io_error(
 /// Writes `document` atomically and durably. Once this returns, the document survives a power cut.
 /// If it fails or is interrupted, the old document is intact.
 ///
-/// The document must have a numeric `schema` field at the top level, see [`read`].
+/// The document must have a numeric `schema` field at the top level, see [`read_state_file`].
 pub fn write_state_file<T: Serialize>(path: &Path, document: &T) -> Result<(), StateFileError> {
     let mut text = serde_json::to_vec_pretty(document)
         .map_err(|source| StateFileError::Damaged { path: path.to_owned(), source })?;
@@ -206,7 +206,7 @@ pub fn replace_file_atomically(path: &Path, mut text: &[u8], mode: u32) -> io::R
     }
 }
 
-/// Like [`replace`], but takes the content from a reader.
+/// Like [`replace_file_atomically`], but takes the content from a reader.
 pub fn replace_file_from_reader(path: &Path, source: &mut impl Read, mode: u32) -> io::Result<()> {
     let temporary = temporary_path_for_atomic_write(path);
     let mut file =

@@ -37,7 +37,7 @@ impl MachineSortOrder {
     ];
 }
 
-/// The error for a name that is not a [`SortOrder`].
+/// The error for a name that is not a [`MachineSortOrder`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("sort by one of: {}", MachineSortOrder::ALL.map(|(name, _)| name).join(", "))]
 pub struct UnknownSortOrder;

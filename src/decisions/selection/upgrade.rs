@@ -225,7 +225,7 @@ impl DistroReleaseComparison {
     }
 
     /// Decides whether a release upgrade is in progress, and returns the state to store. `counts`
-    /// compares the installed packages with the [possible targets](Self::possible_targets).
+    /// compares the installed packages with the [possible targets](Self::possible_upgrade_targets).
     /// `unfinished` means that dpkg has work left to do.
     #[must_use]
     pub fn into_state(self, counts: UpgradeProgressCounts, unfinished: bool) -> DistroReleaseState {

@@ -35,7 +35,7 @@ pub fn health_check_failure_messages(
     counted_health_check_failures(results, failed_before).map(|(_, text)| text.clone()).collect()
 }
 
-/// Returns the names of the checks that [`failure_messages`] reports.
+/// Returns the names of the checks that [`health_check_failure_messages`] reports.
 #[must_use]
 pub fn failed_health_check_names(
     results: &[HealthCheckResult],

@@ -65,7 +65,7 @@ impl<T> SpoolingTransport<T> {
         Ok(())
     }
 
-    /// Saves the downloaded files like [`Self::save`], then deletes all files that were not
+    /// Saves the downloaded files like [`Self::save_downloaded_files`], then deletes all files that were not
     /// requested, except root metadata.
     pub fn save_and_prune(&self) -> io::Result<()> {
         self.save_downloaded_files()?;

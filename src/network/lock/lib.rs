@@ -153,7 +153,7 @@ impl SlotStore {
     }
 
     /// Removes a polling claim from the queue and releases its lock slot, like
-    /// [`SlotStore::release`]. Returns whether the claim held a slot.
+    /// [`SlotStore::release_slots`]. Returns whether the claim held a slot.
     ///
     /// Succeeds without a write if there is nothing to remove. Safe to retry after an error.
     pub async fn end_polled_claim(

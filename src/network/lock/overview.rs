@@ -43,7 +43,7 @@ impl SlotStore {
         Ok(Fleet { groups: self.view_all_groups().await?, quarantine, ..fleet })
     }
 
-    /// Reads all lock groups. Unlike [`Self::fleet`], this stays cheap in a large fleet.
+    /// Reads all lock groups. Unlike [`Self::read_fleet`], this stays cheap in a large fleet.
     pub async fn view_all_groups(&self) -> Result<GroupViews, LockStoreError> {
         Box::pin(self.view_groups(&self.group_names().await?)).await
     }

@@ -22,7 +22,7 @@ use zbus::Connection;
 
 use super::{input::read_clocks, snapshot::AgentSnapshot};
 
-/// Why `rebootctl accept` failed. Print it with [`chain`].
+/// Why `rebootctl accept` failed. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AcceptFailuresError {
     #[error("there is nothing to accept: {}", .0.text)]

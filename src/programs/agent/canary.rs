@@ -21,7 +21,7 @@ use lockkeeper_selection::canary::{
 use lockkeeper_systemd::SystemdError;
 use tracing::warn;
 
-/// Why verified versions cannot be published or read. Print it with [`chain`].
+/// Why verified versions cannot be published or read. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CanaryError {
     #[error(transparent)]

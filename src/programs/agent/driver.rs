@@ -196,7 +196,7 @@ impl Agent {
         Ok(agent)
     }
 
-    /// Runs the main loop until SIGTERM or SIGINT. Running effects are not cancelled: [`resume`]
+    /// Runs the main loop until SIGTERM or SIGINT. Running effects are not cancelled: [`resume_from_stored_state`]
     /// picks them up at the next start.
     pub async fn run(mut self) -> Result<(), AgentError> {
         use tokio::signal::unix::{SignalKind, signal};

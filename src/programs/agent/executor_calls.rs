@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 /// Timeout for executor methods that normally return quickly.
 pub(super) const QUICK_EXECUTOR_CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Why a call to the executor failed. Print it with [`chain`].
+/// Why a call to the executor failed. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ExecutorCallError {
     #[error(transparent)]

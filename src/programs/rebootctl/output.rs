@@ -93,7 +93,7 @@ pub(super) fn print_text(text: &str) -> Result<u8, CliError> {
 
 /// Converts the timestamps in `text` to local time, and replaces terminal control characters.
 /// Newlines and tabs stay, so a caller that embeds untrusted text in a line must pass it through
-/// [`lockkeeper_core::text::one_line`].
+/// [`lockkeeper_core::text::sanitize_to_one_line`].
 #[must_use]
 pub fn format_for_terminal(text: &str) -> String {
     let local = localize_timestamps(text, &system_time_zone(Path::new("/")).zone);

@@ -3,7 +3,7 @@
 //! often than that.
 //!
 //! Each update check saves its new packages as one batch: a flat repository below
-//! [`SystemPathLayout::soaking`]. Later checks add the batches with a version that has finished soaking to
+//! [`SystemPathLayout::soaking_packages_dir`]. Later checks add the batches with a version that has finished soaking to
 //! apt's sources, so resolving and staging work as for any repository.
 
 use std::{fs, path::Path};

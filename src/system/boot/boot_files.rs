@@ -15,7 +15,7 @@ pub fn find_boot_file_changed_since(boot: &Path, since: i64) -> io::Result<Optio
     find_changed_file(boot, since, MAX_BOOT_DIR_SCAN_DEPTH, file_affects_next_boot)
 }
 
-/// Like [`changed_since`], but considers only the boot loader's code and firmware updates.
+/// Like [`find_boot_file_changed_since`], but considers only the boot loader's code and firmware updates.
 ///
 /// # Errors
 /// If part of the directory tree cannot be read.

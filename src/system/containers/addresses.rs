@@ -43,7 +43,7 @@ impl EngineClient {
 
 impl EngineClient {
     /// Sends a container its stop signal, waits up to `timeout`, and returns whether the container
-    /// has exited. Unlike [`Self::stop`], this never escalates to `SIGKILL`, and the engine does
+    /// has exited. Unlike [`Self::stop_container`], this never escalates to `SIGKILL`, and the engine does
     /// not treat the container as manually stopped.
     pub async fn terminate_container(
         &self,

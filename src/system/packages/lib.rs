@@ -205,7 +205,7 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         Box::pin(ready(Ok(Err(TransactionRefusal::RollbackUnsupported))))
     }
 
-    /// Arranges for a [`snapshot`] to be taken before a staged plan is installed, if one is
+    /// Arranges for a snapshot to be taken before a staged plan is installed, if one is
     /// configured. The default implementation, for package managers without snapshot support, fails
     /// in that case.
     fn arrange_snapshot<'a>(

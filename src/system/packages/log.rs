@@ -43,7 +43,7 @@ impl TransactionLog {
             .map_err(PackageError::io("read", &self.path))
     }
 
-    /// Like [`Self::read`], but empty if the log is unreadable, which must not change a transaction's outcome.
+    /// Like [`Self::read_current_attempt`], but empty if the log is unreadable, which must not change a transaction's outcome.
     #[must_use]
     pub fn read_attempt_or_empty(&self) -> String {
         self.read_current_attempt()

@@ -68,7 +68,7 @@ fn is_lvm_root_rolled_back(root: &LvmThinRoot, volumes: &[LogicalVolume], id: &P
     }
 }
 
-/// Implements [`super::lvm_rollback_awaiting_reboot`] for LVM. Runs LVM commands only if a plan with an
+/// Implements [`crate::snapshot_rollback_awaiting_reboot`] for LVM. Runs LVM commands only if a plan with an
 /// LVM snapshot was rolled back.
 pub(super) async fn lvm_rollback_awaiting_reboot(
     layout: &SystemPathLayout,

@@ -42,7 +42,7 @@ pub(super) fn mounted_root_subvolume(
     Ok(find_mounted_subvolume(&table, layout.root())?)
 }
 
-/// Implements [`super::btrfs_rollback_awaiting_reboot`] for btrfs.
+/// Implements [`crate::snapshot_rollback_awaiting_reboot`] for btrfs.
 pub(super) fn btrfs_rollback_awaiting_reboot(
     layout: &SystemPathLayout,
 ) -> Result<Option<String>, SnapshotError> {

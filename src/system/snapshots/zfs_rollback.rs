@@ -88,7 +88,7 @@ fn is_zfs_root_rolled_back(root: &ZfsRoot, pool: &ZfsPool, id: &PlanId) -> bool 
         .is_some_and(|next| next.guid != root.guid && next.rolled_back_plan().as_ref() == Some(id))
 }
 
-/// Implements [`super::zfs_rollback_awaiting_reboot`] for ZFS. Runs ZFS commands only if a plan with a
+/// Implements [`crate::snapshot_rollback_awaiting_reboot`] for ZFS. Runs ZFS commands only if a plan with a
 /// ZFS snapshot was rolled back.
 pub(super) async fn zfs_rollback_awaiting_reboot(
     layout: &SystemPathLayout,

@@ -103,7 +103,7 @@ impl Systemd {
     }
 
     /// Restarts those of the units that are running, and waits for the jobs like
-    /// [`Systemd::start`].
+    /// [`Systemd::start_units`].
     pub async fn restart_running_units(
         &self,
         names: &[String],

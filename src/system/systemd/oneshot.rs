@@ -93,7 +93,7 @@ pub async fn run_oneshot_unit(
     run_oneshot_with_stdin_fd(bus, oneshot, input, output).await
 }
 
-/// Like [`run`], but takes an open file descriptor as the standard input.
+/// Like [`run_oneshot_unit`], but takes an open file descriptor as the standard input.
 pub(crate) async fn run_oneshot_with_stdin_fd(
     bus: &Connection,
     oneshot: &OneshotSpec<'_>,

@@ -218,7 +218,7 @@ pub fn is_kernel_or_microcode(name: &str) -> bool {
 }
 
 /// A complete operating system image that is written to an image slot (see
-/// [`images`](lockkeeper_slots)).
+/// `lockkeeper-slots`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SystemImage {
@@ -230,7 +230,7 @@ pub struct SystemImage {
     pub size: u64,
 }
 
-/// An update of a product that converts its data (see [`data_steps`](lockkeeper_selection::data_steps)).
+/// An update of a product that converts its data (see `lockkeeper-selection`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DataStep {
     pub product: String,

@@ -45,7 +45,7 @@ pub fn format_utc(at: Timestamp) -> String {
 /// Verdicts, halts and notifications arrive as finished sentences with times in UTC: over D-Bus,
 /// through the lock store or from stored state, and also from older agents. Those formats are fixed
 /// and do not carry the timestamps separately, so the text has to be scanned. Code that has a
-/// [`Timestamp`] and a zone should call [`time`] instead.
+/// [`Timestamp`] and a zone should call [`format_local_time`] instead.
 #[must_use]
 pub fn localize_timestamps(text: &str, zone: &TimeZone) -> String {
     let mut shown = String::with_capacity(text.len());

@@ -48,7 +48,7 @@ pub fn sanitize_to_one_line(text: &str) -> String {
     replace_control_chars(text, ControlCharReplacement::Space, &[])
 }
 
-/// Sanitises `text` like [`one_line`], and truncates it to at most `max_bytes`.
+/// Sanitises `text` like [`sanitize_to_one_line`], and truncates it to at most `max_bytes`.
 #[must_use]
 pub fn sanitize_and_truncate_line(text: &str, max_bytes: usize) -> String {
     truncate_with_ellipsis(&sanitize_to_one_line(text), max_bytes)

@@ -44,7 +44,7 @@ impl KeyFeed {
     }
 
     /// Returns a consistent snapshot of the keys in `roots` and all keys below them. Any later
-    /// change wakes [`KeyFeed::changed`].
+    /// change wakes [`KeyFeed::wait_for_change`].
     pub async fn read_subtrees(
         &mut self,
         roots: &BTreeSet<String>,

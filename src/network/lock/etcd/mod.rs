@@ -167,7 +167,7 @@ impl EtcdStore {
         self
     }
 
-    /// Lets waiters ignore up to `max_overdue` overdue slot holders (see [`Slots::admit`]).
+    /// Lets waiters ignore up to `max_overdue` overdue slot holders (see `GroupSemaphore::admit`).
     #[must_use]
     pub(crate) fn with_max_ignored_overdue(mut self, max_overdue: u32) -> Self {
         self.quarantine = max_overdue;

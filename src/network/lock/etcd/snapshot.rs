@@ -1,4 +1,4 @@
-//! Builds a waiter's snapshot of its lock groups ([`Look`]) from etcd responses, and updates it
+//! Builds a waiter's snapshot of its lock groups (`QueueSnapshot`) from etcd responses, and updates it
 //! from watch events. This module does no I/O.
 
 use std::collections::BTreeMap;

@@ -31,7 +31,7 @@ const MAX_HISTORY_ENTRIES: usize = 500;
 /// All persistent data of a local lock store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalLockData {
-    /// The version of the stored format, as in [`Slots::schema`].
+    /// The version of the stored format, as in `GroupSemaphore::schema`.
     pub schema: u32,
     /// The lock groups, by name.
     pub groups: BTreeMap<String, StoredGroup>,

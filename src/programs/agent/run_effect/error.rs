@@ -9,7 +9,7 @@ use lockkeeper_lock::{LockStoreError, etcd::QuorumError};
 
 use crate::{canary::CanaryError, executor_calls::ExecutorCallError};
 
-/// Why an effect failed. Print it with [`chain`].
+/// Why an effect failed. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EffectError {
     #[error(transparent)]

@@ -27,7 +27,7 @@ pub fn delete_confirmed_plan_files(
     package_manager::detect_package_manager(layout)?.clear_stage_and_rollback(id)
 }
 
-/// Like [`confirm`], but keeps the rollback data of an installed plan in place of the previously
+/// Like [`delete_confirmed_plan_files`], but keeps the rollback data of an installed plan in place of the previously
 /// kept rollback. `keep` is `packages.keep_rollback`.
 pub fn confirm_plan_and_keep_rollback(
     layout: &SystemPathLayout,

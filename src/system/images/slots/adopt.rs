@@ -33,7 +33,7 @@ const GRUB_DROP_IN_TEXT: &str = "# Written by `rebootctl slots adopt`: a confirm
 
 impl ImageSlots {
     /// Checks that the machine supports image slots, and lists the changes that
-    /// [`adopt`](Self::adopt) would make, one per line.
+    /// [`adopt`](Self::adopt_machine_for_slots) would make, one per line.
     pub async fn describe_adoption(&self) -> Result<String, ImageSlotError> {
         let boot_method = self.ensure_machine_supports_slots().await?;
         let mut lines = vec!["Only these changes would be made:".to_owned()];
@@ -157,7 +157,7 @@ impl ImageSlots {
         Ok(())
     }
 
-    /// Reverts a complete or interrupted [`adopt`](Self::adopt), and deletes the slots with their
+    /// Reverts a complete or interrupted [`adopt`](Self::adopt_machine_for_slots), and deletes the slots with their
     /// contents.
     pub async fn undo_adoption_and_delete_slots(&self) -> Result<String, ImageSlotError> {
         let Some(adopted) = self.storage.read_adoption_record()? else {

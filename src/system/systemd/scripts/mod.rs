@@ -144,7 +144,7 @@ pub async fn run_script_in_unit(
     run_script_with_stdin_fd(bus, spec, input).await
 }
 
-/// Like [`run`], but takes an open file descriptor as the standard input.
+/// Like [`run_script_in_unit`], but takes an open file descriptor as the standard input.
 pub(crate) async fn run_script_with_stdin_fd(
     bus: &Connection,
     spec: &ScriptSpec<'_>,

@@ -161,7 +161,7 @@ async fn plan_container_image_changes(
 }
 
 /// Checks the recreated containers and rolls unhealthy ones back to their old image. In a failed
-/// cycle, rolls back all of them. Returns the failure messages from [`Journal::failing`].
+/// cycle, rolls back all of them. Returns the failure messages.
 pub async fn verify_or_roll_back_containers(
     context: &ExecutorContext,
     cycle: RecreateCycleStatus,
