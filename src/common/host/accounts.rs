@@ -59,10 +59,15 @@ impl UnixCredentials {
     /// Returns whether the mode or the access control list of `path` grants these ids write access.
     #[must_use]
     pub fn may_write(&self, path: &Path) -> bool {
-        let Ok(file) = fs::metadata(path) else { return false };
+        fs::metadata(path).is_ok_and(|file| self.has_permission(path, &file, 0o2))
+    }
+
+    /// `bit` is that of other users in a mode: 4 to read, 2 to write, and 1 to enter a directory.
+    pub(crate) fn has_permission(&self, path: &Path, file: &fs::Metadata, bit: u8) -> bool {
+        let has_bit = |shift: u8| (file.mode() >> shift) & u32::from(bit) != 0;
         let in_group = |gid| self.gid == gid || self.groups.contains(&gid);
         if self.uid == file.uid() {
-            return file.mode() & 0o200 != 0;
+            return has_bit(6);
         }
         // With an access control list, the group's bits are the mask for all its entries.
         let listed = |(tag, id)| match tag {
@@ -70,10 +75,10 @@ impl UnixCredentials {
             ACL_TAG_GROUP => in_group(id),
             _ => false,
         };
-        if in_group(file.gid()) || acl_writers(path).into_iter().any(listed) {
-            return file.mode() & 0o020 != 0;
+        if in_group(file.gid()) || acl_entries_granting(path, bit).into_iter().any(listed) {
+            return has_bit(3);
         }
-        file.mode() & 0o002 != 0
+        has_bit(0)
     }
 
     /// Runs `work` in a thread that has these ids and no capabilities, so that the kernel decides about access.
@@ -106,16 +111,15 @@ fn supplementary_groups(group_file: &str, user: &str) -> Vec<u32> {
     group_file.lines().filter_map(member).collect()
 }
 
-/// Returns the tag and id of each entry that grants write access in the access control list of
-/// `path`.
-fn acl_writers(path: &Path) -> Vec<(u16, u32)> {
+/// Returns the tag and id of each entry that grants `bit` in the access control list of `path`.
+fn acl_entries_granting(path: &Path, bit: u8) -> Vec<(u16, u32)> {
     let mut buffer = [0; 4096];
     let length = rustix::fs::getxattr(path, "system.posix_acl_access", &mut buffer).unwrap_or(0);
     // The attribute holds a four-byte version, then the tag, permissions and id of each entry, all
     // little-endian.
     let (entries, _) = buffer.get(4..length).unwrap_or_default().as_chunks::<8>();
-    let writable = entries.iter().filter(|entry| entry[2] & 0o2 != 0);
-    writable
+    let granting = entries.iter().filter(|entry| entry[2] & bit != 0);
+    granting
         .map(|[tag @ .., _, _, a, b, c, d]| {
             (u16::from_le_bytes(*tag), u32::from_le_bytes([*a, *b, *c, *d]))
         })
