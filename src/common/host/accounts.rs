@@ -128,8 +128,6 @@ fn acl_entries_granting(path: &Path, bit: u8) -> Vec<(u16, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt as _, chown};
-
     use super::*;
 
     #[test]
@@ -138,40 +136,48 @@ mod tests {
         assert_eq!(supplementary_groups(text, "lockkeeper"), [104]);
     }
 
-    #[test]
-    fn may_write_agrees_with_the_kernel() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let path = file.path();
-        chown(path, Some(4000), Some(4001)).unwrap();
-        let user =
-            |uid, groups: &[u32]| UnixCredentials { uid, gid: 4100, groups: groups.to_vec() };
-        let users = [user(4000, &[]), user(4002, &[4001]), user(4003, &[]), user(4004, &[4005])];
-        let writers = || {
-            users.each_ref().map(|user| {
-                let opened = user
-                    .run_in_thread_as_user(|| fs::File::options().write(true).open(path).is_ok());
-                assert_eq!(user.may_write(path), opened.unwrap(), "{user:?}");
-                user.may_write(path)
-            })
-        };
-        for (mode, expected) in [
-            (0o666, [true; 4]),
-            (0o660, [true, true, false, false]),
-            (0o644, [true, false, false, false]),
-        ] {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(writers(), expected, "{mode:o}");
+    mod as_root {
+        use std::os::unix::fs::{PermissionsExt as _, chown};
+
+        use super::*;
+
+        #[test]
+        fn may_write_agrees_with_the_kernel() {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let path = file.path();
+            chown(path, Some(4000), Some(4001)).unwrap();
+            let user =
+                |uid, groups: &[u32]| UnixCredentials { uid, gid: 4100, groups: groups.to_vec() };
+            let users =
+                [user(4000, &[]), user(4002, &[4001]), user(4003, &[]), user(4004, &[4005])];
+            let writers = || {
+                users.each_ref().map(|user| {
+                    let opened = user.run_in_thread_as_user(|| {
+                        fs::File::options().write(true).open(path).is_ok()
+                    });
+                    assert_eq!(user.may_write(path), opened.unwrap(), "{user:?}");
+                    user.may_write(path)
+                })
+            };
+            for (mode, expected) in [
+                (0o666, [true; 4]),
+                (0o660, [true, true, false, false]),
+                (0o644, [true, false, false, false]),
+            ] {
+                fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+                assert_eq!(writers(), expected, "{mode:o}");
+            }
+            // The access control list that `setfacl -m g::rw,u:4003:rw,g:4005:r` would store.
+            let entries: [(u16, u16, u32); 6] =
+                [(1, 6, !0), (2, 6, 4003), (4, 6, !0), (8, 4, 4005), (16, 6, !0), (32, 4, !0)];
+            let mut acl = 2_u32.to_le_bytes().to_vec();
+            for (tag, permissions, id) in entries {
+                acl.extend([tag.to_le_bytes(), permissions.to_le_bytes()].concat());
+                acl.extend(id.to_le_bytes());
+            }
+            let flags = rustix::fs::XattrFlags::empty();
+            rustix::fs::setxattr(path, "system.posix_acl_access", &acl, flags).unwrap();
+            assert_eq!(writers(), [true, true, true, false]);
         }
-        // The access control list that `setfacl -m g::rw,u:4003:rw,g:4005:r` would store.
-        let entries: [(u16, u16, u32); 6] =
-            [(1, 6, !0), (2, 6, 4003), (4, 6, !0), (8, 4, 4005), (16, 6, !0), (32, 4, !0)];
-        let mut acl = 2_u32.to_le_bytes().to_vec();
-        for (tag, permissions, id) in entries {
-            acl.extend([tag.to_le_bytes(), permissions.to_le_bytes()].concat());
-            acl.extend(id.to_le_bytes());
-        }
-        let flags = rustix::fs::XattrFlags::empty();
-        rustix::fs::setxattr(path, "system.posix_acl_access", &acl, flags).unwrap();
-        assert_eq!(writers(), [true, true, true, false]);
     }
 }

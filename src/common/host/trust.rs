@@ -197,18 +197,18 @@ mod tests {
         assert!(refused(&tree, "etc/d/shared").starts_with("shared can be written"));
     }
 
-    #[test]
-    fn path_owned_by_another_user_is_rejected() {
-        let tree = TrustFixture::new();
-        // Only root can change a file's owner.
-        if std::os::unix::fs::chown(tree.0.path().join("opt"), Some(12345), None).is_err() {
-            assert_ne!(rustix::process::geteuid().as_raw(), 0);
-            return;
+    mod as_root {
+        use super::*;
+
+        #[test]
+        fn path_owned_by_another_user_is_rejected() {
+            let tree = TrustFixture::new();
+            std::os::unix::fs::chown(tree.0.path().join("opt"), Some(12345), None).unwrap();
+            assert_eq!(
+                tree.resolve_program("opt/check").unwrap_err(),
+                "opt belongs to user 12345, not to root"
+            );
         }
-        assert_eq!(
-            tree.resolve_program("opt/check").unwrap_err(),
-            "opt belongs to user 12345, not to root"
-        );
     }
 
     #[test]
