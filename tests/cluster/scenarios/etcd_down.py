@@ -1,10 +1,11 @@
 """Without a quorum in etcd nothing reboots and nothing is installed; `status` and `explain` say why and since when.
 With one of three members dead nothing reboots either, since one more would cost the quorum; `explain` names the member.
-When all are back, the update goes on by itself.
+When all are back, the update goes on by itself, and keeps all promises of a rolling update.
 """
 
 from lab.fleet import Lab, each, on
 from lab.node import Node
+from lab.promises import judge
 from lab.wait import always, until
 
 TIMEOUT = 150
@@ -12,7 +13,8 @@ TIMEOUT = 150
 
 def scenario(lab: Lab) -> None:
     lab.prompt_checks()
-    nodes = lab.fleet(containers=False)
+    nodes = lab.fleet()
+    assert not any(lab.missing(node) for node in nodes)
     *others, dead = nodes
     before = {node.name: node.boot_id for node in nodes}
 
@@ -30,10 +32,11 @@ def scenario(lab: Lab) -> None:
 
         dead.run("systemctl", "start", "etcd.service")
         lab.wait_updated(nodes, "2.0", lab.SET, TIMEOUT)
+        promises = judge(lab, nodes, observer, "2.0", lab.SET)
 
     observer.check()
-    boots = {node.name: observer.boots(node) for node in nodes}
-    assert set(boots.values()) == {1}, boots
+    broken = [f"{p.text}: {p.seen}" for p in promises if not p.kept]
+    assert not broken, broken
 
 
 def without_quorum(lab: Lab, nodes: list[Node], before: dict[str, str | None]) -> None:
