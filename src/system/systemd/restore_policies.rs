@@ -241,10 +241,6 @@ mod tests {
             "{restore_policy:?}"
         );
         mode(0o644);
-        let owner = fs::metadata(&path).unwrap().uid();
-        assert_eq!(
-            restore_policy_from_unit_files(&unit).effective_mode() == RestoreMode::No,
-            owner == 0
-        );
+        assert_eq!(restore_policy_from_unit_files(&unit).effective_mode(), RestoreMode::No);
     }
 }

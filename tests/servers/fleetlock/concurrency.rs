@@ -71,7 +71,10 @@ async fn run_concurrent_clients(store: &SlotStore, urls: &[String]) {
             assert_eq!(send_request(&mut stream, &unlock).await.status, 200);
         });
     }
-    within("every client has held a slot", clients.join_all()).await;
+    // The timeout is for each client, because all of them together need much CPU time.
+    while let Some(client) = within("another client has held a slot", clients.join_next()).await {
+        client.unwrap();
+    }
     assert!(polls.load(Ordering::SeqCst) > CLIENTS, "at least one client had to wait");
     let view = store.view_groups(&["g".to_owned()]).await.unwrap().remove("g").unwrap();
     assert_eq!((view.slots.holders.len(), view.queue.len()), (0, 0));
