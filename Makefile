@@ -18,7 +18,9 @@ PROFILE ?= release
 PACKAGES := build$(if $(filter-out release,$(PROFILE)),/$(PROFILE))
 DEB := $(PACKAGES)/lockkeeper_$(VERSION)_$(ARCH).deb
 HUB_DEB := $(PACKAGES)/lockkeeper-hub_$(VERSION)_$(ARCH).deb
-SOURCES := Cargo.toml Cargo.lock debian/lockkeeperd.ld scripts/install $(shell find src units -type f) \
+# They are built with the other two. Ubuntu's debhelper names them *.ddeb.
+DBGSYM_DEBS = $(shell find $(dir $(DEB)) -maxdepth 1 -name '*-dbgsym_$(VERSION)_$(ARCH).*deb')
+SOURCES := Cargo.toml Cargo.lock scripts/install $(shell find src units -type f) \
 	$(wildcard debian/*.dirs debian/*.install debian/*.links debian/*.postinst)
 DEB_SOURCES := $(SOURCES) $(wildcard *.md docs/* docs/man/* docs/design/*) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
@@ -61,7 +63,7 @@ demo-base:
 build: needs-build
 	$(PROGRAMS)
 
-## deb: the packages of the agent and of the hub, in build/
+## deb: the packages of the agent and of the hub, and their debugging symbols, in build/
 deb: needs-deb $(DEB) $(HUB_DEB)
 	@printf '%s\n' $(DEB) $(HUB_DEB)
 
@@ -235,12 +237,12 @@ deps: needs-test
 ## apt-repository: adds the packages to a signed apt archive in DIR; RELEASE_KEY names the key
 DIR = build/apt
 apt-repository: needs-apt-repository $(DEB) $(HUB_DEB)
-	scripts/apt-repository "$(DIR)" $(DEB) $(HUB_DEB)
+	scripts/apt-repository "$(DIR)" $(DEB) $(HUB_DEB) $(DBGSYM_DEBS)
 
-## lint-deb: checks the packages with lintian, and the programs' glibc symbols
+## lint-deb: checks the packages with lintian, and the programs' glibc and debugging symbols
 lint-deb: needs-lint-deb $(DEB) $(HUB_DEB)
-	lintian --pedantic --fail-on error,warning,info,pedantic $(DEB) $(HUB_DEB)
-	scripts/check-programs $(DEB) $(HUB_DEB)
+	lintian --pedantic --fail-on error,warning,info,pedantic $(DEB) $(HUB_DEB) $(DBGSYM_DEBS)
+	scripts/check-programs $(DEB) $(HUB_DEB) $(DBGSYM_DEBS)
 
 ## piuparts: installs, removes and purges the packages on a bare Debian; fails if they leave anything
 piuparts: needs-piuparts $(DEB) $(HUB_DEB)
