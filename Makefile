@@ -25,7 +25,9 @@ SOURCES := Cargo.toml Cargo.lock scripts/install $(shell find src units -type f)
 DEB_SOURCES := $(SOURCES) $(wildcard *.md docs/* docs/man/* docs/design/*) \
 	$(filter-out %.debhelper %.log %.substvars,$(wildcard debian/lockkeeper.* debian/lockkeeper-hub.*)) \
 	debian/changelog debian/control debian/copyright debian/rules debian/source/format scripts/crates
-SUDO := $(if $(filter-out 0,$(shell id -u)),sudo)
+# sudo would drop the lab's settings, and the places of the user's Rust.
+KEPT := $(shell echo CARGO_HOME RUSTUP_HOME $(filter LOCKKEEPER_%,$(.VARIABLES)) | tr ' ' ,)
+SUDO := $(if $(filter-out 0,$(shell id -u)),sudo --preserve-env=$(KEPT))
 CARGO_TARGET_DIR ?= target
 BIN_DIR := $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)
 BINS := $(addprefix $(BIN_DIR)/,lockkeeperd lockkeeper-executor lockkeeper-hub rebootctl)
@@ -91,21 +93,31 @@ check: needs-check
 	scripts/lint-scripts
 	cargo clippy --all-targets --locked -- -D warnings
 
-## test-quick: the tests that need no root
-test-quick: needs-test-quick
-	@scripts/test-quick
-
-## test: what every change must pass, from the lints to the cluster of real nodes; as root
+## test: the lints, and the tests that need no root
 test:
-	@mkdir -p build
-	@scripts/test 2>&1 | tee build/test.log
-	@scripts/slowest build/test.log
+	@scripts/as-user scripts/install-deps test
+	@scripts/as-user scripts/test
+
+.PHONY: test-quick
+test-quick: test
+
+## test-system: the rest of CI, as root: packages and real nodes; PARTS=failed repeats what has failed
+test-system:
+	@echo 'make test-system needs root, and uses sudo: it mounts file systems, and boots machines in containers.'
+	@echo "It installs the missing packages of [test-system] in scripts/packages.txt, and names them first."
+	@echo "It keeps the machines' base systems in $${LOCKKEEPER_LAB_CACHE:-/var/cache/lockkeeper-lab}."
+	@scripts/as-user scripts/install-deps test-system
+	@$(SUDO) env "PATH=$$PATH:/usr/sbin:/sbin" scripts/test-system $(PARTS)
+
+## doc: the crates' documentation, in target/doc; a warning fails it
+doc: needs-build
+	RUSTC_WORKSPACE_WRAPPER= RUSTDOCFLAGS=-Dwarnings cargo doc --locked --no-deps --document-private-items --keep-going
 
 ## clean: removes all that was built
 clean:
 	cargo clean
+	rm -rf build 2> /dev/null || $(SUDO) rm -rf build
 	debian/rules clean
-	rm -rf build
 
 ## help: this list
 help:
@@ -175,7 +187,7 @@ soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
 
 ## test-next: packages and some scenarios on Debian testing, which changes daily
-test-next: needs-test $(DEB)
+test-next: needs-test-system $(DEB)
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on testing --skip interruptions --skip snapshots
 	$(SUDO) LOCKKEEPER_LAB_SUITE=testing tests/cluster/run --deb $(DEB) $(NEXT)
 NEXT := ubuntu_cloud_image bad_input package_faults reboots_wait_for_dpkg hooks_run_in_order
@@ -202,23 +214,23 @@ test-models: needs-build
 	cargo test --locked --test models -- core_model:: lock_model::
 
 ## test-lock-faults: a thousand rounds of the lock while etcd members fail; needs an idle machine
-test-lock-faults: needs-test
+test-lock-faults: needs-test-system
 	$(SUDO) env "PATH=$$PATH" cargo test --locked --test lock_faults
 
 ## test-newer-etcd: the lock and the hub with the etcd of Debian 13
-test-newer-etcd: needs-test
+test-newer-etcd: needs-test-system
 	etcd=$$($(SUDO) scripts/fetch-etcd trixie); $(SUDO) env "PATH=$$PATH" "LOCKKEEPER_ETCD=$$etcd" \
 		cargo test --locked --test servers --test lock_faults -- --skip alerts:: --skip balancer:: --skip migrate::
 
 ## test-newer-apt: packages with the apt and dpkg of Debian 13
-test-newer-apt: needs-test
+test-newer-apt: needs-test-system
 	$(SUDO) env "PATH=$$PATH" scripts/test-packages-on trixie --skip interruptions --skip snapshots
 
 ## test-long: all of the above, or those in PARTS, before a release; takes hours, and continues where it stopped
-PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak test-oldest test-next fuzz $(VMS:%=boot-%)
-PARTS += test-look-alike lint-workflows
+LONG_PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak test-oldest test-next fuzz $(VMS:%=boot-%)
+LONG_PARTS += test-look-alike lint-workflows
 test-long:
-	@scripts/test-long $(PARTS)
+	@scripts/test-long $(or $(PARTS),$(LONG_PARTS))
 
 ## vagrant-test: scenarios on three virtual machines
 vagrant-test: needs-lab $(DEB)

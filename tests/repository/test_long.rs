@@ -1,4 +1,5 @@
-//! Tests `scripts/test-long` in a temporary repository, with make targets that end at once.
+//! Tests `scripts/test-long` in a temporary repository, with make targets that end at once. `make test`
+//! and `make test-system` run their parts with the same code.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![expect(clippy::disallowed_methods, reason = "runs the script as a maintainer does")]
 
@@ -18,6 +19,8 @@ first second boot-one boot-two:
 \ttest ! -e build/break-$@
 edits-source:
 \techo >> Makefile
+interrupts:
+\ttest ! -e build/interrupt || { kill $$RUNNER; exec sleep 600; }
 ";
 const PARTS: [&str; 4] = ["boot-one", "boot-two", "first", "second"];
 
@@ -27,14 +30,14 @@ impl Repository {
     fn new() -> Self {
         let repository = Self(tempfile::tempdir().unwrap());
         let root = repository.0.path();
-        for dir in ["scripts", "build"] {
-            fs::create_dir(root.join(dir)).unwrap();
+        for dir in ["scripts/testing", "build"] {
+            fs::create_dir_all(root.join(dir)).unwrap();
         }
-        let script = "scripts/test-long";
-        fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(script), root.join(script)).unwrap();
+        for file in ["scripts/test-long", "scripts/testing/parts.py", ".gitignore"] {
+            fs::copy(Path::new(env!("CARGO_MANIFEST_DIR")).join(file), root.join(file)).unwrap();
+        }
         fs::write(root.join("Makefile"), MAKEFILE).unwrap();
-        repository.shell("echo /build > .gitignore && git init --quiet");
-        repository.commit();
+        repository.shell("git init --quiet");
         repository
     }
 
@@ -50,16 +53,10 @@ impl Repository {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn commit(&self) {
-        self.shell(
-            "git add --all
-             git -c user.name=M -c user.email=m@example.com commit --quiet --allow-empty -m All",
-        );
-    }
-
     /// Returns the script's error message if it fails.
     fn test_long(&self, parts: &[&str]) -> Result<(), String> {
-        let output = self.bash(&[&["scripts/test-long"], parts].concat());
+        let output =
+            self.bash(&[&["-c", r#"RUNNER=$$ exec scripts/test-long "$@""#, "-"], parts].concat());
         if output.status.success() {
             return Ok(());
         }
@@ -85,18 +82,31 @@ fn a_run_goes_on_after_failures_and_the_next_repeats_only_those() {
     repository.test_long(&PARTS).unwrap();
     assert_eq!(repository.take_runs(), ["boot-one", "first"]);
 
-    repository.commit();
-    repository.test_long(&PARTS).unwrap();
-    assert_eq!(repository.take_runs(), PARTS);
+    for change in ["echo >> Makefile", "touch new-file"] {
+        repository.shell(change);
+        repository.test_long(&PARTS).unwrap();
+        assert_eq!(repository.take_runs(), PARTS, "{change}");
+    }
+    repository.shell("LOCKKEEPER_LAB_SUITE=another scripts/test-long first");
+    assert_eq!(repository.take_runs(), ["first"]);
 }
 
 #[test]
-fn results_count_only_for_committed_source() {
-    let repository = Repository::new();
-    let error = repository.test_long(&["edits-source"]).unwrap_err();
+fn a_part_does_not_count_if_the_source_changes_meanwhile() {
+    let error = Repository::new().test_long(&["edits-source"]).unwrap_err();
     assert!(error.contains("FAILED: edits-source;"), "{error}");
+}
 
-    let error = repository.test_long(&PARTS).unwrap_err();
-    assert!(error.contains("commit your changes first"), "{error}");
-    assert!(repository.take_runs().is_empty());
+#[test]
+fn an_interrupted_run_fails_and_the_next_one_continues_it() {
+    let repository = Repository::new();
+    let parts = ["first", "interrupts", "second"];
+    repository.shell("touch build/interrupt");
+    let error = repository.test_long(&parts).unwrap_err();
+    assert!(error.contains("FAILED: interrupted"), "{error}");
+    assert_eq!(repository.take_runs(), ["first"]);
+
+    repository.shell("rm build/interrupt");
+    repository.test_long(&parts).unwrap();
+    assert_eq!(repository.take_runs(), ["second"]);
 }

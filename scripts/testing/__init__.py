@@ -1,0 +1,1 @@
+"""What `make test`, `make test-system` and `make test-long` share."""
