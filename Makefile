@@ -110,8 +110,12 @@ test-system:
 	@$(SUDO) env "PATH=$$PATH:/usr/sbin:/sbin" scripts/test-system $(PARTS)
 
 ## doc: the crates' documentation, in target/doc; a warning fails it
+doc: export RUSTC_WORKSPACE_WRAPPER =
+doc: export RUSTDOCFLAGS = -Dwarnings
+# One after the other, because two programs have the names of libraries.
 doc: needs-build
-	RUSTC_WORKSPACE_WRAPPER= RUSTDOCFLAGS=-Dwarnings cargo doc --locked --no-deps --document-private-items --keep-going
+	cargo doc --locked --no-deps --document-private-items --keep-going --bins
+	cargo doc --locked --no-deps --document-private-items --keep-going --lib
 
 ## clean: removes all that was built
 clean:
