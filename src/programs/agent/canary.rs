@@ -1,5 +1,5 @@
 //! The I/O for canary rollouts during an update check: a canary publishes the package versions it
-//! has verified, and a follower reads them. `core::packages::canary` decides which versions are
+//! has verified, and a follower reads them. `lockkeeper_selection::canary` decides which versions are
 //! allowed.
 
 use std::{

@@ -79,6 +79,9 @@ def runs_drained(lab: Lab, node: Node) -> None:
     status = json.loads(done.stdout)
     [holder] = status["locks"][0]["holders"]
     assert (status["verdict"]["code"], holder["node"], holder["reason"]) == ("running", node.id, "sh, by root"), status
+    # The agent is still away when the command ends.
+    node.rebootctl("run", "--", "sh", "-ec", "systemctl stop lockkeeperd; systemd-run sh -c 'sleep 2; systemctl start lockkeeperd'")
+    assert lab.at_rest()
     lab.offer("2.0", PACKAGES)
     node.script("apt-get -q update")
     Page(node, "docs/by-hand.md").type("rebootctl run -- apt upgrade")

@@ -3,7 +3,10 @@
 
 use std::{ffi::OsString, io, time::Duration};
 
-use lockkeeper_api::agent::{CommandTurnDoc, ControlProxy};
+use lockkeeper_api::{
+    agent::{CommandTurnDoc, ControlProxy},
+    error::parse_error_reply,
+};
 use lockkeeper_core::{cycle::command::RunCommandProgress, error::format_error_chain};
 use lockkeeper_host::foreground::{self, TerminationSignals};
 use lockkeeper_systemd::{Systemd, login::read_scheduled_shutdown_file};
@@ -154,9 +157,13 @@ impl LockedCommandSession<'_> {
             };
             match response {
                 Ok(response) => return Ok(response.parse()?),
-                Err(error) if lockkeeper_api::error::parse_error_reply(&error).is_some() => {
-                    self.print_status_and_sleep(&CliError::from(error).to_string()).await;
-                }
+                // Only the bus's reply that the agent is away: a refusal or a lost bus would last.
+                Err(error) if parse_error_reply(&error).is_some() => match CliError::from(error) {
+                    away @ CliError::Agent(_) => {
+                        self.print_status_and_sleep(&away.to_string()).await;
+                    }
+                    refusal => return Err(refusal),
+                },
                 Err(error) => return Err(error.into()),
             }
         }
