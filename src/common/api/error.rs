@@ -70,5 +70,6 @@ pub fn is_dbus_error_named(error: &zbus::Error, suffix: &str) -> bool {
 /// since before an upgrade.
 #[must_use]
 pub fn is_unknown_method(error: &zbus::Error) -> bool {
-    is_dbus_error_named(error, "UnknownMethod")
+    parse_error_reply(error)
+        .is_some_and(|(name, _)| name == "org.freedesktop.DBus.Error.UnknownMethod")
 }
