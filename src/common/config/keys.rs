@@ -104,7 +104,7 @@ type StoreValue<'a> = dyn FnMut(&Input<'_>) -> Option<(Value, Vec<EffectiveValue
 pub struct Key<'a> {
     pub(crate) reference: KeyReference,
     pub(crate) effective: EffectiveValue,
-    /// What `config show` prints instead of `effective`, such as the entries of `[[window]]`.
+    /// The values that `config show` prints instead of `effective`, such as `[[window]]` entries.
     pub(crate) shown: Vec<EffectiveValue>,
     store: Box<StoreValue<'a>>,
 }

@@ -24,7 +24,7 @@ pub struct EffectiveValue {
     pub origin: ValueOrigin,
 }
 
-/// What the reference and the shipped example say about a key.
+/// A key's entry in the reference and in the shipped example.
 #[derive(Clone, Debug)]
 pub struct KeyReference {
     /// The dotted key.

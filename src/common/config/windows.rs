@@ -79,7 +79,8 @@ pub(crate) fn build_window(keys: WindowKeys, entry: &mut Entry<'_>) -> Option<Ma
     } else {
         entry.require("length", "add length = \"4h\"");
     }
-    let (WindowDays { weekly: days, monthly }, zone) = (days, or_system_zone(time_zone, entry));
+    let (WindowDays { weekly: days, monthly }, zone) =
+        (days, entry_zone_or_system_zone(time_zone, entry));
     Some(MaintenanceWindow { days, monthly, months: months.0, start, length, end, zone })
 }
 
@@ -93,10 +94,10 @@ pub(crate) fn build_freeze(keys: FreezeKeys, entry: &mut Entry<'_>) -> Option<Ma
         let help = format!("swap the dates, or write to = \"{from}\" for one day");
         return input.conflict(&format!("ends on {to}, before it begins on {from}"), &help);
     }
-    Some(MaintenanceFreeze { from, to, zone: or_system_zone(time_zone, entry), reason })
+    Some(MaintenanceFreeze { from, to, zone: entry_zone_or_system_zone(time_zone, entry), reason })
 }
 
-fn or_system_zone(zone: Option<TimeZone>, entry: &mut Entry<'_>) -> TimeZone {
+fn entry_zone_or_system_zone(zone: Option<TimeZone>, entry: &mut Entry<'_>) -> TimeZone {
     zone.unwrap_or_else(|| {
         let system = entry.input.zones.cached_system_zone();
         entry.show("time_zone", &system.zone, ValueOrigin::SystemZone(system.origin.clone()));

@@ -1,4 +1,4 @@
-//! What package updates with apt and with dnf have in common.
+//! The types and the bookkeeping that the apt and dnf backends share.
 //!
 //! [`PackageManager`] is the interface to both package managers. [`plans`] stores each plan and its progress.
 

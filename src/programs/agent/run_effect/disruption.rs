@@ -50,7 +50,7 @@ use crate::{
 /// How long before the disruption logged-in users get their last warning.
 const FINAL_USER_WARNING_PERIOD: Duration = Duration::from_secs(10);
 
-/// What decides which blockers count.
+/// The settings and the job that decide which blockers count.
 pub(super) struct BlockerCheck {
     config: BlockerSettings,
     job: Option<Job>,
