@@ -195,6 +195,7 @@ fn executor_has_no_network_and_its_transient_units_are_sandboxed() {
         ("fetch", drop_in("fetch", "fences"), 25),
         ("ask", drop_in("ask", "fences"), 12),
         ("inspect", drop_in("ask", "fences") + &drop_in("ask-inspect", "netlink"), 13),
+        ("registry", drop_in("ask", "fences") + &drop_in("ask-registry", "user"), 12),
         ("save", drop_in("save", "fences"), 15),
     ] {
         let unit = directory.path().join(format!("lockkeeper-{kind}-1.service"));

@@ -127,3 +127,8 @@ fn fuzz_templates() {
 fn fuzz_signed_metadata() {
     run_fuzz_target("metadata", 300);
 }
+
+#[test]
+fn container_parsers_survive_mutated_input() {
+    run_fuzz_target("containers", 20_000);
+}

@@ -26,7 +26,7 @@ use lockkeeper_images::storage::SlotStorage;
 use lockkeeper_lock::{NodeRecord, SlotStore, parse_stored_semaphore};
 use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_slots::ImageSlotName;
-use lockkeeper_workloads::{container_images::recreate, record::WorkloadRecord};
+use lockkeeper_workloads::{container_images::journal, record::WorkloadRecord};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -134,7 +134,7 @@ fn agent_resumes_from_every_phase_stored_by_a_release() {
 fn workload_records_and_plans_from_releases_still_load() {
     for release in release_dirs() {
         parse_all_losslessly::<WorkloadRecord>(&release, "record.json");
-        parse_all_losslessly::<recreate::ContainerUpdateJournal>(&release, "recreated.json");
+        parse_all_losslessly::<journal::ContainerUpdateJournal>(&release, "recreated.json");
         let documents: [(&str, PlanDocumentCheck); 6] = [
             ("plan.json", |layout, id| plans::load_stored_plan(layout, id).unwrap().id == *id),
             ("chosen.json", |layout, id| plans::selection_rules_id(layout, id).unwrap().is_some()),

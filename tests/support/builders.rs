@@ -109,6 +109,7 @@ pub fn policy(node: &str) -> Policy {
         at_boot: false,
         roll_back: true,
         continues_after_rollback: false,
+        images_start_cycle: false,
         accepts_orders: true,
         node: node.to_owned(),
         name: node.to_owned(),

@@ -38,7 +38,29 @@ use lockkeeper_releases::{
     release::{NodeSystem, Release},
 };
 use lockkeeper_template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
+use lockkeeper_workloads::container_images::{compose, newer_tags, standalone};
 use semver::Version;
+
+/// Fuzzes what is read of a registry, Compose and Docker. No tag may be newer than itself, and nothing
+/// that a container's user has set may be missing from the request for its successor.
+pub fn containers(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let tags: Vec<String> = text.split_whitespace().map(str::to_owned).collect();
+    for tag in &tags {
+        assert!(!newer_tags::find_newer_tags(tag, &tags).contains(tag));
+        assert!(
+            compose::name_before_interrupted_recreation(tag).is_none_or(|name| tag.ends_with(name))
+        );
+    }
+    assert!(
+        compose::find_difference_in_dry_run(&format!("{text}\nVolume a Creating"), &[]).is_some()
+    );
+    if let Ok(inspected) = serde_json::from_slice::<serde_json::Value>(data) {
+        let request = standalone::creation_request(&inspected, &serde_json::Value::Null);
+        let user = &inspected["Config"]["User"];
+        assert!(user.as_str().is_none_or(|name| name.is_empty() || request["User"] == *user));
+    }
+}
 
 /// Fuzzes a channel's release listing. An accepted listing must round-trip, and no release chosen
 /// from it may skip a barrier, be recalled, or be a downgrade that the listing does not allow.
@@ -375,7 +397,8 @@ fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
 pub type FuzzTarget = fn(&[u8]);
 
 /// All fuzz targets, with their names.
-pub const ALL: [(&str, FuzzTarget); 12] = [
+pub const ALL: [(&str, FuzzTarget); 13] = [
+    ("containers", containers),
     ("listing", listing),
     ("release", release),
     ("index", index),

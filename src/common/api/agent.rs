@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
+    cycle::containers::ContainerUpdate,
     cycle::{
         command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
         request::RequestStatus, state::LastCycle, verdict::Verdict,
@@ -65,6 +66,9 @@ pub struct AgentStatusDoc {
     pub boot_id: String,
     /// The plan that is downloaded and ready to install.
     pub staged: Option<Plan>,
+    /// The container images that are downloaded and ready to install.
+    #[serde(default)]
+    pub container_updates: Vec<ContainerUpdate>,
     /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBackPackage>,
     /// The reasons why a reboot is pending. Empty if none is.
@@ -212,6 +216,9 @@ pub struct LockStoreReadFailure {
 pub struct CheckAndStageDoc {
     /// The plan that is staged after the check.
     pub staged: Option<Plan>,
+    /// The container images that are downloaded and ready to install.
+    #[serde(default)]
+    pub container_updates: Vec<ContainerUpdate>,
     /// Packages that have a newer version but are not being upgraded.
     pub kept_back: Vec<KeptBackPackage>,
     /// Why the check or the staging failed, if it did.

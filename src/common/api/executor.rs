@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_core::{
+    cycle::containers::ContainerUpdate,
     cycle::{progress::UpdateTaskProgress, state::FailureCause, verdict::Verdict},
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{
@@ -231,6 +232,9 @@ pub struct HookCycleInfo {
     /// Whether the cycle rolls back the plan at an administrator's request.
     #[serde(default)]
     pub rollback: bool,
+    /// Whether the cycle installs nothing but container images.
+    #[serde(default)]
+    pub only_containers: bool,
     /// Whether the cycle will reboot even if the plan does not require it.
     pub reboots: bool,
     /// The step at which the cycle failed, if it did.
@@ -318,6 +322,12 @@ interface! {
     /// Pulls newer images for the running containers, as far as the configuration allows. Local
     /// tags keep pointing to the same images.
     fn pull_container_images as "PullImages"() -> Json<pull::ImagePullReport>;
+    /// Runs the `pre-containers` hooks, and recreates containers from the images of an update that
+    /// `PullImages` has reported. A repeated call finishes the update; after `UndoContainers`, it
+    /// installs the update again.
+    fn update_containers(update: Json<ContainerUpdate>, cycle: Json<HookCycleInfo>) -> Json<InstallReport>;
+    /// Recreates the containers of this cycle's `UpdateContainers` from their previous images.
+    fn roll_back_containers as "UndoContainers"() -> Json<RollbackReport>;
     /// Cancels every running or waiting `Check`, `Stage` and `PullImages`, whoever called it, and returns when they
     /// have stopped. Also waits for `MissingImageData`, and for `TakeImage`, which ends when its pipe is closed.
     fn cancel_downloads();

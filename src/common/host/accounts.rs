@@ -1,6 +1,12 @@
 //! Reads the user and group ids of a process or a service account, and runs code with those ids.
 
-use std::{fs, io, os::unix::fs::MetadataExt as _, panic, path::Path, thread};
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    panic,
+    path::{Path, PathBuf},
+    thread,
+};
 
 use rustix::{
     fs::{Gid, Uid},
@@ -23,6 +29,56 @@ pub struct UnixCredentials {
     pub gid: u32,
     /// Supplementary groups.
     pub groups: Vec<u32>,
+}
+
+/// An entry of `/etc/passwd`.
+#[derive(Debug)]
+pub struct LocalAccount {
+    pub credentials: UnixCredentials,
+    pub home: PathBuf,
+}
+
+/// The accounts and groups in `/etc`, without those of a directory service.
+#[derive(Debug)]
+pub struct LocalAccounts {
+    accounts: Vec<(String, LocalAccount)>,
+    group_file: String,
+}
+
+impl LocalAccounts {
+    #[must_use]
+    pub fn read() -> Self {
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        Self::parse(&read("/etc/passwd"), read("/etc/group"))
+    }
+
+    fn parse(passwd: &str, group_file: String) -> Self {
+        let account = |line: &str| {
+            let [name, _, uid, gid, _, home, ..] = line.split(':').collect::<Vec<_>>()[..] else {
+                return None;
+            };
+            let groups = supplementary_groups(&group_file, name);
+            let credentials =
+                UnixCredentials { uid: uid.parse().ok()?, gid: gid.parse().ok()?, groups };
+            Some((name.to_owned(), LocalAccount { credentials, home: home.into() }))
+        };
+        Self { accounts: passwd.lines().filter_map(account).collect(), group_file }
+    }
+
+    #[must_use]
+    pub fn with_uid(&self, uid: u32) -> Option<&LocalAccount> {
+        self.accounts.iter().map(|(_, account)| account).find(|own| own.credentials.uid == uid)
+    }
+
+    /// Returns the members of a group, or `None` if the group or one of them is not local.
+    pub(crate) fn in_group(&self, gid: u32) -> Option<Vec<&LocalAccount>> {
+        let mut rows = self.group_file.lines().map(|line| line.split(':').collect::<Vec<_>>());
+        let row = rows.find(|row| row.get(2).is_some_and(|own| own.parse() == Ok(gid)))?;
+        let named = |name: &str| Some(&self.accounts.iter().find(|(own, _)| own == name)?.1);
+        let listed = row.get(3)?.split(',').filter(|name| !name.is_empty()).map(named);
+        let primary = self.accounts.iter().filter(|(_, own)| own.credentials.gid == gid);
+        listed.chain(primary.map(|(_, account)| Some(account))).collect()
+    }
 }
 
 impl UnixCredentials {
@@ -111,6 +167,13 @@ fn supplementary_groups(group_file: &str, user: &str) -> Vec<u32> {
     group_file.lines().filter_map(member).collect()
 }
 
+/// Returns whether the access control list of `path` lets a named user or group write.
+pub(crate) fn has_writers_in_acl(path: &Path) -> bool {
+    acl_entries_granting(path, 0o2)
+        .iter()
+        .any(|(tag, _)| [ACL_TAG_USER, ACL_TAG_GROUP].contains(tag))
+}
+
 /// Returns the tag and id of each entry that grants `bit` in the access control list of `path`.
 fn acl_entries_granting(path: &Path, bit: u8) -> Vec<(u16, u32)> {
     let mut buffer = [0; 4096];
@@ -129,6 +192,16 @@ fn acl_entries_granting(path: &Path, bit: u8) -> Vec<(u16, u32)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_group_with_a_member_from_elsewhere_is_unknown() {
+        let passwd = "a:x:1:1::/home/a:/bin/sh\nb:x:2:2::/home/b:/bin/sh\n";
+        let accounts =
+            LocalAccounts::parse(passwd, "a:x:1:b\nb:x:2:\nops:x:3:a,remote\n".to_owned());
+        let members =
+            |gid| Some(accounts.in_group(gid)?.iter().map(|own| own.credentials.uid).collect());
+        assert_eq!([1, 2, 3, 4].map(members), [Some(vec![2, 1]), Some(vec![2]), None, None]);
+    }
 
     #[test]
     fn supplementary_groups_are_found_by_the_whole_name() {

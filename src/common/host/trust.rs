@@ -10,10 +10,12 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use crate::accounts::{LocalAccounts, UnixCredentials, has_writers_in_acl};
+
 /// The kernel's limit on symlinks followed in one path.
 const MAX_SYMLINKS: u32 = 40;
-/// The mode bits that let the group or other users write.
-const GROUP_OR_OTHER_WRITE: u32 = 0o022;
+const GROUP_WRITE: u32 = 0o020;
+const OTHER_WRITE: u32 = 0o002;
 
 /// Why root must not run or rely on a file. Each path is the one at fault, which may be a parent directory.
 #[derive(Debug, thiserror::Error)]
@@ -45,18 +47,47 @@ pub fn resolve_trusted_program(root: &Path, path: &Path) -> Result<PathBuf, Untr
 /// file, and every directory and symlink on the way to it, must belong to root or the effective
 /// user, and must not be writable by others.
 pub fn resolve_trusted_file(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFileError> {
-    let file = resolve_checking_owner_and_mode(root, path)?;
+    let file = resolve_checking_each(root, path, &check_owner_and_mode)?;
     if lstat(&file)?.is_file() { Ok(file) } else { Err(UntrustedFileError::NotAFile(file)) }
 }
 
-/// Resolves `path` one component at a time, checking the owner and mode of each. The result
-/// contains no symlinks.
-fn resolve_checking_owner_and_mode(
+/// Resolves the file or directory `path` under `root`, and checks that only root and the local accounts that
+/// `is_trusted` accepts can modify or replace it.
+pub fn resolve_path_of_trusted_users(
     root: &Path,
     path: &Path,
+    is_trusted: &dyn Fn(&UnixCredentials) -> bool,
+) -> Result<PathBuf, UntrustedFileError> {
+    let accounts = LocalAccounts::read();
+    resolve_checking_each(root, path, &|path, metadata| {
+        let (owner, mode) =
+            (metadata.uid(), if metadata.is_symlink() { 0 } else { metadata.mode() });
+        let is_own = owner == 0 || owner == rustix::process::geteuid().as_raw();
+        if !is_own && !accounts.with_uid(owner).is_some_and(|user| is_trusted(&user.credentials)) {
+            return Err(UntrustedFileError::Owner { path: path.into(), owner });
+        }
+        // With an access control list, the group's bit may stand for anybody.
+        let is_group_trusted = || {
+            let members = accounts.in_group(metadata.gid());
+            !has_writers_in_acl(path)
+                && members.is_some_and(|all| all.iter().all(|user| is_trusted(&user.credentials)))
+        };
+        if mode & OTHER_WRITE != 0 || (mode & GROUP_WRITE != 0 && !is_group_trusted()) {
+            return Err(UntrustedFileError::Writable(path.into()));
+        }
+        Ok(())
+    })
+}
+
+/// Resolves `path` one component at a time, and passes each to `check`. The result contains no
+/// symlinks.
+fn resolve_checking_each(
+    root: &Path,
+    path: &Path,
+    check: &dyn Fn(&Path, &Metadata) -> Result<(), UntrustedFileError>,
 ) -> Result<PathBuf, UntrustedFileError> {
     let (mut current, mut links) = (root.to_owned(), 0);
-    check_owner_and_mode(&current, &lstat(&current)?)?;
+    check(&current, &lstat(&current)?)?;
     let mut rest: VecDeque<OsString> = path_components(path).collect();
     while let Some(part) = rest.pop_front() {
         if part == ".." {
@@ -67,7 +98,7 @@ fn resolve_checking_owner_and_mode(
         }
         let next = current.join(&part);
         let metadata = lstat(&next)?;
-        check_owner_and_mode(&next, &metadata)?;
+        check(&next, &metadata)?;
         if !metadata.is_symlink() {
             current = next;
             continue;
@@ -111,7 +142,7 @@ fn check_owner_and_mode(path: &Path, metadata: &Metadata) -> Result<(), Untruste
     if owner != 0 && owner != rustix::process::geteuid().as_raw() {
         return Err(UntrustedFileError::Owner { path: path.into(), owner });
     }
-    if !metadata.is_symlink() && metadata.permissions().mode() & GROUP_OR_OTHER_WRITE != 0 {
+    if !metadata.is_symlink() && metadata.permissions().mode() & (GROUP_WRITE | OTHER_WRITE) != 0 {
         return Err(UntrustedFileError::Writable(path.into()));
     }
     Ok(())

@@ -56,9 +56,9 @@ pub struct HealthReport {
     /// The sources of those packages, a kernel on trial, and the container images that have failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspects: Vec<NamedVersion>,
-    /// The container images that this cycle has put into use.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub new_images: Vec<NamedVersion>,
+    /// Whether the containers of the cycle's container update are healthy, whatever else fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub updated_containers_healthy: bool,
     /// Workloads that systemd or a container engine is still starting. They are neither ready nor
     /// failed.
     #[serde(default)]

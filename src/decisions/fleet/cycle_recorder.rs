@@ -2,7 +2,10 @@
 
 use jiff::Timestamp;
 use lockkeeper_core::{
+    cycle::containers::{ContainerUpdate, ImageChange},
     cycle::state::{CycleOutcome, Job, JobPurpose, Phase, SERVICE_STATUS_IN_SERVICE, State},
+    image_name::short_image_id,
+    packages::kept_back::IMAGE_ARCH,
     packages::plan::{PackageInclusionReason, Plan},
     text,
     time::BootId,
@@ -27,6 +30,9 @@ struct OpenCycle {
     /// A cycle that ends before it has done more than drain is not logged, because a blocker can
     /// cause one every few minutes.
     is_logged: bool,
+    /// The job has ended well, so another that follows it in the cycle does not abort it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_confirmed: bool,
 }
 
 impl CycleRecorder {
@@ -40,7 +46,10 @@ impl CycleRecorder {
         let job = state.phase.job_holding_slot();
         let is_down = state.phase.load_balancer_status() != SERVICE_STATUS_IN_SERVICE;
         let is_same = |open: &OpenCycle| {
-            job.is_some_and(|job| (&job.plan, kind_of(job)) == (&open.entry.plan, open.entry.kind))
+            job.is_some_and(|job| {
+                (&job.plan, kind_of(job)) == (&open.entry.plan, open.entry.kind)
+                    && job.containers().is_none_or(|_| subject_of(job) == open.entry.subject)
+            })
         };
         let mut changed = Vec::new();
         if let Some(mut open) = self.0.take_if(|open| !is_down || !is_same(open)) {
@@ -65,10 +74,15 @@ fn kind_of(job: &Job) -> CycleKind {
     match job.purpose {
         JobPurpose::Update if job.plan.is_some() => CycleKind::Update,
         JobPurpose::Update | JobPurpose::Rehearsal => CycleKind::Reboot,
+        JobPurpose::Containers(_) => CycleKind::Update,
         JobPurpose::Image => CycleKind::Image,
         JobPurpose::Rollback => CycleKind::Rollback,
         JobPurpose::Command(_) => CycleKind::Command,
     }
+}
+
+fn subject_of(job: &Job) -> String {
+    text::sanitize_and_truncate_line(&job.reason, 200)
 }
 
 fn seconds_between(from: Timestamp, to: Timestamp) -> Option<u64> {
@@ -101,18 +115,35 @@ fn list_packages(plan: &Plan, pending: &PendingUpdates, now: Timestamp) -> Vec<L
     changed.chain(removed).collect()
 }
 
+fn list_images(update: &ContainerUpdate) -> Vec<LoggedPackage> {
+    let logged = |image: &ImageChange| LoggedPackage {
+        name: image.reference.clone(),
+        arch: IMAGE_ARCH.to_owned(),
+        from: Some(short_image_id(&image.old).to_owned()),
+        to: Some(short_image_id(&image.new).to_owned()),
+        security: false,
+        cves: [].into(),
+        waited_secs: None,
+    };
+    update.images.iter().map(logged).collect()
+}
+
 impl OpenCycle {
     fn new(state: &State, job: &Job, pending: &PendingUpdates, now: Timestamp) -> Self {
         let staged = state.staged.as_ref().map(|staged| &staged.plan);
         let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
+        let images = job.containers().map(|job| list_images(&job.update));
         let mut entry = UpdateLogEntry {
             schema: UPDATE_LOG_SCHEMA,
             began: now,
             ended: None,
             kind: kind_of(job),
             plan: job.plan.clone(),
-            subject: text::sanitize_and_truncate_line(&job.reason, 200),
-            packages: plan.map(|plan| list_packages(plan, pending, now)).unwrap_or_default(),
+            subject: subject_of(job),
+            packages: plan
+                .map(|plan| list_packages(plan, pending, now))
+                .or(images)
+                .unwrap_or_default(),
             omitted_packages: 0,
             rebooted: false,
             out_of_service_secs: None,
@@ -120,11 +151,12 @@ impl OpenCycle {
             reason: String::new(),
         };
         entry.sort_packages();
-        Self { entry, boot: state.boot_id.clone(), is_logged: false }
+        Self { entry, boot: state.boot_id.clone(), is_logged: false, is_confirmed: false }
     }
 
     fn update(&mut self, state: &State, job: &Job) {
         self.entry.rebooted |= state.boot_id != self.boot;
+        self.is_confirmed = matches!(state.phase, Phase::Confirming { .. });
         match &state.phase {
             Phase::Draining { .. } | Phase::Recording { .. } | Phase::Returning { .. } => return,
             Phase::Undoing { .. } if job.is_rollback() => {}
@@ -137,14 +169,15 @@ impl OpenCycle {
         self.is_logged = true;
     }
 
-    /// Ends the entry. Without `ended`, another cycle has taken over a failed machine.
+    /// Ends the entry. Without `ended`, another job follows, or has taken over a failed machine.
     fn finish(&mut self, ended: Option<(&Job, CycleOutcome)>, now: Timestamp) {
         let entry = &mut self.entry;
         entry.ended = Some(now);
         entry.out_of_service_secs = seconds_between(entry.began, now);
         let Some((job, ended)) = ended else {
             if entry.outcome == LoggedOutcome::Running {
-                entry.outcome = LoggedOutcome::Aborted;
+                entry.outcome =
+                    if self.is_confirmed { LoggedOutcome::Done } else { LoggedOutcome::Aborted };
             }
             return;
         };

@@ -113,6 +113,16 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
             all: kept_back.len(),
             security: kept_back.iter().filter(|kept| kept.security).count(),
         },
+        container_updates: state
+            .containers
+            .available
+            .ready
+            .iter()
+            .take(MAX_NODE_RECORD_LIST_ENTRIES)
+            .map(|update| {
+                text::sanitize_and_truncate_line(&update.summary(), MAX_NODE_RECORD_ENTRY_BYTES)
+            })
+            .collect(),
         reboot: match &state.reboot_needed {
             Evidence::Yes { reasons } => reasons
                 .iter()

@@ -76,6 +76,9 @@ pub struct NodeUpdateStatus {
     pub staged: PackageCount,
     /// Packages that have a newer version which will not be installed.
     pub kept_back: PackageCount,
+    /// The first of the container updates that are ready to install.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub container_updates: Vec<String>,
     /// The reasons why a reboot is pending; empty if none is.
     pub reboot: Vec<String>,
     /// When the agent first reported.

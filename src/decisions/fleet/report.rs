@@ -55,6 +55,8 @@ pub struct PeriodSummary {
     median_time_to_patch_secs: Option<u64>,
     max_time_to_patch_secs: Option<u64>,
     out_of_service_secs: u64,
+    /// How many of the updates were of container images.
+    image_updates: usize,
 }
 
 /// Returns the logs of `machines`.
@@ -78,6 +80,7 @@ impl PeriodSummary {
             covered_since: complete_since.max(since),
             updates: installed().count(),
             security_updates: installed().filter(|entry| entry.has_security_update()).count(),
+            image_updates: installed().filter(|entry| entry.has_container_image()).count(),
             failures: entries.iter().filter(has_failed).count(),
             max_time_to_patch_secs: times.iter().copied().max(),
             median_time_to_patch_secs: median(times),
@@ -129,7 +132,7 @@ impl<'a> PatchReport<'a> {
     pub fn to_csv(&self) -> String {
         let columns = "id name system kernel verdict last_check security_pending security_pending_since \
             reboot_pending covered_since updates security_updates failures median_time_to_patch_secs \
-            max_time_to_patch_secs out_of_service_secs";
+            max_time_to_patch_secs out_of_service_secs image_updates";
         let row = |machine: &MachineReport<'_>| {
             let period = machine.period.as_ref();
             vec![
@@ -149,6 +152,7 @@ impl<'a> PatchReport<'a> {
                 cell(period.and_then(|period| period.median_time_to_patch_secs)),
                 cell(period.and_then(|period| period.max_time_to_patch_secs)),
                 cell(period.map(|period| period.out_of_service_secs)),
+                cell(period.map(|period| period.image_updates)),
             ]
         };
         Table {
@@ -173,8 +177,12 @@ impl<'a> PatchReport<'a> {
             };
             let period = machine.period.as_ref().map(|period| {
                 let times = period.median_time_to_patch_secs.zip(period.max_time_to_patch_secs);
+                let images = match period.image_updates {
+                    0 => String::new(),
+                    count => format!(", {count} of images"),
+                };
                 [
-                    format!("{} ({})", period.updates, period.security_updates),
+                    format!("{} ({}){images}", period.updates, period.security_updates),
                     period.failures.to_string(),
                     times.map_or("-".to_owned(), |(median, max)| {
                         format!("{} ({})", length(median), length(max))

@@ -71,7 +71,12 @@ impl CycleTimingHistory {
         if let Some(job) =
             state.phase.job_holding_slot().filter(|job| job.run_command_caller().is_none())
         {
-            next.running.get_or_insert_with(|| (now, describe_job_packages_or_reason(state, job)));
+            let describe = || describe_job_packages_or_reason(state, job);
+            let (_, subject) = next.running.get_or_insert_with(|| (now, describe()));
+            if job.follows().is_some() && job.rollback_result.is_some() {
+                // The jobs before it have not been rolled back.
+                *subject = describe();
+            }
         } else if let Some((began, what)) = next.running.take()
             && let Some(last) =
                 state.last.as_ref().filter(|last| last.ended != CycleOutcome::Aborted)

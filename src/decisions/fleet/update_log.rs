@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
-    packages::plan::PlanId,
+    packages::{kept_back::IMAGE_ARCH, plan::PlanId},
     text::{self, DurationPrecision},
 };
 use serde::{Deserialize, Serialize};
@@ -155,6 +155,10 @@ impl UpdateLogEntry {
     #[must_use]
     pub fn has_security_update(&self) -> bool {
         self.packages.iter().any(|package| package.security)
+    }
+
+    pub(super) fn has_container_image(&self) -> bool {
+        self.packages.iter().any(|package| package.arch == IMAGE_ARCH)
     }
 
     /// Returns how long the oldest security update of this entry took from its discovery to the end

@@ -4,13 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::{
-    image_name::is_same_image_reference,
+    image_name::{is_same_image_reference, short_image_id},
     packages::plan::{DataStep, PlanId},
     quarantine::{Quarantine, QuarantineEntry},
 };
-use lockkeeper_workloads::container_images::{
-    pull::short_image_id,
-    recreate::{self, ContainerUpdateJournal},
+use lockkeeper_workloads::container_images::journal::{
+    ContainerUpdateJournal, DeniedContainerImage,
 };
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -26,7 +25,7 @@ pub struct DeniedUpdates {
     /// Denied channel releases, each with its plans that are known to have failed.
     pub releases: BTreeMap<Version, BTreeSet<PlanId>>,
     /// Denied container images.
-    pub images: Vec<recreate::DeniedContainerImage>,
+    pub images: Vec<DeniedContainerImage>,
     /// Distribution releases that this machine is being upgraded to. None of their packages are
     /// installed.
     #[serde(default)]
@@ -53,7 +52,7 @@ pub struct DeniedUpdates {
 pub struct DenialsToLift {
     pub releases: BTreeSet<Version>,
     pub plans: BTreeSet<PlanId>,
-    pub images: Vec<recreate::DeniedContainerImage>,
+    pub images: Vec<DeniedContainerImage>,
     /// Distribution releases whose upgrade is confirmed as done.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub upgrades: BTreeSet<String>,
@@ -195,7 +194,7 @@ impl DeniedUpdates {
     }
 }
 
-fn denied_image_matches_name(image: &recreate::DeniedContainerImage, name: &str) -> bool {
+fn denied_image_matches_name(image: &DeniedContainerImage, name: &str) -> bool {
     let digits = |id| str::strip_prefix(id, "sha256:").unwrap_or(id);
     let by_id =
         digits(name).len() >= MIN_IMAGE_ID_PREFIX && digits(&image.id).starts_with(digits(name));
@@ -210,7 +209,7 @@ impl DenialsToLift {
         let releases = self.releases.iter().map(|version| format!("release {version}"));
         let plans = self.plans.iter().map(|plan| format!("plan {}", plan.short()));
         let images = self.images.iter().map(|image| {
-            let recreate::DeniedContainerImage { engine, reference, id, .. } = image;
+            let DeniedContainerImage { engine, reference, id, .. } = image;
             format!("image {reference} ({engine}, {})", short_image_id(id))
         });
         let upgrades = self.upgrades.iter().map(|codename| format!("the upgrade to {codename}"));
@@ -246,11 +245,8 @@ mod tests {
         PlanId::parse(&format!("{digits:0<64}")).unwrap()
     }
 
-    fn sample_denied_container_image(
-        reference: &str,
-        digits: &str,
-    ) -> recreate::DeniedContainerImage {
-        recreate::DeniedContainerImage {
+    fn sample_denied_container_image(reference: &str, digits: &str) -> DeniedContainerImage {
+        DeniedContainerImage {
             engine: ContainerEngine::Docker,
             reference: reference.to_owned(),
             id: format!("sha256:{digits:0<64}"),

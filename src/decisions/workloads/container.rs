@@ -1,7 +1,7 @@
 //! Engine-independent description of a Docker or Podman container. The `containers` crate fills it
 //! in from the engines' API.
 
-use std::{fmt, time::Duration};
+use std::{fmt, path::PathBuf, time::Duration};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ pub struct Container {
     pub id: String,
     /// The image reference that the container was created with.
     pub image: String,
+    /// The id of the image that the container runs, without `sha256:`.
+    pub image_id: String,
     pub policy: RestartPolicy,
     /// The systemd unit that runs the container, if any.
     pub unit: Option<String>,
@@ -74,6 +76,12 @@ pub struct Container {
     pub restore_policy: RestorePolicy,
     /// The Compose project and service that the container belongs to.
     pub compose: Option<ComposeLabels>,
+    /// How Compose has created the container, if `up` has.
+    pub compose_origin: Option<ComposeOrigin>,
+    /// The host paths that are bind-mounted into the container.
+    pub bind_sources: Vec<PathBuf>,
+    /// The id of the container's first process, or 0.
+    pub pid: u32,
     /// Names or ids of the containers whose namespaces or volumes this container uses.
     pub shares_with: Vec<String>,
     /// The id of a removed container whose namespace this container shares. If set, this container
@@ -84,6 +92,18 @@ pub struct Container {
 }
 
 impl Container {
+    /// Returns the name by which health reports know the container.
+    #[must_use]
+    pub fn workload_name(&self) -> String {
+        format!("container {} ({})", self.name, self.engine)
+    }
+
+    /// Returns whether the container runs, or would if it were not paused or crashing.
+    #[must_use]
+    pub fn is_started(&self) -> bool {
+        self.running || self.restarting || self.status == "paused"
+    }
+
     /// Returns whether the engine is still waiting for the container to become healthy after
     /// `uptime`. A container that was restarted automatically only recently does not count, because
     /// it may be in a restart loop.
@@ -155,6 +175,7 @@ pub(crate) mod testing {
             engine: ContainerEngine::Docker,
             name: name.to_owned(),
             image: "busybox".to_owned(),
+            image_id: "old".to_owned(),
             policy: RestartPolicy::No,
             unit: None,
             removes_itself: false,
@@ -175,6 +196,9 @@ pub(crate) mod testing {
             id: String::new(),
             restore_policy: RestorePolicy::default(),
             compose: None,
+            compose_origin: None,
+            bind_sources: Vec::new(),
+            pid: 0,
             shares_with: Vec::new(),
             missing_namespace_owner: None,
             ports: Vec::new(),
@@ -194,6 +218,24 @@ pub struct ComposeLabels {
     /// and podman-compose do not write this label.
     #[serde(default)]
     pub unlabelled: bool,
+}
+
+/// The files from which Compose has created a container, as read from its labels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ComposeOrigin {
+    pub source: ComposeSource,
+    /// Compose's hash of the service's configuration.
+    pub config_hash: String,
+    pub is_compose_1: bool,
+}
+
+/// The paths with which a Compose project was started. All are absolute.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ComposeSource {
+    pub directory: PathBuf,
+    pub files: Vec<PathBuf>,
+    /// The arguments of `--env-file`.
+    pub env_files: Vec<PathBuf>,
 }
 
 /// One `depends_on` entry of a Compose service.

@@ -35,6 +35,20 @@ pub struct RebootOutlook {
     /// The ports, addresses and other facts that an update would have to preserve.
     #[serde(default)]
     pub baseline: Vec<ListedFact>,
+    /// One row for each running container of root.
+    #[serde(default)]
+    pub images: Vec<ImageUpkeep>,
+}
+
+/// Whether a container's image is kept up to date.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageUpkeep {
+    /// The name that the container has among the workloads.
+    pub name: String,
+    pub image: String,
+    pub updated: bool,
+    /// How current the image is, or what to change if it is not updated.
+    pub text: String,
 }
 
 /// The reboot prediction for one workload.
@@ -125,6 +139,7 @@ impl RebootOutlook {
             risks: Vec::new(),
             checks: Vec::new(),
             baseline: Vec::new(),
+            images: Vec::new(),
         }
     }
 

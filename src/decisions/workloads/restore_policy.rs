@@ -48,6 +48,10 @@ pub struct RestorePolicy {
     pub restore: Option<RestoreMode>,
     /// How long a container may take after its start to become healthy.
     pub health_timeout: Option<Duration>,
+    /// The label `lockkeeper.update`: whether the container may get new images.
+    pub update: Option<bool>,
+    /// The label `lockkeeper.converts-data`: the container never returns to an older image.
+    pub converts_data: bool,
     /// Warnings about settings that were invalid or unreadable.
     pub warnings: Vec<String>,
 }
@@ -88,13 +92,25 @@ impl RestorePolicy {
         }
     }
 
+    /// Parses the value of a label that is `true` or `false`. Any other counts as `if_invalid`, and
+    /// adds a warning.
+    pub fn parse_flag(&mut self, subject: &str, key: &str, value: &str, if_invalid: bool) -> bool {
+        value.parse().unwrap_or_else(|_| {
+            let value = escape_for_message(value);
+            self.warnings.push(format!(
+                "{subject}: {key}={value} is invalid (expected true or false): it counts as {if_invalid}"
+            ));
+            if_invalid
+        })
+    }
+
     /// Returns these settings, with unset values taken from `other`.
     #[must_use]
     pub fn with_fallback(&self, other: &Self) -> Self {
         Self {
             restore: self.restore.or(other.restore),
             health_timeout: self.health_timeout.or(other.health_timeout),
-            warnings: self.warnings.clone(),
+            ..self.clone()
         }
     }
 

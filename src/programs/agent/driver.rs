@@ -14,6 +14,7 @@ use lockkeeper_config::{
 use lockkeeper_core::{
     cycle::{
         adopt::{renew_slot_request_nonce, starts_new_slot_request},
+        containers::AvailableContainerUpdates,
         event::{AdminRequest, Event},
         identity::MachineFingerprint,
         invariants,
@@ -230,7 +231,7 @@ impl Agent {
                         self.stale_report = report;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
-                    Some(DriverInput::ImagesPulled(report)) => self.handle_pull_report(report)?,
+                    Some(DriverInput::ImagesPulled(report)) => self.handle_pull_report(*report)?,
                     Some(DriverInput::CheckNotes(notes)) => {
                         notes::save_verdict_notes(&self.paths.state_dir, &notes);
                         self.notes = *notes;
@@ -298,18 +299,13 @@ impl Agent {
         Ok(ignored)
     }
 
-    /// Images are pulled after a check, so only another check lists a quarantined one as kept back.
+    /// A pull that has failed as a whole, or was cancelled, leaves the known updates as they are.
     fn handle_pull_report(&mut self, report: pull::ImagePullReport) -> Result<(), AgentError> {
-        let quarantine = self.state.quarantine.effective();
-        let is_news = |image| {
-            self.pull_report.newer_images().all(|known| known != image)
-                && quarantine.keep_back_reason(&image).is_some()
-        };
-        let event = if report.newer_images().any(is_news) {
-            Event::Admin(AdminRequest::Check)
-        } else {
-            Event::Tick
-        };
+        let known = || self.state.containers.available.clone();
+        let event = Event::ImagesPulled(match report.problem.clone() {
+            None => report.updates.clone(),
+            pull_error => AvailableContainerUpdates { pull_error, ..known() },
+        });
         self.pull_report = report;
         self.handle_event(event).map(drop)
     }

@@ -24,7 +24,7 @@ pub(super) enum DriverInput {
     /// The processes that still use replaced files. For display only.
     StaleProcesses(StaleUnitsReport),
     /// The result of pulling container images.
-    ImagesPulled(pull::ImagePullReport),
+    ImagesPulled(Box<pull::ImagePullReport>),
     /// Informational verdicts from an update check, which affect no decision.
     CheckNotes(Box<CheckNotes>),
     /// Installed or available packages, for the update log and the fleet.

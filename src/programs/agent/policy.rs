@@ -18,6 +18,7 @@ pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Poli
         at_boot: settings.packages.apply == ApplyMode::Offline,
         roll_back: settings.packages.on_failure == OnFailure::RollBack,
         continues_after_rollback: settings.packages.after_rollback == AfterRollback::Continue,
+        images_start_cycle: settings.containers.start_cycle,
         accepts_orders: settings.fleet.accept_orders,
         node: node.to_owned(),
         name: name.to_owned(),

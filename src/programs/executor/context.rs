@@ -97,8 +97,8 @@ pub struct ExecutorContext {
     pub kexec_file: PathBuf,
     /// The state file that names the container image tag that a running pull may change.
     pub retag_file: PathBuf,
-    /// The state file that tracks containers being recreated from newer images.
-    pub recreate_journal_file: PathBuf,
+    /// The state file that tracks pulled container images, and the update that is under way.
+    pub image_journal_file: PathBuf,
     pub channel: channel::ChannelDirs,
     /// The automatic restart counts of workloads at the previous `Verify` call. Not persisted.
     pub(super) last_restart_counts: Mutex<Option<RestartCounts>>,
@@ -140,7 +140,7 @@ impl ExecutorContext {
             soft_reboot_file: state.join("soft-reboot.json"),
             kexec_file: state.join("kexec.json"),
             retag_file: state.join("images.json"),
-            recreate_journal_file: state.join("recreated.json"),
+            image_journal_file: state.join("recreated.json"),
             channel: channel::ChannelDirs::for_installed_system(state),
             last_restart_counts: Mutex::default(),
             restore_progress: Mutex::default(),

@@ -47,6 +47,8 @@ pub enum WorkloadError {
         /// The image reference, as `repository@digest`.
         name: String,
     },
+    #[error("{0} is not running")]
+    EngineStopped(lockkeeper_workloads::container::ContainerEngine),
     /// A container image pull holds the lock on image tags.
     #[error("images are being pulled: try again when the pull has finished")]
     Pulling,

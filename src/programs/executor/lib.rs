@@ -24,6 +24,7 @@ pub mod reboot;
 mod rules;
 pub mod serve;
 mod service;
+mod update_check;
 pub mod workloads;
 
 mod calls;

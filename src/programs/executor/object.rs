@@ -13,7 +13,6 @@ use zbus::{Connection, message::Header};
 use super::{
     calls::{ActiveCallGuard, CallCounter},
     channel,
-    container_images::recreate,
     context::ExecutorContext,
     conversions::or_dbus_failed_error,
     cycle::hooks,
@@ -110,7 +109,7 @@ impl SharedExecutorState {
         }
     }
 
-    /// Cleans up after a successful cycle: confirms the release and recreated containers, and
+    /// Cleans up after a successful cycle: confirms the release, and
     /// deletes the workload record.
     pub(super) fn clean_up_cycle(&self, plan: Option<&PlanId>) -> Result<(), Error> {
         if let Some(plan) = plan {
@@ -120,7 +119,6 @@ impl SharedExecutorState {
                 plan,
             ))?;
         }
-        or_dbus_failed_error(recreate::confirm_recreated_containers(&self.context))?;
         or_dbus_failed_error(record_file::delete_workload_record(&self.context))
     }
 

@@ -5,7 +5,6 @@ use lockkeeper_api::{error::Error, executor::UpdateCheckReport};
 use lockkeeper_apt::kernel;
 use lockkeeper_core::{
     packages::{
-        kept_back::KeptBackPackage,
         plan::PlanId,
         version::{InstalledPackage, NamedVersion},
     },
@@ -16,7 +15,7 @@ use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{PackageError, plans, quarantine};
 
 use crate::{
-    container_images::recreate::journal::{read_recreate_journal, write_recreate_journal},
+    container_images::journal::{edit_image_journal, read_image_journal},
     context::ExecutorContext,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     package_manager,
@@ -40,18 +39,17 @@ pub(crate) async fn replace_copy(context: &ExecutorContext, new: Quarantine) -> 
         let image = NamedVersion::new(reference, id);
         old.keep_back_reason(&image).is_some() && new.keep_back_reason(&image).is_none()
     };
-    let denied = read_recreate_journal(context).map(|journal| journal.denied).unwrap_or_default();
+    let denied = read_image_journal(context).map(|journal| journal.denied).unwrap_or_default();
     if denied.iter().any(|image| has_left(&image.reference, &image.id)) {
         let _guard = context.retag_lock.preempt().await;
-        let mut journal = or_dbus_failed_error(read_recreate_journal(context))?;
-        journal.denied.retain(|image| !has_left(&image.reference, &image.id));
-        or_dbus_failed_error(write_recreate_journal(context, &journal))?;
+        or_dbus_failed_error(edit_image_journal(context, |journal| {
+            journal.denied.retain(|image| !has_left(&image.reference, &image.id));
+        }))?;
     }
     or_dbus_package_error(quarantine::store_quarantine(&context.layout, &new))
 }
 
-/// Adds to a check's report the pulled container images that are quarantined, and the entries that
-/// newer versions have superseded here.
+/// Adds to a check's report the entries that newer versions have superseded here.
 pub(crate) async fn complete_check_report(
     context: &ExecutorContext,
     report: &mut UpdateCheckReport,
@@ -59,12 +57,6 @@ pub(crate) async fn complete_check_report(
     let quarantine = quarantine::load_quarantine(&context.layout)?;
     if quarantine.is_empty() {
         return Ok(());
-    }
-    let pulled = read_recreate_journal(context).map(|journal| journal.pulled).unwrap_or_default();
-    for pulled in pulled.iter().filter(|pulled| pulled.id != pulled.previous_id) {
-        let image = NamedVersion::new(&pulled.reference, &pulled.id);
-        let why = quarantine.keep_back_reason(&image);
-        report.kept_back.extend(why.map(|why| KeptBackPackage::for_image(&image, why)));
     }
     let manager = package_manager::detect_package_manager(&context.layout)?;
     let installed = manager.installed_sources().await?;

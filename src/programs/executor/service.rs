@@ -8,14 +8,13 @@ use lockkeeper_api::{
     error::Error,
     executor::{
         Changelog, ExecutorMethods, HookCycleInfo, HooksReport, InstallReport, MissingImageData,
-        RebootReport, RollbackReply, StagedPlanDetails, UpdateCheckReport,
+        RebootReport, RollbackReply, RollbackReport, StagedPlanDetails, UpdateCheckReport,
     },
     rollback::RollbackPreview,
 };
+use lockkeeper_containers::PULL_UNIT;
 use lockkeeper_core::{
-    cycle::{
-        config_test::config_test_failure_verdicts, hook::HookPoint, progress::UpdateTaskProgress,
-    },
+    cycle::{containers::ContainerUpdate, hook::HookPoint, progress::UpdateTaskProgress},
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{stalled::MaintainerScriptSample, unfinished::UnfinishedPackages},
     quarantine::Quarantine,
@@ -39,8 +38,7 @@ use tokio::time::timeout;
 
 use super::{
     baseline, channel,
-    container_images::{pull::pull_container_images, recreate, retag},
-    context::ExecutorContext,
+    container_images::{clean_up, pull::pull_container_images, retag, update},
     conversions::{
         check_json_argument, json_reply, or_dbus_failed_error, or_dbus_package_error,
         parse_optional_plan_id, parse_plan_id, validate_boot_id,
@@ -49,11 +47,11 @@ use super::{
     lock::gone,
     object::AuthorizedCall,
     packages::{
-        apply, at_boot, check, denied, describe, old_kernels, repair, rollback, stage, undo,
-        unfinished,
+        apply, at_boot, denied, describe, old_kernels, repair, rollback, stage, undo, unfinished,
     },
     quarantine,
     reboot::{evidence, heartbeat, kernel_trial, request, soft, stale},
+    update_check,
     workloads::{config_test, outlook, record, record_file, restore, verify},
 };
 use crate::image_arrival as arrival;
@@ -81,55 +79,10 @@ impl ExecutorMethods for AuthorizedCall {
         let (verified, paced) =
             (check_json_argument(verified.parse())?, check_json_argument(paced.parse())?);
         let check = async {
-            let ExecutorContext { layout, channel: places, .. } = &self.context;
             // The names are only compared with those of installed packages.
             let only = only.into_iter().map(str::to_owned).collect();
             let rules = super::rules::UpdateSettings { only, ..self.load_settings()? };
-            let mut offer = match &rules.channel {
-                Some(channel) => Some(or_dbus_failed_error(
-                    channel::evaluate_channel(
-                        layout,
-                        places,
-                        channel,
-                        or_dbus_failed_error(node::rollout_id())?,
-                        paced,
-                    )
-                    .await,
-                )?),
-                None => None,
-            };
-            if let Some(following) = &offer {
-                or_dbus_failed_error(following.save_allowed_release(places))?;
-            }
-            old_kernels::record_kernel_and_resume_removal(layout, &self.bus).await;
-            let kernel_notes = kernel_trial::advance_and_describe(&self.context).await;
-            let layout = rules.with_download_limit(layout);
-            let report =
-                check::check_for_package_updates(&layout, &rules, verified, offer.as_mut()).await;
-            let mut report = or_dbus_package_error(report)?;
-            if let Some(following) = offer {
-                report.release = Some(or_dbus_failed_error(following.into_report(
-                    places,
-                    report.plan.as_ref(),
-                    &report.kept_back,
-                ))?);
-            }
-            or_dbus_package_error(
-                quarantine::complete_check_report(&self.context, &mut report).await,
-            )?;
-            let failures = config_test::failing_config_tests(&self.context).await;
-            report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
-            let plan = report.plan.as_ref();
-            report
-                .notes
-                .extend(plan.and_then(|plan| kernel_trial::same_name_verdict(&layout, plan)));
-            let stale = stale::report_stale_services(&self.context).await;
-            let way = soft::predict_reboot_method(&self.context, &report.reboot, &stale).await;
-            report.reboot = or_dbus_failed_error(
-                soft::combined_reboot_needed_evidence(&self.context, report.reboot, &stale).await,
-            )?;
-            report.stale = stale.ok().map(|stale| StaleUnitsReport { reboot_kind: way, ..stale });
-            json_reply(&report)
+            json_reply(&update_check::check(self, &rules, verified, paced).await?)
         };
         self.packages_lock
             .run_until_preempted(Box::pin(check), self.stop_package_download_units())
@@ -259,9 +212,29 @@ impl ExecutorMethods for AuthorizedCall {
             )?)
         };
         let clean_up = async {
+            let _ = self.context.systemd.stop_matching_units(PULL_UNIT).await;
             let _ = or_dbus_failed_error(retag::recover_interrupted_pull(&self.context).await);
         };
         self.context.retag_lock.run_until_preempted(Box::pin(work), clean_up).await
+    }
+
+    async fn update_containers(
+        &self,
+        wanted: Json<ContainerUpdate>,
+        cycle: Json<HookCycleInfo>,
+    ) -> Result<Json<InstallReport>, Error> {
+        let (wanted, cycle) =
+            (check_json_argument(wanted.parse())?, check_json_argument(cycle.parse())?);
+        let _guards = (self.workloads_lock.lock().await, self.context.retag_lock.preempt().await);
+        let updated = Box::pin(update::update_containers(&self.context, &wanted, &cycle)).await;
+        json_reply(&or_dbus_failed_error(updated)?)
+    }
+
+    async fn roll_back_containers(&self) -> Result<Json<RollbackReport>, Error> {
+        let _guards = (self.workloads_lock.lock().await, self.context.retag_lock.preempt().await);
+        json_reply(&or_dbus_failed_error(
+            Box::pin(update::roll_back_containers(&self.context)).await,
+        )?)
     }
 
     async fn cancel_downloads(&self) -> Result<(), Error> {
@@ -507,10 +480,7 @@ impl ExecutorMethods for AuthorizedCall {
         }
         let _guard = self.workloads_lock.lock().await;
         kernel_trial::observe(&self.context).await;
-        let mut restored =
-            or_dbus_failed_error(restore::restore_workloads(&self.context, grace).await)?;
-        restored.extend(or_dbus_failed_error(recreate::recreate_containers(&self.context).await)?);
-        json_reply(&restored)
+        json_reply(&or_dbus_failed_error(restore::restore_workloads(&self.context, grace).await)?)
     }
 
     async fn retry_workload_restore(&self) -> Result<Json<Vec<String>>, Error> {
@@ -551,6 +521,7 @@ impl ExecutorMethods for AuthorizedCall {
     async fn confirm_update(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_optional_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
+        or_dbus_failed_error(clean_up::confirm_container_update(&self.context).await)?;
         // The next check lifts a pin that is left, so a failure must not skip the rest.
         let kernel = or_dbus_failed_error(kernel_trial::confirm(&self.context).await);
         if let Some(plan) = &plan {

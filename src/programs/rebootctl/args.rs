@@ -96,6 +96,9 @@ pub enum CliCommand {
         #[arg(long, default_value = "/")]
         config_root: PathBuf,
     },
+    /// List the newer tags of a container image. For internal use by the executor.
+    #[command(hide = true)]
+    ListTags,
     /// Show the progress of staging and installing, until interrupted.
     Watch,
     /// Install the staged update without waiting for a maintenance window, and reboot only if

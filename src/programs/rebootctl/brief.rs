@@ -126,6 +126,7 @@ mod tests {
             also: Vec::new(),
             boot_id: "boot".to_owned(),
             staged: None,
+            container_updates: Vec::new(),
             kept_back: Vec::new(),
             reboot_needed: Vec::new(),
             reboot_requested: false,

@@ -22,6 +22,7 @@ mod output;
 mod plans;
 mod probe;
 mod quarantine;
+mod registry;
 mod render;
 mod request_args;
 mod restart_exemptions;

@@ -10,7 +10,11 @@ use lockkeeper_api::{
 };
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
-    cycle::verdict::VerdictCode,
+    cycle::{
+        containers::{ContainerUpdate, ImageChange},
+        verdict::VerdictCode,
+    },
+    image_name::short_image_id,
     packages::{
         kept_back::KeptBackPackage,
         plan::{PackageChange, Plan, SystemImage},
@@ -41,9 +45,13 @@ pub(crate) fn no_update_check_yet_message(status: &AgentStatusDoc) -> Option<&'s
 pub fn format_update_check_result(doc: &CheckAndStageDoc, now: Timestamp) -> String {
     let mut text = match (&doc.staged, &doc.problem) {
         (Some(plan), _) => self::format_update_plan(plan, doc.details.as_ref()),
-        (None, None) => "nothing to install\n".to_owned(),
-        (None, Some(_)) => String::new(),
+        (None, None) if doc.container_updates.is_empty() => "nothing to install\n".to_owned(),
+        (None, _) => String::new(),
     };
+    if !doc.container_updates.is_empty() {
+        let gap = if text.is_empty() { "" } else { "\n" };
+        text = format!("{text}{gap}{}", format_container_updates(&doc.container_updates));
+    }
     text.push_str(&format_kept_back_packages(&doc.kept_back));
     for also in &doc.also {
         let _ = writeln!(text, "note: {}: {}", also.code, format_verdict(also, now));
@@ -94,6 +102,19 @@ fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> Strin
             text,
             "old kernels will be removed once this node is healthy after the update: {old}"
         );
+    }
+    text
+}
+
+fn format_container_updates(updates: &[ContainerUpdate]) -> String {
+    let rows = updates.iter().flat_map(|update| {
+        update.images.iter().map(|ImageChange { reference, old, new }| {
+            [reference, short_image_id(old), short_image_id(new), &update.name].map(str::to_owned)
+        })
+    });
+    let mut text = format_table(["IMAGE", "RUNNING", "PULLED", "FOR"], rows);
+    for converts in updates.iter().filter_map(|update| update.converts.as_ref()) {
+        let _ = writeln!(text, "{converts}; if its update fails, it is not rolled back");
     }
     text
 }

@@ -145,6 +145,17 @@ pub(crate) fn format_workloads(outlook: &RebootOutlook) -> String {
     } else {
         format_table(["WORKLOAD", "OWNER", "COMES BACK", "BY, OR WHY", "RESTORE"], rows)
     };
+    if !outlook.images.is_empty() {
+        let rows = outlook.images.iter().map(|row| {
+            let updated = if row.updated { "yes" } else { "no" };
+            [&row.name, &row.image, updated, &row.text].map(str::to_owned)
+        });
+        let _ = write!(
+            text,
+            "\n{}",
+            format_table(["CONTAINER", "IMAGE", "UPDATED", "STATE, OR WHAT TO CHANGE"], rows)
+        );
+    }
     let baseline: Vec<String> =
         outlook.baseline.iter().map(|fact| format!("{}: {}", fact.name, fact.text)).collect();
     for (title, lines) in [

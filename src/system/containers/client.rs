@@ -14,13 +14,17 @@ use bollard::{
         ContainerInspectResponse, ContainerState, ContainerSummary, HealthConfig, HealthStatusEnum,
         HostConfig, RestartPolicyNameEnum,
     },
-    query_parameters::{ListContainersOptionsBuilder, RemoveContainerOptionsBuilder},
+    query_parameters::{
+        ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder,
+        RenameContainerOptionsBuilder,
+    },
 };
+use futures_util::StreamExt as _;
 use jiff::Timestamp;
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_systemd::restore_policies;
 use lockkeeper_workloads::{
-    container::ComposeLabels,
+    container::{ComposeLabels, ComposeOrigin, ComposeSource},
     orphan::unknown_namespace_owners,
     owner,
     record::{Container, ContainerEngine, ContainerHealth, RestartPolicy, StoppedContainer},
@@ -76,6 +80,18 @@ impl EngineClient {
         let rows = self.list_containers_by_status(&["running"]).await?;
         let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
         self.inspect_named_containers(&ids).await
+    }
+
+    /// Lists the containers in any state, sorted by name.
+    pub async fn list_containers(&self) -> Result<Vec<Container>, ContainerError> {
+        let states = ["created", "exited", "paused", "running", "restarting"];
+        // Podman does not know the last state.
+        let count = states.len() - usize::from(self.engine == ContainerEngine::Podman);
+        let rows = self.list_containers_by_status(&states[..count]).await?;
+        let ids: Vec<&str> = rows.iter().filter_map(|row| row.id.as_deref()).collect();
+        let mut all = self.inspect_named_containers(&ids).await?;
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(all)
     }
 
     /// Sets `missing_namespace_owner` on each running container that shares a namespace with a
@@ -216,6 +232,20 @@ impl EngineClient {
         removed.map_err(self.request_error_mapper(&format!("remove {name}")))
     }
 
+    pub async fn rename_container(&self, id: &str, name: &str) -> Result<(), ContainerError> {
+        let options = RenameContainerOptionsBuilder::new().name(name).build();
+        let renamed = self.api.rename_container(id, options).await;
+        renamed.map_err(self.request_error_mapper(&format!("rename a container to {name}")))
+    }
+
+    /// Returns the last lines that a container has printed, or none if the engine does not keep them.
+    pub async fn last_output(&self, name: &str, lines: usize) -> String {
+        let options = LogsOptionsBuilder::new().stdout(true).stderr(true).tail(&lines.to_string());
+        let output = self.api.logs(name, Some(options.build())).take(lines);
+        let output = output.map(|line| line.map(|line| line.to_string()).unwrap_or_default());
+        tokio::time::timeout(ENGINE_REQUEST_TIMEOUT, output.collect()).await.unwrap_or_default()
+    }
+
     pub(super) fn request_error_mapper(
         &self,
         action: &str,
@@ -253,6 +283,11 @@ fn container_from_response(
     let (start_period, starting_for) = health_check_timing(config.healthcheck.as_ref());
     let label_pairs = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let network = host.network_mode.as_deref().unwrap_or_default();
+    let binds = response
+        .mounts
+        .into_iter()
+        .flatten()
+        .filter(|mount| mount.name.as_deref().is_none_or(str::is_empty));
     // Engines report the year 1 as the finish time of a container that has never exited.
     let parse_time = |text: Option<String>| {
         text.and_then(|text| text.parse::<Timestamp>().ok()).filter(|at| at.as_second() > 0)
@@ -266,6 +301,10 @@ fn container_from_response(
             &labels,
         ),
         compose: parse_compose_labels(&labels),
+        compose_origin: parse_compose_origin(&labels),
+        bind_sources: binds.filter_map(|mount| mount.source).map(PathBuf::from).collect(),
+        pid: state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default(),
+        image_id: strip_digest_prefix(&response.image.unwrap_or_default()),
         shares_with: prerequisite_containers(&host),
         missing_namespace_owner: None,
         ports: published_ports(&host),
@@ -341,6 +380,26 @@ fn parse_compose_labels(labels: &HashMap<String, String>) -> Option<ComposeLabel
     Some(ComposeLabels::new(label("project")?, label("service")?, label("depends_on")))
 }
 
+/// Returns `None` for a container of `compose run`, and for one that has only inherited the labels of
+/// an image that Compose has built.
+fn parse_compose_origin(labels: &HashMap<String, String>) -> Option<ComposeOrigin> {
+    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).map(String::as_str);
+    let directory =
+        PathBuf::from(label("project.working_dir").filter(|_| label("oneoff") != Some("True"))?);
+    // Older versions store the paths as they were typed, so they may be relative.
+    let paths = |list: &str| list.split_terminator(',').map(|file| directory.join(file)).collect();
+    let files = paths(label("project.config_files")?);
+    let env_files = paths(label("project.environment_file").unwrap_or_default());
+    let source = ComposeSource { directory, files, env_files };
+    let is_compose_1 = label("version").is_some_and(|version| version.starts_with("1."));
+    Some(ComposeOrigin { source, config_hash: label("config-hash")?.to_owned(), is_compose_1 })
+}
+
+/// Strips the `sha256:` prefix, which Podman includes in some responses and omits in others.
+pub(super) fn strip_digest_prefix(id: &str) -> String {
+    id.strip_prefix("sha256:").unwrap_or(id).to_owned()
+}
+
 /// Returns the containers that must exist before this container starts, because it shares their
 /// namespaces, uses their volumes or is linked to them.
 fn prerequisite_containers(host: &HostConfig) -> Vec<String> {
@@ -405,6 +464,24 @@ mod tests {
                 && plain.shares_with.is_empty()
                 && plain.restore_policy == RestorePolicy::default()
         );
+    }
+
+    #[test]
+    fn compose_files_are_resolved_against_the_project_directory() {
+        let origin = |oneoff: &str| {
+            let labels = [
+                ("project.working_dir", "/srv/shop"),
+                ("project.config_files", "compose.yml,/etc/shop.yml"),
+                ("config-hash", "0a"),
+                ("oneoff", oneoff),
+            ];
+            let labels =
+                labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value.to_owned()));
+            parse_compose_origin(&labels.into())
+        };
+        let ComposeSource { files, env_files, .. } = origin("False").unwrap().source;
+        assert_eq!(files, ["/srv/shop/compose.yml", "/etc/shop.yml"].map(PathBuf::from));
+        assert!(env_files.is_empty() && origin("True").is_none());
     }
 
     #[test]

@@ -1,22 +1,35 @@
-//! Recreates the containers of a Compose service by running Compose in a transient unit. Before
-//! that, it verifies that only root can write the project's files.
+//! Runs Compose on a project, in a transient unit: to compare its containers with its files, and to
+//! recreate them.
 
 use std::{
-    collections::HashMap,
-    fs,
+    collections::BTreeMap,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use lockkeeper_host::trust::{UntrustedFileError, resolve_trusted_file, resolve_trusted_program};
+use lockkeeper_host::{
+    accounts::UnixCredentials,
+    trust::{UntrustedFileError, resolve_trusted_program},
+};
 use lockkeeper_systemd::{
     oneshot::OneshotError,
-    scripts::{self, ScriptSpec},
+    scripts::{self, ScriptFailure, ScriptSpec},
 };
-use lockkeeper_workloads::container_images::recreate::ComposeService;
+use lockkeeper_workloads::{
+    container::{ComposeSource, Container},
+    container_images::compose::{
+        ComposeProject, ComposeStyle, ProjectCheck, ServicesByProfile, config_hashes,
+        find_difference_in_dry_run, find_difference_in_hashes, name_before_interrupted_recreation,
+    },
+};
 use zbus::Connection;
 
-use super::{EngineClient, error::ContainerError};
+use super::{
+    client::EngineClient,
+    compose_files::{ProjectFileError, digest_trusted_files, possible_homes},
+    error::ContainerError,
+    images::DOCKER_CLI,
+};
 
 /// The paths at which Docker searches for its `compose` plugin.
 const COMPOSE_PLUGIN_PATHS: [&str; 4] = [
@@ -28,295 +41,247 @@ const COMPOSE_PLUGIN_PATHS: [&str; 4] = [
 /// The paths of the standalone `docker-compose` program.
 const STANDALONE_COMPOSE_PATHS: [&str; 2] =
     ["/usr/local/bin/docker-compose", "/usr/bin/docker-compose"];
-/// The Docker CLI, which runs the Compose plugin.
-const DOCKER_CLI: &str = "/usr/bin/docker";
-/// The timeout for Compose commands that only read the project's files.
+/// The timeout for Compose commands that change nothing.
 const COMPOSE_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout for `compose up`, which stops the old container and starts a new one.
-const COMPOSE_UP_TIMEOUT: Duration = Duration::from_secs(300);
+/// `up` waits for health checks and migrations, which must not be cut short.
+const COMPOSE_UP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Why Compose cannot recreate a service.
+/// Why Compose cannot recreate a project.
 #[derive(Debug, thiserror::Error)]
 pub enum ComposeError {
     #[error("Compose is not installed")]
     NotInstalled,
-    #[error("its Compose project or service name contains unsupported characters")]
+    #[error("its name contains unsupported characters")]
     BadName,
-    #[error("none of its Compose files is in the project directory {}", .0.display())]
-    FilesOutsideProjectDir(PathBuf),
-    #[error("{} cannot be read, or refers to other files whose permissions lockkeeper does not check", .0.display())]
-    NotSelfContained(PathBuf),
     #[error(transparent)]
-    Untrusted(#[from] UntrustedFileError),
+    Files(#[from] ProjectFileError),
+    #[error(transparent)]
+    UntrustedProgram(#[from] UntrustedFileError),
     #[error(transparent)]
     Run(#[from] OneshotError),
+    #[error(transparent)]
+    Engine(#[from] ContainerError),
     #[error("Compose {0}")]
-    Failed(scripts::ScriptFailure),
-    #[error("Compose did not report a configuration hash for the service")]
-    NoHash,
-    #[error("its Compose files or variables differ from those that it was created with")]
-    ConfigChanged,
+    Failed(ScriptFailure),
+    #[error(
+        "its files, variables or images differ from those that it was started with ({0}): run `docker compose up -d`, with all variables in .env"
+    )]
+    Changed(String),
 }
 
-/// The installed variant of Compose, with the path of the program to run.
-enum ComposeProgram {
-    /// The `docker compose` plugin, which is run through the Docker CLI.
-    Plugin(PathBuf),
-    /// The standalone `docker-compose` program.
-    Standalone(PathBuf),
+/// Runs Compose for the projects of one engine.
+#[derive(Clone, Copy, Debug)]
+pub struct Compose<'a> {
+    pub bus: &'a Connection,
+    pub client: &'a EngineClient,
 }
 
-impl EngineClient {
-    /// Returns the Compose service that a container belongs to, or `None` if a required label is
-    /// missing.
-    pub async fn compose_service(
+/// Returns the digest of a project's files, if only users of Docker can change them.
+pub fn digest_project_files(source: &ComposeSource) -> Result<String, ComposeError> {
+    let socket = Path::new("/run/docker.sock");
+    let is_trusted = |user: &UnixCredentials| user.uid == 0 || user.may_write(socket);
+    Ok(digest_trusted_files(Path::new("/"), source, &is_trusted)?)
+}
+
+impl Compose<'_> {
+    /// Checks that the `containers` of one project were created from its files as they are now.
+    /// `last` is the result of an earlier check.
+    pub async fn check_project(
         &self,
-        container: &str,
-        scale: usize,
-    ) -> Result<Option<ComposeService>, ContainerError> {
-        let config =
-            self.inspect_container_raw(container).await?.and_then(|response| response.config);
-        let labels = config.and_then(|config| config.labels).unwrap_or_default();
-        Ok(compose_service_from_labels(&labels, scale))
+        containers: &[Container],
+        last: Option<&ProjectCheck>,
+    ) -> Result<ProjectCheck, ComposeError> {
+        let bare = ComposeProject::new(containers, &ServicesByProfile::new(), "/root".into());
+        let (files, config_hashes) =
+            (digest_project_files(&bare.source)?, config_hashes(containers));
+        let is_compose_1 = self.is_compose_1(&bare, COMPOSE_QUERY_TIMEOUT).await?;
+        let still_holds = |last: &&ProjectCheck| {
+            (&last.files, &last.config_hashes, last.is_compose_1)
+                == (&files, &config_hashes, is_compose_1)
+        };
+        if let Some(last) = last.filter(still_holds) {
+            return Ok(last.clone());
+        }
+        let (profiles, mut difference) = (self.list_services(&bare).await?, None);
+        for home in possible_homes(&bare.source) {
+            let project = ComposeProject::new(containers, &profiles, home.clone());
+            match self.find_difference(&project, containers, is_compose_1).await? {
+                None => {
+                    return Ok(ProjectCheck { files, config_hashes, is_compose_1, home, profiles });
+                }
+                found => difference = difference.or(found),
+            }
+        }
+        Err(ComposeError::Changed(difference.unwrap_or_default()))
+    }
+
+    async fn is_compose_1(
+        &self,
+        project: &ComposeProject,
+        limit: Duration,
+    ) -> Result<bool, ComposeError> {
+        let version = self.run(project, &["version", "--short"], limit).await?;
+        Ok(version.lines().any(|line| line.trim().trim_start_matches('v').starts_with("1.")))
+    }
+
+    async fn list_services(
+        &self,
+        project: &ComposeProject,
+    ) -> Result<ServicesByProfile, ComposeError> {
+        // Warnings are in the same output, and have spaces.
+        let names = |output: String| {
+            output.lines().filter(|line| is_plain_name(line)).map(str::to_owned).collect()
+        };
+        let default = names(self.query(project, &["config", "--services"]).await?);
+        let mut all = ServicesByProfile::from([(String::new(), default)]);
+        // Compose before 1.28 has no profiles.
+        for profile in
+            names(self.query(project, &["config", "--profiles"]).await.unwrap_or_default())
+        {
+            let output =
+                self.query(project, &["--profile", &profile, "config", "--services"]).await;
+            // A profile cannot be used alone if its services need those of another.
+            let output = match output {
+                Err(_) => self.query(project, &["--profile", "*", "config", "--services"]).await?,
+                Ok(output) => output,
+            };
+            let own = &names(output) - &all[""];
+            all.insert(profile, own);
+        }
+        Ok(all)
+    }
+
+    async fn find_difference(
+        &self,
+        project: &ComposeProject,
+        containers: &[Container],
+        is_compose_1: bool,
+    ) -> Result<Option<String>, ComposeError> {
+        let all: BTreeMap<_, _> =
+            project.started.clone().into_iter().chain(project.stopped.clone()).collect();
+        if is_compose_1 {
+            let services = all.into_keys().collect::<Vec<_>>().join(",");
+            let output = self.query(project, &["config", "--hash", &services]).await?;
+            let orphan = containers.iter().find(|own| own.is_started() && !project.starts(own));
+            let orphan = orphan.map(|own| format!("{} is not in them", own.name));
+            return Ok(orphan.or_else(|| find_difference_in_hashes(&output, project, containers)));
+        }
+        let arguments =
+            up_arguments(&["--dry-run", "--ansi", "never", "up", "--no-start"], &all, false);
+        let output = self.run(project, &arguments, COMPOSE_QUERY_TIMEOUT).await?;
+        Ok(find_difference_in_dry_run(&output, containers))
+    }
+
+    /// Brings the project's containers to the images that their references point to now, as `up -d`
+    /// does. Nothing is pulled or built. `files` is the digest that the project's files must have.
+    pub async fn up(&self, project: &ComposeProject, files: &str) -> Result<(), ComposeError> {
+        if digest_project_files(&project.source)? != files {
+            return Err(ComposeError::Changed("during the update".to_owned()));
+        }
+        // This also waits for an `up` that has outlived its caller, because the unit is the same.
+        let is_compose_1 = self.is_compose_1(project, COMPOSE_UP_TIMEOUT).await?;
+        self.clean_up_interrupted_recreations(&project.name).await?;
+        let arguments = up_arguments(&["up", "--detach"], &project.started, is_compose_1);
+        self.run(project, &arguments, COMPOSE_UP_TIMEOUT).await?;
+        if !project.stopped.is_empty() {
+            let all = project.started.clone().into_iter().chain(project.stopped.clone()).collect();
+            let arguments = up_arguments(&["up", "--no-start"], &all, is_compose_1);
+            self.run(project, &arguments, COMPOSE_UP_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// Compose would take a container with a temporary name for a further replica, or leave it so.
+    async fn clean_up_interrupted_recreations(&self, project: &str) -> Result<(), ContainerError> {
+        let mut all = self.client.list_containers().await?;
+        all.retain(|own| own.compose.as_ref().is_some_and(|labels| labels.project == project));
+        for container in &all {
+            let Some(name) = name_before_interrupted_recreation(&container.name) else { continue };
+            if all.iter().any(|other| other.name == name) {
+                self.client.stop_container(&container.id).await?;
+                self.client.remove_container(&container.id).await?;
+            } else {
+                self.client.rename_container(&container.id, name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn query(
+        &self,
+        project: &ComposeProject,
+        subcommand: &[&str],
+    ) -> Result<String, ComposeError> {
+        self.run(project, subcommand, COMPOSE_QUERY_TIMEOUT).await
+    }
+
+    async fn run(
+        &self,
+        project: &ComposeProject,
+        subcommand: &[impl AsRef<str>],
+        limit: Duration,
+    ) -> Result<String, ComposeError> {
+        let ComposeProject { name, source, home, .. } = project;
+        if !is_plain_name(name) {
+            return Err(ComposeError::BadName);
+        }
+        let (program, plugin) = find_compose_program(project.style == ComposeStyle::Version1)?;
+        let option = |name: &str, path: &PathBuf| format!("--{name}={}", path.display());
+        let mut options =
+            vec![format!("--project-name={name}"), option("project-directory", &source.directory)];
+        options.extend(source.files.iter().map(|file| option("file", file)));
+        options.extend(source.env_files.iter().map(|file| option("env-file", file)));
+        let words = options.iter().map(String::as_str).chain(subcommand.iter().map(AsRef::as_ref));
+        let spec = ScriptSpec {
+            unit: &format!("lockkeeper-compose-{name}.service"),
+            description: &format!("lockkeeper: Compose project {name}"),
+            program: &program,
+            arguments: &plugin.into_iter().chain(words).collect::<Vec<_>>(),
+            environment: &[
+                &self.client.docker_host_variable(),
+                "DOCKER_CONFIG=/root/.docker",
+                &format!("HOME={}", home.display()),
+                &format!("PWD={}", source.directory.display()),
+                &format!("COMPOSE_COMPATIBILITY={}", project.style == ComposeStyle::Compatible),
+            ],
+            input: &[],
+            limit,
+        };
+        let ended = scripts::run_script_in_unit(self.bus, &spec).await?;
+        ended.failure().map_or(Ok(ended.output), |failure| Err(ComposeError::Failed(failure)))
     }
 }
 
-fn compose_service_from_labels(
-    labels: &HashMap<String, String>,
-    scale: usize,
-) -> Option<ComposeService> {
-    let label = |name: &str| labels.get(&format!("com.docker.compose.{name}")).cloned();
-    let directory = PathBuf::from(label("project.working_dir")?);
-    // Older Compose versions store the file paths as they were typed, so they may be relative.
-    let files = label("project.config_files")?;
-    let files = files.split(',').map(|file| directory.join(file)).collect();
-    Some(ComposeService {
-        project: label("project")?,
-        service: label("service")?,
-        files,
-        directory,
-        hash: label("config-hash")?,
-        scale,
-    })
+fn up_arguments(
+    start: &[&str],
+    services: &BTreeMap<String, usize>,
+    is_compose_1: bool,
+) -> Vec<String> {
+    // Compose 1 has no `--pull`, and never pulls an image that exists locally.
+    let pull = (!is_compose_1).then_some("--pull=never");
+    let options = start.iter().copied().chain(pull).chain(["--no-build"]).map(str::to_owned);
+    let scales = services.iter().map(|(service, count)| format!("--scale={service}={count}"));
+    options.chain(scales).chain(services.keys().cloned()).collect()
 }
 
-/// Verifies that Compose would recreate the service with the configuration that it was originally
-/// created with. This fails if the files have changed since, or if the project was started with
-/// different variables.
-pub async fn verify_compose_config_unchanged(
-    bus: &Connection,
-    client: &EngineClient,
-    compose: &ComposeService,
-) -> Result<(), ComposeError> {
-    let output = run_compose(
-        bus,
-        client,
-        compose,
-        &["config", "--hash", &compose.service],
-        COMPOSE_QUERY_TIMEOUT,
-    )
-    .await?;
-    let hash = output
-        .lines()
-        .find_map(|line| line.trim().strip_prefix(&*compose.service)?.strip_prefix(' '));
-    match hash {
-        Some(hash) if hash.trim() == compose.hash => Ok(()),
-        Some(_) => Err(ComposeError::ConfigChanged),
-        None => Err(ComposeError::NoHash),
-    }
+fn is_plain_name(word: &str) -> bool {
+    !word.is_empty()
+        && !word.starts_with('-')
+        && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
 }
 
-/// Recreates the containers of a Compose service if they are out of date. Other services of the
-/// project are not touched, and no image is pulled or built.
-pub async fn recreate_compose_service(
-    bus: &Connection,
-    client: &EngineClient,
-    compose: &ComposeService,
-) -> Result<(), ComposeError> {
-    let scale = format!("{}={}", compose.service, compose.scale);
-    let mut subcommand = vec!["up", "--detach", "--no-deps", "--no-build", "--scale", &scale];
-    // Compose 1 has no `--pull` option, and never pulls an image that exists locally.
-    let version =
-        run_compose(bus, client, compose, &["version", "--short"], COMPOSE_QUERY_TIMEOUT).await?;
-    if !version.trim().trim_start_matches('v').starts_with("1.") {
-        subcommand.extend(["--pull", "never"]);
-    }
-    subcommand.push(&compose.service);
-    run_compose(bus, client, compose, &subcommand, COMPOSE_UP_TIMEOUT).await.map(drop)
-}
-
-/// Runs Compose on the service's project and returns its output. Refuses to run unless only root
-/// can modify the project's files.
-async fn run_compose(
-    bus: &Connection,
-    client: &EngineClient,
-    compose: &ComposeService,
-    subcommand: &[&str],
-    timeout: Duration,
-) -> Result<String, ComposeError> {
-    verify_compose_files_trusted(Path::new("/"), compose)?;
-    let (program, plugin) = match find_compose_program()? {
-        ComposeProgram::Plugin(program) => (program, true),
-        ComposeProgram::Standalone(program) => (program, false),
-    };
-    let text = |path: &Path| path.to_string_lossy().into_owned();
-    let directory = text(&compose.directory);
-    let files: Vec<String> = compose.files.iter().map(|file| text(file)).collect();
-    let mut arguments = if plugin { vec!["compose"] } else { Vec::new() };
-    arguments.extend(["--project-name", &compose.project, "--project-directory", &directory]);
-    arguments.extend(files.iter().flat_map(|file| ["--file", file]));
-    arguments.extend(subcommand);
-    let order = ScriptSpec {
-        unit: &format!("lockkeeper-compose-{}-{}.service", compose.project, compose.service),
-        description: &format!("lockkeeper: Compose project {}", compose.project),
-        program: &program,
-        arguments: &arguments,
-        // Override the Docker CLI's configuration, so that Compose uses the engine whose containers
-        // were inspected.
-        environment: &[&format!("DOCKER_HOST=unix://{}", client.socket_path().display())],
-        input: &[],
-        limit: timeout,
-    };
-    let ended = scripts::run_script_in_unit(bus, &order).await?;
-    match ended.failure() {
-        None => Ok(ended.output),
-        Some(complaint) => Err(ComposeError::Failed(complaint)),
-    }
-}
-
-/// Verifies that only root can modify the project's Compose files and its `.env` file, and that the
-/// Compose files refer to no others.
-fn verify_compose_files_trusted(root: &Path, compose: &ComposeService) -> Result<(), ComposeError> {
-    let is_safe_name = |word: &str| {
-        word.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-    };
-    if !is_safe_name(&compose.project) || !is_safe_name(&compose.service) {
-        return Err(ComposeError::BadName);
-    }
-    // Require a Compose file directly in the project directory, so that checking the file also
-    // checks that directory and its parents.
-    if !compose.files.iter().any(|file| file.parent() == Some(&compose.directory)) {
-        return Err(ComposeError::FilesOutsideProjectDir(compose.directory.clone()));
-    }
-    let variables = compose.directory.join(".env");
-    // A dangling `.env` symlink must be checked too.
-    let variables = variables.symlink_metadata().is_ok().then_some(&variables);
-    for file in compose.files.iter().chain(variables) {
-        resolve_trusted_file(root, file)?;
-    }
-    match compose.files.iter().find(|file| {
-        !fs::read_to_string(file).is_ok_and(|text| is_compose_file_self_contained(&text))
-    }) {
-        Some(file) => Err(ComposeError::NotSelfContained(file.clone())),
-        None => Ok(()),
-    }
-}
-
-/// Returns whether a Compose file neither includes another file nor extends services from another
-/// file. The test is textual and conservative: anything that looks like such a key counts.
-fn is_compose_file_self_contained(text: &str) -> bool {
-    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let text = lines.collect::<Vec<_>>().join("\n");
-    let has = |key: &str| {
-        text.match_indices(key).any(|(at, _)| {
-            let before = text[..at].chars().next_back();
-            let rest = text[at + key.len()..].trim_start_matches(['"', '\'']).trim_start();
-            before.is_none_or(|c| c.is_whitespace() || "{,\"'".contains(c)) && rest.starts_with(':')
-        })
-    };
-    let extends_others = has("extends") && has("file");
-    !has("include") && !extends_others
-}
-
-fn find_compose_program() -> Result<ComposeProgram, ComposeError> {
+/// Returns the program, and the subcommand by which Docker runs it if it is the plugin.
+fn find_compose_program(
+    prefers_standalone: bool,
+) -> Result<(PathBuf, Option<&'static str>), ComposeError> {
     let root = Path::new("/");
     let found = |paths: &'static [&str]| paths.iter().map(Path::new).find(|path| path.exists());
-    if let Some(plugin) = found(&COMPOSE_PLUGIN_PATHS) {
-        resolve_trusted_program(root, plugin)?;
-        return Ok(ComposeProgram::Plugin(resolve_trusted_program(root, Path::new(DOCKER_CLI))?));
-    }
-    match found(&STANDALONE_COMPOSE_PATHS) {
-        Some(standalone) => {
-            Ok(ComposeProgram::Standalone(resolve_trusted_program(root, standalone)?))
+    match (found(&COMPOSE_PLUGIN_PATHS), found(&STANDALONE_COMPOSE_PATHS)) {
+        (Some(plugin), standalone) if standalone.is_none() || !prefers_standalone => {
+            resolve_trusted_program(root, plugin)?;
+            Ok((resolve_trusted_program(root, Path::new(DOCKER_CLI))?, Some("compose")))
         }
-        None => Err(ComposeError::NotInstalled),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt as _};
-
-    use super::*;
-
-    fn sample_compose_labels(files: &str) -> HashMap<String, String> {
-        let labels = [
-            ("project", "shop"),
-            ("service", "web"),
-            ("project.working_dir", "/srv/shop"),
-            ("project.config_files", files),
-            ("config-hash", "0a"),
-        ];
-        labels.map(|(k, v)| (format!("com.docker.compose.{k}"), v.to_owned())).into()
-    }
-
-    #[test]
-    fn relative_files_are_resolved_against_the_project_directory() {
-        let files = compose_service_from_labels(
-            &sample_compose_labels("docker-compose.yml,/etc/shop.yml"),
-            1,
-        )
-        .unwrap()
-        .files;
-        assert_eq!(files, ["/srv/shop/docker-compose.yml", "/etc/shop.yml"].map(PathBuf::from));
-        let mut without = sample_compose_labels("x");
-        without.remove("com.docker.compose.config-hash");
-        assert!(compose_service_from_labels(&without, 1).is_none());
-    }
-
-    #[test]
-    fn file_that_refers_to_others_is_not_self_contained() {
-        for (text, expected) in [
-            ("services:\n  web: {image: x}\n", true),
-            ("# include: [a.yml]\nservices: {}\n", true),
-            ("services:\n  web:\n    extends: {service: base}\n", true),
-            ("services:\n  web:\n    volumes: ['./include:/include']\n", true),
-            ("include: [parts/web.yml]\n", false),
-            ("{\"services\": {}, \"include\" : [\"a.yml\"]}", false),
-            ("? include\n: [a.yml]\n", false),
-            ("services:\n  web:\n    extends:\n      file: base.yml\n      service: x\n", false),
-        ] {
-            assert_eq!(is_compose_file_self_contained(text), expected, "{text}");
-        }
-    }
-
-    #[test]
-    fn untrusted_files_and_unsafe_names_are_refused() {
-        let service =
-            compose_service_from_labels(&sample_compose_labels("docker-compose.yml"), 1).unwrap();
-        let refused = |compose: ComposeService| {
-            verify_compose_files_trusted(Path::new("/"), &compose).unwrap_err().to_string()
-        };
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("docker-compose.yml");
-        fs::write(&file, "").unwrap();
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o666)).unwrap();
-        let open = ComposeService {
-            directory: dir.path().to_owned(),
-            files: vec![file],
-            ..service.clone()
-        };
-        assert!(refused(open).contains("can be written by others"));
-        let elsewhere = ComposeService { files: vec!["/etc/shop.yml".into()], ..service.clone() };
-        assert_eq!(
-            refused(elsewhere),
-            "none of its Compose files is in the project directory /srv/shop"
-        );
-        let odd = ComposeService { service: "-x".to_owned(), ..service };
-        assert_eq!(
-            refused(odd),
-            "its Compose project or service name contains unsupported characters"
-        );
+        (_, Some(standalone)) => Ok((resolve_trusted_program(root, standalone)?, None)),
+        (_, None) => Err(ComposeError::NotInstalled),
     }
 }

@@ -39,6 +39,12 @@ pub enum ContainerError {
         action: String,
         source: bollard::errors::Error,
     },
+    /// A request as plain JSON failed.
+    #[error("{engine} cannot {action}")]
+    RawRequest { engine: ContainerEngine, action: String, source: std::io::Error },
+    /// `docker pull` failed. The text is its own error message.
+    #[error("{0}")]
+    Pull(String),
     /// Querying or starting the engine's systemd units failed.
     #[error(transparent)]
     Systemd(#[from] SystemdError),

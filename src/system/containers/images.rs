@@ -1,19 +1,27 @@
-//! Image operations of a container engine: listing the images that running containers use, and
-//! inspecting, pulling and tagging images.
+//! Inspects, pulls, tags and removes the images of a container engine.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use bollard::{
     errors::Error as ApiError,
-    query_parameters::{CreateImageOptionsBuilder, TagImageOptionsBuilder},
+    query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder},
 };
 use futures_util::StreamExt as _;
-use lockkeeper_core::image_name::TaggedImageReference;
-use lockkeeper_workloads::container_images::pull::ContainerImageUsage;
+use lockkeeper_core::{error::format_error_chain, image_name::TaggedImageReference};
+use lockkeeper_host::trust::resolve_trusted_program;
+use lockkeeper_systemd::scripts::{self, ScriptSpec};
+use lockkeeper_workloads::container::ContainerEngine;
 use tokio::time::timeout;
+use zbus::Connection;
 
-use super::{EngineClient, error::ContainerError};
+use super::{EngineClient, client::strip_digest_prefix, error::ContainerError};
 
+/// The unit in which `docker pull` runs. It outlives a cancelled call unless it is stopped.
+pub const PULL_UNIT: &str = "lockkeeper-pull.service";
+pub(super) const DOCKER_CLI: &str = "/usr/bin/docker";
+const PODMAN_CLI: &str = "/usr/bin/podman";
+/// How long `docker pull` may take. The layers that are complete by then are kept.
+const CLI_PULL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// A pull is aborted if it reports no progress for this long.
 const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -24,26 +32,11 @@ pub struct LocalContainerImage {
     pub id: String,
     /// The registry digests that the image was pulled from, each as `repository@digest`.
     pub digests: Vec<String>,
+    pub is_tagged: bool,
+    pub architecture: String,
 }
 
 impl EngineClient {
-    /// Lists the image references of the running containers, with the id of the image that each
-    /// container runs.
-    pub async fn list_image_usage(&self) -> Result<Vec<ContainerImageUsage>, ContainerError> {
-        let mut seen = Vec::new();
-        for id in
-            self.list_containers_by_status(&["running"]).await?.into_iter().filter_map(|row| row.id)
-        {
-            let Some(response) = self.inspect_container_raw(&id).await? else { continue };
-            let name = response.name.unwrap_or_default().trim_start_matches('/').to_owned();
-            let reference = response.config.and_then(|config| config.image);
-            if let (Some(reference), Some(image)) = (reference, response.image) {
-                seen.push((name, reference, strip_digest_prefix(&image)));
-            }
-        }
-        Ok(ContainerImageUsage::group_by_reference(seen))
-    }
-
     /// Returns the local image that `reference` points to, or `None` if there is none.
     pub async fn inspect_image(
         &self,
@@ -53,26 +46,53 @@ impl EngineClient {
             Ok(image) => Ok(image.id.map(|id| LocalContainerImage {
                 id: strip_digest_prefix(&id),
                 digests: image.repo_digests.unwrap_or_default(),
+                is_tagged: image.repo_tags.iter().flatten().any(|name| !name.contains(['@', '<'])),
+                architecture: image.architecture.unwrap_or_default(),
             })),
             Err(ApiError::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
             Err(error) => Err(self.request_error_mapper(&format!("inspect {reference}"))(error)),
         }
     }
 
-    /// Returns the id of the image that a container runs, or `None` if the container does not
-    /// exist.
-    pub async fn container_image_id(
+    /// Pulls `tag`, which may be a digest, with root's login to its registry. Afterwards the local tag
+    /// points to the pulled image.
+    pub async fn pull_image(
         &self,
-        container: &str,
-    ) -> Result<Option<String>, ContainerError> {
-        Ok(self
-            .inspect_container_raw(container)
-            .await?
-            .and_then(|response| response.image.as_deref().map(strip_digest_prefix)))
+        bus: &Connection,
+        tag: &TaggedImageReference<'_>,
+    ) -> Result<(), ContainerError> {
+        // Only the command line reads the logins. Docker's snap has none at this path.
+        let cli = if self.engine() == ContainerEngine::Docker { DOCKER_CLI } else { PODMAN_CLI };
+        let Ok(program) = resolve_trusted_program(Path::new("/"), Path::new(cli)) else {
+            return self.pull_through_api(tag).await;
+        };
+        let separator = if tag.tag.contains(':') { '@' } else { ':' };
+        let spec = ScriptSpec {
+            unit: PULL_UNIT,
+            description: "lockkeeper: pull a container image",
+            program: &program,
+            arguments: &[
+                "pull",
+                "--quiet",
+                "--",
+                &format!("{}{separator}{}", tag.repository, tag.tag),
+            ],
+            environment: &[&self.docker_host_variable()],
+            input: &[],
+            limit: CLI_PULL_TIMEOUT,
+        };
+        let ended = scripts::run_script_in_unit(bus, &spec).await;
+        let failure =
+            ended.map_err(|error| ContainerError::Pull(format_error_chain(&error)))?.failure();
+        failure.map_or(Ok(()), |failure| Err(ContainerError::Pull(failure.into_message())))
     }
 
-    /// Pulls `tag` from its registry. Afterwards the local tag points to the pulled image.
-    pub async fn pull_image(&self, tag: &TaggedImageReference<'_>) -> Result<(), ContainerError> {
+    /// Makes Docker's command line use this engine, whatever its configuration says.
+    pub(super) fn docker_host_variable(&self) -> String {
+        format!("DOCKER_HOST=unix://{}", self.socket_path().display())
+    }
+
+    async fn pull_through_api(&self, tag: &TaggedImageReference<'_>) -> Result<(), ContainerError> {
         let options = CreateImageOptionsBuilder::new().from_image(tag.repository).tag(tag.tag);
         let api = self.api.clone().with_timeout(PULL_IDLE_TIMEOUT);
         let mut progress = std::pin::pin!(api.create_image(Some(options.build()), None, None));
@@ -99,9 +119,21 @@ impl EngineClient {
         let action = format!("tag {id} as {}:{}", tag.repository, tag.tag);
         self.api.tag_image(id, Some(options)).await.map_err(self.request_error_mapper(&action))
     }
-}
 
-/// Strips the `sha256:` prefix, which Podman includes in some responses and omits in others.
-fn strip_digest_prefix(id: &str) -> String {
-    id.strip_prefix("sha256:").unwrap_or(id).to_owned()
+    /// Removes the image `id`. The engine refuses that while a container has it.
+    pub async fn remove_image(&self, id: &str) -> Result<(), ContainerError> {
+        let removed = self.api.remove_image(id, None::<RemoveImageOptions>, None).await;
+        removed.map(drop).map_err(self.request_error_mapper(&format!("remove the image {id}")))
+    }
+
+    /// Returns whether the engine may reach `registry` without TLS.
+    pub async fn is_insecure_registry(&self, registry: &str) -> bool {
+        let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
+        let info = super::raw_http::request_json(self.socket_path(), "/info", None).await;
+        host == "localhost"
+            || host.parse::<std::net::Ipv4Addr>().is_ok_and(|address| address.is_loopback())
+            || info.is_ok_and(|info| {
+                info["RegistryConfig"]["IndexConfigs"][registry]["Secure"] == false
+            })
+    }
 }

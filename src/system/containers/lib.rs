@@ -1,5 +1,5 @@
 //! Talks to Docker and Podman over their local sockets. This crate finds the engines of the system
-//! or of a user, lists and controls containers and images, and recreates Compose services with
+//! or of a user, lists and controls containers and images, and recreates Compose projects with
 //! [`compose`].
 //!
 //! An engine that is not installed is skipped. An engine that is active but does not respond is an
@@ -15,7 +15,9 @@ use std::{
 use tokio::net::UnixStream;
 use tracing::warn;
 
-pub use self::{client::EngineClient, error::ContainerError};
+pub use self::{
+    client::EngineClient, error::ContainerError, images::PULL_UNIT, sockets::has_replaced_socket,
+};
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::accounts::UnixCredentials;
 use lockkeeper_systemd::{Systemd, SystemdError, jobs::UnitJobOutcome};
@@ -24,13 +26,18 @@ use lockkeeper_workloads::record::{Container, ContainerEngine, StoppedContainer,
 mod addresses;
 mod client;
 pub mod compose;
+mod compose_files;
 mod error;
 mod events;
 #[cfg(test)]
 mod fake;
 mod images;
+pub mod login;
 mod podman;
 mod podman_compat;
+mod raw_http;
+mod sockets;
+pub mod standalone;
 mod test_container;
 
 const PODMAN_SOCKET_UNIT: &str = "podman.socket";

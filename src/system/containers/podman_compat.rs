@@ -1,18 +1,12 @@
 //! A fallback for Podman responses that bollard refuses to parse, because they contain states that
 //! Docker's API does not have. It repeats the request and translates those states.
 
-use std::{io, path::Path, time::Duration};
+use std::path::Path;
 
 use bollard::models::{ContainerInspectResponse, ContainerSummary};
 use serde_json::Value;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::UnixStream,
-    time::timeout,
-};
 
-const PODMAN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_PODMAN_RESPONSE_BYTES: u64 = 16 << 20;
+use super::raw_http::request_json;
 
 /// Inspects a container and translates Podman's states to Docker's. Also returns whether the
 /// container is still exiting. Returns `None` if the request or the parsing fails.
@@ -24,12 +18,9 @@ pub(super) async fn inspect_podman_container(
     if !name.chars().all(is_url_safe) {
         return None;
     }
-    let body =
-        timeout(PODMAN_RESPONSE_TIMEOUT, http_get(socket, &format!("/containers/{name}/json")))
-            .await
-            .ok()?
-            .ok()?;
-    translate_podman_inspect_response(serde_json::from_slice(&body).ok()?)
+    translate_podman_inspect_response(
+        request_json(socket, &format!("/containers/{name}/json"), None).await.ok()?,
+    )
 }
 
 /// Lists the containers that match `filters`, and translates Podman's states to Docker's. Returns
@@ -41,38 +32,12 @@ pub(super) async fn list_containers_translating_podman_states(
     let query = url::form_urlencoded::Serializer::new(String::new())
         .extend_pairs([("all", "true"), ("filters", &filters.to_string())])
         .finish();
-    let body =
-        timeout(PODMAN_RESPONSE_TIMEOUT, http_get(socket, &format!("/containers/json?{query}")))
-            .await
-            .ok()?
-            .ok()?;
-    let mut rows: Vec<Value> = serde_json::from_slice(&body).ok()?;
+    let rows = request_json(socket, &format!("/containers/json?{query}"), None).await.ok()?;
+    let mut rows: Vec<Value> = serde_json::from_value(rows).ok()?;
     for row in &mut rows {
         translate_podman_states(row, "State");
     }
     serde_json::from_value(rows.into()).ok()
-}
-
-/// Sends a GET request and returns the response body. Uses HTTP/1.0 to avoid chunked encoding.
-async fn http_get(socket: &Path, path: &str) -> io::Result<Vec<u8>> {
-    let mut stream = UnixStream::connect(socket).await?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: engine\r\n\r\n").as_bytes()).await?;
-    let (mut response, mut reader) = (Vec::new(), stream.take(MAX_PODMAN_RESPONSE_BYTES));
-    loop {
-        let ended = reader.read_buf(&mut response).await? == 0;
-        let Some(head) = response.windows(4).position(|end| end == b"\r\n\r\n") else {
-            if ended {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            continue;
-        };
-        let text = String::from_utf8_lossy(&response[..head]).to_lowercase();
-        let length = text.lines().find_map(|line| line.strip_prefix("content-length:"));
-        let length = length.and_then(|length| length.trim().parse::<usize>().ok());
-        if ended || length.is_some_and(|length| response.len() >= head + 4 + length) {
-            return Ok(response.split_off(head + 4));
-        }
-    }
 }
 
 fn translate_podman_inspect_response(

@@ -20,7 +20,7 @@ use lockkeeper_workloads::{
 use rustix::process::geteuid;
 
 const CONTAINER_LABEL_PREFIX: &str = "lockkeeper.";
-/// At most this many `lockkeeper.` labels of a container are parsed. Only two are valid.
+/// At most this many `lockkeeper.` labels of a container are parsed. Only four are valid.
 const MAX_PARSED_CONTAINER_LABELS: usize = 16;
 /// Length limit for the text of a health timeout.
 const MAX_HEALTH_TIMEOUT_TEXT_LEN: usize = 64;
@@ -48,6 +48,14 @@ pub fn restore_policy_from_labels<S>(
                     value,
                     parse_health_timeout(value),
                 );
+            }
+            "update" => {
+                restore_policy.update =
+                    Some(restore_policy.parse_flag(container, key, value, false));
+            }
+            "converts-data" => {
+                restore_policy.converts_data =
+                    restore_policy.parse_flag(container, key, value, true);
             }
             _ => restore_policy
                 .warnings

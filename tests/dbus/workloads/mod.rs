@@ -250,6 +250,8 @@ async fn the_call_that_activates_the_program_is_answered() {
         "Workloads",
         "RestartStale",
         "PullImages",
+        "UpdateContainers",
+        "UndoContainers",
         "Restore",
         "Verify",
         "Confirm",

@@ -415,7 +415,7 @@ fn malformed_names_and_addresses_are_rejected() {
         ),
         (
             "[hooks]\nadvisory = [\"pre-boot/10-pool\"]",
-            "2:13: hooks.advisory: unknown hook point \"pre-boot\" in \"pre-boot/10-pool\"; expected one of \"pre-lock\", \"pre-apply\", \"pre-reboot\", \"post-boot\", \"in-service\", \"on-failure\" or \"*\"",
+            "2:13: hooks.advisory: unknown hook point \"pre-boot\" in \"pre-boot/10-pool\"; expected one of \"pre-lock\", \"pre-apply\", \"pre-reboot\", \"post-boot\", \"pre-containers\", \"in-service\", \"on-failure\" or \"*\"",
         ),
         (
             "[hooks]\nadvisory = [\"pre-lock/\"]",

@@ -60,6 +60,7 @@ fn event_index(event: &Event) -> usize {
         Event::QuarantineRead(_) => 17,
         Event::QuarantineLifted(_) => 18,
         Event::QuarantineSuperseded(_) => 19,
+        Event::ImagesPulled(_) => 20,
     }
 }
 
@@ -133,7 +134,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        20,
+        21,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
 }

@@ -4,6 +4,7 @@
 use lockkeeper_core::{
     cycle::{
         command::RunCommandEvent,
+        containers::{AvailableContainerUpdates, ContainerUpdate, ImageChange},
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event, RecheckHint},
         quarantine::QuarantineReceipt,
@@ -71,6 +72,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("plan 0 quarantined", Event::QuarantineRead(quarantine::of_plan(0))),
         ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
         ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
+        ("images pulled", pulled(&["shop"])),
         ("stale drained", done(STALE_EFFECT_ID, EffectOutcome::Drained)),
     ]
 }
@@ -162,4 +164,18 @@ pub fn outcomes() -> Vec<(&'static str, EffectOutcome)> {
 pub fn all_events(id: EffectId) -> Vec<(&'static str, Event)> {
     let completions = outcomes().into_iter().map(|(name, outcome)| (name, done(id, outcome)));
     external_events().into_iter().chain(completions).collect()
+}
+
+pub fn container_update(name: &str) -> ContainerUpdate {
+    let image = ImageChange {
+        reference: format!("{name}:1"),
+        old: "old".to_owned(),
+        new: format!("new-{name}"),
+    };
+    ContainerUpdate { name: name.to_owned(), images: vec![image], converts: None }
+}
+
+pub fn pulled(names: &[&str]) -> Event {
+    let ready = names.iter().map(|name| container_update(name)).collect();
+    Event::ImagesPulled(AvailableContainerUpdates { ready, ..AvailableContainerUpdates::default() })
 }

@@ -13,6 +13,7 @@
 )]
 
 mod clones;
+mod containers;
 mod coverage;
 mod doctor;
 mod events;

@@ -71,15 +71,15 @@ pub fn states(entered: Now) -> [(&'static str, State); 3] {
     ]
 }
 
-struct Agent {
-    state: State,
-    policy: Policy,
-    now: Now,
+pub struct Agent {
+    pub state: State,
+    pub policy: Policy,
+    pub now: Now,
 }
 
 impl Agent {
     /// Returns an agent that has installed `plan(2)`, with three packages, and is out of time.
-    fn verifying(continues_after_rollback: bool) -> Self {
+    pub fn verifying(continues_after_rollback: bool) -> Self {
         let mut state = staged_state(now(NIGHT, 0));
         state.staged.as_mut().unwrap().plan = plan(2);
         let job = job(Some(plan(2).id));
@@ -92,7 +92,7 @@ impl Agent {
     }
 
     /// Returns the names of the effects that follow `event`.
-    fn send(&mut self, event: Event) -> String {
+    pub fn send(&mut self, event: Event) -> String {
         let result = step(&self.state, &self.policy, self.now, event);
         assert_eq!(result.ignored, None);
         let names = effect_names(&result).join(" ");
@@ -100,7 +100,7 @@ impl Agent {
         names
     }
 
-    fn answer(&mut self, outcome: EffectOutcome) -> String {
+    pub fn answer(&mut self, outcome: EffectOutcome) -> String {
         if let PhaseEffectStatus::Later { at, .. } = self.state.task {
             self.now.mono = at.plus(Duration::from_secs(30));
             self.send(Event::Tick);
@@ -115,7 +115,7 @@ impl Agent {
     }
 
     /// Lets a store that has `before` accept the agent's write.
-    fn write_to(&mut self, before: &Quarantine, is_obeyed: bool) -> String {
+    pub fn write_to(&mut self, before: &Quarantine, is_obeyed: bool) -> String {
         let change = self.state.quarantine.unwritten.as_ref().unwrap();
         self.answer(stored(before.with_change(change).unwrap(), is_obeyed))
     }
@@ -128,14 +128,14 @@ impl Agent {
         self.become_healthy()
     }
 
-    fn become_healthy(&mut self) -> String {
+    pub fn become_healthy(&mut self) -> String {
         while matches!(self.state.phase, Phase::Verifying { .. }) {
             self.answer(EffectOutcome::Verified(HealthReport::default()));
         }
         self.answer(EffectOutcome::Confirmed)
     }
 
-    fn quarantined(&self) -> String {
+    pub fn quarantined(&self) -> String {
         self.state.quarantine.effective().entries.iter().map(QuarantineEntry::summary).collect()
     }
 }
@@ -158,16 +158,10 @@ fn without_suspect() -> EffectOutcome {
 
 #[test]
 fn failure_quarantines_the_suspects_or_else_all_that_has_changed() {
-    let new_images = vec![NamedVersion::new("shop:1", &"ab".repeat(32))];
-    let with_image = HealthReport { new_images, ..unhealthy("shop is down", &[]) };
     let disk_full = unhealthy("db.service is failed: No space left on device", &["package-1"]);
     for (outcome, expected) in [
         (with_suspect(), "package-1 1.3"),
         (without_suspect(), "package-0 1.3, package-1 1.3, package-2 1.3"),
-        (
-            EffectOutcome::Verified(with_image),
-            "package-0 1.3, package-1 1.3, package-2 1.3, shop:1 abababababab",
-        ),
         (EffectOutcome::Verified(disk_full), ""),
     ] {
         let mut agent = Agent::verifying(true);

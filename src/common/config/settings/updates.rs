@@ -161,10 +161,15 @@ keys! {
         /// Images to pull in advance, if a running container uses them by a tag:
         /// `["registry.example.com/*"]`. This alone does not change which image a container runs.
         pull: Vec<String> = Vec::new(), globs("names", names::image_glob);
-        /// Images to pull in advance and use: while the machine holds a slot, [containers are
-        /// recreated](container-images.md#recreating-containers) from them, if their unit or
-        /// Compose project can do that.
+        /// Images to pull in advance and install: while the machine holds a slot, [containers are
+        /// recreated](container-images.md#what-is-updated) from them.
         update: Vec<String> = Vec::new(), globs("names", names::image_glob);
+        /// Whether a new image starts a cycle in the next window. Otherwise it waits for an update
+        /// of packages, a reboot or `rebootctl apply`.
+        start_cycle: bool = false, boolean();
+        /// A new image is installed only when its tag has pointed to it for this long, counted from
+        /// the check that found it. Images that a release pins do not wait.
+        min_age: Duration = ZERO, duration(ZERO, 90 * DAY);
     }
 
     /// [Image slots](images.md), which hold whole systems next to the machine's own.

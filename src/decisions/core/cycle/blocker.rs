@@ -175,6 +175,11 @@ pub fn ensure_job_not_blocked(job: &Job, blockers: &[BlockerProbeResult]) -> Res
         {
             false
         }
+        CycleBlockerKind::PackagesBroken | CycleBlockerKind::PackagesChanged
+            if job.containers().is_some() =>
+        {
+            false
+        }
         CycleBlockerKind::PackagesBroken => job.plan.is_none() || job.at_boot,
         CycleBlockerKind::PackagesChanged => job.plan.is_none() && !job.always_reboot,
         _ => true,

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::containers::ContainerUpdate;
 use crate::{
     lock::semaphore::GroupHalt, packages::plan::PlanId, quarantine::QuarantineChange, time::BootId,
 };
@@ -47,6 +48,10 @@ pub enum Effect {
     Apply(PlanId),
     /// Roll back a plan to exactly the packages that were installed before it.
     RollBack(PlanId),
+    /// Recreate containers from their new images.
+    UpdateContainers(Box<ContainerUpdate>),
+    /// Recreate the containers of this cycle's last `UpdateContainers` from their old images.
+    RollBackContainers,
     /// Determine whether the machine needs a reboot.
     ReadRebootEvidence,
     /// Complete half-installed packages as far as possible, then determine whether the machine
@@ -99,6 +104,8 @@ impl Effect {
             Self::Record => "record",
             Self::Apply(_) => "apply",
             Self::RollBack(_) => "undo",
+            Self::UpdateContainers(_) => "update-containers",
+            Self::RollBackContainers => "undo-containers",
             Self::ReadRebootEvidence => "read-evidence",
             Self::Repair => "repair",
             Self::Reboot(_) => "reboot",

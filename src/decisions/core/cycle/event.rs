@@ -7,9 +7,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    blocker::BlockerProbeResult, command::RunCommandEvent, effect::EffectId,
-    job::FailureAcceptance, quarantine::QuarantineReceipt, request::InstallRequest,
-    rollback::RollbackRequest,
+    blocker::BlockerProbeResult, command::RunCommandEvent, containers::AvailableContainerUpdates,
+    effect::EffectId, job::FailureAcceptance, quarantine::QuarantineReceipt,
+    request::InstallRequest, rollback::RollbackRequest,
 };
 use crate::{
     health::{Evidence, HealthReport, StartingWorkload},
@@ -52,6 +52,8 @@ pub enum Event {
     Command(RunCommandEvent),
     /// The result of a scan for running package managers and half-installed packages.
     Packages(UnfinishedPackages),
+    /// Container images have been pulled.
+    ImagesPulled(AvailableContainerUpdates),
     /// An effect has completed.
     Done { id: EffectId, outcome: EffectOutcome },
 }
@@ -144,7 +146,7 @@ pub enum EffectOutcome {
     ApplyRefused(String),
     /// The installation did not complete, and may have changed the system. No package is to blame.
     ApplyFailed(String),
-    /// Like `ApplyFailed`, but packages are to blame.
+    /// Like `ApplyFailed`, but packages or container images are to blame.
     PackagesFailed {
         reason: String,
         /// Empty if the package that has failed is not in the plan, as with a trigger.

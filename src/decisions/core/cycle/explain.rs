@@ -60,6 +60,7 @@ impl AgentExplanation {
 #[must_use]
 pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExplanation {
     let verdict = main_verdict_for_phase(state, policy, now);
+    let waiting = [data_steps_verdict(state), state.containers.waiting_verdict()];
     let mut also: Vec<Verdict> = [
         state.preparation.problem.clone(),
         lock_store_unreachable_verdict(state),
@@ -90,7 +91,7 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
     .chain(recovery_staged_verdict(state, policy))
     .chain(workloads_starting_verdict(state))
     .filter(|other| other.code != verdict.code)
-    .chain(data_steps_verdict(state).filter(|waiting| *waiting != verdict))
+    .chain(waiting.into_iter().flatten().filter(|waiting| *waiting != verdict))
     .collect();
     also.dedup();
     AgentExplanation { verdict, also }
@@ -180,6 +181,10 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             VerdictCode::Undoing,
             format!("rolling back to the previous system: {reason}"),
         ),
+        Phase::Undoing { job, reason, .. } if job.containers().is_some() => phase_verdict(
+            VerdictCode::Undoing,
+            format!("rolling back to the previous container images: {reason}"),
+        ),
         Phase::Undoing { reason, .. } => phase_verdict(
             VerdictCode::Undoing,
             format!("rolling back to the previous packages: {reason}"),
@@ -205,6 +210,7 @@ fn name_cycle_failure(job: &Job) -> &'static str {
     match job.purpose {
         JobPurpose::Rollback => "the rollback failed",
         _ if job.plan.is_some() => "the update failed",
+        JobPurpose::Containers(_) => "the update of containers failed",
         JobPurpose::Command(_) => "this machine is not healthy after a command",
         JobPurpose::Rehearsal => "this machine is not healthy after the reboot rehearsal",
         JobPurpose::Update | JobPurpose::Image => "this machine is not healthy after a reboot",
@@ -345,10 +351,14 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(hole) = security_kept_back_verdict(state) {
         return hole;
     }
+    if let Some(waiting) = state.containers.waiting_verdict() {
+        return waiting;
+    }
     if let Some(behind) = soak_wait_verdict(state) {
         return behind;
     }
-    if let Some(pending) = security_pending_verdict(state) {
+    let images = || state.containers.ready_verdict().or(state.containers.pull_error_verdict());
+    if let Some(pending) = security_pending_verdict(state).or_else(images) {
         return pending;
     }
     match state.preparation.last_ok {
@@ -532,6 +542,7 @@ fn describe_job(job: &Job) -> String {
     match &job.plan {
         Some(_) if job.is_rollback() => format!("the {}", job.reason),
         Some(plan) => format!("{} ({})", plan.short(), job.reason),
+        None if job.containers().is_some() => job.reason.clone(),
         None if job.run_command_caller().is_some() => format!("a command ({})", job.reason),
         None => format!("a reboot ({})", job.reason),
     }

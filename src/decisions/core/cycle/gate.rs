@@ -48,7 +48,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     let plan = plan.filter(|plan| !(repairs && (policy.at_boot || plan.image.is_some())));
     let plan = plan.filter(|_| !rehearsal);
     if state.request.is_none() && plan.is_none() && pending.is_none() && !repairs {
-        return None;
+        return pending_container_job(state, policy);
     }
     let mut reasons = Vec::new();
     if repairs {
@@ -84,6 +84,19 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     })
 }
 
+/// Returns the job of a cycle that has only container images to install.
+fn pending_container_job(state: &State, policy: &Policy) -> Option<Job> {
+    let immediate = state.immediate_apply_since.is_some();
+    let is_wanted = (immediate || policy.images_start_cycle) && state.named_packages().is_empty();
+    let update = state.containers.next().filter(|_| is_wanted)?;
+    Some(Job { immediate, ..Job::for_containers(update.clone(), None) })
+}
+
+/// Returns whether `rebootctl apply` has anything to do.
+pub(crate) fn has_work_to_apply(state: &State, policy: &Policy) -> bool {
+    pending_job(state, policy).is_some() || state.containers.next().is_some()
+}
+
 /// Returns whether the staged plan has a version that is quarantined.
 pub(crate) fn is_staged_plan_quarantined(state: &State) -> bool {
     state
@@ -94,6 +107,9 @@ pub(crate) fn is_staged_plan_quarantined(state: &State) -> bool {
 
 /// Returns whether `job` would install a quarantined version.
 pub(crate) fn is_job_quarantined(state: &State, job: &Job) -> bool {
+    if let Some(containers) = job.containers() {
+        return containers.update.quarantine_refusal(&state.quarantine.effective()).is_some();
+    }
     let staged = state.staged.as_ref().map(|staged| &staged.plan.id);
     !job.is_rollback() && job.plan.as_ref() == staged && is_staged_plan_quarantined(state)
 }
@@ -278,13 +294,13 @@ pub fn may_stay_queued(state: &State, policy: &Policy, now: Now, job: &Job) -> R
 /// plan does that during its installation.
 #[must_use]
 pub fn needs_package_repair_step(state: &State, job: &Job) -> bool {
-    job.plan.is_none() && state.repairs.is_repair_due()
+    !job.changes_software() && state.repairs.is_repair_due()
 }
 
 /// Returns whether a failure of `job` is rolled back automatically.
 pub(crate) fn can_roll_back(policy: &Policy, job: &Job, cause: super::job::FailureCause) -> bool {
-    (policy.roll_back || job.is_system_image_update())
-        && job.plan.is_some()
+    (policy.roll_back || job.is_system_image_update() || job.containers().is_some())
+        && job.changes_software()
         && job.converts.is_none()
         && job.rollback_result.is_none()
         && cause != super::job::FailureCause::Reboot
@@ -298,7 +314,7 @@ pub(crate) fn check_reboot_rate_limit(state: &State, now: Now, job: &Job) -> Res
     if job.always_reboot
         || job.must_leave_kernel(&state.boot_id)
         || job.run_command_caller().is_some()
-        || (job.plan.is_some() && !retries_boot_install)
+        || (job.changes_software() && !retries_boot_install)
     {
         return Ok(());
     }

@@ -16,6 +16,9 @@ pub enum HookPoint {
     PreReboot,
     /// Runs after the workloads are restored, and before the node's health is verified.
     PostBoot,
+    /// Runs before the containers of a project or unit get new images. A failure leaves them as they
+    /// are.
+    PreContainers,
     /// Hooks here reverse the drain, just before the lock slot is released.
     InService,
     /// Runs after an update has failed.
@@ -24,11 +27,12 @@ pub enum HookPoint {
 
 impl HookPoint {
     /// All hook points, in the order in which a cycle reaches them.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::PreLock,
         Self::PreApply,
         Self::PreReboot,
         Self::PostBoot,
+        Self::PreContainers,
         Self::InService,
         Self::OnFailure,
     ];
@@ -41,6 +45,7 @@ impl HookPoint {
             Self::PreApply => "pre-apply",
             Self::PreReboot => "pre-reboot",
             Self::PostBoot => "post-boot",
+            Self::PreContainers => "pre-containers",
             Self::InService => "in-service",
             Self::OnFailure => "on-failure",
         }
@@ -62,7 +67,7 @@ impl HookPoint {
     /// disrupted, every hook must run regardless of the others.
     #[must_use]
     pub const fn stops_at_first_failure(self) -> bool {
-        matches!(self, Self::PreLock | Self::PreApply | Self::PreReboot)
+        matches!(self, Self::PreLock | Self::PreApply | Self::PreReboot | Self::PreContainers)
     }
 }
 

@@ -170,6 +170,8 @@ pub(crate) fn disruption_requires_slot(step: &Step) -> InvariantResult {
         Effect::Drain
         | Effect::Apply(_)
         | Effect::RollBack(_)
+        | Effect::UpdateContainers(_)
+        | Effect::RollBackContainers
         | Effect::Reboot(_)
         | Effect::ApplyAtBoot { .. }
         | Effect::FinishApplyAtBoot(_)
@@ -285,7 +287,9 @@ pub(crate) fn rollback_requires_failure_or_request(step: &Step) -> InvariantResu
     }
     let already_attempted =
         step.state.phase.job_holding_slot().is_some_and(|job| job.rollback_result.is_some());
-    if rollback.is_some() && already_attempted {
+    let undoes_containers =
+        step.effects.iter().any(|(_, effect)| *effect == Effect::RollBackContainers);
+    if (rollback.is_some() || undoes_containers) && already_attempted {
         return invariant_violation_error(invariant, "the plan is rolled back twice");
     }
     match &step.state.phase {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     command::RunCommandCallerId,
+    containers::ContainerUpdate,
     quarantine::{Blame, SuspectEvidence},
 };
 use crate::{packages::plan::PlanId, time::BootId};
@@ -59,6 +60,17 @@ pub enum JobPurpose {
     Rehearsal,
     /// Waits while this `rebootctl run` caller runs its command, and installs nothing.
     Command(RunCommandCallerId),
+    /// Recreates containers from new images. Such a job has no plan, and never reboots.
+    Containers(Box<ContainerJob>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ContainerJob {
+    pub update: ContainerUpdate,
+    /// The first job of the cycle, if that was another one. It has been confirmed.
+    pub follows: Option<Box<Job>>,
+    /// The containers were healthy on the new images, and have not been on the old ones since.
+    pub prefers_new_images: bool,
 }
 
 /// Whether a failure of the job halts the lock group.
@@ -73,7 +85,7 @@ pub enum HaltPolicy {
 }
 
 /// The form of a [`Job`] in the state file. No version sets more than one of `image`, `rehearsal`,
-/// `command` and `rollback`.
+/// `command`, `rollback` and `containers`.
 #[allow(clippy::struct_excessive_bools, reason = "the state file format is fixed")]
 #[derive(Serialize, Deserialize)]
 struct StoredJob {
@@ -107,6 +119,8 @@ struct StoredJob {
     blame: Option<Blame>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     converts: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    containers: Option<Box<ContainerJob>>,
 }
 
 impl From<StoredJob> for Job {
@@ -116,7 +130,7 @@ impl From<StoredJob> for Job {
             None if stored.rollback => JobPurpose::Rollback,
             None if stored.image => JobPurpose::Image,
             None if stored.rehearsal => JobPurpose::Rehearsal,
-            None => JobPurpose::Update,
+            None => stored.containers.map_or(JobPurpose::Update, JobPurpose::Containers),
         };
         Self {
             purpose,
@@ -144,6 +158,7 @@ impl From<Job> for StoredJob {
             rehearsal: job.purpose == JobPurpose::Rehearsal,
             command: job.run_command_caller().cloned(),
             rollback: job.is_rollback(),
+            containers: job.containers().cloned().map(Box::new),
             alone: job.halting == HaltPolicy::IfRollbackFails,
             plan: job.plan,
             reason: job.reason,
@@ -232,6 +247,34 @@ pub enum FailureCause {
 }
 
 impl Job {
+    #[must_use]
+    pub fn for_containers(update: ContainerUpdate, follows: Option<Box<Self>>) -> Self {
+        let (reason, converts) =
+            (format!("new images for {}", update.summary()), update.converts.clone());
+        let job = ContainerJob { update, follows, prefers_new_images: false };
+        Self { purpose: JobPurpose::Containers(Box::new(job)), reason, converts, ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn containers(&self) -> Option<&ContainerJob> {
+        if let JobPurpose::Containers(job) = &self.purpose { Some(job) } else { None }
+    }
+
+    pub(crate) fn containers_mut(&mut self) -> Option<&mut ContainerJob> {
+        if let JobPurpose::Containers(job) = &mut self.purpose { Some(job) } else { None }
+    }
+
+    /// Returns the confirmed job with which the cycle has begun, if that was not this one.
+    #[must_use]
+    pub fn follows(&self) -> Option<&Self> {
+        self.containers()?.follows.as_deref()
+    }
+
+    /// Returns whether the job installs or rolls back a plan or container images.
+    pub(crate) fn changes_software(&self) -> bool {
+        self.plan.is_some() || self.containers().is_some()
+    }
+
     #[must_use]
     pub fn is_rollback(&self) -> bool {
         self.purpose == JobPurpose::Rollback

@@ -61,6 +61,8 @@ pub struct Policy {
     /// Whether updates are installed offline during a dedicated boot, instead of while services are
     /// running.
     pub at_boot: bool,
+    /// Whether new container images alone start a cycle.
+    pub images_start_cycle: bool,
     /// Whether the fleet's orders for urgent fixes are carried out.
     pub accepts_orders: bool,
     /// This node's id, which also seeds its check jitter and its staggered start time.

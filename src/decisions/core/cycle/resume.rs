@@ -64,7 +64,10 @@ pub fn resume_from_stored_state(
             Phase::Releasing { job, ended: CycleOutcome::Aborted }
         }
         Phase::Draining { job } | Phase::Recording { job } if rebooted => {
-            Phase::Returning { job, ended: CycleOutcome::Aborted }
+            match job.follows().cloned() {
+                Some(job) => Phase::Restoring { job },
+                None => Phase::Returning { job, ended: CycleOutcome::Aborted },
+            }
         }
         same @ (Phase::Preflight { .. } | Phase::Draining { .. } | Phase::Recording { .. }) => same,
         same @ (Phase::Applying { .. } | Phase::Undoing { .. }) => same,

@@ -12,6 +12,7 @@ pub use super::job::{
 };
 use super::{
     command::{Command, RunCommandCallerId, RunCommandProgress},
+    containers::PendingContainerUpdates,
     effect::EffectId,
     event::RecheckHint,
     identity::MachineIdentity,
@@ -71,6 +72,8 @@ pub struct State {
     pub preparation: UpdatePreparation,
     /// The plan that is downloaded, verified and ready to install.
     pub staged: Option<StagedPlan>,
+    #[serde(default, skip_serializing_if = "PendingContainerUpdates::is_empty")]
+    pub containers: PendingContainerUpdates,
     /// Whether a reboot is pending, according to the last check.
     pub reboot_needed: Evidence,
     /// The reasons for the last reboot. The same reasons do not trigger a second reboot.
@@ -159,7 +162,7 @@ pub enum Phase {
     Recording { job: Job },
     /// Waiting for a `rebootctl run` command to finish.
     Running { job: Job },
-    /// Installing the plan, or fetching the result of an installation during boot.
+    /// Installing the plan or container images, or fetching the result of an installation during boot.
     Applying {
         job: Job,
         /// How often the installation effect was issued. Saturates at the attempt limit.
@@ -193,7 +196,7 @@ pub enum Phase {
     Returning { job: Job, ended: CycleOutcome },
     /// Releasing the lock slot.
     Releasing { job: Job, ended: CycleOutcome },
-    /// Rolling back to the previous packages or system image.
+    /// Rolling back to the previous packages, system image or container images.
     Undoing {
         job: Job,
         cause: FailureCause,
@@ -405,6 +408,7 @@ impl State {
                 recheck_hint: RecheckHint::default(),
             },
             staged: None,
+            containers: PendingContainerUpdates::default(),
             reboot_needed: Evidence::No,
             rebooted_for: Vec::new(),
             reboots: RebootHistory::default(),

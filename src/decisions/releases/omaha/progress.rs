@@ -109,6 +109,8 @@ fn omaha_progress_between_phases(old: &Phase, new: &Phase) -> Option<OmahaUpdate
         }
         // The node rebooted to install the update, but nothing was changed.
         (Phase::Applying { .. }, Phase::Restoring { .. }) => Some(OmahaUpdateProgress::Deferred),
+        // The cycle goes on with container images.
+        (Phase::Confirming { .. }, Phase::Recording { .. }) => Some(OmahaUpdateProgress::Healthy),
         (Phase::Returning { .. }, Phase::Releasing { .. }) => None,
         (_, Phase::Returning { ended, .. } | Phase::Releasing { ended, .. }) => match ended {
             CycleOutcome::Done => Some(OmahaUpdateProgress::Healthy),

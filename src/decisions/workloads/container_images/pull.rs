@@ -1,61 +1,17 @@
-//! Groups running containers by image reference, and turns the results of pulling those images into
-//! verdicts for the administrator.
+//! The results of pulling container images, and the verdicts that they give the administrator.
 
 use std::fmt;
 
-pub use lockkeeper_core::image_name::short_image_id;
 use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
-    image_name::is_same_image_reference,
-    packages::version::NamedVersion,
+    cycle::{
+        containers::AvailableContainerUpdates,
+        verdict::{Verdict, VerdictCode},
+    },
+    image_name::short_image_id,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{container::ContainerEngine, record::RecordedContainer};
-
-/// An image reference and the running containers that were created from it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ContainerImageUsage {
-    /// The image reference, exactly as the containers spell it.
-    pub reference: String,
-    /// The name and image id of each container.
-    pub containers: Vec<(String, String)>,
-}
-
-impl ContainerImageUsage {
-    /// Groups (container name, image reference, image id) triples by reference, sorted by
-    /// reference.
-    #[must_use]
-    pub fn group_by_reference(mut seen: Vec<(String, String, String)>) -> Vec<Self> {
-        seen.sort_by(|a, b| (&a.1, &a.0).cmp(&(&b.1, &b.0)));
-        let mut all: Vec<Self> = Vec::new();
-        for (container, reference, id) in seen {
-            match all.last_mut() {
-                Some(last) if last.reference == reference => last.containers.push((container, id)),
-                _ => all.push(Self { reference, containers: vec![(container, id)] }),
-            }
-        }
-        all
-    }
-
-    /// Returns a container in `all` that uses a different spelling of the same image reference.
-    #[must_use]
-    pub fn container_with_other_spelling<'a>(&self, all: &'a [Self]) -> Option<&'a str> {
-        let otherwise = |other: &&Self| {
-            other.reference != self.reference
-                && is_same_image_reference(&other.reference, &self.reference)
-        };
-        let mut containers = all.iter().filter(otherwise).flat_map(|other| &other.containers);
-        containers.next().map(|(name, _)| name.as_str())
-    }
-
-    /// Returns the names of the containers that run an image other than `id`.
-    #[must_use]
-    pub fn outdated_containers(&self, id: &str) -> Vec<String> {
-        let outdated = self.containers.iter().filter(|(_, image_id)| image_id != id);
-        outdated.map(|(name, _)| name.clone()).collect()
-    }
-}
+use crate::container::ContainerEngine;
 
 /// The results of pulling container images.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +21,11 @@ pub struct ImagePullReport {
     /// The error that prevented pulling any image at all.
     #[serde(default)]
     pub problem: Option<String>,
+    #[serde(default)]
+    pub updates: AvailableContainerUpdates,
+    /// A sentence for each pinned tag of which the registry has a newer one.
+    #[serde(default)]
+    pub newer_tags: Vec<String>,
 }
 
 /// The result of pulling one image reference for one engine.
@@ -130,20 +91,8 @@ pub enum ContainerOwner {
     Unit(String),
     /// The name of the container's Compose project.
     Project(String),
-    /// The container belongs to no unit or project. Only the user who started it knows how to
-    /// recreate it.
+    /// The container comes from a plain `docker run` or `podman run`.
     Nobody,
-}
-
-impl ContainerOwner {
-    /// Determines a container's owner from the workload record. A unit takes precedence over a
-    /// Compose project, because the unit would otherwise bring the old container back.
-    #[must_use]
-    pub fn from_recorded(container: Option<&RecordedContainer>) -> Self {
-        let unit = || Some(Self::Unit(container?.unit.clone()?));
-        let project = || Some(Self::Project(container?.compose.as_ref()?.project.clone()));
-        unit().or_else(project).unwrap_or(Self::Nobody)
-    }
 }
 
 impl fmt::Display for OutdatedContainer {
@@ -163,14 +112,6 @@ impl fmt::Display for OutdatedContainer {
 }
 
 impl ImagePullReport {
-    /// Returns the pulled images that containers do not use yet.
-    pub fn newer_images(&self) -> impl Iterator<Item = NamedVersion> {
-        self.images.iter().filter_map(|ImagePullResult { reference, pull, .. }| match pull {
-            ImagePullOutcome::Newer { id, .. } => Some(NamedVersion::new(reference, id)),
-            ImagePullOutcome::Same | ImagePullOutcome::NotPulled { .. } => None,
-        })
-    }
-
     /// Returns verdicts that list the newer images and the images that could not be pulled.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
@@ -186,6 +127,7 @@ impl ImagePullReport {
                 ImagePullOutcome::NotPulled { why } => not_pulled.push(format!("{reference} ({engine}): {why}")),
             }
         }
+        newer.extend(self.newer_tags.iter().cloned());
         not_pulled.extend(self.problem.clone());
         let newer =
             (!newer.is_empty()).then(|| Verdict::new(VerdictCode::ImagesNewer, newer.join("; ")));
@@ -197,83 +139,7 @@ impl ImagePullReport {
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::image_name::TaggedImageReference;
-
     use super::*;
-
-    #[test]
-    fn only_mutable_registry_references_parse_as_tags() {
-        let cases = [
-            ("web", Some(("web", "latest"))),
-            ("web:1.2", Some(("web", "1.2"))),
-            ("docker.io/library/web:1", Some(("docker.io/library/web", "1"))),
-            ("localhost:5000/web", Some(("localhost:5000/web", "latest"))),
-            ("192.0.2.1:5000/a/web:x", Some(("192.0.2.1:5000/a/web", "x"))),
-            ("localhost/web:latest", None),
-            ("web@sha256:00", None),
-            ("web:1@sha256:00", None),
-            ("sha256:0123456789ab", None),
-            ("0123456789ab", None),
-            ("web:", None),
-            ("", None),
-        ];
-        for (reference, expected) in cases {
-            let found = TaggedImageReference::parse(reference).map(|tag| (tag.repository, tag.tag));
-            assert_eq!(found, expected, "{reference}");
-        }
-    }
-
-    #[test]
-    fn image_origin_requires_a_digest_from_the_same_repository() {
-        let tag = TaggedImageReference::parse("library/web:1").unwrap();
-        let from = |digest: &str| tag.is_origin_of_digests(&[digest.to_owned()]);
-        assert!(from("library/web@sha256:00") && from("docker.io/library/web@sha256:00"));
-        assert!(!from("my-library/web@sha256:00") && !from("library/web2@sha256:00"));
-        assert!(!tag.is_origin_of_digests(&[]));
-    }
-
-    #[test]
-    fn each_reference_has_its_own_holding_tag() {
-        let kept = |reference| {
-            TaggedImageReference::parse(reference).unwrap().holding_tag_for_pulled_image()
-        };
-        assert_eq!(kept("web"), kept("web:latest"));
-        assert_ne!(kept("web:1"), kept("web:2"));
-        assert_eq!(kept("web").len(), 32);
-    }
-
-    #[test]
-    fn containers_are_grouped_by_reference_and_outdated_ones_are_listed() {
-        let seen = [("b", "web:1", "old"), ("c", "db:1", "new"), ("a", "web:1", "new")];
-        let seen = seen.map(|(a, b, c)| (a.to_owned(), b.to_owned(), c.to_owned()));
-        let all = ContainerImageUsage::group_by_reference(seen.to_vec());
-        let names: Vec<_> = all.iter().map(|named| named.reference.as_str()).collect();
-        assert_eq!(names, ["db:1", "web:1"]);
-        assert_eq!(all[1].outdated_containers("new"), ["b"]);
-        assert!(all[0].outdated_containers("new").is_empty());
-    }
-
-    #[test]
-    fn equivalent_spellings_of_a_reference_are_recognised() {
-        for other in ["web:latest", "library/web", "docker.io/library/web:latest"] {
-            assert!(
-                is_same_image_reference("web", other) && is_same_image_reference(other, "web"),
-                "{other}"
-            );
-        }
-        assert!(is_same_image_reference("shop/web:1", "docker.io/shop/web:1"));
-        for other in ["web:1", "shop/web", "registry.example.com/library/web", "localhost/web"] {
-            assert!(!is_same_image_reference("web", other), "{other}");
-        }
-        let named = |reference: &str, container: &str| ContainerImageUsage {
-            reference: reference.to_owned(),
-            containers: vec![(container.to_owned(), "id".to_owned())],
-        };
-        let all = [named("web", "a"), named("web:latest", "b"), named("web:1", "c")];
-        let found =
-            all.iter().map(|usage| usage.container_with_other_spelling(&all)).collect::<Vec<_>>();
-        assert_eq!(found, [Some("b"), Some("a"), None]);
-    }
 
     #[test]
     fn verdicts_report_only_newer_images_and_failed_pulls() {
@@ -289,7 +155,7 @@ mod tests {
                 ("b", ContainerOwner::Project("shop".to_owned()), RecreateDecision::NotRequested),
                 (
                     "c",
-                    ContainerOwner::from_recorded(None),
+                    ContainerOwner::Nobody,
                     RecreateDecision::Blocked("nobody knows how".to_owned()),
                 ),
             ]
@@ -306,7 +172,11 @@ mod tests {
             image("web:1", newer),
             image("x:1", not_pulled),
         ];
-        let report = ImagePullReport { images, problem: Some("podman does not answer".to_owned()) };
+        let report = ImagePullReport {
+            images,
+            problem: Some("podman does not answer".to_owned()),
+            ..ImagePullReport::default()
+        };
         let verdicts: Vec<_> = report.verdicts().into_iter().map(|v| (v.code, v.text)).collect();
         let expected = [
             (
@@ -318,8 +188,10 @@ mod tests {
             ("images-not-pulled", "x:1 (docker): connection refused; podman does not answer"),
         ];
         assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
-        let same =
-            ImagePullReport { images: vec![image("db:1", ImagePullOutcome::Same)], problem: None };
+        let same = ImagePullReport {
+            images: vec![image("db:1", ImagePullOutcome::Same)],
+            ..ImagePullReport::default()
+        };
         assert!(same.verdicts().is_empty());
     }
 }

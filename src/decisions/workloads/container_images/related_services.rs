@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use super::recreate::ComposeService;
 use crate::{
+    container::ComposeSource,
     engine_commands,
     record::{SystemdUnit, Units},
 };
@@ -15,7 +15,7 @@ use crate::{
 /// Active services in `exempt` are ignored. These are restarted and checked as part of the update,
 /// or their containers belong to another engine.
 #[must_use]
-pub fn find_unverified_service_using_image<'a>(
+pub(super) fn find_unverified_service_using_image<'a>(
     services: &'a Units,
     reference: &str,
     exempt: &[&str],
@@ -31,20 +31,21 @@ pub fn find_unverified_service_using_image<'a>(
     services.values().find(would_use_new_image).map(|unit| unit.name.as_str())
 }
 
-/// Returns the active systemd service that runs the Compose project of `compose` in the foreground.
+/// Returns the active systemd service that runs a Compose project in the foreground.
 /// That service would exit, and might take the project down, if lockkeeper recreated the project's
 /// containers.
 #[must_use]
-pub fn find_foreground_compose_unit<'a>(
+pub(super) fn find_foreground_compose_unit<'a>(
     services: &'a Units,
-    compose: &ComposeService,
+    project: &str,
+    compose: &ComposeSource,
 ) -> Option<&'a str> {
     let is_for_project = |unit: &SystemdUnit, command: &[String]| {
         Path::new(&unit.working_directory) == compose.directory
             || command.iter().any(|word| {
                 let value = word.split_once('=').map_or(word.as_str(), |(_, value)| value);
                 value.contains(&*compose.directory.to_string_lossy())
-                    || value == compose.project
+                    || value == project
                     || compose.files.iter().any(|file| Path::new(value) == file)
             })
     };
@@ -98,13 +99,10 @@ mod tests {
             None
         );
 
-        let shop = ComposeService {
-            project: "shop".to_owned(),
-            service: "web".to_owned(),
+        let shop = ComposeSource {
             files: vec!["/srv/shop/compose.yml".into()],
             directory: "/srv/shop".into(),
-            hash: String::new(),
-            scale: 1,
+            env_files: Vec::new(),
         };
         for (name, active, start, directory, expected) in [
             ("shop.service", "active", up, "", true),
@@ -120,7 +118,7 @@ mod tests {
             };
             let services = services(&[&unit]);
             assert_eq!(
-                find_foreground_compose_unit(&services, &shop),
+                find_foreground_compose_unit(&services, "shop", &shop),
                 expected.then_some(name),
                 "{start}"
             );

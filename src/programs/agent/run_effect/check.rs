@@ -36,6 +36,7 @@ pub(super) async fn check_for_updates(
     last: LastUpdateResult,
     staged: Option<StagingContents>,
     only: Vec<String>,
+    pull_wait: Duration,
 ) -> EffectResult {
     if let Err(why) = context.scan_unfinished_packages().await {
         warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
@@ -99,7 +100,7 @@ pub(super) async fn check_for_updates(
     let notes = notes.into_iter().chain(no_canary_verdict.flatten()).chain(published).collect();
     let _ = context.inputs.send(DriverInput::CheckNotes(Box::new(CheckNotes { notes, channel })));
     let _ = context.inputs.send(DriverInput::Event(Event::QuarantineSuperseded(superseded)));
-    container_images::start_container_pull(&context, executor);
+    container_images::pull_container_images(&context, executor, pull_wait).await;
     Ok(EffectOutcome::Checked {
         plan,
         kept_back,

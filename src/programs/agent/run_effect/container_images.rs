@@ -1,48 +1,85 @@
-//! Pulls container images in the background after an update check. The state machine does not
-//! depend on the result.
+//! The effects for container images: pulling them after an update check, and installing them.
 
 use std::{sync::Arc, time::Duration};
 
-use lockkeeper_api::executor::ExecutorProxy;
-use lockkeeper_core::error::format_error_chain;
+use lockkeeper_api::{Json, executor::ExecutorProxy};
+use lockkeeper_core::{
+    cycle::{containers::ContainerUpdate, state::State},
+    error::format_error_chain,
+};
 use lockkeeper_workloads::container_images::pull::ImagePullReport;
 
-use super::context::EffectContext;
+use super::{
+    context::{EffectContext, EffectResult},
+    disruption::postpone_if_workloads_starting,
+    install::{parse_apply_outcome, rollback_outcome},
+};
 use crate::{
-    executor_calls::{call_with_timeout, parse_executor_response},
+    executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response},
     input::DriverInput,
 };
 
 /// Timeout for pulling all container images, long enough for a slow registry.
 const CONTAINER_PULL_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// How long an update check waits for the pull, which a cycle would cancel.
+const USUAL_PULL_WAIT: Duration = Duration::from_secs(60);
 
-/// How long a node waits for a running pull before it queues for a slot.
-const MAX_CONTAINER_PULL_WAIT: Duration = Duration::from_secs(60);
-
-/// Waits briefly for a running pull, which the cycle would otherwise cancel. The cycle can then
-/// deploy the images that were found in the same check as its packages.
-pub(super) async fn wait_for_container_pull(context: &EffectContext) {
-    let _ = tokio::time::timeout(MAX_CONTAINER_PULL_WAIT, context.pull_lock.lock()).await;
+/// Returns how long the check that starts in `state` waits for the pull.
+pub(super) fn pull_wait(state: &State) -> Duration {
+    match &state.install_request {
+        None => USUAL_PULL_WAIT,
+        // Otherwise `rebootctl apply` could say that there is nothing to do.
+        Some(request) if request.packages.is_empty() => CONTAINER_PULL_TIMEOUT,
+        Some(_) => Duration::ZERO,
+    }
 }
 
-/// Starts pulling container images, unless a pull is already running. The result is sent to the
-/// driver for display.
-pub(super) fn start_container_pull(context: &EffectContext, executor: ExecutorProxy<'static>) {
+/// Starts pulling container images, unless a pull is already running, and waits up to `wait` for its
+/// end. The result is sent to the driver.
+pub(super) async fn pull_container_images(
+    context: &EffectContext,
+    executor: ExecutorProxy<'static>,
+    wait: Duration,
+) {
     let inputs = context.inputs.clone();
     if !context.should_pull {
-        let _ = inputs.send(DriverInput::ImagesPulled(ImagePullReport::default()));
+        let _ = inputs.send(DriverInput::ImagesPulled(Box::default()));
         return;
     }
-    let Ok(guard) = Arc::clone(&context.pull_lock).try_lock_owned() else { return };
-    tokio::spawn(async move {
-        let _guard = guard;
-        let report = call_with_timeout(CONTAINER_PULL_TIMEOUT, executor.pull_container_images())
-            .await
-            .and_then(|response| parse_executor_response(&response));
-        let failed = |error| ImagePullReport {
-            problem: Some(format_error_chain(&error)),
-            ..ImagePullReport::default()
-        };
-        let _ = inputs.send(DriverInput::ImagesPulled(report.unwrap_or_else(failed)));
-    });
+    if let Ok(guard) = Arc::clone(&context.pull_lock).try_lock_owned() {
+        tokio::spawn(async move {
+            let _guard = guard;
+            let report =
+                call_with_timeout(CONTAINER_PULL_TIMEOUT, executor.pull_container_images())
+                    .await
+                    .and_then(|response| parse_executor_response(&response));
+            let failed = |error| ImagePullReport {
+                problem: Some(format_error_chain(&error)),
+                ..ImagePullReport::default()
+            };
+            let _ = inputs.send(DriverInput::ImagesPulled(Box::new(report.unwrap_or_else(failed))));
+        });
+    }
+    let _ = tokio::time::timeout(wait, context.pull_lock.lock()).await;
+}
+
+/// There is no timeout, because a backup or a migration must never be abandoned half-way.
+pub(super) async fn update_containers(
+    context: EffectContext,
+    update: Box<ContainerUpdate>,
+) -> EffectResult {
+    let update = Json::new(&*update).map_err(ExecutorCallError::Argument)?;
+    let cycle = Json::new(&context.cycle).map_err(ExecutorCallError::Argument)?;
+    parse_apply_outcome(context.executor_proxy().await?.update_containers(update, cycle).await)
+}
+
+pub(super) async fn roll_back_containers(context: EffectContext) -> EffectResult {
+    // They have not run yet if the group was not halted, and run only once for a failure.
+    context.run_failure_hooks().await;
+    let executor = context.executor_proxy().await?;
+    if let Some(awaited) = postpone_if_workloads_starting(&executor).await? {
+        return Ok(awaited);
+    }
+    let response = executor.roll_back_containers().await.map_err(ExecutorCallError::Reply)?;
+    Ok(rollback_outcome(parse_executor_response(&response)?, None))
 }

@@ -31,7 +31,6 @@ use lockkeeper_workloads::remote_commands::Callers;
 use tracing::{info, warn};
 
 use super::{
-    container_images,
     context::{
         APPLY_AT_BOOT_TIMEOUT, EffectContext, EffectResult, ensure_lock_slot_held,
         ensure_node_record_published,
@@ -88,9 +87,6 @@ pub(super) async fn check_blockers_before_queueing(
     mut context: EffectContext,
     check: BlockerCheck,
 ) -> EffectResult {
-    if check.job.as_ref().is_some_and(|job| !job.immediate) {
-        container_images::wait_for_container_pull(&context).await;
-    }
     // This only saves a turn in the queue: the quarantine is read again with the slot held.
     let _ = tokio::time::timeout(STORE_TIMEOUT, context.read_quarantine()).await;
     find_blockers(&context, &check).await
@@ -187,6 +183,10 @@ async fn find_blockers(context: &EffectContext, check: &BlockerCheck) -> EffectR
 /// is not drained for nothing.
 async fn check_executor_refusal(context: &EffectContext, job: &Job) -> BlockerProbeResult {
     let kind = match job {
+        // Nothing that forbids a reboot forbids this.
+        Job { purpose: JobPurpose::Containers(_), .. } => {
+            return BlockerProbeResult::new(CycleBlockerKind::Plan, Evidence::No);
+        }
         Job { purpose: JobPurpose::Rollback, .. } => CycleBlockerKind::Rollback,
         Job { plan: Some(_), .. } => CycleBlockerKind::Plan,
         Job { .. } => CycleBlockerKind::Trial,

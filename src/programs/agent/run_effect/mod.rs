@@ -3,18 +3,13 @@
 
 use std::{collections::BTreeMap, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
-use lockkeeper_api::{
-    Json,
-    error::is_unknown_method,
-    executor::{ExecutorProxy, InstallReport, RollbackReply, RollbackReport},
-};
+use lockkeeper_api::{error::is_unknown_method, executor::ExecutorProxy};
 use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::{
         config_test::ConfigTestScope,
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
-        failure_reason,
         hook::HookPoint,
         state::{CycleOutcome, Phase, State},
     },
@@ -56,6 +51,7 @@ mod container_images;
 mod context;
 mod disruption;
 mod error;
+mod install;
 mod lock;
 mod packages;
 mod quarantine;
@@ -66,9 +62,6 @@ mod staging;
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for restarting the services that use replaced files.
 const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_secs(900);
-/// The most bytes of a rollback's notes that `rebootctl explain` shows.
-const MAX_ROLLBACK_NOTES_BYTES: usize = 380;
-
 /// Starts a task for each effect, and tracks the tasks so that they can be aborted.
 #[derive(Debug)]
 pub(crate) struct EffectRunner {
@@ -185,7 +178,13 @@ impl EffectRunner {
                 self.spawn_effect_task(
                     effect_name,
                     id,
-                    check::check_for_updates(context, last, staged, only),
+                    check::check_for_updates(
+                        context,
+                        last,
+                        staged,
+                        only,
+                        container_images::pull_wait(state),
+                    ),
                 );
             }
             Effect::Stage(plan) => {
@@ -222,14 +221,32 @@ impl EffectRunner {
             }
             Effect::Record => self.spawn_effect_task(effect_name, id, record_workloads(context)),
             Effect::Apply(plan) => {
-                self.spawn_effect_task(effect_name, id, install_update_plan(context, plan));
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    install::install_update_plan(context, plan),
+                );
             }
             Effect::RollBack(plan) => {
                 let is_first_attempt = matches!(state.phase, Phase::Undoing { attempts: 1, .. });
                 self.spawn_effect_task(
                     effect_name,
                     id,
-                    roll_back_update_plan(context, plan, is_first_attempt),
+                    install::roll_back_update_plan(context, plan, is_first_attempt),
+                );
+            }
+            Effect::UpdateContainers(update) => {
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    container_images::update_containers(context, update),
+                );
+            }
+            Effect::RollBackContainers => {
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    container_images::roll_back_containers(context),
                 );
             }
             Effect::ReadRebootEvidence => {
@@ -265,7 +282,11 @@ impl EffectRunner {
                 );
             }
             Effect::FinishApplyAtBoot(plan) => {
-                self.spawn_effect_task(effect_name, id, finish_apply_at_boot(context, plan));
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    install::finish_apply_at_boot(context, plan),
+                );
             }
             Effect::Restore => {
                 let plan = state.phase.job_holding_slot().and_then(|job| job.plan.clone());
@@ -397,84 +418,6 @@ async fn record_workloads(mut context: EffectContext) -> EffectResult {
     Ok(EffectOutcome::Recorded)
 }
 
-/// Installs a plan. There is no timeout, because an installation must never be abandoned half-way.
-async fn install_update_plan(context: EffectContext, plan: PlanId) -> EffectResult {
-    let executor = context.executor_proxy().await?;
-    parse_apply_outcome(
-        context.run_with_progress(&executor, &plan, executor.install_plan(plan.as_str())).await,
-    )
-}
-
-/// Completes an installation that ran during boot. There is no timeout, because an interrupted boot
-/// may have left the whole installation to do.
-async fn finish_apply_at_boot(context: EffectContext, plan: PlanId) -> EffectResult {
-    let executor = context.executor_proxy().await?;
-    parse_apply_outcome(
-        context
-            .run_with_progress(&executor, &plan, executor.finish_install_after_boot(plan.as_str()))
-            .await,
-    )
-}
-
-fn parse_apply_outcome(response: zbus::Result<Json<InstallReport>>) -> EffectResult {
-    let report: InstallReport =
-        parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?;
-    Ok(match report {
-        InstallReport::Applied => EffectOutcome::Applied,
-        InstallReport::Refused { reason } => EffectOutcome::ApplyRefused(reason),
-        InstallReport::Failed { reason, suspects: Some(suspects) } => {
-            EffectOutcome::PackagesFailed { reason, suspects }
-        }
-        InstallReport::Failed { reason, suspects: None } => EffectOutcome::ApplyFailed(reason),
-    })
-}
-
-/// Rolls back a plan. There is no timeout, because a rollback must never be abandoned half-way.
-async fn roll_back_update_plan(
-    context: EffectContext,
-    plan: PlanId,
-    is_first_attempt: bool,
-) -> EffectResult {
-    let executor = context.executor_proxy().await?;
-    if is_first_attempt {
-        if !context.cycle.rollback {
-            // They have not run yet if the group was not halted, and run only once for a failure.
-            context.run_failure_hooks().await;
-        }
-        // If this fails, the rollback reports its earlier result again.
-        let _ =
-            call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.reopen_rollback(plan.as_str()))
-                .await;
-    }
-    // For a requested rollback, the preflight has already waited for services that are still
-    // starting.
-    let response = if context.cycle.rollback {
-        context
-            .run_with_progress(&executor, &plan, executor.roll_back_confirmed_plan(plan.as_str()))
-            .await
-    } else if let Some(awaited) = disruption::postpone_if_workloads_starting(&executor).await? {
-        return Ok(awaited);
-    } else {
-        context
-            .run_with_progress(&executor, &plan, executor.roll_back_failed_plan(plan.as_str()))
-            .await
-    };
-    let RollbackReply { report, notes, log } =
-        parse_executor_response(&response.map_err(ExecutorCallError::Reply)?)?;
-    let notes = (!notes.is_empty()).then(|| {
-        let log = log.map(|log| format!("; log: {log}")).unwrap_or_default();
-        format!(
-            "an update was rolled back: {}{log}",
-            failure_reason::join_sentences_within_limit(&notes, MAX_ROLLBACK_NOTES_BYTES)
-        )
-    });
-    Ok(match report {
-        RollbackReport::Undone => EffectOutcome::RolledBack { notes },
-        RollbackReport::Impossible { reason } => EffectOutcome::RollbackImpossible(reason),
-        RollbackReport::Failed { reason } => EffectOutcome::RollbackFailed(reason),
-    })
-}
-
 /// Restores the recorded workloads. Services that still use replaced files are restarted first, so
 /// that the restore can start any that fail to come back.
 async fn restore_workloads(
@@ -486,8 +429,8 @@ async fn restore_workloads(
     if let Some(plan) = plan {
         context.send_stale_process_report(restart_stale_services(&executor, &plan).await?);
     }
-    // The timeout covers starting units and containers, waiting for the containers to become
-    // healthy, and recreating them with newer images.
+    // The timeout covers starting units and containers, and waiting for the containers to become
+    // healthy.
     let limit = grace + Duration::from_secs(3600);
     let restored = parse_executor_response(
         &call_with_timeout(limit, executor.restore_workloads(grace.as_secs())).await?,

@@ -1,6 +1,11 @@
 //! Container image updates: pulls newer images in the background, and recreates containers from
 //! them during an update cycle.
 
+pub(crate) mod clean_up;
+pub(crate) mod health;
+pub(crate) mod journal;
+mod newer_tags;
 pub(crate) mod pull;
-pub(crate) mod recreate;
 pub(super) mod retag;
+pub(crate) mod survey;
+pub(crate) mod update;

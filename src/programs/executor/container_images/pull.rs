@@ -1,187 +1,225 @@
-//! The `PullImages` method: downloads newer images for running containers ahead of an update cycle.
+//! The `PullImages` method: downloads newer images ahead of an update cycle, and reports the updates
+//! that they make.
 //!
-//! A pull only stores the image and notes it in the [`recreate`] journal. Each tag keeps pointing
-//! at its previous image, so that a restart or reboot does not run the new image unexpectedly.
+//! Each tag keeps pointing at its previous image, so that a restart or reboot does not run the new
+//! image unexpectedly.
 
+use jiff::{SignedDuration, Timestamp};
 use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{
-    error::format_error_chain, glob::matches_any_glob, image_name::TaggedImageReference,
+    error::format_error_chain,
+    glob::matches_any_glob,
+    image_name::{TaggedImageReference, is_same_image_reference},
 };
-use lockkeeper_host::state_file;
+use lockkeeper_host::{clock, state_file};
 use lockkeeper_releases::pins::ImagePinPolicy;
-use lockkeeper_workloads::{
-    container_images::{
-        pull::{
-            ContainerImageUsage, ContainerOwner, ImagePullOutcome, ImagePullReport,
-            ImagePullResult, OutdatedContainer, RecreateDecision,
-        },
-        recreate::PulledImage,
-    },
-    record::WorkloadRecord,
+use lockkeeper_workloads::container_images::{
+    journal::PulledImage,
+    pull::{ImagePullOutcome, ImagePullReport, ImagePullResult},
 };
 use tracing::info;
 
 use super::{
-    recreate::{self, EngineRecreateContext},
+    clean_up::remove_unused_images,
+    journal::{edit_image_journal, read_image_journal},
+    newer_tags::note_newer_tags,
     retag::{
-        PENDING_RETAG_SCHEMA_VERSION, PULLED_IMAGES_REPOSITORY, PendingRetag,
-        allowed_container_images, restore_image_tag, restore_tag_of_interrupted_pull,
+        PENDING_RETAG_SCHEMA_VERSION, PULLED_IMAGES_REPOSITORY, PendingRetag, keep_image,
+        restore_image_tag, restore_tag_of_interrupted_pull,
     },
+    survey::{CheckedProjects, EnginePlans, NO_LOCAL_IMAGE, NOT_FROM_REGISTRY, Survey, spellings},
 };
-use crate::{
-    context::ExecutorContext, error::WorkloadError, rules::UpdateSettings,
-    workloads::record::build_current_workload_record,
-};
+use crate::{context::ExecutorContext, error::WorkloadError, rules::UpdateSettings};
 
-/// Pulls each image tag that a running container uses and that matches a configured pattern. Failed
-/// pulls are listed in the report instead of returned as errors.
+/// How long a registry gets no requests after it has answered that there are too many.
+const RATE_LIMIT_PAUSE: SignedDuration = SignedDuration::from_hours(1);
+
+/// Pulls each tag that containers use and that matches a configured pattern. Failed pulls are listed
+/// in the report instead of returned as errors.
 pub async fn pull_container_images(
     context: &ExecutorContext,
     rules: &UpdateSettings,
 ) -> Result<ImagePullReport, WorkloadError> {
-    let (settings, allowed) = (&rules.containers, allowed_container_images(context, rules)?);
-    let mut report = ImagePullReport::default();
     let clients = containers::connect_active_engines(&context.systemd).await?;
     restore_tag_of_interrupted_pull(context, &clients).await?;
-    let record = build_current_workload_record(context).await?;
-    let watched = record.clone().without_workloads_matching(&context.ignore);
-    let patterns = settings.image_globs_to_pull();
+    let (survey, began) = (Survey::take(context, rules).await?, clock::wall_clock_now());
+    let mut report = ImagePullReport::default();
     for client in &clients {
-        let all = client.list_image_usage().await?;
-        let scope = EngineRecreateContext::new(context, client, &watched, &all);
-        for named in &all {
-            let reference = named.reference.clone();
-            let Some(tag) = TaggedImageReference::parse(&reference)
-                .filter(|_| matches_any_glob(&patterns, &reference))
-            else {
-                continue;
-            };
-            let digest = match &allowed {
-                ImagePinPolicy::ByTag => None,
-                ImagePinPolicy::Pinned(pins) => match pins.get(&reference) {
-                    Some(digest) => Some(digest.as_str()),
-                    None => continue,
+        let pulls = pull_images_of_engine(&survey, client, began).await?;
+        let EnginePlans { plans, references } = survey.plan(client, CheckedProjects::All).await?;
+        for plan in &plans {
+            plan.add_to(&mut report.updates);
+        }
+        for (reference, newest) in pulls {
+            if let (Err(why), Some(None)) =
+                (&newest, references.get(&reference).map(|facts| facts.excluded))
+            {
+                report.updates.pull_error.get_or_insert_with(|| format!("{reference}: {why}"));
+            }
+            let pull = newest.map_or_else(
+                |why| ImagePullOutcome::NotPulled { why },
+                |id| {
+                    let outdated = plans.iter().flat_map(|plan| {
+                        plan.outdated_containers((&reference, &id), &survey.machine())
+                    });
+                    match outdated.collect::<Vec<_>>() {
+                        none if none.is_empty() => ImagePullOutcome::Same,
+                        containers => ImagePullOutcome::Newer { id, containers },
+                    }
                 },
-            };
-            let update = matches_any_glob(&settings.update, &reference);
-            let target = ContainerImageToPull { named, tag: &tag, digest };
-            let scope = Some(&scope).filter(|_| update);
-            let pull = match pull_container_image(context, client, &record, &target, scope).await {
-                Ok(pull) => pull,
-                Err(error) => ImagePullOutcome::NotPulled { why: format_error_chain(&error) },
-            };
+            );
+            if !matches!(pull, ImagePullOutcome::NotPulled { .. })
+                && survey.allowed == ImagePinPolicy::ByTag
+            {
+                report.newer_tags.extend(note_newer_tags(context, client, &reference).await?);
+            }
             report.images.push(ImagePullResult { engine: client.engine(), reference, pull });
         }
+        remove_unused_images(context, client).await?;
     }
     Ok(report)
 }
 
-/// An image tag to pull, with the digest that the channel's release pins it to, if any.
-struct ContainerImageToPull<'a> {
-    named: &'a ContainerImageUsage,
-    tag: &'a TaggedImageReference<'a>,
-    digest: Option<&'a str>,
+/// Returns each reference with the id of its newest image, or with why it was not pulled.
+async fn pull_images_of_engine(
+    survey: &Survey<'_>,
+    client: &EngineClient,
+    began: Timestamp,
+) -> Result<Vec<(String, Result<String, String>)>, WorkloadError> {
+    let (groups, patterns) =
+        (survey.groups(client).await?, survey.rules.containers.image_globs_to_pull());
+    let mut pulls: Vec<(String, Result<String, String>)> = Vec::new();
+    for reference in spellings(&groups).into_iter().filter(|name| matches_any_glob(&patterns, name))
+    {
+        let is_pulled = pulls.iter().any(|(other, _)| is_same_image_reference(other, reference));
+        let Some(tag) = TaggedImageReference::parse(reference).filter(|_| !is_pulled) else {
+            continue;
+        };
+        let digest = match &survey.allowed {
+            ImagePinPolicy::ByTag => None,
+            ImagePinPolicy::Pinned(pins) if !pins.contains_key(reference) => continue,
+            ImagePinPolicy::Pinned(pins) => pins.get(reference).cloned(),
+        };
+        let target = PullTarget { context: survey.context, client, reference, tag, digest };
+        let newest =
+            target.pull(began).await.unwrap_or_else(|error| Err(format_error_chain(&error)));
+        if newest.as_ref().is_err_and(|why| is_rate_limit(why)) {
+            let registry = tag.registry_and_path().0.to_owned();
+            edit_image_journal(survey.context, |journal| {
+                journal.rate_limited.insert(registry, clock::wall_clock_now())
+            })?;
+        }
+        pulls.push((reference.to_owned(), newest));
+    }
+    Ok(pulls)
 }
 
-/// Pulls one image tag and reports which containers are outdated. `scope` is `None` unless the
-/// tag's containers are configured to be recreated.
-async fn pull_container_image(
-    context: &ExecutorContext,
-    client: &EngineClient,
-    record: &WorkloadRecord,
-    target: &ContainerImageToPull<'_>,
-    scope: Option<&EngineRecreateContext<'_>>,
-) -> Result<ImagePullOutcome, WorkloadError> {
-    let ContainerImageToPull { named, tag, digest } = target;
-    let skipped = |why: &str| Ok(ImagePullOutcome::NotPulled { why: why.to_owned() });
-    let Some(local) = client.inspect_image(&named.reference).await? else {
-        return skipped("no local image has this name any more");
-    };
-    if !tag.is_origin_of_digests(&local.digests) {
-        return skipped("the local image did not come from a registry");
-    }
-    let (engine, stood_for) = (client.engine(), local.id);
-    let reference = named.reference.clone();
-    let newest = match digest {
-        Some(digest) => pull_by_digest(client, tag, digest).await?,
-        None => pull_by_tag(context, client, target, &stood_for).await?,
-    };
-    let (is_new, digest) = (newest != stood_for, digest.map(str::to_owned));
-    let id = newest.clone();
-    recreate::record_pulled_image(
-        context,
-        PulledImage { engine, reference, id, previous_id: stood_for, digest },
-    )?;
-    let mut containers = Vec::new();
-    let fates = match scope {
-        Some(scope) => recreate::predict_container_recreation(scope, named, &newest).await?,
-        None => named
-            .outdated_containers(&newest)
-            .into_iter()
-            .map(|name| (name, RecreateDecision::NotRequested))
-            .collect(),
-    };
-    for (name, fate) in fates {
-        let mut recorded = record.containers.iter();
-        let recorded = recorded.find(|own| own.engine == engine && own.name == name);
-        containers.push(OutdatedContainer {
-            owner: ContainerOwner::from_recorded(recorded),
-            name,
-            decision: fate,
-        });
-    }
-    if containers.is_empty() {
-        return Ok(ImagePullOutcome::Same);
-    }
-    if is_new {
-        info!("{} ({engine}): pulled newer image {newest}", named.reference);
-    }
-    Ok(ImagePullOutcome::Newer { id: newest, containers })
+/// The engines pass on a registry's status only as text.
+fn is_rate_limit(error: &str) -> bool {
+    error.to_lowercase().replace(' ', "").contains("toomanyrequests")
 }
 
-/// Pulls the registry's current image for a tag and returns its id. The local tag is pointed back
-/// at `id` afterwards.
-async fn pull_by_tag(
-    context: &ExecutorContext,
-    client: &EngineClient,
-    target: &ContainerImageToPull<'_>,
-    id: &str,
-) -> Result<String, WorkloadError> {
-    let (reference, id) = (target.named.reference.clone(), id.to_owned());
-    let moving = PendingRetag {
-        schema: PENDING_RETAG_SCHEMA_VERSION,
-        engine: client.engine(),
-        reference,
-        id,
-    };
-    state_file::write_state_file(&context.retag_file, &moving)?;
-    let pulled = client.pull_image(target.tag).await;
-    // Restore the tag even if the pull failed, because it may already have been repointed.
-    let newest = restore_image_tag(client, target.tag, &moving.id).await?;
-    state_file::remove_state_file(&context.retag_file)?;
-    pulled?;
-    Ok(newest)
+struct PullTarget<'a> {
+    context: &'a ExecutorContext,
+    client: &'a EngineClient,
+    reference: &'a str,
+    tag: TaggedImageReference<'a>,
+    /// The digest that the channel's release pins the tag to, if any.
+    digest: Option<String>,
 }
 
-/// Pulls the image digest that a release pins and returns the image id. The tag that containers use
-/// does not change.
-async fn pull_by_digest(
-    client: &EngineClient,
-    tag: &TaggedImageReference<'_>,
-    digest: &str,
-) -> Result<String, WorkloadError> {
-    let exact = format!("{}@{digest}", tag.repository);
-    let mut found = client.inspect_image(&exact).await?;
-    if found.is_none() {
-        client
-            .pull_image(&TaggedImageReference { repository: tag.repository, tag: digest })
-            .await?;
-        found = client.inspect_image(&exact).await?;
+impl PullTarget<'_> {
+    /// Returns the id of the newest image, or why there is no pull.
+    async fn pull(&self, began: Timestamp) -> Result<Result<String, String>, WorkloadError> {
+        let Self { context, client, reference, tag, digest } = self;
+        let registry = tag.registry_and_path().0;
+        let limited = read_image_journal(context)?.rate_limited.remove(registry);
+        if let Some(at) = limited.filter(|at| began.duration_since(*at).abs() < RATE_LIMIT_PAUSE) {
+            return Ok(Err(format!(
+                "{registry} has a rate limit, and is not asked for an hour since {at:.0}"
+            )));
+        }
+        let local = match client.inspect_image(reference).await? {
+            None => return Ok(Err(NO_LOCAL_IMAGE.to_owned())),
+            Some(local) if !tag.is_origin_of_digests(&local.digests) => {
+                return Ok(Err(NOT_FROM_REGISTRY.to_owned()));
+            }
+            Some(local) => local,
+        };
+        let id = match digest {
+            Some(digest) => self.pull_by_digest(digest).await?,
+            None => self.pull_by_tag(&local.id).await?,
+        };
+        if client
+            .inspect_image(&id)
+            .await?
+            .is_some_and(|new| new.architecture != local.architecture)
+        {
+            return Ok(Err(format!(
+                "the engine pulls an image that is not for {}",
+                local.architecture
+            )));
+        }
+        let (engine, reference) = (client.engine(), (*reference).to_owned());
+        let is_news = edit_image_journal(context, |journal| {
+            let is_news = id != local.id
+                && journal.last_pull(engine, &reference).is_none_or(|last| last.id != id);
+            let (id, digest, previous_id) = (id.clone(), digest.clone(), local.id);
+            journal.record_pull(
+                PulledImage { engine, reference, id, previous_id, digest, seen: None },
+                began,
+            );
+            is_news
+        })?;
+        if is_news {
+            info!("{} ({engine}): pulled newer image {id}", self.reference);
+        }
+        Ok(Ok(id))
     }
-    let id = found.ok_or_else(|| WorkloadError::NoImage { name: exact })?.id;
-    let kept = tag.holding_tag_for_pulled_image();
-    client
-        .tag_image(&id, &TaggedImageReference { repository: PULLED_IMAGES_REPOSITORY, tag: &kept })
-        .await?;
-    Ok(id)
+
+    /// Pulls the registry's current image and returns its id. The local tag is pointed back at `id`
+    /// afterwards.
+    async fn pull_by_tag(&self, id: &str) -> Result<String, WorkloadError> {
+        let Self { context, client, reference, tag, .. } = self;
+        let moving = PendingRetag {
+            schema: PENDING_RETAG_SCHEMA_VERSION,
+            engine: client.engine(),
+            reference: (*reference).to_owned(),
+            id: id.to_owned(),
+        };
+        state_file::write_state_file(&context.retag_file, &moving)?;
+        let pulled = client.pull_image(context.systemd.bus(), tag).await;
+        // Restore the tag even if the pull failed, because it may already have been repointed.
+        let newest = restore_image_tag(client, tag, id).await?;
+        state_file::remove_state_file(&context.retag_file)?;
+        pulled?;
+        Ok(newest)
+    }
+
+    /// Pulls the image that a release pins and returns its id. The tag does not move.
+    async fn pull_by_digest(&self, digest: &str) -> Result<String, WorkloadError> {
+        let Self { context, client, tag, .. } = self;
+        let exact = format!("{}@{digest}", tag.repository);
+        if client.inspect_image(&exact).await?.is_none() {
+            client
+                .pull_image(context.systemd.bus(), &TaggedImageReference { tag: digest, ..*tag })
+                .await?;
+        }
+        let id =
+            client.inspect_image(&exact).await?.ok_or(WorkloadError::NoImage { name: exact })?.id;
+        keep_image(client, &id, PULLED_IMAGES_REPOSITORY, tag).await?;
+        Ok(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_spellings_of_a_rate_limit_are_recognised() {
+        assert!(is_rate_limit("toomanyrequests: You have reached your pull rate limit"));
+        assert!(is_rate_limit("unexpected status: 429 Too Many Requests"));
+        assert!(!is_rate_limit("manifest unknown"));
+    }
 }

@@ -17,6 +17,10 @@ pub(super) const PENDING_RETAG_SCHEMA_VERSION: u32 = 1;
 /// The local repository in which pulled images are tagged, so that a prune does not delete them.
 pub(super) const PULLED_IMAGES_REPOSITORY: &str = "localhost/lockkeeper/pulled";
 
+/// The local repository in which replaced images are tagged, so that a prune does not delete the
+/// image that a rollback needs.
+pub(super) const PREVIOUS_IMAGES_REPOSITORY: &str = "localhost/lockkeeper/before";
+
 /// An image tag that a pull is about to repoint. Stored before the pull, so that the tag can be
 /// restored after a crash.
 #[derive(Debug, Serialize, Deserialize)]
@@ -43,6 +47,18 @@ pub(crate) fn allowed_container_images(
     })
 }
 
+/// Tags the image `id` in one of lockkeeper's local repositories, in place of the image that was kept
+/// there for `tag`.
+pub(super) async fn keep_image(
+    client: &EngineClient,
+    id: &str,
+    repository: &str,
+    tag: &TaggedImageReference<'_>,
+) -> Result<(), ContainerError> {
+    let kept = tag.holding_tag_for_pulled_image();
+    client.tag_image(id, &TaggedImageReference { repository, tag: &kept }).await
+}
+
 /// Points `tag` back at the image `id`. Keeps the image that the tag pointed to meanwhile under
 /// another tag, and returns that image's id.
 pub(super) async fn restore_image_tag(
@@ -53,13 +69,7 @@ pub(super) async fn restore_image_tag(
     let name = format!("{}:{}", tag.repository, tag.tag);
     let newest = client.inspect_image(&name).await?.map_or_else(|| id.to_owned(), |image| image.id);
     if newest != id {
-        let kept = tag.holding_tag_for_pulled_image();
-        client
-            .tag_image(
-                &newest,
-                &TaggedImageReference { repository: PULLED_IMAGES_REPOSITORY, tag: &kept },
-            )
-            .await?;
+        keep_image(client, &newest, PULLED_IMAGES_REPOSITORY, tag).await?;
         client.tag_image(id, tag).await?;
     }
     Ok(newest)
@@ -99,6 +109,7 @@ pub(super) async fn restore_tag_of_interrupted_pull(
     else {
         return Ok(());
     };
+    context.systemd.stop_matching_units(containers::PULL_UNIT).await?;
     let client = clients.iter().find(|client| client.engine() == moving.engine);
     let (Some(client), Some(tag)) = (client, TaggedImageReference::parse(&moving.reference)) else {
         return Ok(());

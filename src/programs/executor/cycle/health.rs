@@ -7,10 +7,9 @@ use lockkeeper_core::{
 };
 use lockkeeper_images::image_plan::ImagePlan;
 use lockkeeper_packages::ExpectedPlanState;
-use lockkeeper_workloads::container_images::recreate::RecreateCycleStatus;
 
 use crate::{
-    container_images::recreate,
+    container_images::health::check_updated_containers,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     object::SharedExecutorState,
     packages::apply,
@@ -56,19 +55,10 @@ async fn check_workloads_and_plan(
 ) -> Result<HealthReport, Error> {
     let context = &executor.context;
     let has_failed = expected == ExpectedPlanState::InstalledOrRolledBack;
-    let cycle = if has_failed { RecreateCycleStatus::Failed } else { RecreateCycleStatus::Running };
-    // Check recreated containers first, so that the health check sees the result of any container
-    // rollback.
-    let recreated =
-        or_dbus_failed_error(recreate::verify_or_roll_back_containers(context, cycle).await)?;
     let (mut report, violations) =
         or_dbus_failed_error(verify::verify_workloads_and_health_checks(context, plan).await)?;
     after_rollback::note_unhealthy(context, &report, &violations);
-    report.failing.extend(recreated);
-    if !has_failed && !report.is_healthy() {
-        let journal = or_dbus_failed_error(recreate::journal::read_recreate_journal(context))?;
-        (report.new_images, report.suspects) = journal.new_and_failed_images();
-    }
+    or_dbus_failed_error(check_updated_containers(context, &mut report, has_failed).await)?;
     let Some(plan) = plan else { return Ok(report) };
     if !has_failed && !report.missing.is_empty() {
         let cache = &mut executor.attribution_cache.lock().await;

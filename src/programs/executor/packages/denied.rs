@@ -13,8 +13,7 @@ use tracing::info;
 use zbus::Connection;
 
 use crate::{
-    container_images::recreate, context::ExecutorContext, error::WorkloadError,
-    reboot::kernel_trial,
+    container_images::journal, context::ExecutorContext, error::WorkloadError, reboot::kernel_trial,
 };
 
 /// How long the `Allow` method waits for a running container image pull.
@@ -28,10 +27,8 @@ pub fn list_denials(context: &ExecutorContext) -> Result<DeniedUpdates, Workload
         release_upgrade::load_distribution_upgrade_state(&context.layout)?.unwrap_or_default();
     let upgrades =
         memory.upgrade_in_progress().map(|upgrade| upgrade.to.clone()).unwrap_or_default();
-    let (images, own) = (
-        recreate::journal::read_recreate_journal(context)?.denied,
-        memory.codenames_in_use().clone(),
-    );
+    let (images, own) =
+        (journal::read_image_journal(context)?.denied, memory.codenames_in_use().clone());
     let faulty = faulty::load_faulty_versions(&context.layout)?;
     let kernel = kernel_trial::failed_kernel_package(&context.layout);
     let (packages, rollbacks) =
@@ -89,11 +86,8 @@ pub async fn clear_denials(
     }
     let guard = timeout(IMAGE_PULL_WAIT_TIMEOUT, context.retag_lock.lock()).await;
     let _guard = guard.map_err(|_| WorkloadError::Pulling)?;
-    let mut journal = recreate::journal::read_recreate_journal(context)?;
-    if lift.lift_container_image_denials(&mut journal) {
-        recreate::journal::write_recreate_journal(context, &journal)?;
-    }
-    Ok(())
+    journal::edit_image_journal(context, |journal| lift.lift_container_image_denials(journal))
+        .map(drop)
 }
 
 /// Records an admin's confirmation that the upgrade to a distribution release is complete.

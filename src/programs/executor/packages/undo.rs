@@ -13,12 +13,10 @@ use lockkeeper_packages::{
     PackageError, data_steps,
     plans::{self, TransactionDirection, TransactionOutcome},
 };
-use lockkeeper_workloads::container_images::recreate::RecreateCycleStatus;
 
 use super::transaction::{PackageTransactionUnit, TransactionRunError};
 use crate::{
     channel,
-    container_images::recreate,
     context::{ExecutorContext, RestoreProgress},
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     reboot::{kernel_trial, stale},
@@ -66,10 +64,6 @@ pub(crate) async fn roll_back_failed_plan(
         transaction.layout,
         transaction.id,
     ));
-    // Ignore errors: containers that cannot be rolled back now will fail the node's health check.
-    let _ = or_dbus_failed_error(
-        recreate::verify_or_roll_back_containers(context, RecreateCycleStatus::Failed).await,
-    );
     let report = match or_dbus_package_error(ImagePlan::load(transaction.layout, transaction.id))? {
         Some(image) => or_dbus_failed_error(image.roll_back(transaction.bus).await)
             .map(|()| RollbackReport::Undone)?,

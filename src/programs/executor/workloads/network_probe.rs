@@ -4,7 +4,13 @@
 //! The unit starts `lockkeeper-executor ask NAME`, which executes `rebootctl`. Every release understands that
 //! command line, so probes also work when lockkeeper itself was just upgraded or rolled back.
 
-use std::{io, os::unix::process::CommandExt as _, path::Path, process::Command, time::Duration};
+use std::{
+    io,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use lockkeeper_api::{PROBE_FAILED_EXIT_CODE, PROBE_NOT_RUN_EXIT_CODE};
 use lockkeeper_core::error::format_error_chain;
@@ -76,6 +82,15 @@ fn unrunnable_probe_outcome(label: &str, reason: &str) -> HealthCheckOutcome {
     HealthCheckOutcome::CannotRun(format!("{label} cannot be run: {reason}"))
 }
 
+/// Returns the path of the `rebootctl` that belongs to the executor at `own`.
+pub(crate) fn rebootctl_beside(own: &Path) -> PathBuf {
+    let directory = own.parent().unwrap_or(Path::new("/"));
+    // Cargo puts all binaries into one directory. When installed, the executor is in
+    // `PREFIX/libexec/lockkeeper`.
+    let beside = directory.join("rebootctl");
+    if beside.exists() { beside } else { directory.join("../../bin/rebootctl") }
+}
+
 /// Replaces this process with `rebootctl probe`. Returns only if that fails.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "no child process is started")]
@@ -84,12 +99,9 @@ pub fn exec_rebootctl_probe(probe: &str, config_root: &str) -> io::Error {
         Ok(own) => own,
         Err(error) => return error,
     };
-    let directory = own.parent().unwrap_or(Path::new("/"));
-    // Cargo puts all binaries into one directory. When installed, the executor is in
-    // `PREFIX/libexec/lockkeeper`.
-    let beside = directory.join("rebootctl");
-    let rebootctl = if beside.exists() { beside } else { directory.join("../../bin/rebootctl") };
-    Command::new(rebootctl).args(["probe", "--config-root", config_root, "--", probe]).exec()
+    Command::new(rebootctl_beside(&own))
+        .args(["probe", "--config-root", config_root, "--", probe])
+        .exec()
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use lockkeeper_workloads::{
 use super::{checks, supervisor, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
+    container_images::survey::describe_image_upkeep,
     context::ExecutorContext,
     error::WorkloadError,
 };
@@ -41,6 +42,16 @@ pub(crate) async fn predict_all_workloads_after_reboot(
     }
     users::predict_all_users_reboot_outlook(context, &mut outlook).await?;
     outlook.checks = checks::currently_failing_health_checks(context).await;
+    if outlook.blocking.is_empty()
+        && outlook.workloads.iter().any(|row| row.name.starts_with("container "))
+    {
+        match describe_image_upkeep(context).await {
+            Ok(images) => outlook.images = images,
+            Err(error) => {
+                outlook.warnings.push(format!("container images: {}", format_error_chain(&error)));
+            }
+        }
+    }
     Ok(outlook)
 }
 

@@ -2,9 +2,7 @@
 //! that ran before the update.
 
 use lockkeeper_host::state_file;
-use lockkeeper_workloads::record::{
-    ContainerEngine, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord,
-};
+use lockkeeper_workloads::record::{Container, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord};
 use tracing::info;
 
 use crate::{context::ExecutorContext, error::WorkloadError};
@@ -20,26 +18,37 @@ pub(crate) fn load_workload_record(
     }))
 }
 
-/// Stores the new ids of recreated containers in the workload record. The ids identify leftover
-/// containers after a power failure.
-pub(crate) fn update_recorded_container_ids(
+/// Replaces the stored record, if there is one, by what `change` makes of it.
+fn edit_workload_record(
     context: &ExecutorContext,
-    engine: ContainerEngine,
-    ids: &[(&str, &str)],
+    change: impl FnOnce(WorkloadRecord) -> WorkloadRecord,
 ) -> Result<(), WorkloadError> {
-    let Some(mut record) = state_file::read_state_file::<WorkloadRecord>(
-        &context.record_file,
-        WORKLOAD_RECORD_SCHEMA_VERSION,
-    )?
-    else {
-        return Ok(());
-    };
-    for container in record.containers.iter_mut().filter(|c| c.engine == engine) {
-        if let Some((_, id)) = ids.iter().find(|(name, _)| *name == container.name) {
-            (*id).clone_into(&mut container.id);
-        }
+    match state_file::read_state_file(&context.record_file, WORKLOAD_RECORD_SCHEMA_VERSION)? {
+        Some(record) => Ok(state_file::write_state_file(&context.record_file, &change(record))?),
+        None => Ok(()),
     }
-    Ok(state_file::write_state_file(&context.record_file, &record)?)
+}
+
+/// Keeps the workloads that stop from now on in the record.
+pub(crate) fn mark_record_as_refreshed(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    edit_workload_record(context, |record| WorkloadRecord { refreshed: true, ..record })
+}
+
+/// Stores the ids that recreated containers have in `now`. They identify leftover containers after a
+/// power failure, and the containers whose namespaces others share.
+pub(crate) fn update_recorded_containers(
+    context: &ExecutorContext,
+    now: &[Container],
+) -> Result<(), WorkloadError> {
+    edit_workload_record(context, |mut record| {
+        for own in &mut record.containers {
+            let mut all = now.iter();
+            if let Some(new) = all.find(|new| (new.engine, &new.name) == (own.engine, &own.name)) {
+                (own.id, own.shares_with) = (new.id.clone(), new.shares_with.clone());
+            }
+        }
+        record
+    })
 }
 
 /// Exempts the named workloads and checks from verification until the next record is taken. The
@@ -48,16 +57,10 @@ pub(crate) fn excuse_from_verification(
     context: &ExecutorContext,
     names: &[&str],
 ) -> Result<(), WorkloadError> {
-    let Some(record) = state_file::read_state_file::<WorkloadRecord>(
-        &context.record_file,
-        WORKLOAD_RECORD_SCHEMA_VERSION,
-    )?
-    else {
-        return Ok(());
-    };
-    let excused = names.iter().fold(record, |record, name| record.with_excused(name));
-    info!("no longer required to be running or healthy: {}", names.join(", "));
-    Ok(state_file::write_state_file(&context.record_file, &excused)?)
+    edit_workload_record(context, |record| {
+        info!("no longer required to be running or healthy: {}", names.join(", "));
+        names.iter().fold(record, |record, name| record.with_excused(name))
+    })
 }
 
 /// Deletes the workload record if it exists.

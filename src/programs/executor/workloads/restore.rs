@@ -23,7 +23,9 @@ use tracing::{debug, info, warn};
 use super::{
     after_rollback, expected_stops, leftover,
     observe::{observe_with_stop_reasons, observe_workloads},
-    record, record_file, resurrected,
+    record, record_file,
+    replaced_sockets::restart_containers_with_replaced_sockets,
+    resurrected,
     snapshot::WorkloadSnapshot,
     start_containers::start_containers,
     users,
@@ -74,8 +76,12 @@ pub async fn restore_workloads(
         info!("there is no record: nothing to restore");
         return Ok(Vec::new());
     };
-    restore_recorded_workloads(context, &context.apply_restore_exemptions(record).await, grace)
-        .await
+    let record = context.apply_restore_exemptions(record).await;
+    let started = restore_recorded_workloads(context, &record, grace).await?;
+    if !record.containers.is_empty() {
+        restart_containers_with_replaced_sockets(context, &record).await;
+    }
+    Ok(started)
 }
 
 /// Starts the workloads that were down at the last health check and still are, each with increasing

@@ -50,7 +50,7 @@ pub async fn show_update_plan(output: OutputFormat) -> Result<u8, CliError> {
     {
         return print_text(text);
     }
-    let AgentStatusDoc { staged, kept_back, verdict, mut also, .. } = status;
+    let AgentStatusDoc { staged, container_updates, kept_back, verdict, mut also, .. } = status;
     let fails = |verdict: &Verdict| {
         verdict.has_code(VerdictCode::CheckFailed) || verdict.has_code(VerdictCode::StageFailed)
     };
@@ -59,7 +59,8 @@ pub async fn show_update_plan(output: OutputFormat) -> Result<u8, CliError> {
             .filter(|verdict| fails(verdict) || verdict.has_code(VerdictCode::SourceSilent)),
     );
     let problem = also.iter().find(|verdict| fails(verdict)).cloned();
-    let doc = CheckAndStageDoc { staged, kept_back, problem, also, details: None };
+    let doc =
+        CheckAndStageDoc { staged, container_updates, kept_back, problem, also, details: None };
     let doc = with_plan_details(doc).await;
     output.print(&doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()))
 }

@@ -32,7 +32,7 @@ use super::{
     error::CliError,
     image_slots,
     output::OutputFormat,
-    probe,
+    probe, registry,
     request_args::{RebootArgs, WaitArgs},
     setup, windows,
 };
@@ -67,6 +67,7 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
             agent::show_workloads(OutputFormat::from_json_flag(json)).await
         }
         CliCommand::Hooks(args) => hooks::run_hooks_command(&args),
+        CliCommand::ListTags => registry::run_list_tags_command().await,
         CliCommand::Probe { name, config_root } => {
             Ok(probe::run_probe_command(&config_root, &name).await)
         }

@@ -20,7 +20,7 @@ use super::{
     join::plan_join,
     plan::{Machine, SetupCommand, SetupPlan},
     questions::ask_for_options,
-    summary::{describe_check, describe_settings},
+    summary::{describe_check, describe_containers, describe_settings},
 };
 use crate::{
     commands::connection::{agent_control_proxy, fetch_local_agent_status},
@@ -144,6 +144,12 @@ async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliErro
     Ok(changes)
 }
 
+async fn mention_containers() -> Option<String> {
+    let outlook =
+        agent_control_proxy().await.ok()?.predict_reboot_impact().await.ok()?.parse().ok()?;
+    describe_containers(&outlook, &lockkeeper_config::load_config(Path::new("/")).ok()?.settings)
+}
+
 /// Runs a check, and describes its result and what the agent does next. A failed check is no error:
 /// the machine is set up, and the agent tries again.
 async fn check_for_updates() -> Result<String, CliError> {
@@ -154,6 +160,7 @@ async fn check_for_updates() -> Result<String, CliError> {
         Ok(response) => describe_check(&response.parse()?),
         Err(error) => format!("No result of a check for updates: {}\n", CliError::from(error)),
     };
+    text.extend(mention_containers().await);
     let status = fetch_local_agent_status().await?;
     if let Some(problem) = &status.config_problem {
         let _ = writeln!(text, "Not in effect yet: {problem}");

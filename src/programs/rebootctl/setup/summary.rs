@@ -4,8 +4,12 @@
 use std::fmt::Write as _;
 
 use lockkeeper_api::agent::CheckAndStageDoc;
-use lockkeeper_config::{LoadedConfig, settings::Strategy};
+use lockkeeper_config::{
+    LoadedConfig,
+    settings::{Settings, Strategy},
+};
 use lockkeeper_core::text::sanitize_to_one_line;
+use lockkeeper_workloads::outlook::RebootOutlook;
 use serde_json::Value;
 
 /// Returns the effective value of a string or a list of strings, without quotes.
@@ -67,6 +71,9 @@ pub(super) fn describe_check(check: &CheckAndStageDoc) -> String {
             sanitize_to_one_line(&problem.text)
         ),
         (None, Some(plan)) => format!("Staged {}: see `rebootctl plan`.\n", plan.summary()),
+        (None, None) if !check.container_updates.is_empty() => {
+            "New container images are ready: see `rebootctl plan`.\n".to_owned()
+        }
         (None, None) => "The check found nothing to install.\n".to_owned(),
     };
     if !check.kept_back.is_empty() {
@@ -77,4 +84,15 @@ pub(super) fn describe_check(check: &CheckAndStageDoc) -> String {
         let _ = writeln!(text, "Note: {}", sanitize_to_one_line(&verdict.text));
     }
     text
+}
+
+/// Mentions the running containers if no image is configured to be updated.
+pub(super) fn describe_containers(outlook: &RebootOutlook, settings: &Settings) -> Option<String> {
+    let count = outlook.images.len();
+    (count > 0 && settings.containers.update.is_empty()).then(|| {
+        format!(
+            "Found {count} running container(s). They come back after a reboot, but their images are not \
+             updated: set containers.update for that (/usr/share/doc/lockkeeper/docs/container-images.md).\n"
+        )
+    })
 }

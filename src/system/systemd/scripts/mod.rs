@@ -49,7 +49,7 @@ pub struct ScriptSpec<'a> {
     /// The program to run, as returned by `trust::resolve_trusted_program`.
     pub program: &'a Path,
     pub arguments: &'a [&'a str],
-    /// Environment variables as `NAME=value`, in addition to the fixed ones.
+    /// Environment variables as `NAME=value`, in addition to the fixed ones or in their place.
     pub environment: &'a [&'a str],
     /// The data for the script's standard input, which may be empty.
     pub input: &'a [u8],
@@ -152,8 +152,12 @@ pub(crate) async fn run_script_with_stdin_fd(
 ) -> Result<ScriptResult, OneshotError> {
     let (tail, output) =
         OutputTailReader::start().map_err(OneshotError::wrap_io_error(spec.unit))?;
-    let environment: Vec<&str> =
-        BASE_SCRIPT_ENVIRONMENT.iter().chain(spec.environment).copied().collect();
+    // systemd refuses a variable that is set twice.
+    let is_replaced = |fixed: &str| {
+        spec.environment.iter().any(|own| own.split('=').next() == fixed.split('=').next())
+    };
+    let fixed = BASE_SCRIPT_ENVIRONMENT.iter().filter(|fixed| !is_replaced(fixed));
+    let environment: Vec<&str> = fixed.chain(spec.environment).copied().collect();
     let program = spec.program.to_string_lossy();
     let argv: Vec<&str> =
         std::iter::once(&*program).chain(spec.arguments.iter().copied()).collect();

@@ -177,7 +177,7 @@ fn the_digest_and_the_report_cover_every_cycle() {
         until,
     )
     .to_csv();
-    assert!(csv.contains("\r\n'=a,'=a,") && csv.ends_with(",2,1,1,7260,7260,240\r\n"), "{csv}");
+    assert!(csv.contains("\r\n'=a,'=a,") && csv.ends_with(",2,1,1,7260,7260,240,0\r\n"), "{csv}");
 }
 
 #[test]

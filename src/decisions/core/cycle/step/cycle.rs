@@ -49,6 +49,11 @@ impl StateMachine<'_> {
             Phase::Preflight { job } => self.handle_preflight_outcome(job, outcome),
             Phase::Draining { job } => self.handle_drain_outcome(job, outcome),
             Phase::Recording { job } => self.handle_record_workloads_outcome(job, outcome),
+            Phase::Applying { job, attempts } if job.containers().is_some() => {
+                if let Some(other) = self.handle_container_update_outcome(job.clone(), outcome) {
+                    self.handle_apply_outcome(job, attempts, other);
+                }
+            }
             Phase::Applying { job, attempts: orders } => {
                 self.handle_apply_outcome(job, orders, outcome);
             }
@@ -175,7 +180,7 @@ impl StateMachine<'_> {
             }
             EffectOutcome::Recorded if job.is_rollback() => self.begin_rollback(job),
             EffectOutcome::Recorded if job.at_boot => self.reboot_to_apply(job),
-            EffectOutcome::Recorded if job.plan.is_some() => {
+            EffectOutcome::Recorded if job.changes_software() => {
                 self.enter_phase(Phase::Applying { job, attempts: 0 });
             }
             EffectOutcome::Recorded => self.enter_phase(Phase::Deciding { job }),
@@ -336,6 +341,11 @@ impl StateMachine<'_> {
 
     fn handle_rollback_outcome(&mut self, job: Job, attempts: u32, outcome: EffectOutcome) {
         match outcome {
+            EffectOutcome::RolledBack { .. } if job.containers().is_some() => {
+                if let Some((job, ..)) = self.record_rollback_result(true) {
+                    self.enter_phase(Phase::Restoring { job });
+                }
+            }
             EffectOutcome::RolledBack { notes } => {
                 self.state.rollback_notes = notes.map(|text| {
                     Verdict::new(VerdictCode::RollbackNotes, text).with_start_time(self.now.wall)
@@ -450,10 +460,11 @@ impl StateMachine<'_> {
                     self.clear_completed_job(job);
                 }
                 self.note_cycle_for_request(job, ended);
+                let installed = job.follows().filter(|_| ended == CycleOutcome::Done);
                 self.state.last = Some(LastCycle {
                     ended,
                     at: self.now.wall,
-                    plan: job.plan.clone(),
+                    plan: installed.unwrap_or(job).plan.clone(),
                     accepted: job.accepted.clone(),
                     rehearsal: job.purpose == JobPurpose::Rehearsal
                         && job.accepted.is_none()
@@ -466,7 +477,13 @@ impl StateMachine<'_> {
         }
     }
 
-    fn clear_completed_job(&mut self, job: &Job) {
+    pub(super) fn clear_completed_job(&mut self, job: &Job) {
+        let has_halted = job.halting == HaltPolicy::Always
+            && (job.rollback_result.is_some() || job.blame.is_some());
+        if job.containers().is_some() && has_halted {
+            // The request must not wait for the other containers until the group is resumed.
+            self.state.immediate_apply_since = None;
+        }
         if job.plan.is_some() && self.state.staged.as_ref().map(|s| &s.plan.id) == job.plan.as_ref()
         {
             self.state.staged = None;

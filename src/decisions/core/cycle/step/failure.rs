@@ -1,7 +1,7 @@
 //! The transitions for a failed node: deciding whether the update caused the failure, recovering
 //! with a newer update, and `rebootctl accept`.
 
-use super::{StateMachine, phase_from_failed_cycle, quarantine::Suspicion};
+use super::{StateMachine, phase_from_failed_cycle};
 use crate::{
     cycle::{
         failure_reason, gate,
@@ -42,6 +42,9 @@ impl StateMachine<'_> {
             }
         };
         self.deny_plan(&job, &reason);
+        if let Some(containers) = job.containers() {
+            self.state.containers.postpone(&containers.update, &reason, self.now.wall);
+        }
         self.disarm_install_request();
         job.halting = HaltPolicy::Always;
         self.enter_phase(Phase::Failed { job, cause, reason, halted, healthy_since: None });
@@ -69,15 +72,13 @@ impl StateMachine<'_> {
         suspects: Vec<NamedVersion>,
     ) {
         self.fail_cycle(job, FailureCause::Apply, reason);
-        self.quarantine_failure(Suspicion { evidence, suspects, new_images: Vec::new() });
+        self.quarantine_failure(evidence, suspects);
     }
 
     /// Quarantines what may have made the machine unhealthy, unless that is a fault of its own.
     pub(super) fn quarantine_unhealthy_update(&mut self, report: HealthReport) {
-        let HealthReport { failing, suspects, new_images, .. } = report;
-        if !failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
-            let evidence = SuspectEvidence::Health;
-            self.quarantine_failure(Suspicion { evidence, suspects, new_images });
+        if !report.failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
+            self.quarantine_failure(SuspectEvidence::Health, report.suspects);
         }
     }
 
@@ -87,6 +88,10 @@ impl StateMachine<'_> {
         let is_kernel_on_trial = matches!(report.kernel, Some(KernelTrialStatus::Running { .. }));
         if is_kernel_on_trial {
             self.note_failed_kernel(&mut job);
+        }
+        let is_rolled_back = job.rollback_result.is_some();
+        if let Some(containers) = job.containers_mut().filter(|_| is_rolled_back) {
+            containers.prefers_new_images &= !report.updated_containers_healthy;
         }
         if is_kernel_on_trial || !self.is_failure_unrelated_to_update(&job, &report.missing) {
             let reason = health_failure_reason(&report, "");
@@ -126,6 +131,7 @@ impl StateMachine<'_> {
             .is_some_and(|undone| undone.complete && undone.cause == FailureCause::Health)
             && self.state.rollback_notes.is_none()
             && rebooted
+            && job.plan.is_some()
             && !job.missing.is_empty()
             && job.missing.iter().all(|name| missing.contains(name))
     }

@@ -3,6 +3,7 @@
 //! a reason.
 
 mod command;
+mod containers;
 mod cycle;
 mod dispatch;
 pub(crate) mod failure;
@@ -128,6 +129,7 @@ impl<'a> StateMachine<'a> {
             Event::Accept(accepted) => self.accept_failures(accepted),
             Event::Command(command_event) => self.handle_run_command_event(command_event),
             Event::Packages(scan) => self.handle_unfinished_package_scan(&scan),
+            Event::ImagesPulled(found) => _ = self.replace_container_updates(found),
             Event::Done { id, outcome } => self.handle_effect_outcome(id, outcome),
         }
     }
@@ -147,6 +149,9 @@ impl<'a> StateMachine<'a> {
         if let Some(why) = refusal {
             return self.ignore_event(why);
         }
+        if matches!(request, AdminRequest::Check | AdminRequest::Apply) {
+            self.retry_container_updates();
+        }
         match request {
             // The requested check starts once any running check, staging or cycle has ended.
             AdminRequest::Check => {
@@ -162,7 +167,7 @@ impl<'a> StateMachine<'a> {
             AdminRequest::Apply if !self.state.named_packages().is_empty() => {
                 self.ignore_event(NAMED_PACKAGES_FIRST);
             }
-            AdminRequest::Apply if gate::pending_job(&self.state, self.policy).is_none() => self.ignore_event(
+            AdminRequest::Apply if !gate::has_work_to_apply(&self.state, self.policy) => self.ignore_event(
                 "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates",
             ),
             AdminRequest::Apply => {
@@ -201,6 +206,7 @@ impl<'a> StateMachine<'a> {
     /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance_without_event(&mut self) {
         self.plan_again_if_quarantined();
+        self.review_container_updates();
         self.expire_install_request();
         self.start_update_check_if_due();
         self.reevaluate_pending_work();
@@ -227,6 +233,12 @@ impl<'a> StateMachine<'a> {
     /// node.
     fn enter_phase(&mut self, phase: Phase) {
         let mut phase = restore_failure_if_recovery_aborted(phase);
+        // A cycle whose later job is aborted has still done its first.
+        if let Phase::Returning { job, ended: CycleOutcome::Aborted } = &phase
+            && let Some(job) = job.follows().cloned()
+        {
+            phase = Phase::Returning { job, ended: CycleOutcome::Done };
+        }
         if let Phase::Failed { reason, .. } | Phase::Undoing { reason, .. } = &mut phase {
             *reason = super::failure_reason::shorten_failure_reason(reason);
         }

@@ -13,19 +13,14 @@ use crate::{
     quarantine::{Lift, QuarantineChange, QuarantineEntry},
 };
 
-/// The possible causes of a failed update.
-pub(super) struct Suspicion {
-    pub evidence: SuspectEvidence,
-    /// The versions that the evidence names; may be empty.
-    pub suspects: Vec<NamedVersion>,
-    /// The container images that the cycle has put into use.
-    pub new_images: Vec<NamedVersion>,
-}
-
 impl StateMachine<'_> {
     /// Quarantines the suspects of the failure that the machine has just entered, or else all that
     /// its update has changed. A job does so only for its first failure.
-    pub(super) fn quarantine_failure(&mut self, suspicion: Suspicion) {
+    pub(super) fn quarantine_failure(
+        &mut self,
+        evidence: SuspectEvidence,
+        suspects: Vec<NamedVersion>,
+    ) {
         let is_ordered = self.current_order().is_some();
         let Phase::Failed { job, reason, .. } = &mut self.state.phase else { return };
         if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
@@ -33,14 +28,14 @@ impl StateMachine<'_> {
         }
         let staged = self.state.staged.as_ref().map(|staged| &staged.plan);
         let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
-        let Suspicion { evidence, suspects, new_images } = suspicion;
         let has_suspects = !suspects.is_empty();
         // An order for an urgent fix promises that its first failure stops all machines.
         let evidence = Some(evidence).filter(|_| has_suspects && !is_ordered);
         let versions = if has_suspects {
             suspects
         } else {
-            plan.into_iter().flat_map(Plan::changed_versions).chain(new_images).collect()
+            let images = job.containers().map(|job| job.update.new_versions());
+            plan.map(Plan::changed_versions).or(images).unwrap_or_default()
         };
         if versions.is_empty() {
             return;
@@ -54,7 +49,6 @@ impl StateMachine<'_> {
         job.blame = Some(Blame { entry: entry.id.clone(), evidence });
         self.state.quarantine.local.entries.push(entry.clone());
         self.state.quarantine.unwritten = Some(QuarantineChange::Add(entry));
-        // A plan without a suspect, such as one beside a bad container image, is installed again.
         let is_covered = has_suspects
             || plan.is_some_and(|plan| self.state.quarantine.plan_refusal(plan).is_some());
         if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
@@ -104,7 +98,7 @@ impl StateMachine<'_> {
         }
         let Phase::Failed { job, cause, reason, .. } = self.state.phase.clone() else { return };
         let is_contained = |evidence| receipt.contains_failure(&change, evidence, self.policy);
-        if job.plan.is_none() || !job.evidence().is_some_and(is_contained) {
+        if !job.changes_software() || !job.evidence().is_some_and(is_contained) {
             return;
         }
         let mut job = Job { halting: HaltPolicy::IfRollbackFails, ..job };

@@ -32,6 +32,7 @@ impl StateMachine<'_> {
         }
         let is_for_all = request.packages.is_empty();
         self.state.install_request = Some(request);
+        self.retry_container_updates();
         self.track_new_request();
         if !is_for_all {
             self.check_again();
@@ -115,7 +116,7 @@ impl StateMachine<'_> {
             return self.end_install_request(RequestOutcome::Refused, &why);
         }
         if self.state.staged.is_some()
-            || (is_for_all && gate::pending_job(&self.state, self.policy).is_some())
+            || (is_for_all && gate::has_work_to_apply(&self.state, self.policy))
         {
             self.state.immediate_apply_since = Some(self.now.wall);
             self.state.install_request.take_if(|_| is_for_all);
@@ -127,6 +128,10 @@ impl StateMachine<'_> {
             format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)
         } else if preparation.recheck_hint.fetch_failed || preparation.recheck_hint.source_broken {
             "nothing was found, but a package source or the channel has a problem: run `rebootctl explain`".to_owned()
+        } else if let Some(unknown) =
+            self.state.containers.pull_error_verdict().filter(|_| is_for_all)
+        {
+            unknown.text
         } else if gate::pending_reboot_reasons(&self.state).is_some() {
             "nothing is left to install, but a fix may need the pending reboot: run `rebootctl reboot --now`".to_owned()
         } else {

@@ -36,7 +36,7 @@ impl StateMachine<'_> {
 
     pub(super) fn handle_verify_health_outcome(
         &mut self,
-        job: Job,
+        mut job: Job,
         healthy_since: Option<MonotonicTime>,
         outcome: EffectOutcome,
     ) {
@@ -51,6 +51,10 @@ impl StateMachine<'_> {
             (&report.kernel, &job.rollback_result)
         {
             return self.fail_after_kernel_fallback(job, reason.clone(), report.suspects);
+        }
+        let is_rolled_back = job.rollback_result.is_some();
+        if let Some(containers) = job.containers_mut().filter(|_| !is_rolled_back) {
+            containers.prefers_new_images |= report.updated_containers_healthy;
         }
         let (healthy, failing) = (report.is_healthy(), report.failing.clone());
         self.state.startup_wait.record_poll(report.awaited.clone(), self.now.mono);
@@ -87,7 +91,9 @@ impl StateMachine<'_> {
             }
             // The node is healthy, so a failure to clean up the staged files must not keep the
             // fleet waiting.
-            EffectOutcome::Confirmed | EffectOutcome::Failed(_) => self.return_to_service(job),
+            EffectOutcome::Confirmed | EffectOutcome::Failed(_) => {
+                self.continue_after_confirmation(job);
+            }
             other => self.handle_unexpected_outcome(&other),
         }
     }

@@ -7,6 +7,9 @@ use super::version::NamedVersion;
 
 mod code;
 
+/// Stands for the architecture where an image is listed among packages.
+pub const IMAGE_ARCH: &str = "image";
+
 /// Why a package is not updated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeepBackReason {
@@ -51,7 +54,7 @@ impl KeptBackPackage {
     #[must_use]
     pub fn for_image(image: &NamedVersion, why: KeepBackReason) -> Self {
         let (name, version) = (image.name.clone(), image.short_version().to_owned());
-        Self { name, arch: "image".to_owned(), installed: None, version, why, security: false }
+        Self { name, arch: IMAGE_ARCH.to_owned(), installed: None, version, why, security: false }
     }
 
     /// Returns whether this is a security update that stays kept back until an administrator acts.

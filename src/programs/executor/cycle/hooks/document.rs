@@ -1,15 +1,18 @@
 //! The input for hooks: a JSON document on standard input, with its main fields repeated as
 //! environment variables for shell scripts. docs/hooks.md describes both.
 
+use std::path::Path;
+
 use lockkeeper_api::{executor::HookCycleInfo, rollback::RollbackPackageChange};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    cycle::{hook::HookPoint, state::FailureCause},
+    cycle::{containers::ImageChange, hook::HookPoint, state::FailureCause},
     error::format_error_chain,
     packages::plan::PlanId,
 };
 use lockkeeper_host::{boot, node};
 use lockkeeper_packages::plans;
+use lockkeeper_workloads::container_images::journal::{RecreateMethod, StartedUpdate};
 use serde::Serialize;
 
 use super::restart;
@@ -45,6 +48,39 @@ struct HookDocument<'a> {
     packages: Option<Vec<HookPackage>>,
     cause: Option<FailureCause>,
     failing: Option<&'a str>,
+    containers: Option<HookContainers<'a>>,
+}
+
+/// The containers that are about to get new images.
+#[derive(Serialize)]
+struct HookContainers<'a> {
+    project: Option<&'a str>,
+    directory: Option<&'a Path>,
+    names: Vec<&'a str>,
+    images: &'a [ImageChange],
+}
+
+impl<'a> HookContainers<'a> {
+    fn new(update: &'a StartedUpdate) -> Self {
+        let project = match &update.method {
+            RecreateMethod::Compose(project, _) => Some(project),
+            RecreateMethod::Units(_) | RecreateMethod::Standalone(_) => None,
+        };
+        Self {
+            project: project.map(|project| project.name.as_str()),
+            directory: project.map(|project| project.source.directory.as_path()),
+            names: update.containers.iter().map(|own| own.name.as_str()).collect(),
+            images: &update.update.images,
+        }
+    }
+
+    fn environment(&self) -> [String; 3] {
+        [
+            format!("LOCKKEEPER_PROJECT={}", self.project.unwrap_or_default()),
+            format!("LOCKKEEPER_PROJECT_DIR={}", self.directory.unwrap_or(Path::new("")).display()),
+            format!("LOCKKEEPER_CONTAINERS={}", self.names.join(" ")),
+        ]
+    }
 }
 
 /// The serialized JSON document and the environment variables that are passed to a hook.
@@ -60,6 +96,7 @@ impl HookInput {
         context: &ExecutorContext,
         point: HookPoint,
         cycle: &HookCycleInfo,
+        containers: Option<&StartedUpdate>,
     ) -> Result<Self, WorkloadError> {
         let plan = cycle.plan.as_ref().map(|id| plans::load_stored_plan(&context.layout, id));
         let plan = plan.and_then(|loaded| {
@@ -75,7 +112,8 @@ impl HookInput {
         let image = plan.as_ref().and_then(|plan| plan.image.clone());
         let plan_needs_reboot = image.is_some()
             || plan.as_ref().is_some_and(|plan| !plan.packages_needing_reboot().is_empty());
-        let reboot_expected = cycle.reboots || cycle.plan.is_none() || plan_needs_reboot;
+        let reboot_expected =
+            cycle.reboots || (cycle.plan.is_none() && !cycle.only_containers) || plan_needs_reboot;
         // The prediction scans all processes, so it is made only for the drain.
         let restart_expected = match &plan {
             Some(plan) if point == HookPoint::PreApply && !reboot_expected && !cycle.rollback => {
@@ -117,14 +155,16 @@ impl HookInput {
             packages,
             cause: cycle.cause,
             failing: cycle.failing.as_deref(),
+            containers: containers.map(HookContainers::new),
         };
-        let environment = vec![
+        let mut environment = vec![
             format!("LOCKKEEPER_HOOK={}", point.name()),
             format!("LOCKKEEPER_NODE={}", fields.node),
             format!("LOCKKEEPER_NAME={}", fields.name),
             format!("LOCKKEEPER_PLAN={}", fields.plan.unwrap_or_default()),
             format!("LOCKKEEPER_RESTART_EXPECTED={restart_expected}"),
         ];
+        environment.extend(fields.containers.iter().flat_map(HookContainers::environment));
         let text = serde_json::to_string_pretty(&fields).map_err(WorkloadError::HookInput)?;
         Ok(Self { json: text + "\n", environment })
     }
@@ -163,6 +203,7 @@ mod tests {
             packages: None,
             cause: Some(FailureCause::Health),
             failing: None,
+            containers: None,
         };
         let written = serde_json::to_value(&fields).unwrap();
         assert_eq!((&written["hook"], &written["cause"]), (&"pre-apply".into(), &"health".into()));

@@ -13,6 +13,7 @@ use lockkeeper_config::{
 };
 use lockkeeper_core::{cycle::hook::HookPoint, error::format_error_chain};
 use lockkeeper_systemd::scripts::{self, ScriptEntry, ScriptSpec};
+use lockkeeper_workloads::container_images::journal::StartedUpdate;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use zbus::Connection;
@@ -42,9 +43,12 @@ pub async fn run_hooks(
 ) -> Result<HooksReport, WorkloadError> {
     let cycle = cycle.with_truncated_fields();
     let state = HookState::read(&context.hooks_file);
-    let runner = HookRunner { context, bus, point, settings: load_hook_settings(context) };
+    let settings = load_hook_settings(context);
+    let runner = HookRunner { context, bus, point, settings, containers: None };
     match point {
         HookPoint::PreLock => runner.run_all(&cycle).await,
+        // These run only for an update, in `run_container_hooks`.
+        HookPoint::PreContainers => Ok(HooksReport::Done),
         HookPoint::PreReboot => {
             // Update the workload record first, so that workloads that these hooks stop are
             // restored after the reboot.
@@ -100,6 +104,18 @@ pub async fn run_hooks(
     }
 }
 
+/// Runs the `pre-containers` hooks for the update that is about to start.
+pub(crate) async fn run_container_hooks(
+    context: &ExecutorContext,
+    cycle: &HookCycleInfo,
+    update: &StartedUpdate,
+) -> Result<HooksReport, WorkloadError> {
+    let (bus, point, settings) =
+        (context.systemd.bus(), HookPoint::PreContainers, load_hook_settings(context));
+    let runner = HookRunner { context, bus, point, settings, containers: Some(update) };
+    runner.run_all(&cycle.clone().with_truncated_fields()).await
+}
+
 /// Returns the `[hooks]` settings. If the configuration is unreadable, returns the strict defaults,
 /// under which no hook is advisory.
 fn load_hook_settings(context: &ExecutorContext) -> HookSettings {
@@ -118,6 +134,7 @@ struct HookRunner<'a> {
     bus: &'a Connection,
     point: HookPoint,
     settings: HookSettings,
+    containers: Option<&'a StartedUpdate>,
 }
 
 impl HookRunner<'_> {
@@ -129,7 +146,7 @@ impl HookRunner<'_> {
         if hooks.is_empty() {
             return Ok(HooksReport::Done);
         }
-        let document = HookInput::build(self.context, self.point, cycle).await?;
+        let document = HookInput::build(self.context, self.point, cycle, self.containers).await?;
         let mut refusals = Vec::new();
         for hook in hooks {
             let Some(why) = self.run_hook(&hook, &document).await else { continue };

@@ -13,7 +13,7 @@ use lockkeeper_stale::in_use::list_files_used_by_services;
 use tracing::info;
 
 use crate::{
-    container_images::recreate::journal::read_recreate_journal,
+    container_images::journal::read_image_journal,
     context::ExecutorContext,
     package_manager,
     reboot::{evidence, stale},
@@ -37,8 +37,8 @@ async fn find_restart_reason(
         return Ok(Some(format!("the update replaces {file}, which a running service uses")));
     }
     // Every cycle also carries out the restarts and the reboot that were due before it.
-    let images = read_recreate_journal(context).map_err(|error| format_error_chain(&error))?;
-    if !images.pulled.is_empty() || !images.changes.is_empty() {
+    let images = read_image_journal(context).map_err(|error| format_error_chain(&error))?;
+    if !images.pulled.is_empty() {
         return Err("containers may be recreated from newer images".to_owned());
     }
     let report = stale::report_stale_services(context).await;

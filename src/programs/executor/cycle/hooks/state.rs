@@ -96,6 +96,7 @@ mod tests {
     fn sample_failed_cycle_info(message: &str) -> HookCycleInfo {
         HookCycleInfo {
             rollback: false,
+            only_containers: false,
             phase: "failed".to_owned(),
             plan: None,
             reason: String::new(),

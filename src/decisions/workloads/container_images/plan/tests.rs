@@ -1,0 +1,201 @@
+use lockkeeper_core::{packages::version::NamedVersion, quarantine::QuarantineEntry};
+
+use super::*;
+use crate::{
+    container::{ComposeLabels, ContainerEngine, ContainerHealth, testing::running_container},
+    container_images::{
+        compose::tests::{exited, service},
+        groups::group_containers,
+    },
+    record::{SystemdUnit, Units, WorkloadRecord},
+    unit::testing::running_service,
+};
+
+const HOUR: i64 = 3600;
+
+/// A machine on which every reference has the new image `new-REFERENCE`, found at hour 0.
+#[derive(Default)]
+struct Machine {
+    containers: Vec<Container>,
+    services: Units,
+    ignore: Vec<String>,
+    quarantine: Quarantine,
+    min_age: Duration,
+    references: BTreeMap<String, ReferenceFacts>,
+}
+
+fn at(hour: i64) -> Timestamp {
+    Timestamp::from_second(hour * HOUR).unwrap()
+}
+
+impl Machine {
+    fn new(containers: &[Container]) -> Self {
+        let facts = |Container { image, .. }: &Container| {
+            let pulled = PulledImage {
+                engine: ContainerEngine::Docker,
+                reference: image.clone(),
+                id: format!("new-{image}"),
+                previous_id: "old".to_owned(),
+                digest: None,
+                seen: Some((at(0), at(0))),
+            };
+            let tagged = Some("old".to_owned());
+            (image.clone(), ReferenceFacts { tagged, excluded: None, pulled: Some(pulled) })
+        };
+        let references = containers.iter().map(facts).collect();
+        Self { containers: containers.to_vec(), references, ..Self::default() }
+    }
+
+    fn with_unit(mut self, name: &str, active: &str, command: &str) -> Self {
+        let exec_start = vec![command.split(' ').map(str::to_owned).collect()];
+        let unit = SystemdUnit { exec_start, active: active.to_owned(), ..running_service(name) };
+        self.services.insert(name.to_owned(), unit);
+        self
+    }
+
+    fn reference(&mut self, name: &str) -> &mut ReferenceFacts {
+        self.references.get_mut(name).unwrap()
+    }
+
+    fn plans(&self) -> Vec<GroupPlan> {
+        let record = WorkloadRecord::new(String::new(), at(10), &self.services, &self.containers);
+        let machine = MachineFacts {
+            record: &record,
+            services: &self.services,
+            ignore: &self.ignore,
+            never_restart: &[],
+        };
+        let facts = PlanFacts {
+            machine,
+            references: &self.references,
+            journal: &ContainerUpdateJournal::default(),
+            quarantine: &self.quarantine,
+            min_age: self.min_age,
+            now: at(10),
+        };
+        plan_updates(group_containers(&self.containers, &machine), &facts)
+    }
+
+    /// Checks each group's summary, or the beginning of its refusal.
+    #[track_caller]
+    fn expect(&self, expected: &[&str]) {
+        let describe =
+            |plan: &GroupPlan| plan.refusal().map_or(plan.update.summary(), str::to_owned);
+        let found: Vec<String> = self.plans().iter().map(describe).collect();
+        let matches = found.iter().zip(expected).all(|(found, start)| found.starts_with(start));
+        assert!(matches && found.len() == expected.len(), "{found:#?}");
+    }
+}
+
+fn plain(name: &str, image: &str) -> Container {
+    Container { image: image.to_owned(), ..running_container(name) }
+}
+
+fn shop() -> Vec<Container> {
+    vec![
+        service("shop", "app", "app:1"),
+        service("shop", "db", "db:1"),
+        exited(service("shop", "migrate", "migrate:1"), 0),
+    ]
+}
+
+#[test]
+fn a_project_is_one_update_with_the_images_of_its_one_shot_services() {
+    let stopped = exited(service("old", "app", "app:1"), 0);
+    Machine::new(&[shop(), vec![stopped, service("blog", "db", "db:1")]].concat())
+        .expect(&["Compose project blog: db:1", "Compose project shop: app:1, db:1, migrate:1"]);
+}
+
+#[test]
+fn a_project_takes_all_its_new_images_or_none() {
+    let mut machine = Machine::new(&shop());
+    let bad = [NamedVersion::new("db:1", "new-db:1")];
+    machine.quarantine.entries.push(QuarantineEntry::new(bad, None, ("web-1", "failed"), at(0)));
+    machine.expect(&["db:1 new-db:1 is quarantined by web-1"]);
+
+    let mut machine = Machine::new(&shop());
+    machine.reference("app:1").pulled.as_mut().unwrap().seen = Some((at(9), at(9)));
+    machine.expect(&["db:1 of the same Compose project shop could not be pulled"]);
+    for reference in ["db:1", "migrate:1"] {
+        machine.reference(reference).pulled.as_mut().unwrap().seen = Some((at(0), at(9)));
+    }
+    machine.min_age = Duration::from_secs(2 * 3600);
+    machine.expect(&["the image of app:1 is not 2 h old until 1970-01-01T11:00:00Z"]);
+    machine.min_age = Duration::from_secs(3600);
+    machine.expect(&["Compose project shop: app:1"]);
+}
+
+#[test]
+fn images_that_somebody_else_has_changed_are_not_installed_along() {
+    let mut machine = Machine::new(&shop());
+    machine.reference("db:1").excluded = Some("it is built here");
+    machine.expect(&["Compose project shop: app:1, migrate:1"]);
+    machine.reference("db:1").tagged = Some("rebuilt".to_owned());
+    machine.expect(&["db:1 is no longer the image of shop-db-1"]);
+
+    let cron = Container { image_id: "other".to_owned(), ..service("shop", "cron", "app:1") };
+    Machine::new(&[shop(), vec![cron]].concat())
+        .expect(&["shop-app-1 and shop-cron-1 have different versions of app:1"]);
+}
+
+#[test]
+fn only_a_new_image_of_the_labelled_service_converts_data() {
+    let mut machine = Machine::new(&shop());
+    machine.containers[1].restore_policy.converts_data = true;
+    assert_eq!(machine.plans()[0].update.converts.as_deref(), Some("shop-db-1 converts its data"));
+    machine.reference("db:1").pulled.as_mut().unwrap().id = "old".to_owned();
+    assert_eq!(machine.plans()[0].update.converts, None);
+}
+
+#[test]
+fn namespaces_may_be_shared_only_with_services_that_compose_recreates_too() {
+    let joined = |container| Container { shares_with: vec!["vpn-vpn-1".to_owned()], ..container };
+    let (vpn, mut client) =
+        (service("vpn", "vpn", "vpn:1"), joined(service("vpn", "client", "c:1")));
+    Machine::new(&[vpn.clone(), client.clone()]).expect(&["vpn-client-1 shares the namespaces"]);
+    client.compose = Some(ComposeLabels::new("vpn", "client", Some("vpn:service_started:true")));
+    Machine::new(&[vpn.clone(), client]).expect(&["Compose project vpn"]);
+    Machine::new(&[vpn, joined(service("z", "other", "o:1"))])
+        .expect(&["z-other-1 shares the namespaces", "Compose project z"]);
+}
+
+#[test]
+fn only_obstacles_that_nobody_has_asked_for_are_kept_back() {
+    let kept_back = |machine: &Machine| {
+        let mut available = AvailableContainerUpdates::default();
+        machine.plans().iter().for_each(|plan| plan.add_to(&mut available));
+        (available.ready.len(), available.kept_back.len())
+    };
+    let mut machine = Machine::new(&[plain("web", "web:1")]);
+    machine.expect(&["it belongs to no unit or Compose project: run it with the label"]);
+    assert_eq!(kept_back(&machine), (0, 0));
+    machine.containers[0].restore_policy.update = Some(true);
+    assert_eq!(kept_back(&machine), (1, 0));
+    machine.containers[0].health = ContainerHealth::Unhealthy;
+    assert_eq!(kept_back(&machine), (0, 1));
+    machine.ignore = vec!["w*".to_owned()];
+    assert_eq!(kept_back(&machine), (0, 0));
+}
+
+#[test]
+fn a_tag_moves_only_with_every_unit_that_would_follow_it() {
+    let containers = [service("shop", "app", "app:1"), plain("a", "app:1"), plain("b", "app:1")];
+    let with = |command: &str| {
+        Machine::new(&containers)
+            .with_unit("a.service", "active", "/usr/bin/docker run --rm --name a app:1")
+            .with_unit("b.service", "active", command)
+    };
+    let machine = with("/usr/bin/docker run --rm --name b app:1");
+    machine.expect(&["a.service, b.service (docker): app:1", "Compose project shop: app:1"]);
+    let plans = machine.plans();
+    assert_eq!(plans[1].find_prerequisite(&plans), Some(&plans[0]));
+    assert_eq!(plans[0].find_prerequisite(&plans), None);
+
+    let follows = "a.service, b.service (docker) uses the same image";
+    with("/usr/bin/docker run --name b app:1").expect(&["b.service does not remove", follows]);
+    with("/usr/bin/docker run --rm --pull=always --name b app:1")
+        .expect(&["b.service pulls", follows]);
+    machine
+        .with_unit("nightly.service", "inactive", "/usr/bin/docker run --rm app:1 tidy")
+        .expect(&["nightly.service uses the same image"; 2]);
+}

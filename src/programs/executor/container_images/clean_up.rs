@@ -1,0 +1,62 @@
+//! Removes the containers and images that updates have left over.
+
+use lockkeeper_containers::{self as containers, EngineClient};
+use lockkeeper_core::{error::format_error_chain, image_name::short_image_id};
+use lockkeeper_workloads::container_images::journal::{ContainerUpdateJournal, RecreateMethod};
+use tracing::{debug, info, warn};
+
+use super::journal::{edit_image_journal, read_image_journal};
+use crate::{context::ExecutorContext, error::WorkloadError};
+
+/// Ends the cycle's container update, if it had one.
+pub(crate) async fn confirm_container_update(
+    context: &ExecutorContext,
+) -> Result<(), WorkloadError> {
+    if read_image_journal(context)?.cycle.is_none() {
+        return Ok(());
+    }
+    let _guard = context.retag_lock.preempt().await;
+    if let Err(error) = remove_leftovers(context).await {
+        warn!("cannot clean up after the update: {}", format_error_chain(&error));
+    }
+    edit_image_journal(context, ContainerUpdateJournal::finish_cycle).map(drop)
+}
+
+async fn remove_leftovers(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let Some(started) = read_image_journal(context)?.started else { return Ok(()) };
+    let Some(client) = containers::connect_engine(started.engine, &context.systemd).await? else {
+        return Ok(());
+    };
+    // A failure that an administrator has accepted leaves the other container in place.
+    if let RecreateMethod::Standalone(own) = &started.method
+        && client.inspect_container(&own.name).await?.is_some_and(|now| now.running)
+    {
+        client.remove_spare_containers(own).await?;
+    }
+    remove_unused_images(context, &client).await
+}
+
+/// Removes the images that lockkeeper has pulled or replaced, once they have no tag and no container.
+/// The newest pull and the image for the rollback have tags.
+pub(super) async fn remove_unused_images(
+    context: &ExecutorContext,
+    client: &EngineClient,
+) -> Result<(), WorkloadError> {
+    let known = read_image_journal(context)?.known_images;
+    for image in known.iter().filter(|(engine, _)| *engine == client.engine()) {
+        let (engine, id) = image;
+        match client.inspect_image(id).await? {
+            Some(local) if local.is_tagged => continue,
+            Some(_) => {
+                if let Err(error) = client.remove_image(id).await {
+                    debug!("{}", format_error_chain(&error));
+                    continue;
+                }
+                info!("removed the replaced image {} ({engine})", short_image_id(id));
+            }
+            None => {}
+        }
+        edit_image_journal(context, |journal| journal.known_images.remove(image))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Adds the state of the containers that have just been updated to a health report.
+
+use std::time::Duration;
+
+use lockkeeper_containers::{self as containers, EngineClient};
+use lockkeeper_core::{cycle::failure_reason, health::HealthReport};
+use lockkeeper_host::clock;
+use lockkeeper_workloads::container_images::{
+    journal::StartedUpdate,
+    judge::{ContainerFailure, UpdateHealth},
+};
+
+use super::journal::read_image_journal;
+use crate::{context::ExecutorContext, error::WorkloadError, workloads::record_file};
+
+/// Checks the containers of the cycle's update, if it has one. Once the update `has_failed`, they may
+/// have any image, so that an administrator can repair them.
+pub(crate) async fn check_updated_containers(
+    context: &ExecutorContext,
+    report: &mut HealthReport,
+    has_failed: bool,
+) -> Result<(), WorkloadError> {
+    let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
+    let journal = read_image_journal(context)?;
+    report.failing.extend(
+        journal.failures_of_older_version(record.taken).into_iter().filter(|_| !has_failed),
+    );
+    let Some(mut started) = journal.started_after(record.taken).cloned() else { return Ok(()) };
+    let label = |name: &str| format!("container {name} ({})", started.engine);
+    // `rebootctl accept` adds names to those that were failing already.
+    started.containers.retain(|own| {
+        !(record.failing.contains(&label(&own.name)) || (has_failed && own.is_one_shot))
+    });
+    // An engine that does not answer has been reported, and is not the fault of an image.
+    let Ok(Some(client)) = containers::connect_engine(started.engine, &context.systemd).await
+    else {
+        return Ok(());
+    };
+    let UpdateHealth { mut failures, is_healthy } = judge(&client, &started, !has_failed).await?;
+    let mut longest = Duration::ZERO;
+    for failure in failures.iter().rev() {
+        let name = label(&failure.name);
+        report.failing.retain(|text| !text.starts_with(&name));
+        report.failing.insert(0, describe_failure(&client, failure).await);
+        report.missing.extend(Some(name).filter(|name| !report.missing.contains(name)));
+    }
+    // The check of all workloads also finds containers that were restarted between two polls.
+    for own in started.containers.iter().filter(|own| report.missing.contains(&label(&own.name))) {
+        let streaks = &mut context.baseline_state.lock().await.streaks;
+        longest =
+            longest.max(streaks.record_failure(&label(&own.name), "", clock::monotonic_now()));
+        if failures.iter().all(|failure| failure.name != own.name) {
+            failures.push(ContainerFailure {
+                name: own.name.clone(),
+                text: String::new(),
+                is_cause: true,
+            });
+        }
+    }
+    let limit = context.current_verify_settings().fail_fast;
+    report.conclusive = !limit.is_zero() && longest >= limit;
+    report.updated_containers_healthy = is_healthy && failures.is_empty();
+    if !has_failed && !report.is_healthy() {
+        report.suspects = started.suspects(&failures);
+    }
+    Ok(())
+}
+
+pub(super) async fn judge(
+    client: &EngineClient,
+    started: &StartedUpdate,
+    checks_images: bool,
+) -> Result<UpdateHealth, WorkloadError> {
+    let names: Vec<&str> = started.containers.iter().map(|own| own.name.as_str()).collect();
+    let observed = client.inspect_named_containers(&names).await?;
+    Ok(started.judge(&observed, checks_images, clock::wall_clock_now()))
+}
+
+/// Describes a failure, with the error that the container has printed.
+pub(super) async fn describe_failure(client: &EngineClient, failure: &ContainerFailure) -> String {
+    let ContainerFailure { name, text, .. } = failure;
+    let output = client.last_output(name, failure_reason::ERROR_SEARCH_TAIL_LINES).await;
+    let error = failure_reason::extract_error_from_output(&output.lines().collect::<Vec<_>>());
+    let colon = if error.is_empty() { "" } else { ": " };
+    format!("container {name} ({}) {text}{colon}{error}", client.engine())
+}

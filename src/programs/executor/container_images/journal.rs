@@ -1,0 +1,29 @@
+//! Reads and writes the journal of container images. Only the holder of the retag lock may write it.
+
+use lockkeeper_host::state_file;
+use lockkeeper_workloads::container_images::journal::{
+    ContainerUpdateJournal, UPDATE_JOURNAL_SCHEMA_VERSION,
+};
+
+use crate::{context::ExecutorContext, error::WorkloadError};
+
+pub(crate) fn read_image_journal(
+    context: &ExecutorContext,
+) -> Result<ContainerUpdateJournal, WorkloadError> {
+    Ok(state_file::read_state_file(&context.image_journal_file, UPDATE_JOURNAL_SCHEMA_VERSION)?
+        .unwrap_or_default())
+}
+
+/// Runs `change` on the journal, and stores the result if it differs.
+pub(crate) fn edit_image_journal<T>(
+    context: &ExecutorContext,
+    change: impl FnOnce(&mut ContainerUpdateJournal) -> T,
+) -> Result<T, WorkloadError> {
+    let mut journal = read_image_journal(context)?;
+    let before = journal.clone();
+    let result = change(&mut journal);
+    if journal != before {
+        state_file::write_state_file(&context.image_journal_file, &journal)?;
+    }
+    Ok(result)
+}

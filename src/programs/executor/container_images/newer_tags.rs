@@ -1,0 +1,78 @@
+//! Asks a registry for the tags that are newer than a pinned one. The executor has no network, so
+//! `rebootctl list-tags` does that, as a user of its own that gets the login on its standard input.
+
+use std::time::Duration;
+
+use lockkeeper_containers::{EngineClient, login::find_login};
+use lockkeeper_core::{error::format_error_chain, image_name::TaggedImageReference, text};
+use lockkeeper_host::clock;
+use lockkeeper_systemd::helper::{UserHelperSpec, run_helper_as_user};
+use lockkeeper_workloads::container_images::newer_tags::{
+    TagLookup, TagRequest, find_newer_tags, is_pinned_tag,
+};
+
+use super::journal::{edit_image_journal, read_image_journal};
+use crate::{
+    context::ExecutorContext, error::WorkloadError, workloads::network_probe::rebootctl_beside,
+};
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(120);
+const MAX_ERROR_BYTES: usize = 300;
+
+/// Returns a sentence if the registry has newer tags than that of `reference`.
+pub(super) async fn note_newer_tags(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    reference: &str,
+) -> Result<Option<String>, WorkloadError> {
+    let Some(tag) = TaggedImageReference::parse(reference).filter(|name| is_pinned_tag(name.tag))
+    else {
+        return Ok(None);
+    };
+    let (at, last) =
+        (clock::wall_clock_now(), read_image_journal(context)?.tag_lookups.remove(reference));
+    let lookup = match last.filter(|last| !last.is_due(at)) {
+        Some(last) => last,
+        None => TagLookup { at, newer: look_up(context, client, &tag).await },
+    };
+    let note = lookup.describe().filter(|_| lookup.newer.is_ok());
+    edit_image_journal(context, |journal| {
+        journal.tag_lookups.retain(|_, other| !other.is_due(at));
+        journal.tag_lookups.insert(reference.to_owned(), lookup)
+    })?;
+    Ok(note.map(|note| format!("{reference}: {note}")))
+}
+
+async fn look_up(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    tag: &TaggedImageReference<'_>,
+) -> Result<Vec<String>, String> {
+    let (bus, (registry, path)) = (context.systemd.bus(), tag.registry_and_path());
+    let request = TagRequest {
+        registry: registry.to_owned(),
+        path,
+        tag: tag.tag.to_owned(),
+        allows_http: client.is_insecure_registry(registry).await,
+        login: find_login(bus, registry).await,
+    };
+    let program = context.executor_binary_path().map_err(|error| error.to_string())?;
+    let rebootctl = rebootctl_beside(&program);
+    let helper = UserHelperSpec {
+        unit: "lockkeeper-ask-registry-tags.service",
+        description: "lockkeeper: list the tags of a container image",
+        argv: &[&rebootctl.to_string_lossy(), "list-tags"],
+        uid: None,
+        limit: LOOKUP_TIMEOUT,
+    };
+    let request = serde_json::to_vec(&request).map_err(|error| error.to_string())?;
+    let response = run_helper_as_user(bus, &helper, &request)
+        .await
+        .map_err(|error| format_error_chain(&error))?;
+    let found: Result<Vec<String>, String> =
+        serde_json::from_str(&response).map_err(|error| error.to_string())?;
+    // The response comes from the network, so only tags of the pinned one's form get through.
+    found
+        .map(|tags| find_newer_tags(tag.tag, &tags))
+        .map_err(|why| text::sanitize_and_truncate_line(&why, MAX_ERROR_BYTES))
+}

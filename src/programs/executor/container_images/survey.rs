@@ -1,0 +1,243 @@
+//! Gathers the facts about an engine's containers and images, and plans their updates from them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lockkeeper_containers::{
+    self as containers, EngineClient, compose::Compose, standalone::ReplaceError,
+};
+use lockkeeper_core::{
+    error::format_error_chain,
+    glob::matches_any_glob,
+    image_name::{TaggedImageReference, is_same_image_reference},
+};
+use lockkeeper_host::clock;
+use lockkeeper_packages::quarantine::load_quarantine;
+use lockkeeper_releases::pins::ImagePinPolicy;
+use lockkeeper_workloads::{
+    container_images::{
+        compose::ProjectChecks,
+        groups::{ContainerGroup, GroupKind, MachineFacts, Obstacle, group_containers},
+        newer_tags::TagLookup,
+        plan::{GroupPlan, PlanFacts, ReferenceFacts, plan_updates},
+    },
+    outlook::ImageUpkeep,
+    record::{Units, WorkloadRecord},
+};
+
+use super::{
+    journal::{edit_image_journal, read_image_journal},
+    retag::allowed_container_images,
+};
+use crate::{
+    context::ExecutorContext, error::WorkloadError, rules::UpdateSettings,
+    workloads::record::build_current_workload_record,
+};
+
+pub(super) const NOT_FROM_REGISTRY: &str = "the local image did not come from a registry";
+pub(super) const NO_LOCAL_IMAGE: &str = "no local image has this name any more";
+
+/// The machine's workloads and the rules for their images.
+pub(super) struct Survey<'a> {
+    pub context: &'a ExecutorContext,
+    pub rules: &'a UpdateSettings,
+    pub allowed: ImagePinPolicy,
+    record: WorkloadRecord,
+    services: Units,
+}
+
+/// The plans for one engine.
+pub(super) struct EnginePlans {
+    pub plans: Vec<GroupPlan>,
+    pub references: BTreeMap<String, ReferenceFacts>,
+}
+
+/// Which projects Compose compares with their files, which needs the retag lock. For the others, the
+/// last result counts.
+#[derive(Clone, Copy)]
+pub(super) enum CheckedProjects<'a> {
+    All,
+    /// The one whose updates have this name.
+    Only(&'a str),
+    None,
+}
+
+impl<'a> Survey<'a> {
+    pub async fn take(
+        context: &'a ExecutorContext,
+        rules: &'a UpdateSettings,
+    ) -> Result<Self, WorkloadError> {
+        let record = build_current_workload_record(context).await?;
+        // Each service costs a query, and only updates depend on them.
+        let services = if rules.containers.update.is_empty() {
+            Units::new()
+        } else {
+            context.systemd.loaded_services().await?
+        };
+        Ok(Self {
+            context,
+            rules,
+            allowed: allowed_container_images(context, rules)?,
+            record,
+            services,
+        })
+    }
+
+    pub fn machine(&self) -> MachineFacts<'_> {
+        MachineFacts {
+            record: &self.record,
+            services: &self.services,
+            ignore: &self.context.ignore,
+            never_restart: &self.context.services.never,
+        }
+    }
+
+    pub async fn groups(
+        &self,
+        client: &EngineClient,
+    ) -> Result<Vec<ContainerGroup>, WorkloadError> {
+        Ok(group_containers(&client.list_containers().await?, &self.machine()))
+    }
+
+    pub async fn plan(
+        &self,
+        client: &EngineClient,
+        checked: CheckedProjects<'_>,
+    ) -> Result<EnginePlans, WorkloadError> {
+        let mut groups = self.groups(client).await?;
+        let references = self.describe_references(client, &groups).await?;
+        for group in groups.iter_mut().filter(|group| group.obstacle.is_none()) {
+            if group.containers.iter().any(|own| references[&own.image].excluded.is_none()) {
+                group.obstacle =
+                    self.find_obstacle(client, group, checked).await?.map(Obstacle::new);
+            }
+        }
+        let facts = PlanFacts {
+            machine: self.machine(),
+            references: &references,
+            journal: &read_image_journal(self.context)?,
+            quarantine: &load_quarantine(&self.context.layout)?,
+            min_age: self.rules.containers.min_age,
+            now: clock::wall_clock_now(),
+        };
+        Ok(EnginePlans { plans: plan_updates(groups, &facts), references })
+    }
+
+    async fn describe_references(
+        &self,
+        client: &EngineClient,
+        groups: &[ContainerGroup],
+    ) -> Result<BTreeMap<String, ReferenceFacts>, WorkloadError> {
+        let (journal, mut all) = (read_image_journal(self.context)?, BTreeMap::new());
+        for reference in spellings(groups) {
+            let local = client.inspect_image(reference).await?;
+            let same = || {
+                spellings(groups)
+                    .into_iter()
+                    .filter(|other| is_same_image_reference(other, reference))
+            };
+            let is_pinned =
+                |pins: &BTreeMap<String, String>| same().any(|name| pins.contains_key(name));
+            let excluded = match (TaggedImageReference::parse(reference), &local, &self.allowed) {
+                (None, ..) => Some("it is not a tag in a registry"),
+                _ if !same().any(|name| matches_any_glob(&self.rules.containers.update, name)) => {
+                    Some("add it to containers.update")
+                }
+                (_, None, _) => Some(NO_LOCAL_IMAGE),
+                (Some(tag), Some(local), _) if !tag.is_origin_of_digests(&local.digests) => {
+                    Some(NOT_FROM_REGISTRY)
+                }
+                (.., ImagePinPolicy::Pinned(pins)) if !is_pinned(pins) => {
+                    Some("the channel's release does not name it")
+                }
+                _ => None,
+            };
+            let pulled = journal.last_pull(client.engine(), reference);
+            let mut pulled = pulled
+                .filter(|own| self.allowed.allows_image(&own.reference, own.digest.as_deref()));
+            if let Some(last) = pulled
+                && client.inspect_image(&last.id).await?.is_none()
+            {
+                pulled = None;
+            }
+            let (tagged, pulled) = (local.map(|local| local.id), pulled.cloned());
+            all.insert(reference.to_owned(), ReferenceFacts { tagged, excluded, pulled });
+        }
+        Ok(all)
+    }
+
+    /// Returns why the group's containers would not be the same after an update, but for the images.
+    async fn find_obstacle(
+        &self,
+        client: &EngineClient,
+        group: &ContainerGroup,
+        checked: CheckedProjects<'_>,
+    ) -> Result<Option<String>, WorkloadError> {
+        let name = match &group.kind {
+            GroupKind::Project(name) => name,
+            GroupKind::Units(_) => return Ok(None),
+            GroupKind::Standalone => {
+                return match client.check_replaceable(&group.containers[0]).await {
+                    Ok(_) => Ok(None),
+                    Err(ReplaceError::Refused(why)) => Ok(Some(why)),
+                    Err(ReplaceError::Engine(error)) => Err(error.into()),
+                };
+            }
+        };
+        let last = read_image_journal(self.context)?.projects.remove(name);
+        let is_checked = match checked {
+            CheckedProjects::All => true,
+            CheckedProjects::Only(wanted) => wanted == group.name(),
+            CheckedProjects::None => false,
+        };
+        if !is_checked {
+            let unchecked =
+                || Some("it has not been checked yet: run `rebootctl check`".to_owned());
+            return Ok(last.map_or_else(unchecked, |last| last.problem));
+        }
+        let last_passed = last.and_then(|last| last.last_passed);
+        let compose = Compose { bus: self.context.systemd.bus(), client };
+        let checks = match compose.check_project(&group.containers, last_passed.as_ref()).await {
+            Ok(check) => ProjectChecks { last_passed: Some(check), problem: None },
+            Err(error) => ProjectChecks { last_passed, problem: Some(format_error_chain(&error)) },
+        };
+        let problem = checks.problem.clone();
+        edit_image_journal(self.context, |journal| journal.projects.insert(name.clone(), checks))?;
+        Ok(problem)
+    }
+}
+
+/// Returns each spelling of an image reference that a container has.
+pub(super) fn spellings(groups: &[ContainerGroup]) -> BTreeSet<&str> {
+    groups.iter().flat_map(|group| &group.containers).map(|own| own.image.as_str()).collect()
+}
+
+/// Says for each running container whether its image is kept up to date. Changes nothing.
+pub(crate) async fn describe_image_upkeep(
+    context: &ExecutorContext,
+) -> Result<Vec<ImageUpkeep>, WorkloadError> {
+    let clients = containers::connect_active_engines(&context.systemd).await?;
+    let Some(rules) = UpdateSettings::read(&context.config_root).filter(|_| !clients.is_empty())
+    else {
+        return Ok(Vec::new());
+    };
+    let (survey, journal) = (Survey::take(context, &rules).await?, read_image_journal(context)?);
+    let mut rows = Vec::new();
+    for client in &clients {
+        let EnginePlans { plans, references } = survey.plan(client, CheckedProjects::None).await?;
+        for plan in &plans {
+            for container in plan.group.containers.iter().filter(|own| own.is_started()) {
+                let (updated, text) =
+                    plan.describe_upkeep(container, &references[&container.image]);
+                let tags = journal.tag_lookups.get(&container.image).and_then(TagLookup::describe);
+                let text = tags.into_iter().fold(text, |text, tags| format!("{text}; {tags}"));
+                rows.push(ImageUpkeep {
+                    name: container.workload_name(),
+                    image: container.image.clone(),
+                    updated,
+                    text,
+                });
+            }
+        }
+    }
+    Ok(rows)
+}

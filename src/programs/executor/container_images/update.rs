@@ -1,0 +1,384 @@
+//! The methods `UpdateContainers` and `UndoContainers`: they point the tags at the new or old images,
+//! and recreate the containers. Whether those are healthy is left to `Verify`.
+//!
+//! An update that is interrupted is finished, because its new images may have begun to convert data.
+
+use std::time::Duration;
+
+use lockkeeper_api::executor::{HookCycleInfo, HooksReport, InstallReport, RollbackReport};
+use lockkeeper_containers::{
+    self as containers, EngineClient,
+    compose::{Compose, digest_project_files},
+    standalone::ReplaceError,
+};
+use lockkeeper_core::{
+    cycle::{
+        containers::{ContainerUpdate, ImageChange},
+        failure_reason,
+    },
+    error::format_error_chain,
+    image_name::{TaggedImageReference, short_image_id},
+};
+use lockkeeper_workloads::{
+    container_images::{
+        compose::{ComposeProject, config_hashes},
+        groups::GroupKind,
+        journal::{ExpectedContainer, RecreateMethod, StartedUpdate, UpdateStep},
+        plan::GroupPlan,
+    },
+    record::{Container, WorkloadRecord},
+};
+use tracing::{info, warn};
+
+use super::{
+    health::{describe_failure, judge},
+    journal::{edit_image_journal, read_image_journal},
+    retag::{self, PREVIOUS_IMAGES_REPOSITORY},
+    survey::{CheckedProjects, EnginePlans, Survey},
+};
+use crate::{
+    context::ExecutorContext,
+    cycle::hooks,
+    error::WorkloadError,
+    rules::UpdateSettings,
+    workloads::{record_file, restore},
+};
+
+/// How long a unit's restart is waited for here. `Verify` waits for one that takes longer.
+const UNIT_RESTART_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Installs `wanted`, if the executor's own plan has exactly this update.
+pub(crate) async fn update_containers(
+    context: &ExecutorContext,
+    wanted: &ContainerUpdate,
+    cycle: &HookCycleInfo,
+) -> Result<InstallReport, WorkloadError> {
+    let Some(record) = record_file::load_workload_record(context)? else {
+        return Ok(InstallReport::Refused {
+            reason: "the workloads have not been recorded".to_owned(),
+        });
+    };
+    retag::recover_interrupted_pull(context).await?;
+    let begun = read_image_journal(context)?.started_after(record.taken).cloned();
+    restore_other_workloads(context, &record, begun.as_ref()).await?;
+    let started = match begun {
+        Some(started) => started,
+        None => match prepare(context, wanted, cycle).await? {
+            Ok(started) => started,
+            Err(reason) => return Ok(InstallReport::Refused { reason }),
+        },
+    };
+    if started.step == UpdateStep::Installed {
+        return Ok(InstallReport::Applied);
+    }
+    let mut switch = Switch::begin(context, &record, started, UpdateStep::Installing).await?;
+    match switch.install().await? {
+        Ok(()) => switch.finish(UpdateStep::Installed).await.map(|()| InstallReport::Applied),
+        Err(report) => Ok(report),
+    }
+}
+
+/// Returns the containers of the cycle's update to their old images.
+pub(crate) async fn roll_back_containers(
+    context: &ExecutorContext,
+) -> Result<RollbackReport, WorkloadError> {
+    let (record, journal) =
+        (record_file::load_workload_record(context)?, read_image_journal(context)?);
+    let started =
+        record.as_ref().and_then(|record| Some((record, journal.started_after(record.taken)?)));
+    let reason = match started {
+        None => "no update of containers is under way".to_owned(),
+        Some((_, StartedUpdate { step: UpdateStep::RolledBack, .. })) => {
+            return Ok(RollbackReport::Undone);
+        }
+        Some((_, StartedUpdate { update: ContainerUpdate { converts: Some(why), .. }, .. })) => {
+            why.clone()
+        }
+        Some((record, started)) => {
+            retag::recover_interrupted_pull(context).await?;
+            restore_other_workloads(context, record, Some(started)).await?;
+            return Switch::begin(context, record, started.clone(), UpdateStep::RollingBack)
+                .await?
+                .roll_back()
+                .await;
+        }
+    };
+    Ok(RollbackReport::Impossible { reason })
+}
+
+/// After a reboot, starts the workloads that the containers of the update may need.
+async fn restore_other_workloads(
+    context: &ExecutorContext,
+    record: &WorkloadRecord,
+    started: Option<&StartedUpdate>,
+) -> Result<(), WorkloadError> {
+    if context.systemd.current_boot_id().await?.0 == record.boot_id {
+        return Ok(());
+    }
+    let own = started.iter().flat_map(|started| &started.containers).map(|own| own.name.clone());
+    restore_now(context, record.clone().without_workloads_matching(&own.collect::<Vec<_>>())).await
+}
+
+async fn restore_now(
+    context: &ExecutorContext,
+    record: WorkloadRecord,
+) -> Result<(), WorkloadError> {
+    let record = context.apply_restore_exemptions(record).await;
+    restore::restore_recorded_workloads(context, &record, context.current_verify_settings().grace)
+        .await
+        .map(drop)
+}
+
+/// Plans the update again and runs its hooks. Returns why it is refused, if it is.
+async fn prepare(
+    context: &ExecutorContext,
+    wanted: &ContainerUpdate,
+    cycle: &HookCycleInfo,
+) -> Result<Result<StartedUpdate, String>, WorkloadError> {
+    let Some(rules) = UpdateSettings::read(&context.config_root) else {
+        return Ok(Err("the configuration cannot be read".to_owned()));
+    };
+    let survey = Survey::take(context, &rules).await?;
+    for client in containers::connect_active_engines(&context.systemd).await? {
+        let found = survey.plan(&client, CheckedProjects::Only(&wanted.name)).await?;
+        let Some(plan) = found.plans.iter().find(|plan| plan.update == *wanted) else { continue };
+        let first = plan.find_prerequisite(&found.plans);
+        let first = first
+            .map(|first| format!("{} uses the same image, and has to go first", first.update.name));
+        if let Some(why) = plan.refusal().map(str::to_owned).or(first) {
+            return Ok(Err(why));
+        }
+        return Ok(match describe_update(context, &client, plan, &found).await {
+            Ok(started) => run_hooks(context, &started, cycle).await?.map(|()| started),
+            Err(why) => Err(why),
+        });
+    }
+    Ok(Err("its containers or images have changed since the last check".to_owned()))
+}
+
+async fn describe_update(
+    context: &ExecutorContext,
+    client: &EngineClient,
+    GroupPlan { group, update, .. }: &GroupPlan,
+    found: &EnginePlans,
+) -> Result<StartedUpdate, String> {
+    let method = match &group.kind {
+        GroupKind::Units(units) => RecreateMethod::Units(units.clone()),
+        GroupKind::Standalone => RecreateMethod::Standalone(
+            client
+                .check_replaceable(&group.containers[0])
+                .await
+                .map_err(|error| format_error_chain(&error))?,
+        ),
+        GroupKind::Project(name) => {
+            let mut journal =
+                read_image_journal(context).map_err(|error| format_error_chain(&error))?;
+            let check = journal.projects.remove(name).and_then(|checks| checks.last_passed);
+            let check = check.ok_or("its files have not been checked")?;
+            RecreateMethod::Compose(
+                ComposeProject::new(&group.containers, &check.profiles, check.home),
+                check.files,
+            )
+        }
+    };
+    let is_started = |own: &&Container| match &method {
+        RecreateMethod::Compose(project, _) => project.starts(own),
+        RecreateMethod::Units(_) | RecreateMethod::Standalone(_) => true,
+    };
+    let expected = |own: &Container| ExpectedContainer {
+        name: own.name.clone(),
+        reference: own.image.clone(),
+        is_one_shot: !own.is_started(),
+    };
+    let is_shared = |image: &&ImageChange| {
+        !matches!(method, RecreateMethod::Units(_))
+            && found.references[&image.reference].tagged.as_ref() == Some(&image.new)
+    };
+    Ok(StartedUpdate {
+        update: update.clone(),
+        engine: group.engine,
+        containers: group.containers.iter().filter(is_started).map(expected).collect(),
+        shared_references: update
+            .images
+            .iter()
+            .filter(is_shared)
+            .map(|image| image.reference.clone())
+            .collect(),
+        method,
+        step: UpdateStep::Installing,
+    })
+}
+
+/// Runs the `pre-containers` hooks. If the update has to wait, starts what they have stopped.
+async fn run_hooks(
+    context: &ExecutorContext,
+    started: &StartedUpdate,
+    cycle: &HookCycleInfo,
+) -> Result<Result<(), String>, WorkloadError> {
+    // From here on, a container that stops was not stopped by a user, and must come back.
+    record_file::mark_record_as_refreshed(context)?;
+    let refusal =
+        match (hooks::run_container_hooks(context, cycle, started).await?, &started.method) {
+            (HooksReport::Refused { reason }, _) => reason,
+            (HooksReport::Done, RecreateMethod::Compose(project, files))
+                if digest_project_files(&project.source).ok().as_ref() != Some(files) =>
+            {
+                "its files have just been changed".to_owned()
+            }
+            (HooksReport::Done, _) => return Ok(Ok(())),
+        };
+    if let Some(record) = record_file::load_workload_record(context)? {
+        restore_now(context, record).await?;
+    }
+    Ok(Err(refusal))
+}
+
+/// One direction of an update, whose beginning is stored.
+struct Switch<'a> {
+    context: &'a ExecutorContext,
+    client: EngineClient,
+    started: StartedUpdate,
+}
+
+impl<'a> Switch<'a> {
+    async fn begin(
+        context: &'a ExecutorContext,
+        record: &WorkloadRecord,
+        started: StartedUpdate,
+        step: UpdateStep,
+    ) -> Result<Self, WorkloadError> {
+        let (engine, started) = (started.engine, StartedUpdate { step, ..started });
+        let client = containers::connect_engine(engine, &context.systemd).await?;
+        let client = client.ok_or(WorkloadError::EngineStopped(engine))?;
+        edit_image_journal(context, |journal| {
+            journal
+                .known_images
+                .extend(started.update.images.iter().map(|image| (engine, image.old.clone())));
+            (journal.cycle, journal.started) = (Some(record.taken), Some(started.clone()));
+        })?;
+        Ok(Self { context, client, started })
+    }
+
+    async fn finish(&mut self, step: UpdateStep) -> Result<(), WorkloadError> {
+        self.started.step = step;
+        let mut members = self.client.list_containers().await?;
+        record_file::update_recorded_containers(self.context, &members)?;
+        edit_image_journal(self.context, |journal| {
+            journal.started = Some(self.started.clone());
+            // Compose has just created these containers from the files that have passed the check.
+            if let RecreateMethod::Compose(ComposeProject { name, .. }, _) = &self.started.method
+                && let Some(check) =
+                    journal.projects.get_mut(name).and_then(|own| own.last_passed.as_mut())
+            {
+                members.retain(|own| {
+                    own.compose.as_ref().is_some_and(|labels| labels.project == *name)
+                });
+                check.config_hashes = config_hashes(&members);
+            }
+        })
+    }
+
+    /// Returns the report of an installation that has not succeeded.
+    async fn install(&self) -> Result<Result<(), InstallReport>, WorkloadError> {
+        for ImageChange { reference, old, new } in &self.started.update.images {
+            info!(
+                "{}: updating {reference} from {} to {}",
+                self.started.update.name,
+                short_image_id(old),
+                short_image_id(new)
+            );
+            if let Some(tag) = TaggedImageReference::parse(reference) {
+                retag::keep_image(&self.client, old, PREVIOUS_IMAGES_REPOSITORY, &tag).await?;
+            }
+        }
+        self.point_tags(|image| &image.new).await?;
+        if let RecreateMethod::Standalone(own) = &self.started.method {
+            match self.client.create_replacement(own).await {
+                Ok(()) => {}
+                Err(ReplaceError::Engine(error)) => return Err(error.into()),
+                Err(ReplaceError::Refused(reason)) => {
+                    self.restore_tags().await?;
+                    edit_image_journal(self.context, |journal| drop(journal.finish_cycle()))?;
+                    return Ok(Err(InstallReport::Refused { reason }));
+                }
+            }
+        }
+        let Err(error) = self.recreate().await else { return Ok(Ok(())) };
+        let failures = judge(&self.client, &self.started, false).await?.failures;
+        let reason = match failures.iter().find(|failure| failure.is_cause) {
+            Some(failure) => format!("{}; {error}", describe_failure(&self.client, failure).await),
+            None => error,
+        };
+        let suspects = (!failure_reason::shows_machine_fault(&reason))
+            .then(|| self.started.suspects(&failures));
+        Ok(Err(InstallReport::Failed { reason, suspects }))
+    }
+
+    async fn roll_back(&mut self) -> Result<RollbackReport, WorkloadError> {
+        warn!("{}: rolling back to the previous images", self.started.update.name);
+        for ImageChange { reference, old, .. } in &self.started.update.images {
+            if self.client.inspect_image(old).await?.is_none() {
+                return Ok(RollbackReport::Impossible {
+                    reason: format!("the previous image of {reference} is gone"),
+                });
+            }
+        }
+        self.point_tags(|image| &image.old).await?;
+        let recreated = self.recreate().await;
+        self.restore_tags().await?;
+        match recreated {
+            Ok(()) => self.finish(UpdateStep::RolledBack).await.map(|()| RollbackReport::Undone),
+            Err(reason) => Ok(RollbackReport::Failed { reason }),
+        }
+    }
+
+    async fn point_tags(&self, id: impl Fn(&ImageChange) -> &String) -> Result<(), WorkloadError> {
+        for image in &self.started.update.images {
+            if let Some(tag) = TaggedImageReference::parse(&image.reference) {
+                self.client.tag_image(id(image), &tag).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Points the tags where they pointed before the update, so that `up` by hand takes no other
+    /// project back to an old image.
+    async fn restore_tags(&self) -> Result<(), WorkloadError> {
+        let shared = &self.started.shared_references;
+        self.point_tags(
+            |image| if shared.contains(&image.reference) { &image.new } else { &image.old },
+        )
+        .await
+    }
+
+    async fn recreate(&self) -> Result<(), String> {
+        let systemd = &self.context.systemd;
+        match &self.started.method {
+            RecreateMethod::Compose(project, files) => {
+                let compose = Compose { bus: systemd.bus(), client: &self.client };
+                compose.up(project, files).await.map_err(|error| format_error_chain(&error))
+            }
+            RecreateMethod::Standalone(own) => {
+                let to_new = self.started.step == UpdateStep::Installing;
+                self.client
+                    .switch_containers(own, to_new)
+                    .await
+                    .map_err(|error| format_error_chain(&error))
+            }
+            RecreateMethod::Units(units) => {
+                let restart = async |units| {
+                    // A unit that has crashed with the new image may have reached its start limit.
+                    systemd.reset_failed_units(units).await?;
+                    systemd.restart_running_units(units, UNIT_RESTART_TIMEOUT).await?;
+                    systemd.start_units(units, UNIT_RESTART_TIMEOUT).await
+                };
+                for unit in units {
+                    restart(std::slice::from_ref(unit))
+                        .await
+                        .map_err(|error| format_error_chain(&error))?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
