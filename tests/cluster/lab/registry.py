@@ -16,17 +16,17 @@ SETTINGS = f"version: 0.1\nstorage: {{filesystem: {{rootdirectory: /var/lib/regi
 SERVICE = "[Service]\nExecStart=/usr/bin/docker-registry serve /etc/lab-registry.yml\n"
 
 
-def start(base: Path, node: Node) -> None:
+def start(base: Path, node: Node, settings: str = SETTINGS) -> None:
     """Has a registry at work on the node."""
     deb = download(base / "registry", "docker-registry")
     command("dpkg-deb", "--extract", deb, deb.parent)
     node.path("/usr/bin/docker-registry").write_bytes((deb.parent / "usr/bin/docker-registry").read_bytes())
     node.path("/usr/bin/docker-registry").chmod(0o755)
-    node.write("/etc/lab-registry.yml", SETTINGS)
+    node.write("/etc/lab-registry.yml", settings)
     node.write("/etc/systemd/system/lab-registry.service", SERVICE)
     node.write("/etc/containers/registries.conf.d/lab.conf", f'[[registry]]\nlocation = "{REGISTRY}"\ninsecure = true\n')
     node.script("systemctl daemon-reload; systemctl start lab-registry.service")
-    until("the registry answers", lambda: node.run("curl", "-fs", f"http://{REGISTRY}/v2/", check=False).returncode == 0, 30, 0.3)
+    until("the registry answers", lambda: node.run("curl", "-s", f"http://{REGISTRY}/v2/", check=False).returncode == 0, 30, 0.3)
 
 
 def publish(node: Node, label: str, image: str = IMAGE) -> None:

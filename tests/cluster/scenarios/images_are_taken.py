@@ -47,7 +47,7 @@ def scenario(lab: Lab) -> None:
     said = until("what is newer is named", lambda: verdict(node, "images-newer"), 90, 0.3)
     lab.say(said)
     assert said.count("recreated in the next cycle") == len(TAKEN), said
-    assert "by-hand (no unit or Compose project; not recreated: it belongs to no unit or Compose project)" in said, said
+    assert "by-hand (no unit or Compose project; not recreated: it belongs to no unit or Compose project" in said, said
     assert labels(node) == everything("old", "old"), "something was recreated without a slot"
 
     lab.offer("2.0", PLAIN)
@@ -61,14 +61,13 @@ def scenario(lab: Lab) -> None:
     lab.offer("3.0", PLAIN)
     halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 300, 0.3)
     lab.say(halt["reason"])
-    assert WEB in halt["reason"] and "): the new image " in halt["reason"], halt
+    assert "container in-docker (docker)" in halt["reason"], halt
     until("the node gives its slot back", lambda: not lab.etcd.slots()["holders"], 240, 0.3)
     assert labels(node) == everything("new", "old"), labels(node)
-    assert on(node, "2.0", PLAIN), "the packages of that cycle were not rolled back"
+    assert on(node, "3.0", PLAIN), "the image has cost the packages"
     node.look()
-    until("the image is denied", lambda: "it failed on this machine" in (verdict(node, "images-newer") or ""), 90, 0.3)
+    until("the image is denied", lambda: "is quarantined" in (verdict(node, "images-newer") or ""), 90, 0.3)
     assert f"version:    {WEB} " in node.rebootctl("quarantine").stdout
-    until("the packages are staged again", lambda: node.status()["staged"], 60, 0.3, node.explain)
 
     publish(node, "third")
     node.look()

@@ -1,0 +1,369 @@
+"""Container updates on one Debian 13 machine: slow starts, data, hooks, other projects and packages, plain containers,
+Quadlets, the projects of ordinary users, registries, old images, and a replaced socket.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+
+from lab import workloads
+from lab.cases import SETTINGS, Cases, quick
+from lab.fleet import CONFIG, Lab, on
+from lab.repo import Kind
+from lab.stand_ins import HEALTH_CHECK, PASSWORD, USER, Registry, inspect, versions
+from lab.wait import until
+
+PLAIN = {"lab-plain": Kind.PLAIN}
+OWN_CONFIG = "/etc/lockkeeper/conf.d/case.toml"
+HOOK = "/etc/lockkeeper/hooks.d/pre-containers/backup"
+ROLLED_BACK, OUT_OF_SERVICE = 7, 8
+# Answers one request as Docker Hub does when its limit is reached, and hangs up on TLS.
+REFUSE = r"""#!/bin/sh
+request=$(timeout 1 head --lines=1 | grep --text HTTP/1.1) || exit 0
+echo "$request" >> /var/log/refused
+case $request in *"/v2/ "*) status="200 OK" ;; *) status="429 Too Many Requests" ;; esac
+printf 'HTTP/1.0 %s\r\nContent-Type: application/json\r\n\r\n{"errors": [{"code": "TOOMANYREQUESTS"}]}' "$status"
+"""
+
+
+class Host(Cases):
+    """A machine with Docker and its own registry. Each case begins without containers."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        [self.node] = lab.boot(["server"], members=0, with_workloads=False, engines=True, suite="trixie")
+        workloads.configure_podman(self.node)
+        # Asking an idle Podman takes longer than all else.
+        self.node.script("systemctl mask --now podman.socket >&2")
+        self.registry = Registry(lab.dir, self.node)
+        self.registry.log_in(self.node, **{"live-restore": True})
+        self.publish = self.registry.publish
+        lab.offer("1.0", PLAIN)
+        lab.install([self.node], ["lockkeeper", *PLAIN])
+        self.node.write(CONFIG, SETTINGS.format(lock='strategy = "reboot"', verify=f'{quick(4)}fail_fast = "2s"'))
+
+    def _return_to_steady(self) -> None:
+        super()._return_to_steady()
+        remove_all = "docker ps --all --quiet | xargs --no-run-if-empty docker rm --force; docker network prune --force"
+        self.node.script(f"exec >&2; rm -f {HOOK}; {remove_all}")
+        self.node.rebootctl("resume", check=False)
+        self.set()
+
+    def set(self, more: str = "") -> None:
+        """Updates the registry's images, with `more` after that key."""
+        self.node.write(OWN_CONFIG, f'[containers]\nupdate = ["{self.registry.address}/*"]\n{more}\n')
+        self.node.run("systemctl", "reload", "lockkeeperd.service")
+
+    def project(self, name: str, services: dict[str, str], parent: str = "/srv", run_as: str = "") -> None:
+        """Starts a project. Each service is given as its image, followed by further YAML."""
+        lines = [f"  {service}: {{image: {self.registry.address}/{text}}}\n" for service, text in services.items()]
+        self.node.write(f"{parent}/{name}/compose.yml", f"services:\n{''.join(lines)}")
+        self.node.script(f"cd {parent}/{name}; docker compose pull >&2; {run_as} docker compose up --detach --wait >&2")
+
+    def apply(self, exit_code: int = 0) -> str:
+        done = self.node.run("rebootctl", "apply", "--wait", check=False, timeout=180)
+        assert done.returncode == exit_code, (done.stdout, done.stderr)
+        return done.stdout
+
+    def says(self, *command: str) -> str:
+        return self.node.rebootctl(*command, check=False).stdout
+
+    def expect(self, expected: dict[str, int]) -> None:
+        assert versions(self.node) == expected, versions(self.node)
+
+    def upkeep(self, container: str) -> tuple[bool, str]:
+        rows = json.loads(self.says("workloads", "--json"))["images"]
+        return next((row["updated"], row["text"]) for row in rows if row["name"].split()[1] == container)
+
+
+def scenario(lab: Lab) -> None:
+    Host(lab).run(
+        init_mentions_containers,
+        new_image_starts_a_cycle_on_request,
+        slow_start_gets_its_time,
+        only_the_failed_project_is_rolled_back,
+        converted_data_is_never_rolled_back,
+        new_image_returns_if_the_old_one_fails,
+        failed_hook_keeps_its_project_waiting,
+        changed_projects_are_left_alone,
+        project_in_the_foreground_keeps_its_tag,
+        stopped_services_stay_stopped,
+        only_users_of_docker_may_own_projects,
+        plain_container_keeps_its_settings,
+        quadlet_is_updated_and_rolled_back,
+        helper_gives_the_login_and_newer_tags_are_named,
+        replaced_images_are_removed,
+        replaced_socket_restarts_its_container,
+        rate_limit_pauses_the_pulls,
+    )
+
+
+def init_mentions_containers(host: Host) -> None:
+    host.publish("first:1", 1)
+    host.project("first", {"web": "first:1"})
+    host.node.path(OWN_CONFIG).unlink()
+    host.node.run("systemctl", "reload", "lockkeeperd.service")
+    assert host.upkeep("first-web-1") == (False, "add it to containers.update")
+    host.node.script("cp -a /etc/lockkeeper /root/settings")
+    said = host.node.rebootctl("init", "--yes").stdout
+    host.node.script("rm -r /etc/lockkeeper; mv /root/settings /etc/lockkeeper")
+    assert "Found 1 running container(s)" in said, said
+
+
+def new_image_starts_a_cycle_on_request(host: Host) -> None:
+    old, boot = host.publish("site:1", 1), host.node.boot_id
+    host.project("site", {"web": "site:1"})
+    new = host.publish("site:1", 2)
+    host.set('min_age = "1h"\nstart_cycle = true')
+    assert "(containers.min_age)" in host.says("check")
+    host.set()
+    assert f"{old[:12]}  {new[:12]}  Compose project site" in host.says("check")
+    assert new[:12] in host.says("plan") and host.node.explain()["verdict"]["code"] == "images-newer"
+    assert host.node.phase() == "steady"
+    host.expect({"site-web-1": 1})
+    host.set('min_age = "1s"\nstart_cycle = true')
+    until("it is updated", lambda: f"site:1 {old[:12]} → {new[:12]}" in host.says("log") and host.node.phase() == "steady", 30, 0.5)
+    host.expect({"site-web-1": 2})
+    assert host.node.boot_id == boot and "1 of images" in host.says("report"), host.says("report")
+
+
+def slow_start_gets_its_time(host: Host) -> None:
+    host.publish("slow:1", 1)
+    host.project("slow", {"web": "slow:1"})
+    host.publish("slow:1", 2, HEALTH_CHECK | {"StartPeriod": 300 * 10**9}, START_DELAY=12)
+    began = time.monotonic()
+    host.apply()
+    assert time.monotonic() - began > 12
+    host.expect({"slow-web-1": 2})
+
+
+def only_the_failed_project_is_rolled_back(host: Host) -> None:
+    for image in ("good:1", "bad:1", "cache:1"):
+        host.publish(image, 1)
+    host.project("a", {"web": "good:1, command: convert, volumes: ['./data:/data']", "cache": "cache:1"})
+    host.project("b", {"web": "bad:1, restart: always", "cache": "cache:1"})
+    host.publish("good:1", 2)
+    cache, bad = host.publish("cache:1", 2), host.publish("bad:1", 2, EXIT=0)
+    host.lab.offer("2.0", PLAIN)
+    host.apply(ROLLED_BACK)
+    expected = {"a-web-1": 2, "a-cache-1": 2, "b-web-1": 1, "b-cache-1": 1}
+    host.expect(expected)
+    assert on(host.node, "2.0", PLAIN)
+    entries = json.loads(host.says("log", "--json"))["entries"][-3:]
+    assert [entry["outcome"] for entry in entries] == ["done", "done", "rolled-back"], entries
+    quarantine = host.says("quarantine")
+    assert bad[:12] in quarantine and cache[:12] not in quarantine, quarantine
+    host.node.script("cd /srv/a; docker compose up --detach >&2")
+    host.expect(expected)
+    host.node.rebootctl("resume")
+    assert "is quarantined" in host.apply(1)
+    host.publish("bad:1", 3)
+    host.apply()
+    host.expect(expected | {"b-web-1": 3, "b-cache-1": 2})
+
+
+def converted_data_is_never_rolled_back(host: Host) -> None:
+    host.publish("db:1", 1)
+    host.project("db", {"db": "db:1, command: convert, volumes: ['./data:/data'], labels: [lockkeeper.converts-data=true]"})
+    host.publish("db:1", 2, HEALTH_CHECK, NO_PAGE=1)
+    host.apply(OUT_OF_SERVICE)
+    host.expect({"db-db-1": 2})
+    assert "db-db-1 converts its data, so it is not rolled back" in host.says("explain")
+    host.node.rebootctl("accept")
+
+
+def new_image_returns_if_the_old_one_fails(host: Host) -> None:
+    host.publish("wiki:1", 1)
+    host.project("wiki", {"web": "wiki:1, command: convert, volumes: ['./data:/data'], ports: ['8200:80']"})
+    host.publish("wiki:1", 2, NO_PAGE=1)
+    host.set('[[probe]]\nname = "wiki"\nhttp = "http://127.0.0.1:8200/"')
+    said = host.apply(OUT_OF_SERVICE)
+    assert all(part in said for part in ("404", "the data is too new", "returned to the new images")), said
+    host.expect({"wiki-web-1": 2})
+    host.node.rebootctl("accept")
+
+
+def failed_hook_keeps_its_project_waiting(host: Host) -> None:
+    host.publish("hooked:1", 1)
+    for name in ("full", "saved"):
+        host.project(name, {"web": "hooked:1"})
+    host.publish("hooked:1", 2)
+    backup = 'cd "$LOCKKEEPER_PROJECT_DIR"; cat > input; docker compose stop; [ $LOCKKEEPER_PROJECT != full ] || { echo no room; exit 1; }'
+    host.node.write(HOOK, f"#!/bin/sh\n{backup}\n", 0o755)
+    assert "no room" in host.apply(1)
+    host.expect({"full-web-1": 1, "saved-web-1": 2})
+    assert json.loads(host.node.read("/srv/saved/input"))["containers"]["names"] == ["saved-web-1"]
+    assert "Compose project full: hook pre-containers/backup" in host.node.explain()["verdict"]["text"]
+    host.node.path(HOOK).unlink()
+    host.apply()
+    host.expect({"full-web-1": 2, "saved-web-1": 2})
+
+
+def changed_projects_are_left_alone(host: Host) -> None:
+    host.publish("edited:1", 1)
+    host.node.write("/srv/file/app.env", "A=1\n")
+    host.project("file", {"web": "edited:1, env_file: app.env"})
+    host.project("shell", {"web": "edited:1, environment: ['A=${A:-}']"}, run_as="A=1")
+    host.node.look()
+    assert host.upkeep("file-web-1")[0]
+    host.node.write("/srv/file/app.env", "A=2\n")
+    host.publish("edited:1", 2)
+    before = inspect(host.node)
+    assert "differ from those that it was started with" in host.apply(1)
+    for name, now in inspect(host.node).items():
+        updated, text = host.upkeep(name)
+        assert now["Id"] == before[name]["Id"] and not updated and "run `docker compose up -d`" in text, text
+    assert host.node.explain()["verdict"]["code"] == "update-waits"
+    host.node.write("/srv/file/app.env", "A=1\n")
+    host.apply()
+    host.expect({"file-web-1": 2, "shell-web-1": 1})
+
+
+def project_in_the_foreground_keeps_its_tag(host: Host) -> None:
+    host.publish("held:1", 1)
+    for name in ("held", "free"):
+        host.project(name, {"web": "held:1"})
+    host.node.script("systemd-run --unit held --working-directory /srv/held docker compose up >&2")
+    host.publish("held:1", 2)
+    host.apply(1)
+    assert "held.service runs its Compose project in the foreground" in host.upkeep("held-web-1")[1]
+    assert "Compose project held uses the same image" in host.upkeep("free-web-1")[1]
+    host.node.script("systemctl stop held.service; docker rm --force held-web-1 >&2")
+    # Another engine than the one that was inspected must not be asked.
+    settings = host.node.read("/root/.docker/config.json")
+    host.node.write("/root/.docker/config.json", json.dumps(json.loads(settings) | {"currentContext": "elsewhere"}))
+    try:
+        host.apply()
+    finally:
+        host.node.write("/root/.docker/config.json", settings)
+    host.expect({"free-web-1": 2})
+
+
+def stopped_services_stay_stopped(host: Host) -> None:
+    host.publish("parts:1", 1)
+    tool = "parts:1, command: migrate, profiles: [tools], volumes: ['./data:/data']"
+    host.project("parts", {"web": "parts:1", "worker": "parts:1, restart: unless-stopped", "wipe": tool})
+    host.node.script("cd /srv/parts; exec >&2; docker compose up wipe; docker compose stop worker; docker compose scale web=2")
+    new = host.publish("parts:1", 2)
+    host.apply()
+    host.expect({"parts-web-1": 2, "parts-web-2": 2})
+    assert [own["Image"] for own in inspect(host.node).values()] == [f"sha256:{new}"] * 4
+    assert host.node.read("/srv/parts/data/schema") == "1\n", "a service of another profile has run"
+
+
+def only_users_of_docker_may_own_projects(host: Host) -> None:
+    host.publish("home:1", 1)
+    host.node.script("useradd --create-home --groups docker operator1; useradd --create-home guest")
+    for user in ("operator1", "guest"):
+        host.project(user, {"web": "home:1, volumes: ['~/files:/files']"}, f"/home/{user}", f"HOME=/home/{user}")
+        host.node.script(f"chown -R {user}: /home/{user}; chmod -R g+w /home/{user}")
+    host.publish("home:1", 2)
+    host.apply()
+    host.expect({"operator1-web-1": 2, "guest-web-1": 1})
+    assert inspect(host.node)["operator1-web-1"]["Mounts"][0]["Source"] == "/home/operator1/files"
+    assert "/home/guest belongs to user" in host.upkeep("guest-web-1")[1]
+    host.node.script("usermod --append --groups operator1 guest")
+    host.node.look()
+    assert "/home/operator1 can be written by others" in host.upkeep("operator1-web-1")[1]
+
+
+def plain_container_keeps_its_settings(host: Host) -> None:
+    host.publish("plain:1", 1, ONLY_OLD=1)
+    image, label = f"{host.registry.address}/plain:1", "--label lockkeeper.update=true"
+    options = (
+        f"{label} --restart always --env OWN=1 --publish 8300:80 --volume /data --volume /etc/hostname:/name:ro --tmpfs /run "
+        "--network front --ip 192.0.2.9 --network-alias www --cap-drop NET_RAW --log-opt max-size=1m --stop-timeout 7 --init"
+    )
+    host.node.script(
+        f"exec >&2; docker network create --subnet 192.0.2.0/24 front; docker network create back; docker pull {image}\n"
+        f"docker run --detach --name plain {options} {image}; docker network connect --alias inner back plain\n"
+        f"docker exec plain sh -c 'echo kept > /data/file'\n"
+        f"docker run --detach --name unasked {image}; docker run --detach --name temporary --rm {label} {image}"
+    )
+    before = inspect(host.node)["plain"]
+    host.publish("plain:1", 2, EXIT=1)
+    host.apply(ROLLED_BACK)
+    host.node.rebootctl("resume")
+    back = inspect(host.node)["plain"]
+    assert (back["Id"], back["HostConfig"]) == (before["Id"], before["HostConfig"])
+    host.publish("plain:1", 3)
+    host.apply()
+    host.expect({"plain": 3, "unasked": 1, "temporary": 1})
+    after = inspect(host.node)["plain"]
+    assert len(inspect(host.node)) == 3, "a spare container is left"
+    assert sorted(after["Config"]["Env"]) == ["IMAGE=plain:1", "OWN=1", "PATH=/bin", "VERSION=3"], after["Config"]
+    assert after["HostConfig"] | {"Binds": None} == before["HostConfig"] | {"Binds": None} and after["Config"]["StopTimeout"] == 7
+    assert host.node.script("docker exec plain cat /data/file /name").split() == ["kept", "server"]
+    front, inner = (after["NetworkSettings"]["Networks"][name] for name in ("front", "back"))
+    assert front["IPAddress"] == "192.0.2.9" and "www" in front["Aliases"] and "inner" in inner["Aliases"]
+    assert "lockkeeper.update=true" in host.upkeep("unasked")[1] and "without --rm" in host.upkeep("temporary")[1]
+
+
+def quadlet_is_updated_and_rolled_back(host: Host) -> None:
+    node, address = host.node, host.registry.address
+    node.write("/etc/containers/registries.conf.d/own.conf", f'[[registry]]\nlocation = "{address}"\ninsecure = true\n')
+    node.write("/etc/containers/systemd/cell.container", f"[Container]\nImage={address}/cell:1\nContainerName=cell\nNetwork=none\n")
+    host.publish("cell:1", 1)
+    node.script(f"exec >&2; podman login -u {USER} -p {PASSWORD} {address}; systemctl unmask podman.socket; systemctl start cell.service")
+    for version, environment, exit_code in ((2, {}, 0), (3, {"EXIT": 1}, ROLLED_BACK)):
+        host.publish("cell:1", version, **environment)
+        host.apply(exit_code)
+        assert node.script("podman inspect --format '{{.State.Status}} {{.Config.Labels.version}}' cell").split() == ["running", "2"]
+    node.script(f"exec >&2; systemctl stop cell.service; podman logout {address}; systemctl mask --now podman.socket")
+
+
+def helper_gives_the_login_and_newer_tags_are_named(host: Host) -> None:
+    node = host.node
+    for tag in ("1.4.2", "1.4.3", "2.0.0", "2.1.0-rc1"):
+        host.publish(f"pinned:{tag}", 1)
+    host.project("pinned", {"web": "pinned:1.4.2"})
+    answer = json.dumps({"Username": USER, "Secret": PASSWORD})
+    node.write("/usr/local/bin/docker-credential-lab", f"#!/bin/sh\necho '{answer}'\n", 0o755)
+    node.write("/root/.docker/config.json", json.dumps({"credHelpers": {host.registry.address: "lab"}}))
+    host.publish("pinned:1.4.2", 2)
+    host.apply()
+    host.expect({"pinned-web-1": 2})
+    assert "the registry has 1.4.3 and 2.0.0" in host.says("check") and "1.4.3" in host.upkeep("pinned-web-1")[1]
+    requests = node.journal("--unit", "lab-registry.service").count("GET /v2/pinned/tags/list")
+    assert requests == 2, f"one request without a login and one with it, but {requests}"
+    stored = node.run("grep", "-rl", PASSWORD, "/var/lib/lockkeeper", "/var/lib/lockkeeper-executor", check=False).stdout
+    assert not stored and PASSWORD not in node.journal("--unit", "lockkeeper*")
+
+
+def replaced_images_are_removed(host: Host) -> None:
+    ids = [host.publish("often:1", 1)]
+    host.project("often", {"web": "often:1"})
+    for version in (2, 3, 4):
+        ids.append(host.publish("often:1", version))
+        if version == 3:
+            host.node.look()
+        else:
+            host.apply()
+    local = host.node.script("docker images --all --quiet --no-trunc")
+    assert [image in local for image in ids] == [False, True, False, True], local
+
+
+def replaced_socket_restarts_its_container(host: Host) -> None:
+    host.publish("proxy:1", 1)
+    host.project("proxy", {"watcher": "proxy:1, volumes: ['/var/run/docker.sock:/var/run/docker.sock']", "other": "proxy:1"})
+    before = inspect(host.node)
+    host.node.write("/etc/apt/apt.conf.d/90engine", 'DPkg::Post-Invoke {"systemctl restart docker.socket docker.service";};\n')
+    host.lab.offer("3.0", PLAIN)
+    host.apply()
+    restarted = [name for name, own in inspect(host.node).items() if own["State"]["StartedAt"] != before[name]["State"]["StartedAt"]]
+    assert restarted == ["proxy-watcher-1"], restarted
+    inodes = host.node.script("stat -c %i /run/docker.sock; docker exec proxy-watcher-1 busybox stat -c %i /var/run/docker.sock")
+    assert len(set(inodes.split())) == 1, inodes
+
+
+def rate_limit_pauses_the_pulls(host: Host) -> None:
+    for image in ("busy:1", "busy:2"):
+        host.publish(image, 1)
+    host.project("busy", {"one": "busy:1", "two": "busy:2"})
+    host.node.write("/usr/local/bin/refuse", REFUSE, 0o755)
+    host.node.script("systemctl stop lab-registry.service; systemd-run systemd-socket-activate -l 5000 --inetd -a refuse >&2")
+    assert "whether the containers have new images is unknown" in host.apply(1)
+    requests = host.node.read("/var/log/refused")
+    assert "/busy/manifests/1" in requests and "/busy/manifests/2" not in requests, requests
+    assert "has a rate limit" in host.says("check") and host.node.read("/var/log/refused") == requests
