@@ -300,9 +300,10 @@ bench-lock: needs-bench-lock
 bench-page: needs-bench-page $(HUB_DEB)
 	benches/page --deb $(HUB_DEB)
 
-## bench-restore: how soon containers are healthy after a reboot, compared with Docker's restart policy
+## bench-restore: how long containers are down for a reboot and for a new image, compared with Docker and Compose
 bench-restore: needs-lab $(DEB)
 	$(SUDO) benches/restore --deb $(DEB)
+	$(SUDO) benches/recreate --deb $(DEB)
 
 ## bench-stale: finding services on replaced files, compared with needrestart
 bench-stale: needs-lab $(DEB)
