@@ -34,13 +34,17 @@ pub enum UntrustedFileError {
     Writable(PathBuf),
 }
 
-/// Resolves `path` under `root` like [`resolve_trusted_file`], and also checks that the file is executable.
+/// Checks `path` under `root` like [`resolve_trusted_file`], and also that the file is executable.
+/// Returns the path to run. Its links are kept, because programs such as `pg_wrapper` and busybox act
+/// on the name by which they are called.
 pub fn resolve_trusted_program(root: &Path, path: &Path) -> Result<PathBuf, UntrustedFileError> {
     let program = resolve_trusted_file(root, path)?;
     if lstat(&program)?.permissions().mode() & 0o111 == 0 {
         return Err(UntrustedFileError::NotExecutable(program));
     }
-    Ok(program)
+    let given = root.join(path_components(path).collect::<PathBuf>());
+    // Under another root than `/`, the kernel would follow an absolute link to an unchecked file.
+    Ok(if fs::canonicalize(&given).is_ok_and(|found| found == program) { given } else { program })
 }
 
 /// Resolves `path` under `root`, and checks that no other user can modify or replace the file. The
@@ -191,14 +195,15 @@ mod tests {
     }
 
     #[test]
-    fn links_are_followed_within_the_root_to_the_program_itself() {
+    fn a_link_is_run_by_its_name_unless_it_would_leave_the_root() {
         let tree = TrustFixture::new();
         tree.create_symlink("etc/d/direct", "../../opt/check");
         tree.create_symlink("etc/d/absolute", "/opt/check");
         tree.create_symlink("etc/d/twice", "absolute");
         tree.create_symlink("tmp", "opt");
         tree.create_symlink("etc/d/above", "../../../../tmp/./check");
-        for path in ["/opt/check", "etc/d/direct", "etc/d/absolute", "etc/d/twice", "etc/d/above"] {
+        assert_eq!(tree.resolve_program("/etc/d/direct").as_deref(), Ok("etc/d/direct"));
+        for path in ["/opt/check", "etc/d/absolute", "etc/d/twice", "etc/d/above"] {
             assert_eq!(tree.resolve_program(path).as_deref(), Ok("opt/check"), "{path}");
         }
     }

@@ -74,7 +74,7 @@ impl<'a> ShippedDrain<'a> {
     /// Returns the paths, relative to the root, through which the hook runs at `point`.
     fn links_at(&self, point: HookPoint) -> Vec<PathBuf> {
         let leads_here = |entry: &ScriptEntry| match &entry.program {
-            Ok(program) => *program == self.program,
+            Ok(program) => fs::canonicalize(program).ok() == fs::canonicalize(&self.program).ok(),
             Err(_) => fs::read_link(self.root.join(&entry.path)).is_ok_and(|to| to == self.target),
         };
         let entries = scripts::find_scripts(self.root, &point_dirs(point));
