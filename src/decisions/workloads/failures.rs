@@ -89,6 +89,8 @@ impl ObservedWorkloads {
                 || self.stop_reasons.contains_key(&u.name)
                 || u.nofail
                 || is_timer_started_oneshot(u)
+                || (is_job_on_request(u) && !self.changed_units.contains(&u.name))
+                || serves_one_connection(u, record)
         };
         self.units.values().filter(move |u| u.is_failing() && !known(u))
     }
@@ -104,6 +106,22 @@ fn is_daemon(unit: &SystemdUnit) -> bool {
 fn is_timer_started_oneshot(unit: &SystemdUnit) -> bool {
     unit.service_type == "oneshot"
         && unit.triggered_by.iter().any(|by| by.rsplit('.').next() == Some("timer"))
+}
+
+/// Returns whether `unit` is a oneshot job that no boot starts, but a person or a program such as cron.
+fn is_job_on_request(unit: &SystemdUnit) -> bool {
+    unit.service_type == "oneshot" && unit.wanted_by.is_empty()
+}
+
+/// Returns whether `unit` is an instance of a socket with `Accept=yes`, which its client can make fail.
+/// systemd names it after the socket, and numbers the connections.
+fn serves_one_connection(unit: &SystemdUnit, record: &WorkloadRecord) -> bool {
+    unit.name.split_once('@').is_some_and(|(template, instance)| {
+        let socket = format!("{template}.socket");
+        instance.starts_with(|first: char| first.is_ascii_digit())
+            && (unit.triggered_by.contains(&socket)
+                || record.units.iter().any(|own| own.name == socket))
+    })
 }
 
 #[cfg(test)]
@@ -155,12 +173,24 @@ mod tests {
 
     #[test]
     fn earlier_failures_and_timer_jobs_do_not_count_against_the_update() {
-        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &Units::new(), &[]);
+        let before = units_by_name(&[running_service("echo.socket")]);
+        let record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &before, &[]);
         let job =
             SystemdUnit { service_type: "oneshot".to_owned(), ..sample_failed_unit("job.service") };
         let by = |by: &str| SystemdUnit { triggered_by: to_strings(&[by]), ..job.clone() };
         for (unit, counts) in [
             (job.clone(), true),
+            (SystemdUnit { wanted_by: Vec::new(), ..job.clone() }, false),
+            (
+                SystemdUnit {
+                    name: "migrate.service".to_owned(),
+                    wanted_by: Vec::new(),
+                    ..job.clone()
+                },
+                true,
+            ),
+            (sample_failed_unit("echo@7-192.0.2.1:7-192.0.2.9:50112.service"), false),
+            (sample_failed_unit("postgresql@15-main.service"), true),
             (by("job.timer"), false),
             (by("job.path"), true),
             (SystemdUnit { service_type: "simple".to_owned(), ..by("job.timer") }, true),
@@ -169,7 +199,8 @@ mod tests {
             (SystemdUnit { nofail: true, ..sample_failed_unit("mnt-backup.mount") }, false),
         ] {
             let now = ObservedWorkloads {
-                units: units_by_name(std::slice::from_ref(&unit)),
+                units: units_by_name(&[unit.clone(), running_service("echo.socket")]),
+                changed_units: to_strings(&["migrate.service"]),
                 failed_before: to_strings(&["legacy.service"]),
                 stop_reasons: [("stopped.service".to_owned(), StopReason::Stopped)].into(),
                 ..ObservedWorkloads::default()
@@ -205,7 +236,7 @@ mod tests {
         assert_eq!(now.units_to_reset_before_rollback(&record), ["web.service"]);
         let (on_demand, others) = now.units_to_reset_after_rollback(&record);
         assert_eq!(on_demand, ["a.socket", "ssh.service"]);
-        assert_eq!(others, ["job.service", "removed.service", "ssh@1.service"]);
+        assert_eq!(others, ["removed.service", "ssh@1.service"]);
     }
 
     #[test]

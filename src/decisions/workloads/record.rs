@@ -14,6 +14,7 @@ use super::{
     owner::WorkloadStarter,
     restart_loop::is_in_restart_loop,
     restore_policy::RestoreMode,
+    unit::RESTART_LOOP_WINDOW,
 };
 pub use super::{
     container::{Container, ContainerEngine, ContainerHealth, RestartPolicy},
@@ -91,6 +92,9 @@ pub struct RecordedUnit {
     #[serde(default)]
     #[serde(rename = "restless")]
     pub in_restart_loop: bool,
+    /// Whether it had only just started. It may then be a worker that exits with 0 every few seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_young: bool,
     /// The name of a manually started mount unit that starting this unit would pull in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounts: Option<String>,
@@ -197,6 +201,9 @@ impl WorkloadRecord {
                 .into_iter()
                 .map(|u| RecordedUnit {
                     in_restart_loop: is_looping(u),
+                    is_young: u
+                        .since
+                        .is_some_and(|since| taken.duration_since(since) < RESTART_LOOP_WINDOW),
                     ..RecordedUnit::from_unit(u, by_unit.get(&u.name))
                 })
                 .collect(),
@@ -376,6 +383,7 @@ impl RecordedUnit {
             starter: None,
             started: unit.since,
             in_restart_loop: false,
+            is_young: false,
             mounts: None,
             program: None,
             skip_reason: None,

@@ -95,6 +95,14 @@ pub fn workloads_failed_before(events: &[WorkloadEvent], until: Timestamp) -> Ve
     failed.map(|(name, _)| name.to_owned()).collect()
 }
 
+/// Returns whether the last run of the workload `name` that has ended by itself has succeeded.
+#[must_use]
+pub fn has_last_run_succeeded(events: &[WorkloadEvent], name: &str) -> bool {
+    use WorkloadEventKind::{Completed, Failed};
+    let mut kinds = events.iter().filter(|event| event.name == name).map(|event| event.kind);
+    kinds.rfind(|kind| matches!(kind, Completed | Failed)) == Some(Completed)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,6 +54,8 @@ pub struct ObservedWorkloads {
     pub unreachable_engines: BTreeMap<ContainerEngine, String>,
     /// The unit files of recorded units that still exist on disk.
     pub existing_unit_files: Vec<String>,
+    /// The units whose file has been replaced since the record was taken.
+    pub changed_units: Vec<String>,
     /// The legitimate reasons why workloads are not running, by workload name.
     pub stop_reasons: BTreeMap<String, StopReason>,
     /// The errors from systemd and the container engines for failed start attempts, by workload
@@ -82,7 +84,11 @@ impl ObservedWorkloads {
             _ if now.load != "loaded" => {
                 WorkloadState::Broken(format!("{name} cannot be loaded ({})", now.load))
             }
-            "activating" if now.is_awaiting_restart() && recorded.in_restart_loop => {
+            "activating"
+                if now.is_awaiting_restart()
+                    && (recorded.in_restart_loop
+                        || (self.may_exit_by_design(recorded) && now.result == "success")) =>
+            {
                 WorkloadState::Healthy
             }
             "activating" if now.is_awaiting_restart() => {
@@ -94,6 +100,14 @@ impl ObservedWorkloads {
             }
             _ => WorkloadState::InTransition(now.describe_state()),
         }
+    }
+
+    /// Returns whether a unit may be a worker that exits with 0 every few seconds. If the update has
+    /// changed it, it must have been restarted before, too.
+    #[must_use]
+    pub fn may_exit_by_design(&self, recorded: &RecordedUnit) -> bool {
+        recorded.is_young
+            && (recorded.was_restarted || !self.changed_units.contains(&recorded.name))
     }
 
     /// Classifies a unit that systemd no longer knows. It is broken if its file still exists, for

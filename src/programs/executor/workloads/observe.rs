@@ -1,8 +1,9 @@
 //! Takes a snapshot of the node's workloads: the current state of everything in the workload
 //! record, and of all failing units.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _, path::Path};
 
+use jiff::{SignedDuration, Timestamp};
 use lockkeeper_containers as containers;
 use lockkeeper_core::{error::format_error_chain, glob::matches_any_glob};
 use lockkeeper_host::clock;
@@ -29,6 +30,13 @@ pub(crate) async fn observe_workloads(
         start_errors: context.start_errors(),
         ..ObservedWorkloads::default()
     };
+    let changed = observed.units.values().filter(|unit| {
+        fs::metadata(&unit.file).is_ok_and(|file| {
+            Timestamp::from_second(file.ctime())
+                .is_ok_and(|at| at + SignedDuration::from_nanos(file.ctime_nsec()) > record.taken)
+        })
+    });
+    observed.changed_units = changed.map(|unit| unit.name.clone()).collect();
     observed.unit_replacements =
         find_replaced_template_instances(context, record, &observed.units).await?;
     let mut clients = BTreeMap::new();

@@ -19,6 +19,7 @@ use lockkeeper_workloads::{
     restore_policy::RestoreMode,
     rootless::WorkloadHealth,
     running_jobs,
+    stop_reason::has_last_run_succeeded,
     workload_state::{
         ContainerMap, ObservedWorkloads, RestartCounts, find_newly_restarted_workloads,
     },
@@ -275,14 +276,13 @@ pub(crate) async fn verify_recorded_workloads(
     known.extend(
         snapshot.observed.units.into_values().filter(SystemdUnit::is_failing).map(|unit| unit.name),
     );
-    Ok(WorkloadHealth {
-        failing,
-        restarts: workload_restart_counts(context, containers).await?,
-        ignored_restarts: known,
-        awaited,
-        missing,
-        running,
-    })
+    let restarts = workload_restart_counts(context, containers).await?;
+    let workers =
+        record.units.iter().filter(|unit| unit.is_young && restarts.contains_key(&unit.name));
+    let workers: Vec<String> = workers.map(|unit| unit.name.clone()).collect();
+    let events = context.systemd.unit_journal_events(None, &workers).await;
+    known.extend(workers.into_iter().filter(|name| has_last_run_succeeded(&events, name)));
+    Ok(WorkloadHealth { failing, restarts, ignored_restarts: known, awaited, missing, running })
 }
 
 /// Returns how often each service and container has been restarted automatically.
