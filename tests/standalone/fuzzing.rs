@@ -132,3 +132,8 @@ fn fuzz_signed_metadata() {
 fn container_parsers_survive_mutated_input() {
     run_fuzz_target("containers", 20_000);
 }
+
+#[test]
+fn baseline_parsers_survive_mutated_input() {
+    run_fuzz_target("baseline", 20_000);
+}

@@ -38,8 +38,34 @@ use lockkeeper_releases::{
     release::{NodeSystem, Release},
 };
 use lockkeeper_template::{ConfdTemplate, TemplateEtcdKeys, TemplateValue};
-use lockkeeper_workloads::container_images::{compose, newer_tags, standalone};
+use lockkeeper_workloads::{
+    baseline::{
+        observed::{ListeningSocket, Port},
+        sites, sockets,
+    },
+    container_images::{compose, newer_tags, standalone},
+};
 use semver::Version;
+
+/// Fuzzes the configurations of web servers, and the list of Unix sockets. A request may go only to
+/// where the server listens.
+pub fn baseline(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let open = ListeningSocket {
+        port: Port::tcp(80),
+        address: [127, 0, 0, 1].into(),
+        backlog: 511,
+        unit: String::new(),
+    };
+    let read = |_: &str| vec![text.to_string()];
+    for program in ["nginx", "haproxy", "apache2"] {
+        for site in sites::find_sites(program, &[&open], &read) {
+            assert_eq!(site.address, open.local_connect_address());
+            assert_eq!(site.url().matches(['/', '@', '#', '?']).count(), 3);
+        }
+    }
+    assert!(sockets::parse_listening_sockets(&text).values().all(|path| path.starts_with('/')));
+}
 
 /// Fuzzes what is read of a registry, Compose and Docker. No tag may be newer than itself, and nothing
 /// that a container's user has set may be missing from the request for its successor.
@@ -397,7 +423,8 @@ fn has_same_signed_content(one: &[u8], other: &[u8]) -> bool {
 pub type FuzzTarget = fn(&[u8]);
 
 /// All fuzz targets, with their names.
-pub const ALL: [(&str, FuzzTarget); 13] = [
+pub const ALL: [(&str, FuzzTarget); 14] = [
+    ("baseline", baseline),
     ("containers", containers),
     ("listing", listing),
     ("release", release),

@@ -143,8 +143,19 @@ pub(crate) fn image_glob(text: &str) -> Result<String, ValueProblem> {
 }
 
 pub(crate) fn health_fact_glob(text: &str) -> Result<String, ValueProblem> {
-    const HEALTH_FACT_KINDS: [&str; 9] =
-        ["port", "ssh", "route", "address", "dns", "network", "engine", "containers", "config"];
+    const HEALTH_FACT_KINDS: [&str; 11] = [
+        "port",
+        "socket",
+        "http",
+        "ssh",
+        "route",
+        "address",
+        "dns",
+        "network",
+        "engine",
+        "containers",
+        "config",
+    ];
     let is_fact = |(kind, subject): (&str, &str)| match kind {
         "port" => subject.ends_with(['*', 'p']),
         _ => HEALTH_FACT_KINDS.contains(&kind) && !subject.is_empty(),

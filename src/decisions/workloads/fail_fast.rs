@@ -1,5 +1,5 @@
-//! Decides when waiting longer for a workload is pointless: the update has changed it, and it has
-//! kept failing with the same error.
+//! Decides when waiting longer for a workload is pointless: the update has changed it, or it is a
+//! fact of the baseline, and it has kept failing with the same error.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -36,6 +36,13 @@ impl FailureStreaks {
         streak.last = now;
         now.since(streak.first)
     }
+
+    /// Keeps the `time` that a poll has spent waiting for silent machines from counting as a recovery.
+    pub fn allow_for(&mut self, time: Duration) {
+        for streak in self.0.values_mut() {
+            streak.last = streak.last.plus(time);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -49,6 +56,17 @@ mod tests {
         let lengths =
             failures.iter().map(|(secs, error)| streaks.record_failure("a", error, at(*secs)));
         lengths.collect::<Vec<_>>().last().unwrap().as_secs()
+    }
+
+    #[test]
+    fn a_slow_poll_does_not_end_a_streak() {
+        let (mut streaks, poll) = (FailureStreaks::default(), Duration::from_secs(20));
+        streaks.record_failure("a", "cut off", MonotonicTime::default());
+        streaks.allow_for(poll);
+        assert_eq!(
+            streaks.record_failure("a", "cut off", MonotonicTime::default().plus(poll)),
+            poll
+        );
     }
 
     #[test]

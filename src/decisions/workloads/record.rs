@@ -95,12 +95,18 @@ pub struct RecordedUnit {
     /// Whether it had only just started. It may then be a worker that exits with 0 every few seconds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_young: bool,
+    /// Whether systemd had restarted it at least once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_restarted: bool,
     /// The name of a manually started mount unit that starting this unit would pull in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounts: Option<String>,
     /// The executable of the unit's main process. `ExecStart=` may name only a wrapper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<String>,
+    /// The id of that process. Known only while the record is being taken.
+    #[serde(skip)]
+    pub main_pid: Option<u32>,
     /// Why lockkeeper must not start the unit. `None` if it may.
     #[serde(skip)]
     pub skip_reason: Option<String>,
@@ -384,8 +390,10 @@ impl RecordedUnit {
             started: unit.since,
             in_restart_loop: false,
             is_young: false,
+            was_restarted: unit.restarts > 0,
             mounts: None,
             program: None,
+            main_pid: None,
             skip_reason: None,
         }
     }

@@ -3,19 +3,22 @@
 
 use std::{
     fs, io,
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use lockkeeper_core::error::format_error_chain;
 use reqwest::{
-    Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, Response, redirect, tls::TlsInfo,
+    Certificate, Client, ClientBuilder, Identity, NoProxy, Proxy, Response, Url, redirect,
+    tls::TlsInfo,
 };
 
 mod tls;
 
 /// A server that does not accept a connection within this time counts as unreachable.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const USER_AGENT: &str = concat!("lockkeeper/", env!("CARGO_PKG_VERSION"));
 /// Pooled connections that were idle for this long are not reused.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -97,6 +100,29 @@ pub async fn fetch_unverified_certificate(
     certificate.map(<[u8]>::to_vec).ok_or(HttpError::NoServerCertificate)
 }
 
+/// Returns the status with which the server at `address` answers `GET url`, whatever the name in `url`
+/// resolves to. The certificate is not verified, because nothing secret is sent and only the status is read.
+pub async fn fetch_status_at(
+    url: &str,
+    address: SocketAddr,
+    timeout: Duration,
+) -> Result<u16, HttpError> {
+    install_crypto_provider();
+    let builder =
+        Client::builder().user_agent(USER_AGENT).redirect(redirect::Policy::none()).no_proxy();
+    let host =
+        Url::parse(url).ok().and_then(|url| url.host_str().map(str::to_owned)).unwrap_or_default();
+    let builder =
+        builder.timeout(timeout).tls_danger_accept_invalid_certs(true).resolve(&host, address);
+    let response = builder.build().map_err(HttpError::Build)?.get(url).send().await;
+    Ok(response.map_err(HttpError::Request)?.status().as_u16())
+}
+
+/// Only the first call has an effect. Later calls fail harmlessly, since all choose the same provider.
+fn install_crypto_provider() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+}
+
 fn single_server_builder(
     options: &HttpClientOptions<'_>,
     proxy: HttpProxy<'_>,
@@ -135,14 +161,12 @@ fn client_builder(
     ca_file: Option<&Path>,
     identity: Option<(&Path, &Path)>,
 ) -> Result<ClientBuilder, HttpError> {
-    // Only the first call installs the crypto provider. Later calls fail harmlessly, since all
-    // callers choose the same one.
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    install_crypto_provider();
     let mut builder = Client::builder()
         // Stay below servers' keep-alive timeouts, so that no connection is closed just as it is
         // reused.
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-        .user_agent(concat!("lockkeeper/", env!("CARGO_PKG_VERSION")));
+        .user_agent(USER_AGENT);
     if let Some((cert, key)) = identity {
         builder = builder.identity(load_tls_client_identity(cert, key)?);
     }

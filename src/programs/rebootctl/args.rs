@@ -99,6 +99,9 @@ pub enum CliCommand {
     /// List the newer tags of a container image. For internal use by the executor.
     #[command(hide = true)]
     ListTags,
+    /// Request `GET /` from this machine's web servers. For internal use by the executor.
+    #[command(hide = true)]
+    GetSites,
     /// Show the progress of staging and installing, until interrupted.
     Watch,
     /// Install the staged update without waiting for a maintenance window, and reboot only if

@@ -1,8 +1,9 @@
-//! `rebootctl probe`: runs one configured HTTP or TCP health probe on behalf of the executor, which
+//! `rebootctl probe` and `get-sites`: make HTTP and TCP health probes on behalf of the executor, which
 //! has no network access.
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
+use futures_util::future::join_all;
 use lockkeeper_api::{PROBE_FAILED_EXIT_CODE, PROBE_NOT_RUN_EXIT_CODE};
 use lockkeeper_config::{
     self as config,
@@ -10,9 +11,14 @@ use lockkeeper_config::{
 };
 use lockkeeper_http::{
     HttpClientOptions, build_single_server_client, describe_request_error,
-    error_as_sentence_fragment,
+    error_as_sentence_fragment, fetch_status_at,
 };
+use lockkeeper_workloads::baseline::observed::Site;
 use tokio::{net::TcpStream, time::timeout};
+
+use crate::{error::CliError, output::print_unescaped};
+
+const SITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a probe did not succeed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +40,17 @@ pub(crate) async fn run_probe_command(config_root: &Path, name: &str) -> u8 {
         ProbeError::Failed(_) => PROBE_FAILED_EXIT_CODE,
         ProbeError::NotRun(_) => PROBE_NOT_RUN_EXIT_CODE,
     }
+}
+
+/// Reads a JSON list of sites on standard input, and prints the status or error of each.
+pub(crate) async fn run_get_sites_command() -> Result<u8, CliError> {
+    let sites: Vec<Site> = serde_json::from_reader(std::io::stdin().lock())?;
+    let answers = sites.iter().map(async |site| {
+        fetch_status_at(&site.url(), site.address, SITE_TIMEOUT)
+            .await
+            .map_err(|error| error.to_string())
+    });
+    print_unescaped(&serde_json::to_string(&join_all(answers).await)?)
 }
 
 async fn run_configured_probe(root: &Path, name: &str) -> Result<(), ProbeError> {

@@ -100,8 +100,8 @@ keys! {
         timeout: Duration = 10 * MINUTE, duration(SECOND, DAY);
         /// Time limit for a program in `/etc/lockkeeper/health.d`. After that it counts as failed.
         check_timeout: Duration = 30 * SECOND, duration(SECOND, 2 * MINUTE);
-        /// The update has failed if a service that it changed fails with the same error for this
-        /// long. `"0s"`: wait for `verify.timeout`.
+        /// The update has failed if a service that it changed, or a part of the baseline, fails
+        /// with the same error for this long. `"0s"`: wait for `verify.timeout`.
         fail_fast: Duration = MINUTE, duration(ZERO, DAY);
         /// [Ports, addresses and other facts](reachability.md) that need not hold after an update:
         /// `["port 8080/tcp", "dns *"]`. `config UNIT` disables a [configuration

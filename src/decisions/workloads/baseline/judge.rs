@@ -6,10 +6,11 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use super::{
     BaselineFact,
     observed::{
-        BaselineMeasurements, ListeningSocket, NetworkProbeTargets, NetworkState, TcpReachability,
-        TestContainerOutcome, TransportProtocol,
+        BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Site,
+        TcpReachability, TestContainerOutcome, TransportProtocol,
     },
     select::{count_tcp_ports, required_workload_of_unit},
+    sockets::is_lasting_socket_path,
 };
 use crate::record::WorkloadRecord;
 
@@ -63,9 +64,15 @@ impl BaselineComparison<'_> {
     pub fn judge_fact(&self, fact: &BaselineFact) -> BaselineFactStatus {
         let network = &self.now.network;
         match fact {
-            BaselineFact::Port { owner, .. } if !self.running.contains(owner) => {
+            BaselineFact::Port { owner, .. }
+            | BaselineFact::Socket { owner, .. }
+            | BaselineFact::Http { owner, .. }
+                if !self.running.contains(owner) =>
+            {
                 BaselineFactStatus::Undecided
             }
+            BaselineFact::Socket { path, owner } => self.judge_socket(path, owner),
+            BaselineFact::Http { site, owner, status } => self.judge_site(site, owner, *status),
             BaselineFact::Port { port, owner, public, well_known, owner_ports } => {
                 let open = network.listeners.iter().filter(|now| now.port == *port);
                 let mut open =
@@ -153,6 +160,65 @@ impl BaselineComparison<'_> {
                 })
             }
             BaselineFact::Unknown => BaselineFactStatus::Undecided,
+        }
+    }
+
+    fn judge_socket(&self, path: &str, owner: &str) -> BaselineFactStatus {
+        let Some(sockets) = &self.now.sockets else { return BaselineFactStatus::Undecided };
+        fact_status_from_condition(sockets.contains(path), || {
+            let new = self.successor_of_socket(path).map(|new| format!("; {new} is new"));
+            format!(
+                "socket {path} is no longer open ({owner} listened on it){}",
+                new.unwrap_or_default()
+            )
+        })
+    }
+
+    /// Returns a socket in the same directory as `path` that is not in the baseline.
+    fn successor_of_socket(&self, path: &str) -> Option<&String> {
+        let directory =
+            |path: &str| path.rsplit_once('/').map(|(directory, _)| directory.to_owned());
+        let is_known = |new: &str| {
+            self.record
+                .baseline
+                .iter()
+                .any(|fact| matches!(fact, BaselineFact::Socket { path, .. } if path == new))
+        };
+        // Many services share /run itself.
+        let own = directory(path).filter(|own| own != "/run")?;
+        let mut now = self.now.sockets.iter().flatten();
+        now.find(|new| {
+            directory(new).as_ref() == Some(&own) && is_lasting_socket_path(new) && !is_known(new)
+        })
+    }
+
+    fn judge_site(&self, site: &Site, owner: &str, before: u16) -> BaselineFactStatus {
+        let now = match self.now.sites.get(site) {
+            None => return BaselineFactStatus::Undecided,
+            Some(Ok(..500)) => return BaselineFactStatus::Holds,
+            Some(Ok(status)) => format!("answers with {status}"),
+            Some(Err(error)) => format!("does not answer: {error}"),
+        };
+        BaselineFactStatus::Violated(format!(
+            "{} {now} ({owner} answered with {before})",
+            site.url()
+        ))
+    }
+
+    /// Returns whether the violated `fact` may still come true without any sign in systemd. A slow
+    /// application opens its port minutes after its unit is active, and its proxy answers 502
+    /// meanwhile. An IPv6 router may announce itself only every ten minutes.
+    #[must_use]
+    pub fn may_come_late(&self, fact: &BaselineFact) -> bool {
+        match fact {
+            BaselineFact::Port { port, .. } => {
+                self.now.network.listeners.iter().all(|now| now.port != *port)
+            }
+            BaselineFact::Socket { path, .. } => self.successor_of_socket(path).is_none(),
+            BaselineFact::Http { .. } | BaselineFact::DefaultRoute { family: IpFamily::Ipv6 } => {
+                true
+            }
+            _ => false,
         }
     }
 

@@ -7,6 +7,8 @@
 pub mod judge;
 pub mod observed;
 pub mod select;
+pub mod sites;
+pub mod sockets;
 
 use std::{
     fmt,
@@ -15,7 +17,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::observed::{IpFamily, Port};
+use self::observed::{IpFamily, Port, Site};
 use crate::container::ContainerEngine;
 
 /// Something that worked before the update. Facts are stored in the workload record.
@@ -32,6 +34,17 @@ pub enum BaselineFact {
         well_known: bool,
         /// How many TCP ports `owner` had open in all.
         owner_ports: usize,
+    },
+    /// The main process of the unit `owner` listened on a Unix socket.
+    Socket {
+        path: String,
+        owner: String,
+    },
+    /// The web server of the unit `owner` answered `GET /` with a `status` below 500.
+    Http {
+        site: Site,
+        owner: String,
+        status: u16,
     },
     /// The SSH server of the unit `owner` sent its banner.
     Ssh {
@@ -84,6 +97,8 @@ impl BaselineFact {
     pub fn name(&self) -> String {
         match self {
             Self::Port { port, .. } => format!("port {port}"),
+            Self::Socket { path, .. } => format!("socket {path}"),
+            Self::Http { site, .. } => site.fact_name(),
             Self::Ssh { port, .. } => format!("ssh {port}"),
             Self::DefaultRoute { family } => format!("route {}", family.to_string().to_lowercase()),
             Self::Address { address } => format!("address {address}"),
@@ -100,7 +115,10 @@ impl BaselineFact {
     #[must_use]
     pub fn owning_workload(&self) -> Option<&str> {
         match self {
-            Self::Port { owner, .. } | Self::Ssh { owner, .. } => Some(owner),
+            Self::Port { owner, .. }
+            | Self::Socket { owner, .. }
+            | Self::Http { owner, .. }
+            | Self::Ssh { owner, .. } => Some(owner),
             Self::ConfigTest { unit } => Some(unit),
             _ => None,
         }
@@ -121,15 +139,24 @@ impl BaselineFact {
     /// observed only until it has held once, so that sshd does not log a probe every second.
     #[must_use]
     pub const fn is_probed(&self) -> bool {
-        !matches!(self, Self::Port { .. } | Self::DefaultRoute { .. } | Self::Address { .. })
+        !matches!(
+            self,
+            Self::Port { .. }
+                | Self::Socket { .. }
+                | Self::DefaultRoute { .. }
+                | Self::Address { .. }
+        )
     }
 }
 
 impl fmt::Display for BaselineFact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Port { owner, public: true, .. } => write!(f, "{owner} listens"),
+            Self::Port { owner, public: true, .. } | Self::Socket { owner, .. } => {
+                write!(f, "{owner} listens")
+            }
             Self::Port { owner, .. } => write!(f, "{owner} listens on loopback"),
+            Self::Http { owner, status, .. } => write!(f, "{owner} answers `GET /` with {status}"),
             Self::Ssh { owner, .. } => write!(f, "{owner} sends its banner"),
             Self::DefaultRoute { family } => write!(f, "there is an {family} default route"),
             Self::Address { .. } => f.write_str("the static address is configured"),

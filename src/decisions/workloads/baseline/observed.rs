@@ -86,6 +86,33 @@ impl ListeningSocket {
     }
 }
 
+/// Where a request goes, and which host it names.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Site {
+    pub address: SocketAddr,
+    pub tls: bool,
+    pub name: Option<String>,
+}
+
+impl Site {
+    #[must_use]
+    pub fn url(&self) -> String {
+        let host = self.name.as_ref().map(|name| format!("{name}:{}", self.address.port()));
+        format!(
+            "{}://{}/",
+            if self.tls { "https" } else { "http" },
+            host.unwrap_or_else(|| self.address.to_string())
+        )
+    }
+
+    /// Returns the name that `verify.ignore` takes: `http 80` or `http 443 shop.example.com`.
+    #[must_use]
+    pub fn fact_name(&self) -> String {
+        let name = self.name.as_ref().map(|name| format!(" {name}"));
+        format!("http {}{}", self.address.port(), name.unwrap_or_default())
+    }
+}
+
 /// An address of global scope on one of the machine's interfaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterfaceAddress {
@@ -193,4 +220,8 @@ pub struct BaselineMeasurements {
     pub containers: BTreeMap<ContainerEngine, TestContainerOutcome>,
     /// For each unit, the output of its configuration test if that failed.
     pub config_tests: BTreeMap<String, Result<(), String>>,
+    /// The paths of the listening Unix sockets, with the links that lead to them.
+    pub sockets: Option<BTreeSet<String>>,
+    /// The status of `GET /`, or why there was no answer.
+    pub sites: BTreeMap<Site, Result<u16, String>>,
 }

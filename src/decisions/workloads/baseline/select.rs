@@ -15,7 +15,10 @@ use super::{
         TestContainerOutcome, TransportProtocol, answering_addresses,
     },
 };
-use crate::{record::WorkloadRecord, restore_policy::RestoreMode};
+use crate::{
+    record::{RecordedUnit, WorkloadRecord},
+    restore_policy::RestoreMode,
+};
 
 /// Units that open ports for jobs, or for roles that may move to another machine. A container
 /// that runs has its published ports, so the engines' own need no check.
@@ -161,6 +164,18 @@ fn port_facts(
         facts.push(BaselineFact::Port { port, owner, public, well_known, owner_ports });
     }
     facts
+}
+
+/// Returns the recorded services whose sockets and sites belong in the baseline.
+pub fn lasting_services(record: &WorkloadRecord) -> impl Iterator<Item = &RecordedUnit> {
+    let transient = UNITS_WITH_TRANSIENT_PORTS.map(str::to_owned);
+    record.units.iter().filter(move |unit| {
+        unit.program.is_some()
+            && required_workload_of_unit(record, &unit.name).is_some()
+            && !matches_any_glob(&transient, &unit.name)
+            // systemd renames its own sockets from one version to the next.
+            && !unit.name.starts_with("systemd-")
+    })
 }
 
 /// Returns how many different TCP ports each required workload has open.

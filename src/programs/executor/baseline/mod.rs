@@ -6,6 +6,8 @@ pub mod helper;
 mod helper_unit;
 mod iproute;
 mod settings;
+mod sites;
+mod sockets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +40,8 @@ pub(crate) enum NetworkBaselinePurpose {
 pub(crate) struct BaselineViolation {
     pub(crate) fact: BaselineFact,
     pub(crate) text: String,
+    /// The fact may only be late, so `verify.fail_fast` does not apply.
+    pub(crate) may_come_late: bool,
 }
 
 /// The result of checking the baseline once.
@@ -59,7 +63,12 @@ pub(crate) async fn add_network_baseline_to_record(
 ) -> WorkloadRecord {
     let config = context.current_settings();
     let _state = context.baseline_state.lock().await;
+    let required = context.apply_restore_exemptions(record.clone()).await;
+    let required = required.without_workloads_matching(&context.ignore);
     let started = Instant::now();
+    // This runs while the helper's sandbox starts.
+    let services = required.clone();
+    let sockets = tokio::task::spawn_blocking(move || sockets::find_socket_facts(&services));
     let probes = settings::pre_update_network_probes(context, &config, &record).await;
     let mut now = BaselineMeasurements::default();
     match measure_network(context, &probes).await {
@@ -67,6 +76,8 @@ pub(crate) async fn add_network_baseline_to_record(
         Err(why) => record.warnings.push(format!("{why}, so it is not checked after an update")),
     }
     let settings = settings::read_network_settings(context, &record, &now.network).await;
+    let mut sockets = sockets.await.unwrap_or_default();
+    sockets.retain(|fact| !matches_any_glob(&config.verify.ignore, &fact.name()));
     let millis = started.elapsed().as_millis();
     now.config_tests = config_test::run_config_tests(context).await;
     if purpose == NetworkBaselinePurpose::Update
@@ -83,9 +94,11 @@ pub(crate) async fn add_network_baseline_to_record(
             }
         }
     }
-    let required = context.apply_restore_exemptions(record.clone()).await;
-    let required = required.without_workloads_matching(&context.ignore);
     record.baseline = select_baseline_facts(&now, &required, &settings, &config.verify.ignore);
+    record.baseline.extend(sockets);
+    record.baseline.extend(
+        sites::find_site_facts(context, &required, &now.network, &config.verify.ignore).await,
+    );
     info!(facts = record.baseline.len(), millis, "took the baseline");
     record
 }
@@ -110,7 +123,10 @@ pub(crate) async fn check_network_baseline(
         facts.retain(|fact| !matches!(fact, BaselineFact::Address { address } if is_renumbered(*address, &configured)));
     }
     let mut report = BaselineReport::default();
-    let now = match measure_baseline_facts(context, &facts).await {
+    let started = Instant::now();
+    let measured = measure_baseline_facts(context, &facts).await;
+    state.streaks.allow_for(started.elapsed());
+    let now = match measured {
         Ok(now) => now,
         // The plan has rolled lockkeeper back, to a version that may lack the helper.
         Err(why) if is_own_executable_replaced() => {
@@ -125,7 +141,12 @@ pub(crate) async fn check_network_baseline(
             BaselineFactStatus::Holds if fact.is_probed() => drop(state.proven.insert(fact.name())),
             BaselineFactStatus::Holds | BaselineFactStatus::Undecided => {}
             BaselineFactStatus::Violated(text) => {
-                report.violations.push(BaselineViolation { fact: fact.clone(), text });
+                let may_come_late = comparison.may_come_late(fact);
+                report.violations.push(BaselineViolation {
+                    fact: fact.clone(),
+                    text,
+                    may_come_late,
+                });
             }
         }
     }
@@ -171,6 +192,14 @@ async fn measure_baseline_facts(
     if !facts.iter().all(is_local) {
         now.network = measure_network(context, &network_probes_for_facts(facts)).await?;
     }
+    if facts.iter().any(|fact| matches!(fact, BaselineFact::Socket { .. })) {
+        now.sockets = sockets::list_open_sockets(facts);
+    }
+    let sites = facts.iter().filter_map(|fact| match fact {
+        BaselineFact::Http { site, .. } => Some(site.clone()),
+        _ => None,
+    });
+    now.sites = sites::request_sites(context, sites.collect()).await;
     if facts.iter().any(is_config_test) {
         now.config_tests = config_test::run_config_tests(context).await;
     }

@@ -167,7 +167,7 @@ async fn scan_running_workloads(
         WorkloadRecord::new(boot_id, clock::wall_clock_now(), &boot.units, &found.running);
     for unit in &mut record.units {
         let pid = boot.units.get(&unit.name).map(|now| now.main_pid).filter(|pid| *pid != 0);
-        unit.program = pid.and_then(processes::executable_path);
+        (unit.program, unit.main_pid) = (pid.and_then(processes::executable_path), pid);
     }
     Ok((record.with_starters(&boot).with_stopped_containers(found.stopped), boot))
 }

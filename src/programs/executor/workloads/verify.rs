@@ -169,8 +169,8 @@ fn is_message_about_workload(message: &str, workload: &str) -> bool {
     message.strip_prefix(workload).is_some_and(|rest| rest.starts_with(' '))
 }
 
-/// Adds to `report` which packages of `plan` may have caused its failures, and whether one of them
-/// keeps failing in the same way.
+/// Adds to `report` which packages of `plan` may have caused its failures, and whether one of them,
+/// or a fact of the baseline, keeps failing in the same way.
 pub(crate) async fn attribute_failures_to_packages(
     context: &ExecutorContext,
     cache: &mut SuspectPackageCache,
@@ -192,15 +192,8 @@ pub(crate) async fn attribute_failures_to_packages(
     for unit in report.missing_units().filter(|unit| changed.contains(unit)) {
         errors.push((unit.clone(), last_journal_error_of_unit(context, unit).await));
     }
-    for BaselineViolation { fact, text } in violations {
-        // Only failed probes count toward `fail_fast`, not closed ports: a slow service may just
-        // open its port late.
-        let is_changed =
-            fact.is_probed() && changed.iter().any(|unit| fact.owning_workload() == Some(unit));
-        if is_changed || fact.engine().is_some() {
-            errors.push((fact.name(), text.clone()));
-        }
-    }
+    let lasting = violations.iter().filter(|violation| !violation.may_come_late);
+    errors.extend(lasting.map(|violation| (violation.fact.name(), violation.text.clone())));
     let limit = context.current_verify_settings().fail_fast;
     let streaks = &mut context.baseline_state.lock().await.streaks;
     let lengths = errors
@@ -269,6 +262,8 @@ pub(crate) async fn verify_recorded_workloads(
     known.extend(restless.map(|unit| unit.name.clone()));
     let restless = record.containers.iter().filter(|own| own.in_restart_loop);
     known.extend(restless.map(ToString::to_string));
+    let workers = record.units.iter().filter(|unit| snapshot.observed.may_exit_by_design(unit));
+    let mut workers: Vec<String> = workers.map(|unit| unit.name.clone()).collect();
     let mut containers = snapshot.observed.containers;
     for lenient in record.containers.iter().filter(|c| c.restore != RestoreMode::Required) {
         containers.remove(&(lenient.engine, lenient.name.clone()));
@@ -277,9 +272,7 @@ pub(crate) async fn verify_recorded_workloads(
         snapshot.observed.units.into_values().filter(SystemdUnit::is_failing).map(|unit| unit.name),
     );
     let restarts = workload_restart_counts(context, containers).await?;
-    let workers =
-        record.units.iter().filter(|unit| unit.is_young && restarts.contains_key(&unit.name));
-    let workers: Vec<String> = workers.map(|unit| unit.name.clone()).collect();
+    workers.retain(|name| restarts.contains_key(name));
     let events = context.systemd.unit_journal_events(None, &workers).await;
     known.extend(workers.into_iter().filter(|name| has_last_run_succeeded(&events, name)));
     Ok(WorkloadHealth { failing, restarts, ignored_restarts: known, awaited, missing, running })

@@ -67,6 +67,7 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
             agent::show_workloads(OutputFormat::from_json_flag(json)).await
         }
         CliCommand::Hooks(args) => hooks::run_hooks_command(&args),
+        CliCommand::GetSites => probe::run_get_sites_command().await,
         CliCommand::ListTags => registry::run_list_tags_command().await,
         CliCommand::Probe { name, config_root } => {
             Ok(probe::run_probe_command(&config_root, &name).await)
