@@ -12,9 +12,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{overview, record::RelayedRecord};
 
-use super::{
-    drains::HalfLinkedDrain, restart_exemptions::ForeignRestartExemptions, updaters::OtherUpdaters,
-};
+use super::{drains::HalfLinkedDrain, updaters::OtherUpdaters};
 
 /// A problem that has lasted longer than this is not going to fix itself.
 const PERSISTENT_PROBLEM_AGE: SignedDuration = SignedDuration::from_hours(24);
@@ -65,8 +63,6 @@ pub struct DoctorMachineFacts {
     /// One message for each workload that any reboot would lose or bring into conflict with
     /// another.
     pub workloads_at_risk: Vec<String>,
-    /// The exemptions of needrestart and `policy-rc.d`, which lockkeeper does not respect.
-    pub restart_exemptions: ForeignRestartExemptions,
 }
 
 /// The configured update strategy, reduced to the cases that `doctor` distinguishes.

@@ -10,7 +10,6 @@ pub use self::{
         DoctorNodeFacts, UpdateStrategyKind,
     },
     finding::{DoctorFinding, FindingSeverity, has_trouble},
-    restart_exemptions::{ForeignRestartExemptions, RestartExemptionFile},
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
@@ -23,7 +22,6 @@ mod lock;
 mod machine;
 pub mod messages;
 pub mod problems;
-mod restart_exemptions;
 mod updater_conflicts;
 pub(crate) mod updaters;
 mod verdicts;
@@ -48,7 +46,7 @@ pub fn diagnose_machine_and_lock_store(facts: &DoctorFacts) -> Vec<DoctorFinding
 #[cfg(test)]
 mod testing {
     use super::{
-        ForeignRestartExemptions, OtherUpdaters,
+        OtherUpdaters,
         facts::{DoctorAgentFacts, DoctorMachineFacts, UpdateStrategyKind},
     };
 
@@ -73,7 +71,6 @@ mod testing {
             kernel_origin_excluded: None,
             without_rollback: Vec::new(),
             workloads_at_risk: Vec::new(),
-            restart_exemptions: ForeignRestartExemptions::default(),
         }
     }
 }

@@ -7,7 +7,7 @@ use super::{
     drains::HalfLinkedDrain,
     facts::{DoctorMachineFacts, UpdateStrategyKind},
     finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
-    restart_exemptions, updater_conflicts, verdicts,
+    updater_conflicts, verdicts,
 };
 
 /// Returns the findings about this machine. `store_examined` is true if `doctor` also reads the
@@ -19,8 +19,6 @@ pub(super) fn diagnose_local_machine(
     let agent_facts = machine.agent.as_ref().ok();
     let explained = agent_facts.map(|agent| agent.verdicts.as_slice()).unwrap_or_default();
     let halts = agent_facts.filter(|_| !store_examined).map(|agent| agent.halts.as_slice());
-    let is_enabled =
-        matches!(machine.mode, Ok(UpdateStrategyKind::Standalone | UpdateStrategyKind::Fleet));
     let file_findings = [
         unrunnable_health_checks_finding(machine),
         unrunnable_hooks_finding(machine),
@@ -44,7 +42,6 @@ pub(super) fn diagnose_local_machine(
     .chain(verdicts::unplanned_outage_finding(explained))
     .chain(verdicts::halt_findings(halts.unwrap_or_default()))
     .chain(updater_conflicts::diagnose_updater_conflicts(machine))
-    .chain(restart_exemptions::diagnose_restart_exemptions(&machine.restart_exemptions, is_enabled))
     .chain(no_package_rollback_finding(machine))
     .chain(machine.failing_checks.iter().map(failing_health_check_finding))
     .chain(machine.workloads_at_risk.iter().map(workload_at_risk_finding))

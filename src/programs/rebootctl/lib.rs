@@ -25,7 +25,6 @@ mod quarantine;
 mod registry;
 mod render;
 mod request_args;
-mod restart_exemptions;
 mod rollback;
 mod setup;
 mod values;

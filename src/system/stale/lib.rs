@@ -13,7 +13,7 @@ use std::{
 
 use lockkeeper_core::reboot::stale::{
     ServiceRestartFacts, StaleProcess, StaleProcessScan, StaleRestartMode, StaleRestartRules,
-    StaleUnitsReport, classify_stale_units,
+    StaleUnitAction, StaleUnitsReport, classify_stale_units,
 };
 use lockkeeper_host::{boot::BootIdError, cgroup, state_file::StateFileError};
 use lockkeeper_systemd::{Systemd, SystemdError};
@@ -21,6 +21,7 @@ use rustix::fs::{StatxFlags, major, makedev};
 
 use self::stat::statx_cached;
 
+mod exemptions;
 pub mod in_use;
 mod maps;
 pub mod restarted;
@@ -67,7 +68,15 @@ pub async fn check_stale_processes(
     let scan = tokio::task::spawn_blocking(|| scan_for_stale_processes(Path::new("/proc"))).await;
     let scan = scan.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
     let facts = systemd.restart_facts_by_unit(&stale_service_names(&scan)).await?;
-    Ok((classify_stale_units(&scan, &facts, rules, restarted), facts))
+    let mut report = classify_stale_units(&scan, &facts, rules, restarted);
+    let due = report.units_with_action(StaleUnitAction::Restart).collect();
+    let mut exempted = exemptions::find_exemptions(Path::new("/"), due).await;
+    for unit in &mut report.units {
+        if let Some(why) = exempted.remove(&unit.name) {
+            (unit.action, unit.why) = (StaleUnitAction::Leave, why);
+        }
+    }
+    Ok((report, facts))
 }
 
 fn stale_service_names(scan: &StaleProcessScan) -> Vec<String> {

@@ -19,8 +19,8 @@ use lockkeeper_core::{
 };
 use lockkeeper_doctor::{
     DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
-    FindingSeverity, ForeignRestartExemptions, OtherUpdaters, UpdateStrategyKind,
-    diagnose_machine_and_lock_store, has_trouble,
+    FindingSeverity, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
+    has_trouble,
 };
 
 const MIB: u64 = 1 << 20;
@@ -104,7 +104,6 @@ pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
         kernel_origin_excluded: None,
         without_rollback: Vec::new(),
         workloads_at_risk: Vec::new(),
-        restart_exemptions: ForeignRestartExemptions::default(),
     }
 }
 

@@ -46,7 +46,7 @@ use crate::{
     neighbours,
     output::{OutputFormat, print_json, print_text},
     plans::excluded_kernel_warning,
-    render, restart_exemptions,
+    render,
 };
 
 /// Time limit for reading the fleet's node records.
@@ -159,10 +159,6 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         agent: status.map(agent_facts_from_status),
         workloads_at_risk: outlook.risk_messages().collect(),
         failing_checks: outlook.checks,
-        restart_exemptions: settings
-            .as_ref()
-            .map(|settings| restart_exemptions::find_restart_exemptions(root, &settings.services))
-            .unwrap_or_default(),
     };
     let store = match on_etcd.filter(|_| machine.credential_denied.is_none()) {
         Some(settings) => Some(configured_lock_store_facts(settings).await),

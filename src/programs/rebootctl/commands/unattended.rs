@@ -21,7 +21,6 @@ use crate::{
     error::CliError,
     migrate::unattended,
     output::{print_json, print_text},
-    restart_exemptions,
 };
 
 /// File name of the generated drop-in. The administrator's drop-ins with higher numbers override
@@ -93,7 +92,7 @@ async fn migrate_apt_options(
     options: &AptOptions,
 ) -> Result<UnattendedMigrationOutput, CliError> {
     let root = &args.config_root;
-    let services = config::load_config(root)?.settings.services;
+    config::load_config(root)?;
     let mut translation = translate_unattended_options(options);
     drop_already_configured_settings(&mut translation, root)?;
     let activity = options.unattended_activity(unattended::detect_unattended_upgrades(root));
@@ -113,10 +112,6 @@ async fn migrate_apt_options(
         document.drop_in = Some(MigratedConfigFile { file, toml });
     }
     document.left = translation.unmigrated;
-    for exemption in restart_exemptions::find_restart_exemptions(root, &services).found {
-        let (option, why) = (exemption.file, exemption.advice.to_owned());
-        document.left.push(UnmigratedOption { option, why, blocks: false, key: None });
-    }
     if args.switch_over {
         disable_unattended_if_replaced(args, &mut document).await;
     }
