@@ -117,6 +117,7 @@ fn check_state(step: &Step, policy: &Policy, now: Now) -> Result<(), String> {
         ));
     }
     let explanation = explain_agent_state(state, policy, now);
+    crate::verdicts_fit::check_verdicts_fit(state, policy, now)?;
     let mut verdicts = explanation.also.iter().chain([&explanation.verdict]);
     verdicts.try_for_each(every_wait_has_a_reason).map_err(|broken| broken.to_string())
 }

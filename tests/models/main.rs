@@ -12,6 +12,7 @@ mod core_model;
 mod core_properties;
 mod kernels;
 mod lock_model;
+mod verdicts_fit;
 mod windows;
 
 // Helpers shared by `core_model` and `core_properties`.

@@ -41,7 +41,7 @@ pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorF
         };
         Some(
             DoctorFinding::new(severity, code, describe_verdict(verdict))
-                .with_commands(fix_commands(verdict_code)),
+                .with_commands(fix_commands(verdict_code, &verdict.text)),
         )
     })
 }
@@ -67,7 +67,12 @@ fn describe_verdict(verdict: &Verdict) -> String {
     format!("{}{since}", verdict.text)
 }
 
-fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
+fn fix_commands(verdict_code: VerdictCode, text: &str) -> Vec<String> {
+    // Only `allow` helps where the verdict names it.
+    let mut quoted = text.split('`').skip(1).step_by(2);
+    if let Some(allow) = quoted.find(|command| is_plain_allow_command(command)) {
+        return vec![allow.to_owned()];
+    }
     let commands: &[&str] = match verdict_code {
         VerdictCode::NewRelease => &["rebootctl plan    # shows the updates that are waiting"],
         VerdictCode::PackagesBroken => &[
@@ -122,6 +127,12 @@ fn fix_commands(verdict_code: VerdictCode) -> Vec<String> {
     commands.iter().map(|command| (*command).to_owned()).collect()
 }
 
+/// A verdict also quotes the output of other programs, which must not become a command.
+fn is_plain_allow_command(command: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b" +-._:/=".contains(&byte);
+    command.starts_with("rebootctl allow") && command.bytes().all(is_plain)
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
@@ -150,6 +161,16 @@ mod tests {
             };
             assert_eq!([found(false), found(true)], expected, "{word:?}");
         }
+    }
+
+    #[test]
+    fn allow_is_advised_where_the_verdict_names_it() {
+        let advice = |text| fix_commands(VerdictCode::UpdateWaits, text).remove(0);
+        assert_eq!(
+            advice("it converts data (`rebootctl allow mariadb-server` approves it)"),
+            "rebootctl allow mariadb-server"
+        );
+        assert!(advice("the hook said: `rebootctl allow; reboot`").starts_with("rebootctl check"));
     }
 
     #[test]

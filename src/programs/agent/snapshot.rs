@@ -209,7 +209,7 @@ impl AgentSnapshot {
             reboot_requested: self.state.request.is_some(),
             last_check: self.state.preparation.last_ok,
             last_cycle: self.state.last.clone(),
-            last_reboot: self.state.reboots.last.as_ref().map(|arrival| arrival.at.wall),
+            last_reboot: self.state.reboots.last_reboot_time(),
             progress: self.progress.clone(),
             window: self.window.clone(),
             config_problem: self.config_problem.clone(),

@@ -12,6 +12,7 @@ use lockkeeper_core::{
 use support::builders::{NIGHT, idle_state, now, policy, rollback_request, staged_state};
 
 use super::explore::{SearchResult, explore};
+use crate::verdicts_fit::check_verdicts_fit;
 use crate::{
     machine::{SimulatedRelease, image_release, package_release},
     next_actions::FaultKinds,
@@ -113,7 +114,7 @@ pub fn search_scope(scope: &SearchScope, rules: Implementation) -> SearchResult 
         checks_enabled: scope.checks_enabled,
         finite: true,
         resume_is_safe: scope.faults.resumes,
-        check_step: |_, _, _| Ok(()),
+        check_step: |step, policy, now| check_verdicts_fit(&step.state, policy, now),
     };
     let states = vec![scope.initial_state.clone(); scope.nodes];
     explore(

@@ -317,7 +317,7 @@ fn pending_work_rows() -> Vec<Situation> {
         let mut state = pending.clone();
         let at = now(NIGHT - secs, NOW_MONO_MS - u64::try_from(secs).unwrap() * 1000);
         let last = Some(CompletedReboot { boot: boot(1), at });
-        state.reboots = RebootHistory { count, last, installed: None };
+        state.reboots = RebootHistory { count, last, ..RebootHistory::default() };
         state
     };
     let mut with_plan = after_reboots(3599, 3);

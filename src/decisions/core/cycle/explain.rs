@@ -225,7 +225,7 @@ fn describe_way_out_of_failure(
     cause: FailureCause,
     halted: bool,
 ) -> String {
-    if !halted && gate::will_roll_back(state, policy) {
+    if gate::will_roll_back(state, policy) {
         return "it is about to be rolled back".to_owned();
     }
     let group = if halted { "is halted" } else { "is being halted" };
@@ -361,7 +361,8 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(pending) = security_pending_verdict(state).or_else(images) {
         return pending;
     }
-    match state.preparation.last_ok {
+    let last_cycle = state.last.as_ref().map(|last| last.at);
+    match state.preparation.last_ok.and_then(|checked| last_cycle.max(Some(checked))) {
         // A separate verdict covers the reboot, so do not claim that none is pending.
         Some(at)
             if ineffective_reboot_verdict(state).is_some()
@@ -486,6 +487,7 @@ fn lock_store_unreachable_verdict(state: &State) -> Option<Verdict> {
 
 fn reboot_need_unknown_verdict(state: &State) -> Option<Verdict> {
     match &state.reboot_needed {
+        _ if matches!(state.phase, Phase::Rebooting { .. }) => None,
         Evidence::Unknown { why } => Some(Verdict::new(
             VerdictCode::RebootUnknown,
             format!("not rebooting, because it is unknown whether a reboot is needed: {why}"),
@@ -511,8 +513,8 @@ fn slow_update_check_verdict(state: &State, now: Now) -> Option<Verdict> {
 
 fn ineffective_reboot_verdict(state: &State) -> Option<Verdict> {
     match &state.reboot_needed {
-        // A rollback brings the same reasons back, and does reboot for them.
-        _ if matches!(state.phase, Phase::Rebooting { .. }) => None,
+        // A cycle decides anew: a rollback brings the same reasons back, and does reboot for them.
+        _ if state.phase.job_holding_slot().is_some() => None,
         Evidence::Yes { reasons } if already_rebooted_for(reasons, &state.rebooted_for) => {
             Some(Verdict::new(
                 VerdictCode::RebootDidNotHelp,

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -25,6 +26,9 @@ pub struct RebootHistory {
     /// Identifies the set of installed packages at the last scan, so that updates by other tools
     /// are noticed.
     pub installed: Option<String>,
+    /// The time of the last reboot before the last update.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<Timestamp>,
 }
 
 /// The boot that followed a reboot, and when the agent started in it.
@@ -56,7 +60,13 @@ impl RebootHistory {
 
     /// Resets the reboot history after lockkeeper has installed or rolled back an update.
     pub fn reset_after_update(&mut self) {
-        *self = Self::default();
+        *self = Self { earlier: self.last_reboot_time(), ..Self::default() };
+    }
+
+    /// Returns when lockkeeper last rebooted this machine.
+    #[must_use]
+    pub fn last_reboot_time(&self) -> Option<Timestamp> {
+        self.last.as_ref().map(|last| last.at.wall).or(self.earlier)
     }
 
     /// Resets the reboot count if the installed packages have changed, so that updates by other

@@ -9,7 +9,7 @@ use super::{
     judge::{BaselineComparison, BaselineFactStatus},
     observed::{
         BaselineMeasurements, DefaultRoute, HostLookupResult, InterfaceAddress, IpFamily,
-        ListeningSocket, NetworkState, Port, TcpReachability, TestContainerOutcome,
+        ListeningSocket, NetworkState, Port, Site, TcpReachability, TestContainerOutcome,
         TransportProtocol,
     },
     select::{PortAndAddressSettings, select_baseline_facts},
@@ -74,6 +74,7 @@ fn sample_server_measurements() -> BaselineMeasurements {
         containers: [(ContainerEngine::Docker, TestContainerOutcome::Connected)].into(),
         config_tests: [("web.service".into(), Ok(())), ("old.service".into(), Err("bad".into()))]
             .into(),
+        ..BaselineMeasurements::default()
     }
 }
 
@@ -266,4 +267,46 @@ fn an_address_that_is_about_to_be_replaced_is_no_fact() {
     now.network.addresses[0].address = "192.0.2.6".parse().unwrap();
     let record = workload_record_with_baseline(&now, &[]);
     assert!(record.baseline.iter().all(|fact| fact.name() != "address 192.0.2.6"));
+}
+
+#[test]
+fn only_what_a_slow_start_explains_may_come_late() {
+    let (owner, path) = ("app.service".to_owned(), "/run/php/php8.2-fpm.sock".to_owned());
+    let site = Site { address: "127.0.0.1:80".parse().unwrap(), tls: false, name: None };
+    let mut record = workload_record_with_baseline(&sample_server_measurements(), &[]);
+    record.baseline.extend([
+        BaselineFact::Socket { path, owner: owner.clone() },
+        BaselineFact::Http { site: site.clone(), owner, status: 200 },
+    ]);
+    let running: BTreeSet<String> = SAMPLE_UNIT_NAMES.map(str::to_owned).into();
+    for (socket, status, violated, late) in [
+        ("/run/php/php8.2-fpm.sock", 404, "route ipv4", ""),
+        (
+            "/run/other.sock",
+            502,
+            "route ipv4, socket /run/php/php8.2-fpm.sock, http 80",
+            "socket /run/php/php8.2-fpm.sock, http 80",
+        ),
+        (
+            "/run/php/php-fpm.sock",
+            502,
+            "route ipv4, socket /run/php/php8.2-fpm.sock, http 80",
+            "http 80",
+        ),
+    ] {
+        let mut now = sample_server_measurements();
+        now.network.routes.clear();
+        (now.sockets, now.sites) =
+            (Some([socket.to_owned()].into()), [(site.clone(), Ok(status))].into());
+        let comparison = BaselineComparison { record: &record, now: &now, running: &running };
+        let mut names = violated_fact_names(&record, &now);
+        assert_eq!(names.join(", "), violated);
+        names.retain(|name| {
+            record
+                .baseline
+                .iter()
+                .any(|fact| fact.name() == *name && comparison.may_come_late(fact))
+        });
+        assert_eq!(names.join(", "), late);
+    }
 }
