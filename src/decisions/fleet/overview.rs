@@ -7,7 +7,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
-    cycle::verdict::VerdictCode,
+    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     lock::semaphore::{GroupViews, LockSlotHolder},
     quarantine::Quarantine,
     text,
@@ -24,6 +24,8 @@ use super::{
 pub const NOT_REPORTING_LABEL: &str = "not-heard";
 /// Replaces the verdict of an agent that is too old to publish one.
 pub const UNKNOWN_VERDICT: &str = "unknown";
+/// Leaves an agent time to restart, and to try a report again.
+const REPORT_GRACE_SECS: u64 = 120;
 
 /// A snapshot of all machines and lock groups in a lock store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,9 @@ pub struct FleetMachine {
     /// If the machine has stopped reporting: for at least how many seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_secs: Option<u64>,
+    /// When a hub's client that has stopped reporting was last heard, by the hub's clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_report: Option<Timestamp>,
 }
 
 impl Fleet {
@@ -86,19 +91,29 @@ impl FleetMachine {
     /// Creates the entry for a machine that is currently reporting.
     #[must_use]
     pub fn new_reporting(record: NodeRecord) -> Self {
-        Self { record: Arc::new(record), silent_secs: None }
+        Self { record: Arc::new(record), silent_secs: None, last_report: None }
     }
 
-    /// Creates the entry for a hub's client. Such a client sends no heartbeat but reports after
-    /// each update check, so it counts as not reporting once it has missed two checks.
+    /// Creates the entry for a hub's client, which counts as not reporting once its next report is
+    /// overdue. An agent of version 0.2 reports only with each check, and may miss one.
     #[must_use]
     pub fn from_relayed(relayed: &RelayedRecord, now: Timestamp) -> Self {
-        let check =
-            relayed.record.report.as_ref().map_or(0, |report| u64::from(report.timings.check));
+        let timings =
+            relayed.record.report.as_ref().map(|report| report.timings).unwrap_or_default();
+        let limit = match timings.report.map(u64::from) {
+            None => 2 * u64::from(timings.check) + 60,
+            Some(next) if relayed.record.service == SERVICE_STATUS_IN_SERVICE => {
+                next + REPORT_GRACE_SECS
+            }
+            // It may be rebooting.
+            Some(next) => (next + REPORT_GRACE_SECS).max(timings.expected.into()),
+        };
         let secs = u64::try_from(now.as_second() - relayed.received_at.as_second()).ok();
+        let silent_secs = secs.filter(|secs| *secs > limit);
         Self {
             record: Arc::clone(&relayed.record),
-            silent_secs: secs.filter(|secs| *secs > 2 * check + 60),
+            silent_secs,
+            last_report: silent_secs.and(Some(relayed.received_at)),
         }
     }
 
@@ -143,7 +158,7 @@ impl FleetMachine {
     #[must_use]
     pub fn are_checks_working(&self) -> bool {
         use VerdictCode::{CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent};
-        self.service() == lockkeeper_core::cycle::state::SERVICE_STATUS_IN_SERVICE
+        self.service() == SERVICE_STATUS_IN_SERVICE
             && self.report().is_some_and(|report| report.last_check.is_some())
             && !self.verdicts().any(|(code, ..)| {
                 [CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent].contains(&code)
@@ -198,8 +213,14 @@ impl FleetMachine {
         ) {
             status = format!("{status}; {duplicate}");
         }
+        let since = self
+            .last_report
+            .map(|at| format!(", since {}", text::format_utc(at)))
+            .unwrap_or_default();
         match self.silent_secs {
-            Some(secs) => format!("has not reported for {} min; last status: {status}", secs / 60),
+            Some(secs) => {
+                format!("has not reported for {} min{since}; last status: {status}", secs / 60)
+            }
             None => status,
         }
     }

@@ -256,6 +256,9 @@ pub struct NodeTimings {
     pub settle: u32,
     /// The longest regular interval between two update checks.
     pub check: u32,
+    /// The time until the next report, for a machine without a heartbeat in etcd. A hub chooses it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub report: Option<u32>,
 }
 
 /// A node record that a hub stores on behalf of one of its clients.

@@ -56,7 +56,7 @@ impl SlotStore {
         Ok(false)
     }
 
-    /// Returns whether `node` is a hub's client that has not missed two checks.
+    /// Returns whether `node` is a hub's client whose report is not overdue.
     pub async fn is_client_reporting(&self, node: &str) -> Result<bool, LockStoreError> {
         Ok(self.client_record(node).await?.is_some_and(|relayed| {
             FleetMachine::from_relayed(&relayed, clock::wall_clock_now()).silent_secs.is_none()

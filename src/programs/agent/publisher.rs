@@ -171,11 +171,15 @@ async fn run_node_record_publisher(
         // Such a record is the machine's only sign of life, and failing checks do not change it.
         let is_relayed =
             item.record.takes_no_slot() || matches!(*item.store, SlotStore::FleetLock(_));
-        let interval = item.record.report.as_ref().map_or(0, |report| report.timings.check);
+        let own = item.record.report.as_ref().and_then(|report| report.timings.report);
+        let interval = match &*item.store {
+            SlotStore::FleetLock(hub) => hub.next_report_secs().or(own),
+            _ => own,
+        };
         let changed = match pause {
             None => tokio::select! {
                 changed = pending.changed() => changed,
-                () = tokio::time::sleep(Duration::from_secs(interval.max(60).into())), if is_relayed => Ok(()),
+                () = tokio::time::sleep(Duration::from_secs(interval.unwrap_or(0).clamp(60, 3600).into())), if is_relayed => Ok(()),
                 never = documents.publish(&node, &item) => match never {},
                 () = item.store.wait_until_node_record_stale() => {
                     info!("this node's record in the lock store is lost or out of date; publishing it again");

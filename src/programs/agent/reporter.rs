@@ -28,6 +28,9 @@ use super::{history::UpdateHistory, snapshot::AgentSnapshot};
 /// The service empties this file when the agent stops, so that it does not go stale.
 const METRICS_PATH: &str = "/run/lockkeeper-metrics/lockkeeper.prom";
 
+/// With this, 10,000 machines that report to etcd without a hub write 17 records a second.
+const MAX_REPORT_INTERVAL_SECS: u32 = 600;
+
 /// The name of the timeline in the state directory.
 pub(super) const TIMELINE_FILE: &str = "timeline.json";
 
@@ -98,6 +101,7 @@ impl TimelineAndMetricsWriter {
                 check: secs(
                     settings.check.first.max(settings.check.interval) + settings.check.spread,
                 ),
+                report: Some(secs(settings.check.interval).clamp(60, MAX_REPORT_INTERVAL_SECS)),
             },
         };
         let record = NodeRecord {

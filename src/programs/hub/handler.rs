@@ -26,6 +26,7 @@ use tracing::{info, warn};
 use super::{
     poll_intervals::ClientPollIntervals,
     queue_policy::QueueTimingPolicy,
+    report_schedule::ReportSchedule,
     response::HubResponse,
     rights::{ClientRole, FREE_OTHER_SLOT, needs_administrator_message},
 };
@@ -52,6 +53,7 @@ pub struct FleetLockRequestHandler {
     /// because a delayed lock request after an unlock would take a slot that is never released.
     client_locks: Mutex<BTreeMap<ClientParams, Weak<tokio::sync::Mutex<()>>>>,
     poll_intervals: Mutex<ClientPollIntervals>,
+    pub(super) reports: ReportSchedule,
     /// Held while a canary record is stored, so that concurrent requests cannot exceed the limits.
     pub(super) canary_write_lock: tokio::sync::Mutex<()>,
 }
@@ -64,6 +66,7 @@ impl FleetLockRequestHandler {
             policy,
             client_locks: Mutex::default(),
             poll_intervals: Mutex::default(),
+            reports: ReportSchedule::default(),
             canary_write_lock: tokio::sync::Mutex::default(),
             outbox: None,
         }

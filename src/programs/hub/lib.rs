@@ -20,6 +20,7 @@ mod poll_intervals;
 mod quarantine;
 mod queue_policy;
 mod records;
+mod report_schedule;
 mod response;
 mod rights;
 mod secrets;

@@ -12,6 +12,7 @@ use lockkeeper_lock::{
     fleetlock::wire::{MAX_CLIENT_ID_BYTES, PublishNodeRecordRequest, PublishNodeRecordResponse},
 };
 use lockkeeper_notify as notify;
+use tokio::time::Instant;
 
 use super::{
     handler::{FleetLockRequestHandler, store_error_response},
@@ -39,6 +40,7 @@ impl FleetLockRequestHandler {
         if let Some(refusal) = role.refuse_unless_own_id(&id) {
             return refusal;
         }
+        let mut next_report = None;
         if let Some(report) = record.as_mut().and_then(|record| record.report.as_mut()) {
             if report.groups.len() > MAX_GROUPS_PER_NODE
                 || !report.groups.iter().all(|group| is_valid_lock_group_name(group))
@@ -52,6 +54,8 @@ impl FleetLockRequestHandler {
             }
             // The hub, not the client, decides the settle time of its clients' groups.
             report.timings.settle = u32::try_from(self.policy.settle.as_secs()).unwrap_or(u32::MAX);
+            next_report = report.timings.report.map(|_| self.reports.schedule_next(Instant::now()));
+            report.timings.report = next_report;
         }
         let stored = match record {
             Some(record) => {
@@ -71,6 +75,7 @@ impl FleetLockRequestHandler {
                 HubResponse::ok_with_json(&PublishNodeRecordResponse {
                     sends_messages: self.outbox.is_some(),
                     duplicates,
+                    next_report,
                 })
             },
         )

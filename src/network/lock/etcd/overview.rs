@@ -1,8 +1,6 @@
 //! Reads and writes the records behind the fleet overview in etcd: those that agents publish, and
 //! those that hubs store for their clients.
 
-use std::sync::Arc;
-
 use etcd_client::{GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP};
 use lockkeeper_fleet::{
@@ -55,7 +53,10 @@ impl EtcdStore {
             let silent_secs = (!alive.contains(&node)).then(silence);
             let moved_to_hub = silent_secs.is_some() && fleet.machines.contains_key(&node);
             if let Some(record) = parse_json_value_or_warn(&kv).filter(|_| !moved_to_hub) {
-                fleet.machines.insert(node, FleetMachine { record: Arc::new(record), silent_secs });
+                fleet.machines.insert(
+                    node,
+                    FleetMachine { silent_secs, ..FleetMachine::new_reporting(record) },
+                );
             }
         };
         self.pool

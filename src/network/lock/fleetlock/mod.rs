@@ -70,6 +70,7 @@ struct ServerCache {
     records_unsupported_since: Option<Instant>,
     /// The hub has reported that it sends the fleet's notifications.
     hub_sends_notifications: bool,
+    next_report_secs: Option<u32>,
 }
 
 impl FleetLockStore {
@@ -81,6 +82,7 @@ impl FleetLockStore {
             groups_unsupported_since: None,
             records_unsupported_since: None,
             hub_sends_notifications: false,
+            next_report_secs: None,
         };
         Self {
             http: FleetLockClient::new(server),

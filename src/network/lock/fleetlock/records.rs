@@ -44,6 +44,7 @@ impl FleetLockStore {
         cache.records_unsupported_since = response.is_none().then(Instant::now);
         cache.hub_sends_notifications =
             response.as_ref().is_some_and(|answer| answer.sends_messages);
+        cache.next_report_secs = response.as_ref().and_then(|answer| answer.next_report);
         Ok(response.map(|answer| answer.duplicates).unwrap_or_default())
     }
 
@@ -77,6 +78,12 @@ impl FleetLockStore {
     pub(crate) async fn put_document(&self, node: &str, text: &str) -> Result<(), LockStoreError> {
         let request = DocumentsRequest::Put { node: node.to_owned(), text: text.to_owned() };
         self.http.request_from_hub::<()>(HUB_DOCUMENTS_URL_PATH, &request).await.map(drop)
+    }
+
+    /// Returns how long after its last report the hub expects this machine's next one.
+    #[must_use]
+    pub fn next_report_secs(&self) -> Option<u32> {
+        self.response_cache().next_report_secs
     }
 
     /// Returns whether the hub has reported that it sends the fleet's notifications.

@@ -169,6 +169,9 @@ pub struct PublishNodeRecordResponse {
     /// If several machines use this node id, their host names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub duplicates: Vec<String>,
+    /// The seconds after which the machine must report again, even if nothing has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_report: Option<u32>,
 }
 
 /// The client id and lock group in a FleetLock request.
