@@ -247,6 +247,12 @@ pub enum CliCommand {
         /// Lift the halt automatically after this time ("2d"), measured by the lock store's clock.
         #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration_arg)]
         lasts: Option<Duration>,
+        /// Halt all groups of the fleet.
+        #[arg(long, conflicts_with = "group")]
+        fleet: bool,
+        /// Halt the group of --group even if no machine is in it.
+        #[arg(long, requires = "group")]
+        force: bool,
         /// Print JSON.
         #[arg(long)]
         json: bool,
@@ -258,6 +264,9 @@ pub enum CliCommand {
     /// administrator's halt is lifted first; a halt caused by a failed update is lifted only if
     /// there is no other. Quarantined versions stay quarantined.
     Resume {
+        /// Lift a halt in all groups of the fleet.
+        #[arg(long, conflicts_with = "group")]
+        fleet: bool,
         /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]
         reason: String,

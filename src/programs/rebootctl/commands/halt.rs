@@ -1,14 +1,19 @@
 //! `rebootctl halt` and `rebootctl resume`. The change must reach the fleet in every selected
 //! group; if it does not, the command reports that instead of failing silently.
 
-use std::{fmt::Write, time::Duration};
+use std::{collections::BTreeSet, fmt::Write, time::Duration};
 
 use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc};
 use lockkeeper_config as config;
 use lockkeeper_core::{
-    lock::{change::SemaphoreAdminOp, halts::halts_lifted_by_resume, semaphore::GroupHalt},
-    text::sanitize_to_one_line,
+    lock::{
+        change::SemaphoreAdminOp,
+        halts::halts_lifted_by_resume,
+        semaphore::{ETCD_MEMBERS_GROUP, GroupHalt},
+    },
+    text::{abbreviated_list, sanitize_to_one_line},
 };
+use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_host::clock;
 use lockkeeper_lock::etcd::EtcdConnectionSettings;
 
@@ -23,10 +28,56 @@ use crate::{
     quarantine::format_remaining_quarantine,
 };
 
-/// Halts the group given with `--group`, or else all groups of this machine.
+/// Returns the groups that have a machine. Clients without an agent are only seen in the locks.
+fn groups_of_fleet(fleet: &Fleet) -> BTreeSet<&String> {
+    fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys()).collect()
+}
+
+/// Fails if `--group` names a group that nobody uses, as after a typing error.
+pub async fn ensure_group_is_used(target: &LockSelectorArgs) -> Result<(), CliError> {
+    let Some(group) = target.group.as_ref().filter(|group| *group != ETCD_MEMBERS_GROUP) else {
+        return Ok(());
+    };
+    // A halt must not fail only because the machines cannot be listed, or do not tell their groups.
+    let Ok(fleet) = LockConnection::from_target(target).fetch_fleet().await else { return Ok(()) };
+    let known = groups_of_fleet(&fleet);
+    if known.contains(group) || fleet.machines.values().any(|machine| machine.report().is_none()) {
+        return Ok(());
+    }
+    let known = abbreviated_list(known.into_iter().map(String::as_str), 10);
+    let why = format!(
+        "no machine is in group {group:?}, so nothing was halted; --force halts it anyway (the groups: {known})"
+    );
+    Err(CliError::Failed(why).on_one_line())
+}
+
+/// Returns the locks of all groups of the fleet, for `--fleet`.
+async fn fetch_all_locks(
+    connection: &LockConnection,
+    verb: &str,
+) -> Result<Vec<LockGroupDoc>, CliError> {
+    if matches!(connection, LockConnection::Agent) {
+        ensure_change_reaches_fleet(&fetch_local_agent_status().await?, verb, &[])?;
+    }
+    let fleet = connection.fetch_fleet().await?;
+    let lock = |group: &String| {
+        let view = fleet.groups.get(group).cloned().unwrap_or_default();
+        LockGroupDoc::from_group_view(group, &view, None, |_| String::new())
+    };
+    let mut locks: Vec<_> = groups_of_fleet(&fleet).into_iter().map(lock).collect();
+    // Its members are in other groups, too.
+    locks.retain(|lock| lock.group != ETCD_MEMBERS_GROUP || lock.halt.is_some());
+    if locks.is_empty() {
+        return Err(CliError::Failed("the fleet has no machines".to_owned()));
+    }
+    Ok(locks)
+}
+
+/// Halts the group given with `--group`, all groups of the `fleet`, or else those of this machine.
 pub async fn halt_lock_groups(
     reason: String,
     duration: Option<Duration>,
+    fleet: bool,
     output: OutputFormat,
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
@@ -44,6 +95,10 @@ pub async fn halt_lock_groups(
         GroupHalt { reason: reason.clone(), by: admin_identity()?, since, release: None, expires };
     let connection = LockConnection::from_target(&target);
     let groups = match &connection {
+        _ if fleet => {
+            let locks = fetch_all_locks(&connection, "halt --fleet --reason \"…\"").await?;
+            locks.into_iter().map(|lock| lock.group).collect()
+        }
         LockConnection::Agent => {
             let doc = fetch_local_agent_status().await?;
             ensure_change_reaches_fleet(&doc, "halt --reason \"…\"", &doc.groups)?;
@@ -82,15 +137,19 @@ pub async fn halt_lock_groups(
     output.print_change(changed, &text)
 }
 
-/// Lifts a halt of the group given with `--group`, or else of this machine's groups. [`halts_lifted_by_resume`]
-/// selects the halt.
+/// Lifts a halt of the group given with `--group`, of all groups of the `fleet`, or else of this machine's.
+/// [`halts_lifted_by_resume`] selects the halt.
 pub async fn resume_lock_groups(
     reason: String,
+    fleet: bool,
     output: OutputFormat,
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
     let connection = LockConnection::from_target(&target);
     let (groups, untouched) = match (&connection, &target.group) {
+        _ if fleet => {
+            select_groups_to_resume(fetch_all_locks(&connection, "resume --fleet").await?)?
+        }
         (LockConnection::Agent, Some(group)) => (vec![group.clone()], Vec::new()),
         (LockConnection::Agent, None) => groups_to_resume(fetch_local_agent_status().await?)?,
         (LockConnection::Store(_), _) => {
@@ -127,25 +186,34 @@ pub async fn resume_lock_groups(
     )
 }
 
-/// Returns the groups of this machine that `resume` changes, and the locks of its other groups. One
-/// halt is selected across all groups, so that `halt --group a` followed by `resume` does not lift
-/// a halt caused by a failure in group b.
+/// Returns the groups of this machine that `resume` changes, and the locks of its other groups.
 fn groups_to_resume(doc: AgentStatusDoc) -> Result<(Vec<String>, Vec<LockGroupDoc>), CliError> {
     if let [first, _, ..] = doc.locks.as_slice()
         && let Some(error) = &first.error
     {
         return Err(CliError::Store(format!("cannot read the halts: {}", error.text)));
     }
-    let lifted =
-        halts_lifted_by_resume(&admin_identity()?, doc.locks.iter().flat_map(LockGroupDoc::halts));
-    if lifted.is_empty() {
+    if doc.locks.iter().all(|lock| lock.halt.is_none()) {
         // With no local halt to lift, check that `resume` would reach the fleet. A local halt is
         // lifted regardless of the strategy.
         ensure_change_reaches_fleet(&doc, "resume", &doc.groups)?;
         return Ok((doc.groups, Vec::new()));
     }
-    let (changed, untouched): (Vec<_>, Vec<_>) =
-        doc.locks.iter().cloned().partition(|lock| lock.halts().any(|halt| lifted.contains(&halt)));
+    select_groups_to_resume(doc.locks)
+}
+
+/// Returns the groups among `locks` that `resume` changes, and the locks of the others. One halt is
+/// selected across all groups, so that `halt --group a` followed by `resume` does not lift a halt
+/// caused by a failure in group b.
+fn select_groups_to_resume(
+    locks: Vec<LockGroupDoc>,
+) -> Result<(Vec<String>, Vec<LockGroupDoc>), CliError> {
+    let lifted =
+        halts_lifted_by_resume(&admin_identity()?, locks.iter().flat_map(LockGroupDoc::halts));
+    let lifted: Vec<GroupHalt> = lifted.into_iter().cloned().collect();
+    let (changed, untouched): (Vec<_>, Vec<_>) = locks
+        .into_iter()
+        .partition(|lock| lifted.is_empty() || lock.halts().any(|halt| lifted.contains(halt)));
     Ok((changed.into_iter().map(|lock| lock.group).collect(), untouched))
 }
 

@@ -114,11 +114,16 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::SetMax { max, json, target } => {
             lock::set_max_lock_slots(max, OutputFormat::from_json_flag(json), target).await
         }
-        CliCommand::Halt { reason, lasts, json, target } => {
-            halt::halt_lock_groups(reason, lasts, OutputFormat::from_json_flag(json), target).await
+        CliCommand::Halt { reason, lasts, fleet, force, json, target } => {
+            if !force {
+                halt::ensure_group_is_used(&target).await?;
+            }
+            halt::halt_lock_groups(reason, lasts, fleet, OutputFormat::from_json_flag(json), target)
+                .await
         }
-        CliCommand::Resume { reason, json, target } => {
-            halt::resume_lock_groups(reason, OutputFormat::from_json_flag(json), target).await
+        CliCommand::Resume { reason, fleet, json, target } => {
+            halt::resume_lock_groups(reason, fleet, OutputFormat::from_json_flag(json), target)
+                .await
         }
         CliCommand::Queue { json, target } => {
             lock::show_lock_queue(OutputFormat::from_json_flag(json), target).await
