@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use lockkeeper_core::{
     packages::{
         kept_back::KeptBackPackage,
+        kernel_name::release_of_kernel_part,
         plan::{PackageChange, PackageInclusionReason, Plan},
     },
     text,
@@ -109,12 +110,13 @@ impl PendingUpdates {
     }
 
     /// Returns the packages of `plan` whose changelogs have not been read. That of a new package
-    /// would name every CVE of its history.
+    /// would name every CVE of its history, but a kernel's is compared with the previous kernel.
     #[must_use]
     pub fn unread_changelogs(&self, plan: &Plan) -> Vec<String> {
         let is_unread = |package: &&PackageChange| {
             let pending = self.find(&package.name, &package.arch, &package.to);
-            package.from.is_some() && pending.is_none_or(|pending| !pending.update.changelog_read)
+            (package.from.is_some() || release_of_kernel_part(&package.name).is_some())
+                && pending.is_none_or(|pending| !pending.update.changelog_read)
         };
         plan.packages.iter().filter(is_unread).map(|package| package.name.clone()).collect()
     }

@@ -1,9 +1,14 @@
 //! Reads the changelog entries that a planned package version adds to the installed version.
 
-use lockkeeper_core::packages::plan::{PackageChange, PlanId};
-use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_core::packages::{
+    deb_version::compare_deb_versions,
+    kernel_name::{kernel_flavour, release_of_kernel_part},
+    plan::{PackageChange, PlanId},
+    version::InstalledPackage,
+};
+use lockkeeper_host::{boot::running_kernel_release, layout::SystemPathLayout};
 
-use super::{AptError, apt_get, program, repository};
+use super::{AptError, apt_get, program, repository, source_packages};
 
 /// A changelog can be very long, so it is truncated after about this many bytes.
 const MAX_CHANGELOG_BYTES: usize = 64 * 1024;
@@ -47,7 +52,13 @@ async fn installed_source_version(
     layout: &SystemPathLayout,
     package: &PackageChange,
 ) -> Result<Option<String>, AptError> {
-    let Some(from) = &package.from else { return Ok(None) };
+    let Some(from) = &package.from else {
+        if release_of_kernel_part(&package.name).is_none() {
+            return Ok(None);
+        }
+        let installed = source_packages::query_installed(layout).await?;
+        return Ok(previous_kernel_version(&package.name, &installed, &running_kernel_release()));
+    };
     let query = apt_get::dpkg_query_command(layout).args([
         "-W",
         "-f=${Version} ${source:Version}\\n",
@@ -58,6 +69,24 @@ async fn installed_source_version(
     let source =
         listed.lines().find_map(|line| line.strip_prefix(from.as_str())?.strip_prefix(' '));
     Ok(Some(source.unwrap_or(from).to_owned()))
+}
+
+/// Returns the version of the kernel that the new `package` succeeds: the running one, or else the
+/// newest. Debian signs `6.1.195-1` as `6.1.195+1`, but lists earlier kernels by the former.
+fn previous_kernel_version(
+    package: &str,
+    installed: &[InstalledPackage],
+    running: &str,
+) -> Option<String> {
+    let flavour = kernel_flavour(release_of_kernel_part(package)?);
+    let kernels = installed
+        .iter()
+        .filter_map(|own| Some((release_of_kernel_part(&own.binary.name)?, &own.binary.version)));
+    let kernels = kernels.filter(|(release, _)| kernel_flavour(release) == flavour);
+    let previous = kernels.max_by(|a, b| {
+        (a.0 == running).cmp(&(b.0 == running)).then(compare_deb_versions(a.1, b.1))
+    });
+    previous.map(|(_, version)| version.clone())
 }
 
 /// Extracts the changelog from the staged .deb, at the paths of Debian Policy 12.7.
@@ -103,9 +132,7 @@ fn changelog_entries_newer_than(text: &str, from: Option<&str>, max_bytes: usize
         let version = line.split_once(" (").and_then(|(_, rest)| rest.split_once(')'));
         let is_heading = !line.starts_with(' ') && version.is_some();
         let old = version.is_some_and(|(version, _)| {
-            from.is_some_and(|from| {
-                lockkeeper_core::packages::deb_version::compare_deb_versions(version, from).is_le()
-            })
+            from.is_some_and(|from| compare_deb_versions(version, from).is_le())
         });
         if (is_heading && old) || kept.len() > max_bytes {
             break;
@@ -130,7 +157,28 @@ pub fn highest_changelog_urgency(news: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use lockkeeper_core::packages::version::NamedVersion;
+
     use super::*;
+
+    #[test]
+    fn a_new_kernel_is_compared_with_the_running_one() {
+        let installed = [
+            ("linux-image-6.1.0-57-amd64", "6.1.192-3"),
+            ("linux-image-6.1.0-58-amd64", "6.1.194-1"),
+            ("linux-image-6.1.0-99-rt-amd64", "6.1.200-1"),
+            ("linux-modules-6.8.0-51-generic", "6.8.0-51.52"),
+        ]
+        .map(|(name, version)| NamedVersion::new(name, version))
+        .map(|binary| InstalledPackage { source: binary.clone(), binary });
+        for (new, running, expected) in [
+            ("linux-image-6.1.0-59-amd64", "6.1.0-57-amd64", "6.1.192-3"),
+            ("linux-image-6.1.0-59-amd64", "6.9.0", "6.1.194-1"),
+            ("linux-modules-6.8.0-52-generic", "6.8.0-51-generic", "6.8.0-51.52"),
+        ] {
+            assert_eq!(previous_kernel_version(new, &installed, running).unwrap(), expected);
+        }
+    }
 
     const SAMPLE_CHANGELOG: &str = "\
 web (1:2-1+deb12u2) bookworm-security; urgency=high

@@ -4,9 +4,10 @@
 use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
 
 use lockkeeper_boot::boot_loader;
+pub use lockkeeper_core::packages::kernel_name::kernel_release_from_package_name;
 use lockkeeper_core::{
     health::Evidence,
-    packages::{deb_version, plan::Plan},
+    packages::{deb_version, kernel_name::kernel_flavour, plan::Plan},
     reboot::reason::RebootReason,
 };
 use lockkeeper_host::{boot::is_running_in_container, clock, layout::SystemPathLayout};
@@ -111,34 +112,6 @@ fn compare_kernel_builds(running: &RunningKernel, newest: &BootableKernel) -> Ev
 
 fn reboot_needed_evidence(reason: String) -> Evidence {
     Evidence::Yes { reasons: vec![reason] }
-}
-
-/// Extracts the flavour from a kernel release: `cloud-amd64` from `6.1.0-56-cloud-amd64`.
-fn kernel_flavour(release: &str) -> Option<&str> {
-    let (version, mut rest) = release.split_once('-')?;
-    if !version.starts_with(|c: char| c.is_ascii_digit()) {
-        return None;
-    }
-    // Skip the ABI number, or a suffix such as `rc1`.
-    while let Some((word, more)) = rest.split_once('-') {
-        let digits = word.strip_prefix("rc").unwrap_or(word);
-        if !digits.bytes().all(|b| b.is_ascii_digit()) {
-            break;
-        }
-        rest = more;
-    }
-    (!rest.bytes().all(|b| b.is_ascii_digit())).then_some(rest)
-}
-
-/// Extracts the kernel release from a package name: `linux-image-RELEASE`,
-/// `linux-image-unsigned-RELEASE` or `linux-image-RELEASE-unsigned`. Returns `None` for
-/// metapackages.
-#[must_use]
-pub fn kernel_release_from_package_name(package: &str) -> Option<&str> {
-    let rest = package.strip_prefix("linux-image-")?;
-    let rest = rest.strip_prefix("unsigned-").unwrap_or(rest);
-    let rest = rest.strip_suffix("-unsigned").unwrap_or(rest);
-    rest.starts_with(|c: char| c.is_ascii_digit()).then_some(rest)
 }
 
 /// Returns the releases of the kernels that `plan` installs for the first time.

@@ -3,6 +3,7 @@
 
 pub mod deb_version;
 pub mod kept_back;
+pub mod kernel_name;
 pub mod origin;
 pub mod plan;
 pub mod stalled;
