@@ -79,7 +79,7 @@ fn scan_for_stale(running: &[&ChildGuard]) -> Vec<(u32, PathBuf)> {
     assert!(scan.inspected > 1, "{scan:?}");
     let is_test_process = |process: &StaleProcess| running.iter().any(|r| r.0.id() == process.pid);
     let found = scan.stale.into_iter().filter(is_test_process);
-    found.map(|process| (process.pid, PathBuf::from(process.file))).collect()
+    found.map(|process| (process.pid, PathBuf::from(&process.files[0]))).collect()
 }
 
 #[test]

@@ -11,12 +11,14 @@ use lockkeeper_core::{
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{
         kept_back::KeptBackPackage,
+        named::NamedPackages,
+        old_code::OldCode,
         plan::{Plan, PlanId},
         stalled::MaintainerScriptSample,
         unfinished::UnfinishedPackages,
         version::NamedVersion,
     },
-    quarantine::Quarantine,
+    quarantine::{Quarantine, QuarantineEntry},
     reboot::stale::StaleUnitsReport,
 };
 use lockkeeper_fleet::pending::CvesByPackage;
@@ -59,9 +61,24 @@ pub struct UpdateCheckReport {
     /// The check was for named packages, of which none is installed.
     #[serde(default)]
     pub none_installed: bool,
+    /// What those names have matched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub named: Option<NamedPackages>,
     /// The entries of the quarantine of which newer versions are installed.
     #[serde(default)]
     pub superseded: BTreeSet<String>,
+}
+
+/// The reply to `Review`: how the updates that are installed have turned out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstalledReview {
+    /// `None` if that cannot be determined.
+    pub old_code: Option<OldCode>,
+    /// Says that the boot loader is pinned, and why.
+    pub kernel_pin: Option<Verdict>,
+    /// The versions whose services fail although their update was confirmed, with the reason.
+    pub late_failure: Option<QuarantineEntry>,
 }
 
 /// The reply to `Describe`: the details that were gathered while a plan was staged.
@@ -402,6 +419,8 @@ interface! {
     /// Confirms that the node is healthy with `plan` (which may be empty), and deletes the staged
     /// files and the workload record.
     fn confirm_update as "Confirm"(plan: &str);
+    /// Returns which old code still runs, and which services of the last update have failed since.
+    fn review_installed as "Review"() -> Json<InstalledReview>;
     /// Reboots through logind, if `boot_id` is still the current boot. `by_hand` marks an
     /// administrator's request, which always gets a full reboot, even if faster kinds are allowed.
     fn request_reboot as "Reboot"(boot_id: &str, by_hand: bool) -> Json<RebootReport>;

@@ -111,6 +111,9 @@ fn fix_commands(verdict_code: VerdictCode, text: &str) -> Vec<String> {
             &["rebootctl config check", "systemctl reload lockkeeperd"]
         }
         VerdictCode::Failed => &["rebootctl explain  # shows the ways out"],
+        VerdictCode::FailedLater => {
+            &["systemctl --failed", "rebootctl rollback  # unless you can repair it"]
+        }
         VerdictCode::ScriptStalled => {
             &["systemctl status 'lockkeeper-*'  # shows what the script waits for"]
         }

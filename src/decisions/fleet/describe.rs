@@ -39,6 +39,7 @@ const MAX_PUBLISHED_WINDOW_OPENINGS: usize = 14;
 /// machine.
 const MAX_NODE_RECORD_LIST_ENTRIES: usize = 6;
 const MAX_NODE_RECORD_ENTRY_BYTES: usize = 400;
+const MAX_OLD_CODE_PACKAGES: usize = 100;
 
 /// The inputs from which a machine's record is built.
 #[derive(Clone, Copy, Debug)]
@@ -157,6 +158,9 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
                 ..request
             },
         ),
+        old_code: gate::packages_with_old_code(state)
+            .filter(|found| found.len() <= MAX_OLD_CODE_PACKAGES)
+            .map(|found| found.into_keys().collect()),
         security: inputs.security.cloned(),
         security_limit: Some(inputs.security_limit.as_secs()),
         documents: inputs.documents.clone(),

@@ -71,11 +71,14 @@ pub struct DocumentRefs {
     pub pending: Option<DocumentId>,
     /// A [`PublishedLog`](super::update_log::PublishedLog), as JSON.
     pub log: Option<DocumentId>,
+    /// The security updates in that log, with all their CVEs, in the format of `pending`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fixes: Option<DocumentId>,
 }
 
 impl DocumentRefs {
     pub fn ids(&self) -> impl Iterator<Item = DocumentId> {
-        self.inventory.iter().copied().chain(self.pending).chain(self.log)
+        self.inventory.iter().copied().chain(self.pending).chain(self.log).chain(self.fixes)
     }
 
     #[must_use]
@@ -86,8 +89,7 @@ impl DocumentRefs {
     /// Returns the part of the inventory that lists `package` if it is installed.
     #[must_use]
     pub fn inventory_part_of(&self, package: &str) -> Option<DocumentId> {
-        let index = name_hash(package).checked_rem(self.inventory.len())?;
-        self.inventory.get(index).copied()
+        self.inventory.get(inventory_part_index(package)).copied()
     }
 }
 
@@ -95,8 +97,8 @@ fn without_architecture(package: &str) -> &str {
     package.split_once(':').map_or(package, |(name, _)| name)
 }
 
-fn name_hash(package: &str) -> usize {
-    usize::from(Sha256::digest(without_architecture(package))[0])
+pub(super) fn inventory_part_index(package: &str) -> usize {
+    usize::from(Sha256::digest(without_architecture(package))[0]) % INVENTORY_PARTS
 }
 
 /// Splits the installed versions, by `name:arch`, into documents with lines `name:arch version`.
@@ -104,7 +106,7 @@ fn name_hash(package: &str) -> usize {
 pub fn split_inventory(installed: &BTreeMap<String, String>) -> Vec<String> {
     let mut parts = vec![String::new(); INVENTORY_PARTS];
     for (package, version) in installed {
-        let _ = writeln!(parts[name_hash(package) % INVENTORY_PARTS], "{package} {version}");
+        let _ = writeln!(parts[inventory_part_index(package)], "{package} {version}");
     }
     parts
 }
@@ -114,4 +116,11 @@ pub fn find_in_inventory<'a>(part: &'a str, package: &'a str) -> impl Iterator<I
     part.lines().filter(move |line| {
         line.strip_prefix(package).is_some_and(|rest| rest.starts_with([':', ' ']))
     })
+}
+
+/// Returns the names, without architecture, and the versions in an inventory part.
+pub(super) fn inventory_versions(part: &str) -> impl Iterator<Item = (&str, &str)> {
+    part.lines()
+        .filter_map(|line| line.split_once(' '))
+        .map(|(name, version)| (without_architecture(name), version))
 }

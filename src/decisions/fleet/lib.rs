@@ -7,6 +7,7 @@ pub mod cycle_recorder;
 pub mod describe;
 pub mod documents;
 pub mod duplicates;
+pub mod fixes;
 pub mod forecast;
 pub mod messages;
 pub mod metrics;

@@ -246,7 +246,7 @@ fn write_machine_counts(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
     });
     out.write_value(
         "nodes_security_pending",
-        "Machines with security updates that are not installed.",
+        "Machines with security updates that are not installed, or whose old code still runs.",
         insecure,
     );
 }

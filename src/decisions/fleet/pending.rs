@@ -1,4 +1,4 @@
-//! Tracks the updates that a machine has not installed: since when each has waited, and which CVEs
+//! Tracks the updates that a machine has not completed: since when each has waited, and which CVEs
 //! its changelog names.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +8,7 @@ use lockkeeper_core::{
     packages::{
         kept_back::KeptBackPackage,
         kernel_name::release_of_kernel_part,
+        old_code::OldCode,
         plan::{PackageChange, PackageInclusionReason, Plan},
     },
     text,
@@ -19,7 +20,7 @@ use super::record::SecurityWait;
 /// The CVE ids in the new changelog entries of staged packages, by package name.
 pub type CvesByPackage = BTreeMap<String, BTreeSet<String>>;
 
-/// A newer version of a package. It has no times, so that equal machines publish equal lists.
+/// A newer version of a package. It has no exact times, so that equal machines publish equal lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AvailableUpdate {
@@ -33,6 +34,9 @@ pub struct AvailableUpdate {
     pub cves: BTreeSet<String>,
     /// The changelog of this version has been read, so `cves` has all that it names.
     pub changelog_read: bool,
+    /// The day on which it was installed. It stays pending while its old code runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub installed_on: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +90,18 @@ impl PendingUpdates {
         let planned =
             plan.iter().flat_map(|plan| &plan.packages).map(AvailableUpdate::from_planned);
         let found = planned.chain(kept_back.iter().map(AvailableUpdate::from_kept_back));
-        self.0 = found.map(|update| self.continue_wait(update, now)).collect();
+        let new = Self(found.map(|update| self.continue_wait(update, now)).collect());
+        // What is no longer offered may have been installed by hand.
+        for mut old in std::mem::replace(self, new).0 {
+            let AvailableUpdate { name, arch, from, to, .. } = &old.update;
+            let is_replaced = |new: &AvailableUpdate| {
+                (&new.name, &new.arch) == (name, arch) && (new.from == *from || new.to == *to)
+            };
+            if !self.updates().into_iter().any(is_replaced) {
+                old.update.installed_on.get_or_insert(start_of_day(now));
+                self.0.push(old);
+            }
+        }
     }
 
     /// Carries over what is known about `update`, or about an earlier version that it replaces. A
@@ -132,8 +147,21 @@ impl PendingUpdates {
         }
     }
 
-    pub fn remove_installed(&mut self, name: &str, arch: &str, version: &str) {
-        self.0.retain(|pending| !pending.update.is_version(name, arch, version));
+    pub fn mark_installed(&mut self, name: &str, arch: &str, version: &str, now: Timestamp) {
+        for pending in
+            self.0.iter_mut().filter(|pending| pending.update.is_version(name, arch, version))
+        {
+            pending.update.installed_on = Some(start_of_day(now));
+        }
+    }
+
+    /// Forgets the installed updates whose old code no longer runs. Returns whether there were any.
+    pub fn remove_complete(&mut self, old_code: &OldCode) -> bool {
+        let before = self.0.len();
+        self.0.retain(|PendingUpdate { update, .. }| {
+            update.installed_on.is_none() || old_code.contains_key(&update.name)
+        });
+        self.0.len() < before
     }
 
     #[must_use]
@@ -157,6 +185,10 @@ impl PendingUpdates {
             packages: text::abbreviated_list(names, 5),
         })
     }
+}
+
+pub(super) fn start_of_day(at: Timestamp) -> Timestamp {
+    Timestamp::from_second(at.as_second() - at.as_second().rem_euclid(24 * 3600)).unwrap_or(at)
 }
 
 fn is_in_plan(update: &AvailableUpdate, plan: &Plan) -> bool {

@@ -1,6 +1,8 @@
 //! The status record that each machine publishes to the lock store. The web page, the metrics, the
 //! notifications and the forecast all read it.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
@@ -113,7 +115,10 @@ pub struct NodeUpdateStatus {
     /// The cycle has failed, and the machine is about to roll it back by itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub will_roll_back: bool,
-    /// The security updates that are not installed, for whatever reason.
+    /// The installed packages whose old code still runs; `None` if that is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub old_code: Option<BTreeSet<String>>,
+    /// The security updates that are not installed, or whose old code still runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub security: Option<SecurityWait>,
     /// The setting `fleet.security_limit` in seconds; 0 for no limit.

@@ -1,4 +1,4 @@
-//! Answers which machines have a package, and which still wait for the fix of a CVE. The answers
+//! Answers which machines have a package, and which are [not fixed](super::fixes) for a CVE. The answers
 //! are in the machines' [documents](super::documents), which the caller reads one by one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,15 +8,16 @@ use serde::Serialize;
 
 use super::{
     documents::{DocumentId, find_in_inventory},
-    overview::FleetMachine,
-    pending::{AvailableUpdate, find_cve_ids},
+    fixes::{FixDocuments, FixStatus, KnownFixes},
+    overview::{Fleet, FleetMachine},
+    pending::find_cve_ids,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FleetSearch {
     /// The installed versions of the package with this name.
     Package(String),
-    /// The pending updates whose changelogs name this CVE.
+    /// The machines that are not fixed for this CVE.
     Cve(String),
 }
 
@@ -24,13 +25,12 @@ pub enum FleetSearch {
 #[error("write a CVE id such as CVE-2026-12345")]
 pub struct BadCveId;
 
-/// The result of a search in one document.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SearchAnswer {
-    /// The packages and versions that match.
-    Found(String),
-    NotFound,
-    Unknown,
+/// A search that is reading its documents.
+#[derive(Debug)]
+pub enum RunningSearch<'a> {
+    /// With the matches in each inventory part.
+    Package(&'a str, BTreeMap<DocumentId, String>),
+    Cve(FixDocuments),
 }
 
 /// The outcome of a search, by node id.
@@ -39,6 +39,9 @@ pub struct SearchResult<'a> {
     pub found: BTreeMap<&'a str, String>,
     /// The host names of the machines that may match, although they are not in `found`.
     pub unknown: BTreeMap<&'a str, &'a str>,
+    /// No machine has seen a changelog that names the CVE.
+    #[serde(skip)]
+    pub is_cve_unknown: bool,
 }
 
 impl FleetSearch {
@@ -47,64 +50,12 @@ impl FleetSearch {
         find_cve_ids(&id).contains(&id).then_some(Self::Cve(id)).ok_or(BadCveId)
     }
 
-    fn document_of(&self, machine: &FleetMachine) -> Option<DocumentId> {
-        let documents = &machine.report()?.documents;
+    #[must_use]
+    pub fn start(&self) -> RunningSearch<'_> {
         match self {
-            Self::Package(name) => documents.inventory_part_of(name),
-            Self::Cve(_) => documents.pending,
+            Self::Package(name) => RunningSearch::Package(name, BTreeMap::new()),
+            Self::Cve(id) => RunningSearch::Cve(FixDocuments::for_cve(id)),
         }
-    }
-
-    /// Returns the documents that have to be read to search `machines`.
-    #[must_use]
-    pub fn documents_of(&self, machines: &[(&String, &FleetMachine)]) -> BTreeSet<DocumentId> {
-        machines.iter().filter_map(|(_, machine)| self.document_of(machine)).collect()
-    }
-
-    #[must_use]
-    pub fn search_document(&self, document: &str) -> SearchAnswer {
-        let (found, is_complete): (Vec<String>, bool) = match self {
-            Self::Package(name) => {
-                (find_in_inventory(document, name).map(str::to_owned).collect(), true)
-            }
-            Self::Cve(id) => {
-                let Ok(updates) = serde_json::from_str::<Vec<AvailableUpdate>>(document) else {
-                    return SearchAnswer::Unknown;
-                };
-                let fixes = updates.iter().filter(|update| update.cves.contains(id));
-                (
-                    fixes.map(|update| format!("{} {}", update.name, update.to)).collect(),
-                    updates.iter().all(|update| update.changelog_read || !update.security),
-                )
-            }
-        };
-        match (found.is_empty(), is_complete) {
-            (false, _) => {
-                SearchAnswer::Found(text::abbreviated_list(found.iter().map(String::as_str), 5))
-            }
-            (true, true) => SearchAnswer::NotFound,
-            (true, false) => SearchAnswer::Unknown,
-        }
-    }
-
-    /// Keeps the `machines` that match, given the `answers` of their documents.
-    pub fn retain_matches<'a>(
-        &self,
-        machines: &mut Vec<(&'a String, &'a FleetMachine)>,
-        answers: &BTreeMap<DocumentId, SearchAnswer>,
-    ) -> SearchResult<'a> {
-        let mut result = SearchResult::default();
-        for (id, machine) in machines.iter().copied() {
-            // A machine that cannot check does not learn of a fix.
-            let may_miss_fix = matches!(self, Self::Cve(_)) && !machine.are_checks_working();
-            match self.document_of(machine).and_then(|document| answers.get(&document)) {
-                Some(SearchAnswer::Found(found)) => drop(result.found.insert(id, found.clone())),
-                Some(SearchAnswer::NotFound) if !may_miss_fix => {}
-                _ => drop(result.unknown.insert(id, &machine.record.name)),
-            }
-        }
-        machines.retain(|(id, _)| result.found.contains_key(id.as_str()));
-        result
     }
 
     /// Says which machines the search could not judge, and why.
@@ -112,11 +63,78 @@ impl FleetSearch {
     pub fn describe_unknown(&self, result: &SearchResult<'_>) -> Option<String> {
         let why = match self {
             Self::Package(_) => "no list of installed packages was published",
+            Self::Cve(_) if result.is_cve_unknown => {
+                "no machine has seen a changelog that names this CVE"
+            }
             Self::Cve(_) => {
-                "checks are failing, or a security update is not staged, so its changelog has not been read"
+                "checks are failing, the changelog of a security update has not been read, it is not known what \
+                 still runs, or no machine of the same release and kernel has seen the fix"
             }
         };
         let names = text::abbreviated_list(result.unknown.values().copied(), 10);
         (!names.is_empty()).then(|| format!("Unknown for {names}: {why}."))
+    }
+}
+
+impl RunningSearch<'_> {
+    /// Returns the documents to read next. Call it [`FixDocuments::ROUNDS`] times.
+    #[must_use]
+    pub fn missing(
+        &self,
+        fleet: &Fleet,
+        machines: &[(&String, &FleetMachine)],
+    ) -> BTreeSet<DocumentId> {
+        match self {
+            Self::Package(name, read) => {
+                let parts = machines
+                    .iter()
+                    .filter_map(|(_, machine)| machine.report()?.documents.inventory_part_of(name));
+                parts.filter(|id| !read.contains_key(id)).collect()
+            }
+            Self::Cve(documents) => documents.missing(fleet),
+        }
+    }
+
+    pub fn add(&mut self, id: DocumentId, document: &str) {
+        match self {
+            Self::Package(name, read) => {
+                read.insert(id, text::abbreviated_list(find_in_inventory(document, name), 5));
+            }
+            Self::Cve(documents) => documents.add(id, document),
+        }
+    }
+
+    /// Keeps those of the `machines` of `fleet` that match.
+    pub fn retain_matches<'a>(
+        &self,
+        fleet: &Fleet,
+        machines: &mut Vec<(&'a String, &'a FleetMachine)>,
+    ) -> SearchResult<'a> {
+        let known = match self {
+            Self::Package(..) => KnownFixes::new(),
+            Self::Cve(documents) => documents.known_fixes(fleet),
+        };
+        // `None` if unknown, and empty if the machine does not match.
+        let find = |machine: &FleetMachine| match self {
+            Self::Package(name, read) => {
+                read.get(&machine.report()?.documents.inventory_part_of(name)?).cloned()
+            }
+            Self::Cve(documents) => match documents.status(machine, &known) {
+                FixStatus::Fixed => Some(String::new()),
+                FixStatus::NotFixed(what) => Some(what),
+                FixStatus::Unknown => None,
+            },
+        };
+        let mut result =
+            SearchResult { is_cve_unknown: known.is_empty(), ..SearchResult::default() };
+        for (id, machine) in machines.iter().copied() {
+            match find(machine) {
+                Some(found) if found.is_empty() => {}
+                Some(found) => drop(result.found.insert(id, found)),
+                None => drop(result.unknown.insert(id, &machine.record.name)),
+            }
+        }
+        machines.retain(|(id, _)| result.found.contains_key(id.as_str()));
+        result
     }
 }

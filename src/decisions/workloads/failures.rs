@@ -98,7 +98,7 @@ impl ObservedWorkloads {
 
 /// Returns whether `unit` is a long-running service. Template instances are excluded, because an
 /// instance may serve a single connection and cannot start without it.
-fn is_daemon(unit: &SystemdUnit) -> bool {
+pub(crate) fn is_daemon(unit: &SystemdUnit) -> bool {
     unit.load == "loaded" && unit.service_type != "oneshot" && !unit.name.contains('@')
 }
 

@@ -16,6 +16,7 @@ pub mod excuse;
 pub mod fail_fast;
 pub(crate) mod failures;
 pub mod instances;
+pub mod late_failures;
 pub mod nameless;
 pub mod order;
 pub mod orphan;

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use lockkeeper_api::executor::InstalledReview;
 use lockkeeper_config::{
     ConfigSources, LoadedConfig,
     settings::{Settings, Strategy},
@@ -57,6 +58,7 @@ use super::{
     publisher::NodeRecordPublisher,
     quarantine,
     reporter::TimelineAndMetricsWriter,
+    review,
     run_effect::EffectRunner,
     service::serve_dbus,
     snapshot::AgentSnapshot,
@@ -100,6 +102,7 @@ pub struct Agent {
     notes: notes::CheckNotes,
     duplicate_id: Option<Verdict>,
     effect_note: Option<Verdict>,
+    late_failure: Option<Verdict>,
     state_writer: StateFileWriter,
     progress: Option<UpdateTaskProgress>,
     snapshots: watch::Sender<AgentSnapshot>,
@@ -186,6 +189,7 @@ impl Agent {
             pull_report: pull::ImagePullReport::default(),
             duplicate_id: None,
             effect_note: None,
+            late_failure: None,
             state_writer,
             progress: None,
             snapshots,
@@ -193,6 +197,7 @@ impl Agent {
             sender: sender.clone(),
         };
         agent.commit_state_machine_step(resumed, now)?;
+        tokio::spawn(review::watch_services(bus.clone(), snapshot_rx.clone(), sender.clone()));
         serve_dbus(&bus, snapshot_rx, sender, state_dir).await?;
         Ok(agent)
     }
@@ -232,6 +237,7 @@ impl Agent {
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
                     Some(DriverInput::ImagesPulled(report)) => self.handle_pull_report(*report)?,
+                    Some(DriverInput::Reviewed(review)) => self.handle_review(*review)?,
                     Some(DriverInput::CheckNotes(notes)) => {
                         notes::save_verdict_notes(&self.paths.state_dir, &notes);
                         self.notes = *notes;
@@ -310,6 +316,17 @@ impl Agent {
         self.handle_event(event).map(drop)
     }
 
+    fn handle_review(&mut self, review: InstalledReview) -> Result<(), AgentError> {
+        let InstalledReview { old_code, kernel_pin, late_failure } = review;
+        self.notes.notes.retain(|note| !note.is_about_kernel_pin());
+        self.notes.notes.extend(kernel_pin);
+        notes::save_verdict_notes(&self.paths.state_dir, &self.notes);
+        self.late_failure = late_failure.map(|failure| {
+            review::report_late_failure(failure, &self.snapshots.borrow(), &self.sender)
+        });
+        self.handle_event(Event::OldCode(old_code)).map(drop)
+    }
+
     /// Handles an administrator's request, and returns the reason if it is refused.
     fn handle_admin_request(&mut self, event: Event) -> Result<Option<String>, AgentError> {
         let stalled =
@@ -360,6 +377,10 @@ impl Agent {
 
     fn publish_snapshot(&mut self, old: &State, now: Now) {
         let problem = self.config_problem.as_deref();
+        // A cycle may be changing just what these verdicts are about.
+        let is_current = self.state.may_check_for_updates();
+        let notes =
+            self.notes.notes.iter().filter(|note| is_current || !note.is_about_kernel_pin());
         let mut snapshot = AgentSnapshot::new(
             &self.state,
             &self.policy,
@@ -375,7 +396,8 @@ impl Agent {
             self.state_writer
                 .disk_full_verdict()
                 .into_iter()
-                .chain(&self.notes.notes)
+                .chain(self.late_failure.iter().filter(|_| is_current))
+                .chain(notes)
                 .chain(&self.duplicate_id),
         )
         .with_informational_verdicts(self.effect_note.iter())

@@ -8,13 +8,14 @@ use std::{
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::state::State,
+    cycle::{gate, state::State},
     error::format_error_chain,
-    packages::{kept_back::KeptBackPackage, plan::Plan},
+    packages::{kept_back::KeptBackPackage, old_code::OldCode, plan::Plan},
 };
 use lockkeeper_fleet::{
     cycle_recorder::{CycleRecorder, reverse_packages},
     documents::{DocumentId, DocumentRefs, MAX_DOCUMENT_BYTES, split_inventory},
+    fixes::list_installed_fixes,
     pending::{CvesByPackage, PendingUpdates},
     update_log::{CycleKind, PUBLISHED_LOG_PERIOD, PublishedLog, UpdateLogEntry},
 };
@@ -53,6 +54,8 @@ pub(super) struct UpdateHistory {
     stored: StoredHistory,
     log: UpdateLogFiles,
     documents: DocumentDir,
+    /// As of the agent's latest state.
+    old_code: OldCode,
 }
 
 impl UpdateHistory {
@@ -68,6 +71,7 @@ impl UpdateHistory {
             stored: stored.ok().flatten().unwrap_or_else(new),
             log: UpdateLogFiles::new(state_dir),
             documents: configured::own_documents(state_dir),
+            old_code: OldCode::new(),
         };
         history.edit(Self::publish_log);
         history
@@ -102,6 +106,10 @@ impl UpdateHistory {
 
     /// Follows the agent to `state`, and logs what its cycle has done.
     pub(super) fn record_state(&mut self, state: &State, now: Timestamp) {
+        self.old_code = gate::packages_with_old_code(state).unwrap_or_default();
+        if self.stored.pending.remove_complete(&self.old_code) {
+            self.edit(Self::publish_pending);
+        }
         let mut cycle = self.stored.cycle.clone();
         let entries = cycle.observe(state, &self.stored.pending, now);
         if cycle == self.stored.cycle {
@@ -129,10 +137,11 @@ impl UpdateHistory {
         }
         if entry.is_installed_update() {
             for package in &entry.packages {
-                self.stored.pending.remove_installed(
+                self.stored.pending.mark_installed(
                     &package.name,
                     &package.arch,
                     package.to.as_deref().unwrap_or_default(),
+                    entry.began,
                 );
             }
             self.publish_pending();
@@ -145,6 +154,7 @@ impl UpdateHistory {
     }
 
     fn publish_pending(&mut self) {
+        self.stored.pending.remove_complete(&self.old_code);
         self.stored.documents.pending = self.put_json(&self.stored.pending.updates());
     }
 
@@ -160,6 +170,8 @@ impl UpdateHistory {
             }
             recent.push(entry);
         }
+        let fixes = list_installed_fixes(&recent);
+        self.stored.documents.fixes = (!fixes.is_empty()).then(|| self.put_json(&fixes)).flatten();
         self.stored.documents.log = self.put_json(&PublishedLog::new(recent, complete_since));
     }
 

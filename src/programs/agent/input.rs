@@ -1,6 +1,7 @@
 //! The messages that background tasks and D-Bus calls send to the driver, and the clock that
 //! timestamps them.
 
+use lockkeeper_api::executor::InstalledReview;
 use lockkeeper_core::{
     cycle::{event::Event, progress::UpdateTaskProgress, verdict::Verdict},
     lock::semaphore::GroupViews,
@@ -27,6 +28,8 @@ pub(super) enum DriverInput {
     ImagesPulled(Box<pull::ImagePullReport>),
     /// Informational verdicts from an update check, which affect no decision.
     CheckNotes(Box<CheckNotes>),
+    /// How the installed updates have turned out.
+    Reviewed(Box<InstalledReview>),
     /// Installed or available packages, for the update log and the fleet.
     Packages(Box<PackageNews>),
     /// The host names of all machines that use this node id, if there is more than one.

@@ -32,6 +32,7 @@ mod published_channels;
 mod publisher;
 mod quarantine;
 mod reporter;
+mod review;
 mod rollback;
 mod run_command;
 mod run_effect;

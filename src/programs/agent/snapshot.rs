@@ -1,7 +1,7 @@
 //! A read-only view of the agent. The driver publishes one after every step, and the D-Bus service
 //! and background tasks read it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lockkeeper_api::agent::{
     AgentStatusDoc, CheckAndStageDoc, LockGroupDoc, LockStoreReadFailure, RequestProgressDoc,
@@ -56,6 +56,8 @@ pub struct AgentSnapshot {
     pub notify: NotifySettings,
     /// The policy for machines that have stopped reporting.
     pub fleet: MissingMachinePolicy,
+    /// The setting `packages.keep_rollback`.
+    pub keep_rollback: Duration,
     /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
     /// The active lock store.
@@ -96,6 +98,7 @@ impl AgentSnapshot {
             record: NodeRecord::default(),
             notify: settings.notify.clone(),
             fleet: settings.fleet.missing_machine_policy(),
+            keep_rollback: settings.packages.keep_rollback,
             config_problem: config_problem.map(str::to_owned),
             store: Arc::clone(store),
             fleet_store: Arc::clone(store),

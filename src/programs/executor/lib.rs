@@ -21,6 +21,7 @@ pub mod package_manager;
 pub mod packages;
 mod quarantine;
 pub mod reboot;
+mod review;
 mod rules;
 pub mod serve;
 mod service;

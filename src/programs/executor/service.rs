@@ -7,8 +7,9 @@ use lockkeeper_api::{
     Json, JsonOrEmpty,
     error::Error,
     executor::{
-        Changelog, ExecutorMethods, HookCycleInfo, HooksReport, InstallReport, MissingImageData,
-        RebootReport, RollbackReply, RollbackReport, StagedPlanDetails, UpdateCheckReport,
+        Changelog, ExecutorMethods, HookCycleInfo, HooksReport, InstallReport, InstalledReview,
+        MissingImageData, RebootReport, RollbackReply, RollbackReport, StagedPlanDetails,
+        UpdateCheckReport,
     },
     rollback::RollbackPreview,
 };
@@ -51,8 +52,8 @@ use super::{
     },
     quarantine,
     reboot::{evidence, heartbeat, kernel_trial, request, soft, stale},
-    update_check,
-    workloads::{config_test, outlook, record, record_file, restore, verify},
+    review, update_check,
+    workloads::{config_test, late_failures, outlook, record, record_file, restore, verify},
 };
 use crate::image_arrival as arrival;
 
@@ -534,6 +535,7 @@ impl ExecutorMethods for AuthorizedCall {
             }
             // Free the snapshot first: confirming deletes the plan's reference to it.
             lockkeeper_snapshots::discard_pre_install_snapshot(&self.context.layout, plan).await;
+            let _ = late_failures::keep_record_of_services(&self.context, plan);
             or_dbus_package_error(confirm::confirm_plan_and_keep_rollback(
                 &self.context.layout,
                 plan,
@@ -543,6 +545,10 @@ impl ExecutorMethods for AuthorizedCall {
         self.clean_up_cycle(plan.as_ref())?;
         old_kernels::clean_up_kernels(&self.context, &self.bus).await;
         kernel
+    }
+
+    async fn review_installed(&self) -> Result<Json<InstalledReview>, Error> {
+        json_reply(&Box::pin(review::review_installed(&self.context)).await?)
     }
 
     async fn request_reboot(

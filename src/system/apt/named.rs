@@ -1,42 +1,23 @@
 //! Narrows a plan down to the packages that an administrator has named (`rebootctl apply PACKAGE`).
 
-use std::collections::BTreeSet;
-
 use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
     kept_back::{KeepBackCode, KeepBackReason},
+    named::NamedPackages,
     plan::{PackageChange, Plan},
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::ResolvedUpdates;
 
 use super::{
-    AptError, apt_get,
+    AptError,
     search::{VersionVisibility, simulate_apt_get},
     simulation::is_apt_name_for,
+    source_packages,
 };
 
 fn refusal(message: String) -> AptError {
     AptError::Failed { operation: "choosing the named packages", message }
-}
-
-/// Returns the installed packages from the sources that `names` name or come from: the fix of `openssl` is in
-/// `libssl3`, which it does not require in the same version.
-async fn with_same_source(
-    layout: &SystemPathLayout,
-    names: &[String],
-) -> Result<BTreeSet<String>, AptError> {
-    let query =
-        apt_get::dpkg_query_command(layout).args(["-W", "-f", "${Package} ${source:Package}\n"]);
-    let listed = query.output().await?;
-    let installed = || listed.lines().filter_map(|line| line.split_once(' '));
-    let matching = installed()
-        .filter(|(name, source)| names.iter().any(|wanted| wanted == name || wanted == source));
-    let sources: BTreeSet<&str> = matching.map(|(_, source)| source).collect();
-    Ok(installed()
-        .filter(|(_, source)| sources.contains(source))
-        .map(|(name, _)| name.to_owned())
-        .collect())
 }
 
 /// Keeps the updates of `names` in `found`, with what they need. The result is a part of the plan that
@@ -47,9 +28,10 @@ pub(super) async fn keep_only_named(
     names: &[String],
     phased: PhasedUpdatePolicy,
 ) -> Result<ResolvedUpdates, AptError> {
-    let wanted = with_same_source(layout, names).await?;
+    let mut matched = NamedPackages::find(names, &source_packages::query_installed(layout).await?);
+    let wanted = &matched.packages;
     if wanted.is_empty() {
-        return Ok(ResolvedUpdates { none_installed: true, ..ResolvedUpdates::default() });
+        return Ok(ResolvedUpdates { named: Some(matched), ..ResolvedUpdates::default() });
     }
     let planned = || found.plan.iter().flat_map(|plan| &plan.packages);
     let mut kept_back = found.kept_back.clone();
@@ -61,7 +43,9 @@ pub(super) async fn keep_only_named(
             kept.name, kept.version, kept.why.text
         )));
     }
-    let Some(whole) = &found.plan else { return Ok(found) };
+    let Some(whole) = &found.plan else {
+        return Ok(ResolvedUpdates { named: Some(matched), ..found });
+    };
     let spec =
         |package: &PackageChange| format!("{}:{}={}", package.name, package.arch, package.to);
     let specs: Vec<String> =
@@ -104,5 +88,8 @@ pub(super) async fn keep_only_named(
     kept_back.extend(
         whole.all_packages_as_kept_back(&why).into_iter().filter(|kept| !is_planned(&kept.name)),
     );
-    Ok(ResolvedUpdates { plan, kept_back, ..ResolvedUpdates::default() })
+    if let Some(plan) = &plan {
+        matched.add_plan(plan);
+    }
+    Ok(ResolvedUpdates { plan, kept_back, named: Some(matched), ..ResolvedUpdates::default() })
 }

@@ -55,7 +55,7 @@ pub async fn resolve_plan(
     });
     let too_young = too_young.collect();
     let kept_back = reasons::explain_kept_back(layout, rules, &search, phased).await?;
-    let found = ResolvedUpdates { plan, kept_back, too_young, none_installed: false };
+    let found = ResolvedUpdates { plan, kept_back, too_young, named: None };
     if only.is_empty() {
         return Ok(found);
     }

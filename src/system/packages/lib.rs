@@ -17,6 +17,7 @@ use lockkeeper_core::{
     health::Evidence,
     packages::{
         kept_back::KeptBackPackage,
+        named::NamedPackages,
         origin::LinuxDistribution,
         plan::{PackageChange, Plan, PlanId},
         version::{InstalledPackage, NamedVersion},
@@ -127,8 +128,8 @@ pub struct ResolvedUpdates {
     pub kept_back: Vec<KeptBackPackage>,
     /// All versions that were rejected for their age, not only the newest.
     pub too_young: Vec<YoungVersion>,
-    /// Packages were named, of which none is installed.
-    pub none_installed: bool,
+    /// What the names of packages have matched, if the check was limited to some.
+    pub named: Option<NamedPackages>,
 }
 
 /// The state that a plan's packages must be in to count as healthy.

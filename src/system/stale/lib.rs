@@ -121,9 +121,9 @@ pub fn scan_for_stale_processes(proc: &Path) -> Result<StaleProcessScan, ProcSca
             Ok(ProcessFreshness::NoExecutable) => {}
             Ok(ProcessFreshness::Current) => scan.inspected += 1,
             Ok(ProcessFreshness::OtherRoot) => scan.in_other_root += 1,
-            Ok(ProcessFreshness::Stale(file)) => {
+            Ok(ProcessFreshness::Stale(files)) => {
                 scan.inspected += 1;
-                scan.stale.push(build_stale_process(pid, &proc_dir, file));
+                scan.stale.push(build_stale_process(pid, &proc_dir, files));
             }
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => scan.inaccessible += 1,
             // The process has exited during the scan.
@@ -134,13 +134,13 @@ pub fn scan_for_stale_processes(proc: &Path) -> Result<StaleProcessScan, ProcSca
     Ok(scan)
 }
 
-fn build_stale_process(pid: u32, proc_dir: &Path, file: String) -> StaleProcess {
+fn build_stale_process(pid: u32, proc_dir: &Path, files: Vec<String>) -> StaleProcess {
     let name = fs::read_to_string(proc_dir.join("comm")).unwrap_or_default();
     StaleProcess {
         pid,
         name: name.trim_end().to_owned(),
         unit: cgroup::systemd_unit_of_process(proc_dir),
-        file,
+        files,
     }
 }
 
@@ -151,8 +151,8 @@ enum ProcessFreshness {
     OtherRoot,
     /// The process uses only files that are currently installed.
     Current,
-    /// The process uses the given file, which has been deleted or replaced.
-    Stale(String),
+    /// The process uses the given files, which have been deleted or replaced.
+    Stale(Vec<String>),
 }
 
 /// Caches and buffers that are shared between the processes of one `/proc` scan.
@@ -185,21 +185,21 @@ impl ProcessScanner {
             return Ok(ProcessFreshness::OtherRoot);
         }
         let name = program.to_string_lossy();
-        if let Some(deleted) =
-            maps::strip_deleted_suffix(&name).filter(|path| !path.starts_with("/memfd:"))
-        {
-            return Ok(ProcessFreshness::Stale(deleted.to_owned()));
-        }
-        if let Some(file) = self.find_stale_mapping(proc_dir)? {
-            return Ok(ProcessFreshness::Stale(file));
-        }
-        Ok(script::find_changed_script(proc_dir, &program)
-            .map_or(ProcessFreshness::Current, ProcessFreshness::Stale))
+        let deleted = maps::strip_deleted_suffix(&name).filter(|path| !path.starts_with("/memfd:"));
+        let mut files = Vec::from_iter(deleted.map(str::to_owned));
+        files.extend(self.find_stale_mappings(proc_dir)?);
+        files.dedup();
+        files.extend(script::find_changed_script(proc_dir, &program));
+        Ok(if files.is_empty() {
+            ProcessFreshness::Current
+        } else {
+            ProcessFreshness::Stale(files)
+        })
     }
 
-    /// Returns the path of a file that the process has mapped, and that has since been deleted or
+    /// Returns the paths of the files that the process has mapped, and that have since been deleted or
     /// replaced.
-    fn find_stale_mapping(&mut self, proc_dir: &Path) -> io::Result<Option<String>> {
+    fn find_stale_mappings(&mut self, proc_dir: &Path) -> io::Result<Vec<String>> {
         let mut buffer = std::mem::take(&mut self.maps_buffer);
         let length = read_proc_file(&proc_dir.join("maps"), &mut buffer)?;
         // A path that is not valid UTF-8 cannot be looked up after the lossy conversion, but the
@@ -207,7 +207,7 @@ impl ProcessScanner {
         let content = String::from_utf8_lossy(&buffer[..length]);
         let mut namespace = None;
         let mut last = None;
-        let found = maps::parse_code_mappings(&content).find_map(|mapping| match mapping {
+        let found = maps::parse_code_mappings(&content).filter_map(|mapping| match mapping {
             maps::CodeMapping::Deleted(path) => Some(path.to_owned()),
             // A library often has several consecutive mappings.
             maps::CodeMapping::NotDeleted(mapped) if last == Some(mapped) => None,
@@ -220,6 +220,7 @@ impl ProcessScanner {
                 (!same).then(|| mapped.path.to_owned())
             }
         });
+        let found = found.collect();
         drop(content);
         self.maps_buffer = buffer;
         Ok(found)

@@ -33,6 +33,17 @@ UNITS = {
     "late.service": "[Service]\nExecStart=/bin/sh -c 'until test -e /srv/once/people; do sleep 0.5; done; sleep 3; mkdir -p /run/lab-late; touch /run/lab-late/names /run/lab-late/dns.conf; exec sleep infinity'\n"
     f"{ENABLED}",
 }
+# The service for one connection, a job for cron, and a worker that ends every two seconds by design.
+FAILING_BY_THEMSELVES = {
+    "greet.socket": f"[Socket]\nListenStream=127.0.0.1:8091\nAccept=yes\n{ENABLED.replace('multi-user', 'sockets')}",
+    "greet@.service": "[Service]\nExecStart=/usr/bin/false\nStandardInput=socket\n",
+    "nightly.service": "[Service]\nType=oneshot\nExecStart=/usr/bin/false\n",
+    "worker.service": f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=/usr/bin/sleep 2\nRestart=always\n{ENABLED}",
+}
+MAKE_THEM_FAIL = "busybox nc 127.0.0.1 8091 < /dev/null || true; systemctl start --no-block nightly"
+UNITS |= FAILING_BY_THEMSELVES | {
+    "clients.service": f"[Service]\nExecStart=/bin/sh -c 'while sleep 7; do {MAKE_THEM_FAIL}; done'\n{ENABLED}"
+}
 # On a disk of its own, which systemd has not mounted yet when it reads its files.
 DISK = "/var/lib/lab-disk /srv/disk none bind 0 0\n"
 ON_DISK = f"[Service]\nExecStart=/usr/bin/sleep infinity\n{ENABLED}"
@@ -122,7 +133,7 @@ def start(node: Node) -> None:
         *run,
         # Its network is that of a container which is replaced.
         "docker rm -f vpn; " + next(command for command in run if "--name vpn" in command),
-        "touch /srv/once/people; sleep 2; systemctl start on-disk import report java late tunnel site refresh.timer refresh mc-proxy.socket mc-proxy; rm /srv/once/people",
+        "touch /srv/once/people; sleep 2; systemctl start on-disk import report java late tunnel site refresh.timer refresh mc-proxy.socket mc-proxy greet.socket worker clients; rm /srv/once/people",
         "systemctl start legacy; sleep 0.5; systemctl reset-failed legacy",
     ]
     node.script("{\n" + "\n".join(lines) + "\n} >&2", timeout=180)

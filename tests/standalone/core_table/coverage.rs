@@ -61,6 +61,8 @@ fn event_index(event: &Event) -> usize {
         Event::QuarantineLifted(_) => 18,
         Event::QuarantineSuperseded(_) => 19,
         Event::ImagesPulled(_) => 20,
+        Event::OldCode(_) => 21,
+        Event::NamesMatched(_) => 22,
     }
 }
 
@@ -134,7 +136,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        21,
+        23,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
 }

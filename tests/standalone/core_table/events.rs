@@ -13,6 +13,7 @@ use lockkeeper_core::{
     },
     health::{Evidence, HealthReport, StartingWorkload},
     lock::semaphore::{GroupSemaphore, LockGroupView},
+    packages::named::NamedPackages,
     packages::{plan::Plan, unfinished::UnfinishedPackages},
     quarantine::Lift,
 };
@@ -73,6 +74,8 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
         ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
         ("images pulled", pulled(&["shop"])),
+        ("old code unknown", Event::OldCode(None)),
+        ("names matched", Event::NamesMatched(NamedPackages::default())),
         ("stale drained", done(STALE_EFFECT_ID, EffectOutcome::Drained)),
     ]
 }

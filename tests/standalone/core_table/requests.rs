@@ -16,6 +16,10 @@ use lockkeeper_core::{
     },
     health::{Evidence, HealthReport},
     lock::{order::FleetOrder, semaphore::LockGroupView},
+    packages::{
+        kept_back::{KeepBackCode, KeepBackReason},
+        named::NamedPackages,
+    },
 };
 use lockkeeper_fleet::{order_progress::OrderProgress, overview::Fleet};
 use support::builders::{
@@ -263,11 +267,106 @@ fn an_order_succeeds_only_if_every_machine_has_answered() {
     ] {
         let (mut fleet, mut progress) = (Fleet::default(), OrderProgress::default());
         for (name, outcome) in ["a", "b"].into_iter().zip(answers) {
-            let status = RequestStatus { outcome, reason: String::new(), order: Some(order().id) };
+            let status =
+                RequestStatus { outcome, order: Some(order().id), ..RequestStatus::default() };
             add_machine(&mut fleet, name, |report| report.order = Some(status));
         }
         add_machine(&mut fleet, "c", |report| report.groups = vec!["db".into()]);
         assert_eq!(progress.update(&fleet, Some("web"), &order()).len(), 2);
         assert_eq!(progress.outcome(), expected, "{answers:?}");
     }
+}
+
+/// Returns the status of a request for `openssl` and `more`, after which `old` still has old code.
+fn status_after_fix(is_offered: bool, more: &[&str], old: Option<&str>) -> RequestStatus {
+    let mut agent = Agent::new(idle_state(now(NOON, 0)));
+    agent.install(&[&["openssl"], more].concat());
+    let unmatched = more.iter().map(|name| (*name).to_owned()).collect();
+    agent.handle(Event::NamesMatched(NamedPackages {
+        unmatched,
+        packages: ["libssl3".to_owned()].into(),
+        ..NamedPackages::default()
+    }));
+    agent.handle(Event::OldCode(
+        old.map(|name| [(name.to_owned(), "db.service uses it".to_owned())].into()),
+    ));
+    if is_offered {
+        agent.stage(1);
+        agent.run_cycle("", &EffectOutcome::Released);
+    } else {
+        agent.prepare(checked(None, Evidence::No));
+    }
+    request_status(&agent.state, &agent.policy).unwrap()
+}
+
+#[test]
+fn a_named_fix_succeeds_only_if_every_name_matches_and_no_old_code_runs() {
+    use RequestOutcome::{Done, NotInstalled, NothingToDo, Refused};
+    for (is_offered, more, old, outcome, text) in [
+        (true, &[][..], Some("zlib1g"), Done, "done, and healthy"),
+        (false, &[], Some("zlib1g"), NothingToDo, "there was nothing to do"),
+        (
+            true,
+            &[],
+            Some("libssl3"),
+            Refused,
+            "not fixed: libssl3 is installed, but db.service uses it",
+        ),
+        (false, &[], Some("libssl3"), Refused, "not fixed: libssl3"),
+        (true, &[], None, Refused, "installed, but not finished: it is unknown"),
+        (true, &["shh"], Some("zlib1g"), Refused, "no such package is installed: shh"),
+        (false, &["shh"], Some("zlib1g"), NotInstalled, "no such package is installed: shh"),
+    ] {
+        let status = status_after_fix(is_offered, more, old);
+        assert_eq!((status.outcome, status.has_changed_machine()), (Some(outcome), is_offered));
+        assert!(status.describe().unwrap().contains(text), "{status:?}");
+    }
+}
+
+#[test]
+fn a_kept_back_security_update_is_not_nothing_to_do() {
+    for (security, expected) in
+        [(true, RequestOutcome::Refused), (false, RequestOutcome::NothingToDo)]
+    {
+        let (mut agent, mut found) =
+            (Agent::new(idle_state(now(NOON, 0))), checked(None, Evidence::No));
+        let EffectOutcome::Checked { kept_back, .. } = &mut found else { unreachable!() };
+        *kept_back =
+            plan(1).all_packages_as_kept_back(&KeepBackReason::new(KeepBackCode::Denied, "denied"));
+        kept_back[0].security = security;
+        agent.install(&[]);
+        agent.prepare(found);
+        assert_eq!(agent.outcome(), Some(expected));
+    }
+}
+
+#[test]
+fn an_order_fails_for_a_lagging_mirror_and_for_a_name_that_nobody_has() {
+    let order =
+        FleetOrder { packages: ["openssl", "nginx", "shh"].map(str::to_owned).into(), ..order() };
+    let (mut fleet, mut progress) = (Fleet::default(), OrderProgress::default());
+    for (name, system, version, unmatched) in [
+        ("lags", "Ubuntu 24.04.1 LTS", "3.0.13-1", &["shh"][..]),
+        ("older release", "Ubuntu 22.04.5 LTS", "3.0.2-1", &["nginx", "shh"]),
+        ("patched", "Ubuntu 24.04.3 LTS", "3.0.13-2", &["shh"]),
+    ] {
+        add_machine(&mut fleet, name, |report| {
+            report.versions.system = system.to_owned();
+            report.order = Some(RequestStatus {
+                outcome: Some(RequestOutcome::NothingToDo),
+                order: Some(order.id),
+                unmatched: unmatched.iter().map(|name| (*name).to_owned()).collect(),
+                versions: [("openssl".to_owned(), version.to_owned())].into(),
+                ..RequestStatus::default()
+            });
+        });
+    }
+    assert_eq!([(); 2].map(|()| progress.update(&fleet, None, &order).len()), [3, 0]);
+    let refused =
+        progress.0.values().filter(|machine| machine.outcome == Some(RequestOutcome::Refused));
+    assert_eq!(refused.map(|machine| &machine.name).collect::<Vec<_>>(), ["lags"]);
+    assert_eq!(
+        (progress.outcome(), progress.unmatched_names(&order)),
+        (Some(RequestOutcome::Refused), vec!["shh"])
+    );
 }

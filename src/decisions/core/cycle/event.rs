@@ -16,6 +16,8 @@ use crate::{
     lock::semaphore::GroupViews,
     packages::{
         kept_back::KeptBackPackage,
+        named::NamedPackages,
+        old_code::OldCode,
         plan::{Plan, PlanId},
         unfinished::UnfinishedPackages,
         version::NamedVersion,
@@ -52,6 +54,10 @@ pub enum Event {
     Command(RunCommandEvent),
     /// The result of a scan for running package managers and half-installed packages.
     Packages(UnfinishedPackages),
+    /// The packages whose old code still runs have been looked for; `None` if that has failed.
+    OldCode(Option<OldCode>),
+    /// A check for named packages has found which ones the names mean.
+    NamesMatched(NamedPackages),
     /// Container images have been pulled.
     ImagesPulled(AvailableContainerUpdates),
     /// An effect has completed.

@@ -40,6 +40,11 @@ pub struct AgentExplanation {
 }
 
 impl AgentExplanation {
+    #[must_use]
+    pub fn find(&self, code: VerdictCode) -> Option<&Verdict> {
+        self.also.iter().chain([&self.verdict]).find(|verdict| verdict.has_code(code))
+    }
+
     /// Adds a verdict that does not derive from the agent's state. It replaces an `up-to-date` verdict
     /// that it contradicts.
     pub fn add_note(&mut self, note: Verdict) {
@@ -225,7 +230,7 @@ fn describe_way_out_of_failure(
     cause: FailureCause,
     halted: bool,
 ) -> String {
-    if gate::will_roll_back(state, policy) {
+    if !halted && gate::will_roll_back(state, policy) {
         return "it is about to be rolled back".to_owned();
     }
     let group = if halted { "is halted" } else { "is being halted" };

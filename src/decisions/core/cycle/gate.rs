@@ -10,7 +10,11 @@ use super::{
 };
 use crate::{
     health::Evidence,
-    packages::plan::PlanId,
+    packages::{
+        named::NamedPackages,
+        old_code::{self, OldCode},
+        plan::PlanId,
+    },
     reboot::rate_limit::already_rebooted_for,
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
@@ -169,7 +173,25 @@ pub fn request_status(state: &State, policy: &Policy) -> Option<RequestStatus> {
         ),
         _ => (None, String::new()),
     };
-    Some(RequestStatus { outcome, reason, order: tracked.order })
+    let NamedPackages { unmatched, versions, .. } = tracked.named.clone().unwrap_or_default();
+    Some(RequestStatus {
+        outcome,
+        reason,
+        order: tracked.order,
+        changed: tracked.changed,
+        unmatched,
+        versions,
+    })
+}
+
+/// Returns the packages that wait for a restart or a reboot, or `None` if that is unknown. A fix in
+/// any other installed package is complete.
+#[must_use]
+pub fn packages_with_old_code(state: &State) -> Option<OldCode> {
+    let mut found =
+        old_code::of_reboot_reasons(pending_reboot_reasons(state).map_or(&[], Vec::as_slice));
+    found.extend(state.old_code.clone()?);
+    Some(found)
 }
 
 /// Returns whether the machine has failed, and its next step is to go back by itself.

@@ -1,10 +1,15 @@
 //! How an administrator's request for an update, reboot or rollback ends, and the request to install
 //! what the next check finds.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::lock::order::FleetOrder;
+use crate::{lock::order::FleetOrder, packages::named::NamedPackages};
+
+/// Begins the reason why a machine that has nothing more to install still lacks the fix.
+pub const NOT_FIXED: &str = "not fixed";
 
 /// A request to check for updates, and to install them without waiting for a window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -29,6 +34,11 @@ pub struct TrackedRequest {
     /// The request is for the rollback of a failed update, so a rollback is its success.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wants_rollback: bool,
+    /// Something has been installed or rolled back for the request, whatever its outcome.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub changed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub named: Option<NamedPackages>,
 }
 
 /// Best first.
@@ -39,7 +49,7 @@ pub enum RequestOutcome {
     /// None of the named packages is installed.
     NotInstalled,
     Done,
-    /// The machine's rules forbid the update, or it cannot be staged.
+    /// The machine's rules forbid the update, it cannot be staged, or its fix is not complete.
     Refused,
     Cancelled,
     /// The machine was drained, but the cycle could not begin its work.
@@ -52,13 +62,46 @@ pub enum RequestOutcome {
 }
 
 /// The status of the latest request, for `rebootctl wait` and the fleet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestStatus {
     /// `None` while the request is pending.
     pub outcome: Option<RequestOutcome>,
     /// Why the request has not succeeded, if that is known.
     pub reason: String,
     pub order: Option<Timestamp>,
+    /// Something has been installed or rolled back for the request, whatever its outcome.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changed: bool,
+    /// The names in the request that match no installed package.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmatched: BTreeSet<String>,
+    /// The version of each named source that the machine has, or is about to install.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, String>,
+}
+
+impl RequestStatus {
+    /// Returns whether the request has changed or rebooted the machine.
+    #[must_use]
+    pub fn has_changed_machine(&self) -> bool {
+        self.changed
+            || self
+                .outcome
+                .is_some_and(|outcome| outcome == RequestOutcome::Done || outcome.is_failure())
+    }
+
+    /// Says how the request has ended, if it has.
+    #[must_use]
+    pub fn describe(&self) -> Option<String> {
+        use RequestOutcome::{Aborted, Cancelled, Refused};
+        let outcome = match self.outcome? {
+            Refused if self.reason.starts_with(NOT_FIXED) => return Some(self.reason.clone()),
+            Refused | Cancelled | Aborted if self.changed => "installed, but not finished",
+            outcome => outcome.describe(),
+        };
+        let colon = if self.reason.is_empty() { "" } else { ": " };
+        Some(format!("{outcome}{colon}{}", self.reason))
+    }
 }
 
 impl RequestOutcome {

@@ -29,6 +29,7 @@ use crate::{
     lock::semaphore::GroupViews,
     packages::{
         kept_back::KeptBackPackage,
+        old_code::OldCode,
         plan::{Plan, PlanId},
         unfinished::PackageRepairTracker,
     },
@@ -76,6 +77,9 @@ pub struct State {
     pub containers: PendingContainerUpdates,
     /// Whether a reboot is pending, according to the last check.
     pub reboot_needed: Evidence,
+    /// The installed packages whose old code still runs, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_code: Option<OldCode>,
     /// The reasons for the last reboot. The same reasons do not trigger a second reboot.
     pub rebooted_for: Vec<String>,
     /// The count and time of recent reboots, for the reboot rate limit.
@@ -430,6 +434,7 @@ impl State {
             refused: None,
             last: None,
             rollback_notes: None,
+            old_code: None,
             store: LockStoreSnapshot::default(),
         }
     }

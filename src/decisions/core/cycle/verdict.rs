@@ -60,6 +60,7 @@ verdict_codes! {
     Metered = "metered", Transient;
     Denied = "denied", NeedsAction;
     Quarantined = "quarantined", Warning;
+    FailedLater = "failed-later", NeedsAction;
     RolledBack = "rolled-back", None;
     RollbackRefused = "rollback-refused", Warning;
     UpdateWaits = "update-waits", Warning;
@@ -207,6 +208,7 @@ impl Verdict {
             matches!(
                 code,
                 Code::SourceSilent
+                    | Code::FailedLater
                     | Code::KernelPinned
                     | Code::KernelFailed
                     | Code::KernelNotReady
@@ -225,6 +227,11 @@ impl Verdict {
     #[must_use]
     pub fn is_reported_by_checks(&self) -> bool {
         self.has_code(VerdictCode::ConfigTestFailed) || self.has_code(VerdictCode::KernelNotReady)
+    }
+
+    #[must_use]
+    pub fn is_about_kernel_pin(&self) -> bool {
+        self.has_code(VerdictCode::KernelPinned) || self.has_code(VerdictCode::KernelFailed)
     }
 
     /// Sets the time since which the verdict has applied.

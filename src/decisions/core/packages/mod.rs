@@ -4,6 +4,8 @@
 pub mod deb_version;
 pub mod kept_back;
 pub mod kernel_name;
+pub mod named;
+pub mod old_code;
 pub mod origin;
 pub mod plan;
 pub mod stalled;

@@ -31,6 +31,8 @@ pub enum ProblemKind {
     /// A machine has been away for its cycle for longer than expected.
     NotBack,
     ScriptStalled,
+    /// A service that the last update has changed has failed since.
+    FailedLater,
     Halted,
     RolledBack,
     /// Versions are in the quarantine.
@@ -68,6 +70,7 @@ impl ProblemKind {
             Self::Down => ("down", "Down after a failure"),
             Self::NotBack => ("not-back", "Not back"),
             Self::ScriptStalled => ("script-stalled", "Script stalled"),
+            Self::FailedLater => ("failed-later", "Failed after an update"),
             Self::Halted => ("halted", "Halted"),
             Self::RolledBack => ("rolled-back", "Rolled back"),
             Self::Quarantined => ("quarantined", "Quarantined"),
@@ -95,6 +98,9 @@ impl ProblemKind {
             Self::SecurityKeptBack => ("To see why, run on the machine", "rebootctl plan"),
             Self::Quarantined => {
                 ("To see the versions, run on the machine", "rebootctl quarantine")
+            }
+            Self::FailedLater => {
+                ("To return to the previous versions, run on the machine", "rebootctl rollback")
             }
             Self::Signatures => ("Run in the publisher's directory", "rebootctl channel show"),
             Self::Clock => ("To check the clock, run on the machine", "timedatectl"),

@@ -179,6 +179,9 @@ fn find_blocking_verdicts<'a>(
                     ..warning(ProblemKind::Signatures, text)
                 });
             }
+            _ if code == VerdictCode::FailedLater => {
+                return Some(warning(ProblemKind::FailedLater, text));
+            }
             _ if code == VerdictCode::Quarantined => {
                 return Some(warning(ProblemKind::Quarantined, text));
             }

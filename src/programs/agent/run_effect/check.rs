@@ -25,7 +25,7 @@ use crate::{
     history::PackageNews,
     input::DriverInput,
     notes::CheckNotes,
-    published_channels,
+    published_channels, review,
 };
 
 /// Timeout for an update check, long enough to download all package lists from a slow mirror.
@@ -42,6 +42,7 @@ pub(super) async fn check_for_updates(
         warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
     }
     context.send_installed_packages().await;
+    review::send_review(&context.bus, &context.inputs).await;
     if let Some(metered) = context.defer_download_if_metered().await {
         return Ok(metered);
     }
@@ -82,8 +83,12 @@ pub(super) async fn check_for_updates(
         release,
         notes,
         none_installed,
+        named,
         superseded,
     } = parse_executor_response(&response)?;
+    if let Some(named) = named {
+        let _ = context.inputs.send(DriverInput::Event(Event::NamesMatched(named)));
+    }
     if none_installed {
         return Ok(EffectOutcome::NotInstalled);
     }

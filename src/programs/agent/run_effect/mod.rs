@@ -500,6 +500,7 @@ async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectR
     )
     .await?;
     context.send_installed_packages().await;
+    crate::review::send_review(&context.bus, &context.inputs).await;
     context.publish_canary_versions_or_log(LastUpdateResult::Good).await;
     Ok(EffectOutcome::Confirmed)
 }

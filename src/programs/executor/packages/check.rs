@@ -46,7 +46,7 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { mut plan, kept_back, none_installed, .. } = match by_image {
+    let ResolvedUpdates { mut plan, kept_back, named, .. } = match by_image {
         ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
         ControlFlow::Continue(()) => {
             resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
@@ -63,7 +63,8 @@ pub async fn check_for_package_updates(
         kept_back,
         reboot,
         choice: settings.selection_fingerprint.clone(),
-        none_installed,
+        none_installed: named.as_ref().is_some_and(|named| named.packages.is_empty()),
+        named,
         superseded: BTreeSet::new(),
         stale: None,
         release: None,

@@ -8,7 +8,7 @@ use lockkeeper_core::{
     packages::{plan::PlanId, version::NamedVersion},
 };
 use lockkeeper_packages::{PackageError, plans};
-use lockkeeper_workloads::suspect_packages;
+use lockkeeper_workloads::{record::RecordedUnit, suspect_packages};
 use tracing::debug;
 
 use super::record_file;
@@ -20,8 +20,8 @@ use crate::{context::ExecutorContext, package_manager};
 pub(crate) struct SuspectPackageCache {
     plan: Option<PlanId>,
     missing: Vec<String>,
-    suspects: Vec<(NamedVersion, String)>,
-    changed_units: Vec<String>,
+    pub(super) suspects: Vec<(NamedVersion, String)>,
+    pub(super) changed_units: Vec<String>,
 }
 
 impl SuspectPackageCache {
@@ -52,20 +52,23 @@ impl SuspectPackageCache {
     /// After an error, the cache is empty, so that the next call tries again.
     async fn refresh(&mut self, context: &ExecutorContext, plan: &PlanId, missing: &[String]) {
         if self.plan.as_ref() != Some(plan) || self.missing != missing {
-            *self = attribute_failures_to_packages(context, plan, missing).await.unwrap_or_else(
-                |why| {
+            let record = record_file::load_workload_record(context).ok().flatten();
+            let recorded = record.map(|record| record.units).unwrap_or_default();
+            *self = attribute_failures_to_packages(context, plan, missing, &recorded)
+                .await
+                .unwrap_or_else(|why| {
                     debug!("cannot determine which updated packages relate to the failure: {why}");
                     Self::default()
-                },
-            );
+                });
         }
     }
 }
 
-async fn attribute_failures_to_packages(
+pub(super) async fn attribute_failures_to_packages(
     context: &ExecutorContext,
     id: &PlanId,
     missing: &[String],
+    recorded: &[RecordedUnit],
 ) -> Result<SuspectPackageCache, String> {
     let describe = |error: PackageError| format_error_chain(&error);
     let plan = plans::load_stored_plan(&context.layout, id).map_err(describe)?;
@@ -73,10 +76,7 @@ async fn attribute_failures_to_packages(
     let names: Vec<String> = missing.iter().filter(|name| !name.contains(' ')).cloned().collect();
     let units =
         context.systemd.read_units(&names).await.map_err(|error| format_error_chain(&error))?;
-    let record =
-        record_file::load_workload_record(context).map_err(|error| format_error_chain(&error))?;
-    let recorded = record.map(|record| record.units).unwrap_or_default();
-    let files = suspect_packages::files_used_by_units(&units, &recorded);
+    let files = suspect_packages::files_used_by_units(&units, recorded);
     let paths: Vec<String> = files.iter().map(|file| file.path.clone()).collect();
     let owners = if paths.is_empty() {
         BTreeMap::new()

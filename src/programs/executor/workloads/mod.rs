@@ -12,6 +12,7 @@ pub(crate) mod config_test;
 pub(super) mod expected_stops;
 pub(super) mod failed_units;
 pub(super) mod foreign_checks;
+pub(crate) mod late_failures;
 pub(super) mod leftover;
 pub mod network_probe;
 pub(super) mod observe;

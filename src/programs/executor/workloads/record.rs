@@ -10,7 +10,7 @@ use lockkeeper_workloads::{
     boot::BootDependencyGraph,
     check,
     owner::WorkloadStarter,
-    record::{WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
+    record::{Units, WORKLOAD_RECORD_SCHEMA_VERSION, WorkloadRecord},
     rootless::sanitize_user_messages,
 };
 use tokio::time::timeout;
@@ -165,11 +165,16 @@ async fn scan_running_workloads(
     let boot_id = context.systemd.current_boot_id().await?.0;
     let mut record =
         WorkloadRecord::new(boot_id, clock::wall_clock_now(), &boot.units, &found.running);
+    add_main_processes(&mut record, &boot.units);
+    Ok((record.with_starters(&boot).with_stopped_containers(found.stopped), boot))
+}
+
+/// Notes the main process of each service, and its program.
+pub(super) fn add_main_processes(record: &mut WorkloadRecord, units: &Units) {
     for unit in &mut record.units {
-        let pid = boot.units.get(&unit.name).map(|now| now.main_pid).filter(|pid| *pid != 0);
+        let pid = units.get(&unit.name).map(|now| now.main_pid).filter(|pid| *pid != 0);
         (unit.program, unit.main_pid) = (pid.and_then(processes::executable_path), pid);
     }
-    Ok((record.with_starters(&boot).with_stopped_containers(found.stopped), boot))
 }
 
 /// Returns the names of the health checks that already fail before the update.

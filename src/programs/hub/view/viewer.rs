@@ -1,13 +1,7 @@
 //! Reads the fleet for the web page. All visitors share one cached snapshot, so their number does
 //! not add load on the lock store.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::{
@@ -16,6 +10,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{
     documents::Documents,
+    fixes::FixDocuments,
     overview::{Fleet, FleetMachine},
     search::SearchResult,
 };
@@ -62,6 +57,7 @@ pub struct CachedFleetReader {
     outbox: Option<PathBuf>,
     unchecked_after: Option<Duration>,
     last: Mutex<Option<(Instant, SnapshotResult)>>,
+    fixes: Mutex<FixDocuments>,
 }
 
 impl CachedFleetReader {
@@ -69,7 +65,7 @@ impl CachedFleetReader {
     pub fn new(store: SlotStore, hub: &HubSettings) -> Self {
         let (outbox, unchecked_after) =
             (hub.notification_outbox_path(), hub.notify.policy().unchecked_after);
-        Self { store, outbox, unchecked_after, last: Mutex::default() }
+        Self { store, outbox, unchecked_after, last: Mutex::default(), fixes: Mutex::default() }
     }
 
     pub(super) fn store(&self) -> &SlotStore {
@@ -84,11 +80,12 @@ impl CachedFleetReader {
     ) -> Result<(Vec<(&'a String, &'a FleetMachine)>, SearchResult<'a>), LockStoreError> {
         let mut machines = query.selection.select_machines(fleet);
         let Some(search) = &query.search else { return Ok((machines, SearchResult::default())) };
-        let mut answers = BTreeMap::new();
-        let answer =
-            |id, document: &str| drop(answers.insert(id, search.search_document(document)));
-        self.store.visit_documents(search.documents_of(&machines), answer).await?;
-        let result = search.retain_matches(&mut machines, &answers);
+        let mut search = search.start();
+        for _ in 0..FixDocuments::ROUNDS {
+            let missing = search.missing(fleet, &machines);
+            self.store.visit_documents(missing, |id, text| search.add(id, text)).await?;
+        }
+        let result = search.retain_matches(fleet, &mut machines);
         Ok((machines, result))
     }
 
@@ -118,11 +115,15 @@ impl CachedFleetReader {
 
     async fn read_snapshot(&self) -> Result<FleetSnapshot, LockStoreError> {
         let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await?;
-        Ok(FleetSnapshot {
-            fleet: self.store.read_fleet().await?,
-            problems,
-            unchecked_after: self.unchecked_after,
-        })
+        let (mut fleet, mut fixes) = (self.store.read_fleet().await?, self.fixes.lock().await);
+        fixes.forget_unused(&fleet);
+        for _ in 0..FixDocuments::ROUNDS {
+            self.store
+                .visit_documents(fixes.missing(&fleet), |id, text| fixes.add(id, text))
+                .await?;
+        }
+        fixes.mark_lagging_machines(&mut fleet);
+        Ok(FleetSnapshot { fleet, problems, unchecked_after: self.unchecked_after })
     }
 
     /// Returns the lock history entries of one machine with their group names, newest first.

@@ -1,7 +1,6 @@
 //! The subcommands for monitoring the fleet: `nodes`, `forecast`, `metrics` and `notify`.
 
 use std::{
-    collections::BTreeMap,
     io::{self, IsTerminal as _},
     path::Path,
     time::Duration,
@@ -9,6 +8,7 @@ use std::{
 
 use lockkeeper_config as config;
 use lockkeeper_fleet::{
+    fixes::FixDocuments,
     forecast,
     overview::FleetMachine,
     search::{FleetSearch, SearchResult},
@@ -75,11 +75,12 @@ pub async fn list_nodes(
         let (mut machines, mut result) =
             (selection.select_machines(&snapshot), SearchResult::default());
         if let Some(search) = &search {
-            let mut answers = BTreeMap::new();
-            let answer =
-                |id, document: &str| drop(answers.insert(id, search.search_document(document)));
-            connection.visit_documents(search.documents_of(&machines), answer).await?;
-            result = search.retain_matches(&mut machines, &answers);
+            let mut search = search.start();
+            for _ in 0..FixDocuments::ROUNDS {
+                let missing = search.missing(&snapshot, &machines);
+                connection.visit_documents(missing, |id, text| search.add(id, text)).await?;
+            }
+            result = search.retain_matches(&snapshot, &mut machines);
         }
         let json = MachinesById(&machines, &result);
         let list = match output {

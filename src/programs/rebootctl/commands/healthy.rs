@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use lockkeeper_api::agent::{AgentStatusDoc, RequestProgressDoc};
-use lockkeeper_core::cycle::request::RequestOutcome;
+use lockkeeper_core::cycle::{
+    request::RequestOutcome,
+    verdict::{Verdict, VerdictCode},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{connection, request::fetch_request_progress};
@@ -54,13 +57,12 @@ pub(super) async fn wait_until_healthy(
             has_awaited_request |=
                 is_requested || (can_cancel && request.outcome == Some(RequestOutcome::Aborted));
             let bad = request.outcome.filter(|outcome| *outcome > RequestOutcome::Done);
-            if let Some(outcome) =
-                bad.filter(|outcome| has_awaited_request && *outcome != RequestOutcome::Cancelled)
+            if bad
+                .is_some_and(|outcome| has_awaited_request && outcome != RequestOutcome::Cancelled)
             {
                 let why = format!(
-                    "the requested cycle has ended: {}; {}",
-                    outcome.describe(),
-                    request.reason
+                    "the requested cycle has ended: {}",
+                    request.describe().unwrap_or_default()
                 );
                 return Err(CliError::Failed(why).on_one_line());
             }
@@ -69,6 +71,7 @@ pub(super) async fn wait_until_healthy(
             Ok(status) => match health_in_phase(&status.phase) {
                 HealthImpliedByPhase::Healthy
                     if !(is_requested
+                        || find_late_failure(&status).is_some()
                         || (waits_for_requested_reboot && status.reboot_requested)) =>
                 {
                     return print_text("healthy\n");
@@ -88,8 +91,17 @@ pub(super) async fn wait_until_healthy(
     }
 }
 
+fn find_late_failure(status: &AgentStatusDoc) -> Option<&Verdict> {
+    status
+        .also
+        .iter()
+        .chain([&status.verdict])
+        .find(|verdict| verdict.has_code(VerdictCode::FailedLater))
+}
+
 fn not_healthy_error(status: &AgentStatusDoc) -> CliError {
-    CliError::Failed(format!("{}: {}", status.phase, status.verdict.text)).on_one_line()
+    let verdict = find_late_failure(status).unwrap_or(&status.verdict);
+    CliError::Failed(format!("{}: {}", status.phase, verdict.text)).on_one_line()
 }
 
 fn health_in_phase(phase: &str) -> HealthImpliedByPhase {

@@ -102,10 +102,7 @@ pub(super) async fn order_urgent_fix(args: ApplyArgs) -> Result<u8, CliError> {
     }
     let mut progress = OrderProgress::default();
     let report = follow_order(&order, &args, &mut progress).await?;
-    let is_changed =
-        |outcome: RequestOutcome| outcome == RequestOutcome::Done || outcome.is_failure();
-    let changed = progress.0.values().any(|machine| machine.outcome.is_none_or(is_changed));
-    report.print(args.script, json!({"changed": changed, "machines": progress}))
+    report.print(args.script, json!({"machines": progress}))
 }
 
 /// Withdraws the orders that `is_wanted(group, order)` selects, and returns whether there were any.
@@ -144,7 +141,7 @@ async fn follow_order(
         let open = abbreviated_list(open.map(|machine| machine.name.as_str()), 10);
         let message =
             if open.is_empty() { what.to_owned() } else { format!("{what}; not patched: {open}") };
-        RequestReport { stage, message }
+        RequestReport { stage, changed: progress.may_have_changed(), message }
     };
     loop {
         match LockConnection::Agent.fetch_fleet().await {
@@ -155,7 +152,24 @@ async fn follow_order(
                 }
                 if let Some(outcome) = progress.outcome() {
                     withdraw_orders(&fleet, |_, stored| stored == order).await?;
-                    return Ok(report(RequestStage::Ended(outcome), outcome.describe(), progress));
+                    let mistyped = progress.unmatched_names(order).join(", ");
+                    let outcome = if mistyped.is_empty() || outcome > RequestOutcome::Done {
+                        outcome
+                    } else {
+                        RequestOutcome::NotInstalled
+                    };
+                    let what = match outcome {
+                        RequestOutcome::Refused | RequestOutcome::Aborted => {
+                            "not every machine has the fix"
+                        }
+                        _ => outcome.describe(),
+                    };
+                    let what = if mistyped.is_empty() {
+                        what.to_owned()
+                    } else {
+                        format!("{what}; no machine has {mistyped}")
+                    };
+                    return Ok(report(RequestStage::Ended(outcome), &what, progress));
                 }
                 let stands = order.expires > clock::wall_clock_now()
                     && fleet.groups.values().any(|view| view.slots.order.as_deref() == Some(order));

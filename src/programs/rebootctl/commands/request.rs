@@ -31,28 +31,34 @@ pub(super) enum RequestStage {
 #[derive(Debug)]
 pub(super) struct RequestReport {
     pub stage: RequestStage,
+    /// Something was installed or rebooted, or may yet be.
+    pub changed: bool,
     pub message: String,
 }
 
 impl RequestReport {
     fn requested(what: &str) -> Self {
-        Self { stage: RequestStage::Requested, message: format!("{what}; {WHAT_NEXT}") }
+        Self {
+            stage: RequestStage::Requested,
+            changed: true,
+            message: format!("{what}; {WHAT_NEXT}"),
+        }
     }
 
-    fn ended(outcome: RequestOutcome, reason: &str) -> Self {
-        let colon = if reason.is_empty() { "" } else { ": " };
+    fn ended(outcome: RequestOutcome, status: &RequestStatus) -> Self {
         Self {
             stage: RequestStage::Ended(outcome),
-            message: format!("{}{colon}{reason}", outcome.describe()),
+            changed: status.has_changed_machine(),
+            message: status.describe().unwrap_or_default(),
         }
     }
 
     /// Prints the report, in JSON with the fields of `more`, and returns the exit code.
     pub(super) fn print(&self, script: WaitArgs, mut more: Value) -> Result<u8, CliError> {
         use RequestOutcome as Outcome;
-        let (name, changed, code) = match self.stage {
-            RequestStage::Requested => (json!("requested"), true, 0),
-            RequestStage::TimedOut => (json!("timed-out"), true, EXIT_TIMED_OUT),
+        let (name, code) = match self.stage {
+            RequestStage::Requested => (json!("requested"), 0),
+            RequestStage::TimedOut => (json!("timed-out"), EXIT_TIMED_OUT),
             RequestStage::Ended(outcome) => {
                 let code = match outcome {
                     Outcome::Done | Outcome::NothingToDo => 0,
@@ -60,13 +66,13 @@ impl RequestReport {
                     Outcome::Failed => EXIT_OUT_OF_SERVICE,
                     _ => 1,
                 };
-                (json!(outcome), outcome == Outcome::Done || outcome.is_failure(), code)
+                (json!(outcome), code)
             }
         };
         if script.json {
             for (key, value) in [
                 ("schema", json!(1)),
-                ("changed", json!(changed)),
+                ("changed", json!(self.changed)),
                 ("outcome", name),
                 ("message", json!(self.message)),
             ] {
@@ -97,23 +103,25 @@ async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, C
         let has_timed_out = script.timeout.is_some_and(|limit| began.elapsed() >= limit);
         match fetch_request_progress().await {
             Ok(RequestProgressDoc { request: None, .. }) => {
+                let (outcome, reason) =
+                    (RequestOutcome::NothingToDo, "no cycle has been requested".to_owned());
                 return Ok(RequestReport::ended(
-                    RequestOutcome::NothingToDo,
-                    "no cycle has been requested",
+                    outcome,
+                    &RequestStatus { outcome: Some(outcome), reason, ..RequestStatus::default() },
                 ));
             }
             Ok(RequestProgressDoc {
-                request: Some(RequestStatus { outcome: Some(outcome), reason, .. }),
+                request: Some(status @ RequestStatus { outcome: Some(outcome), .. }),
                 ..
             }) => {
-                return Ok(RequestReport::ended(outcome, &reason));
+                return Ok(RequestReport::ended(outcome, &status));
             }
             Ok(doc) if !script.waits() && !doc.is_preparing => {
                 return Ok(RequestReport::requested(what));
             }
             Ok(doc) if has_timed_out => {
                 let message = format!("timed out, but the request stands: {}", doc.verdict.text);
-                return Ok(RequestReport { stage: RequestStage::TimedOut, message });
+                return Ok(RequestReport { stage: RequestStage::TimedOut, changed: true, message });
             }
             Ok(doc) => {
                 last_answer = Instant::now();

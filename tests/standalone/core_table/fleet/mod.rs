@@ -3,6 +3,7 @@
 
 pub(super) mod builders;
 mod duplicates;
+mod fixes;
 mod forecast;
 mod messages;
 mod problems;

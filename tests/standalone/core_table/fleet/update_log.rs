@@ -1,5 +1,5 @@
-//! Tests the ages of pending updates, the entries of the update log, and what the digest, the report
-//! and a search make of them.
+//! Tests the ages of pending updates, the entries of the update log, and what the digest and the
+//! report make of them.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,11 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{
     cycle_recorder::CycleRecorder,
-    documents::{DocumentId, split_inventory},
+    documents::DocumentId,
     messages::digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
     overview::Fleet,
     pending::{PendingUpdates, find_cve_ids},
     report::{PatchReport, PeriodSummary},
-    search::FleetSearch,
     select::MachineSelection,
     update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
 };
@@ -45,7 +44,7 @@ fn staged_fix() -> (Plan, PendingUpdates) {
 }
 
 #[test]
-fn a_security_update_keeps_its_age_until_it_is_installed() {
+fn a_security_update_keeps_its_age_until_its_old_code_is_gone() {
     let (plan, mut pending) = staged_fix();
     let since = |pending: &PendingUpdates| pending.security_wait().map(|wait| wait.since);
     assert!(pending.unread_changelogs(&plan).is_empty());
@@ -62,7 +61,11 @@ fn a_security_update_keeps_its_age_until_it_is_installed() {
     );
 
     pending.record_check(Some(&plan_with_sudo("2", "Debian")), &[], wall(NOON + 3 * HOUR));
-    pending.remove_installed("sudo", "amd64", "2");
+    pending.mark_installed("sudo", "amd64", "2", wall(NOON + 3 * HOUR));
+    pending.record_check(None, &[], wall(NOON + 3 * HOUR));
+    pending.remove_complete(&[("sudo".to_owned(), "a reboot is pending".to_owned())].into());
+    assert_eq!(since(&pending), Some(wall(NOON)));
+    pending.remove_complete(&BTreeMap::new());
     assert_eq!(since(&pending), None);
 
     // The wait of an ordinary update does not count.
@@ -178,49 +181,4 @@ fn the_digest_and_the_report_cover_every_cycle() {
     )
     .to_csv();
     assert!(csv.contains("\r\n'=a,'=a,") && csv.ends_with(",2,1,1,7260,7260,240,0\r\n"), "{csv}");
-}
-
-#[test]
-fn a_search_names_the_machines_that_it_cannot_judge() {
-    let (mut fleet, mut documents) = (Fleet::default(), BTreeMap::new());
-    let mut store = |text: String| {
-        let id = DocumentId::of(&text);
-        documents.insert(id, text);
-        id
-    };
-    let mut unstaged = PendingUpdates::default();
-    unstaged.record_check(Some(&plan_with_sudo("2", "Debian-Security")), &[], wall(NOON));
-    for (name, version, pending) in [
-        ("held", "1", unstaged),
-        ("patched", "2", PendingUpdates::default()),
-        ("waits", "1", staged_fix().1),
-    ] {
-        let installed = [("sudo:amd64", version), ("sudo-ldap:amd64", "7")]
-            .map(|(name, version)| (name.to_owned(), version.to_owned()));
-        add_machine(&mut fleet, name, |report| {
-            report.documents.inventory =
-                split_inventory(&installed.into()).into_iter().map(&mut store).collect();
-            report.documents.pending =
-                Some(store(serde_json::to_string(&pending.updates()).unwrap()));
-        });
-    }
-    add_machine(&mut fleet, "old", |_| ());
-    let search = |search: FleetSearch| {
-        let mut machines = MachineSelection::default().select_machines(&fleet);
-        let answers = search
-            .documents_of(&machines)
-            .into_iter()
-            .map(|id| (id, search.search_document(&documents[&id])));
-        let result = search.retain_matches(&mut machines, &answers.collect());
-        format!("{:?} {:?}", result.found, result.unknown.keys().collect::<Vec<_>>())
-    };
-    assert_eq!(
-        search(FleetSearch::Package("sudo".into())),
-        r#"{"held": "sudo:amd64 1", "patched": "sudo:amd64 2", "waits": "sudo:amd64 1"} ["old"]"#
-    );
-    assert_eq!(
-        search(FleetSearch::for_cve("cve-2026-1234").unwrap()),
-        r#"{"waits": "sudo 2"} ["held", "old"]"#
-    );
-    assert!(FleetSearch::for_cve("CVE-2026-12").is_err());
 }

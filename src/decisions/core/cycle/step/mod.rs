@@ -129,6 +129,8 @@ impl<'a> StateMachine<'a> {
             Event::Accept(accepted) => self.accept_failures(accepted),
             Event::Command(command_event) => self.handle_run_command_event(command_event),
             Event::Packages(scan) => self.handle_unfinished_package_scan(&scan),
+            Event::OldCode(found) => self.state.old_code = found,
+            Event::NamesMatched(named) => self.note_named_packages(named),
             Event::ImagesPulled(found) => _ = self.replace_container_updates(found),
             Event::Done { id, outcome } => self.handle_effect_outcome(id, outcome),
         }

@@ -88,7 +88,10 @@ impl StateMachine<'_> {
             }
             (PreparationTask::Checking { .. }, EffectOutcome::NotInstalled) => {
                 self.state.preparation.task = PreparationTask::Idle;
-                self.end_install_request(RequestOutcome::NotInstalled, "");
+                self.end_install_request(
+                    RequestOutcome::NotInstalled,
+                    &self.mistyped_names().unwrap_or_default(),
+                );
             }
             (PreparationTask::Checking { .. }, EffectOutcome::Failed(error)) => {
                 self.fail_update_preparation(

@@ -5,13 +5,15 @@ use super::{NAMED_PACKAGES_FIRST, StateMachine};
 use crate::{
     cycle::{
         gate,
-        request::{InstallRequest, RequestOutcome, TrackedRequest},
+        request::{InstallRequest, NOT_FIXED, RequestOutcome, TrackedRequest},
         state::{CycleOutcome, Job, Phase, PreparationTask},
     },
     lock::{
         order::{FleetOrder, is_valid_package_list},
         semaphore::GroupViews,
     },
+    packages::named::NamedPackages,
+    text,
 };
 
 /// More than a machine has groups.
@@ -122,8 +124,8 @@ impl StateMachine<'_> {
             self.state.install_request.take_if(|_| is_for_all);
             return;
         }
-        let stuck =
-            preparation.kept_back.iter().find(|kept| is_for_all && kept.why.code.is_trouble());
+        let kept_back = || preparation.kept_back.iter().filter(|_| is_for_all);
+        let stuck = kept_back().find(|kept| kept.security || kept.why.code.is_trouble());
         let doubt = if let Some(kept) = stuck {
             format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)
         } else if preparation.recheck_hint.fetch_failed || preparation.recheck_hint.source_broken {
@@ -134,10 +136,47 @@ impl StateMachine<'_> {
             unknown.text
         } else if gate::pending_reboot_reasons(&self.state).is_some() {
             "nothing is left to install, but a fix may need the pending reboot: run `rebootctl reboot --now`".to_owned()
+        } else if let Some(why) = self.incomplete_fix() {
+            why
+        } else if let Some(names) = self.mistyped_names() {
+            return self.end_install_request(RequestOutcome::NotInstalled, &names);
         } else {
-            return self.end_install_request(RequestOutcome::NothingToDo, "");
+            let names = text::abbreviated_list(kept_back().map(|kept| kept.name.as_str()), 5);
+            let note =
+                if names.is_empty() { names } else { format!("the rules keep back {names}") };
+            return self.end_install_request(RequestOutcome::NothingToDo, &note);
         };
         self.end_install_request(RequestOutcome::Refused, &doubt);
+    }
+
+    pub(super) fn note_named_packages(&mut self, named: NamedPackages) {
+        let is_named = !self.state.named_packages().is_empty();
+        if let Some(tracked) =
+            self.state.tracked_request.as_mut().filter(|open| is_named && !open.has_ended)
+        {
+            tracked.named = Some(named);
+        }
+    }
+
+    /// Says why the named packages are not fixed although their newest versions are installed.
+    fn incomplete_fix(&self) -> Option<String> {
+        let named = self.state.tracked_request.as_ref()?.named.as_ref()?;
+        let Some(old_code) = gate::packages_with_old_code(&self.state) else {
+            return Some(
+                "it is unknown whether old code still runs: see `rebootctl stale`".to_owned(),
+            );
+        };
+        let (package, why) =
+            old_code.iter().find(|(package, _)| named.packages.contains(*package))?;
+        Some(format!("{NOT_FIXED}: {package} is installed, but {why}"))
+    }
+
+    /// Lists the names that match nothing. Those of an order may be meant for other machines.
+    pub(super) fn mistyped_names(&self) -> Option<String> {
+        let tracked =
+            self.state.tracked_request.as_ref().filter(|tracked| tracked.order.is_none())?;
+        let names = &tracked.named.as_ref()?.unmatched;
+        (!names.is_empty()).then(|| text::abbreviated_list(names.iter().map(String::as_str), 10))
     }
 
     /// Takes the oldest new order in `views`, and drops the current one if it was withdrawn.
@@ -167,7 +206,7 @@ impl StateMachine<'_> {
                     has_ended: true,
                     reason: why.to_owned(),
                     order: Some(order.id),
-                    wants_rollback: false,
+                    ..TrackedRequest::default()
                 });
             }
         }
@@ -214,7 +253,16 @@ impl StateMachine<'_> {
                 self.note_request_outcome(RequestOutcome::Done, "");
             }
         }
+        if let Some(tracked) = self.state.tracked_request.as_mut().filter(|open| !open.has_ended) {
+            tracked.changed |= job.changes_software();
+        }
         if job.plan.is_some() {
+            let mistyped = self
+                .mistyped_names()
+                .map(|names| format!("{}: {names}", RequestOutcome::NotInstalled.describe()));
+            if let Some(why) = self.incomplete_fix().or(mistyped) {
+                self.note_request_outcome(RequestOutcome::Refused, &why);
+            }
             self.drop_install_request();
         }
     }

@@ -27,8 +27,8 @@ pub struct StaleProcess {
     pub name: String,
     /// The system unit that the process belongs to, if any.
     pub unit: Option<String>,
-    /// One of the replaced files that the process uses: a program, a library or a script.
-    pub file: String,
+    /// The replaced files that the process uses: its program, libraries or script. Never empty.
+    pub files: Vec<String>,
 }
 
 /// The result of scanning all processes for replaced files.
@@ -226,9 +226,7 @@ pub fn classify_stale_units(
             StaleUnit { name, processes: Vec::new(), files: Vec::new(), action, why }
         });
         unit.processes.push(process.pid);
-        if !unit.files.contains(&process.file) {
-            unit.files.push(process.file.clone());
-        }
+        unit.files.extend(process.files.first().filter(|file| !unit.files.contains(file)).cloned());
     }
     let units = units.into_values().collect();
     let restarted = restarted.to_vec();
@@ -367,7 +365,12 @@ mod tests {
     }
 
     fn sample_stale_process(pid: u32, unit: Option<&str>, file: &str) -> StaleProcess {
-        StaleProcess { pid, name: "proc".into(), unit: unit.map(str::to_owned), file: file.into() }
+        StaleProcess {
+            pid,
+            name: "proc".into(),
+            unit: unit.map(str::to_owned),
+            files: vec![file.into()],
+        }
     }
 
     fn classify_one_stale_unit(

@@ -83,12 +83,11 @@ fn load_own_trial(layout: &SystemPathLayout) -> Result<Option<KernelTrial>, Kern
 pub(crate) async fn advance_and_describe(context: &ExecutorContext) -> Vec<Verdict> {
     let described = async {
         let refusal = run_helper_if_needed(context, HelperVerb::Check).await?;
-        let trial = load_own_trial(&context.layout)?;
         let obstacle =
             find_obstacle(&context.layout).filter(|found| *found != TrialObstacle::SwitchedOff);
         let verdicts = [
             refusal.map(|text| Verdict::new(VerdictCode::KernelNotReady, text)),
-            trial.as_ref().map(KernelTrial::verdict),
+            pin_verdict(&context.layout)?,
             obstacle.as_ref().map(TrialObstacle::verdict),
         ];
         Ok::<_, KernelTrialError>(verdicts.into_iter().flatten().collect())
@@ -97,6 +96,11 @@ pub(crate) async fn advance_and_describe(context: &ExecutorContext) -> Vec<Verdi
         let text = format!("cannot manage the boot loader's pin: {}", format_error_chain(&error));
         vec![Verdict::new(VerdictCode::KernelNotReady, text)]
     })
+}
+
+/// Says that the boot loader is pinned, and why, if it is.
+pub(crate) fn pin_verdict(layout: &SystemPathLayout) -> Result<Option<Verdict>, KernelTrialError> {
+    Ok(load_own_trial(layout)?.as_ref().map(KernelTrial::verdict))
 }
 
 fn find_obstacle(layout: &SystemPathLayout) -> Option<TrialObstacle> {

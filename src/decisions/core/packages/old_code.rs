@@ -1,0 +1,135 @@
+//! A fix is complete when its version is installed and nothing runs the old code. This module finds
+//! the packages of which something still does.
+
+use std::collections::BTreeMap;
+
+use super::{
+    deb_version::compare_deb_versions,
+    kernel_name::{is_kernel_package, kernel_flavour, kernel_release_from_package_name},
+    version::InstalledPackage,
+};
+use crate::{
+    glob::matches_any_glob,
+    reboot::{reason::RebootReason, stale::StaleProcess},
+};
+
+/// For each binary package, a clause that says what still runs its old code.
+pub type OldCode = BTreeMap<String, String>;
+
+/// Logins end by themselves, and the administrator's own must not keep a fix from being complete.
+const PASSING_UNITS: [&str; 3] = ["session-*.scope", "*getty*", "lockkeeper-executor.service"];
+const USER_MANAGER_PROCESSES: [&str; 2] = ["systemd", "(sd-pam)"];
+
+/// Returns the unit that uses each replaced file, by the paths under which a package may have it now.
+#[must_use]
+pub fn units_by_replaced_file(stale: &[StaleProcess]) -> BTreeMap<String, &str> {
+    let (passing, mut found) = (PASSING_UNITS.map(str::to_owned), BTreeMap::new());
+    for process in stale {
+        let is_login = |unit: &str| {
+            matches_any_glob(&passing, unit)
+                || (unit.starts_with("user@") && USER_MANAGER_PROCESSES.contains(&&*process.name))
+        };
+        let Some(unit) = process.unit.as_deref().filter(|unit| !is_login(unit)) else { continue };
+        for file in &process.files {
+            let file = file.trim_end_matches(".dpkg-new").trim_end_matches(".dpkg-tmp");
+            // `libz.so.1.2.13` may have become `libz.so.1.3`, but the link `libz.so.1` stays.
+            let link = file.split_once(".so.").and_then(|(name, version)| {
+                Some(format!("{name}.so.{}", version.split_once('.')?.0))
+            });
+            found.extend(link.into_iter().chain([file.to_owned()]).map(|path| (path, unit)));
+        }
+    }
+    found
+}
+
+/// Returns the packages that own the `replaced` files.
+#[must_use]
+pub fn of_replaced_files(
+    replaced: &BTreeMap<String, &str>,
+    owners: &BTreeMap<String, Vec<String>>,
+) -> OldCode {
+    let of_file = |(file, unit): (&String, &&str)| {
+        let why = format!("{unit} still uses its old files");
+        owners.get(file).into_iter().flatten().map(move |package| (package.clone(), why.clone()))
+    };
+    replaced.iter().flat_map(of_file).collect()
+}
+
+/// Returns the packages of the kernels that are newer than the `running` one, for whatever reason
+/// they do not run.
+#[must_use]
+pub fn of_newer_kernels(installed: &[InstalledPackage], running: &str) -> OldCode {
+    let binaries = || installed.iter().map(|package| &package.binary);
+    let is_newer = |release: &str| {
+        kernel_flavour(release) == kernel_flavour(running)
+            && compare_deb_versions(release, running).is_gt()
+    };
+    let newer = binaries()
+        .filter(|image| kernel_release_from_package_name(&image.name).is_some_and(is_newer));
+    let parts = newer.flat_map(|image| {
+        binaries().filter(|part| is_kernel_package(&part.name) && part.version == image.version)
+    });
+    parts.map(|part| (part.name.clone(), format!("kernel {running} still runs"))).collect()
+}
+
+/// Returns the packages that the `reasons` for a pending reboot name.
+#[must_use]
+pub fn of_reboot_reasons(reasons: &[String]) -> OldCode {
+    let package = |reason: &String| match RebootReason::parse(reason) {
+        RebootReason::Package(name) => Some(name.to_owned()),
+        RebootReason::Kernel { next, .. } => Some(format!("linux-image-{next}")),
+        RebootReason::Service(_) | RebootReason::Other(_) => None,
+    };
+    reasons
+        .iter()
+        .filter_map(package)
+        .map(|name| (name, "a reboot is pending".to_owned()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::packages::version::NamedVersion;
+
+    #[test]
+    fn every_replaced_file_of_a_service_counts_and_none_of_a_login() {
+        let process = |name: &str, unit: &str, files: &[&str]| StaleProcess {
+            pid: 7,
+            name: name.to_owned(),
+            unit: Some(unit.to_owned()),
+            files: files.iter().map(|file| (*file).to_owned()).collect(),
+        };
+        let stale = [
+            process("nginx", "nginx.service", &["/lib/libssl.so.3", "/lib/libz.so.1.2.13"]),
+            process("sshd", "session-4.scope", &["/lib/libc.so.6"]),
+            process("systemd", "user@0.service", &["/lib/libc.so.6"]),
+        ];
+        let owners = [
+            ("/lib/libssl.so.3", "libssl3"),
+            ("/lib/libz.so.1", "zlib1g"),
+            ("/lib/libc.so.6", "libc6"),
+        ]
+        .map(|(file, package)| (file.to_owned(), vec![package.to_owned()]));
+        let found = of_replaced_files(&units_by_replaced_file(&stale), &owners.into());
+        assert_eq!(found.keys().collect::<Vec<_>>(), ["libssl3", "zlib1g"]);
+    }
+
+    #[test]
+    fn a_kernel_is_not_fixed_until_it_runs() {
+        let installed = [
+            ("linux-image-6.1.0-58-amd64", "6.1.194-1"),
+            ("linux-image-6.1.0-59-amd64", "6.1.195-1"),
+            ("linux-image-amd64", "6.1.195-1"),
+            ("linux-libc-dev", "6.1.195-1"),
+        ]
+        .map(|(name, version)| NamedVersion::new(name, version))
+        .map(|binary| InstalledPackage { source: binary.clone(), binary });
+        let found = of_newer_kernels(&installed, "6.1.0-58-amd64");
+        assert_eq!(
+            found.keys().collect::<Vec<_>>(),
+            ["linux-image-6.1.0-59-amd64", "linux-image-amd64"]
+        );
+        assert!(of_newer_kernels(&installed, "6.1.0-59-amd64").is_empty());
+    }
+}

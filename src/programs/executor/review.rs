@@ -1,0 +1,44 @@
+//! The `Review` method: how the updates that are installed have turned out.
+
+use std::{collections::BTreeMap, path::Path};
+
+use lockkeeper_api::{error::Error, executor::InstalledReview};
+use lockkeeper_core::packages::old_code::{self, OldCode};
+use lockkeeper_host::boot::{is_running_in_container, running_kernel_release};
+use lockkeeper_stale::scan_for_stale_processes;
+
+use crate::{
+    context::ExecutorContext,
+    conversions::{or_dbus_failed_error, or_dbus_package_error},
+    package_manager::detect_package_manager,
+    reboot::kernel_trial,
+    workloads::late_failures,
+};
+
+pub(crate) async fn review_installed(context: &ExecutorContext) -> Result<InstalledReview, Error> {
+    Ok(InstalledReview {
+        old_code: find_old_code(context).await.ok().flatten(),
+        kernel_pin: or_dbus_failed_error(kernel_trial::pin_verdict(&context.layout)).ok().flatten(),
+        late_failure: late_failures::find_late_failure(context).await?,
+    })
+}
+
+/// Returns `None` if a process cannot be inspected.
+async fn find_old_code(context: &ExecutorContext) -> Result<Option<OldCode>, Error> {
+    let scan = tokio::task::spawn_blocking(|| scan_for_stale_processes(Path::new("/proc"))).await;
+    let scan = or_dbus_failed_error(or_dbus_failed_error(scan)?)?;
+    let manager = or_dbus_package_error(detect_package_manager(&context.layout))?;
+    let replaced = old_code::units_by_replaced_file(&scan.stale);
+    let paths: Vec<String> = replaced.keys().cloned().collect();
+    let owners = if paths.is_empty() {
+        BTreeMap::new()
+    } else {
+        or_dbus_package_error(manager.file_owners(&paths).await)?
+    };
+    let mut found = old_code::of_replaced_files(&replaced, &owners);
+    if !is_running_in_container(&context.layout) {
+        let installed = or_dbus_package_error(manager.installed_sources().await)?;
+        found.extend(old_code::of_newer_kernels(&installed, &running_kernel_release()));
+    }
+    Ok((scan.inaccessible == 0).then_some(found))
+}
