@@ -89,6 +89,8 @@ pub struct Container {
     pub missing_namespace_owner: Option<String>,
     /// The host ports that the container publishes, or `any` if it uses the host network.
     pub ports: Vec<String>,
+    /// The TCP ports inside the container to which those lead.
+    pub inner_ports: Vec<u16>,
 }
 
 impl Container {
@@ -202,6 +204,7 @@ pub(crate) mod testing {
             shares_with: Vec::new(),
             missing_namespace_owner: None,
             ports: Vec::new(),
+            inner_ports: Vec::new(),
         }
     }
 }

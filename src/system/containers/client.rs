@@ -308,6 +308,12 @@ fn container_from_response(
         shares_with: prerequisite_containers(&host),
         missing_namespace_owner: None,
         ports: published_ports(&host),
+        inner_ports: host
+            .port_bindings
+            .iter()
+            .flatten()
+            .filter_map(|(port, _)| port.strip_suffix("/tcp")?.parse().ok())
+            .collect(),
         name,
         image: config.image.unwrap_or_default(),
         policy: convert_restart_policy(host.restart_policy.and_then(|policy| policy.name)),

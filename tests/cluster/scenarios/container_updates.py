@@ -82,6 +82,7 @@ def scenario(lab: Lab) -> None:
         init_mentions_containers,
         new_image_starts_a_cycle_on_request,
         slow_start_gets_its_time,
+        closed_port_is_not_healthy,
         only_the_failed_project_is_rolled_back,
         converted_data_is_never_rolled_back,
         new_image_returns_if_the_old_one_fails,
@@ -136,6 +137,14 @@ def slow_start_gets_its_time(host: Host) -> None:
     host.apply()
     assert time.monotonic() - began > 12
     host.expect({"slow-web-1": 2})
+
+
+def closed_port_is_not_healthy(host: Host) -> None:
+    host.publish("hung:1", 1)
+    host.project("hung", {"web": "hung:1, ports: ['8201:80']"})
+    host.publish("hung:1", 2, START_DELAY=1000)
+    assert "has not opened its port 80" in host.apply(ROLLED_BACK)
+    host.expect({"hung-web-1": 1})
 
 
 def only_the_failed_project_is_rolled_back(host: Host) -> None:

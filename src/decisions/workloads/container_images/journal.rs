@@ -126,6 +126,9 @@ pub struct ExpectedContainer {
     pub reference: String,
     /// The container may exit with status 0.
     pub is_one_shot: bool,
+    /// The published ports on which its predecessor listened.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub open_ports: Vec<u16>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -139,6 +139,7 @@ mod tests {
             name: name.to_owned(),
             reference: reference.to_owned(),
             is_one_shot: name == "migrate",
+            open_ports: Vec::new(),
         };
         StartedUpdate {
             update: ContainerUpdate { name: String::new(), images, converts: None },

@@ -10,8 +10,13 @@ use lockkeeper_workloads::container_images::{
     judge::{ContainerFailure, UpdateHealth},
 };
 
-use super::journal::read_image_journal;
+use lockkeeper_workloads::container::Container;
+
+use super::{journal::read_image_journal, ports::judge_ports};
 use crate::{context::ExecutorContext, error::WorkloadError, workloads::record_file};
+
+/// How many times `verify.timeout` a container without a health check has to open its ports.
+const TIMEOUTS_TO_OPEN_PORTS: u32 = 3;
 
 /// Checks the containers of the cycle's update, if it has one. Once the update `has_failed`, they may
 /// have any image, so that an administrator can repair them.
@@ -36,7 +41,21 @@ pub(crate) async fn check_updated_containers(
     else {
         return Ok(());
     };
-    let UpdateHealth { mut failures, is_healthy } = judge(&client, &started, !has_failed).await?;
+    let observed = inspect(&client, &started).await?;
+    let UpdateHealth { mut failures, mut is_healthy } =
+        started.judge(&observed, !has_failed, clock::wall_clock_now());
+    let limit = context.current_verify_settings().timeout * TIMEOUTS_TO_OPEN_PORTS;
+    for expected in &started.containers {
+        let container = observed.iter().find(|now| now.name == expected.name);
+        let Some(closed) = container.and_then(|now| judge_ports(expected, now, limit)) else {
+            continue;
+        };
+        is_healthy = false;
+        match closed {
+            Ok(starting) => report.awaited.push(starting),
+            Err(failure) => failures.push(failure),
+        }
+    }
     let mut longest = Duration::ZERO;
     for failure in failures.iter().rev() {
         let name = label(&failure.name);
@@ -71,9 +90,15 @@ pub(super) async fn judge(
     started: &StartedUpdate,
     checks_images: bool,
 ) -> Result<UpdateHealth, WorkloadError> {
+    Ok(started.judge(&inspect(client, started).await?, checks_images, clock::wall_clock_now()))
+}
+
+async fn inspect(
+    client: &EngineClient,
+    started: &StartedUpdate,
+) -> Result<Vec<Container>, WorkloadError> {
     let names: Vec<&str> = started.containers.iter().map(|own| own.name.as_str()).collect();
-    let observed = client.inspect_named_containers(&names).await?;
-    Ok(started.judge(&observed, checks_images, clock::wall_clock_now()))
+    Ok(client.inspect_named_containers(&names).await?)
 }
 
 /// Describes a failure, with the error that the container has printed.

@@ -5,6 +5,7 @@ pub(crate) mod clean_up;
 pub(crate) mod health;
 pub(crate) mod journal;
 mod newer_tags;
+mod ports;
 pub(crate) mod pull;
 pub(super) mod retag;
 pub(crate) mod survey;

@@ -33,6 +33,7 @@ use tracing::{info, warn};
 use super::{
     health::{describe_failure, judge},
     journal::{edit_image_journal, read_image_journal},
+    ports::open_published_ports,
     retag::{self, PREVIOUS_IMAGES_REPOSITORY},
     survey::{CheckedProjects, EnginePlans, Survey},
 };
@@ -189,6 +190,7 @@ async fn describe_update(
         name: own.name.clone(),
         reference: own.image.clone(),
         is_one_shot: !own.is_started(),
+        open_ports: open_published_ports(own).unwrap_or_default(),
     };
     let is_shared = |image: &&ImageChange| {
         !matches!(method, RecreateMethod::Units(_))
