@@ -188,11 +188,17 @@ impl OpenCycle {
             _ if is_requested_rollback => LoggedOutcome::Done,
             CycleOutcome::RolledBack => LoggedOutcome::RolledBack,
             CycleOutcome::Done if job.accepted.is_some() => LoggedOutcome::Accepted,
+            // Whoever has repaired the containers may have returned to the old images.
+            CycleOutcome::Done if job.containers().is_some() && !entry.reason.is_empty() => {
+                LoggedOutcome::Failed
+            }
             CycleOutcome::Done => LoggedOutcome::Done,
         };
         if rollback.is_some_and(|rollback| !rollback.complete) {
             entry.reason.push_str("; the rollback was not complete");
-        } else if entry.outcome == LoggedOutcome::Done && !entry.reason.is_empty() {
+        } else if matches!(entry.outcome, LoggedOutcome::Done | LoggedOutcome::Failed)
+            && !entry.reason.is_empty()
+        {
             entry.reason.insert_str(0, "repaired after a failure: ");
         }
     }

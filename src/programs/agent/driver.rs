@@ -354,6 +354,7 @@ impl Agent {
         self.runner.report_progress_to_omaha(&old, &self.state, &self.settings);
         orders::withdraw_order_after_failure(&old, &self.state, &self.store, &self.policy.name);
         self.history.record_state(&self.state, now.wall);
+        self.pull_report.forget_finished(&self.state.containers.available.ready);
         self.publish_snapshot(&old, now);
         quarantine::end_passed_entries_after_check(
             (&old, &self.state),

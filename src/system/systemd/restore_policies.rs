@@ -22,6 +22,11 @@ use rustix::process::geteuid;
 const CONTAINER_LABEL_PREFIX: &str = "lockkeeper.";
 /// At most this many `lockkeeper.` labels of a container are parsed. Only four are valid.
 const MAX_PARSED_CONTAINER_LABELS: usize = 16;
+/// The labels with which users of Watchtower protect a container.
+const WATCHTOWER_EXEMPTIONS: [(&str, &str); 2] = [
+    ("com.centurylinklabs.watchtower.enable", "false"),
+    ("com.centurylinklabs.watchtower.monitor-only", "true"),
+];
 /// Length limit for the text of a health timeout.
 const MAX_HEALTH_TIMEOUT_TEXT_LEN: usize = 64;
 /// The unit file section that holds lockkeeper's settings.
@@ -61,6 +66,12 @@ pub fn restore_policy_from_labels<S>(
                 .warnings
                 .push(format!("{container}: unknown label {}", escape_for_message(key))),
         }
+    }
+    let is_exempt = |(key, value): &(&str, &str)| {
+        labels.iter().any(|(own, text)| own == key && text.eq_ignore_ascii_case(value))
+    };
+    if WATCHTOWER_EXEMPTIONS.iter().any(is_exempt) {
+        restore_policy.update.get_or_insert(false);
     }
     restore_policy
 }
@@ -160,6 +171,17 @@ mod tests {
     use lockkeeper_workloads::restore_policy::RestoreMode;
 
     use super::*;
+
+    #[test]
+    fn watchtowers_exemption_counts_unless_our_label_says_otherwise() {
+        let mut labels = HashMap::from([(
+            "com.centurylinklabs.watchtower.enable".to_owned(),
+            "false".to_owned(),
+        )]);
+        assert_eq!(restore_policy_from_labels("db", &labels).update, Some(false));
+        labels.insert("lockkeeper.update".to_owned(), "true".to_owned());
+        assert_eq!(restore_policy_from_labels("db", &labels).update, Some(true));
+    }
 
     fn policy_from_sample_labels(list: &[(&str, &str)]) -> RestorePolicy {
         let map: HashMap<_, _> =

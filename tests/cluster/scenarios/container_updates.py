@@ -105,7 +105,7 @@ def init_mentions_containers(host: Host) -> None:
     host.project("first", {"web": "first:1"})
     host.node.path(OWN_CONFIG).unlink()
     host.node.run("systemctl", "reload", "lockkeeperd.service")
-    assert host.upkeep("first-web-1") == (False, "add it to containers.update")
+    assert host.upkeep("first-web-1") == (False, "containers.update does not match its image, as it is spelled here")
     host.node.script("cp -a /etc/lockkeeper /root/settings")
     said = host.node.rebootctl("init", "--yes").stdout
     host.node.script("rm -r /etc/lockkeeper; mv /root/settings /etc/lockkeeper")

@@ -185,10 +185,17 @@ impl ContainerGroup {
             GroupKind::Project(name) => self.find_obstacle_in_project(name, facts),
             GroupKind::Standalone => find_obstacle_of_standalone(&self.containers[0]),
         };
-        of_owner.or_else(|| {
+        // A mistyped label may have been meant to protect the data.
+        let mut warnings = started.clone().flat_map(|own| &own.restore_policy.warnings);
+        let follows_tags = matches!(self.kind, GroupKind::Units(_));
+        let mistyped = warnings.next().map(|why| Obstacle {
+            follows_tags,
+            ..Obstacle::new(format!("correct a label first: {why}"))
+        });
+        mistyped.or(of_owner).or_else(|| {
             let obstacle =
                 started.find_map(|own| self.find_obstacle_in_container(own, all, facts))?;
-            Some(Obstacle { follows_tags: matches!(self.kind, GroupKind::Units(_)), ..obstacle })
+            Some(Obstacle { follows_tags, ..obstacle })
         })
     }
 
@@ -237,7 +244,9 @@ impl ContainerGroup {
         if matches_any_glob(facts.ignore, name) {
             Some(Obstacle::intended(format!("{name} is listed in workloads.ignore")))
         } else if container.restore_policy.update == Some(false) {
-            Some(Obstacle::intended(format!("{name} has the label lockkeeper.update=false")))
+            Some(Obstacle::intended(format!(
+                "{name} has the label lockkeeper.update=false, or Watchtower's"
+            )))
         } else if recorded.is_some_and(|own| own.restore == RestoreMode::No) {
             Some(Obstacle::intended(format!("the health of {name} is not checked (restore=no)")))
         } else if recorded.is_none() || container.health == ContainerHealth::Unhealthy {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use lockkeeper_core::{
     cycle::{
-        containers::AvailableContainerUpdates,
+        containers::{AvailableContainerUpdates, ContainerUpdate},
         verdict::{Verdict, VerdictCode},
     },
     image_name::short_image_id,
@@ -112,6 +112,17 @@ impl fmt::Display for OutdatedContainer {
 }
 
 impl ImagePullReport {
+    /// Drops the announcements of updates that are no longer `ready`: a cycle has taken them since.
+    pub fn forget_finished(&mut self, ready: &[ContainerUpdate]) {
+        self.images.retain_mut(|ImagePullResult { pull, .. }| {
+            let ImagePullOutcome::Newer { id, containers } = pull else { return true };
+            let is_ready =
+                ready.iter().flat_map(|update| &update.images).any(|image| image.new == *id);
+            containers.retain(|own| is_ready || own.decision != RecreateDecision::NextCycle);
+            !containers.is_empty()
+        });
+    }
+
     /// Returns verdicts that list the newer images and the images that could not be pulled.
     #[must_use]
     pub fn verdicts(&self) -> Vec<Verdict> {
@@ -172,7 +183,7 @@ mod tests {
             image("web:1", newer),
             image("x:1", not_pulled),
         ];
-        let report = ImagePullReport {
+        let mut report = ImagePullReport {
             images,
             problem: Some("podman does not answer".to_owned()),
             ..ImagePullReport::default()
@@ -188,6 +199,8 @@ mod tests {
             ("images-not-pulled", "x:1 (docker): connection refused; podman does not answer"),
         ];
         assert_eq!(verdicts, expected.map(|(code, text)| (code.to_owned(), text.to_owned())));
+        report.forget_finished(&[]);
+        assert!(!report.verdicts()[0].text.contains("next cycle"));
         let same = ImagePullReport {
             images: vec![image("db:1", ImagePullOutcome::Same)],
             ..ImagePullReport::default()

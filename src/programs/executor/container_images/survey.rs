@@ -8,7 +8,7 @@ use lockkeeper_containers::{
 use lockkeeper_core::{
     error::format_error_chain,
     glob::matches_any_glob,
-    image_name::{TaggedImageReference, is_same_image_reference},
+    image_name::{TaggedImageReference, is_same_image_reference, short_image_id},
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::quarantine::load_quarantine;
@@ -107,8 +107,9 @@ impl<'a> Survey<'a> {
         let references = self.describe_references(client, &groups).await?;
         for group in groups.iter_mut().filter(|group| group.obstacle.is_none()) {
             if group.containers.iter().any(|own| references[&own.image].excluded.is_none()) {
+                let why = self.find_obstacle(client, group, checked).await?;
                 group.obstacle =
-                    self.find_obstacle(client, group, checked).await?.map(Obstacle::new);
+                    why.map(|why| Obstacle::new(why + &moved_tag_hint(group, &references)));
             }
         }
         let facts = PlanFacts {
@@ -139,13 +140,13 @@ impl<'a> Survey<'a> {
                 |pins: &BTreeMap<String, String>| same().any(|name| pins.contains_key(name));
             let excluded = match (TaggedImageReference::parse(reference), &local, &self.allowed) {
                 (None, ..) => Some("it is not a tag in a registry"),
-                _ if !same().any(|name| matches_any_glob(&self.rules.containers.update, name)) => {
-                    Some("add it to containers.update")
-                }
-                (_, None, _) => Some(NO_LOCAL_IMAGE),
                 (Some(tag), Some(local), _) if !tag.is_origin_of_digests(&local.digests) => {
                     Some(NOT_FROM_REGISTRY)
                 }
+                _ if !same().any(|name| matches_any_glob(&self.rules.containers.update, name)) => {
+                    Some("containers.update does not match its image, as it is spelled here")
+                }
+                (_, None, _) => Some(NO_LOCAL_IMAGE),
                 (.., ImagePinPolicy::Pinned(pins)) if !is_pinned(pins) => {
                     Some("the channel's release does not name it")
                 }
@@ -204,6 +205,24 @@ impl<'a> Survey<'a> {
         edit_image_journal(self.context, |journal| journal.projects.insert(name.clone(), checks))?;
         Ok(problem)
     }
+}
+
+/// Compose takes a tag that has moved for a change, so say how to undo that.
+fn moved_tag_hint(group: &ContainerGroup, references: &BTreeMap<String, ReferenceFacts>) -> String {
+    let mut started = group
+        .containers
+        .iter()
+        .filter(|own| own.is_started() && matches!(group.kind, GroupKind::Project(_)));
+    let moved = started
+        .find(|own| references[&own.image].tagged.as_ref().is_some_and(|id| *id != own.image_id));
+    let hint = moved.map(|own| {
+        format!(
+            "; if only the tag has moved, `docker tag {} {}` lets lockkeeper do the update",
+            short_image_id(&own.image_id),
+            own.image
+        )
+    });
+    hint.unwrap_or_default()
 }
 
 /// Returns each spelling of an image reference that a container has.

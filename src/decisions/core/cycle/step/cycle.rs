@@ -481,6 +481,8 @@ impl StateMachine<'_> {
         let has_halted = job.halting == HaltPolicy::Always
             && (job.rollback_result.is_some() || job.blame.is_some());
         if job.containers().is_some() && has_halted {
+            // A repair may have changed the images.
+            self.state.preparation.requested |= job.rollback_result.is_none();
             // The request must not wait for the other containers until the group is resumed.
             self.state.immediate_apply_since = None;
         }
