@@ -370,3 +370,14 @@ fn an_order_fails_for_a_lagging_mirror_and_for_a_name_that_nobody_has() {
         (Some(RequestOutcome::Refused), vec!["shh"])
     );
 }
+
+#[test]
+fn a_check_that_began_before_the_request_does_not_answer_it() {
+    let mut agent = Agent::new(idle_state(now(NOON, 0)));
+    agent.handle(Event::Admin(AdminRequest::Check));
+    agent.install(&[]);
+    for expected in [None, Some(RequestOutcome::NothingToDo)] {
+        agent.prepare(checked(None, Evidence::No));
+        assert_eq!(agent.outcome(), expected);
+    }
+}

@@ -124,6 +124,10 @@ impl StateMachine<'_> {
             self.state.install_request.take_if(|_| is_for_all);
             return;
         }
+        if preparation.requested {
+            // This check began before the request, and may have missed what that is for.
+            return;
+        }
         let kept_back = || preparation.kept_back.iter().filter(|_| is_for_all);
         let stuck = kept_back().find(|kept| kept.security || kept.why.code.is_trouble());
         let doubt = if let Some(kept) = stuck {

@@ -268,6 +268,8 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l cert -d 'Cl
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l key -d 'Private key of the client certificate' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l user -d 'User name for logging in to etcd' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l password-file -d 'File that contains the etcd user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l fleet -d 'Halt all groups of the fleet'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l force -d 'Halt the group of --group even if no machine is in it'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand halt" -s V -l version -d 'Print version'
@@ -280,6 +282,7 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l cert -d '
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l key -d 'Private key of the client certificate' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l user -d 'User name for logging in to etcd' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l password-file -d 'File that contains the etcd user\'s password' -r -F
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l fleet -d 'Lift a halt in all groups of the fleet'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand resume" -s V -l version -d 'Print version'
