@@ -189,6 +189,17 @@ impl FleetMachine {
         if self.silent_secs.is_some() { NOT_REPORTING_LABEL } else { &self.record.service }
     }
 
+    /// Returns a copy whose record has the current [`Self::service`] state instead of the last
+    /// reported one.
+    #[must_use]
+    pub fn for_export(&self) -> Self {
+        let mut copy = self.clone();
+        if self.silent_secs.is_some() {
+            NOT_REPORTING_LABEL.clone_into(&mut Arc::make_mut(&mut copy.record).service);
+        }
+        copy
+    }
+
     /// Returns the channel that the machine follows and the release that it runs: `stable 2026.9.0`.
     #[must_use]
     pub fn channel_and_release(&self) -> Option<String> {

@@ -17,8 +17,15 @@ pub fn format_nodes(machines: &[(&String, &FleetMachine)]) -> String {
     let rows = machines.iter().map(|(id, machine)| {
         let (record, release) =
             (&machine.record, machine.channel_and_release().unwrap_or_default());
-        [*id, &record.name, &record.service, &record.phase, &release, &machine.status_line()]
-            .map(|text| format_table_cell(text))
+        [
+            id.as_str(),
+            &record.name,
+            machine.service(),
+            &record.phase,
+            &release,
+            &machine.status_line(),
+        ]
+        .map(format_table_cell)
     });
     format_table(["MACHINE ID", "NODE", "SERVICE", "PHASE", release_heading(machines), "WHY"], rows)
 }

@@ -61,6 +61,9 @@ def scenario(lab: Lab) -> None:
     lagging.power_cut()
     line = until("db-1 is not heard", lambda: silent_line(first), 200, 5)
     assert "db-1" in line and ", since 20" in line and 'kind="not-reporting"' in metrics(first), line
+    exported = json.loads(first.script("curl --silent --fail http://127.0.0.1:3334/machines.json"))["machines"]
+    for machines in (json.loads(first.rebootctl("nodes", "--json").stdout), exported):
+        assert {machine["name"]: machine["service"] for machine in machines.values()} == {"web-1": "in-service", "db-1": "not-heard"}
 
 
 def lagging_mirror_is_not_fixed(lab: Lab, nodes: list[Node]) -> None:

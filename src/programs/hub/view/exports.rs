@@ -49,7 +49,7 @@ pub(super) async fn render_export(
     }
     if let Some(format) = path.strip_prefix("/machine.") {
         let Some(machine) = fleet.machines.get(query.get("id")) else { return Ok(None) };
-        return export_machine(viewer, machine, format).await.map(Some);
+        return export_machine(viewer, &machine.for_export(), format).await.map(Some);
     }
     let (machines, search) = viewer.select_machines(fleet, query).await?;
     if let Some(format) = path.strip_prefix("/machines.") {
@@ -82,14 +82,14 @@ fn export_machines(
     #[derive(Serialize)]
     struct MachineList<'a> {
         schema: u32,
-        machines: BTreeMap<&'a String, &'a FleetMachine>,
+        machines: BTreeMap<&'a String, FleetMachine>,
         #[serde(flatten)]
         search: &'a SearchResult<'a>,
     }
     if format == "json" {
         return to_json(&MachineList {
             schema: 1,
-            machines: machines.iter().copied().collect(),
+            machines: machines.iter().map(|(id, machine)| (*id, machine.for_export())).collect(),
             search,
         });
     }

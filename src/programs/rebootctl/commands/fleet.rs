@@ -40,16 +40,14 @@ impl Serialize for MachinesById<'_> {
         #[derive(Serialize)]
         struct Listed<'a> {
             #[serde(flatten)]
-            machine: &'a FleetMachine,
+            machine: FleetMachine,
             #[serde(skip_serializing_if = "Option::is_none")]
             found: Option<&'a String>,
         }
         let found = &self.1.found;
-        serializer.collect_map(
-            self.0
-                .iter()
-                .map(|(id, machine)| (id, Listed { machine, found: found.get(id.as_str()) })),
-        )
+        serializer.collect_map(self.0.iter().map(|(id, machine)| {
+            (id, Listed { machine: machine.for_export(), found: found.get(id.as_str()) })
+        }))
     }
 }
 
