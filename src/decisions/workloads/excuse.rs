@@ -17,7 +17,9 @@ impl WorkloadRecord {
         }
         self.units.retain(|unit| unit.name != name);
         self.containers.retain(|container| container.to_string() != name);
-        self.baseline.retain(|fact| fact.name() != name && fact.owning_workload() != Some(name));
+        self.baseline.retain(|fact| {
+            !fact.is_exempted_by(|own| own == name) && fact.owning_workload() != Some(name)
+        });
         for known in [&mut self.failing, &mut self.checks] {
             if !known.iter().any(|known| known == name) {
                 known.push(name.to_owned());

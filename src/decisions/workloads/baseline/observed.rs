@@ -111,6 +111,12 @@ impl Site {
         let name = self.name.as_ref().map(|name| format!(" {name}"));
         format!("http {}{}", self.address.port(), name.unwrap_or_default())
     }
+
+    /// Returns the name of the fact for this site's port. A port that may close exempts its sites.
+    #[must_use]
+    pub fn port_fact_name(&self) -> String {
+        format!("port {}/tcp", self.address.port())
+    }
 }
 
 /// An address of global scope on one of the machine's interfaces.

@@ -114,8 +114,8 @@ pub(crate) async fn check_network_baseline(
     let mut state = context.baseline_state.lock().await;
     let mut facts: Vec<&BaselineFact> = record.baseline.iter().collect();
     facts.retain(|fact| {
-        let name = fact.name();
-        !matches_any_glob(&ignore, &name) && !state.proven.contains(&name)
+        !fact.is_exempted_by(|name| matches_any_glob(&ignore, name))
+            && !state.proven.contains(&fact.name())
     });
     if plan.is_none() {
         // No package was installed, so an administrator has changed the address on purpose.
