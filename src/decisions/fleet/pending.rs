@@ -155,8 +155,9 @@ impl PendingUpdates {
         }
     }
 
-    /// Forgets the installed updates whose old code no longer runs. Returns whether there were any.
-    pub fn remove_complete(&mut self, old_code: &OldCode) -> bool {
+    /// Forgets the installed updates whose old code is known to be gone. Returns whether there were any.
+    pub fn remove_complete(&mut self, old_code: Option<&OldCode>) -> bool {
+        let Some(old_code) = old_code else { return false };
         let before = self.0.len();
         self.0.retain(|PendingUpdate { update, .. }| {
             update.installed_on.is_none() || old_code.contains_key(&update.name)

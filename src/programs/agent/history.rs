@@ -55,7 +55,7 @@ pub(super) struct UpdateHistory {
     log: UpdateLogFiles,
     documents: DocumentDir,
     /// As of the agent's latest state.
-    old_code: OldCode,
+    old_code: Option<OldCode>,
 }
 
 impl UpdateHistory {
@@ -71,7 +71,7 @@ impl UpdateHistory {
             stored: stored.ok().flatten().unwrap_or_else(new),
             log: UpdateLogFiles::new(state_dir),
             documents: configured::own_documents(state_dir),
-            old_code: OldCode::new(),
+            old_code: None,
         };
         history.edit(Self::publish_log);
         history
@@ -106,8 +106,8 @@ impl UpdateHistory {
 
     /// Follows the agent to `state`, and logs what its cycle has done.
     pub(super) fn record_state(&mut self, state: &State, now: Timestamp) {
-        self.old_code = gate::packages_with_old_code(state).unwrap_or_default();
-        if self.stored.pending.remove_complete(&self.old_code) {
+        self.old_code = gate::packages_with_old_code(state);
+        if self.stored.pending.remove_complete(self.old_code.as_ref()) {
             self.edit(Self::publish_pending);
         }
         let mut cycle = self.stored.cycle.clone();
@@ -154,7 +154,7 @@ impl UpdateHistory {
     }
 
     fn publish_pending(&mut self) {
-        self.stored.pending.remove_complete(&self.old_code);
+        self.stored.pending.remove_complete(self.old_code.as_ref());
         self.stored.documents.pending = self.put_json(&self.stored.pending.updates());
     }
 

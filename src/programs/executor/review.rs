@@ -18,7 +18,7 @@ use crate::{
 pub(crate) async fn review_installed(context: &ExecutorContext) -> Result<InstalledReview, Error> {
     Ok(InstalledReview {
         old_code: find_old_code(context).await.ok().flatten(),
-        kernel_pin: or_dbus_failed_error(kernel_trial::pin_verdict(&context.layout)).ok().flatten(),
+        kernel_pin: or_dbus_failed_error(kernel_trial::pin_verdict(&context.layout))?,
         late_failure: late_failures::find_late_failure(context).await?,
     })
 }

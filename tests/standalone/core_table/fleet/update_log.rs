@@ -63,9 +63,11 @@ fn a_security_update_keeps_its_age_until_its_old_code_is_gone() {
     pending.record_check(Some(&plan_with_sudo("2", "Debian")), &[], wall(NOON + 3 * HOUR));
     pending.mark_installed("sudo", "amd64", "2", wall(NOON + 3 * HOUR));
     pending.record_check(None, &[], wall(NOON + 3 * HOUR));
-    pending.remove_complete(&[("sudo".to_owned(), "a reboot is pending".to_owned())].into());
+    pending.remove_complete(Some(&[("sudo".to_owned(), "a reboot is pending".to_owned())].into()));
+    // Unknown old code completes nothing.
+    pending.remove_complete(None);
     assert_eq!(since(&pending), Some(wall(NOON)));
-    pending.remove_complete(&BTreeMap::new());
+    pending.remove_complete(Some(&BTreeMap::new()));
     assert_eq!(since(&pending), None);
 
     // The wait of an ordinary update does not count.
