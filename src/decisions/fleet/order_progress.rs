@@ -22,7 +22,7 @@ pub struct MachineProgress {
     /// The machine has taken the order, has not finished, and is not overdue or silent.
     #[serde(skip)]
     pub is_working: bool,
-    /// What the machine has said about this order, with the release that it runs.
+    /// The machine's report on this order, with the release that it runs.
     #[serde(skip)]
     answer: Option<(String, RequestStatus)>,
 }

@@ -91,7 +91,7 @@ impl PendingUpdates {
             plan.iter().flat_map(|plan| &plan.packages).map(AvailableUpdate::from_planned);
         let found = planned.chain(kept_back.iter().map(AvailableUpdate::from_kept_back));
         let new = Self(found.map(|update| self.continue_wait(update, now)).collect());
-        // What is no longer offered may have been installed by hand.
+        // An update that is no longer offered may have been installed by hand.
         for mut old in std::mem::replace(self, new).0 {
             let AvailableUpdate { name, arch, from, to, .. } = &old.update;
             let is_replaced = |new: &AvailableUpdate| {

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::FileTypeExt as _};
 
 use lockkeeper_workloads::container::Container;
 
-/// Returns whether the running `container` holds on to a socket that the host has created anew.
+/// Returns whether the running `container` holds on to a socket that the host has recreated.
 #[must_use]
 pub fn has_replaced_socket(container: &Container) -> bool {
     let sockets = container

@@ -128,7 +128,7 @@ pub struct ResolvedUpdates {
     pub kept_back: Vec<KeptBackPackage>,
     /// All versions that were rejected for their age, not only the newest.
     pub too_young: Vec<YoungVersion>,
-    /// What the names of packages have matched, if the check was limited to some.
+    /// The matches of the package names, if the check was limited to some.
     pub named: Option<NamedPackages>,
 }
 

@@ -518,7 +518,7 @@ fn slow_update_check_verdict(state: &State, now: Now) -> Option<Verdict> {
 
 fn ineffective_reboot_verdict(state: &State) -> Option<Verdict> {
     match &state.reboot_needed {
-        // A cycle decides anew: a rollback brings the same reasons back, and does reboot for them.
+        // A cycle decides again: a rollback brings the same reasons back, and does reboot for them.
         _ if state.phase.job_holding_slot().is_some() => None,
         Evidence::Yes { reasons } if already_rebooted_for(reasons, &state.rebooted_for) => {
             Some(Verdict::new(

@@ -18,7 +18,7 @@ pub type ServicesByProfile = BTreeMap<String, BTreeSet<String>>;
 pub struct ComposeProject {
     pub name: String,
     pub source: ComposeSource,
-    /// What `~` and `$HOME` stand for.
+    /// The value of `~` and `$HOME`.
     pub home: PathBuf,
     pub style: ComposeStyle,
     /// The services that run, and the one-shot services, with the number of their containers.
@@ -38,7 +38,7 @@ pub enum ComposeStyle {
     Version1,
 }
 
-/// What the checks of a project have found.
+/// The result of checking a project.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectChecks {
     pub last_passed: Option<ProjectCheck>,

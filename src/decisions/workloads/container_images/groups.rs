@@ -46,7 +46,7 @@ pub struct Obstacle {
     pub follows_tags: bool,
 }
 
-/// What the decisions need to know about the machine.
+/// The facts about the machine that the decisions need.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineFacts<'a> {
     /// All running workloads, including the ignored ones.

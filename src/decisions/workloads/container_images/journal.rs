@@ -1,4 +1,4 @@
-//! What the executor stores about container images: the last pulls, and the update that is under way.
+//! The executor's stored data about container images: the last pulls, and the update that is under way.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -20,7 +20,7 @@ const MIN_HEALTHY_UPTIME: Duration = Duration::from_secs(3);
 pub struct ContainerFailure {
     /// The container's name.
     pub name: String,
-    /// What is wrong, to follow the name: `is unhealthy`.
+    /// The problem, as a phrase that follows the name: `is unhealthy`.
     pub text: String,
     /// False if the container was never started, as when its dependency has failed.
     pub is_cause: bool,

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::container::Container;
 
-/// What is known about an image reference that containers use.
+/// The state of an image reference that containers use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReferenceFacts {
     /// The id of the local image that it points to.

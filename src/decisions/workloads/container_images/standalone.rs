@@ -124,7 +124,7 @@ pub fn creation_request(inspected: &Value, image: &Value) -> Value {
     config.into()
 }
 
-/// Names the volumes that Docker has made for the container, which would otherwise be made anew.
+/// Names the volumes that Docker has made for the container, which would otherwise be recreated.
 fn keep_anonymous_volumes(inspected: &Value, host: &mut Value) {
     let mut binds: Vec<Value> = items(&host["Binds"]).cloned().collect();
     for volume in items(&inspected["Mounts"]).filter(|mount| mount["Type"] == "volume") {
