@@ -194,7 +194,7 @@ fn executor_has_no_network_and_its_transient_units_are_sandboxed() {
     for (kind, sandbox, tenths) in [
         ("fetch", drop_in("fetch", "fences"), 25),
         ("ask", drop_in("ask", "fences"), 12),
-        ("inspect", drop_in("ask", "fences") + &drop_in("ask-inspect", "netlink"), 13),
+        ("inspect", drop_in("ask", "fences") + &drop_in("ask-inspect", "netlink"), 19),
         ("registry", drop_in("ask", "fences") + &drop_in("ask-registry", "user"), 12),
         ("save", drop_in("save", "fences"), 15),
     ] {

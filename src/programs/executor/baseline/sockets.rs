@@ -30,18 +30,11 @@ pub(super) fn find_socket_facts(record: &WorkloadRecord) -> Vec<BaselineFact> {
     sockets.retain(|_, path| is_lasting_socket_path(path));
     let mut facts = Vec::new();
     for unit in lasting_services(record) {
-        let descriptors =
-            unit.main_pid.and_then(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
-        let inodes =
-            descriptors.into_iter().flatten().flatten().take(MAX_DESCRIPTORS).filter_map(|entry| {
-                fs::read_link(entry.path())
-                    .ok()?
-                    .to_str()?
-                    .strip_prefix("socket:[")?
-                    .strip_suffix(']')?
-                    .parse()
-                    .ok()
-            });
+        // Listing the directory would make the kernel look at a thousand descriptors at a time.
+        let inodes = (0..MAX_DESCRIPTORS).filter_map(|number| {
+            let target = fs::read_link(format!("/proc/{}/fd/{number}", unit.main_pid?)).ok()?;
+            target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+        });
         // A socket that was renamed, or is in a private directory, is not at its path.
         let paths = inodes
             .filter_map(|inode| sockets.remove(&inode))
