@@ -29,6 +29,7 @@ use crate::restore_policies;
 /// The unit types that may be workloads.
 const WORKLOAD_UNIT_PATTERNS: [&str; 6] =
     ["*.service", "*.timer", "*.socket", "*.path", "*.mount", "*.target"];
+const TRANSITIONAL_STATES: &[&str] = &["activating", "reloading", "refreshing", "deactivating"];
 /// The D-Bus interface that all unit types implement.
 const UNIT_DBUS_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
 /// systemd treats an empty interface name as "all interfaces of the unit".
@@ -175,9 +176,10 @@ impl Systemd {
     /// Returns the active units that may be workloads, the failing units, and the units that are
     /// starting or stopping.
     pub async fn workload_units(&self) -> Result<Units, SystemdError> {
-        let names = self.list_unit_names(&["active"], &WORKLOAD_UNIT_PATTERNS).await?;
+        // One listing: a service that restarts could be absent from each of two.
+        let states = [&["active"], TRANSITIONAL_STATES].concat();
+        let names = self.list_unit_names(&states, &WORKLOAD_UNIT_PATTERNS).await?;
         let mut units = self.read_units(&names).await?;
-        units.extend(self.transitioning_units().await?);
         // A bus name only suggests that D-Bus started the service if the name is activatable.
         let activatable = self.dbus_activatable_predicate().await;
         for unit in units.values_mut().filter(|unit| !activatable(&unit.bus_name)) {
@@ -266,8 +268,7 @@ impl Systemd {
 
     /// Returns the services and mounts that are starting, reloading or stopping.
     pub async fn transitioning_units(&self) -> Result<Units, SystemdError> {
-        let states = ["activating", "reloading", "refreshing", "deactivating"];
-        let names = self.list_unit_names(&states, &["*.service", "*.mount"]).await?;
+        let names = self.list_unit_names(TRANSITIONAL_STATES, &["*.service", "*.mount"]).await?;
         self.read_units(&names).await
     }
 
