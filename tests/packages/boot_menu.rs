@@ -252,14 +252,17 @@ fn systemd_boot_gets_two_entries_that_go_with_the_pin() {
 
 #[test]
 fn ubuntus_menus_are_understood() {
-    for name in ["grub.cfg", "grub-cloud.cfg"] {
+    for name in
+        ["24.04/grub.cfg", "22.04/grub-cloud.cfg", "24.04/grub-cloud.cfg", "26.04/grub-cloud.cfg"]
+    {
         let machine = Machine::with_grub(&[]);
         let menu =
-            fs::read(in_repository("tests/fixtures/kernel/ubuntu-24.04").join(name)).unwrap();
+            fs::read(in_repository(&format!("tests/fixtures/kernel/ubuntu-{name}"))).unwrap();
         machine.write("boot/grub/grub.cfg", menu);
         let newest = next_boot_kernel_release(&machine.layout).unwrap();
         let menu = read_kernel_menu(&machine.layout, &newest);
-        assert!(menu.entry(&newest).unwrap().initrd.is_some(), "{name}");
+        let initrd = menu.entry(&newest).unwrap().initrd.clone().unwrap();
+        assert!(initrd.ends_with(format!("initrd.img-{newest}")), "{name}: {initrd:?}");
         assert_eq!((menu.default, menu.obstacle), (DefaultKernel::First(newest), None), "{name}");
     }
 }

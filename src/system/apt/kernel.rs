@@ -1,9 +1,9 @@
 //! Compares the running kernel with the installed ones, to decide whether a reboot would start a
 //! newer kernel.
 
-use std::{cmp::Ordering, fs, os::unix::fs::MetadataExt};
+use std::{cmp::Ordering, fs};
 
-use lockkeeper_boot::boot_loader;
+use lockkeeper_boot::{boot_files::kernel_installed_at, boot_loader};
 pub use lockkeeper_core::packages::kernel_name::kernel_release_from_package_name;
 use lockkeeper_core::{
     health::Evidence,
@@ -178,12 +178,11 @@ pub(super) fn bootable_kernels(
     let kernel = |package: &DpkgPackage| {
         let release =
             kernel_release_from_package_name(&package.name).filter(|_| package.is_complete())?;
-        let file =
-            fs::metadata(layout.path_under_root("boot").join(format!("vmlinuz-{release}"))).ok()?;
+
         Some(BootableKernel {
             release: release.to_owned(),
             package_version: package.version.clone(),
-            installed_at: file.ctime(),
+            installed_at: kernel_installed_at(&layout.path_under_root("boot"), release)?,
         })
     };
     packages.iter().filter_map(kernel).collect()

@@ -3,6 +3,8 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
+use lockkeeper_core::packages::kernel_name::KERNEL_FILE_PREFIXES;
+
 /// How many directory levels below `/boot` are scanned.
 const MAX_BOOT_DIR_SCAN_DEPTH: u32 = 5;
 
@@ -24,6 +26,13 @@ pub(crate) fn find_loader_file_changed_since(
     since: i64,
 ) -> io::Result<Option<String>> {
     find_changed_file(boot, since, MAX_BOOT_DIR_SCAN_DEPTH, is_loader_or_firmware_file)
+}
+
+/// Returns when the kernel `release` was written to `boot`, in seconds since the epoch.
+#[must_use]
+pub fn kernel_installed_at(boot: &Path, release: &str) -> Option<i64> {
+    let file = |prefix| fs::metadata(boot.join(format!("{prefix}{release}"))).ok();
+    KERNEL_FILE_PREFIXES.into_iter().find_map(file).map(|file| file.ctime())
 }
 
 fn find_changed_file(

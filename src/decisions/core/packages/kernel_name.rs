@@ -50,3 +50,57 @@ pub fn is_kernel_package(package: &str) -> bool {
 pub fn is_same_kernel_series(a: &str, b: &str) -> bool {
     kernel_flavour(a) == kernel_flavour(b) && a.split('.').take(2).eq(b.split('.').take(2))
 }
+
+/// A package that belongs to one kernel, and is named `linux-PART-RELEASE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KernelPart<'a> {
+    /// Such as `image`, `modules-extra` or `modules-nvidia-550`.
+    pub part: &'a str,
+    /// As `uname -r` prints it; without the flavour for headers that several kernels share.
+    pub release: &'a str,
+}
+
+impl<'a> KernelPart<'a> {
+    /// Returns `None` for names such as `linux-image-generic` and `linux-libc-dev`.
+    #[must_use]
+    pub fn parse(package: &'a str) -> Option<Self> {
+        let name = package.split(':').next()?.strip_prefix("linux-")?;
+        let is_release = |rest: &str| {
+            rest.starts_with(|c: char| c.is_ascii_digit())
+                && rest.split('-').next().is_some_and(|version| version.split('.').count() > 2)
+        };
+        let (at, _) = name.match_indices('-').find(|(at, _)| is_release(&name[at + 1..]))?;
+        Some(Self { part: &name[..at], release: &name[at + 1..] })
+    }
+
+    /// Returns whether the package has modules, and the kernel's own package does not depend on it.
+    #[must_use]
+    pub fn has_optional_modules(self) -> bool {
+        self.part.contains("modules-")
+    }
+
+    /// Returns whether the modules are built apart from the kernel, as those of NVIDIA and ZFS are.
+    /// They may need exactly one version of their programs.
+    #[must_use]
+    pub fn is_driver(self) -> bool {
+        self.has_optional_modules() && self.part != "modules-extra"
+    }
+
+    /// Returns whether both are the same part, apart from a driver's series.
+    #[must_use]
+    pub fn is_same_family(self, other: Self) -> bool {
+        let family = |own: Self| {
+            own.part.split('-').take_while(|word| !word.starts_with(|c: char| c.is_ascii_digit()))
+        };
+        family(self).eq(family(other))
+    }
+}
+
+/// How the file of a kernel in `/boot` begins. ppc64el has the second form.
+pub const KERNEL_FILE_PREFIXES: [&str; 2] = ["vmlinuz-", "vmlinux-"];
+
+/// Extracts the release from the name of a kernel's file.
+#[must_use]
+pub fn release_of_kernel_file(name: &str) -> Option<&str> {
+    KERNEL_FILE_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))
+}

@@ -31,6 +31,15 @@ const IGNORED_GRUB_COMMANDS: [&str; 8] = [
 /// Opens the fallback branch in Ubuntu's cloud images, which first boot without an initrd and use
 /// one only after that has failed. We follow this branch, because it works without a retry.
 const INITRD_FALLBACK_CONDITION: &str = "if [ \"${initrdfail}\" = 1 ]; then";
+/// The images that `grub-mkconfig` puts before the initrd. The processor keeps its microcode in a kexec.
+const MICROCODE_IMAGES: [&str; 6] = [
+    "intel-uc.img",
+    "intel-ucode.img",
+    "amd-uc.img",
+    "amd-ucode.img",
+    "early_ucode.cpio",
+    "microcode.cpio",
+];
 /// Characters that have a special meaning in GRUB's script language.
 const GRUB_METACHARACTERS: &str = "\\'\"$;&|<>{}()#*?[]~";
 
@@ -109,6 +118,9 @@ impl GrubEntryParser {
             }
             // The branch without an initrd may load the same kernel with other options.
             "linux" if without_initrd && rest.first().copied() == self.kernel.as_deref() => Ok(()),
+            "initrd" if without_initrd && rest.iter().all(|path| is_microcode_image(path)) => {
+                Ok(())
+            }
             "initrd" | "initrdefi" if on_followed_branch && self.initrd.is_none() => {
                 self.parse_initrd(rest)
             }
@@ -162,7 +174,11 @@ impl GrubEntryParser {
 
     fn parse_initrd(&mut self, words: &[&str]) -> Result<(), BootDetectionError> {
         match words {
-            [path] if is_literal_grub_word(path) => {
+            [path] if is_microcode_image(path) => Err(BootDetectionError::NoInitrd),
+            [early @ .., path]
+                if is_literal_grub_word(path)
+                    && early.iter().all(|path| is_microcode_image(path)) =>
+            {
                 self.initrd = Some((*path).to_owned());
                 Ok(())
             }
@@ -199,6 +215,10 @@ fn grub_line_ends_with_then(line: &str) -> bool {
     line.strip_suffix("then")
         .and_then(|line| line.trim_end().strip_suffix(';'))
         .is_some_and(is_single_grub_command)
+}
+
+pub(super) fn is_microcode_image(path: &str) -> bool {
+    path.rsplit('/').next().is_some_and(|name| MICROCODE_IMAGES.contains(&name))
 }
 
 fn is_literal_grub_word(word: &str) -> bool {
@@ -273,7 +293,7 @@ mod tests {
             ("ro  console", "ro 'a b' console"),
             ("ro  console", "ro a\\ b console"),
             ("/vmlinuz", "(hd1)/vmlinuz"),
-            ("\tinitrd\t/", "\tinitrd\t/intel-ucode.img /"),
+            ("\tinitrd\t/", "\tinitrd\t/acpi-tables.cpio /"),
             ("\tinitrd\t/", "\tinitrd\t/first.img\n\tinitrd\t/"),
             ("\tlinux\t", "\tdevicetree /dtb\n\tlinux\t"),
             ("\tlinux\t", "\tmultiboot2 /xen.gz\n\tlinux\t"),
