@@ -19,6 +19,9 @@ REQUIRED = (
     "[Unit]\nBefore=boot-complete.target\n[Service]\nType=oneshot\nRemainAfterExit=yes\n"
     f"ExecStart=/usr/bin/test -e {OK}\n[Install]\nRequiredBy=boot-complete.target\n"
 )
+# As grub2-common.service has it on Ubuntu 26.04, and a service that would then never start.
+GRUB = "[Unit]\nRequires=boot-complete.target\nAfter=boot-complete.target\n[Service]\nType=oneshot\nExecStart=/bin/true\n"
+LATE = "[Unit]\nAfter=multi-user.target\n[Service]\nExecStart=/usr/bin/sleep infinity\n"
 REQUIRE = '[verify]\nboot_complete = "require"\n'
 
 
@@ -30,12 +33,15 @@ def scenario(lab: Lab) -> None:
     node.write("/lib/systemd/system/lab-bless.service", BLESS)
     node.write("/lib/systemd/system/lab-required.service", REQUIRED)
     node.wants("basic.target", "lab-bless.service")
+    for name, text in {"lab-grub.service": GRUB, "lab-late.service": LATE}.items():
+        node.write(f"/lib/systemd/system/{name}", text)
+        node.wants("multi-user.target", name)
     lab.configure(node, verify_timeout="12s")
-    node.script(f"systemctl daemon-reload; systemctl enable -q {UNIT}; touch {OK}")
+    node.script(f"systemctl daemon-reload; systemctl start lab-late; systemctl enable -q {UNIT}; touch {OK}")
 
     reboot(node)
     failing(node, "check 10-ok failed with exit status 1: not yet")
-    assert active(node, "lockkeeperd.service") and not blessed(node)
+    assert active(node, "lockkeeperd.service") and active(node, "lab-late.service") and not blessed(node)
     assert node.run("rebootctl", "healthy", check=False).returncode == 1
     node.script(f"touch {OK}")
     assert node.rebootctl("healthy", "--wait", "30s").stdout == "healthy\n"
@@ -65,7 +71,7 @@ def scenario(lab: Lab) -> None:
     node.rebootctl("reboot", "--now")
     until("both at once are refused", lambda: "disable one of the two" in node.rebootctl("explain").stdout, 60, 0.3)
     boot = node.boot_id
-    node.script(f"systemctl disable -q {UNIT}; systemctl reset-failed; systemctl enable -q lab-required.service")
+    node.script(f"systemctl disable -q {UNIT}; rm /etc/systemd/system/*.wants/lab-grub.service; systemctl reset-failed; systemctl enable -q lab-required.service")
     until("it reboots", lambda: node.boot_id not in (None, boot), 90, 0.1)
     failing(node, "boot-complete.target is not reached: lab-required.service is failed (exit-code)")
     node.script(f"touch {OK}; systemctl restart lab-required.service")
