@@ -140,9 +140,12 @@ fn date() -> ValueType<Date> {
 }
 
 fn parse_date(text: &str) -> Result<Date, ValueProblem> {
-    let is_well_formed =
-        text.len() == 10 && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
-    let found = text.parse().ok().filter(|_| is_well_formed);
+    // Forms in which the day and the month could be swapped are not among these.
+    let formats =
+        ["%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d", "%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y"];
+    let plain = text.trim().replace(',', "");
+    let mut dates = formats.iter().filter_map(|format| Date::strptime(format, &plain).ok());
+    let found = dates.find(|date| date.year() >= 1000);
     found.ok_or_else(|| invalid(text, "is not a date", "write it as \"2026-12-31\""))
 }
 

@@ -69,8 +69,10 @@ impl MaintenanceWindow {
         };
         let last = if end > self.start { date } else { date.tomorrow().ok()? };
         let closes = first_instant_of_local_time(&self.zone, last.to_datetime(end));
-        // A clock change may skip the entire window.
-        (opens < closes).then_some(WindowOccurrence { opens, closes })
+        // If a clock change skips the entire window, it follows the change.
+        let closes =
+            if opens < closes { closes } else { timestamp_add_saturating(opens, self.length()) };
+        Some(WindowOccurrence { opens, closes })
     }
 
     fn opens_on(&self, date: Date) -> bool {
