@@ -10,6 +10,11 @@ use serde::{Deserialize, Serialize};
 /// Shorter commands, such as those of monitoring, are not waited for.
 const SHORTEST_COMMAND: SignedDuration = SignedDuration::from_secs(2);
 
+/// From version 24.3 on, one process runs all stages of cloud-init, and their units only wait for it.
+const CLOUD_INIT_PROCESS: &str = "cloud-init-main.service";
+const CLOUD_INIT_STAGES: [&str; 3] =
+    ["cloud-init-network.service", "cloud-config.service", "cloud-final.service"];
+
 #[derive(Clone, Debug)]
 pub struct Process {
     pub pid: u32,
@@ -93,10 +98,12 @@ pub fn find_callers(processes: &[Process], limit: Duration, now: Timestamp) -> C
         servers.contains(&process.parent) && !process.is_sshd() && !process.is_login_shell()
     });
     let waiting = processes.iter().filter(|process| process.waits_for_cycle());
-    Callers {
-        waiting_units: waiting.filter_map(|process| process.unit.clone()).collect(),
-        remote_commands: commands.filter_map(describe).collect(),
+    let mut waiting_units: BTreeSet<String> =
+        waiting.filter_map(|process| process.unit.clone()).collect();
+    if waiting_units.contains(CLOUD_INIT_PROCESS) {
+        waiting_units.extend(CLOUD_INIT_STAGES.map(str::to_owned));
     }
+    Callers { waiting_units, remote_commands: commands.filter_map(describe).collect() }
 }
 
 #[cfg(test)]

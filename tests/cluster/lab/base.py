@@ -52,6 +52,10 @@ PACKAGES = {
     apt ca-certificates cloud-init dbus gpgv iproute2 libpam-systemd openssh-server procps python3 python3-apt systemd
     systemd-sysv tzdata
     """,
+    "snaps": """
+    apt busybox-static ca-certificates dbus etcd-client etcd-server fuse3 gpgv iproute2 libpam-systemd procps python3 snapd
+    squashfs-tools squashfuse systemd systemd-sysv tzdata
+    """,
     "pacemaker": """
     apt busybox-static ca-certificates corosync curl dbus etcd-client etcd-server gpgv iproute2 libpam-systemd
     pacemaker pacemaker-cli-utils procps systemd systemd-sysv tzdata
@@ -60,8 +64,9 @@ PACKAGES = {
 # Ubuntu 22.04's etcd 3.3 is too old for lockkeeper.
 FROM_DEBIAN_12 = {"jammy": ["etcd-client", "etcd-server"]}
 # A kind of base that is named after what it is for, and the Debian it is of.
-SUITES = {"provisioning": "bookworm", "pacemaker": "bookworm"}
+SUITES = {"provisioning": "bookworm", "provisioning-13": "trixie", "pacemaker": "bookworm", "snaps": "trixie"}
 PACKAGES["testing"] = PACKAGES["trixie"]
+PACKAGES["provisioning-13"] = PACKAGES["provisioning"]
 
 WEB_SERVER = """
     apt attr ca-certificates curl dbus gpgv iproute2 libcap2-bin libpam-systemd nginx openssh-server procps redis-server

@@ -52,9 +52,9 @@ control_path_dir = {directory}/cp
 """
 
 
-def fresh_node(lab: Lab, name: str, user_data: str | None = None) -> Node:
+def fresh_node(lab: Lab, name: str, user_data: str | None = None, kind: str = "provisioning") -> Node:
     """A node without lockkeeper, not booted yet. cloud-init runs only if there is user data."""
-    node = lab.node(name, "provisioning", fresh=True)
+    node = lab.node(name, kind, fresh=True)
     # This replaces the package's list of data sources.
     node.write("/etc/cloud/cloud.cfg.d/90_dpkg.cfg", CLOUD_CONFIG)
     if user_data is None:

@@ -19,7 +19,13 @@ def scenario(lab: Lab) -> None:
     for version in ("1.0", "1.1"):
         lab.offer(version, PACKAGES)
     join = start_hub(lab)
-    node = fresh_node(lab, "web-1", user_data(lab, join))
+    provision(lab, join, "web-12", "provisioning")
+    # There, one process runs all stages of cloud-init.
+    provision(lab, join, "web-13", "provisioning-13")
+
+
+def provision(lab: Lab, join: str, name: str, kind: str) -> None:
+    node = fresh_node(lab, name, user_data(lab, join), kind)
     node.path("/etc/apt/sources.list.d/lab.sources").unlink()
     node.write("/etc/lockkeeper/conf.d/50-quick.toml", QUICK_SETTINGS)
     node.start()
