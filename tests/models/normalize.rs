@@ -95,6 +95,7 @@ pub fn normalize_state(
     state.entered = start_time();
     state.next_effect = NEXT_EFFECT;
     state.last = None;
+    state.reboot_since = None;
     state.tracked_request = None;
     normalize_task(&mut state.task, now);
     normalize_phase(&mut state.phase);

@@ -17,10 +17,20 @@ pub async fn check_with(
     layout: &SystemPathLayout,
     change: impl FnOnce(&mut PackageSettings),
 ) -> Result<UpdateCheckReport, PackageError> {
+    check_with_reboots(layout, false, change).await
+}
+
+/// Like [`check_with`]. `defers_reboots`: as on a machine whose reboots have their own times.
+pub async fn check_with_reboots(
+    layout: &SystemPathLayout,
+    defers_reboots: bool,
+    change: impl FnOnce(&mut PackageSettings),
+) -> Result<UpdateCheckReport, PackageError> {
     let mut packages =
         PackageSettings { origins: AllowedOrigins::All, ..Settings::default().packages };
     change(&mut packages);
     let rules = UpdateSettings {
+        defers_reboots,
         packages,
         only: Vec::new(),
         canary_group: None,

@@ -94,7 +94,8 @@ fn apply_fails_after_repeated_unexpected_outcomes() {
 /// logind.
 fn admin_reboot_state(requests: u32) -> State {
     let mut state = idle_state(now(NIGHT, 0));
-    state.request = Some(RebootRequest { at: wall(NIGHT), now: true, rehearsal: false });
+    state.request =
+        Some(RebootRequest { at: wall(NIGHT), now: true, rehearsal: false, order: None });
     let job = Job { always_reboot: true, immediate: true, ..job(None) };
     let reasons = vec!["asked by an admin".to_owned()];
     with_running_effect(state, Phase::Rebooting { job, boot: boot(1), reasons, requests })
@@ -300,7 +301,8 @@ fn manual_check_does_not_clear_the_hold_off_after_a_cancel() {
 
 #[test]
 fn queued_node_follows_the_latest_reboot_request() {
-    let reboot_request = |now| Some(RebootRequest { at: wall(NIGHT), now, rehearsal: false });
+    let reboot_request =
+        |now| Some(RebootRequest { at: wall(NIGHT), now, rehearsal: false, order: None });
     let queued = |queued_as_immediate, requested_as_immediate| {
         let job = Job { always_reboot: true, immediate: queued_as_immediate, ..job(None) };
         let mut state = with_running_effect(idle_state(now(NOON, 0)), Phase::Queued { job });
@@ -413,7 +415,8 @@ fn plan_from_outdated_selection_rules_is_staged_but_not_applied() {
 fn cycle_can_be_cancelled_only_before_the_apply() {
     let cancel_in = |phase: Phase| {
         let mut state = with_running_effect(staged_state(now(NIGHT, 0)), phase);
-        state.request = Some(RebootRequest { at: wall(NIGHT), now: false, rehearsal: false });
+        state.request =
+            Some(RebootRequest { at: wall(NIGHT), now: false, rehearsal: false, order: None });
         step(&state, &policy("web-1"), now(NIGHT, 1000), Event::Admin(AdminRequest::Cancel))
     };
     let update_job = || job(Some(plan(0).id));

@@ -9,6 +9,7 @@ use jiff::{
 };
 use lockkeeper_core::{
     cycle::{
+        deferral::RebootSchedule,
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
         policy::{Mode, Policy},
@@ -99,6 +100,9 @@ pub fn policy(node: &str) -> Policy {
     Policy {
         mode: Mode::Active,
         schedule: nightly_schedule(),
+        reboots: RebootSchedule::WithUpdates,
+        reboot_overdue_after: Duration::from_secs(14 * 24 * 3600),
+        livepatch_limit: Duration::ZERO,
         first_check_delay: Duration::from_secs(7 * 60),
         check_interval: Duration::from_secs(45 * 60),
         check_spread: Duration::from_secs(5 * 60),

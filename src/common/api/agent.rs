@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::containers::ContainerUpdate,
     cycle::{
-        command::RunCommandProgress, explain::AgentExplanation, progress::UpdateTaskProgress,
-        request::RequestStatus, state::LastCycle, verdict::Verdict,
+        command::RunCommandProgress, containers::ContainerUpdate, explain::AgentExplanation,
+        progress::UpdateTaskProgress, request::RequestStatus, state::LastCycle, verdict::Verdict,
     },
     lock::{
         change::SemaphoreChange,
@@ -73,6 +72,9 @@ pub struct AgentStatusDoc {
     pub kept_back: Vec<KeptBackPackage>,
     /// The reasons why a reboot is pending. Empty if none is.
     pub reboot_needed: Vec<String>,
+    /// Since when the reboot has been pending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reboot_since: Option<Timestamp>,
     /// Whether an administrator has requested a reboot.
     pub reboot_requested: bool,
     /// When the last successful update check finished.

@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 
 use lockkeeper_core::{
-    cycle::containers::ContainerUpdate,
-    cycle::{progress::UpdateTaskProgress, state::FailureCause, verdict::Verdict},
+    cycle::{
+        containers::ContainerUpdate, progress::UpdateTaskProgress, state::FailureCause,
+        verdict::Verdict,
+    },
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{
         kept_back::KeptBackPackage,
@@ -79,6 +81,9 @@ pub struct InstalledReview {
     pub kernel_pin: Option<Verdict>,
     /// The versions whose services fail although their update was confirmed, with the reason.
     pub late_failure: Option<QuarantineEntry>,
+    /// The versions of a kernel that has failed its trial outside a cycle.
+    #[serde(default)]
+    pub failed_kernel: Option<QuarantineEntry>,
 }
 
 /// The reply to `Describe`: the details that were gathered while a plan was staged.

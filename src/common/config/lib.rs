@@ -23,6 +23,7 @@ mod origin;
 pub mod probes;
 pub mod rate;
 mod reader;
+pub mod reboot_times;
 pub mod settings;
 mod show;
 mod suggest;

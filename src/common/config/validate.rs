@@ -9,6 +9,7 @@ use super::{
     settings::{ChannelSettings, ReportTarget, Settings, Strategy},
     show::EffectiveValue,
 };
+use crate::reboot_times::RebootTimes;
 
 const BOTH_OR_NEITHER: Option<&str> = Some("set both or neither");
 
@@ -33,6 +34,7 @@ pub(super) fn find_conflicting_settings(
         found.report("slots.share", "lacks \"/var\"", Some(help));
     }
     check_canaries(&mut found, settings);
+    check_reboot_times(&mut found, settings);
     // The name identifies a probe, also across reboots.
     for (index, probe) in settings.probes.iter().enumerate() {
         let is_repeated = settings.probes[..index].iter().any(|other| other.name == probe.name);
@@ -69,6 +71,25 @@ fn check_durations(found: &mut Conflicts<'_>, settings: &Settings, files: &[&Pat
             report(&length, "is not longer than", "schedule.min_remaining");
         }
     }
+}
+
+fn check_reboot_times(found: &mut Conflicts<'_>, settings: &Settings) {
+    let RebootTimes::Calendar(calendar) = &settings.reboot.when else { return };
+    let windows = calendar.windows(&settings.windows);
+    let help = "name other days, or add times such as \"sun 03:00-05:00\"";
+    found.refuse_if(
+        windows.is_empty(),
+        "reboot.when",
+        "has no day on which a maintenance window opens",
+        help,
+    );
+    let is_short = windows.iter().any(|window| window.length <= settings.schedule.min_remaining);
+    found.refuse_if(
+        is_short,
+        "reboot.when",
+        "is not longer than schedule.min_remaining",
+        "change one of the two",
+    );
 }
 
 fn check_channel(found: &mut Conflicts<'_>, channel: &ChannelSettings) {

@@ -4,7 +4,10 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{packages::version::NamedVersion, reboot::kernel_trial::KernelTrialStatus};
+use crate::{
+    packages::{plan::PlanId, version::NamedVersion},
+    reboot::kernel_trial::KernelTrialStatus,
+};
 
 /// The yes, no or unknown result of a probe. `Unknown` is never treated as permission to proceed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -70,6 +73,18 @@ pub struct HealthReport {
     /// Set if a new kernel is on trial, or has just failed its trial.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kernel: Option<KernelTrialStatus>,
+    /// Set if updates that were installed without their reboot may have caused the failures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<EarlierUpdates>,
+}
+
+/// Confirmed updates that are rolled back together with the job that has rebooted into them.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct EarlierUpdates {
+    /// Stands for all of them in a job that has no plan.
+    pub newest: PlanId,
+    /// The versions to quarantine if no suspect is known.
+    pub versions: Vec<NamedVersion>,
 }
 
 /// A workload that systemd or a container engine is still starting. lockkeeper does not interrupt

@@ -51,6 +51,10 @@ pub struct DoctorMachineFacts {
     /// A message if the root file system is volatile, so that installed updates are lost at the
     /// next boot.
     pub volatile_root: Option<String>,
+    /// The files in `/etc` in which a package has left its new default beside an edited file.
+    pub new_defaults: Vec<String>,
+    /// An encrypted volume for which the boot may wait, on a machine that reboots by itself.
+    pub passphrase: Option<String>,
     /// An etcd credential file that the calling user may not read, so that etcd was not examined.
     pub credential_denied: Option<String>,
     /// A message if the kernel comes from a repository that `packages.origins` excludes. It ends

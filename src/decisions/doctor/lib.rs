@@ -10,6 +10,7 @@ pub use self::{
         DoctorNodeFacts, UpdateStrategyKind,
     },
     finding::{DoctorFinding, FindingSeverity, has_trouble},
+    machine::describe_passphrase,
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
@@ -66,6 +67,8 @@ mod testing {
             failing_checks: Vec::new(),
             executor_dir_symlink: None,
             volatile_root: None,
+            passphrase: None,
+            new_defaults: Vec::new(),
             credential_denied: None,
             unusable_files: Vec::new(),
             kernel_origin_excluded: None,

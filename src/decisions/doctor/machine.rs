@@ -1,7 +1,10 @@
 //! `doctor` findings about the local machine: its configuration, agent, clock and competing
 //! updaters.
 
-use lockkeeper_core::cycle::failure_reason;
+use lockkeeper_core::{
+    cycle::failure_reason,
+    text::{abbreviated_list, sanitize_to_one_line},
+};
 
 use super::{
     drains::HalfLinkedDrain,
@@ -24,6 +27,8 @@ pub(super) fn diagnose_local_machine(
         unrunnable_hooks_finding(machine),
         executor_dir_symlink_finding(machine),
         volatile_root_finding(machine),
+        passphrase_finding(machine),
+        new_defaults_finding(machine),
         kernel_origin_excluded_finding(machine),
     ];
     let findings: Vec<DoctorFinding> = [
@@ -157,6 +162,31 @@ fn volatile_root_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
     let text = machine.volatile_root.as_ref()?;
     let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
     Some(trouble_finding("root-forgets", text).with_commands([inspect]))
+}
+
+#[must_use]
+pub fn describe_passphrase(volume: &str) -> String {
+    format!(
+        "the boot may wait for the passphrase of {}, so the machine would stay down after a reboot until somebody types it",
+        sanitize_to_one_line(volume)
+    )
+}
+
+fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let text = describe_passphrase(machine.passphrase.as_ref()?);
+    Some(
+        warning_finding("boot-passphrase", text)
+            .with_commands(["rebootctl init --reboot never".to_owned()]),
+    )
+}
+
+fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
+    let files = abbreviated_list(machine.new_defaults.iter().map(String::as_str), 8);
+    let text = format!(
+        "updates have kept edited files, and left the new defaults beside them: {}; merge what you need, and delete these",
+        sanitize_to_one_line(&files)
+    );
+    (!files.is_empty()).then(|| note_finding("new-defaults", text))
 }
 
 fn unusable_file_finding(sentence: &String) -> DoctorFinding {

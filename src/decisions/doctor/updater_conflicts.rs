@@ -98,7 +98,7 @@ fn snap_refresh_finding() -> DoctorFinding {
     let text = "snapd refreshes the snaps of this machine, and restarts their services, without a slot \
                 and outside the windows";
     note_finding("snaps-refresh", text).with_commands([
-        "snap refresh --hold  # refresh them yourself, with `snap refresh NAME`".to_owned(),
+        "rebootctl init --snaps lockkeeper  # refreshes them in this machine's turn".to_owned(),
     ])
 }
 

@@ -14,8 +14,12 @@ use super::{
 };
 
 /// Verdicts that keep no update from being installed, but that an administrator should know of.
-const NOTES: [VerdictCode; 3] =
-    [VerdictCode::KernelPinned, VerdictCode::NoKernelTrial, VerdictCode::ChannelRenamed];
+const NOTES: [VerdictCode; 4] = [
+    VerdictCode::RebootPending,
+    VerdictCode::KernelPinned,
+    VerdictCode::NoKernelTrial,
+    VerdictCode::ChannelRenamed,
+];
 
 /// Returns a finding for each verdict that is severe or persistent enough to need attention.
 pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorFinding> {
@@ -98,6 +102,9 @@ fn fix_commands(verdict_code: VerdictCode, text: &str) -> Vec<String> {
         ],
         VerdictCode::CanarySilent => &["rebootctl nodes  # shows which machines are reporting"],
         VerdictCode::DuplicateMachineId => return duplicates::machine_id_fix_commands(),
+        VerdictCode::RebootPending | VerdictCode::RebootOverdue => {
+            &["rebootctl reboot --now  # in its turn, with health checks"]
+        }
         VerdictCode::KernelPinned => &["rebootctl reboot  # tries the new kernel"],
         VerdictCode::KernelFailed => &["journalctl -u lockkeeper-executor -g kernel"],
         VerdictCode::NoKernelTrial => &["rebootctl plan    # shows whether a kernel is waiting"],

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
+        deferral,
         explain::AgentExplanation,
         gate,
         job::Job,
@@ -79,7 +80,11 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         openings: if job.immediate {
             vec![ALWAYS_OPEN_WINDOW]
         } else {
-            upcoming_window_openings(&policy.schedule, place, now.wall)
+            upcoming_window_openings(
+                deferral::schedule_of_pending_work(state, policy),
+                place,
+                now.wall,
+            )
         },
         blocked: gate::may_stay_queued(state, policy, now, &Job { immediate: true, ..job })
             .is_err(),
@@ -132,6 +137,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
                 .collect(),
             Evidence::No | Evidence::Unknown { .. } => Vec::new(),
         },
+        reboot_since: state.reboot_since,
         known_since: timeline.known_since,
         last_check: state.preparation.last_ok,
         source_broken_since: broken_sources.filter_map(|verdict| verdict.since).min(),

@@ -99,6 +99,11 @@ pub fn render_machine_metrics(
     out.write_timestamp("last_check_success", "The last successful check", report.last_check);
     out.write_timestamp("window_next", "The next opening of a closed window", report.next_opening);
     out.write_timestamp(
+        "reboot_pending",
+        "Since when a reboot has been pending",
+        report.reboot_since,
+    );
+    out.write_timestamp(
         "cycle_wanted",
         "Since when an update or reboot has been pending",
         report.pending_work.as_ref().map(|wanted| wanted.since),

@@ -83,6 +83,9 @@ pub struct NodeUpdateStatus {
     pub container_updates: Vec<String>,
     /// The reasons why a reboot is pending; empty if none is.
     pub reboot: Vec<String>,
+    /// Since when the reboot has been pending.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reboot_since: Option<Timestamp>,
     /// When the agent first reported.
     pub known_since: Option<Timestamp>,
     /// Time of the last successful check for updates.

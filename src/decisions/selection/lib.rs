@@ -28,6 +28,7 @@ mod candidate;
 pub mod data_steps;
 pub mod denied;
 pub mod faulty;
+pub mod kernel_modules;
 pub mod old_kernels;
 pub mod removal;
 pub mod upgrade;
@@ -50,6 +51,8 @@ pub struct PackageSelectionRules {
     pub new_dependencies: bool,
     /// Whether an update may remove installed packages (see [`crate::removal`]).
     pub removals: bool,
+    /// Whether an update may [replace a kernel's drivers](lockkeeper_core::packages::plan::Plan::replaces_kernel_drivers).
+    pub replaces_drivers: bool,
     /// The canary group that this node follows, and the versions that the group has verified.
     pub canary: Option<(String, SoakedVersions)>,
     pub min_age: Option<AgeRule>,
@@ -115,6 +118,7 @@ impl PackageSelectionRules {
             deny: Vec::new(),
             new_dependencies: true,
             removals: false,
+            replaces_drivers: true,
             canary: None,
             min_age: None,
             release: None,

@@ -2,31 +2,17 @@
 //! unneeded, only kernel packages are selected, and never those of a kernel that this machine may
 //! have to boot.
 
+use lockkeeper_core::packages::kernel_name::KernelPart;
+
 /// Returns the packages in `unneeded` that belong to a kernel that is not in `kept`. `kept` holds
 /// kernel releases as `uname -r` prints them.
 #[must_use]
 pub fn removable_kernel_packages(unneeded: &[String], kept: &[String]) -> Vec<String> {
     let is_removable = |name: &&String| {
-        kernel_release_in_name(name)
-            .is_some_and(|release| !kept.iter().any(|kept| is_same_kernel(release, kept)))
+        KernelPart::parse(name)
+            .is_some_and(|own| !kept.iter().any(|kept| is_same_kernel(own.release, kept)))
     };
     unneeded.iter().filter(is_removable).cloned().collect()
-}
-
-/// Extracts the kernel release from a package name: `6.8.0-51-generic` from
-/// `linux-modules-6.8.0-51-generic`, or `6.8.0-51` from headers that several kernels share. Returns
-/// `None` for names such as `linux-image-generic` and `linux-libc-dev`.
-fn kernel_release_in_name(package: &str) -> Option<&str> {
-    let name = package.split(':').next().unwrap_or(package);
-    let mut rest = name.strip_prefix("linux-")?;
-    loop {
-        let word = rest.split('-').next().unwrap_or(rest);
-        let is_version = word.starts_with(|c: char| c.is_ascii_digit());
-        if is_version && word.split('.').count() > 2 {
-            return Some(rest);
-        }
-        rest = rest.split_once('-')?.1;
-    }
 }
 
 /// Returns whether two kernel releases are equal, or one extends the other with a `-` suffix.

@@ -5,6 +5,7 @@ use lockkeeper_core::glob::matches_any_glob;
 use crate::PackageSelectionRules;
 
 /// An installed package that an update would remove.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent facts")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackageRemovalCandidate {
     /// Package name, without architecture.
@@ -15,6 +16,8 @@ pub struct PackageRemovalCandidate {
     pub held: bool,
     /// The package is part of the running kernel.
     pub is_running_kernel: bool,
+    /// The package is superseded or unused, so `packages.removals` does not apply.
+    pub is_obsolete: bool,
 }
 
 /// Why a package must not be removed. The message is printed after the package's name.
@@ -51,10 +54,10 @@ pub fn package_removal_obstacle(
 ) -> Option<PackageRemovalObstacle> {
     let matches_any = |globs: &[String]| matches_any_glob(globs, &package.name);
     let obstacles = [
-        (!rules.removals, PackageRemovalObstacle::Refused),
+        (!rules.removals && !package.is_obsolete, PackageRemovalObstacle::Refused),
         (package.essential, PackageRemovalObstacle::Essential),
         (package.held, PackageRemovalObstacle::Held),
-        (package.is_running_kernel, PackageRemovalObstacle::RunningKernel),
+        (package.is_running_kernel && !package.is_obsolete, PackageRemovalObstacle::RunningKernel),
         (package.name == "lockkeeper", PackageRemovalObstacle::Lockkeeper),
         (matches_any(&rules.deny), PackageRemovalObstacle::Denied),
         (!rules.allow.is_empty() && !matches_any(&rules.allow), PackageRemovalObstacle::NotAllowed),
@@ -77,6 +80,7 @@ mod tests {
             essential: false,
             held: false,
             is_running_kernel: false,
+            is_obsolete: false,
         };
         assert_eq!(package_removal_obstacle(&rules, &old), Some(PackageRemovalObstacle::Refused));
         rules.removals = true;

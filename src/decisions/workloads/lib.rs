@@ -29,6 +29,7 @@ pub mod restore_policy;
 pub mod risk;
 pub mod rootless;
 pub mod running_jobs;
+pub mod snaps;
 pub mod start_attempts;
 pub mod stop_reason;
 pub mod successor;

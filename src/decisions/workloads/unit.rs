@@ -96,7 +96,11 @@ impl SystemdUnit {
                 let runs = self.sub == "running" || self.is_reloading();
                 (runs && self.service_type != "oneshot") || self.is_manual_remain_after_exit()
             }
-            "timer" | "socket" | "path" | "mount" => true,
+            "timer" | "socket" | "path" => true,
+            // snapd mounts each revision of a snap, and removes old ones at a refresh.
+            "mount" => {
+                !["snap-", "var-lib-snapd-snap-"].iter().any(|start| self.name.starts_with(start))
+            }
             // A target that no unit pulls in was started or isolated by hand, or is the default
             // target.
             "target" => self.wanted_by.is_empty(),

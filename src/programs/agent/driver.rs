@@ -317,7 +317,10 @@ impl Agent {
     }
 
     fn handle_review(&mut self, review: InstalledReview) -> Result<(), AgentError> {
-        let InstalledReview { old_code, kernel_pin, late_failure } = review;
+        let InstalledReview { old_code, kernel_pin, late_failure, failed_kernel } = review;
+        if let Some(kernel) = failed_kernel {
+            review::quarantine_in_background(kernel, None, &self.snapshots.borrow(), &self.sender);
+        }
         self.notes.notes.retain(|note| !note.is_about_kernel_pin());
         self.notes.notes.extend(kernel_pin);
         notes::save_verdict_notes(&self.paths.state_dir, &self.notes);

@@ -1,4 +1,4 @@
-//! Stops the fleet's order for an urgent fix when it fails on this machine. The halt of this machine's
+//! Stops the fleet's order when it fails on this machine. The halt of this machine's
 //! groups would not stop the other groups.
 
 use std::{sync::Arc, time::Duration};
@@ -23,9 +23,10 @@ pub(super) fn withdraw_order_after_failure(
     name: &str,
 ) {
     let has_failed = |state: &State| matches!(state.phase, Phase::Failed { .. });
-    let order = new.install_request.as_ref().and_then(|request| request.order.as_ref());
-    let Some(order) = order.filter(|_| has_failed(new) && !has_failed(old)) else { return };
-    let (store, id, by) = (Arc::clone(store), order.id, name.to_owned());
+    let order =
+        new.tracked_request.as_ref().filter(|open| !open.has_ended).and_then(|open| open.order);
+    let Some(id) = order.filter(|_| has_failed(new) && !has_failed(old)) else { return };
+    let (store, by) = (Arc::clone(store), name.to_owned());
     tokio::spawn(Box::pin(async move {
         // The failed update may have cut the machine off until its rollback.
         for _ in 0..WITHDRAW_ATTEMPTS {
@@ -41,7 +42,7 @@ async fn withdraw_order(
     id: Timestamp,
     by: String,
 ) -> Result<(), LockStoreError> {
-    let reason = "the fix has failed".to_owned();
+    let reason = "the order has failed".to_owned();
     let change = SemaphoreChange { op: SemaphoreAdminOp::WithdrawOrder { id }, by, reason };
     for (group, view) in store.read_fleet().await?.groups {
         if view.slots.order.is_some_and(|order| order.id == id) {

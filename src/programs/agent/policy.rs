@@ -8,6 +8,9 @@ pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Poli
     Policy {
         mode: if settings.strategy == Strategy::Off { Mode::Off } else { Mode::Active },
         schedule: settings.maintenance_schedule(),
+        reboots: settings.reboot.when.schedule(settings.maintenance_schedule()),
+        reboot_overdue_after: settings.reboot.overdue_after,
+        livepatch_limit: settings.reboot.livepatch_limit,
         first_check_delay: settings.check.first,
         check_interval: settings.check.interval,
         check_spread: settings.check.spread,

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use jiff::Timestamp;
 use lockkeeper_api::executor::{ExecutorProxy, InstalledReview};
 use lockkeeper_core::{
     cycle::{
@@ -97,11 +98,22 @@ pub(super) fn report_late_failure(
     );
     let since = snapshot.explanation.find(VerdictCode::FailedLater).and_then(|known| known.since);
     let since = since.unwrap_or_else(clock::wall_clock_now);
+    quarantine_in_background(failure, Some(since), snapshot, inputs);
+    Verdict::new(VerdictCode::FailedLater, text).with_start_time(since)
+}
+
+/// Adds this machine's entry for a `failure` to the quarantine, unless that has it.
+pub(super) fn quarantine_in_background(
+    failure: QuarantineEntry,
+    since: Option<Timestamp>,
+    snapshot: &AgentSnapshot,
+    inputs: &UnboundedSender<DriverInput>,
+) {
     if snapshot.state.quarantine.fleet.entries.iter().all(|known| known.id != failure.id) {
         let entry = QuarantineEntry {
             by: snapshot.name.clone(),
             node: Some(snapshot.node.clone()),
-            since,
+            since: since.unwrap_or_else(clock::wall_clock_now),
             ..failure
         };
         let (store, inputs) = (Arc::clone(&snapshot.store), inputs.clone());
@@ -118,5 +130,4 @@ pub(super) fn report_late_failure(
             }
         }));
     }
-    Verdict::new(VerdictCode::FailedLater, text).with_start_time(since)
 }

@@ -209,6 +209,7 @@ impl AgentSnapshot {
                 Evidence::Yes { reasons } => reasons.clone(),
                 Evidence::No | Evidence::Unknown { .. } => Vec::new(),
             },
+            reboot_since: self.state.reboot_since,
             reboot_requested: self.state.request.is_some(),
             last_check: self.state.preparation.last_ok,
             last_cycle: self.state.last.clone(),

@@ -1,7 +1,7 @@
 //! The error types of the executor's D-Bus methods.
 
 use lockkeeper_boot::kexec::KexecError;
-use lockkeeper_containers::ContainerError;
+use lockkeeper_containers::{ContainerError, snapd::SnapdError};
 use lockkeeper_host::{boot::BootIdError, node::NodeError, state_file::StateFileError};
 use lockkeeper_images::{image_plan::ImagePlanError, slots::ImageSlotError};
 use lockkeeper_packages::PackageError;
@@ -31,6 +31,8 @@ pub enum WorkloadError {
     Plan(#[from] PackageError),
     #[error(transparent)]
     Containers(#[from] ContainerError),
+    #[error(transparent)]
+    Snaps(#[from] SnapdError),
     /// This node's id or host name could not be determined.
     #[error(transparent)]
     Node(#[from] NodeError),
@@ -79,6 +81,10 @@ pub enum KernelTrialError {
     Io { action: &'static str, source: std::io::Error },
     #[error(transparent)]
     Unit(#[from] ExecutorUnitError),
+    #[error(transparent)]
+    Systemd(#[from] SystemdError),
+    #[error("cannot connect to the system bus")]
+    Bus(#[from] zbus::Error),
     #[error("the kernel trial's helper {0}")]
     Helper(ScriptFailure),
 }

@@ -22,6 +22,8 @@ pub struct UpdateSettings {
     pub containers: ContainerSettings,
     pub channel: Option<ChannelSettings>,
     pub download: DownloadSettings,
+    /// Whether updates may be installed long before their reboot.
+    pub defers_reboots: bool,
 }
 
 impl UpdateSettings {
@@ -44,6 +46,7 @@ impl UpdateSettings {
         match config::load_config(root) {
             Ok(config::LoadedConfig { settings, .. }) => Some(Self {
                 selection_fingerprint: settings.package_selection_hash(),
+                defers_reboots: settings.reboot.may_defer(),
                 canary_group: settings.canary.follow,
                 only: Vec::new(),
                 packages: settings.packages,

@@ -39,7 +39,7 @@ use tokio::time::timeout;
 
 use super::{
     baseline, channel,
-    container_images::{clean_up, pull::pull_container_images, retag, update},
+    container_images::{clean_up, retag, update},
     conversions::{
         check_json_argument, json_reply, or_dbus_failed_error, or_dbus_package_error,
         parse_optional_plan_id, parse_plan_id, validate_boot_id,
@@ -55,7 +55,7 @@ use super::{
     review, update_check,
     workloads::{config_test, late_failures, outlook, record, record_file, restore, verify},
 };
-use crate::image_arrival as arrival;
+use crate::{image_arrival as arrival, packages::earlier, snaps};
 
 /// The longest grace period that the `Restore` method accepts.
 const MAX_WORKLOAD_RESTORE_GRACE: Duration = Duration::from_secs(3600);
@@ -209,7 +209,7 @@ impl ExecutorMethods for AuthorizedCall {
     async fn pull_container_images(&self) -> Result<Json<pull::ImagePullReport>, Error> {
         let work = async {
             json_reply(&or_dbus_failed_error(
-                pull_container_images(&self.context, &self.load_settings()?).await,
+                snaps::pull_images_and_find_refreshes(&self.context, &self.load_settings()?).await,
             )?)
         };
         let clean_up = async {
@@ -227,12 +227,19 @@ impl ExecutorMethods for AuthorizedCall {
         let (wanted, cycle) =
             (check_json_argument(wanted.parse())?, check_json_argument(cycle.parse())?);
         let _guards = (self.workloads_lock.lock().await, self.context.retag_lock.preempt().await);
-        let updated = Box::pin(update::update_containers(&self.context, &wanted, &cycle)).await;
+        let updated = if wanted.is_snap() {
+            snaps::refresh(&self.context, &wanted).await
+        } else {
+            Box::pin(update::update_containers(&self.context, &wanted, &cycle)).await
+        };
         json_reply(&or_dbus_failed_error(updated)?)
     }
 
     async fn roll_back_containers(&self) -> Result<Json<RollbackReport>, Error> {
         let _guards = (self.workloads_lock.lock().await, self.context.retag_lock.preempt().await);
+        if let Some(report) = or_dbus_failed_error(snaps::revert(&self.context).await)? {
+            return json_reply(&report);
+        }
         json_reply(&or_dbus_failed_error(
             Box::pin(update::roll_back_containers(&self.context)).await,
         )?)
@@ -384,7 +391,9 @@ impl ExecutorMethods for AuthorizedCall {
     async fn reopen_rollback(&self, plan: &str) -> Result<(), Error> {
         let plan = parse_plan_id(plan)?;
         let _guard = self.packages_lock.preempt().await;
-        or_dbus_package_error(rollback_retry::reopen_failed_rollback(&self.context.layout, &plan))
+        let earlier = or_dbus_failed_error(earlier::blamed_plans(&self.context, &plan))?;
+        let reopen = |id| rollback_retry::reopen_failed_rollback(&self.context.layout, id);
+        or_dbus_package_error([&plan].into_iter().chain(&earlier).try_for_each(reopen))
     }
 
     async fn preview_rollback(&self) -> Result<Json<RollbackPreview>, Error> {
@@ -408,11 +417,7 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     async fn reboot_evidence(&self) -> Result<Json<Evidence>, Error> {
-        let stale = stale::report_stale_services(&self.context).await;
-        let packages_evidence = evidence::reboot_evidence(&self.context.layout).await;
-        json_reply(&or_dbus_failed_error(
-            soft::combined_reboot_needed_evidence(&self.context, packages_evidence, &stale).await,
-        )?)
+        json_reply(&or_dbus_failed_error(evidence::current_reboot_evidence(&self.context).await)?)
     }
 
     async fn warn_logged_in_users(&self, secs: u64) -> Result<(), Error> {
@@ -423,6 +428,8 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn record_workloads(&self) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
+        // A power cut during the cycle must not start a trial.
+        kernel_trial::observe(&self.context).await;
         or_dbus_failed_error(record::record_workloads(&self.context).await)
     }
 
@@ -536,12 +543,15 @@ impl ExecutorMethods for AuthorizedCall {
             // Free the snapshot first: confirming deletes the plan's reference to it.
             lockkeeper_snapshots::discard_pre_install_snapshot(&self.context.layout, plan).await;
             let _ = late_failures::keep_record_of_services(&self.context, plan);
+            let _ =
+                or_dbus_failed_error(earlier::mark_if_reboot_is_pending(&self.context, plan).await);
             or_dbus_package_error(confirm::confirm_plan_and_keep_rollback(
                 &self.context.layout,
                 plan,
                 self.rollback_retention_period(),
             ))?;
         }
+        let _ = or_dbus_failed_error(earlier::clean_up(&self.context.layout));
         self.clean_up_cycle(plan.as_ref())?;
         old_kernels::clean_up_kernels(&self.context, &self.bus).await;
         kernel

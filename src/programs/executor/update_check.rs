@@ -18,6 +18,7 @@ use crate::{
     quarantine,
     reboot::{kernel_trial, soft, stale},
     rules::UpdateSettings,
+    snaps,
     workloads::config_test,
 };
 
@@ -47,6 +48,7 @@ pub async fn check(
         or_dbus_failed_error(following.save_allowed_release(places))?;
     }
     old_kernels::record_kernel_and_resume_removal(layout, &call.bus).await;
+    let _ = or_dbus_failed_error(snaps::release_unwanted_hold(context).await);
     let kernel_notes = kernel_trial::advance_and_describe(context).await;
     let layout = rules.with_download_limit(layout);
     let report = check::check_for_package_updates(&layout, rules, verified, offer.as_mut()).await;

@@ -14,7 +14,7 @@ use super::{
     hooks_args::HooksArgs,
     image_slots::ImageSlotsArgs,
     quarantine::QuarantineArgs,
-    request_args::{ApplyArgs, RebootArgs},
+    request_args::{ApplyArgs, FleetRebootArgs, RebootArgs},
     rollback::RollbackArgs,
     setup::args::{InitArgs, JoinArgs},
     values::parse_duration_arg,
@@ -129,7 +129,7 @@ pub enum CliCommand {
     Rollback(RollbackArgs),
     /// Request a coordinated reboot: take a lock slot, install the staged update, reboot, and check
     /// health.
-    Reboot(RebootArgs),
+    Reboot(FleetRebootArgs),
     /// Request a coordinated reboot that installs nothing, to test what survives a reboot.
     /// Afterwards, `explain` lists the workloads that did not come back.
     Rehearse(RebootArgs),

@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::AgentStatusDoc;
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
-    text::{ControlCharReplacement, sanitized_prefix},
+    text::{ControlCharReplacement, format_time_ago, sanitized_prefix},
 };
 
 const UPDATE_FAILURE_NOTICE_DELAY: SignedDuration = SignedDuration::from_hours(24);
@@ -66,8 +66,14 @@ pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
         none if none.is_empty() => None,
         reasons => Some(reasons),
     };
-    let reboot = reasons.filter(|_| is_idle).map(|reasons| {
+    let deferred = verdict_text(VerdictCode::RebootOverdue)
+        .or_else(|| verdict_text(VerdictCode::RebootPending));
+    let waiting = reasons.map(|reasons| {
         format!("a reboot is pending ({reasons}), but has not started: {}", why.text)
+    });
+    let reboot = deferred.or(waiting).filter(|_| is_idle).map(|text| match doc.reboot_since {
+        Some(since) => format!("since {}, {text}", format_time_ago(since, now)),
+        None => text,
     });
     // Skip the locks' halts if the verdict already mentions the halt, as it does on a queued or
     // failed machine.
@@ -129,6 +135,7 @@ mod tests {
             container_updates: Vec::new(),
             kept_back: Vec::new(),
             reboot_needed: Vec::new(),
+            reboot_since: None,
             reboot_requested: false,
             last_check: None,
             last_cycle: None,

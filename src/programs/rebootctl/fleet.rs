@@ -60,7 +60,11 @@ pub fn format_nodes_long(machines: &[(&String, &FleetMachine)], now: Timestamp) 
             [
                 report.staged.to_string(),
                 report.kept_back.to_string(),
-                if report.reboot.is_empty() { "" } else { "pending" }.to_owned(),
+                match report.reboot_since {
+                    Some(since) => format!("pending since {}", format_time_ago(since, now)),
+                    None if report.reboot.is_empty() => String::new(),
+                    None => "pending".to_owned(),
+                },
                 report.last_check.map_or("never".to_owned(), |at| format_time_ago(at, now)),
                 report
                     .pending_work

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lockkeeper_core::glob::matches_glob;
 use lockkeeper_doctor::{
     CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity,
 };
@@ -68,6 +69,12 @@ fn package_kit_activity(root: &Path) -> PackageKitActivity {
     let boots_into_update = exists("system-update") || exists("etc/system-update");
     let is_requested = boots_into_update && exists("var/lib/PackageKit/offline-update-action");
     if is_requested { PackageKitActivity::UpdatePending } else { PackageKitActivity::Idle }
+}
+
+/// Returns whether any snap has a service.
+pub(crate) fn has_snap_services(root: &Path) -> bool {
+    let mut units = fs::read_dir(root.join("etc/systemd/system")).into_iter().flatten().flatten();
+    units.any(|unit| matches_glob("snap.*.service", &unit.file_name().to_string_lossy()))
 }
 
 /// Returns whether any snaps are installed, apart from those that snapd itself needs.

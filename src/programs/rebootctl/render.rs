@@ -240,7 +240,10 @@ pub fn format_status(doc: &AgentStatusDoc, now: Timestamp) -> String {
     let reboot = match doc.reboot_needed.as_slice() {
         [] if doc.reboot_requested => "reboot requested".to_owned(),
         [] => "no reboot pending".to_owned(),
-        reasons => format!("reboot pending: {}", reasons.join(", ")),
+        reasons => {
+            let since = doc.reboot_since.map(|at| format!(" (since {})", format_time_ago(at, now)));
+            format!("reboot pending: {}{}", reasons.join(", "), since.unwrap_or_default())
+        }
     };
     let checked = doc.last_check.map_or("never".to_owned(), |at| format_time_ago(at, now));
     let _ = writeln!(text, "  {staged}; {reboot}; last check: {checked}");

@@ -50,7 +50,25 @@ pub struct ApplyArgs {
     pub script: WaitArgs,
 }
 
-/// Arguments of `reboot` and `rehearse`.
+/// Arguments of `reboot`.
+#[derive(Debug, clap::Args)]
+pub struct FleetRebootArgs {
+    /// Reboot every machine of this lock group that has a reboot pending, each in its turn, and show
+    /// the progress. The first failure stops all. Needs --now.
+    #[arg(long, requires = "now")]
+    pub group: Option<String>,
+    /// Like --group, for all groups.
+    #[arg(long, requires = "now", conflicts_with = "group")]
+    pub fleet: bool,
+    /// With --group or --fleet: withdraw the order to reboot.
+    #[arg(long)]
+    pub withdraw: bool,
+    /// The arguments for one machine.
+    #[command(flatten)]
+    pub own: RebootArgs,
+}
+
+/// Arguments of `rehearse`, and of `reboot` for one machine.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct RebootArgs {
     /// Do not wait for a maintenance window. Still waits for a lock slot.

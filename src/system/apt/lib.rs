@@ -31,6 +31,7 @@ pub mod installed_set;
 pub(crate) mod kept_back;
 pub mod kernel;
 pub mod kernel_history;
+mod kernel_modules;
 pub(crate) mod locks;
 mod log_errors;
 mod manager;
@@ -64,6 +65,7 @@ mod stale_lists;
 mod statoverride;
 pub(crate) mod status;
 pub mod transaction;
+mod unused;
 pub(crate) mod uris;
 
 pub use lockkeeper_packages::PackageError as AptError;

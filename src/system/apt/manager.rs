@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use lockkeeper_config::settings::{PhasedUpdatePolicy, SnapshotBackend};
+use lockkeeper_config::settings::SnapshotBackend;
 use lockkeeper_core::{
     cycle::verdict::Verdict,
     error::format_error_chain,
@@ -266,22 +266,8 @@ async fn check_for_updates(
         rules = rules.during_distribution_upgrade(upgrade);
     }
     let policy_with_stale = stale_lists::hide_stale_lists(layout, &stale).await?;
-    // A channel has its own rollouts, and one phased package would hold back a whole release.
-    let phased = if request.release.is_some() {
-        PhasedUpdatePolicy::Ignore
-    } else {
-        request.packages.phased
-    };
-    let without_rollback = request.packages.policy_if_rollback_impossible();
-    let mut found = resolve::resolve_plan(
-        layout,
-        &rules,
-        &request.only,
-        phased,
-        without_rollback,
-        policy_with_stale.clone(),
-    )
-    .await?;
+    let mut found =
+        resolve::resolve_plan(layout, &rules, request, policy_with_stale.clone()).await?;
     let Some(store) = store else { return Ok(found) };
     if let Some(plan) = &mut found.plan {
         store.restore_origins(plan);
@@ -289,9 +275,8 @@ async fn check_for_updates(
     if store.has_unsaved_versions(&found.kept_back) {
         rules.canary = rules.canary.map(|(group, ripe)| (group, ripe.with_soak_assumed_over()));
         rules.min_age = None;
-        let future =
-            resolve::resolve_plan(layout, &rules, &[], phased, without_rollback, policy_with_stale)
-                .await;
+        let all = SelectionCriteria { only: Vec::new(), defers_reboots: false, ..request.clone() };
+        let future = resolve::resolve_plan(layout, &rules, &all, policy_with_stale).await;
         store.save_soaking_packages(future.map(|future| future.plan)).await;
     }
     Ok(found)

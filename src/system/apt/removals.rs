@@ -44,6 +44,7 @@ pub(super) async fn find_refused_removals(
     layout: &SystemPathLayout,
     rules: &PackageSelectionRules,
     names: &[String],
+    is_obsolete: impl Fn(&str) -> bool,
 ) -> Result<Vec<(PackageRemoval, PackageRemovalObstacle)>, AptError> {
     let mut refused = Vec::new();
     if names.is_empty() {
@@ -59,6 +60,7 @@ pub(super) async fn find_refused_removals(
             essential: essential.contains(&full),
             held: held.contains(&full),
             is_running_kernel: kernel::is_needed_by_kernel(&package.name, &running),
+            is_obsolete: is_obsolete(&package.name),
         };
         refused
             .extend(removal::package_removal_obstacle(rules, &removable).map(|why| (package, why)));

@@ -1,9 +1,13 @@
 //! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
 
-use lockkeeper_config::settings::{NoRollbackPolicy, PhasedUpdatePolicy};
-use lockkeeper_core::packages::plan::{PackageChange, Plan};
+use lockkeeper_config::settings::{PhasedUpdatePolicy, UnusedPolicy};
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    error::format_error_chain,
+    packages::plan::{PackageChange, Plan},
+};
 use lockkeeper_host::layout::SystemPathLayout;
-use lockkeeper_packages::ResolvedUpdates;
+use lockkeeper_packages::{ResolvedUpdates, SelectionCriteria};
 use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 
 use super::{
@@ -18,28 +22,87 @@ use super::{
     space,
     uris::{self, PackageDownload},
 };
+use crate::{kernel_modules, releases, unused};
 
 /// Resolves the plan that the private lists and `rules` allow, limited to the packages that fit on
 /// disk. The system's holds and pins are respected, and nothing is downgraded unless a channel's
 /// release requests it. If plans without a rollback are refused, the rollback must fit on disk too.
 ///
-/// `only` limits the plan to named packages. `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
+/// `policy_with_stale` is apt's policy for the installed packages, from before the lists of broken
 /// sources were hidden.
 pub async fn resolve_plan(
     layout: &SystemPathLayout,
     rules: &PackageSelectionRules,
-    only: &[String],
-    phased: PhasedUpdatePolicy,
-    without_rollback: NoRollbackPolicy,
+    request: &SelectionCriteria,
     policy_with_stale: PolicyTable,
 ) -> Result<ResolvedUpdates, AptError> {
+    let whole = resolve_under_rules(layout, rules, request, policy_with_stale.clone()).await?;
+    let can_be_split =
+        request.defers_reboots && request.only.is_empty() && request.release.is_none();
+    let Some(plan) =
+        whole.plan.as_ref().filter(|plan| can_be_split && plan.replaces_kernel_drivers())
+    else {
+        return Ok(whole);
+    };
+    // That plan has to wait for its reboot, so the other updates go first.
+    let mut rules = rules.clone();
+    rules.replaces_drivers = false;
+    let Some(rest) = resolve_under_rules(layout, &rules, request, policy_with_stale).await?.plan
+    else {
+        return Ok(whole);
+    };
+    let mut later = plan.all_packages_as_kept_back(&kernel_modules::waits_for_reboot());
+    later.retain(|kept| rest.packages.iter().all(|package| package.name != kept.name));
+    Ok(ResolvedUpdates { plan: Some(rest), kept_back: [whole.kept_back, later].concat(), ..whole })
+}
+
+async fn warn_if_no_archive_is_allowed(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
+) -> Result<Option<Verdict>, AptError> {
+    if !rules.needs_origins() {
+        return Ok(None);
+    }
+    let archives = releases::query_configured_archives(layout).await?;
+    let is_unmatched =
+        !archives.is_empty() && !archives.values().any(|own| rules.allows_archive(&own.release));
+    let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
+    Ok(is_unmatched.then(|| Verdict::new(VerdictCode::UpdateWaits, text)))
+}
+
+async fn resolve_under_rules(
+    layout: &SystemPathLayout,
+    rules: &PackageSelectionRules,
+    request: &SelectionCriteria,
+    policy_with_stale: PolicyTable,
+) -> Result<ResolvedUpdates, AptError> {
+    // A channel has its own rollouts, and one phased package would hold back a whole release.
+    let phased = if request.release.is_some() {
+        PhasedUpdatePolicy::Ignore
+    } else {
+        request.packages.phased
+    };
+    let (only, without_rollback) =
+        (&request.only, request.packages.policy_if_rollback_impossible());
+    let cleanup = Some(request.packages.remove_unused).filter(|policy| {
+        *policy != UnusedPolicy::None && only.is_empty() && request.release.is_none()
+    });
     let mut search = UpgradeSearch::begin(layout, rules, phased, policy_with_stale).await?;
     // Dropping one package may also drop its dependents and free enough space, so start by dropping
     // only one.
     let mut max_dropped = 1;
     let plan = loop {
         search.resolve_until_allowed(layout, rules, phased).await?;
-        let plan = plan_from_simulation(layout, &search.proposal).await?;
+        let mut proposal = search.proposal.clone();
+        if let Some(policy) = cleanup.filter(|_| !proposal.installs.is_empty()) {
+            match unused::find_unused_packages(layout, rules, &search, policy, phased).await {
+                Ok(names) => proposal.removes.extend(names),
+                Err(error) => {
+                    tracing::warn!("unused packages stay: {}", format_error_chain(&error));
+                }
+            }
+        }
+        let plan = plan_from_simulation(layout, &proposal).await?;
         let Some(wanted) = &plan else { break plan };
         let dropped =
             space::select_packages_to_drop(layout, wanted, without_rollback, max_dropped).await?;
@@ -55,7 +118,9 @@ pub async fn resolve_plan(
     });
     let too_young = too_young.collect();
     let kept_back = reasons::explain_kept_back(layout, rules, &search, phased).await?;
-    let found = ResolvedUpdates { plan, kept_back, too_young, named: None };
+    let is_idle = plan.is_none() && request.release.is_none();
+    let warning = if is_idle { warn_if_no_archive_is_allowed(layout, rules).await? } else { None };
+    let found = ResolvedUpdates { plan, kept_back, too_young, named: None, warning };
     if only.is_empty() {
         return Ok(found);
     }

@@ -7,12 +7,14 @@ use lockkeeper_config::settings::PhasedUpdatePolicy;
 use lockkeeper_core::packages::{
     deb_version,
     kept_back::{KeepBackCode, KeepBackReason},
+    kernel_name::KernelPart,
     plan::PackageChange,
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_releases::allowed::AllowedPackages;
 use lockkeeper_selection::{
-    CandidatePackage, PackageSelectionRules, removal::PackageRemovalObstacle,
+    CandidatePackage, PackageSelectionRules, kernel_modules::is_replaced_driver,
+    removal::PackageRemovalObstacle,
 };
 
 use super::{
@@ -24,6 +26,10 @@ use super::{
     source_packages::SourcePackages,
     sources,
     uris::{self, PackageDownload},
+};
+use crate::{
+    installed,
+    kernel_modules::{self, KernelModules},
 };
 
 /// The limit for resolver rounds. Each round hides one more version of some package, and no
@@ -48,6 +54,10 @@ pub(super) struct UpgradeSearch {
     policy_with_stale: PolicyTable,
     /// The apt-get subcommand to simulate: [`APT_DIST_UPGRADE_ARGS`] or [`APT_UPGRADE_ARGS`].
     command: &'static [&'static str],
+    /// The names of the completely installed packages.
+    pub installed: Vec<String>,
+    /// Packages that apt is asked to install too, for as long as it can.
+    pub additions: Vec<String>,
 }
 
 /// Selects which package versions apt sees in a simulation.
@@ -67,7 +77,16 @@ impl UpgradeSearch {
         phased: PhasedUpdatePolicy,
         policy_with_stale: PolicyTable,
     ) -> Result<Self, AptError> {
-        let command = if rules.removals { APT_DIST_UPGRADE_ARGS } else { APT_UPGRADE_ARGS };
+        let packages = installed::query_dpkg_packages(layout).await?.into_iter();
+        let installed: Vec<String> = packages
+            .filter(installed::DpkgPackage::is_complete)
+            .map(|package| package.name)
+            .collect();
+        // A new NVIDIA driver has to remove the modules of the old one. Other removals are refused later.
+        let has_driver =
+            installed.iter().any(|name| KernelPart::parse(name).is_some_and(KernelPart::is_driver));
+        let command =
+            if rules.removals || has_driver { APT_DIST_UPGRADE_ARGS } else { APT_UPGRADE_ARGS };
         let all = simulate_apt_get(layout, command, phased, VersionVisibility::Everything).await?;
         let mut search = Self {
             proposal: all.clone(),
@@ -77,6 +96,8 @@ impl UpgradeSearch {
             constraints: ResolverConstraints::default(),
             policy_with_stale,
             command,
+            installed,
+            additions: Vec::new(),
         };
         for package in rules.release.iter().flat_map(AllowedPackages::downgrade_targets) {
             search.constraints.prefer(&package.name, &package.arch, &package.version);
@@ -95,16 +116,26 @@ impl UpgradeSearch {
         rules: &PackageSelectionRules,
         phased: PhasedUpdatePolicy,
     ) -> Result<(), AptError> {
+        let mut tried_modules = BTreeSet::new();
         for _ in 0..MAX_RESOLVER_ROUNDS {
             if self.hide_reinstalls() {
                 self.simulate_again(layout, phased).await?;
                 continue;
             }
-            let refused = find_versions_rejected_by_rules(layout, rules, self).await?;
+            let mut refused = find_versions_rejected_by_rules(layout, rules, self).await?;
+            let planned: Vec<&str> =
+                self.proposal.installs.iter().map(|install| &*install.name).collect();
+            let is_obsolete =
+                |name: &str| rules.replaces_drivers && is_replaced_driver(name, &planned);
             let refused_removals =
-                removals::find_refused_removals(layout, rules, &self.proposal.removes).await?;
+                removals::find_refused_removals(layout, rules, &self.proposal.removes, is_obsolete)
+                    .await?;
             if refused.is_empty() && refused_removals.is_empty() {
-                return Ok(());
+                match kernel_modules::complete_kernel(layout, self, &mut tried_modules).await? {
+                    KernelModules::Complete => return Ok(()),
+                    KernelModules::Added => {}
+                    KernelModules::Unavailable(kernel, why) => refused.push((*kernel, why)),
+                }
             }
             for (package, why) in refused_removals {
                 if !self.constraints.hold(&package.name, &package.arch) {
@@ -149,16 +180,37 @@ impl UpgradeSearch {
         Ok(())
     }
 
+    pub(super) async fn write_constraints(
+        &self,
+        layout: &SystemPathLayout,
+    ) -> Result<(), AptError> {
+        hidden::write_resolver_constraints(layout, &self.constraints).await
+    }
+
     pub(super) async fn simulate_again(
         &mut self,
         layout: &SystemPathLayout,
         phased: PhasedUpdatePolicy,
     ) -> Result<(), AptError> {
-        hidden::write_resolver_constraints(layout, &self.constraints).await?;
-        self.proposal =
-            simulate_apt_get(layout, self.command, phased, VersionVisibility::WithoutHidden)
-                .await?;
+        self.write_constraints(layout).await?;
+        let mut proposal = self.simulate_with(layout, phased, &[]).await;
+        if proposal.is_err() && !std::mem::take(&mut self.additions).is_empty() {
+            proposal = self.simulate_with(layout, phased, &[]).await;
+        }
+        self.proposal = proposal?;
         Ok(())
+    }
+
+    /// Simulates the upgrade with `more` arguments, under the constraints that were written last.
+    pub(super) async fn simulate_with(
+        &self,
+        layout: &SystemPathLayout,
+        phased: PhasedUpdatePolicy,
+        more: &[&str],
+    ) -> Result<Simulation, AptError> {
+        let additions: Vec<&str> = self.additions.iter().map(String::as_str).collect();
+        let command = [self.command, &additions, more].concat();
+        simulate_apt_get(layout, &command, phased, VersionVisibility::WithoutHidden).await
     }
 }
 
@@ -213,8 +265,14 @@ async fn find_versions_rejected_by_rules(
             let is_beyond = deb_version::compare_deb_versions(&install.to, preferred).is_gt();
             is_beyond.then(|| KeepBackReason::new(KeepBackCode::Pinned, text))
         };
+        let driver = || {
+            let is_replaced = install.from.is_some()
+                && KernelPart::parse(&install.name).is_some_and(KernelPart::is_driver);
+            (is_replaced && !rules.replaces_drivers).then(kernel_modules::waits_for_reboot)
+        };
         rules
             .keep_back_reason(candidate)
+            .or_else(driver)
             .or_else(older)
             .or_else(reserved)
             .map(|why| (install.clone(), why))
@@ -343,7 +401,7 @@ pub(super) async fn simulate_apt_get(
         // for one.
         PhasedUpdatePolicy::Respect => "Dir::Bin::ischroot=/bin/false",
     });
-    if command == APT_DIST_UPGRADE_ARGS {
+    if command.starts_with(APT_DIST_UPGRADE_ARGS) {
         // apt's newer solver skips an update rather than remove a manually installed package. From
         // apt 3.3 on, no option changes that.
         simulate = simulate.args(["-o", "APT::Solver=internal"]);

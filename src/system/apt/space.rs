@@ -180,7 +180,7 @@ pub(crate) fn free_rollback_space(
     shortage: Option<&SpaceShortage>,
 ) -> Result<(), AptError> {
     if shortage.is_some_and(|lack| lack.mount == mount_point(&layout.package_plans_dir())) {
-        plans::discard_kept_rollback(layout, "the next update needs the space")?;
+        plans::discard_kept_rollbacks(layout, "the next update needs the space", |_| true)?;
     }
     Ok(())
 }

@@ -84,7 +84,11 @@ pub async fn prepare_installation(
     let started = clock::time_since_boot();
     match capture::record_files_before_installation(layout, &plan, &installed, &mut watcher).await {
         Err(AptError::Full { .. })
-            if plans::discard_kept_rollback(layout, "the next update needs the space")? =>
+            if plans::discard_kept_rollbacks(
+                layout,
+                "the next update needs the space",
+                |_| true,
+            )? =>
         {
             capture::record_files_before_installation(layout, &plan, &installed, &mut watcher)
                 .await?;

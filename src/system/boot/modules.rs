@@ -7,6 +7,7 @@ use std::{
 
 use lockkeeper_core::{
     error::format_error_chain,
+    glob::matches_glob,
     reboot::kernel_trial::boot_check::{InitrdContents, KernelFiles, ModuleNames, module_names},
 };
 use lockkeeper_host::{command::last_lines, layout::SystemPathLayout, mounts};
@@ -21,22 +22,82 @@ pub fn read_kernel_files(
     next: &str,
     initrd: InitrdContents,
 ) -> KernelFiles {
-    let read = |path: &str| fs::read_to_string(layout.path_under_root(path)).unwrap_or_default();
+    let read = |path: &str| {
+        String::from_utf8_lossy(&fs::read(layout.path_under_root(path)).unwrap_or_default())
+            .into_owned()
+    };
     let index = |release: &str, name: &str| read(&format!("lib/modules/{release}/{name}"));
-    let loaded = read("proc/modules");
-    let is_loaded = |name: &String| loaded.lines().any(|line| line.split(' ').next() == Some(name));
-    let running_modules = index(running, "modules.dep");
-    let dkms =
-        module_names(running_modules.lines().filter(|line| line.starts_with("updates/dkms/")));
+    let loadable = module_names(index(running, "modules.dep").lines());
     // File systems and sysfs also have names that are no module's.
-    let known = &module_names(running_modules.lines()) | &read_built_in_modules(layout, running);
+    let known = &loadable | &read_built_in_modules(layout, running);
+    // A built-in driver has its aliases among the entries of `modules.builtin.modinfo`.
+    let aliases = index(next, "modules.alias") + &index(next, "modules.builtin.modinfo");
+    let devices = find_devices_in_use(layout).filter(|device| known.contains(&device.driver));
     KernelFiles {
         initrd,
         built_in: read_built_in_modules(layout, next),
         installed: module_names(index(next, "modules.dep").lines()),
         root_drivers: &find_root_drivers(layout) & &known,
-        loaded_dkms: dkms.into_iter().filter(is_loaded).collect(),
+        // A module that a program has loaded from elsewhere is that program's concern.
+        out_of_tree: &find_out_of_tree_modules(&read("proc/modules")) & &loadable,
+        device_drivers: devices
+            .filter(|device| !has_driver(&aliases, &device.modalias))
+            .map(|device| device.driver)
+            .collect(),
     }
+}
+
+/// Parses lines such as `zfs 6602752 6 - Live 0x0 (PO)`. Modules that serve other modules are left
+/// out, because a newer version may have merged them.
+fn find_out_of_tree_modules(loaded: &str) -> ModuleNames {
+    let name = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+        [name, _, _, "-" | "[permanent],", _, _, taints] if taints.contains('O') => {
+            Some(name.to_owned())
+        }
+        _ => None,
+    };
+    loaded.lines().filter_map(name).collect()
+}
+
+struct Device {
+    driver: String,
+    modalias: String,
+}
+
+/// Returns the disks and the network cards that are up, with the controllers that lead to them.
+fn find_devices_in_use(layout: &SystemPathLayout) -> impl Iterator<Item = Device> {
+    let class = |path| {
+        fs::read_dir(layout.path_under_root(path))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    let attribute =
+        |dir: &Path, name| Some(fs::read_to_string(dir.join(name)).ok()?.trim().to_owned());
+    let disks =
+        class("sys/block").filter(move |disk| attribute(disk, "removable").as_deref() != Some("1"));
+    let cards = class("sys/class/net")
+        .filter(move |card| attribute(card, "operstate").as_deref() != Some("down"));
+    let device = move |dir: &Path| {
+        Some(Device { driver: driver_module(dir)?, modalias: attribute(dir, "modalias")? })
+    };
+    let paths = disks.chain(cards).filter_map(|path| path.canonicalize().ok());
+    paths.flat_map(move |path| path.ancestors().filter_map(device).collect::<Vec<_>>())
+}
+
+fn driver_module(device: &Path) -> Option<String> {
+    Some(fs::read_link(device.join("driver/module")).ok()?.file_name()?.to_str()?.to_owned())
+}
+
+/// Returns whether one of `aliases`, each `alias PATTERN MODULE` or `MODULE.alias=PATTERN`, matches.
+fn has_driver(aliases: &str, modalias: &str) -> bool {
+    let mut patterns =
+        aliases.split(['\n', '\0']).filter_map(|line| match line.strip_prefix("alias ") {
+            Some(rest) => rest.split(' ').next(),
+            None => Some(line.split_once(".alias=")?.1),
+        });
+    patterns.any(|pattern| matches_glob(pattern, modalias))
 }
 
 #[must_use]
@@ -54,8 +115,7 @@ fn find_root_drivers(layout: &SystemPathLayout) -> ModuleNames {
     let mut drivers = ModuleNames::from([root.fs_type]);
     while let Some(device) = devices.pop() {
         for dir in device.ancestors() {
-            let module = fs::read_link(dir.join("driver/module")).ok();
-            drivers.extend(module.and_then(|path| Some(path.file_name()?.to_str()?.to_owned())));
+            drivers.extend(driver_module(dir));
             drivers.extend(dir.join("dm").exists().then(|| "dm_mod".to_owned()));
             let lower = fs::read_dir(dir.join("slaves")).into_iter().flatten().flatten();
             devices.extend(lower.filter_map(|entry| entry.path().canonicalize().ok()));

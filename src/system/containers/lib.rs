@@ -1,6 +1,6 @@
 //! Talks to Docker and Podman over their local sockets. This crate finds the engines of the system
 //! or of a user, lists and controls containers and images, and recreates Compose projects with
-//! [`compose`].
+//! [`compose`]. [`snapd`] is the client for snaps, which are updated in the same way.
 //!
 //! An engine that is not installed is skipped. An engine that is active but does not respond is an
 //! error, because its running containers are then unknown.
@@ -36,6 +36,7 @@ pub mod login;
 mod podman;
 mod podman_compat;
 mod raw_http;
+pub mod snapd;
 mod sockets;
 pub mod standalone;
 mod test_container;

@@ -1,4 +1,4 @@
-//! Requests to an engine as plain JSON, for what bollard's types would refuse or leave out.
+//! Requests as plain JSON: to snapd, and to an engine for what bollard's types would refuse or leave out.
 
 use std::{io, path::Path, time::Duration};
 
@@ -21,8 +21,16 @@ pub(super) async fn request_json(
     path: &str,
     body: Option<&Value>,
 ) -> io::Result<Value> {
-    let (method, limit) =
-        if body.is_some() { ("POST", CHANGE_TIMEOUT) } else { ("GET", QUERY_TIMEOUT) };
+    send(socket, if body.is_some() { "POST" } else { "GET" }, path, body).await
+}
+
+pub(super) async fn send(
+    socket: &Path,
+    method: &str,
+    path: &str,
+    body: Option<&Value>,
+) -> io::Result<Value> {
+    let limit = if body.is_some() { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };
     let body = body.filter(|body| !body.is_null()).map(Value::to_string).unwrap_or_default();
     // HTTP/1.0 has no chunked encoding.
     let request = format!(
@@ -36,10 +44,9 @@ pub(super) async fn request_json(
         status if status.starts_with('2') => Ok(document?),
         status => {
             let kind = if status == "404" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
-            Err(io::Error::new(
-                kind,
-                document.unwrap_or_default()["message"].as_str().unwrap_or(status),
-            ))
+            let document = document.unwrap_or_default();
+            let message = document["message"].as_str().or(document["result"]["message"].as_str());
+            Err(io::Error::new(kind, message.unwrap_or(status)))
         }
     }
 }

@@ -50,6 +50,7 @@ pub mod rollback_retry;
 pub mod running_script;
 pub mod shortage;
 pub mod stage;
+pub mod unbooted;
 
 /// The boxed future that the async methods of [`PackageManager`] return.
 pub type PackageFuture<'a, T> = BoxFuture<'a, Result<T, PackageError>>;
@@ -67,6 +68,8 @@ pub struct SelectionCriteria {
     /// The versions that the channel's release allows, if this node follows a release channel.
     pub release: Option<AllowedPackages>,
     pub data_steps: DataStepRule,
+    /// Whether reboots have times of their own, which the other updates must not wait for.
+    pub defers_reboots: bool,
 }
 
 impl SelectionCriteria {
@@ -130,6 +133,8 @@ pub struct ResolvedUpdates {
     pub too_young: Vec<YoungVersion>,
     /// The matches of the package names, if the check was limited to some.
     pub named: Option<NamedPackages>,
+    /// Set if the settings let no update through at all.
+    pub warning: Option<Verdict>,
 }
 
 /// The state that a plan's packages must be in to count as healthy.

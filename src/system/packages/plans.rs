@@ -467,9 +467,18 @@ fn has_kept_rollback(layout: &SystemPathLayout, id: &PlanId) -> bool {
         && !has_rollback_started(layout, id).unwrap_or(true)
 }
 
-/// Returns the confirmed plan whose rollback is kept. There is at most one.
+/// Returns the confirmed plans whose rollbacks are kept, the newest first. There are several only if
+/// they are [unbooted](crate::unbooted).
+pub fn plans_with_kept_rollback(layout: &SystemPathLayout) -> Result<Vec<PlanId>, PackageError> {
+    let mut kept = list_package_plans(layout)?;
+    kept.retain(|id| has_kept_rollback(layout, id));
+    kept.sort_by_cached_key(|id| std::cmp::Reverse(plan_confirmed_at(layout, id).ok().flatten()));
+    Ok(kept)
+}
+
+/// Returns the last confirmed plan, if its rollback is kept.
 pub fn plan_with_kept_rollback(layout: &SystemPathLayout) -> Result<Option<PlanId>, PackageError> {
-    Ok(list_package_plans(layout)?.into_iter().find(|id| has_kept_rollback(layout, id)))
+    Ok(plans_with_kept_rollback(layout)?.into_iter().next())
 }
 
 /// Deletes the rollback of a plan. The order of deletions ensures that an interruption never makes
@@ -480,15 +489,20 @@ pub fn discard_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), Pa
     Ok(state_file::remove_state_file(&plan_file_path(layout, id, "confirmed.json"))?)
 }
 
-/// Deletes the kept rollback, and logs the `reason`. Returns whether there was one.
-pub fn discard_kept_rollback(
+/// Deletes the kept rollbacks that `is_over` selects, the oldest first, and logs the `reason`. Returns
+/// whether there were any.
+pub fn discard_kept_rollbacks(
     layout: &SystemPathLayout,
     reason: &str,
+    is_over: impl Fn(&PlanId) -> bool,
 ) -> Result<bool, PackageError> {
-    let Some(id) = plan_with_kept_rollback(layout)? else { return Ok(false) };
-    discard_rollback(layout, &id)?;
-    tracing::info!("update {} can no longer be rolled back: {reason}", id.short());
-    Ok(true)
+    let mut over = plans_with_kept_rollback(layout)?;
+    over.retain(is_over);
+    for id in over.iter().rev() {
+        discard_rollback(layout, id)?;
+        tracing::info!("update {} can no longer be rolled back: {reason}", id.short());
+    }
+    Ok(!over.is_empty())
 }
 
 /// Returns whether the plan is fully or partly installed and not yet confirmed, so that its

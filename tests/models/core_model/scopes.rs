@@ -12,10 +12,10 @@ use lockkeeper_core::{
 use support::builders::{NIGHT, idle_state, now, policy, rollback_request, staged_state};
 
 use super::explore::{SearchResult, explore};
-use crate::verdicts_fit::check_verdicts_fit;
 use crate::{
     machine::{SimulatedRelease, image_release, package_release},
     next_actions::FaultKinds,
+    verdicts_fit::check_verdicts_fit,
     world::{Implementation, World, WorldConfig, node_name},
 };
 
@@ -81,7 +81,7 @@ pub fn scope_with_newer_release() -> SearchScope {
 pub fn state_with_reboot_request() -> State {
     let at = now(NIGHT, 0);
     let mut state = idle_state(at);
-    state.request = Some(RebootRequest { at: at.wall, now: false, rehearsal: false });
+    state.request = Some(RebootRequest { at: at.wall, now: false, rehearsal: false, order: None });
     state
 }
 

@@ -33,6 +33,7 @@ async fn follower_plan_with(
 ) -> Option<Plan> {
     let Settings { packages, containers, download, .. } = Settings::default();
     let rules = UpdateSettings {
+        defers_reboots: false,
         packages: PackageSettings { origins, ..packages },
         only: Vec::new(),
         canary_group: Some("canary".to_owned()),

@@ -151,6 +151,7 @@ impl ChannelFixture {
         let packages =
             PackageSettings { origins: self.origins.clone(), ..Settings::default().packages };
         let rules = UpdateSettings {
+            defers_reboots: false,
             packages,
             only: Vec::new(),
             canary_group: None,

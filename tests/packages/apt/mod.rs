@@ -21,6 +21,7 @@ mod exact_rollback;
 mod hooks;
 mod interruptions;
 mod kept_packages;
+mod kernel_modules;
 mod kernels;
 mod other_writers;
 mod plan_details;
@@ -47,10 +48,8 @@ use lockkeeper_api::executor::{InstallReport, RollbackReport};
 use lockkeeper_config::settings::NoRollbackPolicy;
 use lockkeeper_core::packages::plan::{PackageChange, Plan, PlanId};
 use lockkeeper_executor::packages::{
-    apply::install_outcome_to_report, undo::rollback_outcome_to_report,
-};
-use lockkeeper_executor::packages::{
-    stage::stage_plan_packages, transaction::run_and_record_package_transaction,
+    apply::install_outcome_to_report, stage::stage_plan_packages,
+    transaction::run_and_record_package_transaction, undo::rollback_outcome_to_report,
 };
 use lockkeeper_host::clock;
 use lockkeeper_packages::plans::{self, TransactionDirection, TransactionOutcome};

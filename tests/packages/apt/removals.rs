@@ -3,7 +3,7 @@
 
 use lockkeeper_api::executor::{InstallReport, RollbackReport, UpdateCheckReport};
 use lockkeeper_apt::repository;
-use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, RemovalPolicy};
+use lockkeeper_config::settings::{NoRollbackPolicy, PackageSettings, RemovalPolicy, UnusedPolicy};
 use lockkeeper_core::packages::plan::Plan;
 use lockkeeper_executor::packages::stage::stage_plan_packages;
 use lockkeeper_packages::plans;
@@ -178,4 +178,32 @@ async fn a_removal_that_is_new_since_staging_is_refused() {
     let reason = refusal_reason(apply(&system, &plan.id).await);
     assert!(reason.contains("the system has changed since staging"), "{reason}");
     assert_eq!(system.versions(), before);
+}
+
+#[tokio::test]
+async fn unused_packages_are_removed_with_the_update_and_come_back_with_its_rollback() {
+    let old = ["libold", "orphan"].map(|name| Package::new(name, "1"));
+    let users = [("web", "libold"), ("gone", "orphan")]
+        .map(|(name, needs)| Package::new(name, "1").field("Depends", needs));
+    let archive = Archive::with(&[old, users].concat());
+    let system = System::with(&archive, &["web", "gone"]);
+    system.apt(&["remove", "gone"]);
+    archive.publish(&[Package::new("web", "2")]);
+    let before = (system.versions(), system.apt_mark(&["showauto"]));
+    let mut plan = None;
+    for (policy, removed) in [
+        (UnusedPolicy::None, &[][..]),
+        (UnusedPolicy::New, &["libold 1"]),
+        (UnusedPolicy::All, &["libold 1", "orphan 1"]),
+    ] {
+        let report = check_with(&system.layout, |own| own.remove_unused = policy).await.unwrap();
+        assert_eq!(planned_removals(&report), removed);
+        plan = report.plan;
+    }
+    let id = plan.unwrap().id;
+    stage_plan_packages(&system.layout, &id, NoRollbackPolicy::Refuse).await.unwrap();
+    assert_eq!(apply(&system, &id).await, InstallReport::Applied);
+    assert_eq!(system.versions().into_keys().collect::<Vec<_>>(), ["web"]);
+    assert_eq!(roll_back(&system, &id).await, RollbackReport::Undone);
+    assert_eq!((system.versions(), system.apt_mark(&["showauto"])), before);
 }

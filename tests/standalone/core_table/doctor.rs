@@ -89,6 +89,8 @@ fn cluster_with_alarm(kind: &str) -> EtcdCluster {
 /// Returns the facts of a fleet machine that is healthy, apart from any problems in `agent`.
 pub fn healthy_machine(agent: DoctorAgentFacts) -> DoctorMachineFacts {
     DoctorMachineFacts {
+        new_defaults: Vec::new(),
+        passphrase: None,
         mode: Ok(UpdateStrategyKind::Fleet),
         agent: Ok(agent),
         clock_synchronised: Ok(true),

@@ -15,6 +15,7 @@
 mod clones;
 mod containers;
 mod coverage;
+mod deferral;
 mod doctor;
 mod events;
 mod expected;

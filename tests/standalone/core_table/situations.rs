@@ -110,7 +110,7 @@ fn admin_reboot_job() -> Job {
 }
 
 fn reboot_request(now: bool) -> Option<RebootRequest> {
-    Some(RebootRequest { at: phase_entry_time().wall, now, rehearsal: false })
+    Some(RebootRequest { at: phase_entry_time().wall, now, rehearsal: false, order: None })
 }
 
 fn rebooting(job: Job, requests: u32) -> Phase {

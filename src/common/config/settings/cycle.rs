@@ -12,6 +12,7 @@ use crate::{
     choices::choices,
     keys::keys,
     names,
+    reboot_times::{RebootTimes, reboot_times},
     value::{
         DAY, HOUR, MINUTE, SECOND, ZERO, boolean, duration, globs, keyword, optional_path, strings,
     },
@@ -69,8 +70,18 @@ keys! {
         advisory: Vec<String> = Vec::new(), globs("`POINT/NAME`", names::hook_glob);
     }
 
-    /// How the machine is rebooted.
+    /// When and how the machine is rebooted.
     struct RebootSettings {
+        /// [When the machine reboots by itself](reboots.md#when-the-machine-reboots): in any
+        /// maintenance `"window"`, only in those on some days (`"sun"`), at other times
+        /// (`"sun 03:00-05:00"`), or only on request (`"manual"`, or `"never"`). Updates are installed
+        /// in every maintenance window.
+        when: RebootTimes = RebootTimes::Window, reboot_times();
+        /// A reboot that has been pending for this long is a problem. `"0s"`: never.
+        overdue_after: Duration = 14 * DAY, duration(ZERO, 365 * DAY);
+        /// The reboot into a new kernel waits for up to this long while
+        /// [Livepatch](kernels.md#livepatch) covers the running one.
+        livepatch_limit: Duration = ZERO, duration(ZERO, 180 * DAY);
         /// Which [quicker kinds of reboot](reboots.md) may be used where they are enough.
         /// `"soft-reboot"`: restart only userspace, if nothing else needs the reboot (systemd 256
         /// or later). `"kexec"`: the same, or else start the next kernel without firmware and boot
@@ -163,6 +174,14 @@ choices! {
     BatteryPolicy, "battery policy": { Ignore = "ignore", Wait = "wait" }
     BootCompletePolicy, "boot-complete policy": { Ignore = "ignore", Require = "require" }
     ResurrectedPolicy, "resurrected-container policy": { Report = "report", Stop = "stop" }
+}
+
+impl RebootSettings {
+    /// Returns whether updates may be installed long before their reboot.
+    #[must_use]
+    pub fn may_defer(&self) -> bool {
+        self.when != RebootTimes::Window || !self.livepatch_limit.is_zero()
+    }
 }
 
 impl HookSettings {

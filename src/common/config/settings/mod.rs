@@ -54,6 +54,7 @@ keys! {
         services: ServiceRestartSettings;
         workloads: WorkloadSettings;
         containers: ContainerSettings;
+        snaps: SnapSettings;
         slots: ImageSlotSettings;
         /// [Maintenance windows](schedules.md): any number. Without any, updates may begin at any
         /// time.
@@ -145,7 +146,10 @@ impl Settings {
         // Without a minimum age it is the same as in earlier versions, so staged plans stay valid.
         let age = Some(self.packages.minimum_age()).filter(|age| *age != MinimumAge::default());
         let age = age.map(|age| format!("{age:?}")).unwrap_or_default();
-        encode_hex(&Sha256::digest(format!("{all:?}{age}")))
+        let unused =
+            Some(self.packages.remove_unused).filter(|unused| *unused != UnusedPolicy::None);
+        let unused = unused.map_or("", UnusedPolicy::name);
+        encode_hex(&Sha256::digest(format!("{all:?}{age}{unused}")))
     }
 
     /// Returns every lock group in which this node may hold a slot.

@@ -99,6 +99,9 @@ keys! {
         /// Updates that would remove an installed package: `"refuse"` keeps them back, `"allow"`
         /// installs them, unless that package [must never be removed](packages.md#which-packages).
         removals: RemovalPolicy = RemovalPolicy::Refuse, keyword();
+        /// Which [packages that nothing needs any more](packages.md#unused-packages) an update removes:
+        /// `"none"`, those that it has made unused (`"new"`), or `"all"`, as `apt autoremove` does.
+        remove_unused: UnusedPolicy = UnusedPolicy::None, keyword();
         /// [Phased updates](packages.md#which-packages): `"respect"` waits for this machine's turn,
         /// `"ignore"` installs them at once.
         phased: PhasedUpdatePolicy = PhasedUpdatePolicy::Respect, keyword();
@@ -172,6 +175,13 @@ keys! {
         min_age: Duration = ZERO, duration(ZERO, 90 * DAY);
     }
 
+    /// [Snaps](snaps.md).
+    struct SnapSettings {
+        /// Whether snaps are refreshed in this machine's turn, with health checks and a revert, instead
+        /// of by snapd at any time.
+        update: bool = false, boolean();
+    }
+
     /// [Image slots](images.md), which hold whole systems next to the machine's own.
     struct ImageSlotSettings {
         /// If an [image that is being tried](images.md#trying) is not confirmed within this time
@@ -193,6 +203,7 @@ choices! {
     MeteredPolicy, "metered-connection policy": { Go = "go", Wait = "wait" }
     NewDependencyPolicy, "new-dependency policy": { Allow = "allow", Refuse = "refuse" }
     RemovalPolicy, "removal policy": { Refuse = "refuse", Allow = "allow" }
+    UnusedPolicy, "policy for unused packages": { None = "none", New = "new", All = "all" }
     PhasedUpdatePolicy, "phased-update policy": { Respect = "respect", Ignore = "ignore" }
     ApplyMode, "installation mode": { Online = "online", Offline = "offline" }
     OnFailure, "failure policy": { RollBack = "roll-back", Stay = "stay" }

@@ -9,7 +9,7 @@ use super::{
     job::Job,
     verdict::{Verdict, VerdictCode},
 };
-use crate::health::Evidence;
+use crate::{health::Evidence, reboot::kernel_trial::boot_check::boot_refusal_verdict};
 
 /// How long after boot a cycle waits for the system clock to synchronise.
 pub const CLOCK_SYNC_TIMEOUT: Duration = Duration::from_secs(600);
@@ -65,7 +65,7 @@ impl CycleBlockerKind {
                 Verdict::new(VerdictCode::RollbackRefused, format!("cannot roll back: {text}"))
             }
             Self::ConfigTest => Verdict::new(VerdictCode::ConfigTestFailed, text),
-            Self::Kernel => Verdict::new(VerdictCode::KernelNotReady, text),
+            Self::Kernel => boot_refusal_verdict(text),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
             Self::Power => Verdict::new(VerdictCode::OnBattery, format!("on battery: {text}")),

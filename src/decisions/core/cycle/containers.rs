@@ -1,7 +1,8 @@
 //! The agent's view of container image updates: which are ready, and which wait.
 //!
 //! Each update is a job of its own. It follows the confirmed update of the packages in the same
-//! cycle, so a failure of one never rolls back another.
+//! cycle, so a failure of one never rolls back another. The refresh of a snap is such an
+//! update too, with its revisions in the place of image ids.
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,6 +20,7 @@ use crate::{
 
 /// How long an update that was refused, or has failed, is not tried again.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(1);
+const SNAP_PREFIX: &str = "snap:";
 
 /// New images for containers that are updated together, such as those of a Compose project.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -73,9 +75,33 @@ impl ImageChange {
 }
 
 impl ContainerUpdate {
+    #[must_use]
+    pub fn for_snap(name: &str, old: &str, new: &str) -> Self {
+        let change = ImageChange {
+            reference: format!("{SNAP_PREFIX}{name}"),
+            old: old.to_owned(),
+            new: new.to_owned(),
+        };
+        Self { name: format!("snap {name}"), images: vec![change], converts: None }
+    }
+
+    /// Returns the snap's name and revisions if this is the refresh of one.
+    #[must_use]
+    pub fn snap(&self) -> Option<(&str, &ImageChange)> {
+        Some((self.name.strip_prefix("snap ")?, self.images.first()?))
+    }
+
+    #[must_use]
+    pub fn is_snap(&self) -> bool {
+        self.snap().is_some()
+    }
+
     /// Describes the update: `Compose project shop: web:1, redis:7`.
     #[must_use]
     pub fn summary(&self) -> String {
+        if let Some((_, change)) = self.snap() {
+            return format!("{}: revision {}", self.name, change.new);
+        }
         let references = self.images.iter().map(|image| image.reference.as_str());
         format!("{}: {}", self.name, text::abbreviated_list(references, 3))
     }
@@ -141,13 +167,13 @@ impl PendingContainerUpdates {
             self.postponed.iter().map(|last| format!("{}: {}", last.update.name, last.why));
         let reasons: Vec<String> = postponed.chain(refused.map(|why| why.text.clone())).collect();
         let all = super::failure_reason::join_sentences_within_limit(&reasons, 1000);
-        let text = format!("new container images cannot be installed: {all}");
+        let text = format!("new container images or snaps cannot be installed: {all}");
         (!reasons.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
     }
 
     pub(crate) fn pull_error_verdict(&self) -> Option<Verdict> {
         let why = self.available.pull_error.as_ref()?;
-        let text = format!("whether the containers have new images is unknown: {why}");
+        let text = format!("whether there are new container images or snaps is unknown: {why}");
         Some(Verdict::new(VerdictCode::ImagesNotPulled, text))
     }
 

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    deferral::pending_reboot_verdict,
     gate,
     package_verdicts::{
         data_steps_verdict, denied_plan_verdict, distribution_upgrade_verdict,
@@ -71,6 +72,7 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
         lock_store_unreachable_verdict(state),
         reboot_need_unknown_verdict(state),
         ineffective_reboot_verdict(state),
+        pending_reboot_verdict(state, policy, now),
         state.unfinished.clone(),
         refused_update_verdict(state).filter(|_| !verdict_mentions_refused_update(&verdict, state)),
         last_blocked_start_verdict(state, policy, now),
@@ -186,6 +188,9 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             VerdictCode::Undoing,
             format!("rolling back to the previous system: {reason}"),
         ),
+        Phase::Undoing { job, reason, .. } if job.is_snap_refresh() => {
+            phase_verdict(VerdictCode::Undoing, format!("reverting the snap: {reason}"))
+        }
         Phase::Undoing { job, reason, .. } if job.containers().is_some() => phase_verdict(
             VerdictCode::Undoing,
             format!("rolling back to the previous container images: {reason}"),
@@ -215,6 +220,7 @@ fn name_cycle_failure(job: &Job) -> &'static str {
     match job.purpose {
         JobPurpose::Rollback => "the rollback failed",
         _ if job.plan.is_some() => "the update failed",
+        _ if job.is_snap_refresh() => "the refresh of a snap failed",
         JobPurpose::Containers(_) => "the update of containers failed",
         JobPurpose::Command(_) => "this machine is not healthy after a command",
         JobPurpose::Rehearsal => "this machine is not healthy after the reboot rehearsal",
@@ -359,7 +365,9 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(waiting) = state.containers.waiting_verdict() {
         return waiting;
     }
-    if let Some(behind) = soak_wait_verdict(state) {
+    if let Some(behind) =
+        pending_reboot_verdict(state, policy, now).or_else(|| soak_wait_verdict(state))
+    {
         return behind;
     }
     let images = || state.containers.ready_verdict().or(state.containers.pull_error_verdict());

@@ -2,6 +2,7 @@
 //! now. Every refusal comes with a verdict that explains it.
 
 use super::{
+    deferral::{self, RebootSchedule},
     policy::{Mode, Policy},
     request::{RequestOutcome, RequestStatus},
     rollback::RollbackRequest,
@@ -45,7 +46,9 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         .filter(|staged| staged.choice == policy.selection_rules_id)
         .map(|staged| &staged.plan)
         .filter(|plan| !state.denied.contains_key(&plan.id) && !is_staged_plan_quarantined(state));
-    let pending = pending_reboot_reasons(state);
+    let plan = plan.filter(|_| deferral::deferred_plan(state, policy).is_none());
+    let pending = pending_reboot_reasons(state)
+        .filter(|_| state.reboot_deferral.is_none() || state.request.is_some());
     let repairs = state.repairs.is_repair_due();
     // An installation during boot needs intact packages, so a pending repair goes first. Other
     // updates do the repair themselves.
@@ -80,6 +83,9 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         plan: plan.map(|plan| plan.id.clone()),
         reason: reasons.join(", "),
         always_reboot: state.request.is_some(),
+        must_reboot: policy.may_defer_reboots()
+            && (state.request.is_some()
+                || plan.is_some_and(|plan| deferral::is_installed_with_reboot(plan, policy))),
         immediate: state.immediate_apply_since.is_some()
             || state.request.as_ref().is_some_and(|request| request.now),
         at_boot: image || (plan.is_some() && policy.at_boot),
@@ -91,8 +97,10 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
 /// Returns the job of a cycle that has only container images to install.
 fn pending_container_job(state: &State, policy: &Policy) -> Option<Job> {
     let immediate = state.immediate_apply_since.is_some();
-    let is_wanted = (immediate || policy.images_start_cycle) && state.named_packages().is_empty();
-    let update = state.containers.next().filter(|_| is_wanted)?;
+    let update = state.containers.next().filter(|update| {
+        (immediate || policy.images_start_cycle || update.is_snap())
+            && state.named_packages().is_empty()
+    })?;
     Some(Job { immediate, ..Job::for_containers(update.clone(), None) })
 }
 
@@ -237,7 +245,7 @@ pub(crate) fn pending_reboot_reasons(state: &State) -> Option<&Vec<String>> {
 /// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
 pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     may_stay_queued(state, policy, now, job)?;
-    match maintenance_window_status(policy, now, job) {
+    match maintenance_window_status(state, policy, now, job) {
         Some(MaintenanceWindowStatus::OpenButWaiting {
             why: WindowWaitReason::Spread,
             next,
@@ -278,7 +286,7 @@ pub fn may_stay_queued(state: &State, policy: &Policy, now: Now, job: &Job) -> R
     if !needs_package_repair_step(state, job) {
         check_reboot_rate_limit(state, now, job)?;
     }
-    match maintenance_window_status(policy, now, job) {
+    match maintenance_window_status(state, policy, now, job) {
         None
         | Some(
             MaintenanceWindowStatus::Open { .. }
@@ -343,10 +351,12 @@ pub(crate) fn check_reboot_rate_limit(state: &State, now: Now, job: &Job) -> Res
     state.reboots.check_rate_limit(&state.boot_id, now, &job.reason)
 }
 
-/// Checks whether a running cycle may reboot now: the maintenance window must still be open, unless
+/// Checks whether a running cycle may reboot now: a window must still be open, unless
 /// the job ignores windows.
 pub(crate) fn may_reboot(policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
-    if job.immediate || policy.schedule.allows_maintenance_at(now.wall) {
+    let is_in_own_window =
+        matches!(&policy.reboots, RebootSchedule::Own(own) if own.allows_maintenance_at(now.wall));
+    if job.immediate || is_in_own_window || policy.schedule.allows_maintenance_at(now.wall) {
         return Ok(());
     }
     Err(Verdict::new(
@@ -376,6 +386,7 @@ pub fn check_inhibitors_and_quorum(
 }
 
 fn maintenance_window_status(
+    state: &State,
     policy: &Policy,
     now: Now,
     job: &Job,
@@ -384,9 +395,12 @@ fn maintenance_window_status(
         return None;
     }
     let release = job.plan.as_ref().map_or("", |plan| plan.as_str());
-    Some(policy.schedule.status_at(now.wall, policy.staggered_start_position(release)))
+    Some(
+        deferral::schedule_of_pending_work(state, policy)
+            .status_at(now.wall, policy.staggered_start_position(release)),
+    )
 }
 
-fn describe_next_window_start(next: Option<jiff::Timestamp>) -> String {
+pub(super) fn describe_next_window_start(next: Option<jiff::Timestamp>) -> String {
     next.map_or_else(|| "in more than a year, if ever".to_owned(), |at| format!("at {at}"))
 }

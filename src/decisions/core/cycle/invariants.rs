@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::{
+    deferral,
     effect::Effect,
     gate,
     policy::Policy,
@@ -131,6 +132,10 @@ pub(crate) fn no_reboot_outside_window(step: &Step, policy: &Policy, now: Now) -
     let Some(job) = step.state.phase.job_holding_slot().filter(|_| issues_reboot) else {
         return Ok(());
     };
+    let is_first_request = matches!(step.state.phase, Phase::Rebooting { requests: 1, .. });
+    if is_first_request && deferral::is_reboot_deferred(&step.state, policy, now, job) {
+        return invariant_violation_error("no reboot outside the window", "the reboot is deferred");
+    }
     match gate::may_reboot(policy, now, job) {
         Ok(()) => Ok(()),
         Err(verdict) => invariant_violation_error("no reboot outside the window", verdict.text),

@@ -8,9 +8,10 @@ use super::{
     containers::ContainerUpdate,
     quarantine::{Blame, SuspectEvidence},
 };
-use crate::{packages::plan::PlanId, time::BootId};
+use crate::{health::HealthReport, packages::plan::PlanId, time::BootId};
 
 /// The work of one cycle: an update, a reboot, a rollback or an administrator's command.
+#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(from = "StoredJob", into = "StoredJob")]
 pub struct Job {
@@ -21,6 +22,8 @@ pub struct Job {
     pub reason: String,
     /// Reboot even if nothing requires it, because an administrator requested a reboot.
     pub always_reboot: bool,
+    /// A deferral does not apply to the job's reboots: its plan needs one, or one was requested.
+    pub must_reboot: bool,
     /// Do not wait for a maintenance window, because an administrator asked for immediate action,
     /// or the machine has to leave a failed kernel.
     pub immediate: bool,
@@ -93,6 +96,8 @@ struct StoredJob {
     reason: String,
     always_reboot: bool,
     now: bool,
+    #[serde(default, skip_serializing_if = "is_false")]
+    must_reboot: bool,
     #[serde(default)]
     at_boot: bool,
     #[serde(default)]
@@ -137,6 +142,7 @@ impl From<StoredJob> for Job {
             plan: stored.plan,
             reason: stored.reason,
             always_reboot: stored.always_reboot,
+            must_reboot: stored.must_reboot,
             immediate: stored.now,
             at_boot: stored.at_boot,
             rollback_result: stored.undone,
@@ -163,6 +169,7 @@ impl From<Job> for StoredJob {
             plan: job.plan,
             reason: job.reason,
             always_reboot: job.always_reboot,
+            must_reboot: job.must_reboot,
             now: job.immediate,
             at_boot: job.at_boot,
             undone: job.rollback_result,
@@ -249,8 +256,8 @@ pub enum FailureCause {
 impl Job {
     #[must_use]
     pub fn for_containers(update: ContainerUpdate, follows: Option<Box<Self>>) -> Self {
-        let (reason, converts) =
-            (format!("new images for {}", update.summary()), update.converts.clone());
+        let kind = if update.is_snap() { "the refresh of" } else { "new images for" };
+        let (reason, converts) = (format!("{kind} {}", update.summary()), update.converts.clone());
         let job = ContainerJob { update, follows, prefers_new_images: false };
         Self { purpose: JobPurpose::Containers(Box::new(job)), reason, converts, ..Self::default() }
     }
@@ -260,8 +267,22 @@ impl Job {
         if let JobPurpose::Containers(job) = &self.purpose { Some(job) } else { None }
     }
 
+    pub(crate) fn is_snap_refresh(&self) -> bool {
+        self.containers().is_some_and(|job| job.update.is_snap())
+    }
+
     pub(crate) fn containers_mut(&mut self) -> Option<&mut ContainerJob> {
         if let JobPurpose::Containers(job) = &mut self.purpose { Some(job) } else { None }
+    }
+
+    /// Makes a failed job that has only rebooted roll back the updates that `report` blames.
+    pub(crate) fn adopt_earlier_updates(&mut self, report: &HealthReport) {
+        if self.purpose == JobPurpose::Update
+            && self.plan.is_none()
+            && self.rollback_result.is_none()
+        {
+            self.plan = report.earlier.as_ref().map(|earlier| earlier.newest.clone());
+        }
     }
 
     /// Returns the confirmed job with which the cycle has begun, if that was not this one.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use super::deferral::RebootSchedule;
 use crate::window::MaintenanceSchedule;
 
 /// Whether the agent may start cycles.
@@ -39,6 +40,11 @@ pub struct Policy {
     pub mode: Mode,
     /// The maintenance windows and freezes.
     pub schedule: MaintenanceSchedule,
+    pub reboots: RebootSchedule,
+    /// How long a reboot may be pending before it is a problem; zero for no limit.
+    pub reboot_overdue_after: Duration,
+    /// How long Livepatch may postpone the reboot into a new kernel.
+    pub livepatch_limit: Duration,
     /// The delay between the agent's start and its first update check.
     pub first_check_delay: Duration,
     /// The time between update checks.
@@ -72,6 +78,10 @@ pub struct Policy {
 }
 
 impl Policy {
+    pub(crate) fn may_defer_reboots(&self) -> bool {
+        self.reboots != RebootSchedule::WithUpdates || !self.livepatch_limit.is_zero()
+    }
+
     /// Returns this node's position (0.0 to 1.0) in the staggered start order for `release`. It
     /// hashes the node id with the release, so that different nodes go first each time.
     #[must_use]

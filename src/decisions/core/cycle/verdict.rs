@@ -80,6 +80,8 @@ verdict_codes! {
     NoKernelTrial = "no-kernel-trial", None;
     PackagesBroken = "packages-broken", Warning;
     NewRelease = "new-release", NeedsAction;
+    RebootPending = "reboot-pending", None;
+    RebootOverdue = "reboot-overdue", NeedsAction;
     RebootUnknown = "reboot-unknown", NeedsAction;
     RebootDidNotHelp = "reboot-did-not-help", None;
     StaleRestart = "stale-restart", None;

@@ -1,5 +1,5 @@
-//! An administrator's order to install an urgent fix on all machines of a lock group. It is stored in
-//! the group's semaphore, which the agents read anyway.
+//! An administrator's order to all machines of a lock group: to install an urgent fix, or to reboot.
+//! It is stored in the group's semaphore, which the agents read anyway.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,9 +12,18 @@ const MAX_NAME_BYTES: usize = 128;
 pub struct FleetOrder {
     /// When the order was given. One order has the same id in all groups.
     pub id: Timestamp,
+    /// Empty in an order to reboot, which older agents then refuse.
     pub packages: Vec<String>,
     /// No machine begins after this time, by its own clock.
     pub expires: Timestamp,
+}
+
+impl FleetOrder {
+    /// Returns whether the order is to reboot the machines that have a reboot pending.
+    #[must_use]
+    pub const fn is_reboot(&self) -> bool {
+        self.packages.is_empty()
+    }
 }
 
 /// Returns whether all `names` are plain package names, which no program takes for an option or a

@@ -2,6 +2,7 @@
 //! unfinished. The crate `lockkeeper-selection` decides which versions may be installed.
 
 pub mod deb_version;
+pub mod earlier;
 pub mod kept_back;
 pub mod kernel_name;
 pub mod named;

@@ -78,7 +78,7 @@ pub fn of_reboot_reasons(reasons: &[String]) -> OldCode {
     let package = |reason: &String| match RebootReason::parse(reason) {
         RebootReason::Package(name) => Some(name.to_owned()),
         RebootReason::Kernel { next, .. } => Some(format!("linux-image-{next}")),
-        RebootReason::Service(_) | RebootReason::Other(_) => None,
+        RebootReason::Service(_) | RebootReason::Livepatched | RebootReason::Other(_) => None,
     };
     reasons
         .iter()

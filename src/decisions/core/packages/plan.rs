@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::version::NamedVersion;
+use super::{kernel_name::KernelPart, version::NamedVersion};
 use crate::{
     digest::{encode_hex, is_sha256},
     packages::kept_back::{KeepBackReason, KeptBackPackage},
@@ -361,6 +361,17 @@ impl Plan {
     pub fn packages_needing_reboot(&self) -> Vec<&str> {
         let needing_reboot = self.packages.iter().filter(|package| package.likely_needs_reboot());
         needing_reboot.map(|package| package.name.as_str()).collect()
+    }
+
+    /// Returns whether the plan upgrades or removes a driver of an installed kernel. The driver's new
+    /// programs may not work with the module that is loaded, so the machine has to reboot at once.
+    #[must_use]
+    pub fn replaces_kernel_drivers(&self) -> bool {
+        let upgraded = self.packages.iter().filter(|package| package.from.is_some());
+        let mut names = upgraded
+            .map(|package| &package.name)
+            .chain(self.removes.iter().map(|package| &package.name));
+        names.any(|name| KernelPart::parse(name).is_some_and(KernelPart::is_driver))
     }
 
     /// Returns the plan's first boot loader package. Such packages write outside the root file

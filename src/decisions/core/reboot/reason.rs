@@ -3,7 +3,10 @@
 
 use std::fmt;
 
+use crate::packages::kernel_name::is_kernel_package;
+
 const PACKAGE_REBOOT_REASON_SUFFIX: &str = " asks for a reboot";
+const LIVEPATCHED: &str = "Livepatch covers the running kernel";
 const SERVICE_REBOOT_REASON_SUFFIX: &str = " still uses files that were replaced";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +25,8 @@ pub enum RebootReason<'a> {
         /// The release or package version of the running kernel.
         running: &'a str,
     },
+    /// Accompanies reasons that are all about the kernel, and lets their reboot wait.
+    Livepatched,
     /// Any other reboot reason, such as a microcode update.
     Other(&'a str),
 }
@@ -32,10 +37,19 @@ impl<'a> RebootReason<'a> {
     pub fn parse(sentence: &'a str) -> Self {
         let package = sentence.strip_suffix(PACKAGE_REBOOT_REASON_SUFFIX).map(Self::Package);
         let service = || sentence.strip_suffix(SERVICE_REBOOT_REASON_SUFFIX).map(Self::Service);
-        package
-            .or_else(service)
-            .or_else(|| Self::parse_kernel(sentence))
-            .unwrap_or(Self::Other(sentence))
+        package.or_else(service).or_else(|| Self::parse_kernel(sentence)).unwrap_or(
+            if sentence == LIVEPATCHED { Self::Livepatched } else { Self::Other(sentence) },
+        )
+    }
+
+    /// Returns whether only a new kernel is meant. Ubuntu's kernels also name `linux-base`.
+    #[must_use]
+    pub fn is_about_kernel(self) -> bool {
+        match self {
+            Self::Package(name) => name == "linux-base" || is_kernel_package(name),
+            Self::Kernel { .. } | Self::Livepatched => true,
+            Self::Service(_) | Self::Other(_) => false,
+        }
     }
 
     fn parse_kernel(sentence: &'a str) -> Option<Self> {
@@ -55,6 +69,7 @@ impl fmt::Display for RebootReason<'_> {
                 let version = version.map(|version| format!(" as {version}")).unwrap_or_default();
                 write!(f, "kernel {next} is installed{version}, {running} runs")
             }
+            Self::Livepatched => f.write_str(LIVEPATCHED),
             Self::Other(sentence) => f.write_str(sentence),
         }
     }

@@ -214,7 +214,7 @@ fn is_kernel_reboot_reason(reason: RebootReason<'_>) -> bool {
             KEXEC_REBOOT_PACKAGES.contains(&name)
                 || KERNEL_PACKAGE_PREFIXES.iter().any(|start| name.starts_with(start))
         }
-        RebootReason::Kernel { .. } => true,
+        RebootReason::Kernel { .. } | RebootReason::Livepatched => true,
         RebootReason::Service(_) | RebootReason::Other(_) => false,
     }
 }
@@ -223,7 +223,7 @@ fn is_userspace_reboot_reason(reason: RebootReason<'_>) -> bool {
     match reason {
         RebootReason::Package(name) => SOFT_REBOOT_PACKAGES.contains(&name),
         RebootReason::Service(_) => true,
-        RebootReason::Kernel { .. } | RebootReason::Other(_) => false,
+        RebootReason::Kernel { .. } | RebootReason::Livepatched | RebootReason::Other(_) => false,
     }
 }
 

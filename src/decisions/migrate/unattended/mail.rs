@@ -27,7 +27,11 @@ pub(super) fn translate_mail_options(
     };
     let to: Vec<&str> =
         mail.split(',').map(str::trim).filter(|address| !address.is_empty()).collect();
-    if to.is_empty() || !to.iter().all(|address| is_safe_mail_address(address)) {
+    // Words without angle brackets are a placeholder such as "your email here".
+    let is_address = |text: &&str| {
+        is_safe_mail_address(text) && (text.contains('<') || !text.contains(char::is_whitespace))
+    };
+    if to.is_empty() || !to.iter().all(is_address) {
         return translation.unmigrated.push(unsupported(MAIL_APT_OPTION, mail, "notify.mail_to"));
     }
     translation.add_setting("notify.mail_to", toml_array(&to), MAIL_APT_OPTION);

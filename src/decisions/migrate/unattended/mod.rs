@@ -8,7 +8,10 @@
 
 pub use self::{
     options::AptOptions,
-    translation::{SettingFromAptOption, UnattendedConfigTranslation, UnmigratedOption},
+    timer::{TIMER_UNIT, UpgradeTimer},
+    translation::{
+        EARLIER_DROP_IN_HEADER, SettingFromAptOption, UnattendedConfigTranslation, UnmigratedOption,
+    },
 };
 use lockkeeper_doctor::UnattendedUpgradesActivity;
 
@@ -17,6 +20,7 @@ mod mail;
 mod options;
 mod origins;
 mod packages;
+mod timer;
 mod times;
 mod translation;
 mod unsupported;
@@ -26,6 +30,8 @@ const REBOOT_WITH_USERS_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot
 const ONLY_ON_AC_POWER_APT_OPTION: &str = "Unattended-Upgrade::OnlyOnACPower";
 const SKIP_ON_METERED_APT_OPTION: &str = "Unattended-Upgrade::Skip-Updates-On-Metered-Connections";
 const REMOVE_UNUSED_KERNELS_APT_OPTION: &str = "Unattended-Upgrade::Remove-Unused-Kernel-Packages";
+const REMOVE_UNUSED_APT_OPTION: &str = "Unattended-Upgrade::Remove-Unused-Dependencies";
+const REMOVE_NEW_UNUSED_APT_OPTION: &str = "Unattended-Upgrade::Remove-New-Unused-Dependencies";
 const INSTALL_ON_SHUTDOWN_APT_OPTION: &str = "Unattended-Upgrade::InstallOnShutdown";
 
 /// Which parts of unattended-upgrades are installed and enabled on a machine.
@@ -73,12 +79,15 @@ impl AptOptions {
 /// Translates the options of unattended-upgrades into lockkeeper settings, without enabling
 /// anything that they did not.
 #[must_use]
-pub fn translate_unattended_options(options: &AptOptions) -> UnattendedConfigTranslation {
+pub fn translate_unattended_options(
+    options: &AptOptions,
+    timer: &UpgradeTimer,
+) -> UnattendedConfigTranslation {
     let mut translation = UnattendedConfigTranslation::default();
     translate_reboot_strategy(options, &mut translation);
     origins::translate_origin_options(options, &mut translation);
     packages::translate_package_list_options(options, &mut translation);
-    times::translate_schedule_options(options, &mut translation);
+    times::translate_schedule_options(options, timer, &mut translation);
     translate_power_and_metering(options, &mut translation);
     if !options.get_bool(REMOVE_UNUSED_KERNELS_APT_OPTION, true) {
         translation.add_setting(
@@ -87,28 +96,39 @@ pub fn translate_unattended_options(options: &AptOptions) -> UnattendedConfigTra
             REMOVE_UNUSED_KERNELS_APT_OPTION,
         );
     }
+    translate_unused_packages(options, &mut translation);
     mail::translate_mail_options(options, &mut translation);
     unsupported::add_unsupported_apt_options(options, &mut translation);
     translation
 }
 
 fn translate_reboot_strategy(options: &AptOptions, translation: &mut UnattendedConfigTranslation) {
-    let key = Some("strategy".to_owned());
-    if !options.get_bool(AUTOMATIC_REBOOT_APT_OPTION, false) {
-        let why = "lockkeeper reboots when an update needs it, so it installs nothing while strategy is \"off\": choose a strategy";
-        let option = format!("{AUTOMATIC_REBOOT_APT_OPTION} \"false\"");
-        return translation
-            .unmigrated
-            .push(UnmigratedOption { key, ..UnmigratedOption::new(option, why) });
-    }
-    if !options.get_bool(REBOOT_WITH_USERS_APT_OPTION, true) {
+    if options.get_bool(AUTOMATIC_REBOOT_APT_OPTION, false)
+        && !options.get_bool(REBOOT_WITH_USERS_APT_OPTION, true)
+    {
         translation.add_setting(
             "blockers.users",
             "\"wait\"".to_owned(),
             REBOOT_WITH_USERS_APT_OPTION,
         );
     }
-    translation.add_setting("strategy", "\"reboot\"".to_owned(), AUTOMATIC_REBOOT_APT_OPTION);
+    translation.add_setting(
+        "strategy",
+        "\"reboot\"".to_owned(),
+        "Installs updates without a fleet's lock",
+    );
+}
+
+fn translate_unused_packages(options: &AptOptions, translation: &mut UnattendedConfigTranslation) {
+    let choices = [
+        (REMOVE_UNUSED_APT_OPTION, false, "\"all\""),
+        (REMOVE_NEW_UNUSED_APT_OPTION, true, "\"new\""),
+    ];
+    if let Some((option, _, value)) =
+        choices.into_iter().find(|(option, default, _)| options.get_bool(option, *default))
+    {
+        translation.add_setting("packages.remove_unused", value.to_owned(), option);
+    }
 }
 
 /// Translates the options for AC power and metered connections, which both default to on.
@@ -134,7 +154,7 @@ mod testing {
     pub(super) fn translate_apt_option_pairs(
         options: &[(&str, &str)],
     ) -> UnattendedConfigTranslation {
-        translate_unattended_options(&apt_options_from_pairs(options))
+        translate_unattended_options(&apt_options_from_pairs(options), &UpgradeTimer::default())
     }
 
     pub(super) fn apt_options_from_pairs(options: &[(&str, &str)]) -> AptOptions {

@@ -81,7 +81,9 @@ fn translate_allowed_origin(text: &str) -> Result<String, String> {
     let [origin, suite] = parts[..] else {
         return Err("it does not have the form ORIGIN:ARCHIVE".to_owned());
     };
-    let value = |text: &str| Ok::<_, String>(translate_fnmatch(text.trim())?.replace(',', "\\,"));
+    let value = |text: &str| {
+        Ok::<_, String>(translate_fnmatch(&text.trim().replace("\\,", ","))?.replace(',', "\\,"))
+    };
     Ok(format!("o={},a={}", value(origin)?, value(suite)?))
 }
 

@@ -1,19 +1,23 @@
-//! Translates `Automatic-Reboot-Time` and `Update-Days` of unattended-upgrades into a maintenance
-//! window.
+//! Translates the timer and `Update-Days` of unattended-upgrades into maintenance windows, and its
+//! options for reboots into `reboot.when`.
 
-use std::fmt::Write as _;
+use jiff::{SignedDuration, civil::Time};
 
 use super::{
-    AptOptions,
+    AUTOMATIC_REBOOT_APT_OPTION, AptOptions,
+    timer::{TIMER_UNIT, TimerStart, UpgradeTimer},
     translation::{UnattendedConfigTranslation, UnmigratedOption, toml_array, toml_string},
 };
 
+pub(super) const WEEKDAY_NAMES: [&str; 7] =
+    ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 const REBOOT_TIME_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
 const UPDATE_DAYS_APT_OPTION: &str = "Unattended-Upgrade::Update-Days";
 const PERIODIC_INTERVAL_APT_OPTION: &str = "APT::Periodic::Unattended-Upgrade";
 
 pub(super) fn translate_schedule_options(
     options: &AptOptions,
+    timer: &UpgradeTimer,
     translation: &mut UnattendedConfigTranslation,
 ) {
     if let Some(days) = options
@@ -25,52 +29,101 @@ pub(super) fn translate_schedule_options(
             .unmigrated
             .push(UnmigratedOption::new(format!("{PERIODIC_INTERVAL_APT_OPTION} {days:?}"), why));
     }
-    let time = options.get_str(REBOOT_TIME_APT_OPTION).filter(|time| *time != "now");
+    translate_reboot_time(options, translation);
     let days = options.get_list(UPDATE_DAYS_APT_OPTION);
-    if time.is_none() && days.is_empty() {
+    let names: Option<Vec<String>> = days.iter().map(|day| parse_day_name(day)).collect();
+    let from_days =
+        (!days.is_empty()).then(|| format!("{UPDATE_DAYS_APT_OPTION} {}", toml_array(&days)));
+    let from_timer = (!timer.calendars.is_empty())
+        .then(|| format!("{TIMER_UNIT} (OnCalendar={})", timer.calendars.join("; ")));
+    let from = from_timer.into_iter().chain(from_days).collect::<Vec<_>>().join(", ");
+    if from.is_empty() {
         return;
     }
-    let start = time.map(parse_time_of_day);
-    let names: Option<Vec<String>> = days.iter().map(|day| parse_day_name(day)).collect();
-    let (Some(names), false) = (names, start == Some(None)) else {
-        // Block the migration: without a window, lockkeeper would update at any time.
-        let mut invalid = time
-            .map(|time| format!("{REBOOT_TIME_APT_OPTION} {time:?}"))
-            .into_iter()
-            .collect::<Vec<_>>();
-        invalid.extend(
-            (!days.is_empty()).then(|| format!("{UPDATE_DAYS_APT_OPTION} {}", toml_array(&days))),
-        );
-        let why = "not understood: write a [[window]]";
+    let windows =
+        names.zip(timer.starts()).map(|(names, starts)| format_windows(&names, starts, timer));
+    // Without a window, lockkeeper would update at any time.
+    let Some(windows) = windows.filter(|windows| !windows.is_empty()) else {
         return translation.unmigrated.push(UnmigratedOption::new_blocking(
-            invalid.join(", "),
-            why,
+            from,
+            "not understood: write a [[window]]",
             "window",
         ));
     };
-    let mut lines = String::new();
-    if !names.is_empty() {
-        let _ = writeln!(lines, "days = {}", toml_array(&names));
+    for window in windows {
+        translation.add_setting("window", window, &from);
     }
-    let (start, length) = match start.flatten() {
-        Some(start) => (start, "4h"),
-        None => ("00:00".to_owned(), "24h"),
+}
+
+/// Returns the lines of a `[[window]]` for each of the timer's `starts` that falls on one of `days`.
+fn format_windows(
+    days: &[String],
+    mut starts: Vec<TimerStart>,
+    timer: &UpgradeTimer,
+) -> Vec<String> {
+    // After the latest start, the update needs time, too.
+    let mut hours = (timer.random_delay_secs.div_ceil(3600) + 1).clamp(2, 24);
+    if starts.is_empty() {
+        (starts, hours) = (
+            vec![TimerStart { days: Vec::new(), week: None, time: "00:00".to_owned(), zone: None }],
+            24,
+        );
+    }
+    let format = |start: TimerStart| {
+        let is_daily = start.days.is_empty() && days.is_empty();
+        let own = if start.days.is_empty() { days } else { &start.days };
+        let week = start.week.map(|week| format!("{week} ")).unwrap_or_default();
+        let names: Vec<String> = own
+            .iter()
+            .filter(|day| days.is_empty() || days.contains(day))
+            .map(|day| format!("{week}{day}"))
+            .collect();
+        let days =
+            if is_daily { String::new() } else { format!("days = {}\n", toml_array(&names)) };
+        let zone = start
+            .zone
+            .map(|zone| format!("time_zone = {}\n", toml_string(&zone)))
+            .unwrap_or_default();
+        (is_daily || !names.is_empty()).then(|| {
+            format!("{days}start = {}\nlength = \"{hours}h\"\n{zone}", toml_string(&start.time))
+        })
     };
-    let _ = write!(lines, "start = {}\nlength = \"{length}\"\n", toml_string(&start));
-    let from = match (time, &days[..]) {
-        (Some(_), []) => format!("{REBOOT_TIME_APT_OPTION}, and four hours from then on"),
-        (Some(_), _) => format!(
-            "{REBOOT_TIME_APT_OPTION} on {UPDATE_DAYS_APT_OPTION}, and four hours from then on"
-        ),
-        (None, _) => UPDATE_DAYS_APT_OPTION.to_owned(),
+    starts.into_iter().filter_map(format).collect()
+}
+
+fn translate_reboot_time(options: &AptOptions, translation: &mut UnattendedConfigTranslation) {
+    if !options.get_bool(AUTOMATIC_REBOOT_APT_OPTION, false) {
+        return translation.add_setting(
+            "reboot.when",
+            toml_string("manual"),
+            &format!("{AUTOMATIC_REBOOT_APT_OPTION} \"false\""),
+        );
+    }
+    let Some(time) = options
+        .get_str(REBOOT_TIME_APT_OPTION)
+        .filter(|time| *time != "now" && !time.starts_with('+'))
+    else {
+        return;
     };
-    translation.add_setting("window", lines, &from);
+    let Some(start) = parse_time_of_day(time).and_then(|start| start.parse::<Time>().ok()) else {
+        let option = format!("{REBOOT_TIME_APT_OPTION} {time:?}");
+        return translation.unmigrated.push(UnmigratedOption::new_blocking(
+            option,
+            "not understood: set reboot.when",
+            "reboot.when",
+        ));
+    };
+    let end = start.wrapping_add(SignedDuration::from_hours(2));
+    let times = format!("{}-{}", start.strftime("%H:%M"), end.strftime("%H:%M"));
+    translation.add_setting(
+        "reboot.when",
+        toml_string(&times),
+        &format!("{REBOOT_TIME_APT_OPTION}, and two hours from then on"),
+    );
 }
 
 /// Converts `Monday`, `Mon` or 1 (0 is Sunday) into `mon`. Only English day names are supported.
 fn parse_day_name(text: &str) -> Option<String> {
-    const WEEKDAY_NAMES: [&str; 7] =
-        ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
     let text = text.trim().to_ascii_lowercase();
     let number = text.parse::<usize>().ok().and_then(|number| WEEKDAY_NAMES.get(number));
     let named = || WEEKDAY_NAMES.iter().find(|day| text == **day || text == day[..3]);
@@ -78,7 +131,7 @@ fn parse_day_name(text: &str) -> Option<String> {
 }
 
 /// Normalizes a time in the `hh:mm` format of shutdown(8): `2:00` → `02:00`.
-fn parse_time_of_day(text: &str) -> Option<String> {
+pub(super) fn parse_time_of_day(text: &str) -> Option<String> {
     let (hours, minutes) = text.split_once(':')?;
     let number = |text: &str, below: u8| {
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());

@@ -5,6 +5,9 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
+/// Begins a drop-in of version 0.2 or earlier, which has no timer, `reboot.when` or unused packages.
+pub const EARLIER_DROP_IN_HEADER: &str = "# Written by `rebootctl migrate unattended-upgrades`. What is here counts before lockkeeper.toml.\n";
+
 /// A lockkeeper setting that was translated from an option of unattended-upgrades.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SettingFromAptOption {
@@ -41,7 +44,7 @@ pub struct UnattendedConfigTranslation {
 }
 
 impl UnmigratedOption {
-    pub(super) fn new(option: String, why: impl Into<String>) -> Self {
+    pub fn new(option: String, why: impl Into<String>) -> Self {
         Self { option, why: why.into(), blocks: false, key: None }
     }
 
@@ -83,13 +86,13 @@ impl UnattendedConfigTranslation {
         self.unmigrated.iter().filter(|left| left.blocks)
     }
 
-    /// Formats the settings as a TOML drop-in. A later run compares the file with this text, so
-    /// changing the wording makes it refuse drop-ins written by older versions.
+    /// Formats the settings as a TOML drop-in. A later run compares the file with this text, so a
+    /// change of the translation needs another header.
     #[must_use]
     pub fn to_toml(&self) -> String {
-        let mut text = "# Written by `rebootctl migrate unattended-upgrades`. What is here counts \
-                        before lockkeeper.toml.\n"
-            .to_owned();
+        let mut text =
+            "# Written by `rebootctl migrate unattended-upgrades`. It overrides lockkeeper.toml.\n"
+                .to_owned();
         let (tables, keys): (Vec<_>, Vec<_>) =
             self.settings.iter().partition(|setting| setting.key == "window");
         for SettingFromAptOption { key, value, from } in keys {

@@ -11,7 +11,9 @@ const UNATTENDED_OPTION_PREFIX: &str = "Unattended-Upgrade::";
 const LEGACY_UNATTENDED_OPTION_PREFIX: &str = "Unattended-Upgrades::";
 
 /// The options that the other modules translate.
-const TRANSLATED_APT_OPTIONS: [&str; 16] = [
+const TRANSLATED_APT_OPTIONS: [&str; 18] = [
+    "Remove-Unused-Dependencies",
+    "Remove-New-Unused-Dependencies",
     "Mail",
     "MailReport",
     "MailOnlyOnError",
@@ -31,13 +33,10 @@ const TRANSLATED_APT_OPTIONS: [&str; 16] = [
 ];
 
 const LOG_OPTIONS_NOTE: &str = "not needed: everything is in the journal";
-const AUTOREMOVE_OPTIONS_NOTE: &str = "only old kernels are removed, not other unused packages: run `apt autoremove` yourself from time to time";
 const USER_OPTIONS_NOTE: &str = "all logged-in users are notified, or waited for (blockers.users)";
 const DEV_RELEASE_OPTION_NOTE: &str = "a development release is updated like any other";
 
-const UNMIGRATED_OPTION_NOTES: [(&str, &str); 19] = [
-    ("Remove-New-Unused-Dependencies", AUTOREMOVE_OPTIONS_NOTE),
-    ("Remove-Unused-Dependencies", AUTOREMOVE_OPTIONS_NOTE),
+const UNMIGRATED_OPTION_NOTES: [(&str, &str); 17] = [
     ("Automatic-Reboot-WithSystemUsers", USER_OPTIONS_NOTE),
     ("Automatic-Reboot-IgnoredUsers", USER_OPTIONS_NOTE),
     ("MinimalSteps", "not needed: an update is one transaction that a shutdown waits for"),
@@ -63,9 +62,6 @@ const UNMIGRATED_OPTION_NOTES: [(&str, &str); 19] = [
     ("Postpone-For-Days", "a fleet can follow a canary instead (canary.follow, canary.soak)"),
 ];
 
-/// The options that are on by default, and so are reported even if they are not set.
-const APT_OPTIONS_ON_BY_DEFAULT: [&str; 1] = ["Remove-New-Unused-Dependencies"];
-
 /// Adds every option that no other module translates to the list of options that are not migrated.
 pub(super) fn add_unsupported_apt_options(
     options: &AptOptions,
@@ -84,14 +80,6 @@ pub(super) fn add_unsupported_apt_options(
                     note_for_unmigrated_option(short_name),
                 ));
             }
-        }
-    }
-    for name in APT_OPTIONS_ON_BY_DEFAULT {
-        if options.get_str(&format!("{UNATTENDED_OPTION_PREFIX}{name}")).is_none() {
-            let option = format!("{UNATTENDED_OPTION_PREFIX}{name} \"true\" (its default)");
-            translation
-                .unmigrated
-                .push(UnmigratedOption::new(option, note_for_unmigrated_option(name)));
         }
     }
     let dpkg = options.get_list("DPkg::Options");

@@ -139,7 +139,8 @@ impl EffectRunner {
             state_dir: self.state_dir.clone(),
             canary_publisher: self.canary_publisher.clone(),
             omaha: self.omaha.with_check_timing_from(settings),
-            should_pull: !settings.containers.image_globs_to_pull().is_empty(),
+            should_pull: settings.snaps.update
+                || !settings.containers.image_globs_to_pull().is_empty(),
             pull_lock: Arc::clone(&self.pull_lock),
             cycle: hooks::build_hook_cycle_info(state),
             config_test_scope: ConfigTestScope::for_current_job(state),

@@ -8,6 +8,7 @@ use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
     PackageError,
     plans::{self, TransactionDirection, TransactionOutcome},
+    unbooted,
 };
 
 use crate::package_manager;
@@ -28,7 +29,7 @@ pub fn delete_confirmed_plan_files(
 }
 
 /// Like [`delete_confirmed_plan_files`], but keeps the rollback data of an installed plan in place of the previously
-/// kept rollback. `keep` is `packages.keep_rollback`.
+/// kept rollbacks, unless they wait for the same reboot. `keep` is `packages.keep_rollback`.
 pub fn confirm_plan_and_keep_rollback(
     layout: &SystemPathLayout,
     id: &PlanId,
@@ -41,7 +42,11 @@ pub fn confirm_plan_and_keep_rollback(
     if plans::plan_with_kept_rollback(layout)?.as_ref() == Some(id) {
         return Ok(());
     }
-    plans::discard_kept_rollback(layout, "a later update has succeeded")?;
+    let boot_of = |id: &PlanId| unbooted::load_marker(layout, id).map(|marker| marker.boot);
+    let boot = boot_of(id);
+    plans::discard_kept_rollbacks(layout, "a later update has succeeded", |earlier| {
+        boot.is_none() || boot_of(earlier) != boot
+    })?;
     if keep.is_zero() || result != Some(TransactionOutcome::Complete) {
         return delete_confirmed_plan_files(layout, id);
     }

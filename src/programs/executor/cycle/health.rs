@@ -6,15 +6,16 @@ use lockkeeper_core::{
     health::HealthReport, packages::plan::PlanId, reboot::kernel_trial::KernelTrialStatus,
 };
 use lockkeeper_images::image_plan::ImagePlan;
-use lockkeeper_packages::ExpectedPlanState;
+use lockkeeper_packages::{ExpectedPlanState, plans};
 
 use crate::{
     container_images::health::check_updated_containers,
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     object::SharedExecutorState,
-    packages::apply,
+    packages::{apply, earlier},
     quarantine,
     reboot::{heartbeat, kernel_trial},
+    snaps,
     workloads::{after_rollback, verify},
 };
 
@@ -35,15 +36,32 @@ pub(crate) async fn check_health(
     heartbeat::note_starting_workloads(&executor.context, &report.awaited);
     let layout = &executor.context.layout;
     let has_fallen_back = matches!(kernel, Some(KernelTrialStatus::FellBack { .. }));
-    if (has_fallen_back || (kernel.is_some() && !report.is_healthy()))
-        && let Some(release) = kernel_trial::unconfirmed_release(layout)
-    {
+    let failed_kernel = kernel_trial::unconfirmed_release(layout)
+        .filter(|_| has_fallen_back || (kernel.is_some() && !report.is_healthy()));
+    if let Some(release) = &failed_kernel {
         if has_fallen_back {
             // Workloads may still be starting, so they say nothing yet about their packages.
             report.suspects.clear();
+            report.missing.clear();
         }
-        let suspects = quarantine::kernel_suspects(layout, &release, plan).await;
+        let earlier =
+            or_dbus_package_error(earlier::find_plan_of_kernel(layout, release)).ok().flatten();
+        let suspects = quarantine::kernel_suspects(
+            layout,
+            release,
+            earlier.as_ref().map(|plan| &plan.id).or(plan),
+        )
+        .await;
         report.suspects.extend(or_dbus_package_error(suspects).unwrap_or_default());
+    }
+    if expected == ExpectedPlanState::Installed && (has_fallen_back || !report.is_healthy()) {
+        let blamed = earlier::blame_earlier_updates(
+            &executor.context,
+            &mut report,
+            failed_kernel.as_deref(),
+        )
+        .await;
+        let _ = or_dbus_failed_error(blamed);
     }
     Ok(HealthReport { kernel, ..report })
 }
@@ -59,11 +77,21 @@ async fn check_workloads_and_plan(
         or_dbus_failed_error(verify::verify_workloads_and_health_checks(context, plan).await)?;
     after_rollback::note_unhealthy(context, &report, &violations);
     or_dbus_failed_error(check_updated_containers(context, &mut report, has_failed).await)?;
+    or_dbus_failed_error(snaps::blame_refreshed_snap(context, &mut report, has_failed).await)?;
     let Some(plan) = plan else { return Ok(report) };
     if !has_failed && !report.missing.is_empty() {
         let cache = &mut executor.attribution_cache.lock().await;
         verify::attribute_failures_to_packages(context, cache, plan, &mut report, &violations)
             .await;
+    }
+    // Packages that an earlier update has changed too are now older than `plan` knows them.
+    let earlier = or_dbus_failed_error(earlier::blamed_plans(context, plan))?;
+    if has_failed
+        && earlier
+            .iter()
+            .any(|id| plans::has_rollback_started(&context.layout, id).unwrap_or(false))
+    {
+        return Ok(report);
     }
     report.failing.extend(match or_dbus_package_error(ImagePlan::load(&context.layout, plan))? {
         Some(image) => or_dbus_failed_error(image.running_image_mismatches(expected))?,

@@ -46,7 +46,7 @@ pub async fn check_for_package_updates(
         Some(offer) => plan_system_image_of_release(layout, offer),
         None => ControlFlow::Continue(()),
     };
-    let ResolvedUpdates { mut plan, kept_back, named, .. } = match by_image {
+    let ResolvedUpdates { mut plan, kept_back, named, warning, .. } = match by_image {
         ControlFlow::Break(plan) => ResolvedUpdates { plan, ..ResolvedUpdates::default() },
         ControlFlow::Continue(()) => {
             resolve_update_plan(layout, settings, verified, offer.as_deref_mut()).await?
@@ -58,6 +58,8 @@ pub async fn check_for_package_updates(
         plans::store_plan(layout, plan, &settings.selection_fingerprint, release.as_ref())?;
     }
     let reboot = evidence::reboot_evidence(layout).await;
+    let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();
+    notes.extend(warning);
     Ok(UpdateCheckReport {
         plan,
         kept_back,
@@ -68,7 +70,7 @@ pub async fn check_for_package_updates(
         superseded: BTreeSet::new(),
         stale: None,
         release: None,
-        notes: package_manager::detect_package_manager(layout)?.update_check_warnings(),
+        notes,
     })
 }
 
@@ -193,5 +195,6 @@ fn package_selection_criteria(
         only,
         release,
         data_steps: DataStepRule::default(),
+        defers_reboots: settings.defers_reboots,
     })
 }

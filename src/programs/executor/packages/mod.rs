@@ -9,6 +9,7 @@ pub mod check;
 mod data_steps;
 pub mod denied;
 pub mod describe;
+pub(crate) mod earlier;
 pub mod old_kernels;
 pub mod repair;
 pub mod rollback;

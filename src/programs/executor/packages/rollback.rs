@@ -11,10 +11,10 @@ use lockkeeper_api::{
 };
 use lockkeeper_core::{
     error::format_error_chain,
-    packages::plan::{PackageChange, Plan},
+    packages::plan::{PackageChange, Plan, PlanId},
 };
 use lockkeeper_host::{clock, layout::SystemPathLayout};
-use lockkeeper_packages::{PackageError, PackageManager, faulty, plans};
+use lockkeeper_packages::{PackageError, PackageManager, faulty, plans, unbooted};
 
 use super::{transaction::PackageTransactionUnit, undo};
 use crate::{
@@ -32,12 +32,14 @@ pub fn delete_expired_rollback(
     keep: Duration,
     now: Timestamp,
 ) -> Result<(), PackageError> {
-    let Some(id) = plans::plan_with_kept_rollback(layout)? else { return Ok(()) };
-    let confirmed = plans::plan_confirmed_at(layout, &id).ok().flatten();
-    if keep.is_zero() || confirmed.is_none_or(|at| rollback_expiry_time(at, keep) <= now) {
-        plans::discard_kept_rollback(layout, "packages.keep_rollback has passed")?;
-    }
-    Ok(())
+    let is_over = |id: &PlanId| {
+        let confirmed = plans::plan_confirmed_at(layout, id).ok().flatten();
+        keep.is_zero()
+            || confirmed.is_none_or(|at| {
+                rollback_expiry_time(at, unbooted::retention(layout, id, keep)) <= now
+            })
+    };
+    plans::discard_kept_rollbacks(layout, "packages.keep_rollback has passed", is_over).map(drop)
 }
 
 fn rollback_expiry_time(confirmed: Timestamp, keep: Duration) -> Timestamp {
@@ -59,7 +61,8 @@ pub async fn preview_kept_rollback(
     let (plan, manager) =
         (plans::load_stored_plan(layout, &id)?, package_manager::detect_package_manager(layout)?);
     let confirmed = plans::plan_confirmed_at(layout, &id)?;
-    let until = confirmed.map(|at| rollback_expiry_time(at, keep));
+    let until =
+        confirmed.map(|at| rollback_expiry_time(at, unbooted::retention(layout, &id, keep)));
     let simulated = if until.is_none_or(|until| until <= now) {
         Err("the update is older than packages.keep_rollback".to_owned())
     } else if let Some(why) = agent_downgrade_blocker(manager.as_ref(), &plan) {

@@ -14,7 +14,10 @@ use lockkeeper_packages::{
     plans::{self, TransactionDirection, TransactionOutcome},
 };
 
-use super::transaction::{PackageTransactionUnit, TransactionRunError};
+use super::{
+    earlier,
+    transaction::{PackageTransactionUnit, TransactionRunError},
+};
 use crate::{
     channel,
     context::{ExecutorContext, RestoreProgress},
@@ -67,9 +70,43 @@ pub(crate) async fn roll_back_failed_plan(
     let report = match or_dbus_package_error(ImagePlan::load(transaction.layout, transaction.id))? {
         Some(image) => or_dbus_failed_error(image.roll_back(transaction.bus).await)
             .map(|()| RollbackReport::Undone)?,
-        None => roll_back_and_reset_units(context, transaction).await?,
+        None => roll_back_with_earlier_plans(context, transaction).await?,
     };
     Ok(do_post_rollback_bookkeeping(context, transaction, report))
+}
+
+/// Rolls back a failed plan, and then the earlier ones that are blamed for its reboot.
+async fn roll_back_with_earlier_plans(
+    context: &ExecutorContext,
+    transaction: &PackageTransactionUnit<'_>,
+) -> Result<RollbackReport, Error> {
+    let (layout, mut report) =
+        (transaction.layout, roll_back_and_reset_units(context, transaction).await?);
+    // The root that a snapshot replaces at the next boot is not worth changing.
+    if or_dbus_failed_error(lockkeeper_snapshots::snapshot_rollback_awaiting_reboot(layout).await)?
+        .is_some()
+    {
+        return Ok(report);
+    }
+    for id in &or_dbus_failed_error(earlier::blamed_plans(context, transaction.id))? {
+        if report != RollbackReport::Undone {
+            break;
+        }
+        report = match roll_back_and_reset_units(
+            context,
+            &PackageTransactionUnit { id, ..*transaction },
+        )
+        .await?
+        {
+            RollbackReport::Undone => RollbackReport::Undone,
+            RollbackReport::Impossible { reason } | RollbackReport::Failed { reason } => {
+                RollbackReport::Failed {
+                    reason: format!("the earlier update {}: {reason}", id.short()),
+                }
+            }
+        };
+    }
+    Ok(report)
 }
 
 /// Rolls back packages and resets the units that the update left failed. If the reset fails, the
@@ -118,6 +155,9 @@ pub(super) fn do_post_rollback_bookkeeping(
     }
     notes.extend(kernel_trial::describe_kernel_that_stays(transaction.layout, transaction.id));
     notes.extend(plans::rollback_notes(transaction.layout, transaction.id));
+    for id in earlier::blamed_plans(context, transaction.id).unwrap_or_default() {
+        notes.extend(plans::rollback_notes(transaction.layout, &id));
+    }
     // Log the notes too, because the systemd journal outlives the plan's directory.
     for note in &notes {
         tracing::warn!("rollback of {}: {note}", transaction.id.short());

@@ -1,13 +1,22 @@
 //! The `RebootEvidence` method: determines whether installed packages, a kernel trial, a snapshot
 //! rollback or a system image need a reboot to take effect.
 
-use crate::package_manager;
 pub use lockkeeper_core::health::combine_evidence;
 use lockkeeper_core::{error::format_error_chain, health::Evidence, reboot::reason::RebootReason};
 use lockkeeper_host::{layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 
-use super::kernel_trial;
+use super::{kernel_trial, soft, stale};
+use crate::{context::ExecutorContext, error::WorkloadError, package_manager};
+
+/// Determines whether a reboot is needed for any reason, including stale services.
+pub(crate) async fn current_reboot_evidence(
+    context: &ExecutorContext,
+) -> Result<Evidence, WorkloadError> {
+    let stale = stale::report_stale_services(context).await;
+    soft::combined_reboot_needed_evidence(context, reboot_evidence(&context.layout).await, &stale)
+        .await
+}
 
 /// Determines whether a reboot is needed. Queries the package manager, and compares the running
 /// root file system and system image with those of the next boot.

@@ -5,6 +5,7 @@ pub mod evidence;
 pub(crate) mod heartbeat;
 pub mod kernel_trial;
 pub(crate) mod kexec;
+mod livepatch;
 pub(crate) mod request;
 pub(crate) mod soft;
 pub mod stale;

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     context::ExecutorContext,
     error::WorkloadError,
-    packages::unfinished,
+    packages::{earlier, unfinished},
     workloads::{config_test, record},
 };
 
@@ -41,10 +41,15 @@ pub async fn reboot_if_boot_id_is_current(
     if let Some(refused) = refuse_if_packages_unfinished(context).await? {
         return Ok(refused);
     }
-    if let Some(reason) = kernel_trial::prepare_reboot(context).await? {
+    let refusal = match earlier::find_reboot_refusal(context).await? {
+        None => kernel_trial::prepare_reboot(context).await?,
+        found => found,
+    };
+    if let Some(reason) = refusal {
         warn!("refusing to reboot: {reason}");
         return Ok(RebootReport::Refused { reason });
     }
+    kernel_trial::intended::remember(&context.layout).await?;
     record::refresh_workload_record(context, record::StepAfterRecordRefresh::Reboot).await;
     Ok(match request_reboot(context, requester).await? {
         LogindRebootResponse::Accepted => {
@@ -71,7 +76,9 @@ pub(crate) async fn find_reboot_refusal(
     let failures = config_test::failing_config_tests(context).await;
     // The tests say nothing about the system that a rollback returns to.
     if failures.is_empty() || evidence::next_boot_switches_root(&context.layout).await {
-        return Ok(kernel_trial::find_boot_refusal(context).await?);
+        return Ok(kernel_trial::find_boot_refusal(context)
+            .await?
+            .or(earlier::find_reboot_refusal(context).await?));
     }
     Ok(describe_config_test_refusal(&failures))
 }

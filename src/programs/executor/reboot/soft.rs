@@ -75,7 +75,7 @@ pub async fn combined_reboot_needed_evidence(
             &SoftRebootAttempt { reasons: Vec::new(), ..note },
         )?;
     }
-    Ok(all)
+    Ok(super::livepatch::note_coverage(context, all).await)
 }
 
 async fn without_resolved_reboot_reasons(

@@ -64,6 +64,19 @@ impl SuspectPackageCache {
     }
 }
 
+/// Like [`SuspectPackageCache::describe_related_packages`], without the cache.
+pub(crate) async fn find_suspects(
+    context: &ExecutorContext,
+    id: &PlanId,
+    missing: &[String],
+    recorded: &[RecordedUnit],
+) -> Vec<(NamedVersion, String)> {
+    attribute_failures_to_packages(context, id, missing, recorded)
+        .await
+        .unwrap_or_default()
+        .suspects
+}
+
 pub(super) async fn attribute_failures_to_packages(
     context: &ExecutorContext,
     id: &PlanId,

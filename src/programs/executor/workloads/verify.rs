@@ -34,6 +34,7 @@ use crate::{
     baseline::{self, BaselineReport, BaselineViolation},
     context::ExecutorContext,
     error::WorkloadError,
+    snaps,
 };
 
 /// The maximum number of failed units whose journal output is quoted in a health report.
@@ -77,7 +78,9 @@ pub async fn busy_workloads(context: &ExecutorContext) -> Result<Vec<String>, Wo
     };
     let deployments =
         processes::find_running_compose_deployments(may_delay).map_err(WorkloadError::Processes)?;
-    Ok(running_jobs::describe_jobs_delaying_update(&units, &deployments, clock::wall_clock_now()))
+    let jobs =
+        running_jobs::describe_jobs_delaying_update(&units, &deployments, clock::wall_clock_now());
+    Ok([jobs, snaps::describe_running_changes(context).await].concat())
 }
 
 async fn verify_system_and_user_workloads(

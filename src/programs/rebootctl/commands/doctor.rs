@@ -4,9 +4,11 @@
 use std::{collections::BTreeMap, fs::File, io::ErrorKind, path::Path, time::Duration};
 
 use lockkeeper_api::agent::{AgentStatusDoc, ControlProxy, StatusProxy};
+use lockkeeper_boot::passphrase::find_volume_with_passphrase;
 use lockkeeper_config::{
     self as config,
     probes::ProbeTarget as ProbeKind,
+    reboot_times::RebootTimes,
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::{
@@ -15,8 +17,8 @@ use lockkeeper_core::{
 };
 use lockkeeper_doctor::{
     AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts,
-    DoctorMachineFacts, DoctorNodeFacts, UpdateStrategyKind, diagnose_machine_and_lock_store,
-    duplicates, has_trouble, messages, problems,
+    DoctorMachineFacts, DoctorNodeFacts, OtherUpdaters, UpdateStrategyKind,
+    diagnose_machine_and_lock_store, duplicates, has_trouble, messages, problems,
 };
 use lockkeeper_fleet::problems::{DEFAULT_UNCHECKED_AFTER, find_problems};
 use lockkeeper_host::{
@@ -143,7 +145,18 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         unusable_files: unusable_files.unwrap_or_default(),
         mode: configured_strategy_kind(&settings),
         clock_synchronised: clock,
-        other_updaters: neighbours,
+        other_updaters: neighbours.map(|found| OtherUpdaters {
+            snaps: found.snaps && !settings.as_ref().is_ok_and(|settings| settings.snaps.update),
+            ..found
+        }),
+        passphrase: find_volume_with_passphrase(&SystemPathLayout::for_root_dir(root, root, root))
+            .filter(|_| {
+                settings.as_ref().is_ok_and(|settings| {
+                    settings.strategy != Strategy::Off
+                        && settings.reboot.when != RebootTimes::Manual
+                })
+            }),
+        new_defaults: find_new_defaults(&root.join("etc")),
         unrunnable_checks: unrunnable_health_checks(root, &settings),
         unrunnable_hooks: hooks::unrunnable_hooks(root, settings.as_ref().ok()),
         half_linked_drains: drains::find_half_linked_drains(root),
@@ -165,6 +178,21 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
         None => None,
     };
     DoctorFacts { machine: Some(machine), store }
+}
+
+/// Lists the files that dpkg and ucf leave beside edited ones. Links are not followed.
+fn find_new_defaults(dir: &Path) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            found.extend(find_new_defaults(&path));
+        } else if path.extension().is_some_and(|end| end == "dpkg-dist" || end == "ucf-dist") {
+            found.push(path.display().to_string());
+        }
+    }
+    found.sort();
+    found
 }
 
 /// Returns the problems with configured files that the agent cannot use. Only root can test that,

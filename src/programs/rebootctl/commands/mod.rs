@@ -78,7 +78,10 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         CliCommand::Apply(args) => request::request_installation(&args.packages, args.script).await,
         CliCommand::Wait { timeout, json } => request::wait_for_request(timeout, json).await,
         CliCommand::Rollback(args) => rollback::run_rollback_command(args).await,
-        CliCommand::Reboot(args) => request::request_reboot(args).await,
+        CliCommand::Reboot(args) if args.fleet || args.group.is_some() || args.withdraw => {
+            Box::pin(order::order_reboots(args)).await
+        }
+        CliCommand::Reboot(args) => request::request_reboot(args.own).await,
         CliCommand::Allow { name, json } => {
             agent::allow_update_retry(&name, OutputFormat::from_json_flag(json)).await
         }

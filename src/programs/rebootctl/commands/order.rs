@@ -1,4 +1,5 @@
-//! `rebootctl apply PACKAGE --group` and `--fleet`: orders an urgent fix, and follows it.
+//! `--group` and `--fleet` of `rebootctl apply PACKAGE` and `rebootctl reboot`: gives the order, and
+//! follows it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,28 +27,40 @@ use super::{
 use crate::{
     error::CliError,
     output::{OutputFormat, ProgressLines},
-    request_args::ApplyArgs,
+    request_args::{ApplyArgs, FleetRebootArgs},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_ORDER_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const REBOOT_ORDER_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 fn refusal(why: impl Into<String>) -> CliError {
     CliError::Failed(why.into()).on_one_line()
 }
 
 pub(super) async fn order_urgent_fix(args: ApplyArgs) -> Result<u8, CliError> {
-    if !args.fleet && args.group.is_none() {
-        return Err(refusal(
-            "--withdraw needs --group or --fleet; on one machine, use `rebootctl cancel`",
-        ));
-    }
     if !is_valid_package_list(&args.packages)
         || args.expires.is_zero()
         || args.expires > MAX_ORDER_LIFETIME
     {
         return Err(refusal(
             "name 1 to 50 packages, without versions or patterns, and let the order expire within 7d",
+        ));
+    }
+    give_order(args).await
+}
+
+pub(super) async fn order_reboots(args: FleetRebootArgs) -> Result<u8, CliError> {
+    let FleetRebootArgs { group, fleet, withdraw, own } = args;
+    let (packages, expires) = (Vec::new(), REBOOT_ORDER_LIFETIME);
+    give_order(ApplyArgs { packages, group, fleet, expires, withdraw, script: own.script }).await
+}
+
+/// Without packages, the order is to reboot.
+async fn give_order(args: ApplyArgs) -> Result<u8, CliError> {
+    if !args.fleet && args.group.is_none() {
+        return Err(refusal(
+            "--withdraw needs --group or --fleet; on one machine, use `rebootctl cancel`",
         ));
     }
     if ["off", "reboot"].contains(&&*fetch_local_agent_status().await?.strategy) {
@@ -92,8 +105,9 @@ pub(super) async fn order_urgent_fix(args: ApplyArgs) -> Result<u8, CliError> {
         .max_by_key(|order| order.id);
     let order =
         standing.cloned().unwrap_or(FleetOrder { id, packages: args.packages.clone(), expires });
-    let change =
-        build_admin_lock_change(SemaphoreAdminOp::Order(order.clone()), order.packages.join(", "))?;
+    let subject =
+        if order.is_reboot() { "pending reboots".to_owned() } else { order.packages.join(", ") };
+    let change = build_admin_lock_change(SemaphoreAdminOp::Order(order.clone()), subject)?;
     for group in groups {
         let ordered = LockConnection::Agent.apply_change(Some(group), &change).await;
         ordered.map_err(|error| {
@@ -159,6 +173,9 @@ async fn follow_order(
                         RequestOutcome::NotInstalled
                     };
                     let what = match outcome {
+                        RequestOutcome::Refused | RequestOutcome::Aborted if order.is_reboot() => {
+                            "not every machine has rebooted"
+                        }
                         RequestOutcome::Refused | RequestOutcome::Aborted => {
                             "not every machine has the fix"
                         }

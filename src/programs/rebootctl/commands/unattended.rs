@@ -12,7 +12,8 @@ use lockkeeper_config::{self as config, settings::Strategy};
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_doctor::UnattendedUpgradesActivity;
 use lockkeeper_migrate::unattended::{
-    AptOptions, UnattendedConfigTranslation, UnmigratedOption, translate_unattended_options,
+    AptOptions, EARLIER_DROP_IN_HEADER, UnattendedConfigTranslation, UnmigratedOption,
+    translate_unattended_options,
 };
 use serde::Serialize;
 
@@ -93,18 +94,32 @@ async fn migrate_apt_options(
 ) -> Result<UnattendedMigrationOutput, CliError> {
     let root = &args.config_root;
     config::load_config(root)?;
-    let mut translation = translate_unattended_options(options);
+    let mut translation =
+        translate_unattended_options(options, &unattended::read_upgrade_timer(root));
     drop_already_configured_settings(&mut translation, root)?;
     let activity = options.unattended_activity(unattended::detect_unattended_upgrades(root));
     let mut document = UnattendedMigrationOutput {
         still_on: activity != UnattendedUpgradesActivity::Inactive,
         ..empty_migration_output(args)
     };
+    let file = root.join("etc/lockkeeper/conf.d").join(MIGRATED_CONFIG_FILE_NAME);
+    let earlier =
+        fs::read_to_string(&file).ok().filter(|text| text.starts_with(EARLIER_DROP_IN_HEADER));
+    if earlier.is_some() {
+        translation.unmigrated.iter_mut().for_each(|left| left.blocks = false);
+        let why = format!(
+            "an earlier version has written {}, which is kept: remove it, and run this again",
+            file.display()
+        );
+        translation.unmigrated.push(UnmigratedOption::new(
+            "The timer, the choice not to reboot, and unused packages".to_owned(),
+            why,
+        ));
+    }
     if translation.blockers().next().is_none() {
-        let toml = translation.to_toml();
+        let toml = earlier.unwrap_or_else(|| translation.to_toml());
         let loaded = config::load_config_with_drop_in(root, MIGRATED_CONFIG_FILE_NAME, &toml)?;
         document.is_strategy_off = loaded.settings.strategy == Strategy::Off;
-        let file = root.join("etc/lockkeeper/conf.d").join(MIGRATED_CONFIG_FILE_NAME);
         if !is_migrated_config_current(&file, &toml)? && !args.dry_run {
             write_migrated_config(&file, &toml)?;
             document.changed = true;

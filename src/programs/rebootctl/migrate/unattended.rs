@@ -2,6 +2,7 @@
 //! installed and enabled, and disables it for `migrate unattended-upgrades --switch-over`.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
@@ -12,7 +13,9 @@ use lockkeeper_host::{
     command::{CommandError, HostCommand},
     state_file,
 };
-use lockkeeper_migrate::unattended::{AptOptions, UnattendedUpgradesSetup};
+use lockkeeper_migrate::unattended::{
+    AptOptions, TIMER_UNIT, UnattendedUpgradesSetup, UpgradeTimer,
+};
 use lockkeeper_systemd::unit_files::can_unit_get_started;
 
 /// The apt configuration file that disables unattended-upgrades. Removing lockkeeper's package also
@@ -65,6 +68,24 @@ pub fn detect_unattended_upgrades(root: &Path) -> UnattendedUpgradesSetup {
             && can_unit_get_started(root, "apt-daily-upgrade.service"),
         service: can_unit_get_started(root, "unattended-upgrades.service"),
     }
+}
+
+/// Reads the timer of unattended-upgrades on the system at `root`, with its drop-ins.
+#[must_use]
+pub fn read_upgrade_timer(root: &Path) -> UpgradeTimer {
+    // The last directory takes precedence.
+    let dirs = ["lib", "usr/lib", "run", "etc"].map(|base| root.join(base).join("systemd/system"));
+    let unit = dirs.iter().rev().map(|dir| dir.join(TIMER_UNIT)).find(|file| file.exists());
+    let entries = dirs.iter().flat_map(|dir| {
+        fs::read_dir(dir.join(format!("{TIMER_UNIT}.d"))).into_iter().flatten().flatten()
+    });
+    let drop_ins: BTreeMap<_, _> = entries.map(|entry| (entry.file_name(), entry.path())).collect();
+    let files = unit.into_iter().chain(
+        drop_ins.into_values().filter(|file| file.extension().is_some_and(|end| end == "conf")),
+    );
+    UpgradeTimer::parse(
+        &files.filter_map(|file| fs::read_to_string(file).ok()).collect::<Vec<_>>().join("\n"),
+    )
 }
 
 /// Disables unattended-upgrades on the system at `root`, and verifies with apt that this took

@@ -56,6 +56,14 @@ pub struct SetupOptions {
     /// at the first setup: daily 03:00-05:00).
     #[arg(long)]
     pub window: Option<WindowChoice>,
+    /// When the machine reboots by itself: in any "window", on some days ("sun"), at other times
+    /// ("sun 03:00-05:00"), or "never" (default at the first setup: as unattended-upgrades did, or else
+    /// "window").
+    #[arg(long, value_name = "WHEN")]
+    pub reboot: Option<String>,
+    /// Who refreshes snaps: lockkeeper in this machine's turn, or snapd at any time (the default).
+    #[arg(long, value_parser = ["lockkeeper", "snapd"])]
+    pub snaps: Option<String>,
     /// Which updates to install: the distribution's, only its security updates, or those of all
     /// archives.
     #[arg(long, value_parser = ["distribution", "security", "all"])]

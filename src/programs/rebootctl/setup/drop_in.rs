@@ -21,7 +21,7 @@ pub(super) struct Setting {
 }
 
 impl Setting {
-    /// Takes a string or a list of strings, whose JSON is valid TOML.
+    /// Takes a boolean, a string or a list of strings, whose JSON is valid TOML.
     pub(super) fn new(key: &str, value: impl Into<Value>) -> Self {
         let value: Value = value.into();
         Self { key: key.to_owned(), toml: value.to_string() }

@@ -2,11 +2,13 @@
 
 use std::{fs, path::Path};
 
+use lockkeeper_boot::passphrase::find_volume_with_passphrase;
 use lockkeeper_config::{
     LoadedConfig, ValueOrigin,
     settings::{AfterRollback, Strategy},
 };
-use lockkeeper_migrate::unattended::UnattendedConfigTranslation;
+use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, UnmigratedOption};
 use url::Url;
 
 use super::{
@@ -15,10 +17,11 @@ use super::{
     files::PlannedFile,
     window::WindowChoice,
 };
-use crate::error::CliError;
+use crate::{error::CliError, neighbours};
 
 const INIT_DROP_IN: &str = "10-init.toml";
 const WEBHOOK_URL_FILE: &str = "/etc/lockkeeper/webhook";
+const REBOOT_WHEN: &str = "reboot.when";
 const AFTER_ROLLBACK: &str = "packages.after_rollback";
 
 /// A machine before its setup.
@@ -26,6 +29,9 @@ pub(super) struct Machine<'a> {
     pub(super) config: LoadedConfig,
     /// The settings of unattended-upgrades, if that installs updates here.
     pub(super) unattended: Option<UnattendedConfigTranslation>,
+    /// An encrypted volume for which the boot may wait.
+    pub(super) passphrase: Option<String>,
+    pub(super) has_snap_services: bool,
     drop_in: DropIn<'a>,
 }
 
@@ -41,6 +47,8 @@ pub(super) struct SetupPlan {
     pub(super) files: Vec<PlannedFile>,
     pub(super) config: LoadedConfig,
     pub(super) replaces_unattended: bool,
+    /// The options of unattended-upgrades that were not carried over.
+    pub(super) left: Vec<UnmigratedOption>,
 }
 
 impl<'a> Machine<'a> {
@@ -49,7 +57,15 @@ impl<'a> Machine<'a> {
         unattended: Option<UnattendedConfigTranslation>,
     ) -> Result<Self, CliError> {
         let config = lockkeeper_config::load_config(root)?;
-        Ok(Self { config, unattended, drop_in: DropIn::read(root, INIT_DROP_IN)? })
+        let passphrase =
+            find_volume_with_passphrase(&SystemPathLayout::for_root_dir(root, root, root));
+        Ok(Self {
+            config,
+            unattended,
+            passphrase,
+            has_snap_services: neighbours::has_snap_services(root),
+            drop_in: DropIn::read(root, INIT_DROP_IN)?,
+        })
     }
 
     /// Only a first setup applies defaults: later, they would change a machine that works.
@@ -80,9 +96,19 @@ impl<'a> Machine<'a> {
             || (self.is_first_setup() && !options.keep_unattended_upgrades);
         let replaced = self.unattended.clone().filter(|_| wants_to_replace);
         let replaces_unattended = replaced.is_some();
-        if let Some(translation) = replaced {
-            let carried_over = self.carry_over_settings(translation, &settings)?;
+        let mut left = Vec::new();
+        if let Some(mut translation) = replaced {
+            let carried_over = self.carry_over_settings(&mut translation, &settings)?;
             settings.extend(carried_over);
+            left = translation.unmigrated;
+        }
+        // A machine that has rebooted by itself so far gets its passphrase from somewhere.
+        if self.is_first_setup()
+            && self.passphrase.is_some()
+            && !replaces_unattended
+            && !self.is_decided(REBOOT_WHEN, &settings)
+        {
+            settings.push(Setting::new(REBOOT_WHEN, "manual"));
         }
         if self.is_first_setup() && !self.is_decided("window", &settings) {
             settings.push(window_setting(&WindowChoice::nightly()));
@@ -100,7 +126,7 @@ impl<'a> Machine<'a> {
             return Err(CliError::Failed(why.to_owned()));
         }
         let files = webhook.into_iter().chain(drop_in).collect();
-        Ok(SetupPlan { files, config, replaces_unattended })
+        Ok(SetupPlan { files, config, replaces_unattended, left })
     }
 
     /// Returns whether `key` is among `settings`, or an administrator has set it in a file.
@@ -116,11 +142,12 @@ impl<'a> Machine<'a> {
     /// lockkeeper would lose one of its restrictions.
     fn carry_over_settings(
         &self,
-        mut translation: UnattendedConfigTranslation,
+        translation: &mut UnattendedConfigTranslation,
         requested: &[Setting],
     ) -> Result<Vec<Setting>, CliError> {
+        translation.settings.retain(|setting| setting.key != "strategy");
         translation.defer_to_existing_settings(|key| {
-            (key == "strategy" || self.is_decided(key, requested)).then(String::new)
+            self.is_decided(key, requested).then(|| "an option or a file".to_owned())
         });
         if let Some(blocker) = translation.blockers().next() {
             return Err(CliError::Failed(format!(
@@ -129,22 +156,31 @@ impl<'a> Machine<'a> {
                 blocker.option, blocker.why
             )));
         }
-        let settings = translation.settings.into_iter().map(|setting| {
-            let toml = if setting.key == "window" {
-                format!("[{{ {} }}]", setting.value.trim_end().replace('\n', ", "))
-            } else {
-                setting.value
-            };
-            Setting { key: setting.key, toml }
+        let (windows, keys): (Vec<_>, Vec<_>) =
+            translation.settings.drain(..).partition(|setting| setting.key == "window");
+        let tables: Vec<String> = windows
+            .iter()
+            .map(|window| format!("{{ {} }}", window.value.trim_end().replace('\n', ", ")))
+            .collect();
+        let windows = (!tables.is_empty()).then(|| Setting {
+            key: "window".to_owned(),
+            toml: format!("[{}]", tables.join(", ")),
         });
-        Ok(settings.collect())
+        Ok(keys
+            .into_iter()
+            .map(|setting| Setting { key: setting.key, toml: setting.value })
+            .chain(windows)
+            .collect())
     }
 }
 
 fn requested_settings(options: &SetupOptions) -> impl Iterator<Item = Setting> {
-    let SetupOptions { window, updates, mail, webhook, webhook_format, .. } = options;
+    let SetupOptions { window, reboot, snaps, updates, mail, webhook, webhook_format, .. } =
+        options;
     let settings = [
         window.as_ref().map(window_setting),
+        reboot.as_deref().map(|when| Setting::new(REBOOT_WHEN, when)),
+        snaps.as_deref().map(|by| Setting::new("snaps.update", by == "lockkeeper")),
         updates.as_deref().map(|updates| Setting::new("packages.origins", updates)),
         (!mail.is_empty()).then(|| Setting::new("notify.mail_to", mail.clone())),
         webhook.is_some().then(|| Setting::new("notify.webhook_url_file", WEBHOOK_URL_FILE)),
@@ -176,7 +212,7 @@ fn webhook_url_file(url_or_path: &str) -> Result<PlannedFile, CliError> {
 
 #[cfg(test)]
 pub(super) mod testing {
-    use lockkeeper_migrate::unattended::{AptOptions, translate_unattended_options};
+    use lockkeeper_migrate::unattended::{AptOptions, UpgradeTimer, translate_unattended_options};
 
     use super::*;
 
@@ -200,7 +236,7 @@ pub(super) mod testing {
             .into_iter()
             .map(|(name, value)| (format!("Unattended-Upgrade::{name}"), value.to_owned()))
             .collect();
-        translate_unattended_options(&options)
+        translate_unattended_options(&options, &UpgradeTimer::default())
     }
 }
 
@@ -237,7 +273,7 @@ mod tests {
         };
         let plan =
             |other| Machine::read(root.path(), other).unwrap().plan(&options, SetupCommand::Init);
-        let SetupPlan { files, config, replaces_unattended } = match plan(unattended) {
+        let SetupPlan { files, config, replaces_unattended, .. } = match plan(unattended) {
             Ok(first) => first,
             Err(error) => return error.to_string(),
         };

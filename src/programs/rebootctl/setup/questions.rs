@@ -3,11 +3,12 @@
 use std::io::{BufRead, Write};
 
 use lockkeeper_config::LoadedConfig;
+use lockkeeper_doctor::describe_passphrase;
 
 use super::{
     args::SetupOptions,
     plan::{Machine, SetupCommand},
-    summary::{describe_messages, describe_updates, describe_windows},
+    summary::{describe_messages, describe_reboot_times, describe_updates, describe_windows},
 };
 use crate::error::CliError;
 
@@ -35,10 +36,32 @@ pub(super) fn ask_for_options(
     }
     let config = dialog.planned_config()?;
     dialog.ask(
-        "When may this machine install updates and reboot (\"sun 03:00-05:00\", or \"any\")?",
+        "When may this machine install updates (\"sun 03:00-05:00\", or \"any\")?",
         &describe_windows(&config),
         |options, answer| answer.parse().map(|window| options.window = Some(window)),
     )?;
+    if let Some(volume) = &machine.passphrase {
+        writeln!(dialog.output, "Warning: {}.", describe_passphrase(volume))?;
+    }
+    dialog.ask(
+        "When may it reboot (in any \"window\", on days such as \"sun\", or \"never\")?",
+        &describe_reboot_times(&config),
+        |options, answer| {
+            options.reboot = Some(answer.to_owned());
+            Ok(())
+        },
+    )?;
+    if machine.has_snap_services {
+        dialog.ask(
+            "Snaps run services here. Refresh them in this machine's turn, instead of at any time?",
+            if config.settings.snaps.update { "yes" } else { "no" },
+            |options, answer| {
+                options.snaps =
+                    Some(if parse_yes_or_no(answer)? { "lockkeeper" } else { "snapd" }.to_owned());
+                Ok(())
+            },
+        )?;
+    }
     dialog.ask(
         "Which updates (distribution, security, or all for third-party archives too)?",
         &describe_updates(&config),
@@ -65,12 +88,17 @@ pub(super) fn ask_for_options(
     Ok(dialog.options)
 }
 
-fn store_replacement(options: &mut SetupOptions, answer: &str) -> Result<(), &'static str> {
+fn parse_yes_or_no(answer: &str) -> Result<bool, &'static str> {
     match answer.to_lowercase().as_str() {
-        "y" | "yes" => options.replace_unattended_upgrades = true,
-        "n" | "no" => options.keep_unattended_upgrades = true,
-        _ => return Err("answer yes or no"),
+        "y" | "yes" => Ok(true),
+        "n" | "no" => Ok(false),
+        _ => Err("answer yes or no"),
     }
+}
+
+fn store_replacement(options: &mut SetupOptions, answer: &str) -> Result<(), &'static str> {
+    options.replace_unattended_upgrades = parse_yes_or_no(answer)?;
+    options.keep_unattended_upgrades = !options.replace_unattended_upgrades;
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use lockkeeper_config::load_config;
 use lockkeeper_core::text::sanitize_to_one_line;
-use lockkeeper_doctor::UnattendedUpgradesActivity;
+use lockkeeper_doctor::{UnattendedUpgradesActivity, describe_passphrase};
 use lockkeeper_host::node;
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options};
 use lockkeeper_named_files::AGENT_SERVICE;
@@ -78,7 +78,8 @@ async fn translate_active_unattended_upgrades(
     let options = unattended::read_apt_options(None).await;
     let options = options.map_err(|error| CliError::from_error(&error))?;
     let is_active = options.unattended_activity(installed) != UnattendedUpgradesActivity::Inactive;
-    Ok(is_active.then(|| translate_unattended_options(&options)))
+    Ok(is_active
+        .then(|| translate_unattended_options(&options, &unattended::read_upgrade_timer(root))))
 }
 
 async fn apply_and_report(
@@ -95,6 +96,20 @@ async fn apply_and_report(
 
     let config = load_config(Path::new("/"))?;
     text.push_str(&describe_settings(&config));
+    for left in &plan.left {
+        let _ = writeln!(
+            text,
+            "Not carried over: {}: {}.",
+            sanitize_to_one_line(&left.option),
+            left.why
+        );
+    }
+    if let Some(volume) = &machine.passphrase {
+        let _ = writeln!(text, "Warning: {}.", describe_passphrase(volume));
+    }
+    if machine.has_snap_services && !config.settings.snaps.update {
+        text.push_str("Note: snapd restarts the services of snaps at any time; `--snaps lockkeeper` gives them their turn.\n");
+    }
     if machine.unattended.is_some() && !plan.replaces_unattended {
         text.push_str("Note: unattended-upgrades still installs updates, outside this window.\n");
     }

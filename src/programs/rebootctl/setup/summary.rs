@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use lockkeeper_api::agent::CheckAndStageDoc;
 use lockkeeper_config::{
     LoadedConfig,
+    reboot_times::RebootTimes,
     settings::{Settings, Strategy},
 };
 use lockkeeper_core::text::sanitize_to_one_line;
@@ -33,6 +34,10 @@ pub(super) fn describe_windows(config: &LoadedConfig) -> String {
     if windows.is_empty() { "any".to_owned() } else { windows.join("; ") }
 }
 
+pub(super) fn describe_reboot_times(config: &LoadedConfig) -> String {
+    plain_value(config, "reboot.when").unwrap_or_default().replace("manual", "never")
+}
+
 pub(super) fn describe_updates(config: &LoadedConfig) -> String {
     plain_value(config, "packages.origins").unwrap_or_default()
 }
@@ -48,16 +53,21 @@ pub(super) fn describe_settings(config: &LoadedConfig) -> String {
     let settings = &config.settings;
     let in_fleet = |lock: &str| {
         let groups = settings.lock.groups.join("+");
-        format!("installs updates in its turn (group {groups} at {lock}), and reboots if needed")
+        format!("installs updates in its turn (group {groups} at {lock})")
     };
     let behaviour = match settings.strategy {
         Strategy::Off => "installs nothing, because strategy is \"off\"".to_owned(),
-        Strategy::Reboot => "installs updates by itself, and reboots if needed".to_owned(),
+        Strategy::Reboot => "installs updates by itself".to_owned(),
         Strategy::EtcdLock => in_fleet(&settings.etcd.endpoints.join(",")),
         Strategy::FleetLock => in_fleet(&settings.fleet_lock.url),
     };
+    let reboots = match settings.reboot.when {
+        RebootTimes::Window => "in the window, if an update needs it (`--reboot never` leaves that to you)".to_owned(),
+        RebootTimes::Manual => "never by itself: run `rebootctl reboot` when one is pending (`--reboot sun` schedules them)".to_owned(),
+        RebootTimes::Calendar(_) => format!("{}, if an update needs it", describe_reboot_times(config)),
+    };
     format!(
-        "This machine {behaviour}.\n  updates:  {}\n  window:   {}\n  messages: {}\n",
+        "This machine {behaviour}.\n  updates:  {}\n  window:   {}\n  reboots:  {reboots}\n  messages: {}\n",
         describe_updates(config),
         describe_windows(config),
         describe_messages(config)
@@ -72,7 +82,7 @@ pub(super) fn describe_check(check: &CheckAndStageDoc) -> String {
         ),
         (None, Some(plan)) => format!("Staged {}: see `rebootctl plan`.\n", plan.summary()),
         (None, None) if !check.container_updates.is_empty() => {
-            "New container images are ready: see `rebootctl plan`.\n".to_owned()
+            "New container images or snaps are ready: see `rebootctl plan`.\n".to_owned()
         }
         (None, None) => "The check found nothing to install.\n".to_owned(),
     };

@@ -70,6 +70,13 @@ const NEVER_RESTORED_PATHS: [&str; 15] = [
     "/tmp",
 ];
 
+/// snapd writes these at each refresh, and has to find them as it left them.
+fn is_unit_of_snap(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    path.starts_with("/etc/systemd/")
+        && ["snap.", "snap-", "var-lib-snapd-snap-"].iter().any(|start| name.starts_with(start))
+}
+
 fn is_within_any(path: &str, directories: &[&str]) -> bool {
     directories.iter().any(|directory| is_path_within_dir(path, directory))
 }
@@ -237,6 +244,7 @@ impl<'a> FileScanner<'a> {
     pub(crate) fn is_never_restored(&self, path: &str) -> bool {
         let mut in_etc = self.mount_points.range("/etc/".to_owned().."/etc0".to_owned());
         is_within_any(path, &NEVER_RESTORED_PATHS)
+            || is_unit_of_snap(path)
             || self.left_alone.contains(path)
             || in_etc.any(|mount_point| is_path_within_dir(path, mount_point))
     }

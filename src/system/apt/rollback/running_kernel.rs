@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper_core::packages::plan::Plan;
+use lockkeeper_core::packages::{kernel_name::KernelPart, plan::Plan};
 use lockkeeper_host::{boot::running_kernel_release, layout::SystemPathLayout};
 use lockkeeper_packages::rollback_plan::{RestoreMethod, RollbackPlan};
 
@@ -18,7 +18,11 @@ pub(super) async fn find_running_kernel_packages(
 ) -> Result<BTreeSet<String>, AptError> {
     let pairs = plan.packages.iter().zip(&rollback_plan.packages);
     let new = pairs.filter(|(_, earlier)| matches!(earlier.method, RestoreMethod::Remove { .. }));
-    let new: BTreeSet<&str> = new.map(|(package, _)| &*package.name).collect();
+    let mut new: BTreeSet<&str> = new.map(|(package, _)| &*package.name).collect();
+    if plan.replaces_kernel_drivers() {
+        // The new driver's modules would keep the old driver from coming back.
+        new.retain(|name| !KernelPart::parse(name).is_some_and(KernelPart::is_driver));
+    }
     let release = running_kernel_release();
     if !new.iter().any(|name| kernel::is_needed_by_kernel(name, &release)) {
         return Ok(BTreeSet::new());

@@ -19,7 +19,7 @@ use lockkeeper_fleet::{
     problems::Severity,
     record::FinishedCycle,
 };
-use lockkeeper_migrate::unattended::translate_unattended_options;
+use lockkeeper_migrate::unattended::{UpgradeTimer, translate_unattended_options};
 use serde_json::Value;
 use support::builders::{NOON, wall};
 
@@ -337,6 +337,7 @@ fn mail_settings_of_unattended_upgrades_are_migrated() {
             &pairs
                 .map(|(name, value)| (format!("Unattended-Upgrade::{name}"), value.to_owned()))
                 .collect(),
+            &UpgradeTimer::default(),
         );
         let set = found.settings.iter().filter_map(|setting| {
             Some(format!("{}={}", setting.key.strip_prefix("notify.")?, setting.value))

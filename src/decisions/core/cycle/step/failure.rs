@@ -72,19 +72,21 @@ impl StateMachine<'_> {
         suspects: Vec<NamedVersion>,
     ) {
         self.fail_cycle(job, FailureCause::Apply, reason);
-        self.quarantine_failure(evidence, suspects);
+        self.quarantine_failure(evidence, suspects, Vec::new());
     }
 
     /// Quarantines what may have made the machine unhealthy, unless that is a fault of its own.
     pub(super) fn quarantine_unhealthy_update(&mut self, report: HealthReport) {
         if !report.failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
-            self.quarantine_failure(SuspectEvidence::Health, report.suspects);
+            let earlier = report.earlier.map(|earlier| earlier.versions).unwrap_or_default();
+            self.quarantine_failure(SuspectEvidence::Health, report.suspects, earlier);
         }
     }
 
     /// Fails the cycle because the node did not become healthy in time. If the update was not the
     /// cause, its plan is allowed again.
     pub(super) fn fail_unhealthy(&mut self, mut job: Job, report: HealthReport) {
+        job.adopt_earlier_updates(&report);
         let is_kernel_on_trial = matches!(report.kernel, Some(KernelTrialStatus::Running { .. }));
         if is_kernel_on_trial {
             self.note_failed_kernel(&mut job);

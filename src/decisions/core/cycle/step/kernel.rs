@@ -6,19 +6,19 @@ use super::StateMachine;
 use crate::{
     cycle::state::{FailureCause, Job, Phase, PhaseEffectStatus, RollbackResult},
     health::HealthReport,
-    packages::version::NamedVersion,
 };
 
 impl StateMachine<'_> {
     /// Fails the cycle because the machine has fallen back to the previous kernel by itself.
     pub(super) fn fail_after_kernel_fallback(
         &mut self,
-        job: Job,
+        mut job: Job,
         reason: String,
-        suspects: Vec<NamedVersion>,
+        report: HealthReport,
     ) {
+        job.adopt_earlier_updates(&report);
         self.fail_cycle(job, FailureCause::Health, reason);
-        self.quarantine_unhealthy_update(HealthReport { suspects, ..HealthReport::default() });
+        self.quarantine_unhealthy_update(HealthReport { failing: Vec::new(), ..report });
         if let Phase::Failed { job: job @ Job { plan: None, .. }, reason, .. } =
             &mut self.state.phase
         {

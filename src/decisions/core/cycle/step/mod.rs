@@ -29,7 +29,10 @@ use super::{
     },
     verdict::{Verdict, VerdictCode},
 };
-use crate::time::{MonotonicTime, Now, exponential_backoff_delay};
+use crate::{
+    lock::order::FleetOrder,
+    time::{MonotonicTime, Now, exponential_backoff_delay},
+};
 
 /// How long to wait before probing again after a blocker was found.
 const BLOCKER_REPROBE_DELAY: Duration = Duration::from_secs(30);
@@ -37,6 +40,10 @@ const BLOCKER_REPROBE_DELAY: Duration = Duration::from_secs(30);
 const MAX_CYCLE_BACKOFF: Duration = Duration::from_secs(3600);
 /// The count of aborted cycles saturates here, because the back-off has reached its maximum.
 const MAX_COUNTED_ABORTS: u32 = 8;
+const NOTHING_TO_APPLY: &str =
+    "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates";
+const ONLY_REBOOT_LEFT: &str =
+    "nothing is left to install without a reboot: run `rebootctl reboot --now`";
 const NAMED_PACKAGES_FIRST: &str = "single packages are being installed: `rebootctl wait` waits for that, \
     `rebootctl cancel` cancels it";
 
@@ -55,6 +62,7 @@ pub struct Step {
 #[must_use]
 pub fn step(state: &State, policy: &Policy, now: Now, event: Event) -> Step {
     let mut machine = StateMachine::new(state.clone(), policy, now);
+    machine.update_reboot_deferral();
     machine.handle_event(event);
     machine.advance_without_event();
     machine.into_step()
@@ -169,24 +177,27 @@ impl<'a> StateMachine<'a> {
             AdminRequest::Apply if !self.state.named_packages().is_empty() => {
                 self.ignore_event(NAMED_PACKAGES_FIRST);
             }
-            AdminRequest::Apply if !gate::has_work_to_apply(&self.state, self.policy) => self.ignore_event(
-                "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates",
-            ),
+            AdminRequest::Apply if !gate::has_work_to_apply(&self.state, self.policy) => {
+let is_deferred = self.state.reboot_since.is_some() && self.state.reboot_deferral.is_some();
+self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY });
+}
             AdminRequest::Apply => {
                 self.state.immediate_apply_since = Some(self.now.wall);
                 self.track_new_request();
             }
-            AdminRequest::Reboot { now } => self.request_reboot(now, false),
+            AdminRequest::Reboot { now } => self.request_reboot(now, false, None),
             AdminRequest::Rehearse { .. } if self.state.phase.job_holding_slot().is_some() => {
-                self.ignore_event("a cycle is in progress: request the rehearsal again when it has ended");
+                self.ignore_event(
+                    "a cycle is in progress: request the rehearsal again when it has ended",
+                );
             }
-            AdminRequest::Rehearse { now } => self.request_reboot(now, true),
+            AdminRequest::Rehearse { now } => self.request_reboot(now, true, None),
             AdminRequest::Cancel => self.cancel_requests_and_cycle(),
         }
     }
 
-    fn request_reboot(&mut self, now: bool, rehearsal: bool) {
-        self.state.request = Some(RebootRequest { at: self.now.wall, now, rehearsal });
+    fn request_reboot(&mut self, now: bool, rehearsal: bool, order: Option<FleetOrder>) {
+        self.state.request = Some(RebootRequest { at: self.now.wall, now, rehearsal, order });
         self.track_new_request();
     }
 
@@ -207,6 +218,7 @@ impl<'a> StateMachine<'a> {
 
     /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance_without_event(&mut self) {
+        self.update_reboot_deferral();
         self.plan_again_if_quarantined();
         self.review_container_updates();
         self.expire_install_request();

@@ -151,7 +151,7 @@ impl StateMachine<'_> {
             }
             Evidence::Yes { .. } | Evidence::Unknown { .. } => {}
         }
-        self.state.reboot_needed = reboot;
+        self.set_reboot_evidence(reboot);
         let is_quarantined = plan.as_ref().is_some_and(|plan| self.keep_back_if_quarantined(plan));
         self.forget_passed_failures();
         match plan {

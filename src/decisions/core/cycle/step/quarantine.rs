@@ -15,11 +15,12 @@ use crate::{
 
 impl StateMachine<'_> {
     /// Quarantines the suspects of the failure that the machine has just entered, or else all that
-    /// its update has changed. A job does so only for its first failure.
+    /// its update has changed and the `earlier` versions. A job does so only for its first failure.
     pub(super) fn quarantine_failure(
         &mut self,
         evidence: SuspectEvidence,
         suspects: Vec<NamedVersion>,
+        earlier: Vec<NamedVersion>,
     ) {
         let is_ordered = self.current_order().is_some();
         let Phase::Failed { job, reason, .. } = &mut self.state.phase else { return };
@@ -28,14 +29,14 @@ impl StateMachine<'_> {
         }
         let staged = self.state.staged.as_ref().map(|staged| &staged.plan);
         let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
-        let has_suspects = !suspects.is_empty();
+        let (has_suspects, has_earlier) = (!suspects.is_empty(), !earlier.is_empty());
         // An order for an urgent fix promises that its first failure stops all machines.
         let evidence = Some(evidence).filter(|_| has_suspects && !is_ordered);
         let versions = if has_suspects {
             suspects
         } else {
             let images = job.containers().map(|job| job.update.new_versions());
-            plan.map(Plan::changed_versions).or(images).unwrap_or_default()
+            [plan.map(Plan::changed_versions).or(images).unwrap_or_default(), earlier].concat()
         };
         if versions.is_empty() {
             return;
@@ -50,6 +51,7 @@ impl StateMachine<'_> {
         self.state.quarantine.local.entries.push(entry.clone());
         self.state.quarantine.unwritten = Some(QuarantineChange::Add(entry));
         let is_covered = has_suspects
+            || has_earlier
             || plan.is_some_and(|plan| self.state.quarantine.plan_refusal(plan).is_some());
         if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
             denied.quarantined = is_covered;

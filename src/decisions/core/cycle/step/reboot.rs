@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     cycle::{
-        gate,
+        deferral, gate,
         invariants::MAX_REBOOT_REQUESTS,
         state::{FailureCause, Job},
     },
@@ -16,6 +16,23 @@ use crate::{
 };
 
 impl StateMachine<'_> {
+    pub(super) fn set_reboot_evidence(&mut self, evidence: Evidence) {
+        self.state.reboot_needed = evidence;
+        self.update_reboot_deferral();
+    }
+
+    /// Notes whether reboots are deferred now, and since when one has been pending.
+    pub(super) fn update_reboot_deferral(&mut self) {
+        self.state.reboot_deferral = deferral::find_deferral(&self.state, self.policy, self.now);
+        if gate::pending_reboot_reasons(&self.state).is_some()
+            || deferral::deferred_plan(&self.state, self.policy).is_some()
+        {
+            self.state.reboot_since.get_or_insert(self.now.wall);
+        } else if !matches!(self.state.reboot_needed, Evidence::Unknown { .. }) {
+            self.state.reboot_since = None;
+        }
+    }
+
     pub(super) fn handle_reboot_evidence(&mut self, job: Job, outcome: EffectOutcome) {
         if job.must_leave_kernel(&self.state.boot_id) {
             return self.reboot_from_failed_kernel(job);
@@ -35,7 +52,10 @@ impl StateMachine<'_> {
         // not clear them.
         let reboot_did_not_help = self.state.reboot_needed == evidence
             && matches!(&evidence, Evidence::Yes { reasons } if already_rebooted_for(reasons, &self.state.rebooted_for));
-        self.state.reboot_needed = evidence.clone();
+        self.set_reboot_evidence(evidence.clone());
+        if deferral::is_reboot_deferred(&self.state, self.policy, self.now, &job) {
+            return self.enter_phase(Phase::Restoring { job });
+        }
         let reasons = match (evidence, job.always_reboot) {
             (Evidence::Yes { reasons }, true) => reasons,
             (Evidence::Yes { reasons }, false) if !reboot_did_not_help => reasons,
@@ -77,12 +97,12 @@ impl StateMachine<'_> {
                 self.abort_and_restage(job, why);
             }
             EffectOutcome::RebootRefused(why) if requests <= 1 => {
-                let code = if boot_check::is_boot_refusal(&why) {
-                    VerdictCode::KernelNotReady
+                let verdict = if boot_check::is_boot_refusal(&why) {
+                    boot_check::boot_refusal_verdict(why)
                 } else {
-                    VerdictCode::Inhibited
+                    Verdict::new(VerdictCode::Inhibited, why)
                 };
-                self.continue_without_reboot(job, Verdict::new(code, why));
+                self.continue_without_reboot(job, verdict);
             }
             EffectOutcome::HookFailed(why) if requests <= 1 => {
                 self.continue_without_reboot(job, Verdict::new(VerdictCode::HookFailed, why));
@@ -118,6 +138,12 @@ impl StateMachine<'_> {
         if requests >= MAX_REBOOT_REQUESTS {
             let reason = format!("the machine did not reboot after {requests} requests");
             self.fail_cycle(job, FailureCause::Reboot, reason);
+            self.issue_phase_effect(0, None);
+            return true;
+        }
+        if requests == 0 && deferral::is_reboot_deferred(&self.state, self.policy, self.now, &job) {
+            // The reboot window closed while workloads were starting.
+            self.enter_phase(Phase::Restoring { job });
             self.issue_phase_effect(0, None);
             return true;
         }

@@ -1,13 +1,14 @@
 //! Follows an administrator's request to its outcome, and carries out requests to install after a
 //! check, which may come from the fleet's orders.
 
-use super::{NAMED_PACKAGES_FIRST, StateMachine};
+use super::{NAMED_PACKAGES_FIRST, ONLY_REBOOT_LEFT, StateMachine};
 use crate::{
     cycle::{
-        gate,
+        deferral, gate,
         request::{InstallRequest, NOT_FIXED, RequestOutcome, TrackedRequest},
         state::{CycleOutcome, Job, Phase, PreparationTask},
     },
+    health::Evidence,
     lock::{
         order::{FleetOrder, is_valid_package_list},
         semaphore::GroupViews,
@@ -117,7 +118,8 @@ impl StateMachine<'_> {
             let why = format!("this update has failed here before: {}", denied.reason);
             return self.end_install_request(RequestOutcome::Refused, &why);
         }
-        if self.state.staged.is_some()
+        let waits_for_reboot = deferral::deferred_plan(&self.state, self.policy).is_some();
+        if (self.state.staged.is_some() && !waits_for_reboot)
             || (is_for_all && gate::has_work_to_apply(&self.state, self.policy))
         {
             self.state.immediate_apply_since = Some(self.now.wall);
@@ -130,7 +132,9 @@ impl StateMachine<'_> {
         }
         let kept_back = || preparation.kept_back.iter().filter(|_| is_for_all);
         let stuck = kept_back().find(|kept| kept.security || kept.why.code.is_trouble());
-        let doubt = if let Some(kept) = stuck {
+        let doubt = if waits_for_reboot {
+            ONLY_REBOOT_LEFT.to_owned()
+        } else if let Some(kept) = stuck {
             format!("{} {} is kept back: {}", kept.name, kept.version, kept.why.text)
         } else if preparation.recheck_hint.fetch_failed || preparation.recheck_hint.source_broken {
             "nothing was found, but a package source or the channel has a problem: run `rebootctl explain`".to_owned()
@@ -190,7 +194,7 @@ impl StateMachine<'_> {
             return;
         }
         if self.current_order().is_some_and(|current| !orders().any(|order| order == current)) {
-            self.end_install_request(RequestOutcome::Cancelled, "the order was withdrawn");
+            self.end_order("the order was withdrawn");
         }
         let is_new = |order: &&FleetOrder| {
             order.expires > self.now.wall && !self.state.seen_orders.contains(&order.id)
@@ -199,25 +203,56 @@ impl StateMachine<'_> {
         let Some(order) = new.filter(|_| !gate::has_pending_request(&self.state)) else { return };
         self.state.seen_orders.truncate(REMEMBERED_ORDERS - 1);
         self.state.seen_orders.insert(0, order.id);
-        let request =
-            InstallRequest { packages: order.packages.clone(), order: Some(order.clone()) };
-        let opted_out = (!self.policy.accepts_orders).then_some("fleet.accept_orders is false");
-        match opted_out.or(self.installation_refusal(&request)) {
-            None => self.request_installation(request),
-            Some(why) => {
-                self.state.tracked_request = Some(TrackedRequest {
-                    outcome: Some(RequestOutcome::Refused),
-                    has_ended: true,
-                    reason: why.to_owned(),
-                    order: Some(order.id),
-                    ..TrackedRequest::default()
-                });
-            }
+        if let Err((outcome, reason)) = self.take_order(order) {
+            self.state.tracked_request = Some(TrackedRequest {
+                outcome: Some(outcome),
+                has_ended: true,
+                reason,
+                order: Some(order.id),
+                ..TrackedRequest::default()
+            });
         }
     }
 
+    /// Turns `order` into a request, or returns how it has ended at once.
+    fn take_order(&mut self, order: &FleetOrder) -> Result<(), (RequestOutcome, String)> {
+        let refuse_if = |why: Option<&str>| {
+            why.map_or(Ok(()), |why| Err((RequestOutcome::Refused, why.to_owned())))
+        };
+        refuse_if((!self.policy.accepts_orders).then_some("fleet.accept_orders is false"))?;
+        if !order.is_reboot() {
+            let request =
+                InstallRequest { packages: order.packages.clone(), order: Some(order.clone()) };
+            refuse_if(self.installation_refusal(&request))?;
+            self.request_installation(request);
+            return Ok(());
+        }
+        if gate::pending_reboot_reasons(&self.state).is_none()
+            && deferral::deferred_plan(&self.state, self.policy).is_none()
+        {
+            let is_unknown = self.state.preparation.last_ok.is_none()
+                || matches!(self.state.reboot_needed, Evidence::Unknown { .. });
+            refuse_if(is_unknown.then_some("it is unknown whether a reboot is needed"))?;
+            return Err((RequestOutcome::NothingToDo, String::new()));
+        }
+        refuse_if(self.policy.mode.refusal("strategy is \"off\""))?;
+        self.request_reboot(true, false, Some(order.clone()));
+        Ok(())
+    }
+
     pub(super) fn current_order(&self) -> Option<&FleetOrder> {
-        self.state.install_request.as_ref()?.order.as_ref()
+        let to_install =
+            self.state.install_request.as_ref().and_then(|request| request.order.as_ref());
+        to_install.or_else(|| self.state.request.as_ref()?.order.as_ref())
+    }
+
+    /// Cancels the request that an order has made, unless its cycle has begun.
+    fn end_order(&mut self, reason: &str) {
+        self.end_install_request(RequestOutcome::Cancelled, reason);
+        let is_idle = self.state.phase.job_holding_slot().is_none();
+        if self.state.request.take_if(|request| is_idle && request.order.is_some()).is_some() {
+            self.note_request_outcome(RequestOutcome::Cancelled, reason);
+        }
     }
 
     pub(super) fn note_request_outcome(&mut self, outcome: RequestOutcome, reason: &str) {
@@ -254,7 +289,12 @@ impl StateMachine<'_> {
             CycleOutcome::Done
                 if job.plan.is_none() && self.state.refused.is_some() && !job.always_reboot => {}
             CycleOutcome::Done | CycleOutcome::RolledBack => {
-                self.note_request_outcome(RequestOutcome::Done, "");
+                let is_deferred = self.state.reboot_deferral.is_some()
+                    && gate::pending_reboot_reasons(&self.state).is_some();
+                self.note_request_outcome(
+                    RequestOutcome::Done,
+                    if is_deferred { "a reboot is pending" } else { "" },
+                );
             }
         }
         if let Some(tracked) = self.state.tracked_request.as_mut().filter(|open| !open.has_ended) {
@@ -274,7 +314,7 @@ impl StateMachine<'_> {
     /// Ends an order that has expired, and a request for single packages whose plan was refused.
     pub(super) fn expire_install_request(&mut self) {
         if self.current_order().is_some_and(|order| order.expires <= self.now.wall) {
-            self.end_install_request(RequestOutcome::Cancelled, "the order has expired");
+            self.end_order("the order has expired");
         } else if !self.state.named_packages().is_empty()
             && self.state.immediate_apply_since.is_some()
             && self.state.staged.is_none()

@@ -50,7 +50,7 @@ impl StateMachine<'_> {
         if let (Some(KernelTrialStatus::FellBack { reason }), None) =
             (&report.kernel, &job.rollback_result)
         {
-            return self.fail_after_kernel_fallback(job, reason.clone(), report.suspects);
+            return self.fail_after_kernel_fallback(job, reason.clone(), report);
         }
         let is_rolled_back = job.rollback_result.is_some();
         if let Some(containers) = job.containers_mut().filter(|_| !is_rolled_back) {

@@ -4,11 +4,14 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cycle::verdict::{Verdict, VerdictCode};
+
 /// Module names, with `_` in place of `-`.
 pub type ModuleNames = BTreeSet<String>;
 
 /// The agent recognises the executor's refusal by this text, so it must not change.
 const REFUSAL_MARKER: &str = " would not boot: ";
+const QUARANTINED_UPDATE: &str = "a reboot would start an installed update that has failed: ";
 
 /// The executor's findings about the next kernel.
 #[derive(Clone, Debug)]
@@ -19,8 +22,11 @@ pub struct KernelFiles {
     pub installed: ModuleNames,
     /// The drivers that the running kernel uses for the root file system and its devices.
     pub root_drivers: ModuleNames,
-    /// The loaded modules that DKMS has built.
-    pub loaded_dkms: ModuleNames,
+    /// The loaded modules that are built outside the kernel's tree, by DKMS or the distribution.
+    pub out_of_tree: ModuleNames,
+    /// The drivers of disks and of network cards in use, unless the next kernel drives the device
+    /// under another name.
+    pub device_drivers: ModuleNames,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,13 +88,14 @@ pub fn find_boot_refusal(release: &str, files: &KernelFiles) -> Option<String> {
         InitrdContents::Modules(modules) => lacking(&files.root_drivers, modules)
             .map(|names| format!("its initrd lacks {names}, which the root needs")),
     };
-    let dkms = lacking(&files.loaded_dkms, &files.installed)
-        .map(|names| format!("DKMS has not built {names} for it"));
-    let problems: Vec<String> = root.into_iter().chain(dkms).collect();
+    let modules = lacking(&(&files.out_of_tree | &files.device_drivers), &files.installed)
+        .map(|names| format!("it lacks {names}, which this machine uses"));
+    let problems: Vec<String> = root.into_iter().chain(modules).collect();
     (!problems.is_empty()).then(|| {
         format!(
             "kernel {release}{REFUSAL_MARKER}{}; reboots wait until that is repaired \
-             (`dpkg-reconfigure linux-image-{release}` builds its modules and initrd again)",
+             (install the kernel's module packages, or run `dpkg-reconfigure linux-image-{release}` to \
+             build its DKMS modules and initrd again)",
             problems.join(", and ")
         )
     })
@@ -103,11 +110,29 @@ pub fn describe_quarantined_kernel(release: &str, why: &str) -> String {
     )
 }
 
-/// Returns whether the executor's `reason` comes from [`find_boot_refusal`] or
-/// [`describe_quarantined_kernel`].
+/// Describes why the machine does not reboot into an installed update that has been quarantined.
+#[must_use]
+pub fn describe_quarantined_update(why: &str) -> String {
+    format!(
+        "{QUARANTINED_UPDATE}{why}; reboots wait until that is lifted or a newer version arrives"
+    )
+}
+
+/// Returns whether the executor's `reason` comes from this module.
 #[must_use]
 pub fn is_boot_refusal(reason: &str) -> bool {
-    reason.starts_with("kernel ") && reason.contains(REFUSAL_MARKER)
+    (reason.starts_with("kernel ") && reason.contains(REFUSAL_MARKER))
+        || reason.starts_with(QUARANTINED_UPDATE)
+}
+
+/// Returns the verdict for a `reason` that [`is_boot_refusal`].
+#[must_use]
+pub fn boot_refusal_verdict(reason: String) -> Verdict {
+    let is_update = reason.starts_with(QUARANTINED_UPDATE);
+    Verdict::new(
+        if is_update { VerdictCode::Quarantined } else { VerdictCode::KernelNotReady },
+        reason,
+    )
 }
 
 #[cfg(test)]
@@ -153,7 +178,8 @@ mod tests {
                 built_in: names("ext4 wireguard"),
                 installed: names("virtio_blk zfs"),
                 root_drivers: names("ext4 virtio_blk"),
-                loaded_dkms: names(loaded_dkms),
+                device_drivers: ModuleNames::new(),
+                out_of_tree: names(loaded_dkms),
             };
             match (find_boot_refusal("6.2", &files), expected) {
                 (Some(text), Some(part)) => {

@@ -35,6 +35,9 @@ pub struct KernelTrial {
     /// Kernels that failed earlier under this pin. They are not tried again.
     #[serde(default)]
     failed_earlier: BTreeSet<String>,
+    /// The trial is armed for whatever boot comes next, so no cycle judges it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unattended: bool,
 }
 
 /// How far a trial has come. A `boot` is the kernel's boot id when the stage was entered.
@@ -114,6 +117,10 @@ pub enum TrialStep {
     Observe,
     /// Like `Observe`, at the end of a cycle or outside one.
     Check,
+    /// Like `Check`, and a kernel that waits gets its trial at the next boot, whoever starts it.
+    Standby,
+    /// The machine is unhealthy in an unattended trial, for this reason.
+    Abandon(String),
     /// This kernel is about to be unpacked.
     Install(String),
     /// lockkeeper is about to reboot.
@@ -149,7 +156,7 @@ pub fn next_trial(
     let can_pin = facts.obstacle.as_ref().is_none_or(TrialObstacle::allows_pin);
     let trial = trial.or_else(|| facts.unrecorded_pin()).map(|trial| trial.observe_boot(facts));
     let trial = match (trial, step) {
-        (Some(trial), TrialStep::Check) => Some(trial.reported()),
+        (Some(trial), TrialStep::Check | TrialStep::Standby) => Some(trial.reported()),
         (Some(trial @ KernelTrial { stage: TrialStage::Failed { .. }, .. }), TrialStep::Allow) => {
             Some(KernelTrial::new(&trial.kept, &trial.new))
         }
@@ -160,6 +167,11 @@ pub fn next_trial(
         TrialStep::Install(new) if can_pin => {
             trial.or_else(|| Some(KernelTrial::new(&facts.running, new)))
         }
+        TrialStep::Standby if can_pin => trial.map(|trial| trial.armed_ahead(facts)),
+        TrialStep::Abandon(reason) => trial.map(|trial| match trial.stage {
+            TrialStage::Running => trial.failed(facts, reason),
+            _ => trial,
+        }),
         TrialStep::Reboot => {
             let new = facts.other_default().filter(|_| can_pin);
             trial.or_else(|| Some(KernelTrial::new(&facts.running, new?)))?.before_reboot(facts)
@@ -206,6 +218,7 @@ impl KernelTrial {
             stage: TrialStage::Waiting,
             panic_delay: None,
             failed_earlier: BTreeSet::new(),
+            is_unattended: false,
         }
     }
 
@@ -252,7 +265,7 @@ impl KernelTrial {
             TrialStage::Failed { boot: failed_in, .. } if running == new => {
                 (failed_in == boot).then(on_trial)
             }
-            TrialStage::Failed { reason, is_reported: false, .. } => {
+            TrialStage::Failed { reason, is_reported: false, .. } if !self.is_unattended => {
                 let reason =
                     format!("kernel {new} failed its trial, and {kept} runs again: {reason}");
                 Some(KernelTrialStatus::FellBack { reason })
@@ -266,7 +279,9 @@ impl KernelTrial {
     pub fn reboot_reason(&self, facts: &BootFacts) -> Option<String> {
         let Self { kept, new, stage, .. } = self;
         match stage {
-            TrialStage::Waiting if facts.other_default() == Some(new) => {
+            _ if (*stage == TrialStage::Waiting || self.is_armed_ahead())
+                && facts.other_default() == Some(new) =>
+            {
                 Some(format!("kernel {new} has not been tried yet"))
             }
             TrialStage::Failed { boot, .. } if *boot == facts.boot && facts.running == *new => {
@@ -287,6 +302,16 @@ impl KernelTrial {
             );
             return Verdict::new(VerdictCode::KernelFailed, text);
         }
+        if self.is_armed_ahead() {
+            let fallback = if self.one_shot_kernel().is_some() {
+                format!(", and returns to {kept} if it fails")
+            } else {
+                String::new()
+            };
+            let text =
+                format!("the next boot tries kernel {new}, also after a plain `reboot`{fallback}");
+            return Verdict::new(VerdictCode::KernelPinned, text);
+        }
         let text = format!(
             "the boot loader is pinned to kernel {kept} until lockkeeper has tried {new}: \
              `rebootctl reboot` does that, and any other reboot starts {kept}"
@@ -305,7 +330,20 @@ impl KernelTrial {
     }
 
     fn at_stage(self, stage: TrialStage) -> Self {
-        Self { stage, ..self }
+        Self { is_unattended: self.is_unattended && stage != TrialStage::Waiting, stage, ..self }
+    }
+
+    fn is_armed_ahead(&self) -> bool {
+        self.is_unattended && matches!(self.stage, TrialStage::Armed { .. })
+    }
+
+    fn armed_ahead(self, facts: &BootFacts) -> Self {
+        let armed = (self.stage == TrialStage::Waiting)
+            .then(|| self.clone().before_reboot(facts))
+            .flatten();
+        armed
+            .filter(|armed| armed.stage != TrialStage::Waiting)
+            .map_or(self, |armed| Self { is_unattended: true, ..armed })
     }
 
     /// Marks the trial as failed. The first reason stays.
@@ -333,6 +371,10 @@ impl KernelTrial {
             }
             TrialStage::Armed { .. } | TrialStage::Running if runs_new => {
                 self.at_stage(TrialStage::Running)
+            }
+            // An administrator's `grub-reboot` has taken precedence.
+            TrialStage::Armed { .. } if facts.one_shot == OneShot::Trial && self.is_unattended => {
+                self.at_stage(TrialStage::Waiting)
             }
             TrialStage::Armed { .. } if facts.one_shot == OneShot::Trial => self.failed(
                 facts,
@@ -375,7 +417,7 @@ impl KernelTrial {
         if self.stage != TrialStage::Waiting {
             self.failed_earlier.insert(replaced);
         }
-        self.stage = TrialStage::Waiting;
+        self = self.at_stage(TrialStage::Waiting);
         Some(if self.failed_earlier.contains(default) {
             self.failed(facts, "it failed an earlier trial").reported()
         } else {
@@ -384,6 +426,10 @@ impl KernelTrial {
     }
 
     fn before_reboot(self, facts: &BootFacts) -> Option<Self> {
+        // The kernel has carried a whole cycle this far, and nobody has found it unhealthy.
+        if self.stage == TrialStage::Running && self.is_unattended {
+            return None;
+        }
         if self.stage == TrialStage::Running {
             return Some(self.failed(facts, "the machine was not healthy with it"));
         }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use lockkeeper_boot::{
+    boot_files::kernel_installed_at,
     boot_loader::{self, pin::KernelMenu},
     modules,
 };
@@ -59,9 +60,9 @@ pub(super) fn find_unproven_kernel(
         trial.stage == TrialStage::Running
             || (matches!(trial.stage, TrialStage::Failed { .. }) && trial.new == next)
     });
-    let image = fs::metadata(layout.path_under_root(&format!("boot/vmlinuz-{next}")));
+    let image = kernel_installed_at(&layout.path_under_root("boot"), &next);
     let is_replaced =
-        image.is_ok_and(|image| boot::kernel_boot_time().is_ok_and(|at| image.ctime() >= at));
+        image.is_some_and(|written| boot::kernel_boot_time().is_ok_and(|at| written >= at));
     let is_unproven = !returns_to_kept && (next != facts.running || is_replaced);
     Ok(is_unproven.then_some((next, facts, menu)))
 }

@@ -18,7 +18,7 @@ use lockkeeper_core::{
 use lockkeeper_host::{boot::running_kernel_release, layout::SystemPathLayout};
 use tracing::{info, warn};
 
-use super::{check, store};
+use super::{check, store, unattended};
 use crate::error::KernelTrialError;
 
 /// The `lockkeeper-executor` subcommand that takes a [`HelperVerb`].
@@ -35,12 +35,15 @@ pub enum HelperVerb {
     Reboot,
     /// Keeps the running kernel for the next boot, which installs an offline update.
     Pin,
+    /// Judges a trial that a reboot outside a cycle has started.
+    Supervise,
     Allow,
     Unpin,
 }
 
 impl HelperVerb {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
+        Self::Supervise,
         Self::Observe,
         Self::Check,
         Self::Inspect,
@@ -62,6 +65,7 @@ impl HelperVerb {
             Self::Inspect => "inspect",
             Self::Reboot => "reboot",
             Self::Pin => "pin",
+            Self::Supervise => "supervise",
             Self::Allow => "allow",
             Self::Unpin => "unpin",
         }
@@ -74,9 +78,16 @@ pub async fn main(layout: &SystemPathLayout, verb: HelperVerb) -> Result<(), Ker
     match verb {
         HelperVerb::Observe => take_step(layout, &TrialStep::Observe).await,
         HelperVerb::Check => {
-            take_step(layout, &TrialStep::Check).await?;
-            check().await.map(drop)
+            if store::load_trial(layout).is_err() || store::has_unobserved_boot(layout)? {
+                take_step(layout, &TrialStep::Check).await?;
+            }
+            let refusal = check().await;
+            let may_arm = matches!(refusal, Ok(None)) && unattended::prepare(layout).await?;
+            take_step(layout, if may_arm { &TrialStep::Standby } else { &TrialStep::Check })
+                .await?;
+            refusal.map(drop)
         }
+        HelperVerb::Supervise => unattended::supervise(layout).await,
         HelperVerb::Inspect | HelperVerb::Reboot => match check().await? {
             // A power cut must not start that kernel either.
             Some(_) => pin_running_kernel(layout).await,
@@ -128,7 +139,10 @@ pub(crate) async fn leave_kernel_after_rollback(
 }
 
 /// Advances the trial, and makes the boot loader and the timer match it.
-async fn take_step(layout: &SystemPathLayout, step: &TrialStep) -> Result<(), KernelTrialError> {
+pub(super) async fn take_step(
+    layout: &SystemPathLayout,
+    step: &TrialStep,
+) -> Result<(), KernelTrialError> {
     if !store::has_own_kernel(layout) {
         return Ok(());
     }

@@ -4,12 +4,17 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use lockkeeper_apt::kernel;
 use lockkeeper_boot::trial_timer;
 use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
+    cycle::{
+        failure_reason::shorten_failure_reason,
+        verdict::{Verdict, VerdictCode},
+    },
     error::format_error_chain,
     packages::plan::{Plan, PlanId},
+    quarantine::QuarantineEntry,
     reboot::kernel_trial::{KernelTrial, KernelTrialStatus, TrialObstacle, TrialStage},
 };
 use lockkeeper_host::{
@@ -21,11 +26,13 @@ use lockkeeper_systemd::own_unit::ExecutorUnit;
 use tracing::{info, warn};
 
 use self::helper::HelperVerb;
-use crate::{context::ExecutorContext, error::KernelTrialError};
+use crate::{context::ExecutorContext, error::KernelTrialError, packages::earlier, quarantine};
 
 mod check;
 pub mod helper;
+pub(crate) mod intended;
 mod store;
+mod unattended;
 
 const HELPER_UNIT: &str = "lockkeeper-kernel.service";
 const HELPER_TIMEOUT: Duration = Duration::from_secs(600);
@@ -197,8 +204,15 @@ pub(crate) async fn observe(context: &ExecutorContext) {
 pub(crate) async fn status(
     context: &ExecutorContext,
 ) -> Result<Option<KernelTrialStatus>, KernelTrialError> {
-    let Some(trial) = load_own_trial(&context.layout)? else { return Ok(None) };
     let (boot, running) = (boot::boot_id()?, running_kernel_release());
+    let Some(trial) = load_own_trial(&context.layout)? else {
+        return Ok(intended::find_missed_kernel(&context.layout)?.map(|intended| {
+            let reason = format!(
+                "kernel {intended} did not start: the machine runs {running} after its reboot"
+            );
+            KernelTrialStatus::FellBack { reason }
+        }));
+    };
     if trial.has_unobserved_boot(&boot, &running) {
         run_helper(context, HelperVerb::Observe).await?;
     }
@@ -210,21 +224,41 @@ pub(crate) async fn confirm(context: &ExecutorContext) -> Result<(), KernelTrial
     let layout = &context.layout;
     // The machine goes back into service whatever fails below, and even on a failed kernel.
     trial_timer::stop_timer(layout).map_err(KernelTrialError::io("stop the trial boot's timer"))?;
+    intended::forget(layout)?;
     if !is_pinned(layout) {
         return Ok(());
     }
-    let lock = store::lock_trial(layout)?;
-    let trial = store::load_trial(layout)?.map(|trial| trial.confirmed(&running_kernel_release()));
-    if let Some(trial @ KernelTrial { stage: TrialStage::Confirmed, .. }) = &trial {
-        store::store_trial(layout, Some(trial))?;
-    }
-    drop(lock);
+    store::mark_confirmed(layout)?;
     run_helper(context, HelperVerb::Check).await
 }
 
 /// Returns the release of a new kernel that has been started, and not been confirmed.
 pub(crate) fn unconfirmed_release(layout: &SystemPathLayout) -> Option<String> {
-    Some(load_own_trial(layout).ok()?.filter(KernelTrial::is_running_or_failed)?.new)
+    let on_trial = load_own_trial(layout).ok()?.filter(KernelTrial::is_running_or_failed);
+    on_trial.map(|trial| trial.new).or_else(|| intended::find_missed_kernel(layout).ok()?)
+}
+
+/// Returns the quarantine entry for a kernel that has failed outside a cycle. Its id is the same for
+/// each call, so that it is quarantined only once.
+pub(crate) async fn find_unattended_failure(
+    layout: &SystemPathLayout,
+) -> Result<Option<QuarantineEntry>, KernelTrialError> {
+    let Some(KernelTrial {
+        new,
+        stage: TrialStage::Failed { boot, reason, .. },
+        is_unattended: true,
+        ..
+    }) = load_own_trial(layout)?
+    else {
+        return Ok(None);
+    };
+    let plan = earlier::find_plan_of_kernel(layout, &new)?;
+    let versions =
+        quarantine::kernel_suspects(layout, &new, plan.as_ref().map(|plan| &plan.id)).await?;
+    let reason = shorten_failure_reason(&format!("kernel {new} failed its trial: {reason}"));
+    Ok((!versions.is_empty()).then(|| {
+        QuarantineEntry::new(versions, plan.as_ref(), (&boot, &reason), Timestamp::UNIX_EPOCH)
+    }))
 }
 
 /// Returns the name under which `rebootctl allow` knows a failed kernel that is still installed.

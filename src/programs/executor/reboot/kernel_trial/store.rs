@@ -14,8 +14,10 @@ use lockkeeper_boot::{
 };
 use lockkeeper_config::settings::RebootSettings;
 use lockkeeper_core::{
-    packages::plan::Plan,
-    reboot::kernel_trial::{BootFacts, KERNEL_TRIAL_SCHEMA, KernelTrial, TrialObstacle},
+    packages::{kernel_name::release_of_kernel_file, plan::Plan},
+    reboot::kernel_trial::{
+        BootFacts, KERNEL_TRIAL_SCHEMA, KernelTrial, TrialObstacle, TrialStage,
+    },
 };
 use lockkeeper_host::{
     boot::{self, BootIdError, running_kernel_release},
@@ -43,6 +45,22 @@ pub(super) fn store_trial(
         Some(trial) => state_file::write_state_file(&trial_path(layout), trial),
         None => state_file::remove_state_file(&trial_path(layout)),
     }
+}
+
+/// Returns whether the machine has booted since the trial was last advanced.
+pub(super) fn has_unobserved_boot(layout: &SystemPathLayout) -> Result<bool, KernelTrialError> {
+    let (boot, running) = (boot::boot_id()?, running_kernel_release());
+    Ok(load_trial(layout)?.is_some_and(|trial| trial.has_unobserved_boot(&boot, &running)))
+}
+
+/// Stores that the kernel on trial has proved itself. The next step lifts the pin.
+pub(super) fn mark_confirmed(layout: &SystemPathLayout) -> Result<(), KernelTrialError> {
+    let _lock = lock_trial(layout)?;
+    let trial = load_trial(layout)?.map(|trial| trial.confirmed(&running_kernel_release()));
+    if let Some(trial @ KernelTrial { stage: TrialStage::Confirmed, .. }) = &trial {
+        store_trial(layout, Some(trial))?;
+    }
+    Ok(())
 }
 
 /// Keeps other processes from changing the trial while the returned file is open.
@@ -90,7 +108,7 @@ pub(super) fn read_facts(
     ];
     let files = fs::read_dir(layout.path_under_root("boot")).into_iter().flatten().flatten();
     let unpacked = files
-        .filter_map(|file| Some(file.file_name().to_str()?.strip_prefix("vmlinuz-")?.to_owned()));
+        .filter_map(|file| Some(release_of_kernel_file(file.file_name().to_str()?)?.to_owned()));
     let facts = BootFacts {
         boot: boot::boot_id()?,
         is_trial_boot: trial_timer::is_timer_running(layout),

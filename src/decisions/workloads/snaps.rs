@@ -1,0 +1,176 @@
+//! Decides which snaps are refreshed in a cycle, and for how long snapd's own refreshes are held.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::{
+    cycle::containers::{AvailableContainerUpdates, ContainerUpdate},
+    packages::kept_back::{KeepBackCode, KeepBackReason},
+};
+use serde::Deserialize;
+
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+/// If lockkeeper stops checking, snapd goes on by itself after this long.
+const SHORTEST_HOLD: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// The tasks of a refresh that come before anything of the new revision runs.
+const DOWNLOAD_TASKS: [&str; 4] = ["prerequisites", "download-snap", "validate-snap", "mount-snap"];
+
+/// An installed snap, or a revision in the store, as snapd describes it.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Snap {
+    pub name: String,
+    pub revision: String,
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Set if an administrator holds this snap.
+    pub hold: Option<String>,
+    pub apps: Vec<SnapApp>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct SnapApp {
+    pub name: String,
+    /// Set for a service.
+    pub daemon: Option<String>,
+}
+
+/// An operation of snapd.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct SnapChange {
+    pub id: String,
+    pub kind: String,
+    pub summary: String,
+    pub ready: bool,
+    pub err: Option<String>,
+    pub tasks: Vec<SnapTask>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct SnapTask {
+    pub kind: String,
+    pub status: String,
+}
+
+impl Snap {
+    pub fn service_units(&self) -> impl Iterator<Item = String> {
+        let services = self.apps.iter().filter(|app| app.daemon.is_some());
+        services.map(|app| format!("snap.{}.{}.service", self.name, app.name))
+    }
+}
+
+impl SnapChange {
+    /// Returns whether the change may stop services.
+    #[must_use]
+    pub fn is_disruptive(&self) -> bool {
+        ["refresh", "revert", "install", "remove"].iter().any(|word| self.kind.contains(word))
+    }
+
+    /// Returns whether a failed refresh has got far enough for the new revision to be at fault.
+    #[must_use]
+    pub fn has_failed_by_revision(&self) -> bool {
+        self.tasks
+            .iter()
+            .any(|task| task.status == "Error" && !DOWNLOAD_TASKS.contains(&&*task.kind))
+    }
+}
+
+/// Returns the hold that an administrator has set, given the `current` one and lockkeeper's `own`.
+#[must_use]
+pub fn administrators_hold(
+    current: Option<Timestamp>,
+    own: &[Timestamp],
+    now: Timestamp,
+) -> Option<Timestamp> {
+    current.filter(|until| *until > now && !own.contains(until))
+}
+
+/// Returns when lockkeeper's hold ends. It moves once a day, and outlasts two missed checks.
+#[must_use]
+pub fn hold_end(now: Timestamp, check_interval: Duration) -> Timestamp {
+    let checks = SignedDuration::try_from(check_interval * 3).unwrap_or(SHORTEST_HOLD);
+    let end = (now + checks.max(SHORTEST_HOLD) + DAY).as_second();
+    Timestamp::from_second(end - end.rem_euclid(DAY.as_secs())).unwrap_or(now)
+}
+
+/// Sorts the `offered` revisions into those to install and those that are kept back.
+#[must_use]
+pub fn plan_refreshes(
+    installed: &[Snap],
+    offered: &[Snap],
+    hold: Option<Timestamp>,
+) -> AvailableContainerUpdates {
+    let mut found = AvailableContainerUpdates::default();
+    for old in installed {
+        let Some(new) =
+            offered.iter().find(|new| new.name == old.name && new.revision != old.revision)
+        else {
+            continue;
+        };
+        let (name, update) =
+            (&old.name, ContainerUpdate::for_snap(&old.name, &old.revision, &new.revision));
+        let (code, text) = if old.hold.is_some() {
+            (
+                KeepBackCode::Held,
+                format!("it is on hold (`snap refresh --unhold {name}` releases it)"),
+            )
+        } else if hold.is_some() {
+            (
+                KeepBackCode::Held,
+                "all snaps are on hold (`snap refresh --unhold` releases them)".to_owned(),
+            )
+        } else if ["kernel", "gadget"].contains(&&*old.kind) {
+            (
+                KeepBackCode::Refused,
+                format!(
+                    "snapd reboots for the snap {name}: run `rebootctl run snap refresh {name}`"
+                ),
+            )
+        } else {
+            found.ready.push(update);
+            continue;
+        };
+        found.kept_back.extend(update.as_kept_back(&KeepBackReason::new(code, text)));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn snap(name: &str, revision: &str) -> Snap {
+        Snap { name: name.to_owned(), revision: revision.to_owned(), ..Snap::default() }
+    }
+
+    #[test]
+    fn held_snaps_and_kernels_are_kept_back() {
+        let installed = [
+            snap("lxd", "1"),
+            snap("same", "2"),
+            Snap { hold: Some("2315-01-01T00:00:00Z".to_owned()), ..snap("held", "1") },
+            Snap { kind: "kernel".to_owned(), ..snap("pc-kernel", "1") },
+        ];
+        let offered = ["lxd", "same", "held", "pc-kernel", "stranger"].map(|name| snap(name, "2"));
+        let found = plan_refreshes(&installed, &offered, None);
+        assert_eq!(found.ready, [ContainerUpdate::for_snap("lxd", "1", "2")]);
+        let codes: Vec<_> =
+            found.kept_back.iter().map(|kept| (&*kept.name, kept.why.code.as_str())).collect();
+        assert_eq!(codes, [("snap:held", "held"), ("snap:pc-kernel", "refused")]);
+        assert!(plan_refreshes(&installed, &offered, Some(Timestamp::MAX)).ready.is_empty());
+    }
+
+    #[test]
+    fn own_hold_ends_and_is_told_from_an_administrators() {
+        let now: Timestamp = "2026-12-01T10:00:00Z".parse().unwrap();
+        let end = hold_end(now, Duration::from_secs(2700));
+        assert_eq!(end.to_string(), "2026-12-09T00:00:00Z");
+        assert!(hold_end(now, Duration::from_secs(7 * 24 * 3600)) > now + DAY * 21);
+        assert_eq!(administrators_hold(Some(end), &[end], now), None);
+        assert_eq!(administrators_hold(Some(end), &[], now), Some(end));
+        assert_eq!(administrators_hold(Some(now - DAY), &[], now), None);
+    }
+}

@@ -1,0 +1,261 @@
+//! Refreshes snaps in a cycle, as jobs like those of container images, and holds snapd's own refreshes.
+
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use lockkeeper_api::executor::{InstallReport, RollbackReport};
+use lockkeeper_config::settings::{Settings, Strategy};
+use lockkeeper_containers::snapd;
+use lockkeeper_core::{
+    cycle::containers::{AvailableContainerUpdates, ContainerUpdate},
+    error::format_error_chain,
+    health::HealthReport,
+};
+use lockkeeper_host::{clock, state_file};
+use lockkeeper_workloads::{
+    container_images::pull::ImagePullReport,
+    snaps::{Snap, SnapChange, administrators_hold, hold_end, plan_refreshes},
+};
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use crate::{
+    container_images::pull::pull_container_images, context::ExecutorContext, error::WorkloadError,
+    rules::UpdateSettings, workloads::record_file,
+};
+
+const SNAP_FILES_SCHEMA: u32 = 1;
+
+/// The ends of lockkeeper's previous and current hold. It is stored before snapd is told.
+#[derive(Default, Serialize, Deserialize)]
+struct OwnHolds {
+    schema: u32,
+    until: Vec<Timestamp>,
+}
+
+/// The refresh of the job that has taken the workload record at `recorded`.
+#[derive(Serialize, Deserialize)]
+struct StartedRefresh {
+    schema: u32,
+    recorded: Timestamp,
+    name: String,
+    update: ContainerUpdate,
+    /// The services of the old revision.
+    units: Vec<String>,
+}
+
+fn holds_path(context: &ExecutorContext) -> PathBuf {
+    context.layout.state_dir().join("snap-hold.json")
+}
+
+fn refresh_path(context: &ExecutorContext) -> PathBuf {
+    context.layout.state_dir().join("snap-refresh.json")
+}
+
+fn is_in_charge(settings: &Settings) -> bool {
+    settings.snaps.update && settings.strategy != Strategy::Off && snapd::is_installed()
+}
+
+fn load_own_holds(context: &ExecutorContext) -> Result<Vec<Timestamp>, WorkloadError> {
+    let stored: Option<OwnHolds> =
+        state_file::read_state_file(&holds_path(context), SNAP_FILES_SCHEMA)?;
+    Ok(stored.unwrap_or_default().until)
+}
+
+/// Hands the refreshes back to snapd if lockkeeper is no longer in charge of them.
+pub(crate) async fn release_unwanted_hold(context: &ExecutorContext) -> Result<(), WorkloadError> {
+    let own = load_own_holds(context)?;
+    if own.is_empty() || is_in_charge(&context.current_settings()) {
+        return Ok(());
+    }
+    if snapd::is_installed()
+        && snapd::refresh_hold().await?.is_some_and(|until| own.contains(&until))
+    {
+        snapd::set_refresh_hold(None).await?;
+        info!("snapd refreshes its snaps by itself again");
+    }
+    Ok(state_file::remove_state_file(&holds_path(context))?)
+}
+
+/// Renews the hold, and asks the store.
+async fn find_refreshes(
+    context: &ExecutorContext,
+) -> Result<AvailableContainerUpdates, WorkloadError> {
+    let (settings, now) = (context.current_settings(), clock::wall_clock_now());
+    if !is_in_charge(&settings) {
+        return Ok(AvailableContainerUpdates::default());
+    }
+    let (current, end) = (snapd::refresh_hold().await?, hold_end(now, settings.check.interval));
+    let foreign = administrators_hold(current, &load_own_holds(context)?, now);
+    let mut hold_error = None;
+    if foreign.is_none() && current != Some(end) {
+        let holds = OwnHolds {
+            schema: SNAP_FILES_SCHEMA,
+            until: current.into_iter().chain([end]).collect(),
+        };
+        state_file::write_state_file(&holds_path(context), &holds)?;
+        hold_error = snapd::set_refresh_hold(Some(end)).await?.err;
+    }
+    let found = plan_refreshes(
+        &snapd::installed_snaps().await?,
+        &snapd::available_refreshes().await?,
+        foreign,
+    );
+    Ok(AvailableContainerUpdates { pull_error: hold_error, ..found })
+}
+
+/// The `PullImages` method. Snaps come first, because they start a cycle by themselves.
+pub(crate) async fn pull_images_and_find_refreshes(
+    context: &ExecutorContext,
+    rules: &UpdateSettings,
+) -> Result<ImagePullReport, WorkloadError> {
+    let snaps = find_refreshes(context).await.unwrap_or_else(|error| AvailableContainerUpdates {
+        pull_error: Some(format_error_chain(&error)),
+        ..AvailableContainerUpdates::default()
+    });
+    let mut report = ImagePullReport::default();
+    if !rules.containers.image_globs_to_pull().is_empty() {
+        report = Box::pin(pull_container_images(context, rules)).await?;
+    }
+    report.updates.ready.splice(..0, snaps.ready);
+    report.updates.kept_back.extend(snaps.kept_back);
+    report.updates.pull_error = report.updates.pull_error.or(snaps.pull_error);
+    Ok(report)
+}
+
+/// Describes what snapd is doing that a cycle must not interrupt. A snapd that does not answer
+/// keeps no update back.
+pub(crate) async fn describe_running_changes(context: &ExecutorContext) -> Vec<String> {
+    // A request would start a snapd that has exited because it is idle.
+    if !context.systemd.read_unit("snapd.service").await.is_ok_and(|unit| unit.active == "active") {
+        return Vec::new();
+    }
+    let changes =
+        snapd::running_changes().await.inspect_err(|error| warn!("{}", format_error_chain(error)));
+    let changes = changes.into_iter().flatten().filter(SnapChange::is_disruptive);
+    changes
+        .map(|change| format!("snapd is at work (change {}): {}", change.id, change.summary))
+        .collect()
+}
+
+fn load_started_refresh(
+    context: &ExecutorContext,
+) -> Result<Option<StartedRefresh>, WorkloadError> {
+    let started: Option<StartedRefresh> =
+        state_file::read_state_file(&refresh_path(context), SNAP_FILES_SCHEMA)?;
+    let Some(started) = started else { return Ok(None) };
+    let record = record_file::load_workload_record(context)?;
+    Ok(record.is_some_and(|record| record.taken == started.recorded).then_some(started))
+}
+
+/// Returns the snap once the changes that an interrupted attempt may have left have ended.
+async fn settled_snap(name: &str) -> Result<Option<Snap>, WorkloadError> {
+    for change in snapd::running_changes().await?.iter().filter(|change| change.is_disruptive()) {
+        snapd::wait_for_change(&change.id).await?;
+    }
+    Ok(snapd::installed_snaps().await?.into_iter().find(|snap| snap.name == name))
+}
+
+/// Installs `wanted`, if the store still offers exactly this revision.
+pub(crate) async fn refresh(
+    context: &ExecutorContext,
+    wanted: &ContainerUpdate,
+) -> Result<InstallReport, WorkloadError> {
+    let refused = |reason: String| Ok(InstallReport::Refused { reason });
+    let (Some(record), Some((name, change))) =
+        (record_file::load_workload_record(context)?, wanted.snap())
+    else {
+        return refused("the workloads have not been recorded".to_owned());
+    };
+    let Some(old) = settled_snap(name).await? else {
+        return refused("it is no longer installed".to_owned());
+    };
+    if old.revision != change.new {
+        match find_refreshes(context).await {
+            Ok(found) if found.ready.contains(wanted) => {}
+            Ok(_) => return refused(format!("revision {} is no longer on offer", change.new)),
+            Err(error) => return refused(format_error_chain(&error)),
+        }
+        let started = StartedRefresh {
+            schema: SNAP_FILES_SCHEMA,
+            recorded: record.taken,
+            name: old.name.clone(),
+            update: wanted.clone(),
+            units: old.service_units().collect(),
+        };
+        state_file::write_state_file(&refresh_path(context), &started)?;
+        info!("refreshing {}", wanted.summary());
+        let done = snapd::refresh(&old).await;
+        if settled_snap(name).await?.is_none_or(|now| now.revision != change.new) {
+            return match done {
+                Err(error) => refused(format_error_chain(&error)),
+                Ok(done) if done.err.is_some() && !done.has_failed_by_revision() => {
+                    refused(done.err.unwrap_or_default())
+                }
+                Ok(done) => {
+                    let reason = format!(
+                        "snap {name}: {}",
+                        done.err.as_deref().unwrap_or("another revision was installed")
+                    );
+                    Ok(InstallReport::Failed { reason, suspects: Some(wanted.new_versions()) })
+                }
+            };
+        }
+    }
+    let now: Vec<String> = settled_snap(name).await?.iter().flat_map(Snap::service_units).collect();
+    let before = load_started_refresh(context)?.map(|started| started.units).unwrap_or_default();
+    let dropped: Vec<&str> =
+        before.iter().filter(|unit| !now.contains(unit)).map(String::as_str).collect();
+    if !dropped.is_empty() {
+        record_file::excuse_from_verification(context, &dropped)?;
+    }
+    Ok(InstallReport::Applied)
+}
+
+/// Returns to the old revision. Returns `None` if the cycle's job has refreshed no snap.
+pub(crate) async fn revert(
+    context: &ExecutorContext,
+) -> Result<Option<RollbackReport>, WorkloadError> {
+    let Some(started) = load_started_refresh(context)? else { return Ok(None) };
+    let (Some(snap), Some((_, change))) =
+        (settled_snap(&started.name).await?, started.update.snap())
+    else {
+        return Ok(Some(RollbackReport::Impossible {
+            reason: format!("snap {} is not installed", started.name),
+        }));
+    };
+    // snapd cannot start a service that has reached its start limit, and then gives up the revert.
+    let units: Vec<String> = snap.service_units().chain(started.units.clone()).collect();
+    context.systemd.stop_matching_units(&format!("snap.{}.*.service", snap.name)).await?;
+    context.systemd.reset_failed_units(&units).await?;
+    if snap.revision != change.old
+        && let Some(reason) = snapd::revert(&snap, &change.old).await?.err
+    {
+        return Ok(Some(RollbackReport::Failed { reason }));
+    }
+    Ok(Some(RollbackReport::Undone))
+}
+
+/// Names the refreshed snap as the suspect in `report` if one of its services fails.
+pub(crate) async fn blame_refreshed_snap(
+    context: &ExecutorContext,
+    report: &mut HealthReport,
+    has_failed: bool,
+) -> Result<(), WorkloadError> {
+    let Some(started) = load_started_refresh(context)?.filter(|_| !has_failed) else {
+        return Ok(());
+    };
+    let prefix = format!("snap.{}.", started.name);
+    let Some(unit) = report.missing_units().find(|unit| unit.starts_with(&prefix)) else {
+        return Ok(());
+    };
+    let lasted = context.baseline_state.lock().await.streaks.record_failure(
+        unit,
+        "",
+        clock::monotonic_now(),
+    );
+    let limit = context.current_verify_settings().fail_fast;
+    (report.conclusive, report.suspects) =
+        (!limit.is_zero() && lasted >= limit, started.update.new_versions());
+    Ok(())
+}
