@@ -12,7 +12,7 @@ from lab import archives
 from lab.host import command
 from lab.repo import Repo, field
 
-from . import run
+from . import nvidia, run
 
 HERE = Path(__file__).resolve().parent
 META_PACKAGE = "linux-image-cloud-amd64"
@@ -160,13 +160,18 @@ def build_base(variant: Variant) -> Path:
 
 
 def write_archives(directory: Path, files: Path, kernels: Kernels) -> None:
-    """Writes /srv/archives/RELEASE for each kernel. Each has only that kernel; the later two also update lab-tool."""
+    """Writes /srv/archives/RELEASE for each kernel. Each has only that kernel; the later two also update lab-tool.
+
+    The last kernel has no NVIDIA modules.
+    """
     repo = Repo(directory, network=None)
     try:
         for kernel, tool_version in [(kernels.old, "1.0"), (kernels.new, "2.0"), (kernels.fixed, "2.0")]:
             repo.replace_all([kernel.deb])
             repo.custom(META_PACKAGE, field(kernel.deb, "Version"), f"Depends: {kernel.package}\n")
             repo.package("lab-tool", tool_version)
+            if kernel != kernels.fixed:
+                nvidia.add_packages(repo, kernel.release, kernel.deb, tool_version)
             repo.publish()
             shutil.copytree(directory / "tree", files / "srv/archives" / kernel.release)
     finally:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from . import steps
+from . import deferred, steps
 from .disk import DEADLINE
 from .guest import Guest
 from .snapshots import Snapshot
@@ -254,6 +254,13 @@ STORIES = {
     "truncated-initrd": Story(truncated_initrd),
     "by-hand": Story(installed_by_hand, "panic", Snapshot.IDLE),
     "quarantined": Story(quarantined_after_installation, start=Snapshot.IDLE),
+    "plain-reboot": Story(deferred.plain_reboot, start=Snapshot.IDLE),
+    "plain-reboot-service": Story(deferred.plain_reboot_fails, "service", Snapshot.IDLE),
+    "plain-reboot-panic": Story(deferred.plain_reboot_fails, "panic", Snapshot.IDLE),
+    "later-reboot": Story(deferred.later_reboot_fails, "panic", Snapshot.IDLE),
+    "loader-falls-back": Story(lambda guest: deferred.loader_falls_back(guest, old_kernel_entry(guest)), start=Snapshot.IDLE),
+    "gpu": Story(deferred.gpu, start=Snapshot.IDLE),
+    "gpu-panic": Story(deferred.gpu_falls_back, "panic", Snapshot.IDLE),
     "masked-agent": Story(masked_agent),
     "grub-reboot": Story(grub_reboot),
     "chosen-default": Story(chosen_default),

@@ -113,10 +113,12 @@ class Repo:
             _write(tree / "DEBIAN/postinst", script, 0o755)
         self._build(tree)
 
-    def files(self, name: str, version: str, files: dict[str, bytes]) -> None:
-        """Makes a package of these files, all executable; `publish` offers it."""
+    def files(self, name: str, version: str, files: dict[str, bytes], fields: str = "", **scripts: str) -> None:
+        """Makes a package of these files, all executable; `publish` offers it. The rest is as in `custom`."""
         tree = self._dir / "build" / f"{name}-{version}"
-        _write(tree / "DEBIAN/control", CONTROL.format(name=name, version=version, what="files"))
+        _write(tree / "DEBIAN/control", CONTROL.format(name=name, version=version, what="files") + fields)
+        for script, body in scripts.items():
+            _write(tree / "DEBIAN" / script, f"#!/bin/sh\nset -e\n{body}\n", 0o755)
         for path, content in files.items():
             file = tree / path.lstrip("/")
             file.parent.mkdir(parents=True, exist_ok=True)

@@ -1,0 +1,126 @@
+"""Three machines run a snap's service under the real snapd. A new revision goes through them one at a time, and a broken one
+reaches only the first, which reverts it. lockkeeper's hold has an end, an administrator's is respected, and without the
+setting a change of snapd keeps an update waiting.
+"""
+
+import datetime
+import json
+from pathlib import Path
+
+from lab import snap_store
+from lab.fleet import Lab, each
+from lab.node import Node
+from lab.repo import Kind
+from lab.wait import until
+
+UNIT = "snap.web.main.service"
+SETTING = "/etc/lockkeeper/conf.d/snaps.toml"
+APP = "type: app\nconfinement: classic\napps:\n  main:\n    command: run\n    daemon: simple\n"
+# It takes its time to stop while /run/slow exists.
+GOOD = "trap 'while [ -e /run/slow ]; do sleep 1; done; exit 0' TERM; while :; do sleep 1 & wait; done"
+# snapd wants a base and itself as snaps, and would fetch them from the store.
+PREPARE = """
+ln -sfn /var/lib/snapd/snap /snap
+cd /root
+mkdir -p core/usr/lib/snapd snapd/usr/lib snapd/usr/bin snapd/lib/systemd/system /srv/snaps
+for dir in bin dev etc home lib proc root run snap sys tmp usr/bin var/snap; do mkdir -p core/$dir; done
+cp /usr/lib/snapd/info core/usr/lib/snapd
+cp -a /usr/lib/snapd snapd/usr/lib; cp /usr/bin/snap snapd/usr/bin; cp /usr/lib/systemd/system/snapd.* snapd/lib/systemd/system
+for name in core snapd; do mksquashfs $name $name.snap -quiet -no-progress -noI -noD -noF; done
+snap install --dangerous core.snap
+snap install --dangerous --no-wait snapd.snap
+"""
+
+
+def scenario(lab: Lab) -> None:
+    lab.prompt_checks()
+    nodes = lab.boot(["web-1", "web-2", "web-3"], with_workloads=False, suite="snaps")
+    lab.offer("1.0", {"lab-tool": Kind.PLAIN})
+    lab.install(nodes, ["lockkeeper", "lab-tool"])
+    each(nodes, prepare)
+    first = nodes[0]
+    assert "--snaps lockkeeper" in first.rebootctl("doctor", check=False).stdout
+    for node in nodes:
+        node.write(SETTING, "snaps.update = true\n")
+    each(nodes, lambda node: lab.configure(node, verify_timeout="15s"))
+    each(nodes, Node.look)
+    for node in nodes:
+        assert 6 < (hold(node) - datetime.datetime.now(datetime.UTC)).days < 9, hold(node)
+
+    with lab.observe(nodes) as observer:
+        offer(nodes, 2, GOOD)
+        until("all have the new revision", lambda: all(revision(node) == "x2" for node in nodes) and lab.at_rest(), 120, 0.5, first.explain)
+        assert sorted(observer.went_out()) == [node.name for node in nodes], observer.timeline()
+        lab.say("the new revision went through them one at a time")
+        broken_revision(lab, nodes)
+    observer.check()
+    administrators_hold(lab, first)
+    without_the_setting(lab, nodes[1])
+
+
+def prepare(node: Node) -> None:
+    node.write("/etc/systemd/system/snapd.service.d/lab.conf", "[Service]\nEnvironment=SNAP_REEXEC=0\n")
+    for name, kind in {"core": "os", "snapd": "snapd"}.items():
+        node.write(f"/root/{name}/meta/snap.yaml", f"name: {name}\nversion: '2.68'\ntype: {kind}\n")
+    node.script(f"exec >&2; systemctl daemon-reload; systemctl restart snapd; {PREPARE}", timeout=300)
+    install = f"snap install --dangerous --classic {pack(node, 1, GOOD)}"
+    until("snapd takes the snap", lambda: node.run("sh", "-c", install, check=False).returncode == 0, 180, 2)
+    node.write("/root/store.py", Path(snap_store.__file__).read_bytes())
+    node.script("systemd-run -q python3 /root/store.py; until [ -e /run/snapd-real.socket -a -e /run/snapd.socket ]; do sleep 0.1; done")
+
+
+def pack(node: Node, number: int, command: str) -> str:
+    node.write("/root/web/meta/snap.yaml", f"name: web\nversion: '{number}'\n{APP}")
+    node.write("/root/web/run", f"#!/bin/sh\n{command}\n", 0o755)
+    file = f"/srv/snaps/web_x{number}.snap"
+    node.script(f"mksquashfs /root/web /root/web.snap -noappend -quiet -no-progress; mv /root/web.snap {file}")
+    return file
+
+
+def offer(nodes: list[Node], number: int, command: str) -> None:
+    each(nodes, lambda node: pack(node, number, command))
+    each(nodes, Node.look)
+
+
+def revision(node: Node) -> str:
+    return node.enter("readlink", "/snap/web/current", check=False).stdout.strip()
+
+
+def hold(node: Node) -> datetime.datetime:
+    return datetime.datetime.fromisoformat(node.script("snap get system refresh.hold").strip())
+
+
+def broken_revision(lab: Lab, nodes: list[Node]) -> None:
+    offer(nodes, 3, "exit 3")
+    halt = until("the group is halted", lambda: lab.etcd.slots().get("halt"), 120, 0.5, nodes[0].explain)
+    lab.say(f"halted: {halt['reason']}")
+    until("it is reverted", lambda: not lab.etcd.slots()["holders"], 120, 0.5, lambda: [node.explain() for node in nodes])
+    nodes[0].rebootctl("resume")
+    each(nodes, Node.look)
+    until("nobody waits", lab.at_rest, 60, 0.5)
+    tried = [node for node in nodes if node.path("/var/lib/snapd/snaps/web_x3.snap").exists()]
+    assert len(tried) == 1 and UNIT in halt["reason"], (tried, halt)
+    for node in nodes:
+        assert revision(node) == "x2" and node.script(f"systemctl is-active {UNIT}") == "active\n"
+        assert "quarantined" in node.rebootctl("plan").stdout, node.rebootctl("plan").stdout
+
+
+def administrators_hold(lab: Lab, node: Node) -> None:
+    for scope, reason in {"web": "it is on hold", "": "all snaps are on hold"}.items():
+        node.script(f"snap refresh --hold=72h {scope}")
+        offer([node], 4, GOOD)
+        assert reason in node.rebootctl("plan").stdout and revision(node) == "x2", node.rebootctl("plan").stdout
+        node.script("snap refresh --unhold web" if scope else "true")
+    assert (hold(node) - datetime.datetime.now(datetime.UTC)).days < 3
+    lab.say("an administrator's holds are respected")
+
+
+def without_the_setting(lab: Lab, node: Node) -> None:
+    node.script(f"rm {SETTING}; systemctl reload lockkeeperd; rebootctl check")
+    assert "hold" not in node.script("snap refresh --time")
+    node.script("touch /run/slow; snap revert --no-wait web")
+    lab.repo.package("lab-tool", "2.0")
+    lab.repo.publish()
+    node.look()
+    until("the update waits for snapd", lambda: "snapd is at work" in json.dumps(node.verdicts()), 20, 0.3, node.verdicts)
+    assert node.versions(["lab-tool"]) == {"lab-tool": "1.0"}
