@@ -96,6 +96,13 @@ pub fn hold_end(now: Timestamp, check_interval: Duration) -> Timestamp {
     Timestamp::from_second(end - end.rem_euclid(DAY.as_secs())).unwrap_or(now)
 }
 
+/// Returns whether a foreign hold could end between two checks. It is then extended to lockkeeper's.
+#[must_use]
+pub fn ends_soon(until: Timestamp, now: Timestamp, check_interval: Duration) -> bool {
+    let checks = SignedDuration::try_from(check_interval * 3).unwrap_or(DAY);
+    now.duration_until(until) < checks.max(DAY)
+}
+
 /// Sorts the `offered` revisions into those to install and those that are kept back.
 #[must_use]
 pub fn plan_refreshes(
@@ -169,6 +176,10 @@ mod tests {
         let end = hold_end(now, Duration::from_secs(2700));
         assert_eq!(end.to_string(), "2026-12-09T00:00:00Z");
         assert!(hold_end(now, Duration::from_secs(7 * 24 * 3600)) > now + DAY * 21);
+        assert_eq!(
+            [now + DAY / 12, end].map(|until| ends_soon(until, now, Duration::from_secs(2700))),
+            [true, false]
+        );
         assert_eq!(administrators_hold(Some(end), &[end], now), None);
         assert_eq!(administrators_hold(Some(end), &[], now), Some(end));
         assert_eq!(administrators_hold(Some(now - DAY), &[], now), None);

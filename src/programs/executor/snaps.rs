@@ -14,7 +14,7 @@ use lockkeeper_core::{
 use lockkeeper_host::{clock, state_file};
 use lockkeeper_workloads::{
     container_images::pull::ImagePullReport,
-    snaps::{Snap, SnapChange, administrators_hold, hold_end, plan_refreshes},
+    snaps::{Snap, SnapChange, administrators_hold, ends_soon, hold_end, plan_refreshes},
 };
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
@@ -31,6 +31,8 @@ const SNAP_FILES_SCHEMA: u32 = 1;
 struct OwnHolds {
     schema: u32,
     until: Vec<Timestamp>,
+    /// The end of a foreign hold that lockkeeper's has replaced.
+    replaced: Option<Timestamp>,
 }
 
 /// The refresh of the job that has taken the workload record at `recorded`.
@@ -56,22 +58,22 @@ fn is_in_charge(settings: &Settings) -> bool {
     settings.snaps.update && settings.strategy != Strategy::Off && snapd::is_installed()
 }
 
-fn load_own_holds(context: &ExecutorContext) -> Result<Vec<Timestamp>, WorkloadError> {
+fn load_own_holds(context: &ExecutorContext) -> Result<OwnHolds, WorkloadError> {
     let stored: Option<OwnHolds> =
         state_file::read_state_file(&holds_path(context), SNAP_FILES_SCHEMA)?;
-    Ok(stored.unwrap_or_default().until)
+    Ok(stored.unwrap_or_default())
 }
 
 /// Hands the refreshes back to snapd if lockkeeper is no longer in charge of them.
 pub(crate) async fn release_unwanted_hold(context: &ExecutorContext) -> Result<(), WorkloadError> {
     let own = load_own_holds(context)?;
-    if own.is_empty() || is_in_charge(&context.current_settings()) {
+    if own.until.is_empty() || is_in_charge(&context.current_settings()) {
         return Ok(());
     }
     if snapd::is_installed()
-        && snapd::refresh_hold().await?.is_some_and(|until| own.contains(&until))
+        && snapd::refresh_hold().await?.is_some_and(|until| own.until.contains(&until))
     {
-        snapd::set_refresh_hold(None).await?;
+        snapd::set_refresh_hold(own.replaced).await?;
         info!("snapd refreshes its snaps by itself again");
     }
     Ok(state_file::remove_state_file(&holds_path(context))?)
@@ -86,12 +88,17 @@ async fn find_refreshes(
         return Ok(AvailableContainerUpdates::default());
     }
     let (current, end) = (snapd::refresh_hold().await?, hold_end(now, settings.check.interval));
-    let foreign = administrators_hold(current, &load_own_holds(context)?, now);
+    let own = load_own_holds(context)?;
+    let replaced = own.replaced.filter(|until| *until > now && current.is_some());
+    let foreign = administrators_hold(current, &own.until, now).or(replaced);
     let mut hold_error = None;
-    if foreign.is_none() && current != Some(end) {
+    if foreign.is_none_or(|until| ends_soon(until, now, settings.check.interval))
+        && current != Some(end)
+    {
         let holds = OwnHolds {
             schema: SNAP_FILES_SCHEMA,
-            until: current.into_iter().chain([end]).collect(),
+            until: current.filter(|_| current != foreign).into_iter().chain([end]).collect(),
+            replaced: foreign,
         };
         state_file::write_state_file(&holds_path(context), &holds)?;
         hold_error = snapd::set_refresh_hold(Some(end)).await?.err;

@@ -46,6 +46,8 @@ def scenario(lab: Lab) -> None:
     each(nodes, Node.look)
     for node in nodes:
         assert 6 < (hold(node) - datetime.datetime.now(datetime.UTC)).days < 9, hold(node)
+        # It has replaced the two hours for which snapd holds its refreshes after its first start, and still respects them.
+        node.script("snap unset system refresh.hold")
 
     with lab.observe(nodes) as observer:
         offer(nodes, 2, GOOD)
