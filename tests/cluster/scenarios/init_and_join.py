@@ -81,7 +81,7 @@ def init_on_a_terminal(lab: Lab, node: Node) -> None:
     node.write("/usr/bin/unattended-upgrade", "#!/bin/sh\n", 0o755)
     node.write("/etc/apt/apt.conf.d/50unattended-upgrades", UNATTENDED)
     closed = (datetime.now(UTC) + timedelta(days=3)).strftime("%a").lower()
-    node.write("/root/answers", f"\nsomeday 03:00-05:00\n{closed} 03:00-05:00\nall\n{WEBHOOK}\nntfy\n")
+    node.write("/root/answers", f"\nsomeday 03:00-05:00\n{closed} 03:00-05:00\nwindow\nall\n{WEBHOOK}\nntfy\n")
     said = node.script("script -qec 'rebootctl init' /dev/null < /root/answers")
     lab.say(said)
     for text in ("is not a day of the week", f"window:   {closed} 03:00-05:00", "Disabled unattended-upgrades", "Staged 1 package(s)"):

@@ -30,7 +30,8 @@ def migrating(node: Node) -> None:
     Page(node, "docs/migrating.md").follow("From unattended-upgrades")
     assert node.status()["strategy"] == "reboot"
     assert '"0"' in node.script("apt-config dump APT::Periodic::Unattended-Upgrade")
-    node.script("mv /etc/lockkeeper/conf.d/30-schedule.toml /root/new.toml; rm /etc/lockkeeper/conf.d/*")
+    node.script("rm /etc/lockkeeper/conf.d/*")
+    node.write("/root/new.toml", '[[window]]\nstart = "02:00"\nlength = "4h"\n')
 
 
 def settings(node: Node) -> None:

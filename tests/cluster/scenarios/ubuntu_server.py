@@ -42,7 +42,7 @@ def night(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     lab.install([node], ["lockkeeper", f"{IMAGE}49-generic", *names])
     # It has been rebooted since.
     node.script(f"apt-mark auto {IMAGE}49-generic; rm /run/reboot-required*")
-    node.write("/etc/lockkeeper/lockkeeper.toml", SETTINGS)
+    node.write("/etc/lockkeeper/lockkeeper.toml", f'{SETTINGS}[reboot]\nwhen = "window"\n')
     node.rebootctl("migrate", "unattended-upgrades", "--switch-over")
     node.run("systemctl", "restart", "lockkeeperd.service")
 

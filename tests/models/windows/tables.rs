@@ -541,8 +541,9 @@ fn window_with_an_end_time_closes_at_that_local_time_across_clock_changes() {
     ] {
         assert_eq!(next_openings(window.clone(), from, 1), [(utc(opens), utc(closes))]);
     }
-    // On 29 March the clock skips 02:15 to 02:45, so the window does not open that day.
+    // On 29 March the clock skips 02:15 to 02:45, so the window follows the change.
     (window.start, window.end) = (time_of_day("02:15"), Some(time_of_day("02:45")));
+    window.length = minutes(30);
     let found = next_openings(window, "2026-03-29T00:00:00Z", 1);
-    assert_eq!(found, [(utc("2026-03-30T00:15:00Z"), utc("2026-03-30T00:45:00Z"))]);
+    assert_eq!(found, [(utc("2026-03-29T01:00:00Z"), utc("2026-03-29T01:30:00Z"))]);
 }

@@ -3,8 +3,12 @@
 
 use std::{fs, path::PathBuf, process::Output};
 
-use lockkeeper_config::settings::{
-    BatteryPolicy, LoggedInUsersPolicy, MeteredPolicy, OldKernelPolicy, Settings, Strategy,
+use lockkeeper_config::{
+    reboot_times::RebootTimes,
+    settings::{
+        BatteryPolicy, LoggedInUsersPolicy, MeteredPolicy, OldKernelPolicy, Settings, Strategy,
+        UnusedPolicy,
+    },
 };
 use lockkeeper_core::packages::origin::{AptArchiveIdentity, LinuxDistribution};
 use lockkeeper_selection::{CandidatePackage, PackageSelectionRules};
@@ -188,7 +192,11 @@ fn default_configurations_migrate_to_the_same_archives_on_every_release() {
         assert_eq!(code, 0, "{text}");
         let toml = machine.drop_in().unwrap();
         let settings = machine.settings();
-        assert_eq!(settings.strategy, Strategy::Off, "automatic reboots were not enabled");
+        assert_eq!(
+            (settings.strategy, &settings.reboot.when),
+            (Strategy::Reboot, &RebootTimes::Manual)
+        );
+        assert_eq!(settings.packages.remove_unused, UnusedPolicy::New);
         let rules = PackageSelectionRules::new(
             &settings.packages.origins,
             LinuxDistribution::parse_os_release(os),
@@ -228,15 +236,15 @@ fn supported_options_are_migrated_and_the_rest_listed() {
                 Unattended-Upgrade::Something-New \"7\";\n\
                 Unattended-Upgrade::Remove-Unused-Kernel-Packages \"false\";\n";
     let machine = Machine::new(&format!("{AUTOMATIC_REBOOT}{extra_options}"));
+    machine.write("lib/systemd/system/apt-daily-upgrade.timer", "[Timer]\nOnCalendar=*-*-* 6:00\n");
+    machine.write(
+        "etc/systemd/system/apt-daily-upgrade.timer.d/a.conf",
+        "[Timer]\nOnCalendar=\nOnCalendar=1:30\n",
+    );
     let (code, document) = machine.migrate_json(&[]);
     assert_eq!(code, 0, "{document}");
     let unmigrated = unmigrated_options(&document);
-    for option in ["Something-New \"7\"", "Remove-New-Unused-Dependencies \"true\" (its default)"] {
-        assert!(
-            unmigrated.contains(&format!("Unattended-Upgrade::{option}").as_str()),
-            "{unmigrated:?}"
-        );
-    }
+    assert_eq!(unmigrated[1..], ["Unattended-Upgrade::Something-New \"7\""]);
     assert_eq!(document["still_on"], true);
     let settings = machine.settings();
     assert_eq!(settings.strategy, Strategy::Reboot);
@@ -255,7 +263,8 @@ fn supported_options_are_migrated_and_the_rest_listed() {
     assert_eq!(settings.packages.deny, ["linux-*", "libxen*", "xen*"]);
     assert_eq!(settings.packages.allow, ["libstdc++6", "linux*", "xen*"]);
     let window = &settings.windows[0];
-    assert_eq!(window.start, jiff::civil::time(3, 30, 0, 0));
+    assert_eq!(window.start, jiff::civil::time(1, 30, 0, 0));
+    assert!(machine.drop_in().unwrap().contains("\"03:30-05:30\""));
     assert_eq!(settings.windows.len(), 1);
 }
 
@@ -303,7 +312,8 @@ fn the_administrators_settings_are_not_overridden() {
 
 #[test]
 fn a_drop_in_that_would_not_load_is_not_written() {
-    let machine = Machine::new("Unattended-Upgrade::Automatic-Reboot-Time \"02:00\";\n");
+    let machine = Machine::new("");
+    machine.write("lib/systemd/system/apt-daily-upgrade.timer", "[Timer]\nOnCalendar=*-*-* 6:00\n");
     machine.configure("schedule.min_remaining = \"5h\"\n");
     let (code, text) = machine.migrate(&[]);
     assert_eq!(code, 3, "{text}");
@@ -352,6 +362,7 @@ fn a_switch_over_that_another_apt_file_overrides_fails() {
 #[test]
 fn the_switch_over_is_refused_if_the_machine_would_get_no_updates() {
     let machine = Machine::new("");
+    machine.configure("strategy = \"off\"\n");
     for arguments in [&["--switch-over", "--dry-run"][..], &["--switch-over"]] {
         let (code, text) = machine.migrate(arguments);
         assert_eq!(code, 1, "{text}");
@@ -404,4 +415,25 @@ fn configured_but_uninstalled_unattended_upgrades_counts_as_off() {
     let (code, document) = machine.migrate_json(&[]);
     assert_eq!((code, &document["still_on"]), (0, &Value::Bool(false)));
     assert!(machine.drop_in().is_some());
+}
+
+#[test]
+fn the_drop_in_of_an_earlier_version_is_kept() {
+    let machine = Machine::new("");
+    let earlier = "# Written by `rebootctl migrate unattended-upgrades`. What is here counts before lockkeeper.toml.\n\
+                   strategy = \"reboot\"\n";
+    machine.write(DROP_IN, earlier);
+    let (code, text) = machine.migrate(&["--switch-over"]);
+    assert!(code == 0 && text.contains("an earlier version has written"), "{text}");
+    assert_eq!(machine.drop_in().unwrap(), earlier);
+}
+
+#[test]
+fn an_escaped_comma_in_an_origin_is_kept() {
+    let machine =
+        Machine::new("Unattended-Upgrade::Allowed-Origins { \"Acme\\, Inc.:stable\"; };\n");
+    assert_eq!(machine.migrate(&[]).0, 0);
+    let os = LinuxDistribution::parse_os_release(SHIPPED[0].2);
+    let rules = PackageSelectionRules::new(&machine.settings().packages.origins, os).unwrap();
+    assert!(rules.allows_archive(&archive("Acme, Inc.", "stable", "", "")));
 }

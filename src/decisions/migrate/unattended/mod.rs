@@ -177,29 +177,22 @@ mod tests {
     };
 
     #[test]
-    fn reboot_strategy_is_set_only_with_automatic_reboot() {
-        let strategy = |found: &UnattendedConfigTranslation| {
-            let about = |left: &&UnmigratedOption| left.key.as_deref() == Some("strategy");
-            (
-                found.setting_value("strategy"),
-                found.unmigrated.iter().find(about).map(|left| left.blocks),
-            )
-        };
-        assert_eq!(
-            strategy(&translate_apt_option_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "true")])),
-            ("\"reboot\"".to_owned(), None)
-        );
-        let nothing = String::new;
-        assert_eq!(
-            strategy(&translate_apt_option_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "false")])),
-            (nothing(), Some(false))
-        );
-        assert_eq!(strategy(&translate_apt_option_pairs(&[])), (nothing(), Some(false)));
+    fn the_machine_reboots_only_if_it_did_before() {
+        for (options, when) in [
+            (&[(AUTOMATIC_REBOOT_APT_OPTION, "true")][..], ""),
+            (&[(AUTOMATIC_REBOOT_APT_OPTION, "false")], "\"manual\""),
+            (&[], "\"manual\""),
+        ] {
+            let found = translate_apt_option_pairs(options);
+            assert_eq!(
+                ["strategy", "reboot.when"].map(|key| found.setting_value(key)),
+                ["\"reboot\"", when]
+            );
+        }
         let careful = translate_apt_option_pairs(&[
             (AUTOMATIC_REBOOT_APT_OPTION, "true"),
             (REBOOT_WITH_USERS_APT_OPTION, "false"),
         ]);
-        assert_eq!(strategy(&careful), ("\"reboot\"".to_owned(), None));
         assert_eq!(careful.setting_value("blockers.users"), "\"wait\"");
         assert_eq!(
             translate_apt_option_pairs(&[(AUTOMATIC_REBOOT_APT_OPTION, "true")])
@@ -254,7 +247,7 @@ mod tests {
         found.defer_to_existing_settings(|key| {
             (key == "packages.origins").then(|| "b.toml:1:1".to_owned())
         });
-        assert_eq!(found.settings, []);
+        assert_eq!(found.setting_value("packages.origins"), "");
         let last = found.unmigrated.last().unwrap();
         assert_eq!(last.why, "packages.origins is already set in b.toml:1:1");
     }

@@ -99,10 +99,10 @@ fn translate_reboot_time(options: &AptOptions, translation: &mut UnattendedConfi
             &format!("{AUTOMATIC_REBOOT_APT_OPTION} \"false\""),
         );
     }
-    let Some(time) = options
-        .get_str(REBOOT_TIME_APT_OPTION)
-        .filter(|time| *time != "now" && !time.starts_with('+'))
-    else {
+    let Some(time) = options.get_str(REBOOT_TIME_APT_OPTION).filter(|time| {
+        *time != "now"
+            && time.strip_prefix('+').is_none_or(|minutes| minutes.parse::<u32>().is_err())
+    }) else {
         return;
     };
     let Some(start) = parse_time_of_day(time).and_then(|start| start.parse::<Time>().ok()) else {
@@ -142,42 +142,59 @@ pub(super) fn parse_time_of_day(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::translate_apt_option_pairs;
+    use super::{
+        super::{
+            testing::{apt_options_from_pairs, translate_apt_option_pairs},
+            translate_unattended_options,
+        },
+        *,
+    };
 
     const REBOOT_TIME_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
     const UPDATE_DAYS_ENTRY_OPTION: &str = "Unattended-Upgrade::Update-Days::";
 
+    fn translate(timer: &str, options: &[(&str, &str)]) -> UnattendedConfigTranslation {
+        let options = [options, &[(AUTOMATIC_REBOOT_APT_OPTION, "true")]].concat();
+        translate_unattended_options(&apt_options_from_pairs(&options), &UpgradeTimer::parse(timer))
+    }
+
     #[test]
-    fn times_and_days_become_a_window() {
-        let window =
-            |options: &[(&str, &str)]| translate_apt_option_pairs(options).setting_value("window");
-        let days = [
-            (UPDATE_DAYS_ENTRY_OPTION, "Mon"),
-            (UPDATE_DAYS_ENTRY_OPTION, "6"),
-            (UPDATE_DAYS_ENTRY_OPTION, "Friday"),
-        ];
-        assert_eq!(window(&[(REBOOT_TIME_OPTION, "2:00")]), "start = \"02:00\"\nlength = \"4h\"\n");
-        let names = "days = [\"mon\", \"sat\", \"fri\"]\n";
-        assert_eq!(window(&days), format!("{names}start = \"00:00\"\nlength = \"24h\"\n"));
-        let both = [&days[..], &[(REBOOT_TIME_OPTION, "23:30")]].concat();
-        assert_eq!(window(&both), format!("{names}start = \"23:30\"\nlength = \"4h\"\n"));
-        assert_eq!(window(&[(REBOOT_TIME_OPTION, "now")]), "");
+    fn the_timer_and_the_days_become_a_window() {
+        let days = ["Mon", "6", "Friday"].map(|day| (UPDATE_DAYS_ENTRY_OPTION, day));
+        let stock = "OnCalendar=*-*-* 6:00\nRandomizedDelaySec=60m";
+        for (timer, options, expected) in [
+            ("", &[][..], ""),
+            ("", &days, "days = [mon, sat, fri] start = 00:00 length = 24h "),
+            (stock, &[], "start = 06:00 length = 2h "),
+            ("OnCalendar=Sat,Sun 1:30", &days, "days = [sat] start = 01:30 length = 2h "),
+        ] {
+            let window = translate(timer, options).setting_value("window");
+            assert_eq!(window.replace('"', "").replace('\n', " "), expected);
+        }
+    }
+
+    #[test]
+    fn the_reboot_time_is_kept() {
+        for (time, expected) in [("23:30", "\"23:30-01:30\""), ("now", ""), ("+5", "")] {
+            assert_eq!(
+                translate("", &[(REBOOT_TIME_OPTION, time)]).setting_value("reboot.when"),
+                expected
+            );
+        }
     }
 
     #[test]
     fn invalid_time_or_day_blocks_the_migration() {
-        for option in [
-            (REBOOT_TIME_OPTION, "soon"),
-            (REBOOT_TIME_OPTION, "+5"),
-            (REBOOT_TIME_OPTION, "+2:00"),
-            (UPDATE_DAYS_ENTRY_OPTION, "Montag"),
-            (UPDATE_DAYS_ENTRY_OPTION, "7"),
+        for (timer, option, key) in [
+            ("", (REBOOT_TIME_OPTION, "soon"), "reboot.when"),
+            ("", (REBOOT_TIME_OPTION, "+2:00"), "reboot.when"),
+            ("", (UPDATE_DAYS_ENTRY_OPTION, "Montag"), "window"),
+            ("", (UPDATE_DAYS_ENTRY_OPTION, "7"), "window"),
+            ("OnCalendar=hourly", (UPDATE_DAYS_ENTRY_OPTION, "Mon"), "window"),
         ] {
-            let found =
-                translate_apt_option_pairs(&[option, (REBOOT_TIME_OPTION, "02:00"), option]);
-            assert_eq!(found.setting_value("window"), "", "{option:?}");
-            let left =
-                found.unmigrated.iter().find(|l| l.key.as_deref() == Some("window")).unwrap();
+            let found = translate(timer, &[option]);
+            assert_eq!(found.setting_value(key), "", "{option:?}");
+            let left = found.unmigrated.iter().find(|l| l.key.as_deref() == Some(key)).unwrap();
             assert!(left.blocks && left.option.contains(option.1), "{left:?}");
         }
     }

@@ -102,7 +102,7 @@ mod tests {
     use super::super::testing::translate_apt_option_pairs;
 
     #[test]
-    fn untranslated_options_are_reported_including_unknown_and_default_ones() {
+    fn untranslated_options_are_reported_including_unknown_ones() {
         let found = translate_apt_option_pairs(&[
             ("Unattended-Upgrade::Mail", "root"),
             ("unattended-upgrade::minimalsteps", "true"),
@@ -119,7 +119,6 @@ mod tests {
             "unattended-upgrade::minimalsteps \"true\": not needed",
             "Unattended-Upgrades::MinimalSteps \"true\": not needed",
             "Unattended-Upgrade::Dirs::Plugins \"/opt\": unknown option",
-            "Unattended-Upgrade::Remove-New-Unused-Dependencies \"true\" (its default): only old kernels",
             "DPkg::Options [\"--force-confnew\"]: the administrator's",
         ] {
             let times = left.iter().filter(|left| left.starts_with(expected)).count();

@@ -53,7 +53,7 @@ pub struct JoinArgs {
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct SetupOptions {
     /// When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default
-    /// at the first setup: daily 03:00-05:00).
+    /// at the first setup: as unattended-upgrades did, or else daily 03:00-05:00).
     #[arg(long)]
     pub window: Option<WindowChoice>,
     /// When the machine reboots by itself: in any "window", on some days ("sun"), at other times

@@ -339,7 +339,7 @@ mod tests {
         let (keep, replace) = (["--keep-unattended-upgrades"], ["--replace-unattended-upgrades"]);
         let (working, paused) = ([(OURS, "strategy = \"reboot\"")], [(OURS, "strategy = \"off\"")]);
         for (found, expected) in [
-            (init(&[], at_one(), &[]), "reboot; daily 01:00 for 4h; o=Vendor; replaced."),
+            (init(&[], at_one(), &[]), "reboot; daily 03:00-05:00; o=Vendor; replaced."),
             (
                 init(&[], at_one(), &["--window=any", "--updates=all"]),
                 "reboot; any; all; replaced.",

@@ -180,17 +180,19 @@ mod tests {
             ..none()
         };
         let window = SetupOptions { window: "any".parse().ok(), ..none() };
+        let sundays = SetupOptions { reboot: Some("sun".into()), ..none() };
         let security = SetupOptions { updates: Some("security".into()), ..none() };
         for (blacklist, answers, expected, printed) in [
-            (None, "\n\n\n", Some(none()), "[daily 03:00-05:00] Which updates"),
-            (None, "\n\n", None, "[distribution] Where"),
-            (None, "sun\nany\n\nnone\n", Some(window), "write a window such as"),
-            (None, "\nsecure\nsecurity\n\n", Some(security), "unknown origins keyword"),
-            (None, "\n\nroot, a@example.com\n", Some(mail), "[none]"),
-            (None, "\n\nhttps://example.com/secret\nntfy\n", Some(webhook), "[json]"),
-            (Some("vim"), "\n\n\n\n", Some(none()), "[o=Vendor]"),
-            (Some("vim"), "maybe\nNo\n\n\n\n", Some(keep()), "answer yes or no"),
-            (Some("(?!linux)"), "\nn\n\n\n\n", Some(keep()), "cannot replace"),
+            (None, "\n\n\n\n", Some(none()), "[daily 03:00-05:00] When may it reboot"),
+            (None, "\n\n\n", None, "[distribution] Where"),
+            (None, "sun\nany\n\n\nnone\n", Some(window), "write a window such as"),
+            (None, "\nsoon\nsun\n\n\n", Some(sundays), "is not a time for reboots"),
+            (None, "\n\nsecure\nsecurity\n\n", Some(security), "unknown origins keyword"),
+            (None, "\n\n\nroot, a@example.com\n", Some(mail), "[none]"),
+            (None, "\n\n\nhttps://example.com/secret\nntfy\n", Some(webhook), "[json]"),
+            (Some("vim"), "\n\n\n\n\n", Some(none()), "[never] Which updates"),
+            (Some("vim"), "maybe\nNo\n\n\n\n\n", Some(keep()), "answer yes or no"),
+            (Some("(?!linux)"), "\nn\n\n\n\n\n", Some(keep()), "cannot replace"),
         ] {
             let (options, output) = answer(blacklist, answers);
             assert_eq!(options, expected, "{answers:?}: {output}");

@@ -151,7 +151,10 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -l wait -d
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand rollback" -s V -l version -d 'Print version'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l group -d 'Reboot every machine of this lock group that has a reboot pending, each in its turn, and show the progress. The first failure stops all. Needs --now' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l timeout -d 'Like --wait, but exit with 9 after this time ("30m"). The request stands' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l fleet -d 'Like --group, for all groups'
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l withdraw -d 'With --group or --fleet: withdraw the order to reboot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l now -d 'Do not wait for a maintenance window. Still waits for a lock slot'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l wait -d 'Show the progress until the cycle has ended. Exits with 7 after a rollback, and with 8 if the machine stays out of service. After a reboot, `rebootctl wait` gives the outcome'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand reboot" -l json -d 'Print JSON'
@@ -380,7 +383,10 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l password-
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -l json -d 'Print JSON'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand doctor" -s V -l version -d 'Print version'
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l window -d 'When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default at the first setup: daily 03:00-05:00)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l window -d 'When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default at the first setup: as unattended-upgrades did, or else daily 03:00-05:00)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l reboot -d 'When the machine reboots by itself: in any "window", on some days ("sun"), at other times ("sun 03:00-05:00"), or "never" (default at the first setup: as unattended-upgrades did, or else "window")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l snaps -d 'Who refreshes snaps: lockkeeper in this machine\'s turn, or snapd at any time (the default)' -r -f -a "lockkeeper\t''
+snapd\t''"
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand init" -l updates -d 'Which updates to install: the distribution\'s, only its security updates, or those of all archives' -r -f -a "distribution\t''
 security\t''
 all\t''"
@@ -402,7 +408,10 @@ complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l key -d 'Pri
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l user -d 'User name for logging in to etcd' -r
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l password-file -d 'File that contains the etcd user\'s password' -r -F
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l group -d 'This machine\'s lock group (default: "default"; repeatable with etcd)' -r
-complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l window -d 'When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default at the first setup: daily 03:00-05:00)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l window -d 'When updates may be installed: "sun 03:00-05:00", "mon-fri 22:00-04:00", or "any" (default at the first setup: as unattended-upgrades did, or else daily 03:00-05:00)' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l reboot -d 'When the machine reboots by itself: in any "window", on some days ("sun"), at other times ("sun 03:00-05:00"), or "never" (default at the first setup: as unattended-upgrades did, or else "window")' -r
+complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l snaps -d 'Who refreshes snaps: lockkeeper in this machine\'s turn, or snapd at any time (the default)' -r -f -a "lockkeeper\t''
+snapd\t''"
 complete -c rebootctl -n "__fish_rebootctl_using_subcommand join" -l updates -d 'Which updates to install: the distribution\'s, only its security updates, or those of all archives' -r -f -a "distribution\t''
 security\t''
 all\t''"
