@@ -108,9 +108,9 @@ def successor(lab: Lab, nodes: list[Node], first: Node) -> None:
     lab.wait_updated(nodes, "4.0", [KERNEL])
     assert not any(runs(node, "4.0") for node in nodes)
     # The machine that gives the order reboots, too.
-    lab.say(first.rebootctl("reboot", "--now", "--fleet", check=False).stdout)
+    first.rebootctl("reboot", "--now", "--fleet", check=False)
     until("all run the successor", lambda: all(runs(node, "4.0") for node in nodes) and lab.at_rest(), 120, 0.5)
     boots = [node.boots for node in nodes]
     each(nodes, Node.look)
-    lab.say(first.rebootctl("reboot", "--now", "--fleet").stdout)
+    assert json.loads(first.rebootctl("reboot", "--now", "--fleet", "--json").stdout)["outcome"] == "nothing-to-do"
     assert [node.boots for node in nodes] == boots, "a machine has rebooted without need"

@@ -98,10 +98,11 @@ async fn give_order(args: ApplyArgs) -> Result<u8, CliError> {
     }
     let id = clock::wall_clock_now();
     let expires = id.checked_add(args.expires).map_err(|error| CliError::from_error(&error))?;
-    // A new order would not learn of a failure under the one that stands.
+    // A new order would not learn of a failure under the one that stands. But a machine takes an
+    // order only once, and may need another reboot since.
     let stored = groups.iter().filter_map(|group| fleet.groups.get(*group)?.slots.order.as_deref());
     let standing = stored
-        .filter(|order| order.packages == args.packages && order.expires > id)
+        .filter(|order| !order.is_reboot() && order.packages == args.packages && order.expires > id)
         .max_by_key(|order| order.id);
     let order =
         standing.cloned().unwrap_or(FleetOrder { id, packages: args.packages.clone(), expires });
