@@ -429,7 +429,7 @@ impl ExecutorMethods for AuthorizedCall {
     async fn record_workloads(&self) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
         // A power cut during the cycle must not start a trial.
-        kernel_trial::observe(&self.context).await;
+        kernel_trial::disarm(&self.context).await;
         or_dbus_failed_error(record::record_workloads(&self.context).await)
     }
 

@@ -164,14 +164,14 @@ mod tests {
     #[test]
     fn each_fault_is_named() {
         let modules = |text| InitrdContents::Modules(names(text));
-        for (initrd, loaded_dkms, expected) in [
+        for (initrd, loaded, expected) in [
             (modules("virtio_blk"), "zfs wireguard", None),
             (InitrdContents::Unknown, "", None),
             (modules("nvme"), "", Some("its initrd lacks virtio_blk, which")),
             (InitrdContents::NotUsed, "", Some("the root needs the modules virtio_blk;")),
             (InitrdContents::Missing, "", Some("it has no initrd;")),
             (InitrdContents::Damaged("cut off".into()), "", Some("incomplete (cut off)")),
-            (modules("virtio_blk"), "r8125 zfs", Some("DKMS has not built r8125 for it")),
+            (modules("virtio_blk"), "r8125 zfs", Some("it lacks r8125, which")),
         ] {
             let files = KernelFiles {
                 initrd,
@@ -179,7 +179,7 @@ mod tests {
                 installed: names("virtio_blk zfs"),
                 root_drivers: names("ext4 virtio_blk"),
                 device_drivers: ModuleNames::new(),
-                out_of_tree: names(loaded_dkms),
+                out_of_tree: names(loaded),
             };
             match (find_boot_refusal("6.2", &files), expected) {
                 (Some(text), Some(part)) => {

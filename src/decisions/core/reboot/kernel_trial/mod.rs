@@ -154,6 +154,11 @@ pub fn next_trial(
         return None;
     }
     let can_pin = facts.obstacle.as_ref().is_none_or(TrialObstacle::allows_pin);
+    let stays_armed = *step == TrialStep::Observe
+        && trial.as_ref().is_some_and(|trial| {
+            trial.is_armed_ahead() && !trial.has_unobserved_boot(&facts.boot, &facts.running)
+        });
+    let step = if stays_armed { &TrialStep::Standby } else { step };
     let trial = trial.or_else(|| facts.unrecorded_pin()).map(|trial| trial.observe_boot(facts));
     let trial = match (trial, step) {
         (Some(trial), TrialStep::Check | TrialStep::Standby) => Some(trial.reported()),

@@ -210,3 +210,30 @@ fn a_rollback_returns_from_its_kernel_with_one_reboot() {
         assert_eq!(trial.reboot_reason(&next_boot), None, "{running}");
     }
 }
+
+#[test]
+fn a_waiting_kernel_stays_armed_until_a_cycle_begins() {
+    let unattended = |trial: Option<KernelTrial>| {
+        trial.map(|trial| KernelTrial { is_unattended: true, ..trial })
+    };
+    let (ahead, earlier) =
+        (|| unattended(armed("2", TrialStart::Once)), || unattended(armed("1", TrialStart::Once)));
+    let pending = || facts("old", "new");
+    assert_table(&TrialStep::Standby, [("it is armed", waiting(), pending(), ahead())]);
+    assert_table(
+        &TrialStep::Observe,
+        [
+            ("in the same boot", ahead(), pending(), ahead()),
+            ("it has started", earlier(), facts("new", "new"), unattended(running())),
+            ("it has crashed", earlier(), pending(), unattended(failed(BOOT_FAILURE))),
+        ],
+    );
+    assert_table(
+        &TrialStep::Install("new".to_owned()),
+        [("a cycle", ahead(), pending(), waiting())],
+    );
+    assert_table(
+        &TrialStep::Reboot,
+        [("its reboot", ahead(), pending(), armed("2", TrialStart::Once))],
+    );
+}

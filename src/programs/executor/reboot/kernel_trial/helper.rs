@@ -33,7 +33,7 @@ pub enum HelperVerb {
     Inspect,
     /// Checks the next kernel, and prepares the boot loader for a reboot if it passes.
     Reboot,
-    /// Keeps the running kernel for the next boot, which installs an offline update.
+    /// Keeps the running kernel for the next boot, which installs an offline update or follows a power cut.
     Pin,
     /// Judges a trial that a reboot outside a cycle has started.
     Supervise,

@@ -200,6 +200,15 @@ pub(crate) async fn observe(context: &ExecutorContext) {
     }
 }
 
+/// Withdraws a trial that was armed for whatever boot comes next.
+pub(crate) async fn disarm(context: &ExecutorContext) {
+    if is_pinned(&context.layout)
+        && let Err(error) = run_helper(context, HelperVerb::Pin).await
+    {
+        warn!("cannot withdraw the kernel trial: {}", format_error_chain(&error));
+    }
+}
+
 /// Returns the state of the trial for a health report.
 pub(crate) async fn status(
     context: &ExecutorContext,
