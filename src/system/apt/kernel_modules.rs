@@ -9,12 +9,15 @@ use lockkeeper_core::packages::{
 use lockkeeper_host::{boot::running_kernel_release, layout::SystemPathLayout};
 use lockkeeper_selection::kernel_modules::find_missing_modules;
 
-use crate::{AptError, installed, releases, search::UpgradeSearch, simulation::SimulatedInstall};
+use crate::{
+    AptError, installed, releases,
+    simulation::{SimulatedInstall, Simulation},
+};
 
 pub(crate) enum KernelModules {
     Complete,
-    /// The search has further additions.
-    Added,
+    /// This package has to be installed too.
+    Lacks(String),
     /// This kernel has to wait.
     Unavailable(Box<SimulatedInstall>, KeepBackReason),
 }
@@ -31,22 +34,19 @@ pub(crate) fn waits_for_reboot() -> KeepBackReason {
 /// the check before the reboot.
 pub(crate) async fn complete_kernel(
     layout: &SystemPathLayout,
-    search: &mut UpgradeSearch,
+    installed: &[String],
+    proposal: &Simulation,
     tried: &mut BTreeSet<String>,
 ) -> Result<KernelModules, AptError> {
-    let installed: Vec<&str> = search.installed.iter().map(String::as_str).collect();
-    let planned: Vec<&str> =
-        search.proposal.installs.iter().map(|install| &*install.name).collect();
+    let installed: Vec<&str> = installed.iter().map(String::as_str).collect();
+    let planned: Vec<&str> = proposal.installs.iter().map(|install| &*install.name).collect();
     let found = find_missing_modules(&running_kernel_release(), &installed, &planned);
     let Some((release, missing)) = found.filter(|(_, missing)| !missing.is_empty()) else {
         return Ok(KernelModules::Complete);
     };
     let is_image = |name: &str| kernel_release_from_package_name(name) == Some(release);
-    let kernel = search
-        .proposal
-        .installs
-        .iter()
-        .find(|install| is_image(&install.name) && install.from.is_none());
+    let kernel =
+        proposal.installs.iter().find(|install| is_image(&install.name) && install.from.is_none());
     let present = installed::query_dpkg_packages(layout)
         .await?
         .into_iter()
@@ -60,15 +60,13 @@ pub(crate) async fn complete_kernel(
             .await?;
     for name in missing.into_iter().filter(|name| policy.candidate(name, &arch).is_some()) {
         if tried.insert(name.clone()) {
-            search.additions.push(name);
-            return Ok(KernelModules::Added);
+            return Ok(KernelModules::Lacks(name));
         }
         if let Some(kernel) = kernel {
             let why = KeepBackReason::new(
                 KeepBackCode::Needs,
                 format!("it waits for {name}, which cannot be installed"),
             );
-            search.additions.clear();
             return Ok(KernelModules::Unavailable(Box::new(kernel.clone()), why));
         }
     }

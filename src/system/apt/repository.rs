@@ -15,6 +15,7 @@ use lockkeeper_core::{
     digest::encode_hex,
     packages::{
         deb_version,
+        kernel_name::KernelPart,
         plan::{PackageChange, PackageRemoval, Plan, PlanId},
     },
 };
@@ -252,15 +253,22 @@ pub async fn local_repository_install_command(
     if has_downgrade(&repository.packages) {
         apt_get = apt_get.arg("--allow-downgrades");
     }
+    // `upgrade` would keep back a package whose new recommendation is not in the plan.
+    apt_get = apt_get.arg("dist-upgrade");
+    // Nothing may depend on a new kernel's optional modules. As automatic ones, they go with that kernel.
+    for package in repository.packages.iter().filter(|package| package.from.is_none()) {
+        if KernelPart::parse(&package.name).is_some_and(KernelPart::has_optional_modules) {
+            apt_get = apt_get.args(["--mark-auto", &package.name]);
+        }
+    }
     if repository.removes.is_empty() {
-        // `upgrade` would keep back a package whose new recommendation is not in the plan.
-        return Ok(apt_get.args(["dist-upgrade", "--no-remove"]));
+        return Ok(apt_get.arg("--no-remove"));
     }
     let removes = removals::apt_removal_arguments(
         &installed::query_dpkg_packages(layout).await?,
         &repository.removes,
     );
-    Ok(apt_get.arg("dist-upgrade").args(removes))
+    Ok(apt_get.args(removes))
 }
 
 /// Simulates installing the repository's packages on the current system, without network access.

@@ -55,9 +55,9 @@ pub(super) struct UpgradeSearch {
     /// The apt-get subcommand to simulate: [`APT_DIST_UPGRADE_ARGS`] or [`APT_UPGRADE_ARGS`].
     command: &'static [&'static str],
     /// The names of the completely installed packages.
-    pub installed: Vec<String>,
+    installed: Vec<String>,
     /// Packages that apt is asked to install too, for as long as it can.
-    pub additions: Vec<String>,
+    additions: Vec<String>,
 }
 
 /// Selects which package versions apt sees in a simulation.
@@ -131,10 +131,20 @@ impl UpgradeSearch {
                 removals::find_refused_removals(layout, rules, &self.proposal.removes, is_obsolete)
                     .await?;
             if refused.is_empty() && refused_removals.is_empty() {
-                match kernel_modules::complete_kernel(layout, self, &mut tried_modules).await? {
+                match kernel_modules::complete_kernel(
+                    layout,
+                    &self.installed,
+                    &self.proposal,
+                    &mut tried_modules,
+                )
+                .await?
+                {
                     KernelModules::Complete => return Ok(()),
-                    KernelModules::Added => {}
-                    KernelModules::Unavailable(kernel, why) => refused.push((*kernel, why)),
+                    KernelModules::Lacks(name) => self.additions.push(name),
+                    KernelModules::Unavailable(kernel, why) => {
+                        self.additions.clear();
+                        refused.push((*kernel, why));
+                    }
                 }
             }
             for (package, why) in refused_removals {

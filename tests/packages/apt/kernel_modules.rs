@@ -77,6 +77,7 @@ async fn kernel_modules_and_driver_go_in_together_and_come_back_together() {
         format!("linux-modules-nvidia-550-{}", running_kernel_release())
     );
     assert_eq!(apply(&system, &plan.id).await, InstallReport::Applied);
+    assert!(system.apt_mark(&["showauto"]).contains(&format!("linux-modules-extra-{new}")));
     assert_eq!(roll_back(&system, &plan.id).await, RollbackReport::Undone);
     assert_eq!((system.versions(), system.apt_mark(&["showauto"])), before);
 }
