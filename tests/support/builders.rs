@@ -9,10 +9,9 @@ use jiff::{
 };
 use lockkeeper_core::{
     cycle::{
-        deferral::RebootSchedule,
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
-        policy::{Mode, Policy},
+        policy::{Mode, Policy, RebootSchedule},
         rollback::RollbackRequest,
         state::{Job, Phase, PhaseEffectStatus, StagedPlan, State},
         step::Step,

@@ -7,7 +7,7 @@ use jiff::{
     tz::TimeZone,
 };
 use lockkeeper_core::{
-    cycle::deferral::RebootSchedule,
+    cycle::policy::RebootSchedule,
     window::{MaintenanceSchedule, MaintenanceWindow, MonthlyWeekday},
 };
 use serde_json::Value;

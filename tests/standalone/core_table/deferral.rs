@@ -5,11 +5,10 @@ use std::time::Duration;
 use jiff::civil::Weekday;
 use lockkeeper_core::{
     cycle::{
-        deferral::RebootSchedule,
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event},
         explain::explain_agent_state,
-        policy::Policy,
+        policy::{Policy, RebootSchedule},
         state::{Job, Phase, PreparationTask, State},
         step::step,
     },
@@ -78,7 +77,7 @@ fn a_pending_reboot_starts_a_cycle_only_when_it_is_allowed() {
 fn daily_installations_reboot_only_on_sundays() {
     let reboots = |policy: &Policy, day: u32, job: Job| {
         let state = with_running_effect(staged_state(night(day)), Phase::Deciding { job });
-        let event = done(EffectId(7), EffectOutcome::RebootEvidence(kernel(false)));
+        let event = done(EffectId(7), EffectOutcome::RebootEvidenceRead(kernel(false)));
         match step(&state, policy, night(day), event).state.phase {
             Phase::Rebooting { .. } => true,
             Phase::Restoring { .. } => false,

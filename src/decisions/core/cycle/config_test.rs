@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    gate,
+    deferral, gate,
     state::{Job, Phase, State},
     verdict::{Verdict, VerdictCode},
 };
@@ -39,7 +39,7 @@ impl ConfigTestScope {
         let plan = staged.filter(|plan| job.plan.as_ref() == Some(&plan.id));
         // A package repair is useful even if the reboot after it is refused.
         let reboot_due = matches!(state.phase, Phase::Rebooting { .. })
-            || (gate::pending_reboot_reasons(state).is_some()
+            || (deferral::pending_reboot_reasons(state).is_some()
                 && !gate::needs_package_repair_step(state, job));
         Self::for_job(job, plan, reboot_due)
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{
-    gate,
-    policy::Policy,
-    state::{Job, State},
+    policy::{Policy, RebootSchedule},
+    state::{Job, RebootDeferral, State},
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
+    health::Evidence,
     packages::plan::Plan,
-    reboot::reason::RebootReason,
+    reboot::{rate_limit::already_rebooted_for, reason::RebootReason},
     text::{self, DurationPrecision},
     time::Now,
     window::{MaintenanceSchedule, MaintenanceWindowStatus, WindowWaitReason},
@@ -21,24 +21,16 @@ use crate::{
 
 const MAX_LISTED_REASONS: usize = 4;
 
-/// When the machine may reboot without an administrator's request.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum RebootSchedule {
-    /// Whenever it may install updates.
-    #[default]
-    WithUpdates,
-    Own(MaintenanceSchedule),
-    Manual,
-}
-
-/// Why the machine must not reboot by itself now, although it may install updates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum RebootDeferral {
-    /// The reboot window is closed, and may open at this time.
-    Window(Option<Timestamp>),
-    Manual,
-    /// Livepatch covers the running kernel, which may run until this time.
-    Livepatch(Timestamp),
+/// Returns the reasons for a pending reboot, unless the last reboot was made for all of them and
+/// did not clear them.
+#[must_use]
+pub(crate) fn pending_reboot_reasons(state: &State) -> Option<&Vec<String>> {
+    match &state.reboot_needed {
+        Evidence::Yes { reasons } if !already_rebooted_for(reasons, &state.rebooted_for) => {
+            Some(reasons)
+        }
+        Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
+    }
 }
 
 /// Returns why no cycle may begin for a reboot `now`.
@@ -59,7 +51,7 @@ pub(crate) fn find_deferral(state: &State, policy: &Policy, now: Now) -> Option<
 
 /// Returns until when Livepatch postpones the pending reboot, if it does.
 fn livepatch_end(state: &State, policy: &Policy, now: Now) -> Option<Timestamp> {
-    let mut reasons = gate::pending_reboot_reasons(state)?.iter();
+    let mut reasons = pending_reboot_reasons(state)?.iter();
     // A check that fails does not renew Livepatch's answer.
     let is_covered = state.preparation.failures == 0
         && reasons.any(|reason| RebootReason::parse(reason) == RebootReason::Livepatched);
@@ -87,7 +79,7 @@ pub(crate) fn deferred_plan<'a>(state: &'a State, policy: &Policy) -> Option<&'a
 #[must_use]
 pub fn schedule_of_pending_work<'a>(state: &State, policy: &'a Policy) -> &'a MaintenanceSchedule {
     let is_reboot_due = || {
-        gate::pending_reboot_reasons(state).is_some()
+        pending_reboot_reasons(state).is_some()
             || state.staged.iter().any(|staged| is_installed_with_reboot(&staged.plan, policy))
     };
     match &policy.reboots {
@@ -114,7 +106,7 @@ pub(crate) fn pending_reboot_verdict(state: &State, policy: &Policy, now: Now) -
     }
     let plan =
         deferred_plan(state, policy).map(|plan| format!("the staged update of {}", plan.summary()));
-    let reasons = gate::pending_reboot_reasons(state).into_iter().flatten().chain(&plan);
+    let reasons = pending_reboot_reasons(state).into_iter().flatten().chain(&plan);
     let reasons = text::abbreviated_list(reasons.map(String::as_str), MAX_LISTED_REASONS);
     let since = state.reboot_since.filter(|_| !reasons.is_empty())?;
     let age = Duration::try_from(now.wall.duration_since(since)).unwrap_or_default();
@@ -122,7 +114,7 @@ pub(crate) fn pending_reboot_verdict(state: &State, policy: &Policy, now: Now) -
     let is_overdue = !limit.is_zero() && age >= limit;
     let next = match state.reboot_deferral.filter(|_| state.request.is_none()) {
         Some(RebootDeferral::Window(next)) => {
-            format!("; the next reboot window opens {}", gate::describe_next_window_start(next))
+            format!("; the next reboot window opens {}", describe_next_window_start(next))
         }
         Some(RebootDeferral::Manual) => "; it waits for `rebootctl reboot`".to_owned(),
         Some(RebootDeferral::Livepatch(end)) => {
@@ -141,4 +133,8 @@ pub(crate) fn pending_reboot_verdict(state: &State, policy: &Policy, now: Now) -
         Verdict::new(VerdictCode::RebootPending, format!("a reboot is pending ({reasons}){next}"))
     };
     Some(verdict.with_start_time(since))
+}
+
+pub(super) fn describe_next_window_start(next: Option<Timestamp>) -> String {
+    next.map_or_else(|| "in more than a year, if ever".to_owned(), |at| format!("at {at}"))
 }

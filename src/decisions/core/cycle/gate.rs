@@ -2,8 +2,8 @@
 //! now. Every refusal comes with a verdict that explains it.
 
 use super::{
-    deferral::{self, RebootSchedule},
-    policy::{Mode, Policy},
+    deferral::{self, describe_next_window_start, pending_reboot_reasons},
+    policy::{Mode, Policy, RebootSchedule},
     request::{RequestOutcome, RequestStatus},
     rollback::RollbackRequest,
     state::{Job, JobPurpose, Phase, State},
@@ -16,7 +16,6 @@ use crate::{
         old_code::{self, OldCode},
         plan::PlanId,
     },
-    reboot::rate_limit::already_rebooted_for,
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
@@ -230,18 +229,6 @@ pub fn is_no_group_halted(state: &State) -> bool {
     views.is_some_and(|views| views.values().all(|view| view.slots.halt.is_none()))
 }
 
-/// Returns the reasons for a pending reboot, unless the last reboot was made for all of them and
-/// did not clear them.
-#[must_use]
-pub(crate) fn pending_reboot_reasons(state: &State) -> Option<&Vec<String>> {
-    match &state.reboot_needed {
-        Evidence::Yes { reasons } if !already_rebooted_for(reasons, &state.rebooted_for) => {
-            Some(reasons)
-        }
-        Evidence::Yes { .. } | Evidence::No | Evidence::Unknown { .. } => None,
-    }
-}
-
 /// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
 pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     may_stay_queued(state, policy, now, job)?;
@@ -399,8 +386,4 @@ fn maintenance_window_status(
         deferral::schedule_of_pending_work(state, policy)
             .status_at(now.wall, policy.staggered_start_position(release)),
     )
-}
-
-pub(super) fn describe_next_window_start(next: Option<jiff::Timestamp>) -> String {
-    next.map_or_else(|| "in more than a year, if ever".to_owned(), |at| format!("at {at}"))
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::deferral::RebootSchedule;
 use crate::window::MaintenanceSchedule;
 
 /// Whether the agent may start cycles.
@@ -75,6 +74,16 @@ pub struct Policy {
     pub node: String,
     /// This node's host name, for messages.
     pub name: String,
+}
+
+/// When the machine may reboot without an administrator's request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum RebootSchedule {
+    /// Whenever it may install updates.
+    #[default]
+    WithUpdates,
+    Own(MaintenanceSchedule),
+    Manual,
 }
 
 impl Policy {

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     command::{Command, RunCommandCallerId, RunCommandProgress},
     containers::PendingContainerUpdates,
-    deferral::RebootDeferral,
     effect::EffectId,
     event::RecheckHint,
     identity::MachineIdentity,
@@ -148,6 +147,16 @@ pub struct State {
     /// The last snapshot of the lock store. Not persisted.
     #[serde(skip)]
     pub store: LockStoreSnapshot,
+}
+
+/// Why the machine must not reboot by itself now, although it may install updates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RebootDeferral {
+    /// The reboot window is closed, and may open at this time.
+    Window(Option<Timestamp>),
+    Manual,
+    /// Livepatch covers the running kernel, which may run until this time.
+    Livepatch(Timestamp),
 }
 
 /// The status of the current phase's effect: due, running, or scheduled for later.

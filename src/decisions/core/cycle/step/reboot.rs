@@ -24,7 +24,7 @@ impl StateMachine<'_> {
     /// Notes whether reboots are deferred now, and since when one has been pending.
     pub(super) fn update_reboot_deferral(&mut self) {
         self.state.reboot_deferral = deferral::find_deferral(&self.state, self.policy, self.now);
-        if gate::pending_reboot_reasons(&self.state).is_some()
+        if deferral::pending_reboot_reasons(&self.state).is_some()
             || deferral::deferred_plan(&self.state, self.policy).is_some()
         {
             self.state.reboot_since.get_or_insert(self.now.wall);

@@ -142,7 +142,7 @@ impl StateMachine<'_> {
             self.state.containers.pull_error_verdict().filter(|_| is_for_all)
         {
             unknown.text
-        } else if gate::pending_reboot_reasons(&self.state).is_some() {
+        } else if deferral::pending_reboot_reasons(&self.state).is_some() {
             "nothing is left to install, but a fix may need the pending reboot: run `rebootctl reboot --now`".to_owned()
         } else if let Some(why) = self.incomplete_fix() {
             why
@@ -227,7 +227,7 @@ impl StateMachine<'_> {
             self.request_installation(request);
             return Ok(());
         }
-        if gate::pending_reboot_reasons(&self.state).is_none()
+        if deferral::pending_reboot_reasons(&self.state).is_none()
             && deferral::deferred_plan(&self.state, self.policy).is_none()
         {
             let is_unknown = self.state.preparation.last_ok.is_none()
@@ -290,7 +290,7 @@ impl StateMachine<'_> {
                 if job.plan.is_none() && self.state.refused.is_some() && !job.always_reboot => {}
             CycleOutcome::Done | CycleOutcome::RolledBack => {
                 let is_deferred = self.state.reboot_deferral.is_some()
-                    && gate::pending_reboot_reasons(&self.state).is_some();
+                    && deferral::pending_reboot_reasons(&self.state).is_some();
                 self.note_request_outcome(
                     RequestOutcome::Done,
                     if is_deferred { "a reboot is pending" } else { "" },
