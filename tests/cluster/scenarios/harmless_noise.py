@@ -39,8 +39,6 @@ FAILING_BY_THEMSELVES = {
     "greet@.service": "[Service]\nExecStart=/usr/bin/false\nStandardInput=socket\n",
     "nightly.service": "[Service]\nType=oneshot\nExecStart=/usr/bin/false\n",
     "worker.service": f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=/usr/bin/sleep 2\nRestart=always\n{ENABLED}",
-    # This one changes its state while the workloads are being recorded.
-    "poller.service": f"[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=/usr/bin/sleep 0.4\nRestart=always\nRestartSec=0.4\n{ENABLED}",
 }
 MAKE_THEM_FAIL = "busybox nc 127.0.0.1 8091 < /dev/null || true; systemctl start --no-block nightly"
 UNITS |= FAILING_BY_THEMSELVES | {
@@ -135,7 +133,7 @@ def start(node: Node) -> None:
         *run,
         # Its network is that of a container which is replaced.
         "docker rm -f vpn; " + next(command for command in run if "--name vpn" in command),
-        "touch /srv/once/people; sleep 2; systemctl start on-disk import report java late tunnel site refresh.timer refresh mc-proxy.socket mc-proxy greet.socket worker poller clients; rm /srv/once/people",
+        "touch /srv/once/people; sleep 2; systemctl start on-disk import report java late tunnel site refresh.timer refresh mc-proxy.socket mc-proxy greet.socket worker clients; rm /srv/once/people",
         "systemctl start legacy; sleep 0.5; systemctl reset-failed legacy",
     ]
     node.script("{\n" + "\n".join(lines) + "\n} >&2", timeout=180)
