@@ -50,7 +50,7 @@ fn parse(text: &str, system_zone: impl Fn() -> TimeZone) -> Result<RebootTimes, 
         "manual" | "never" => return Ok(RebootTimes::Manual),
         _ => {}
     }
-    let help = "write \"window\", \"manual\", days such as \"sun\", or days and times such as \"sun 03:00-05:00\"";
+    let help = "write \"window\", \"never\", days such as \"sun\", or days and times such as \"sun 03:00-05:00\"";
     let (days, last) = plain.rsplit_once(' ').unwrap_or(("daily", &plain));
     let (days, hours) = match last.split_once('-') {
         Some((start, end)) if start.starts_with(|first: char| first.is_ascii_digit()) => {

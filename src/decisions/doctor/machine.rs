@@ -73,7 +73,7 @@ fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFindin
         )),
         Ok(UpdateStrategyKind::Standalone) => Some(note_finding(
             "no-fleet",
-            "strategy is \"reboot\": this machine reboots on its own and does not take turns with other machines",
+            "strategy is \"reboot\": this machine updates on its own and does not take turns with other machines",
         )),
         Ok(UpdateStrategyKind::Fleet) => None,
     }

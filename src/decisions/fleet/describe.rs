@@ -70,18 +70,19 @@ pub struct NodeRecordInputs<'a> {
 pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord {
     let NodeRecordInputs { state, policy, explanation, timeline, kept_back, .. } = *inputs;
     let job = state.phase.job().cloned().or_else(|| gate::pending_job(state, policy));
+    let job = job.or_else(|| deferral::scheduled_reboot(state, policy));
     let place = policy.staggered_start_position(
         job.as_ref().and_then(|job| job.plan.as_ref()).map_or("", PlanId::as_str),
     );
     let opening = policy.schedule.status_at(now.wall, place);
     let pending_work = |job: Job| PendingMaintenance {
-        since: timeline.wanted_since.unwrap_or(state.entered.wall),
+        since: timeline.wanted_since.or(state.reboot_since).unwrap_or(state.entered.wall),
         subject: describe_job_packages_or_reason(state, &job),
         openings: if job.immediate {
             vec![ALWAYS_OPEN_WINDOW]
         } else {
             upcoming_window_openings(
-                deferral::schedule_of_pending_work(state, policy),
+                deferral::schedule_of_pending_work(state, policy, now),
                 place,
                 now.wall,
             )

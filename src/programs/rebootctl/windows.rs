@@ -11,6 +11,7 @@ use clap::Args;
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_config as config;
 use lockkeeper_core::{
+    cycle::policy::RebootSchedule,
     text::{self, DurationPrecision, TimeStyle},
     window::{MaintenanceOpening, MaintenanceSchedule, MaintenanceWindowStatus, WindowWaitReason},
 };
@@ -71,6 +72,14 @@ pub fn show_maintenance_windows(
         writeln!(out, "{:#}", report.to_json())?;
     } else {
         report.print(out)?;
+        match loaded.settings.reboot.when.schedule(schedule.clone()) {
+            RebootSchedule::WithUpdates => {}
+            RebootSchedule::Manual => writeln!(out, "\nReboots: only on request")?,
+            RebootSchedule::Own(reboots) => {
+                writeln!(out, "\nReboots:")?;
+                MaintenanceWindowsReport::new(&reboots, report.at, context).print(out)?;
+            }
+        }
     }
     Ok(0)
 }

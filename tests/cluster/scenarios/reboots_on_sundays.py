@@ -16,7 +16,12 @@ from lab.wait import until
 KERNEL, TOOL, LIBRARY = "lab-kernel", "lab-tool", "lab-library"
 BAD = "3.0"
 RUNNING = "/run/lab-running-kernel"
-DATABASE = f"[Service]\nExecStartPre=/bin/sh -c '! grep -qx {BAD} {RUNNING}'\nExecStart=/usr/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
+DATABASE = f"""[Service]
+ExecStartPre=/bin/sh -c '! grep -qx {BAD} {RUNNING}'
+ExecStart=/usr/bin/sleep infinity
+[Install]
+WantedBy=multi-user.target
+"""
 # Day 1 is a Monday. Every other day but Sunday brings lab-tool. The library comes with the bad kernel, and again after it.
 SPECIAL_DAYS = {2: {KERNEL: "2.0"}, 9: {KERNEL: BAD, LIBRARY: "9.0"}, 11: {LIBRARY: "11.0"}}
 

@@ -67,6 +67,7 @@ def switch_over(lab: Lab, node: Node) -> None:
     for part in ("reboots:  never by itself", "01:30", "Not carried over: Unattended-Upgrade::Mail"):
         assert part in said, f"{part} is not in: {said}"
     assert "reboots:  sun" in init(node, "--reboot", "sun")
+    assert "Sun" in node.rebootctl("windows").stdout.partition("Reboots:")[2]
     assert "reboots:  never by itself" in init(node, "--reboot", "never", "--window", "any")
 
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::civil::Weekday;
 use lockkeeper_core::{
     cycle::{
+        deferral::{schedule_of_pending_work, scheduled_reboot},
         effect::EffectId,
         event::{AdminRequest, EffectOutcome, Event},
         explain::explain_agent_state,
@@ -17,7 +18,7 @@ use lockkeeper_core::{
     time::Now,
 };
 use support::builders::{
-    NIGHT, done, idle_state, job, nightly_schedule, now, plan, policy, staged_state,
+    NIGHT, NOON, done, idle_state, job, nightly_schedule, now, plan, policy, staged_state,
     with_running_effect,
 };
 
@@ -107,4 +108,30 @@ fn a_pending_reboot_keeps_its_age_and_becomes_a_problem() {
     assert_eq!(request(AdminRequest::Apply), "steady");
     assert_eq!(request(AdminRequest::Reboot { now: true }), "probing");
     assert_eq!(check(state, &policy, 15, Evidence::No).reboot_since, None);
+}
+
+#[test]
+fn apply_does_not_bring_a_requested_reboot_forward() {
+    let (policy, noon) = (by_hand(), now(NOON, 1000));
+    let ask = |state: &State, request| step(state, &policy, noon, Event::Admin(request)).state;
+    let requested = |state: State| {
+        ask(&State { reboot_needed: kernel(false), ..state }, AdminRequest::Reboot { now: false })
+    };
+    assert_eq!(ask(&requested(idle_state(noon)), AdminRequest::Apply).phase, Phase::Steady);
+    let applying = ask(&requested(staged_state(noon)), AdminRequest::Apply);
+    let job = applying.phase.job().unwrap();
+    assert!(job.plan.is_some() && !job.always_reboot && !job.must_reboot, "{job:?}");
+    assert!(applying.request.is_some());
+}
+
+#[test]
+fn the_next_work_is_expected_in_the_window_that_has_it() {
+    let (policy, noon) = (on_sundays(), now(NOON, 1000));
+    let pending = |state: State| {
+        step(&State { reboot_needed: kernel(false), ..state }, &policy, noon, Event::Tick).state
+    };
+    let (idle, staged) = (pending(idle_state(noon)), pending(staged_state(noon)));
+    assert_eq!(scheduled_reboot(&idle, &policy).unwrap().reason, "linux-base asks for a reboot");
+    assert_eq!(schedule_of_pending_work(&idle, &policy, noon).windows[0].days, [Weekday::Sunday]);
+    assert_eq!(schedule_of_pending_work(&staged, &policy, noon), &policy.schedule);
 }

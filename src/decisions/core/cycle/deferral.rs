@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 use super::{
     policy::{Policy, RebootSchedule},
-    state::{Job, RebootDeferral, State},
+    state::{Job, RebootDeferral, RebootRequest, State},
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
@@ -64,9 +64,31 @@ pub(crate) fn is_installed_with_reboot(plan: &Plan, policy: &Policy) -> bool {
     policy.at_boot || plan.image.is_some() || plan.replaces_kernel_drivers()
 }
 
+/// Returns the request for a reboot. One that waits for its window does not join an immediate
+/// installation or rollback while reboots are deferred.
+pub(crate) fn active_request(state: &State) -> Option<&RebootRequest> {
+    let is_other_first = state.reboot_deferral.is_some()
+        && (state.immediate_apply_since.is_some()
+            || state.rollback.as_ref().is_some_and(|rollback| rollback.now));
+    state.request.as_ref().filter(|request| request.now || request.rehearsal || !is_other_first)
+}
+
+/// Returns the job that the next reboot window will start.
+#[must_use]
+pub fn scheduled_reboot(state: &State, policy: &Policy) -> Option<Job> {
+    let plan = deferred_plan(state, policy).map(|plan| plan.id.clone());
+    let reason = pending_reboot_reasons(state).map(|reasons| reasons.join(", "));
+    let is_scheduled = matches!(state.reboot_deferral, Some(RebootDeferral::Window(_)));
+    (is_scheduled && (plan.is_some() || reason.is_some())).then(|| Job {
+        plan,
+        reason: reason.unwrap_or_default(),
+        ..Job::default()
+    })
+}
+
 /// Returns the staged plan if it waits for a deferred reboot.
 pub(crate) fn deferred_plan<'a>(state: &'a State, policy: &Policy) -> Option<&'a Plan> {
-    let is_deferred = state.request.is_none()
+    let is_deferred = active_request(state).is_none()
         && matches!(
             state.reboot_deferral,
             Some(RebootDeferral::Window(_) | RebootDeferral::Manual)
@@ -75,15 +97,31 @@ pub(crate) fn deferred_plan<'a>(state: &'a State, policy: &Policy) -> Option<&'a
     (is_deferred && is_installed_with_reboot(plan, policy)).then_some(plan)
 }
 
-/// Returns the schedule that decides when the pending work begins.
+/// Returns the schedule that decides when the pending work begins: that of reboots if one is due,
+/// unless a maintenance window opens earlier and has work too.
 #[must_use]
-pub fn schedule_of_pending_work<'a>(state: &State, policy: &'a Policy) -> &'a MaintenanceSchedule {
-    let is_reboot_due = || {
-        pending_reboot_reasons(state).is_some()
-            || state.staged.iter().any(|staged| is_installed_with_reboot(&staged.plan, policy))
-    };
-    match &policy.reboots {
-        RebootSchedule::Own(own) if state.reboot_deferral.is_none() && is_reboot_due() => own,
+pub fn schedule_of_pending_work<'a>(
+    state: &State,
+    policy: &'a Policy,
+    now: Now,
+) -> &'a MaintenanceSchedule {
+    let RebootSchedule::Own(own) = &policy.reboots else { return &policy.schedule };
+    let needs_reboot =
+        state.staged.as_ref().map(|staged| is_installed_with_reboot(&staged.plan, policy));
+    let is_reboot_due = pending_reboot_reasons(state).is_some() || needs_reboot == Some(true);
+    let has_other_work = needs_reboot == Some(false)
+        || state.request.is_some()
+        || state.rollback.is_some()
+        || state.repairs.is_repair_due()
+        || state.containers.next().is_some();
+    let comes_first = |opens: Timestamp| matches!(policy.schedule.status_at(now.wall, 0.0), MaintenanceWindowStatus::Closed { next } if next.is_none_or(|next| opens < next));
+    match state.reboot_deferral {
+        None if is_reboot_due => own,
+        Some(RebootDeferral::Window(opens))
+            if is_reboot_due && (!has_other_work || opens.is_some_and(comes_first)) =>
+        {
+            own
+        }
         _ => &policy.schedule,
     }
 }

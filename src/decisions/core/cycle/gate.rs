@@ -28,14 +28,15 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
             (JobPurpose::Command(command.caller.clone()), command.reason.clone());
         return Some(Job { purpose, reason, immediate: true, ..Job::default() });
     }
-    let rehearsal = state.request.as_ref().is_some_and(|request| request.rehearsal);
+    let request = deferral::active_request(state);
+    let rehearsal = request.is_some_and(|request| request.rehearsal);
     if let Some(rollback) = pending_rollback(state).filter(|_| !rehearsal) {
         return Some(Job {
             purpose: JobPurpose::Rollback,
             plan: Some(rollback.plan.clone()),
             reason: rollback.reason.clone(),
-            always_reboot: state.request.is_some(),
-            immediate: rollback.now || state.request.as_ref().is_some_and(|request| request.now),
+            always_reboot: request.is_some(),
+            immediate: rollback.now || request.is_some_and(|request| request.now),
             ..Job::default()
         });
     }
@@ -47,13 +48,13 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         .filter(|plan| !state.denied.contains_key(&plan.id) && !is_staged_plan_quarantined(state));
     let plan = plan.filter(|_| deferral::deferred_plan(state, policy).is_none());
     let pending = pending_reboot_reasons(state)
-        .filter(|_| state.reboot_deferral.is_none() || state.request.is_some());
+        .filter(|_| state.reboot_deferral.is_none() || request.is_some());
     let repairs = state.repairs.is_repair_due();
     // An installation during boot needs intact packages, so a pending repair goes first. Other
     // updates do the repair themselves.
     let plan = plan.filter(|plan| !(repairs && (policy.at_boot || plan.image.is_some())));
     let plan = plan.filter(|_| !rehearsal);
-    if state.request.is_none() && plan.is_none() && pending.is_none() && !repairs {
+    if request.is_none() && plan.is_none() && pending.is_none() && !repairs {
         return pending_container_job(state, policy);
     }
     let mut reasons = Vec::new();
@@ -66,7 +67,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
     reasons.extend(pending.into_iter().flatten().cloned());
     if rehearsal {
         reasons.push("a reboot rehearsal".to_owned());
-    } else if state.request.is_some() || state.immediate_apply_since.is_some() {
+    } else if request.is_some() || state.immediate_apply_since.is_some() {
         reasons.push("asked by an admin".to_owned());
     }
     let image = plan.is_some_and(|plan| plan.image.is_some());
@@ -81,12 +82,12 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         purpose,
         plan: plan.map(|plan| plan.id.clone()),
         reason: reasons.join(", "),
-        always_reboot: state.request.is_some(),
+        always_reboot: request.is_some(),
         must_reboot: policy.may_defer_reboots()
-            && (state.request.is_some()
+            && (request.is_some()
                 || plan.is_some_and(|plan| deferral::is_installed_with_reboot(plan, policy))),
         immediate: state.immediate_apply_since.is_some()
-            || state.request.as_ref().is_some_and(|request| request.now),
+            || request.is_some_and(|request| request.now),
         at_boot: image || (plan.is_some() && policy.at_boot),
         converts: plan.and_then(|plan| plan.converts.first()).map(ToString::to_string),
         ..Job::default()
@@ -105,7 +106,8 @@ fn pending_container_job(state: &State, policy: &Policy) -> Option<Job> {
 
 /// Returns whether `rebootctl apply` has anything to do.
 pub(crate) fn has_work_to_apply(state: &State, policy: &Policy) -> bool {
-    pending_job(state, policy).is_some() || state.containers.next().is_some()
+    let applying = State { immediate_apply_since: Some(state.entered.wall), ..state.clone() };
+    pending_job(&applying, policy).is_some() || state.containers.next().is_some()
 }
 
 /// Returns whether the staged plan has a version that is quarantined.
@@ -383,7 +385,7 @@ fn maintenance_window_status(
     }
     let release = job.plan.as_ref().map_or("", |plan| plan.as_str());
     Some(
-        deferral::schedule_of_pending_work(state, policy)
+        deferral::schedule_of_pending_work(state, policy, now)
             .status_at(now.wall, policy.staggered_start_position(release)),
     )
 }

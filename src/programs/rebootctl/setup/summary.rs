@@ -17,7 +17,8 @@ use serde_json::Value;
 fn plain_value(config: &LoadedConfig, key: &str) -> Option<String> {
     let value = &config.keys.iter().find(|effective| effective.key == key)?.value;
     let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    Some(items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","))
+    let items: Vec<&str> = items.iter().filter_map(Value::as_str).collect();
+    Some(items.join(if items.iter().any(|item| item.contains(',')) { "; " } else { "," }))
 }
 
 pub(super) fn describe_windows(config: &LoadedConfig) -> String {
