@@ -164,3 +164,18 @@ impl ToConfigValue for TimeZone {
         time_zone_name(self).into()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_may_have_any_form_that_is_unambiguous() {
+        for text in ["2026-12-05", "2026/12/05", "5 Dec 2026", "December 5, 2026"] {
+            assert_eq!(parse_date(text).ok(), Some(jiff::civil::date(2026, 12, 5)), "{text}");
+        }
+        for text in ["05/12/2026", "05.12.26", "26-12-05"] {
+            assert!(parse_date(text).is_err(), "{text}");
+        }
+    }
+}

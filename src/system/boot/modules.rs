@@ -142,3 +142,52 @@ pub async fn inspect_initrd(initrd: &Path) -> InitrdContents {
         Err(error) => InitrdContents::Damaged(format_error_chain(&error)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use lockkeeper_core::reboot::kernel_trial::boot_check::find_boot_refusal;
+
+    use super::*;
+
+    /// Returns the refusal for a new kernel with these index files. The old one drives a network card
+    /// with `ena`, and has NVIDIA's modules loaded.
+    fn refusal(files: &[(&str, &str)]) -> Option<String> {
+        let root = tempfile::tempdir().unwrap();
+        let path = |path: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            path
+        };
+        for (file, text) in [
+            ("proc/modules", "nvidia 9 1 - Live 0x0 (POE)\nena 9 0 - Live 0x0\n"),
+            ("lib/modules/old/modules.dep", "kernel/nvidia-550/nvidia.ko:\nkernel/ena.ko.zst:\n"),
+            ("sys/devices/pci/modalias", "pci:v00001D0Fd0000EC20\n"),
+            ("sys/devices/pci/net/eth0/operstate", "up\n"),
+        ] {
+            fs::write(path(file), text).unwrap();
+        }
+        symlink("../../module/ena", path("sys/devices/pci/driver/module")).unwrap();
+        symlink("../../devices/pci/net/eth0", path("sys/class/net/eth0")).unwrap();
+        for (file, text) in files {
+            fs::write(path(&format!("lib/modules/new/modules.{file}")), text).unwrap();
+        }
+        let layout = SystemPathLayout::for_root_dir(root.path(), root.path(), root.path());
+        find_boot_refusal("new", &read_kernel_files(&layout, "old", "new", InitrdContents::Unknown))
+    }
+
+    #[test]
+    fn drivers_in_use_must_exist_but_may_be_renamed_or_built_in() {
+        let gpu = ("dep", "kernel/nvidia-570/nvidia.ko:\n");
+        assert!(refusal(&[gpu]).unwrap().contains("it lacks ena, which"));
+        assert!(
+            refusal(&[("dep", "kernel/ena.ko:\n")]).unwrap().contains("it lacks nvidia, which")
+        );
+        assert_eq!(refusal(&[gpu, ("alias", "alias pci:v00001D0Fd* amazon_eth\n")]), None);
+        assert_eq!(
+            refusal(&[gpu, ("builtin.modinfo", "a.x=y\0amazon.alias=pci:v00001D0Fd*\0")]),
+            None
+        );
+    }
+}
