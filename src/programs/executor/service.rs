@@ -51,7 +51,7 @@ use super::{
         apply, at_boot, denied, describe, old_kernels, repair, rollback, stage, undo, unfinished,
     },
     quarantine,
-    reboot::{evidence, heartbeat, kernel_trial, request, soft, stale},
+    reboot::{heartbeat, kernel_trial, request, soft, stale},
     review, update_check,
     workloads::{config_test, late_failures, outlook, record, record_file, restore, verify},
 };
@@ -417,7 +417,7 @@ impl ExecutorMethods for AuthorizedCall {
     }
 
     async fn reboot_evidence(&self) -> Result<Json<Evidence>, Error> {
-        json_reply(&or_dbus_failed_error(evidence::current_reboot_evidence(&self.context).await)?)
+        json_reply(&or_dbus_failed_error(soft::current_reboot_evidence(&self.context).await)?)
     }
 
     async fn warn_logged_in_users(&self, secs: u64) -> Result<(), Error> {
@@ -543,8 +543,9 @@ impl ExecutorMethods for AuthorizedCall {
             // Free the snapshot first: confirming deletes the plan's reference to it.
             lockkeeper_snapshots::discard_pre_install_snapshot(&self.context.layout, plan).await;
             let _ = late_failures::keep_record_of_services(&self.context, plan);
-            let _ =
-                or_dbus_failed_error(earlier::mark_if_reboot_is_pending(&self.context, plan).await);
+            let reboot = Box::pin(soft::current_reboot_evidence(&self.context));
+            let marked = earlier::mark_if_reboot_is_pending(&self.context, plan, reboot).await;
+            let _ = or_dbus_failed_error(marked);
             or_dbus_package_error(confirm::confirm_plan_and_keep_rollback(
                 &self.context.layout,
                 plan,

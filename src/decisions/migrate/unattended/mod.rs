@@ -6,6 +6,9 @@
 //! without it than unattended-upgrades did, nothing is written until the administrator has
 //! configured a replacement.
 
+use lockkeeper_doctor::UnattendedUpgradesActivity;
+
+use self::times::AUTOMATIC_REBOOT_APT_OPTION;
 pub use self::{
     options::AptOptions,
     timer::{TIMER_UNIT, UpgradeTimer},
@@ -13,7 +16,6 @@ pub use self::{
         EARLIER_DROP_IN_HEADER, SettingFromAptOption, UnattendedConfigTranslation, UnmigratedOption,
     },
 };
-use lockkeeper_doctor::UnattendedUpgradesActivity;
 
 mod globs;
 mod mail;
@@ -25,7 +27,6 @@ mod times;
 mod translation;
 mod unsupported;
 
-const AUTOMATIC_REBOOT_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot";
 const REBOOT_WITH_USERS_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot-WithUsers";
 const ONLY_ON_AC_POWER_APT_OPTION: &str = "Unattended-Upgrade::OnlyOnACPower";
 const SKIP_ON_METERED_APT_OPTION: &str = "Unattended-Upgrade::Skip-Updates-On-Metered-Connections";

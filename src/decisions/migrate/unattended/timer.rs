@@ -1,8 +1,8 @@
 //! Reads when `apt-daily-upgrade.timer` starts unattended-upgrades. Understands the usual forms of
 //! `OnCalendar=` (systemd.time(7)).
 
-use super::times::{WEEKDAY_NAMES, parse_time_of_day};
-
+pub(super) const WEEKDAY_NAMES: [&str; 7] =
+    ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 pub const TIMER_UNIT: &str = "apt-daily-upgrade.timer";
 
 /// The settings of the timer, after its drop-ins.
@@ -120,6 +120,16 @@ fn parse_week(dates: &str) -> Option<&'static str> {
         .into_iter()
         .find(|(known, _)| *known == range)
         .map(|(_, week)| week)
+}
+
+/// Normalizes a time in the `hh:mm` format of shutdown(8): `2:00` → `02:00`.
+pub(super) fn parse_time_of_day(text: &str) -> Option<String> {
+    let (hours, minutes) = text.split_once(':')?;
+    let number = |text: &str, below: u8| {
+        let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<u8>().ok().filter(|number| digits && *number < below)
+    };
+    Some(format!("{:02}:{:02}", number(hours, 24)?, number(minutes, 60)?))
 }
 
 #[cfg(test)]

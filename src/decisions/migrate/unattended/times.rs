@@ -4,13 +4,12 @@
 use jiff::{SignedDuration, civil::Time};
 
 use super::{
-    AUTOMATIC_REBOOT_APT_OPTION, AptOptions,
-    timer::{TIMER_UNIT, TimerStart, UpgradeTimer},
+    AptOptions,
+    timer::{TIMER_UNIT, TimerStart, UpgradeTimer, WEEKDAY_NAMES, parse_time_of_day},
     translation::{UnattendedConfigTranslation, UnmigratedOption, toml_array, toml_string},
 };
 
-pub(super) const WEEKDAY_NAMES: [&str; 7] =
-    ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
+pub(super) const AUTOMATIC_REBOOT_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot";
 const REBOOT_TIME_APT_OPTION: &str = "Unattended-Upgrade::Automatic-Reboot-Time";
 const UPDATE_DAYS_APT_OPTION: &str = "Unattended-Upgrade::Update-Days";
 const PERIODIC_INTERVAL_APT_OPTION: &str = "APT::Periodic::Unattended-Upgrade";
@@ -128,16 +127,6 @@ fn parse_day_name(text: &str) -> Option<String> {
     let number = text.parse::<usize>().ok().and_then(|number| WEEKDAY_NAMES.get(number));
     let named = || WEEKDAY_NAMES.iter().find(|day| text == **day || text == day[..3]);
     number.or_else(named).map(|day| day[..3].to_owned())
-}
-
-/// Normalizes a time in the `hh:mm` format of shutdown(8): `2:00` → `02:00`.
-pub(super) fn parse_time_of_day(text: &str) -> Option<String> {
-    let (hours, minutes) = text.split_once(':')?;
-    let number = |text: &str, below: u8| {
-        let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u8>().ok().filter(|number| digits && *number < below)
-    };
-    Some(format!("{:02}:{:02}", number(hours, 24)?, number(minutes, 60)?))
 }
 
 #[cfg(test)]

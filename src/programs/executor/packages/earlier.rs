@@ -28,7 +28,6 @@ use crate::{
     cycle::confirm,
     error::WorkloadError,
     package_manager::detect_package_manager,
-    reboot::evidence,
     workloads::{attribution, record_file},
 };
 
@@ -78,6 +77,7 @@ fn waiting_packages(unbooted: &UnbootedPlan) -> impl Iterator<Item = &PackageCha
 pub(crate) async fn mark_if_reboot_is_pending(
     context: &ExecutorContext,
     id: &PlanId,
+    reboot: impl Future<Output = Result<Evidence, WorkloadError>>,
 ) -> Result<(), WorkloadError> {
     let (layout, boot) = (&context.layout, context.systemd.current_boot_id().await?.0);
     let Some(record) = record_file::load_workload_record(context)? else { return Ok(()) };
@@ -86,7 +86,7 @@ pub(crate) async fn mark_if_reboot_is_pending(
     }
     let mut marker = None;
     if record.boot_id == boot
-        && let Evidence::Yes { reasons } = evidence::current_reboot_evidence(context).await?
+        && let Evidence::Yes { reasons } = reboot.await?
     {
         let named = old_code::of_reboot_reasons(&reasons);
         let packages = plans::load_stored_plan(layout, id)?.packages.into_iter();

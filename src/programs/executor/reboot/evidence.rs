@@ -6,17 +6,8 @@ use lockkeeper_core::{error::format_error_chain, health::Evidence, reboot::reaso
 use lockkeeper_host::{layout::SystemPathLayout, volatile_root};
 use lockkeeper_images::image_plan;
 
-use super::{kernel_trial, soft, stale};
-use crate::{context::ExecutorContext, error::WorkloadError, package_manager};
-
-/// Determines whether a reboot is needed for any reason, including stale services.
-pub(crate) async fn current_reboot_evidence(
-    context: &ExecutorContext,
-) -> Result<Evidence, WorkloadError> {
-    let stale = stale::report_stale_services(context).await;
-    soft::combined_reboot_needed_evidence(context, reboot_evidence(&context.layout).await, &stale)
-        .await
-}
+use super::kernel_trial;
+use crate::package_manager;
 
 /// Determines whether a reboot is needed. Queries the package manager, and compares the running
 /// root file system and system image with those of the next boot.

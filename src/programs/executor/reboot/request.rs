@@ -49,7 +49,8 @@ pub async fn reboot_if_boot_id_is_current(
         warn!("refusing to reboot: {reason}");
         return Ok(RebootReport::Refused { reason });
     }
-    kernel_trial::intended::remember(&context.layout).await?;
+    kernel_trial::intended::remember(&context.layout, evidence::reboot_evidence(&context.layout))
+        .await?;
     record::refresh_workload_record(context, record::StepAfterRecordRefresh::Reboot).await;
     Ok(match request_reboot(context, requester).await? {
         LogindRebootResponse::Accepted => {

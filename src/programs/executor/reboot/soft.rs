@@ -283,3 +283,16 @@ pub(crate) fn revert_soft_reboot_attempt(
     }
     Ok(())
 }
+
+/// Determines whether a reboot is needed for any reason, including stale services.
+pub(crate) async fn current_reboot_evidence(
+    context: &ExecutorContext,
+) -> Result<Evidence, WorkloadError> {
+    let stale = stale::report_stale_services(context).await;
+    combined_reboot_needed_evidence(
+        context,
+        evidence::reboot_evidence(&context.layout).await,
+        &stale,
+    )
+    .await
+}

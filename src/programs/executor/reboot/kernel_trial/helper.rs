@@ -87,7 +87,7 @@ pub async fn main(layout: &SystemPathLayout, verb: HelperVerb) -> Result<(), Ker
                 .await?;
             refusal.map(drop)
         }
-        HelperVerb::Supervise => unattended::supervise(layout).await,
+        HelperVerb::Supervise => supervise(layout).await,
         HelperVerb::Inspect | HelperVerb::Reboot => match check().await? {
             // A power cut must not start that kernel either.
             Some(_) => pin_running_kernel(layout).await,
@@ -98,6 +98,29 @@ pub async fn main(layout: &SystemPathLayout, verb: HelperVerb) -> Result<(), Ker
         HelperVerb::Allow => take_step(layout, &TrialStep::Allow).await,
         HelperVerb::Unpin => take_step(layout, &TrialStep::Unpin).await,
     }
+}
+
+/// Runs at boot. Confirms the kernel of an unattended trial, or returns to the previous one.
+async fn supervise(layout: &SystemPathLayout) -> Result<(), KernelTrialError> {
+    if !store::load_trial(layout)?.is_some_and(|trial| trial.is_unattended) {
+        return Ok(());
+    }
+    take_step(layout, &TrialStep::Observe).await?;
+    let systemd = unattended::connect().await?;
+    let problem = unattended::wait_for_verdict(layout, &systemd).await?;
+    if !unattended::is_under_way(layout)? {
+        return Ok(());
+    }
+    let Some(problem) = problem else {
+        store::mark_confirmed(layout)?;
+        return take_step(layout, &TrialStep::Check).await;
+    };
+    take_step(layout, &TrialStep::Abandon(problem)).await?;
+    // Without the timer, a person has stopped it, or has to be there for a boot.
+    if trial_timer::is_timer_running(layout) {
+        systemd.reboot().await?;
+    }
+    Ok(())
 }
 
 async fn pin_running_kernel(layout: &SystemPathLayout) -> Result<(), KernelTrialError> {
@@ -139,10 +162,7 @@ pub(crate) async fn leave_kernel_after_rollback(
 }
 
 /// Advances the trial, and makes the boot loader and the timer match it.
-pub(super) async fn take_step(
-    layout: &SystemPathLayout,
-    step: &TrialStep,
-) -> Result<(), KernelTrialError> {
+async fn take_step(layout: &SystemPathLayout, step: &TrialStep) -> Result<(), KernelTrialError> {
     if !store::has_own_kernel(layout) {
         return Ok(());
     }

@@ -7,8 +7,8 @@ use lockkeeper_core::{health::Evidence, reboot::reason::RebootReason};
 use lockkeeper_host::{boot, layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
-use super::{is_pinned, store};
-use crate::{error::KernelTrialError, reboot::evidence};
+use super::store;
+use crate::error::KernelTrialError;
 
 const INTENDED_KERNEL_SCHEMA: u32 = 1;
 
@@ -25,10 +25,13 @@ fn path(layout: &SystemPathLayout) -> PathBuf {
 }
 
 /// Stores which new kernel the coming reboot is for, unless a trial takes care of that.
-pub(crate) async fn remember(layout: &SystemPathLayout) -> Result<(), KernelTrialError> {
+pub(crate) async fn remember(
+    layout: &SystemPathLayout,
+    reboot: impl Future<Output = Evidence>,
+) -> Result<(), KernelTrialError> {
     if store::has_own_kernel(layout)
-        && !is_pinned(layout)
-        && let Evidence::Yes { reasons } = evidence::reboot_evidence(layout).await
+        && !store::trial_path(layout).exists()
+        && let Evidence::Yes { reasons } = reboot.await
         && let Some(RebootReason::Kernel { next, .. }) = reasons
             .iter()
             .map(|reason| RebootReason::parse(reason))

@@ -6,18 +6,15 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
 use lockkeeper_boot::trial_timer::{self, Heartbeat};
-use lockkeeper_core::{
-    glob::matches_any_glob,
-    reboot::kernel_trial::{TrialStage, TrialStep},
-};
+use lockkeeper_core::{glob::matches_any_glob, reboot::kernel_trial::TrialStage};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use lockkeeper_systemd::Systemd;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-use super::{helper::take_step, store};
-use crate::{error::KernelTrialError, packages::old_kernels};
+use super::store;
+use crate::error::KernelTrialError;
 
 const STANDBY_SCHEMA: u32 = 1;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,7 +31,7 @@ fn standby_path(layout: &SystemPathLayout) -> PathBuf {
     layout.state_dir().join("kernel-standby.json")
 }
 
-async fn connect() -> Result<Systemd, KernelTrialError> {
+pub(super) async fn connect() -> Result<Systemd, KernelTrialError> {
     Ok(Systemd::new(zbus::Connection::system().await?))
 }
 
@@ -65,38 +62,14 @@ pub(super) async fn prepare(layout: &SystemPathLayout) -> Result<bool, KernelTri
     Ok(true)
 }
 
-fn is_under_way(layout: &SystemPathLayout) -> Result<bool, KernelTrialError> {
+pub(super) fn is_under_way(layout: &SystemPathLayout) -> Result<bool, KernelTrialError> {
     Ok(store::load_trial(layout)?
         .is_some_and(|trial| trial.is_unattended && trial.stage == TrialStage::Running))
 }
 
-/// Runs at boot. Confirms the kernel of an unattended trial, or returns to the previous one.
-pub(super) async fn supervise(layout: &SystemPathLayout) -> Result<(), KernelTrialError> {
-    if !store::load_trial(layout)?.is_some_and(|trial| trial.is_unattended) {
-        return Ok(());
-    }
-    take_step(layout, &TrialStep::Observe).await?;
-    let systemd = connect().await?;
-    let problem = wait_for_verdict(layout, &systemd).await?;
-    if !is_under_way(layout)? {
-        return Ok(());
-    }
-    let Some(problem) = problem else {
-        store::mark_confirmed(layout)?;
-        take_step(layout, &TrialStep::Check).await?;
-        return Ok(old_kernels::record_running_kernel_as_known_good(layout).map(drop)?);
-    };
-    take_step(layout, &TrialStep::Abandon(problem)).await?;
-    // Without the timer, a person has stopped it, or has to be there for a boot.
-    if trial_timer::is_timer_running(layout) {
-        systemd.reboot().await?;
-    }
-    Ok(())
-}
-
 /// Returns the problem that has lasted for `verify.timeout`, or `None` once there has been none for
 /// `verify.settle`. A boot that never finishes is left to the timer.
-async fn wait_for_verdict(
+pub(super) async fn wait_for_verdict(
     layout: &SystemPathLayout,
     systemd: &Systemd,
 ) -> Result<Option<String>, KernelTrialError> {
