@@ -36,14 +36,14 @@ def plain_reboot(guest: Guest) -> None:
     assert len(guest.boots()) == 1 and "reboot-pending" not in steps.explain(guest), steps.explain(guest)
 
 
-def plain_reboot_fails(guest: Guest) -> None:
+def plain_reboot_fails(guest: Guest, reason: str) -> None:
     """The person gets the fallback, too, and the kernel is quarantined."""
     install_without_reboot(guest)
     guest.start_reboot("systemctl reboot")
     steps.expect_boot(guest, 1, guest.new, is_trial=True)
     steps.expect_boot(guest, 2, guest.old, is_trial=False)
     guest.run("systemctl is-system-running --wait; rebootctl check")
-    assert "failed its trial" in steps.explain(guest)["kernel-failed"], steps.explain(guest)
+    assert reason in steps.explain(guest)["kernel-failed"], steps.explain(guest)
     guest.wait_until("the kernel is quarantined", lambda: "failed its trial" in guest.run("rebootctl quarantine"))
     guest.run("systemctl is-active lab-app.service")
 
@@ -62,7 +62,9 @@ def later_reboot_fails(guest: Guest) -> None:
 def loader_falls_back(guest: Guest, old_entry: str) -> None:
     """Without a trial, the boot loader starts the old kernel by itself, as a Raspberry Pi's does."""
     configure(guest, "reboot.kernel_trial = false")
-    guest.run(f"systemd-run -p RemainAfterExit=yes -p 'ExecStop=/usr/sbin/grub-reboot {old_entry}' true")
+    # Ubuntu's first attempt, without an initrd, would use up the one-shot entry.
+    at_shutdown = f"/usr/bin/grub-editenv /boot/grub/grubenv set initrdfail=1 next_entry={old_entry}"
+    guest.run(f"systemd-run -p RemainAfterExit=yes -p 'ExecStop={at_shutdown}' true")
     steps.start_update(guest, guest.new)
     steps.expect_boot(guest, 1, guest.old, is_trial=False)
     steps.wait_for_cycle_end(guest)
