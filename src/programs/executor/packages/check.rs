@@ -59,7 +59,8 @@ pub async fn check_for_package_updates(
     }
     let reboot = evidence::reboot_evidence(layout).await;
     let mut notes = package_manager::detect_package_manager(layout)?.update_check_warnings();
-    notes.extend(warning);
+    // The archive that is missing may be a broken source.
+    notes.extend(warning.filter(|_| notes.is_empty()));
     Ok(UpdateCheckReport {
         plan,
         kept_back,
