@@ -36,8 +36,9 @@ pub(crate) async fn check_health(
     heartbeat::note_starting_workloads(&executor.context, &report.awaited);
     let layout = &executor.context.layout;
     let has_fallen_back = matches!(kernel, Some(KernelTrialStatus::FellBack { .. }));
-    let failed_kernel = kernel_trial::unconfirmed_release(layout)
-        .filter(|_| has_fallen_back || (kernel.is_some() && !report.is_healthy()));
+    let has_kernel_failed = has_fallen_back || (kernel.is_some() && !report.is_healthy());
+    let failed_kernel =
+        if has_kernel_failed { kernel_trial::unconfirmed_release(layout) } else { None };
     if let Some(release) = &failed_kernel {
         if has_fallen_back {
             // Workloads may still be starting, so they say nothing yet about their packages.

@@ -51,7 +51,7 @@ pub(super) fn load_refusal(layout: &SystemPathLayout) -> Result<Option<String>, 
 pub(super) fn find_unproven_kernel(
     layout: &SystemPathLayout,
 ) -> Result<Option<(String, BootFacts, KernelMenu)>, KernelTrialError> {
-    if !store::has_own_kernel(layout) || !store::load_settings(layout).kernel_trial {
+    if !store::has_own_kernel(layout) || !store::load_settings(layout).reboot.kernel_trial {
         return Ok(None);
     }
     let Some(next) = boot_loader::next_boot_kernel_release(layout) else { return Ok(None) };

@@ -192,7 +192,7 @@ async fn take_step(layout: &SystemPathLayout, step: &TrialStep) -> Result<(), Ke
     // The boot loader comes first: a pin without a record is adopted, but a recorded trial that was
     // never armed would count as failed.
     let arguments =
-        trial_timer::kernel_trial_arguments(store::load_settings(layout).kernel_deadline);
+        trial_timer::kernel_trial_arguments(store::load_settings(layout).reboot.kernel_deadline);
     let pin = after.as_ref().and_then(|trial| {
         let one_shot = trial.one_shot_kernel().map(|new| (new, arguments.as_str()));
         Some(KernelPin { kept: trial.pinned_kernel()?, one_shot })

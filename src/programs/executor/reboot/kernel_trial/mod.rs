@@ -185,7 +185,9 @@ pub(crate) fn kexec_arguments(layout: &SystemPathLayout) -> Option<String> {
     match load_own_trial(layout).ok()? {
         Some(trial) if trial.is_running_or_failed() => None,
         Some(trial) if trial.one_shot_kernel().is_some() => {
-            Some(trial_timer::kernel_trial_arguments(store::load_settings(layout).kernel_deadline))
+            Some(trial_timer::kernel_trial_arguments(
+                store::load_settings(layout).reboot.kernel_deadline,
+            ))
         }
         _ => Some(String::new()),
     }

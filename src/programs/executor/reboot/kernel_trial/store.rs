@@ -12,7 +12,7 @@ use lockkeeper_boot::{
     kexec::kexec_replaces_all_reboots,
     passphrase, trial_timer,
 };
-use lockkeeper_config::settings::RebootSettings;
+use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     packages::{kernel_name::release_of_kernel_file, plan::Plan},
     reboot::kernel_trial::{
@@ -87,11 +87,11 @@ pub(super) fn has_installed_running_kernel(layout: &SystemPathLayout, plan: &Pla
     has_own_kernel(layout) && added_kernel_releases(plan).any(|release| release == running)
 }
 
-/// Reads the `[reboot]` settings. A trial must be able to finish, so an invalid configuration
+/// Reads the settings. A trial must be able to finish, so an invalid configuration
 /// yields the defaults.
-pub(super) fn load_settings(layout: &SystemPathLayout) -> RebootSettings {
+pub(super) fn load_settings(layout: &SystemPathLayout) -> Settings {
     let loaded = lockkeeper_config::load_config(layout.root());
-    loaded.map(|loaded| loaded.settings).unwrap_or_default().reboot
+    loaded.map(|loaded| loaded.settings).unwrap_or_default()
 }
 
 /// Reads the boot menu, and the facts apart from why a trial boot has failed.
@@ -101,7 +101,7 @@ pub(super) fn read_facts(
     let running = running_kernel_release();
     let menu = read_kernel_menu(layout, &running);
     let obstacles = [
-        (!load_settings(layout).kernel_trial).then_some(TrialObstacle::SwitchedOff),
+        (!load_settings(layout).reboot.kernel_trial).then_some(TrialObstacle::SwitchedOff),
         menu.obstacle.clone(),
         kexec_replaces_all_reboots(layout).then_some(TrialObstacle::KexecTools),
         passphrase::find_volume_with_passphrase(layout).map(TrialObstacle::Passphrase),

@@ -46,7 +46,7 @@ fn has_default_route() -> bool {
 
 /// Notes what the next boot has to bring back. Returns whether a trial may be armed for it.
 pub(super) async fn prepare(layout: &SystemPathLayout) -> Result<bool, KernelTrialError> {
-    if !store::load_settings(layout).may_defer() {
+    if !store::load_settings(layout).reboot.may_defer() {
         return Ok(false);
     }
     // The state from before the boot is needed until the trial has been judged.
@@ -73,9 +73,7 @@ pub(super) async fn wait_for_verdict(
     layout: &SystemPathLayout,
     systemd: &Systemd,
 ) -> Result<Option<String>, KernelTrialError> {
-    let settings = lockkeeper_config::load_config(layout.root())
-        .map(|loaded| loaded.settings)
-        .unwrap_or_default();
+    let settings = store::load_settings(layout);
     let before: Standby =
         state_file::read_state_file(&standby_path(layout), STANDBY_SCHEMA)?.unwrap_or_default();
     let (mut began, mut healthy_since, mut restarts) =
