@@ -78,7 +78,8 @@ def install_without_reboot(lab: Lab, node: Node, ubuntu: Ubuntu) -> None:
     node.look()
     until("it is installed", lambda: node.state().get("last") and node.phase() == "steady", 90, 0.3, node.explain)
     assert node.versions(["app", "libold"]) == {"app": "1.1"} and node.boots == 1
-    assert node.explain()["verdict"]["code"] == "reboot-pending", node.explain()
+    # A check follows the cycle.
+    until("the reboot is pending", lambda: node.explain()["verdict"]["code"] == "reboot-pending", 60, 0.3, node.explain)
     assert "/etc/app.conf.dpkg-dist" in findings(node)["new-defaults"]
     lab.say(node.rebootctl("status").stdout + node.rebootctl("explain").stdout)
 
