@@ -19,6 +19,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 LINES_OF_A_FAILURE = 150
+REASONS_OF_A_FAILURE = 4
 # They change what is tested, such as the release on the lab's nodes.
 SETTINGS = sorted(item for item in os.environ.items() if item[0].startswith("LOCKKEEPER_"))
 
@@ -128,6 +129,12 @@ class Suite:
             print("\n  ".join(["== the slowest parts:", *slowest]), flush=True)
         took = minutes(time.monotonic() - self._began)
         if failed := [name for name in self._selected if not self.has_passed(name)]:
+            # Of a long output, often only the end is kept.
+            for name in failed:
+                log = self.directory / f"{name}.log"
+                lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+                for line in [line for line in lines if "FAILED" in line][:REASONS_OF_A_FAILURE]:
+                    print(f"== {name}: {line[:600]}", file=sys.stderr)
             print(f"== FAILED: {' '.join(failed)}; logs are in {self.directory.relative_to(ROOT)}", file=sys.stderr)
             print(f"== {len(failed)} of {len(self._selected)} parts, after {took}; to repeat: {repeat}", file=sys.stderr)
             return 1

@@ -115,6 +115,9 @@ class Server:
 
         last = until("the cycle ends", ended, CYCLE_TIMEOUT, 0.3, self.node.explain)
         assert last["ended"] == expected, (last, self.node.explain())
+        # It outlasts the cycle, and uses dpkg's database.
+        removal = ["systemctl", "show", "--property=ActiveState", "--value", "lockkeeper-old-kernels.service"]
+        until("old kernels are removed", lambda: self.node.run(*removal).stdout.strip() in ("inactive", "failed"), 60, 0.2)
 
     def roll_back(self) -> dict[str, str]:
         """Has the offered packages installed, found unhealthy and rolled back. Returns how the node differs then."""
