@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
 };
 
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jiff::Timestamp;
 use lockkeeper_api::error::parse_error_reply;
 use lockkeeper_core::{
@@ -34,6 +34,8 @@ const TRANSITIONAL_STATES: &[&str] = &["activating", "reloading", "refreshing", 
 const UNIT_DBUS_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
 /// systemd treats an empty interface name as "all interfaces of the unit".
 const ALL_UNIT_DBUS_INTERFACES: &str = "";
+/// The bus refuses calls of a connection that already waits for 128 replies.
+const MAX_QUERIES_AT_ONCE: usize = 16;
 
 impl Systemd {
     pub(super) async fn manager_proxy(&self) -> Result<ManagerProxy<'_>, SystemdError> {
@@ -278,10 +280,8 @@ impl Systemd {
         &self,
         names: &[String],
     ) -> Result<BTreeMap<String, ServiceRestartFacts>, SystemdError> {
-        // Send all queries at once, because sequential round trips take longer than systemd's own
-        // work.
-        let all = try_join_all(names.iter().map(|name| self.restart_facts_if_known(name))).await?;
-        Ok(all.into_iter().flatten().collect())
+        let queries = names.iter().map(|name| self.restart_facts_if_known(name)).collect();
+        Ok(run_queries(queries).await?.into_iter().collect())
     }
 
     /// Returns `None` for a unit that has disappeared, so that one missing unit does not fail the
@@ -329,11 +329,8 @@ impl Systemd {
         let rows = rows.map_err(wrap_dbus_call_error("ListUnitsByPatterns"))?;
         // Read only `NRestarts` at first. Reading all properties of a service makes systemd read a
         // dozen kernel files.
-        let all = try_join_all(
-            rows.into_iter().map(|row| self.unit_name_if_auto_restarted(row.0, row.6)),
-        )
-        .await?;
-        let names: Vec<String> = all.into_iter().flatten().collect();
+        let queries = rows.into_iter().map(|row| self.unit_name_if_auto_restarted(row.0, row.6));
+        let names = run_queries(queries.collect()).await?;
         let mut units = self.read_units(&names).await?;
         units.retain(|_, unit| {
             unit.is_workload()
@@ -358,6 +355,15 @@ impl Systemd {
             Err(error) => Err(wrap_dbus_call_error(format!("NRestarts of {name}"))(error)),
         }
     }
+}
+
+/// Runs several of `queries` at a time, because sequential round trips take longer than systemd's own
+/// work, and returns what they find.
+async fn run_queries<T>(
+    queries: Vec<impl Future<Output = Result<Option<T>, SystemdError>>>,
+) -> Result<Vec<T>, SystemdError> {
+    let found: Vec<_> = stream::iter(queries).buffered(MAX_QUERIES_AT_ONCE).try_collect().await?;
+    Ok(found.into_iter().flatten().collect())
 }
 
 /// Returns whether a D-Bus error concerns one unit and not the connection: it comes from systemd

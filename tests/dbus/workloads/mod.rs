@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // also outside of test functions
 
 mod fakes;
+mod many_units;
 
 use std::{collections::BTreeSet, future, os::fd::OwnedFd, path::Path, time::Duration};
 
