@@ -9,6 +9,7 @@ use lockkeeper_boot::trial_timer::{self, Heartbeat};
 use lockkeeper_core::{glob::matches_any_glob, reboot::kernel_trial::TrialStage};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use lockkeeper_systemd::Systemd;
+use lockkeeper_workloads::workload_state::{RestartCounts, find_newly_restarted_workloads};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
@@ -24,7 +25,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 struct Standby {
     schema: u32,
     services: BTreeSet<String>,
+    /// The services that systemd was already restarting, such as workers that exit by design.
+    #[serde(default)]
+    restarting: Vec<String>,
     has_default_route: bool,
+}
+
+impl Standby {
+    /// Returns the services that ran steadily before the boot, and were restarted between two polls.
+    fn newly_restarted(&self, earlier: &RestartCounts, now: &RestartCounts) -> Vec<String> {
+        let restarted = find_newly_restarted_workloads(earlier, now, &self.restarting);
+        restarted.into_iter().map(|(name, _)| name).collect()
+    }
 }
 
 fn standby_path(layout: &SystemPathLayout) -> PathBuf {
@@ -51,10 +63,12 @@ pub(super) async fn prepare(layout: &SystemPathLayout) -> Result<bool, KernelTri
     }
     // The state from before the boot is needed until the trial has been judged.
     if !is_under_way(layout)? {
-        let services = connect().await?.list_unit_names(&["running"], &["*.service"]).await?;
+        let systemd = connect().await?;
+        let services = systemd.list_unit_names(&["running"], &["*.service"]).await?;
         let standby = Standby {
             schema: STANDBY_SCHEMA,
             services: services.into_iter().collect(),
+            restarting: systemd.auto_restart_counts().await?.into_keys().collect(),
             has_default_route: has_default_route(),
         };
         state_file::write_state_file(&standby_path(layout), &standby)?;
@@ -88,10 +102,7 @@ pub(super) async fn wait_for_verdict(
             warn!("cannot extend the trial boot's timer: {error}");
         }
         let earlier = std::mem::replace(&mut restarts, systemd.auto_restart_counts().await?);
-        let looping = restarts
-            .iter()
-            .filter(|(name, count)| earlier.get(*name) != Some(count))
-            .map(|(name, _)| name.clone());
+        let looping = before.newly_restarted(&earlier, &restarts);
         let failed = systemd.failing_units().await?.into_keys().chain(looping).find(|name| {
             before.services.contains(name) && !matches_any_glob(&settings.workloads.ignore, name)
         });
@@ -109,4 +120,18 @@ pub(super) async fn wait_for_verdict(
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_restarts_count_against_the_kernel() {
+        let before = Standby { restarting: vec!["worker".to_owned()], ..Standby::default() };
+        let counts = |counts: [u32; 3]| {
+            ["worker", "reset", "web"].map(str::to_owned).into_iter().zip(counts).collect()
+        };
+        assert_eq!(before.newly_restarted(&counts([1, 5, 1]), &counts([2, 1, 2])), ["web"]);
+    }
 }
