@@ -1,5 +1,5 @@
 //! The `lockkeeper-hub` binary: serves the reboot lock over the FleetLock protocol, and optionally
-//! the fleet's status page. Its subcommand `init` sets that up.
+//! the fleet's status page. Its subcommands set that up, and look after it.
 
 use std::{
     io::{self, Write as _},
@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use clap::{Args, Parser, Subcommand};
+use clap::Parser;
 use lockkeeper_config::{
     ConfigErrors, INVALID_CONFIG_EXIT_CODE,
     hub::{self, HubLockStoreKind, HubSettings},
@@ -18,21 +18,23 @@ use lockkeeper_config::{
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{accounts::UnixCredentials, node};
 use lockkeeper_hub::{
-    CachedFleetReader, FleetLockRequestHandler, HubServer, ListenerSecrets, QueueTimingPolicy,
-    ServerLimits,
+    CachedFleetReader, FleetLockRequestHandler, HubServer, ListenerService, QueueTimingPolicy,
+    ReloadableSecrets, ServerLimits,
     background::{send_test_notifications, spawn_background_tasks},
-    database,
-    init::{InitError, InitOptions, initialize_hub},
+    console::spawn_console,
+    database, end_of_caution,
+    init::InitError,
+    manage::cli::{HubCommand, run_hub_command},
     open_configured_lock_store,
 };
 use lockkeeper_logging as logging;
 use lockkeeper_named_files as named_files;
 use sd_notify::NotifyState;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::watch,
-};
+use tokio::signal::unix::{SignalKind, signal};
 use tracing::{error, info, warn};
+
+/// Few, so that visitors cannot use up the file descriptors that the lock needs.
+const PAGE_CONNECTIONS: usize = 128;
 
 /// Serves the reboot lock over FleetLock, to clients such as Zincati and lockkeeper's own agents.
 #[derive(Debug, Parser)]
@@ -51,33 +53,11 @@ struct HubArgs {
     notify_test: bool,
 }
 
-#[derive(Debug, Subcommand)]
-enum HubCommand {
-    /// Set up the hub with a certificate and tokens, start it, and print how machines join it.
-    Init(InitArgs),
-}
-
-#[derive(Debug, Args)]
-struct InitArgs {
-    /// The host name or IP address at which machines reach the hub (default: an IP address of this machine).
-    #[arg(long, value_name = "HOST")]
-    address: Option<String>,
-    /// Print the administrator's join string, which also allows set-max and freeing any slot.
-    #[arg(long)]
-    admin: bool,
-    /// Also join this machine, as an administrator.
-    #[arg(long)]
-    join: bool,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
-}
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = HubArgs::parse();
-    if let Some(HubCommand::Init(init)) = &args.command {
-        let Err(error) = Box::pin(run_init(init)).await else { return ExitCode::SUCCESS };
+    let mut args = HubArgs::parse();
+    if let Some(command) = args.command.take() {
+        let Err(error) = Box::pin(run_command(command)).await else { return ExitCode::SUCCESS };
         eprintln!("lockkeeper-hub: {error:#}");
         return match error.downcast_ref::<InitError>() {
             Some(InitError::Config(_)) => ExitCode::from(INVALID_CONFIG_EXIT_CODE),
@@ -101,16 +81,12 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn run_init(args: &InitArgs) -> anyhow::Result<()> {
-    anyhow::ensure!(rustix::process::geteuid().is_root(), "permission denied: init needs root");
-    let options =
-        InitOptions { address: args.address.as_deref(), admin: args.admin, join: args.join };
-    let mut report = initialize_hub(options).await?;
-    if is_stdout_the_journal() {
-        report = report.without_secrets();
-    }
-    let text =
-        if args.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.to_text() };
+async fn run_command(command: HubCommand) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        rustix::process::geteuid().is_root(),
+        "permission denied: this command needs root"
+    );
+    let text = run_hub_command(command, is_stdout_the_journal()).await?;
     Ok(io::stdout().write_all(text.as_bytes())?)
 }
 
@@ -124,8 +100,7 @@ fn is_stdout_the_journal() -> bool {
 
 async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
     let hub = hub::load_hub_settings(&args.config)?;
-    let secrets = ListenerSecrets::load_for_fleetlock(&hub)?;
-    let viewers = ListenerSecrets::load_for_web_page(&hub, &secrets)?;
+    let secrets = Arc::new(ReloadableSecrets::load(&args.config, &hub)?);
     if args.notify_test {
         return send_test_notification(&hub).await;
     }
@@ -135,34 +110,40 @@ async fn run_hub(args: &HubArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     warn_about_insecure_settings(&hub);
-    let (publish, current_secrets) = watch::channel(Arc::new(secrets));
-    let (publish_viewers, viewers) = watch::channel(Arc::new(viewers));
     let store = with_database_corruption_hint(&hub, || open_configured_lock_store(&hub))?;
     let handler = FleetLockRequestHandler::new(store.clone(), QueueTimingPolicy::from_config(&hub))
-        .with_outbox(hub.notification_outbox_path());
-    let server =
-        HubServer::bind(hub.listen, handler, current_secrets, ServerLimits::default()).await;
+        .with_outbox(hub.notification_outbox_path())
+        .cautious_until(end_of_caution(&hub, &store).await);
+    let handler = Arc::new(handler);
+    let server = HubServer::bind(
+        hub.listen,
+        ListenerService::Lock(Arc::clone(&handler)),
+        secrets.for_lock(),
+        lock_limits(),
+    );
     let server = server.with_context(|| format!("cannot listen at {}", hub.listen))?;
     spawn_background_tasks(&hub, &store);
+    if let Err(error) = spawn_console(&hub, Arc::clone(&handler), Arc::clone(&secrets)) {
+        warn!(
+            "the hub's commands cannot reach it: no socket beside {}: {error}",
+            hub.embedded_path.display()
+        );
+    }
     if let Some(view) = &hub.view {
-        // Limit connections to the status page, so that visitors cannot use up the file descriptors
-        // that the lock needs.
-        let limits = ServerLimits { max_connections: 128, ..ServerLimits::default() };
-        let page =
-            HubServer::bind(view.listen, CachedFleetReader::new(store, &hub), viewers, limits)
-                .await;
+        let limits = ServerLimits { max_connections: PAGE_CONNECTIONS, ..ServerLimits::default() };
+        let page = HubServer::bind(
+            view.listen,
+            CachedFleetReader::new(handler, &hub),
+            secrets.for_page(),
+            limits,
+        );
         let page = page.with_context(|| format!("cannot listen at {}", view.listen))?;
         info!("serving the page at {}", page.local_addr()?);
         tokio::spawn(page.serve_until_stopped(std::future::pending()));
     }
     let (mut stop, mut interrupt) =
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let reloads = tokio::spawn(reload_secrets_on_sighup(
-        args.config.clone(),
-        hub,
-        [publish, publish_viewers],
-        signal(SignalKind::hangup())?,
-    ));
+    let reloads = tokio::spawn(reload_secrets_on_sighup(secrets, signal(SignalKind::hangup())?));
     info!("serving FleetLock at {}", server.local_addr()?);
     notify_systemd(NotifyState::Ready);
     server
@@ -217,31 +198,26 @@ fn with_database_corruption_hint<T>(hub: &HubSettings, open: impl FnOnce() -> T)
     opened
 }
 
-/// Reloads certificates and tokens on each SIGHUP. Other configuration changes need a restart.
+/// Keeps the lock's connections within the process's limit of open files.
+fn lock_limits() -> ServerLimits {
+    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
+    let limits = ServerLimits::default();
+    let max_connections =
+        files.saturating_sub(2 * PAGE_CONNECTIONS).clamp(2, limits.max_connections);
+    ServerLimits { max_connections, ..limits }
+}
+
 async fn reload_secrets_on_sighup(
-    config: PathBuf,
-    running: HubSettings,
-    [publish, publish_viewers]: [watch::Sender<Arc<ListenerSecrets>>; 2],
+    secrets: Arc<ReloadableSecrets>,
     mut hangup: tokio::signal::unix::Signal,
 ) {
     while hangup.recv().await.is_some() {
-        let read = hub::load_hub_settings(&config).map_err(anyhow::Error::from);
-        let secrets = |hub: HubSettings| {
-            let lock = ListenerSecrets::load_for_fleetlock(&hub)?;
-            // The status page keeps its address until a restart, so it must also keep the access
-            // settings for that address.
-            let view = running.view.clone();
-            Ok((ListenerSecrets::load_for_web_page(&HubSettings { view, ..hub }, &lock)?, lock))
-        };
-        match read.and_then(secrets) {
-            Ok((viewers, secrets)) => {
-                publish_viewers.send_replace(Arc::new(viewers));
-                publish.send_replace(Arc::new(secrets));
-                info!("reloaded certificates and tokens");
-            }
-            Err(error) => {
-                error!("reload failed, keeping the previous certificates and tokens: {error:#}");
-            }
+        if let Err(error) = secrets.reload() {
+            error!(
+                "reload failed, keeping the previous certificates and tokens: {}",
+                format_error_chain(&error)
+            );
         }
     }
 }
@@ -256,7 +232,9 @@ fn warn_about_insecure_settings(hub: &HubSettings) {
             hub.listen
         );
     }
-    if hub.tls.is_none() && hub.view.as_ref().is_some_and(|view| !view.listen.ip().is_loopback()) {
+    if hub.page_tls().is_none()
+        && hub.view.as_ref().is_some_and(|view| !view.listen.ip().is_loopback())
+    {
         warn!("viewers' tokens are sent in the clear: there is no [tls]");
     }
     let has_tokens = requires_token || hub.admin_token_file.is_some();

@@ -139,5 +139,6 @@ fn test_halt(is_timed: bool) -> GroupHalt {
         since: Timestamp::UNIX_EPOCH,
         release: None,
         expires: is_timed.then_some(Timestamp::UNIX_EPOCH),
+        node: None,
     }
 }

@@ -113,7 +113,7 @@ impl TraceBuilder {
 
 fn halt() -> GroupHalt {
     let (reason, by) = ("x".to_owned(), "y".to_owned());
-    GroupHalt { reason, by, since: Timestamp::UNIX_EPOCH, release: None, expires: None }
+    GroupHalt { reason, by, since: Timestamp::UNIX_EPOCH, release: None, expires: None, node: None }
 }
 
 const STRICT: TraceAssumptions =

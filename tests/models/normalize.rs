@@ -34,7 +34,7 @@ const NEXT_EFFECT: u64 = 4;
 /// Returns the fixed halt that stands for every halt in a normalized world.
 pub fn canonical_halt() -> GroupHalt {
     let (reason, by) = ("failed".to_owned(), "somebody".to_owned());
-    GroupHalt { reason, by, since: builders::wall(NIGHT), release: None, expires: None }
+    GroupHalt { reason, by, since: builders::wall(NIGHT), release: None, expires: None, node: None }
 }
 
 fn start_time() -> Now {

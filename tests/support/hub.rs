@@ -25,6 +25,7 @@ pub async fn serve(store: SlotStore, rules: QueueTimingPolicy) -> String {
 }
 
 /// Like [`serve`], but with the secrets configured in `hub` and the given limits.
+#[expect(clippy::unused_async, reason = "it must run inside the runtime")]
 pub async fn serve_with_config(
     store: SlotStore,
     rules: QueueTimingPolicy,
@@ -36,7 +37,6 @@ pub async fn serve_with_config(
     let address = "127.0.0.1:0".parse().unwrap();
     let server =
         HubServer::bind(address, FleetLockRequestHandler::new(store, rules), secrets, limits)
-            .await
             .unwrap();
     let address = server.local_addr().unwrap();
     tokio::spawn(server.serve_until_stopped(std::future::pending()));

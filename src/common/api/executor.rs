@@ -23,7 +23,7 @@ use lockkeeper_core::{
     quarantine::{Quarantine, QuarantineEntry},
     reboot::stale::StaleUnitsReport,
 };
-use lockkeeper_fleet::pending::CvesByPackage;
+use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
 use lockkeeper_releases::{
     pacing::PacerResponse, release_state::ChannelNode, report::ChannelCheckReport,
 };
@@ -323,6 +323,8 @@ interface! {
     fn allow_denied_updates as "Allow"(lift: Json<DenialsToLift>);
     /// Replaces the versions that checks and container updates leave out.
     fn set_quarantine as "Quarantine"(quarantine: Json<Quarantine>);
+    /// Replaces the machine's copy of the windows, freezes and denied packages of its groups.
+    fn set_shared_settings as "SharedSettings"(settings: Json<SharedSettings>);
     /// Stops counting the named workloads and checks as failures of this node. The names are those
     /// that `Verify` reports.
     fn excuse_workloads as "Excuse"(names: Vec<&str>);

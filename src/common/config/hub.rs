@@ -22,7 +22,9 @@ use super::{
     settings::EtcdSettings,
     show::ToConfigValue,
     suggest,
-    value::{DAY, HOUR, MINUTE, SECOND, ValueType, ZERO, accept_if, duration, invalid, text},
+    value::{
+        DAY, HOUR, MINUTE, SECOND, ValueType, ZERO, accept_if, boolean, duration, invalid, text,
+    },
     zones::TimeZoneResolver,
 };
 
@@ -54,7 +56,7 @@ keys! {
         groups: BTreeMap<String, u32> = BTreeMap::new(),
             ValueType::new("table of numbers, 1 or more", read_groups)
                 .example("{ default = 1 }");
-        /// [Tokens](fleet-lock.md#rights) that clients share. They may act under any id. With this
+        /// [Tokens](hub.md#rights) that clients share. They may act under any id. With this
         /// or `auth.join_token_file`, clients need a token (`Authorization: Bearer`), which Zincati
         /// cannot send.
         token_file as "auth.token_file": Option<PathBuf> = None,
@@ -66,6 +68,9 @@ keys! {
         /// Administrators' tokens, which also allow `set-max` and freeing any slot.
         admin_token_file as "auth.admin_token_file": Option<PathBuf> = None,
             token_file().example(r#""/etc/lockkeeper-hub/admin-tokens""#);
+        /// Whether a machine's token [acts only for that machine](hub.md#rights).
+        /// `lockkeeper-hub init` sets this for a new hub.
+        strict as "auth.strict": bool = false, boolean();
         /// `None` for plain HTTP.
         tls: Option<HubTlsSettings>;
         /// With a page or messages: a client that sends no expected duration, as one without an
@@ -98,6 +103,12 @@ keys! {
         /// Viewers' tokens. Required with any address but loopback.
         token_file: Option<PathBuf> = None,
             token_file().example(r#""/etc/lockkeeper-hub/viewers""#);
+        /// The page's own certificate (PEM), instead of `tls.cert_file`. Needs `view.key_file`.
+        cert_file: Option<PathBuf> = None, text("absolute path", |text| path(text).map(Some))
+            .example(r#""/etc/lockkeeper-hub/page.crt""#);
+        /// That certificate's private key (PEM).
+        key_file: Option<PathBuf> = None, text("absolute path", |text| path(text).map(Some))
+            .example(r#""/etc/lockkeeper-hub/page.key""#);
     }
 }
 
@@ -109,6 +120,15 @@ pub enum HubLockStoreKind {
 }
 
 impl HubSettings {
+    /// Returns the certificate and key with which the page is served, if it has TLS.
+    #[must_use]
+    pub fn page_tls(&self) -> Option<HubTlsSettings> {
+        let view = self.view.as_ref()?;
+        let lock = self.tls.clone().map(|tls| (tls.cert_file, tls.key_file));
+        let (cert_file, key_file) = view.cert_file.clone().zip(view.key_file.clone()).or(lock)?;
+        Some(HubTlsSettings { cert_file, key_file, client_ca_file: None })
+    }
+
     /// Returns the path of the notification outbox for the embedded store, or `None` if no
     /// notifications are configured.
     #[must_use]
@@ -153,6 +173,15 @@ fn check_conflicts(found: &mut Conflicts<'_>, hub: &HubSettings) {
     let help = "set view.token_file, or listen on 127.0.0.1 behind a proxy";
     found.refuse_if(hub.view.as_ref().is_some_and(is_open), "view.listen", problem, help);
     found.require("view.token_file", "also requires", "view.listen", None);
+    found.require("view.cert_file", "also requires", "view.listen", None);
+    found.require_both_or_neither("view.cert_file", "view.key_file", None);
+    let help = "set it, so that somebody can lift the machines' halts";
+    found.refuse_if(
+        hub.strict && hub.admin_token_file.is_none(),
+        "auth.strict",
+        "also requires auth.admin_token_file",
+        help,
+    );
     found.require_both_or_neither("etcd.cert_file", "etcd.key_file", None);
     found.require_both_or_neither("tls.cert_file", "tls.key_file", None);
     found.require("tls.client_ca_file", "also requires", "tls.cert_file", None);

@@ -25,6 +25,7 @@ pub mod rate;
 mod reader;
 pub mod reboot_times;
 pub mod settings;
+pub mod shared;
 mod show;
 mod suggest;
 mod times;
@@ -71,14 +72,14 @@ pub struct ConfigSources(Vec<(String, String)>);
 
 impl ConfigSources {
     /// Evaluates the saved file contents again, using the current time zone of the machine at
-    /// `root`. Does not read any configuration file.
+    /// `root`, and the current settings of its fleet. Does not read any configuration file.
     pub fn parse_and_validate(&self, root: &Path) -> Result<LoadedConfig, ConfigErrors> {
         let layer = |(path, text): &(String, String)| ConfigFileLayer {
             path: Path::new(path).into(),
             text: text.clone(),
         };
         let layers: Vec<ConfigFileLayer> = self.0.iter().map(layer).collect();
-        merge_and_validate_layers(&layers, &TimeZoneResolver::new(root), Vec::new())
+        merge_and_validate_layers(&layers, Some(root), Vec::new())
     }
 }
 
@@ -87,7 +88,7 @@ impl ConfigSources {
 pub fn load_config(root: &Path) -> Result<LoadedConfig, ConfigErrors> {
     let mut errors = Vec::new();
     let layers = layers::read_config_layers(root, &mut errors);
-    merge_and_validate_layers(&layers, &TimeZoneResolver::new(root), errors)
+    merge_and_validate_layers(&layers, Some(root), errors)
 }
 
 /// Loads a single file on top of the defaults, ignoring all other configuration files. The file
@@ -96,7 +97,7 @@ pub fn load_single_config_file(path: &Path) -> Result<LoadedConfig, ConfigErrors
     let mut errors = Vec::new();
     let layers: Vec<ConfigFileLayer> =
         layers::read_config_layer(path, &mut errors).into_iter().collect();
-    merge_and_validate_layers(&layers, &TimeZoneResolver::new(Path::new("/")), errors)
+    merge_and_validate_layers(&layers, None, errors)
 }
 
 /// Loads the configuration under `root` as if `/etc/lockkeeper/conf.d` also held a drop-in called
@@ -106,17 +107,29 @@ pub fn load_config_with_drop_in(
     name: &str,
     text: &str,
 ) -> Result<LoadedConfig, ConfigErrors> {
-    let mut errors = Vec::new();
-    let layers = layers::read_layers_with_drop_in(root, name, text, &mut errors);
-    merge_and_validate_layers(&layers, &TimeZoneResolver::new(root), errors)
+    load_config_with_drop_in_except(root, (name, text), None)
 }
 
+/// Like [`load_config_with_drop_in`], and as if the file `removed` did not exist.
+pub fn load_config_with_drop_in_except(
+    root: &Path,
+    (name, text): (&str, &str),
+    removed: Option<&Path>,
+) -> Result<LoadedConfig, ConfigErrors> {
+    let mut errors = Vec::new();
+    let mut layers = layers::read_layers_with_drop_in(root, name, text, &mut errors);
+    layers.retain(|layer| Some(&*layer.path) != removed);
+    merge_and_validate_layers(&layers, Some(root), errors)
+}
+
+/// `root` is the machine whose fleet's settings are added, if any.
 fn merge_and_validate_layers(
     layers: &[ConfigFileLayer],
-    zones: &TimeZoneResolver,
+    root: Option<&Path>,
     mut errors: Vec<ConfigError>,
 ) -> Result<LoadedConfig, ConfigErrors> {
-    let Merged { mut settings, values: keys, mut overridden } =
+    let zones = &TimeZoneResolver::new(root.unwrap_or(Path::new("/")));
+    let Merged { mut settings, values: mut keys, mut overridden } =
         merge::merge_layers(layers, zones, suggest::unknown_key_hint, &mut errors);
     let files: Vec<&Path> = layers.iter().map(|layer| &*layer.path).collect();
     errors.extend(validate::find_conflicting_settings(&settings, &keys, &files));
@@ -126,6 +139,9 @@ fn merge_and_validate_layers(
     // The shipped file of earlier versions repeats the defaults: overriding it is no news.
     overridden.retain(|key| !key.location.file.ends_with(layers::SHIPPED_DEFAULTS_PATH));
     settings.drop_unused_sections();
+    if let Some(root) = root {
+        shared::add_shared_settings(root, (layers, zones), &mut settings, &mut keys);
+    }
     let files = files.into_iter().map(Path::to_owned).collect();
     let source =
         |layer: &ConfigFileLayer| (layer.path.to_string_lossy().into_owned(), layer.text.clone());

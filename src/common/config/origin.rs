@@ -22,6 +22,8 @@ pub enum ValueOrigin {
     /// The system time zone, used because no file sets one. The string describes how it was
     /// determined.
     SystemZone(String),
+    /// The settings of a group or of the fleet. The string says which, and who has set them.
+    Shared(String),
 }
 
 impl ValueOrigin {
@@ -30,7 +32,7 @@ impl ValueOrigin {
     pub fn location(&self) -> Option<&FileLocation> {
         match self {
             Self::File(place) => Some(place),
-            Self::BuiltIn | Self::SystemZone(_) => None,
+            Self::BuiltIn | Self::SystemZone(_) | Self::Shared(_) => None,
         }
     }
 }
@@ -47,7 +49,7 @@ impl fmt::Display for ValueOrigin {
         match self {
             Self::BuiltIn => out.write_str("built-in"),
             Self::File(place) => write!(out, "{}:{}", place.file.display(), place.line),
-            Self::SystemZone(how) => out.write_str(how),
+            Self::SystemZone(how) | Self::Shared(how) => out.write_str(how),
         }
     }
 }

@@ -432,6 +432,7 @@ mod tests {
                 since: Timestamp::UNIX_EPOCH,
                 release: release.map(str::to_owned),
                 expires: None,
+                node: None,
             };
             let view = store.groups.get_mut("web").unwrap().as_mut().unwrap();
             view.slots.halt = Some(halt);

@@ -267,6 +267,7 @@ mod tests {
                 since: jiff::Timestamp::UNIX_EPOCH,
                 release: release.map(str::to_owned),
                 expires: None,
+                node: None,
             };
             let halts = vec![("default".to_owned(), halt)];
             DoctorMachineFacts {

@@ -1,9 +1,20 @@
 //! `doctor` findings for the fleet's [open problems](lockkeeper_fleet::problems).
 
 use lockkeeper_core::text;
-use lockkeeper_fleet::problems::{Problem, ProblemKind, Severity};
+use lockkeeper_fleet::{
+    overview::HubWarning,
+    problems::{Problem, ProblemKind, Severity},
+};
 
-use super::finding::{DoctorFinding, FindingSeverity};
+use super::finding::{DoctorFinding, FindingSeverity, warning_finding};
+
+/// Adds what the hub has said about its clients' rights.
+pub fn add_hub_findings(findings: &mut Vec<DoctorFinding>, warnings: &[HubWarning]) {
+    findings.extend(warnings.iter().map(|HubWarning { text, command }| {
+        warning_finding("hub-rights", text).with_commands([command.clone()])
+    }));
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+}
 
 /// Adds a finding for each of the `problems` that no other finding reports, keeping the worst findings
 /// first. `own_node` is this machine's id, if its agent's verdicts are among the findings.

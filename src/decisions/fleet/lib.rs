@@ -21,6 +21,7 @@ pub mod record;
 pub mod report;
 pub mod search;
 pub mod select;
+pub mod shared_settings;
 pub mod table;
 pub mod timeline;
 pub mod update_log;

@@ -40,6 +40,16 @@ pub struct Fleet {
     pub members: BTreeSet<String>,
     #[serde(skip_serializing_if = "Quarantine::is_empty")]
     pub quarantine: Quarantine,
+    /// What the hub finds unsafe about its clients' rights, for `rebootctl doctor`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hub_warnings: Vec<HubWarning>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HubWarning {
+    pub text: String,
+    /// The command that corrects it.
+    pub command: String,
 }
 
 /// One machine of a fleet; an entry of `rebootctl nodes --json`.

@@ -279,10 +279,24 @@ pub struct RelayedRecord {
     pub received_at: Timestamp,
     #[serde(with = "shared")]
     pub record: std::sync::Arc<NodeRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contact: Option<Box<HubContact>>,
+}
+
+/// What the request that brought a record has shown about its sender.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HubContact {
+    /// The id under which the machine knows the hub's store. It changes when the store loses data.
+    pub store: Option<String>,
+    /// A digest of the line in the hub's token files that has admitted the machine.
+    pub token: Option<String>,
+    /// A digest of the hub's next address and certificate, if the machine has stored them.
+    pub next_address: Option<String>,
 }
 
 /// Serde adapter that serializes an `Arc<T>` as a plain `T`.
-pub(super) mod shared {
+pub mod shared {
     use std::sync::Arc;
 
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -294,7 +308,7 @@ pub(super) mod shared {
         T::serialize(value, to)
     }
 
-    pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Arc<T>, D::Error> {
         T::deserialize(from).map(Arc::new)

@@ -83,6 +83,22 @@ pub fn build_client_with_proxy(
     single_server_builder(options, proxy)?.build().map_err(HttpError::Build)
 }
 
+/// Like [`build_client_with_proxy`], but trusts the certificates in the PEM text `trusted`, or else
+/// the system's. `options.ca_file` is ignored.
+pub fn build_client_trusting(
+    trusted: Option<&str>,
+    options: &HttpClientOptions<'_>,
+    proxy: HttpProxy<'_>,
+) -> Result<Client, HttpError> {
+    let mut builder =
+        single_server_builder(&HttpClientOptions { ca_file: None, ..*options }, proxy)?;
+    if let Some(pem) = trusted {
+        let name = Path::new("the announced certificate");
+        builder = trust_only(builder, (name, pem.as_bytes()), options.identity)?;
+    }
+    builder.build().map_err(HttpError::Build)
+}
+
 /// Returns the certificate of the server at `url` as DER, without verifying it or sending a secret.
 /// The caller must compare it with a fingerprint. `options.ca_file` is ignored.
 pub async fn fetch_unverified_certificate(
@@ -175,14 +191,22 @@ fn client_builder(
         let has_no_system_cas = rustls_native_certs::load_native_certs().certs.is_empty();
         return Ok(if has_no_system_cas { builder.tls_certs_only([]) } else { builder });
     };
-    let pem = read_file(path)?;
-    let bundle = Certificate::from_pem_bundle(&pem)
+    trust_only(builder, (path, &read_file(path)?), identity)
+}
+
+/// `path` names the certificates in `pem` in errors.
+fn trust_only(
+    builder: ClientBuilder,
+    (path, pem): (&Path, &[u8]),
+    identity: Option<(&Path, &Path)>,
+) -> Result<ClientBuilder, HttpError> {
+    let bundle = Certificate::from_pem_bundle(pem)
         .map_err(|error| HttpError::InvalidCaFile { path: path.into(), error })?;
     if bundle.is_empty() {
         return Err(HttpError::NoCertificate(path.into()));
     }
     let identity = identity.map(|(cert, key)| read_identity_pem(cert, key)).transpose()?;
-    let config = tls::client_config(&pem, identity.as_deref())
+    let config = tls::client_config(pem, identity.as_deref())
         .map_err(|source| HttpError::Tls { path: path.into(), source })?;
     Ok(builder.tls_backend_preconfigured(config))
 }

@@ -9,9 +9,40 @@ use super::{
     SlotStore,
     document_dir::DocumentDir,
     etcd::{EtcdConnectionSettings, EtcdStore},
-    fleetlock::{FleetLockServer, FleetLockStore},
+    fleetlock::{AddressReader, FleetLockServer, FleetLockStore},
     local::{LocalStore, OWN_DOCUMENTS_DIR},
 };
+
+/// Creates the agent's lock store. Unlike a command's, it writes down what a hub has told it.
+#[must_use]
+pub fn agent_lock_store(settings: &Settings, dir: &Path) -> SlotStore {
+    for_agent(lock_store_from_settings(settings, dir), dir, settings.lock.groups.first())
+}
+
+/// Like [`agent_lock_store`], for [`report_store_from_settings`].
+#[must_use]
+pub fn agent_report_store(settings: &Settings, dir: &Path) -> Option<SlotStore> {
+    Some(for_agent(report_store_from_settings(settings, dir)?, dir, None))
+}
+
+fn for_agent(store: SlotStore, dir: &Path, group: Option<&String>) -> SlotStore {
+    match store {
+        SlotStore::FleetLock(hub) => {
+            SlotStore::FleetLock(hub.for_agent(dir, group.map_or("", String::as_str)))
+        }
+        store => store,
+    }
+}
+
+/// Creates a client of the configured hub that has the administrator's token in `token_file`.
+#[must_use]
+pub fn administrator_store(settings: &Settings, dir: &Path, token_file: &Path) -> SlotStore {
+    let mut settings = settings.clone();
+    settings.fleet_lock.token_file = Some(token_file.to_owned());
+    SlotStore::FleetLock(
+        fleet_lock_store(&settings, dir).following_moves(dir, AddressReader::Administrator),
+    )
+}
 
 /// Creates the lock store for the configured strategy. `dir` is the directory for local state
 /// files.
@@ -22,7 +53,7 @@ pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
             etcd_store(settings).with_max_ignored_overdue(settings.lock.quarantine_limit()),
         ),
         Strategy::FleetLock => {
-            let store = fleet_lock_store(settings).with_state_dir(dir);
+            let store = fleet_lock_store(settings, dir).with_state_dir(dir);
             // The Zincati id is derived from the machine id, without which the agent does not
             // start.
             SlotStore::FleetLock(match node::zincati_id() {
@@ -38,11 +69,11 @@ pub fn lock_store_from_settings(settings: &Settings, dir: &Path) -> SlotStore {
 
 /// Creates the store to which a machine without a fleet's lock reports, if it does.
 #[must_use]
-pub fn report_store_from_settings(settings: &Settings) -> Option<SlotStore> {
+pub fn report_store_from_settings(settings: &Settings, dir: &Path) -> Option<SlotStore> {
     match settings.report_target() {
         ReportTarget::None => None,
         ReportTarget::Etcd => Some(SlotStore::Etcd(etcd_store(settings))),
-        ReportTarget::Hub => Some(SlotStore::FleetLock(fleet_lock_store(settings))),
+        ReportTarget::Hub => Some(SlotStore::FleetLock(fleet_lock_store(settings, dir))),
     }
 }
 
@@ -56,7 +87,7 @@ fn etcd_store(settings: &Settings) -> EtcdStore {
     EtcdStore::new(&EtcdConnectionSettings::from(&settings.etcd), &settings.etcd.prefix)
 }
 
-fn fleet_lock_store(settings: &Settings) -> FleetLockStore {
+fn fleet_lock_store(settings: &Settings, dir: &Path) -> FleetLockStore {
     let server = settings.fleet_lock.clone();
     FleetLockStore::new(&FleetLockServer {
         url: server.url,
@@ -67,4 +98,5 @@ fn fleet_lock_store(settings: &Settings) -> FleetLockStore {
         timeout: server.timeout,
         interval: server.interval,
     })
+    .following_moves(dir, AddressReader::Command)
 }

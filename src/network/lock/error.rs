@@ -27,3 +27,13 @@ impl From<QuarantineRefusal> for LockStoreError {
         Self::Unusable { message: why.to_string() }
     }
 }
+
+/// Limits the records of a hub's clients, so that clients that invent ids cannot fill the store.
+pub(crate) const MAX_CLIENT_RECORDS: usize = 20_000;
+
+pub(crate) fn too_many_clients() -> LockStoreError {
+    let message = format!(
+        "the hub keeps at most {MAX_CLIENT_RECORDS} records: `rebootctl forget` removes one"
+    );
+    LockStoreError::Unusable { message }
+}

@@ -28,7 +28,7 @@ use lockkeeper_fleet::{
 pub use self::{
     document_dir::DocumentDir,
     error::LockStoreError,
-    stored::{FencingToken, parse_stored_semaphore},
+    stored::{FencingToken, SharedValue, parse_stored_semaphore},
 };
 use self::{etcd::QuorumError, poll::PollOutcome};
 
@@ -44,6 +44,7 @@ mod overview;
 pub mod poll;
 mod quarantine;
 mod stored;
+mod values;
 
 /// A storage backend with one semaphore per lock group. Clones refer to the same store.
 #[derive(Clone, Debug)]
@@ -228,11 +229,16 @@ impl SlotStore {
         &self,
         group: &str,
     ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
-        match self {
-            Self::Etcd(store) => store.group_history(group).await,
-            Self::Local(store) => store.group_history(group),
-            Self::FleetLock(store) => store.group_history(group).await,
+        let mut entries = match self {
+            Self::Etcd(store) => store.group_history(group).await?,
+            Self::Local(store) => store.group_history(group)?,
+            Self::FleetLock(store) => return store.group_history(group).await,
+        };
+        for change in Box::pin(self.shared_settings(None)).await?.history_of(group) {
+            let later = entries.iter().rev().take_while(|entry| entry.at > change.at).count();
+            entries.insert(entries.len() - later, change);
         }
+        Ok(entries)
     }
 
     /// Publishes this node's status record. After the first successful call, the node also counts
@@ -249,8 +255,13 @@ impl SlotStore {
             Self::Etcd(_) if record.takes_no_slot() => {
                 let (node, record) = (node.to_owned(), std::sync::Arc::new(record.clone()));
                 let received_at = lockkeeper_host::clock::wall_clock_now();
-                Box::pin(self.store_client_record(RelayedRecord { node, received_at, record }))
-                    .await
+                Box::pin(self.store_client_record(RelayedRecord {
+                    node,
+                    received_at,
+                    record,
+                    contact: None,
+                }))
+                .await
             }
             Self::Etcd(store) => store.publish_node_record(node, record).await,
             Self::Local(store) => store.publish_node_record(node, record).map(|()| Vec::new()),
@@ -263,7 +274,8 @@ impl SlotStore {
     pub async fn wait_until_node_record_stale(&self) {
         match self {
             Self::Etcd(store) => store.wait_until_node_record_stale().await,
-            Self::Local(_) | Self::FleetLock(_) => std::future::pending().await,
+            Self::Local(_) => std::future::pending().await,
+            Self::FleetLock(store) => store.wait_until_node_record_stale().await,
         }
     }
 
@@ -353,6 +365,14 @@ impl SlotStore {
             Self::FleetLock(store) => {
                 store.publish_node_record(node, None).await.map(drop).or(Ok(()))
             }
+        }
+    }
+
+    /// Removes the record of another machine, which is gone for good.
+    pub async fn forget_machine(&self, node: &str) -> Result<(), LockStoreError> {
+        match self {
+            Self::FleetLock(store) => store.publish_node_record(node, None).await.map(drop),
+            Self::Etcd(_) | Self::Local(_) => self.deregister_node(node).await,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Fleet-wide operations on any lock store: reading all machines and groups, keeping the records of
 //! the hub's clients, and marking overdue slot holders.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lockkeeper_core::lock::{
     change::{SemaphoreAdminOp, SemaphoreChange},
@@ -17,7 +17,10 @@ use lockkeeper_fleet::{
 use lockkeeper_host::clock;
 use tracing::warn;
 
-use super::{SlotStore, error::LockStoreError, fleetlock::wire::FLEET_LOCK_NONCE};
+use super::{
+    SlotStore, error::LockStoreError, fleetlock::wire::FLEET_LOCK_NONCE,
+    local::clients::HubClientRecords,
+};
 
 impl SlotStore {
     /// Reads all machines and all lock groups of the fleet.
@@ -26,10 +29,11 @@ impl SlotStore {
             Self::FleetLock(store) => return store.read_fleet().await,
             Self::Etcd(store) => Box::pin(store.read_fleet_machines()).await?,
             Self::Local(store) => {
-                let mut machines = store
-                    .hub_client_records()
-                    .map(|clients| clients.fleet_machines(clock::wall_clock_now()))
-                    .unwrap_or_default();
+                let (mut machines, now) = (BTreeMap::new(), clock::wall_clock_now());
+                self.visit_client_records(|relayed| {
+                    machines.insert(relayed.node.clone(), FleetMachine::from_relayed(relayed, now));
+                })
+                .await?;
                 machines.extend(
                     store
                         .node_records()?
@@ -76,7 +80,12 @@ impl SlotStore {
             Arc::new(duplicates::with_earlier_record_writers(&relayed.record, previous.as_deref()));
         let names = duplicates::hosts_sharing_machine_id(&relayed.record);
         match self {
-            Self::Etcd(store) => store.store_client_record(&relayed).await,
+            Self::Etcd(store) => {
+                if previous.is_none() {
+                    store.make_room_for_client().await?;
+                }
+                store.store_client_record(&relayed).await
+            }
             Self::Local(store) => {
                 store.hub_client_records().map_or(Ok(()), |clients| clients.insert(relayed))
             }
@@ -95,6 +104,31 @@ impl SlotStore {
                 Ok(store.hub_client_records().and_then(|clients| clients.get(node)))
             }
             Self::FleetLock(_) => Ok(None),
+        }
+    }
+
+    /// Passes the status record of each client of a hub to `visit`.
+    pub async fn visit_client_records(
+        &self,
+        visit: impl FnMut(&RelayedRecord),
+    ) -> Result<(), LockStoreError> {
+        match self {
+            Self::Etcd(store) => return Box::pin(store.visit_client_records(visit)).await,
+            Self::Local(store) => {
+                if let Some(clients) = store.hub_client_records() {
+                    clients.visit(clock::wall_clock_now(), visit);
+                }
+            }
+            Self::FleetLock(_) => {}
+        }
+        Ok(())
+    }
+
+    pub async fn count_client_records(&self) -> Result<usize, LockStoreError> {
+        match self {
+            Self::Etcd(store) => store.count_client_records().await,
+            Self::Local(store) => Ok(store.hub_client_records().map_or(0, HubClientRecords::count)),
+            Self::FleetLock(_) => Ok(0),
         }
     }
 

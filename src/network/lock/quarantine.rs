@@ -5,16 +5,22 @@ use std::collections::BTreeSet;
 use lockkeeper_core::quarantine::{Lift, Quarantine, QuarantineChange};
 use lockkeeper_host::clock;
 
-use super::{SlotStore, error::LockStoreError, fleetlock::wire::QuarantineRequest};
+use super::{
+    SlotStore, error::LockStoreError, fleetlock::wire::QuarantineRequest, stored::SharedValue,
+};
+
+impl SharedValue for Quarantine {
+    const NAME: &str = "quarantine";
+}
 
 impl SlotStore {
     /// Returns the quarantine, or `None` if the store cannot keep one: it is a third-party FleetLock
     /// server, or a hub that is too old.
     pub async fn read_quarantine(&self) -> Result<Option<Quarantine>, LockStoreError> {
         match self {
-            Self::Etcd(store) => Ok(Some(store.read_quarantine().await?.0)),
+            Self::Etcd(store) => Ok(Some(store.read_value().await?.value)),
             Self::Local(store) => store.read_quarantine().map(Some),
-            Self::FleetLock(store) => store.ask_quarantine(&QuarantineRequest::Read).await,
+            Self::FleetLock(store) => store.fetch_quarantine(&QuarantineRequest::Read).await,
         }
     }
 
@@ -27,10 +33,16 @@ impl SlotStore {
         change: &QuarantineChange,
     ) -> Result<Option<Quarantine>, LockStoreError> {
         match self {
-            Self::Etcd(store) => store.change_quarantine(change).await.map(Some),
+            Self::Etcd(store) => {
+                let edit = |stored: &mut Quarantine| {
+                    *stored = stored.with_change(change)?;
+                    Ok(())
+                };
+                store.update_value(edit).await.map(Some)
+            }
             Self::Local(store) => store.change_quarantine(change).map(Some),
             Self::FleetLock(store) => {
-                store.ask_quarantine(&QuarantineRequest::Change(Box::new(change.clone()))).await
+                store.fetch_quarantine(&QuarantineRequest::Change(Box::new(change.clone()))).await
             }
         }
     }
@@ -40,7 +52,7 @@ impl SlotStore {
         &self,
     ) -> Result<Option<Quarantine>, LockStoreError> {
         if let Self::FleetLock(store) = self {
-            return store.ask_quarantine(&QuarantineRequest::EndPassed).await;
+            return store.fetch_quarantine(&QuarantineRequest::EndPassed).await;
         }
         let fleet = self.read_fleet().await?;
         let mut remaining = Some(fleet.quarantine.clone());

@@ -11,6 +11,14 @@ use super::error::LockStoreError;
 /// granted the slot.
 pub type FencingToken = i64;
 
+/// A value that a store keeps once for the whole fleet. It must have a field `schema`.
+pub trait SharedValue:
+    Clone + Default + PartialEq + serde::Serialize + serde::de::DeserializeOwned
+{
+    /// In etcd, its key below the prefix.
+    const NAME: &str;
+}
+
 /// Returns `slots` with the `since` timestamp of `claim` advanced by `waited`, so that it shows the
 /// time of admission on the claimant's own clock.
 pub(super) fn with_admission_time(

@@ -144,18 +144,9 @@ pub fn find_hub_file_problems(
 ) -> io::Result<Vec<String>> {
     user.run_in_thread_as_user(|| {
         let mut checker = NamedFileChecker::new(HUB_SERVICE);
-        let tls = hub.tls.as_ref();
-        for (key, path) in [
-            (CONFIG_FILE_PROBLEM_LABEL, Some(file)),
-            ("auth.token_file", hub.token_file.as_deref()),
-            ("auth.join_token_file", hub.join_token_file.as_deref()),
-            ("auth.admin_token_file", hub.admin_token_file.as_deref()),
-            ("view.token_file", hub.view.as_ref().and_then(|view| view.token_file.as_deref())),
-            ("tls.cert_file", tls.map(|tls| tls.cert_file.as_path())),
-            ("tls.key_file", tls.map(|tls| tls.key_file.as_path())),
-            ("tls.client_ca_file", tls.and_then(|tls| tls.client_ca_file.as_deref())),
-        ] {
-            checker.check_file(key, path, &|_| Ok(()));
+        checker.check_file(CONFIG_FILE_PROBLEM_LABEL, Some(file), &|_| Ok(()));
+        for (key, path) in hub_files(hub) {
+            checker.check_file(key, Some(path), &|_| Ok(()));
         }
         if hub.store == HubLockStoreKind::Etcd {
             checker.check_etcd_files(&hub.etcd);
@@ -163,6 +154,24 @@ pub fn find_hub_file_problems(
         checker.check_notify_files(&hub.notify);
         checker.problems
     })
+}
+
+/// Returns the hub's tokens, certificates and keys, each with the key that names it.
+#[must_use]
+pub fn hub_files(hub: &HubSettings) -> Vec<(&'static str, &Path)> {
+    let tls = hub.tls.as_ref();
+    let named = [
+        ("auth.token_file", hub.token_file.as_deref()),
+        ("auth.join_token_file", hub.join_token_file.as_deref()),
+        ("auth.admin_token_file", hub.admin_token_file.as_deref()),
+        ("view.token_file", hub.view.as_ref().and_then(|view| view.token_file.as_deref())),
+        ("view.cert_file", hub.view.as_ref().and_then(|view| view.cert_file.as_deref())),
+        ("view.key_file", hub.view.as_ref().and_then(|view| view.key_file.as_deref())),
+        ("tls.cert_file", tls.map(|tls| tls.cert_file.as_path())),
+        ("tls.key_file", tls.map(|tls| tls.key_file.as_path())),
+        ("tls.client_ca_file", tls.and_then(|tls| tls.client_ca_file.as_deref())),
+    ];
+    named.into_iter().filter_map(|(key, path)| Some((key, path?))).collect()
 }
 
 /// Collects the problems with the files of one service.

@@ -61,6 +61,7 @@ use super::{
     review,
     run_effect::EffectRunner,
     service::serve_dbus,
+    shared_settings::GroupReader,
     snapshot::AgentSnapshot,
 };
 
@@ -103,6 +104,8 @@ pub struct Agent {
     duplicate_id: Option<Verdict>,
     effect_note: Option<Verdict>,
     late_failure: Option<Verdict>,
+    /// Why the fleet's settings are not in force.
+    shared_problem: Option<Verdict>,
     state_writer: StateFileWriter,
     progress: Option<UpdateTaskProgress>,
     snapshots: watch::Sender<AgentSnapshot>,
@@ -134,7 +137,7 @@ impl Agent {
         if pending_settings.is_some() {
             policy.mode = Mode::SwitchingLock;
         }
-        let store = Arc::new(configured::lock_store_from_settings(&settings, &paths.state_dir));
+        let store = Arc::new(configured::agent_lock_store(&settings, &paths.state_dir));
         let (sender, inputs) = mpsc::unbounded_channel();
         let publisher = NodeRecordPublisher::start(node.clone(), &paths.state_dir, sender.clone());
         let runner = EffectRunner::new(
@@ -190,6 +193,7 @@ impl Agent {
             duplicate_id: None,
             effect_note: None,
             late_failure: None,
+            shared_problem: None,
             state_writer,
             progress: None,
             snapshots,
@@ -249,6 +253,7 @@ impl Agent {
                         self.duplicate_id = text.map(|text| Verdict::new(VerdictCode::DuplicateMachineId, text));
                         self.publish_snapshot(&self.state.clone(), read_clocks());
                     }
+                    Some(DriverInput::SharedSettings(failure)) => self.apply_shared_settings(failure)?,
                     Some(DriverInput::Progress(progress)) => {
                         self.progress = progress;
                         self.publish_snapshot(&self.state.clone(), read_clocks());
@@ -275,7 +280,7 @@ impl Agent {
                     if found != zone {
                         info!("the time zone has changed");
                         zone = found;
-                        self.apply_time_zone_change()?;
+                        self.evaluate_config_again()?;
                     }
                 }
                 _ = reload.recv() => self.reload_config()?,
@@ -402,7 +407,8 @@ impl Agent {
                 .into_iter()
                 .chain(self.late_failure.iter().filter(|_| is_current))
                 .chain(notes)
-                .chain(&self.duplicate_id),
+                .chain(&self.duplicate_id)
+                .chain(&self.shared_problem),
         )
         .with_informational_verdicts(self.effect_note.iter())
         .with_progress(self.progress.clone());
@@ -413,6 +419,8 @@ impl Agent {
             &self.history,
             now,
         );
+        snapshot.group_reader = Some(self.group_reader());
+        self.runner.group_reader.clone_from(&snapshot.group_reader);
         if let Some(report) = &self.fleet_report {
             report.queue_record(&snapshot.record);
             snapshot.fleet_store = Arc::clone(&report.store);
@@ -466,16 +474,18 @@ impl Agent {
         let wants_orders = self.settings.strategy == Strategy::FleetLock;
         if (needs_store || wants_orders) && due {
             self.last_store_poll = Some(at);
-            let (store, sender) = (Arc::clone(&self.store), self.sender.clone());
-            let groups = self.settings.lock_groups();
+            let (reader, sender) = (self.group_reader(), self.sender.clone());
             tokio::spawn(async move {
-                let views =
-                    store.view_groups(&groups).await.map_err(|error| format_error_chain(&error));
+                let views = reader.read().await.map_err(|error| format_error_chain(&error));
                 if needs_store || views.is_ok() {
                     let _ = sender.send(DriverInput::Event(Event::Store(views)));
                 }
             });
         }
+    }
+
+    fn group_reader(&self) -> GroupReader {
+        GroupReader::new((&self.bus, &self.sender), &self.store, &self.settings, &self.paths)
     }
 
     /// Marks slot holders as overdue in the lock store once they exceed their expected duration.

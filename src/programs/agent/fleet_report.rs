@@ -42,7 +42,7 @@ impl FleetReport {
             _ => {}
         }
         Some(Self {
-            store: Arc::new(configured::report_store_from_settings(settings)?),
+            store: Arc::new(configured::agent_report_store(settings, state_dir)?),
             publisher: NodeRecordPublisher::start(node.to_owned(), state_dir, inputs.clone()),
             node: node.to_owned(),
             settings: wanted,

@@ -55,7 +55,8 @@ async fn discard_vm_template_files(
     settings: &Settings,
     template: &State,
 ) -> Result<(), AgentError> {
-    for file in [reporter::TIMELINE_FILE, fleetlock::RETAINED_SLOT_FILE] {
+    for file in [reporter::TIMELINE_FILE, fleetlock::RETAINED_SLOT_FILE, fleetlock::HUB_MEMORY_FILE]
+    {
         state_file::remove_state_file(&dir.join(file))?;
     }
     // A local lock was copied with the disk. The template machine releases its slot only in its own

@@ -34,6 +34,8 @@ pub(super) enum DriverInput {
     Packages(Box<PackageNews>),
     /// The host names of all machines that use this node id, if there is more than one.
     DuplicateNodeId(Vec<String>),
+    /// The copy of the fleet's settings was replaced, or why it could not be.
+    SharedSettings(Option<String>),
     /// The progress of the running effect, or `None` when the effect has ended.
     Progress(Option<UpdateTaskProgress>),
     /// The reason why the running effect waits, such as a script that seems to hang; `None` clears it.

@@ -37,9 +37,9 @@ mod rollback;
 mod run_command;
 mod run_effect;
 mod service;
+mod shared_settings;
 mod snapshot;
 mod update_log;
 
-pub use self::error::AgentError;
-pub use self::paths::AgentPaths;
+pub use self::{error::AgentError, paths::AgentPaths};
 pub use driver::Agent;

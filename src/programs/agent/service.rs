@@ -108,11 +108,12 @@ impl AgentCallContext {
     /// Reads the lock store, and waits until the driver has processed the result. Returns the
     /// records of all nodes.
     async fn refresh_from_lock_store(&self) -> BTreeMap<String, NodeRecord> {
-        let (store, groups) = {
+        let (store, reader) = {
             let snapshot = self.snapshots.borrow();
-            (snapshot.store.clone(), snapshot.lock_groups.clone())
+            (snapshot.store.clone(), snapshot.group_reader.clone())
         };
-        let read_store = async { tokio::join!(store.view_groups(&groups), store.node_records()) };
+        let Some(reader) = reader else { return BTreeMap::new() };
+        let read_store = async { tokio::join!(reader.read_or_go_on(), store.node_records()) };
         let (views, nodes) = match tokio::time::timeout(LOCK_STORE_READ_TIMEOUT, read_store).await {
             Ok((view, nodes)) => {
                 (view.map_err(|e| format_error_chain(&e)), nodes.unwrap_or_default())

@@ -30,6 +30,8 @@ use lockkeeper_lock::{NodeRecord, SlotStore};
 use lockkeeper_releases::report::ChannelCheckReport;
 use lockkeeper_workloads::container_images::pull;
 
+use super::shared_settings::GroupReader;
+
 /// The agent's state, settings and explanation at one point in time.
 #[derive(Clone, Debug)]
 pub struct AgentSnapshot {
@@ -64,6 +66,8 @@ pub struct AgentSnapshot {
     pub store: Arc<SlotStore>,
     /// The store that lists this machine's fleet: the lock store, or the one of `fleet.report_to`.
     pub fleet_store: Arc<SlotStore>,
+    /// Reads the lock groups in that store. The driver fills it in.
+    pub group_reader: Option<GroupReader>,
     /// The release of its channel that this machine runs.
     pub release: Option<String>,
     pub channel: Option<String>,
@@ -102,6 +106,7 @@ impl AgentSnapshot {
             config_problem: config_problem.map(str::to_owned),
             store: Arc::clone(store),
             fleet_store: Arc::clone(store),
+            group_reader: None,
             release: None,
             channel: None,
             progress: None,

@@ -25,6 +25,7 @@ mod review;
 mod rules;
 pub mod serve;
 mod service;
+mod shared_settings;
 mod snaps;
 mod update_check;
 pub mod workloads;

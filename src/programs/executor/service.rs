@@ -21,7 +21,7 @@ use lockkeeper_core::{
     quarantine::Quarantine,
     reboot::stale::StaleUnitsReport,
 };
-use lockkeeper_fleet::pending::CvesByPackage;
+use lockkeeper_fleet::{pending::CvesByPackage, shared_settings::SharedSettings};
 use lockkeeper_host::{clock, command::own_executable, node};
 use lockkeeper_images::{image_plan::ImagePlan, storage::is_booted_from_unconfirmed_slot};
 use lockkeeper_packages::{
@@ -55,7 +55,7 @@ use super::{
     review, update_check,
     workloads::{config_test, late_failures, outlook, record, record_file, restore, verify},
 };
-use crate::{image_arrival as arrival, packages::earlier, snaps};
+use crate::{image_arrival as arrival, packages::earlier, shared_settings, snaps};
 
 /// The longest grace period that the `Restore` method accepts.
 const MAX_WORKLOAD_RESTORE_GRACE: Duration = Duration::from_secs(3600);
@@ -114,6 +114,10 @@ impl ExecutorMethods for AuthorizedCall {
 
     async fn set_quarantine(&self, copy: Json<Quarantine>) -> Result<(), Error> {
         quarantine::replace_copy(&self.context, check_json_argument(copy.parse())?).await
+    }
+
+    async fn set_shared_settings(&self, copy: Json<SharedSettings>) -> Result<(), Error> {
+        shared_settings::replace_copy(&self.context.config_root, check_json_argument(copy.parse())?)
     }
 
     async fn excuse_workloads(&self, names: Vec<&str>) -> Result<(), Error> {

@@ -10,11 +10,7 @@ use lockkeeper_lock::{
 };
 use lockkeeper_selection::canary::{CANARY_RECORD_SCHEMA, CanaryVerifiedVersions};
 
-use super::{
-    handler::{FleetLockRequestHandler, store_error_response},
-    response::HubResponse,
-    rights::ClientRole,
-};
+use super::{handler::FleetLockRequestHandler, response::HubResponse, rights::ClientRole};
 
 /// A record usually has about 100 kB. This is enough for 7,000 packages.
 pub(super) const MAX_CANARY_REQUEST_BYTES: usize = 500_000;
@@ -25,25 +21,17 @@ const MAX_CANARIES: usize = 256;
 /// The group and the node id have to fit into a file name. An agent's id has 32 bytes.
 const MAX_CANARY_ID_BYTES: usize = 64;
 
-fn invalid_body(why: impl Into<String>) -> HubResponse {
-    HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why)
-}
-
 impl FleetLockRequestHandler {
     pub(super) async fn handle_canary_request(
         &self,
-        body: &[u8],
+        request: CanaryRequest,
         role: &ClientRole,
     ) -> HubResponse {
-        let request: CanaryRequest = match serde_json::from_slice(body) {
-            Ok(request) => request,
-            Err(error) => return invalid_body(error.to_string()),
-        };
         let (CanaryRequest::Publish { group, .. }
         | CanaryRequest::Read { group }
         | CanaryRequest::IsReporting { group }) = &request;
         if group.len() > MAX_GROUP_NAME_BYTES || !is_valid_lock_group_name(group) {
-            return invalid_body("group is not a valid group name");
+            return HubResponse::invalid_body("group is not a valid group name");
         }
         let response = match &request {
             CanaryRequest::Publish { node, verified, .. } => {
@@ -59,7 +47,7 @@ impl FleetLockRequestHandler {
                 self.store.has_live_canary(group).await.map(|live| HubResponse::ok_with_json(&live))
             }
         };
-        response.unwrap_or_else(|error| store_error_response(&error))
+        response.unwrap_or_else(HubResponse::from)
     }
 
     async fn store_canary_record(
@@ -69,11 +57,13 @@ impl FleetLockRequestHandler {
         verified: &CanaryVerifiedVersions,
     ) -> Result<HubResponse, LockStoreError> {
         if node.len() > MAX_CANARY_ID_BYTES || !is_shell_safe_name(node) {
-            return Ok(invalid_body("node is not a valid node id"));
+            return Ok(HubResponse::invalid_body("node is not a valid node id"));
         }
         // The hub would drop the fields that it does not know.
         if verified.schema > CANARY_RECORD_SCHEMA {
-            return Ok(invalid_body("this canary's lockkeeper is newer: upgrade the hub"));
+            return Ok(HubResponse::invalid_body(
+                "this canary's lockkeeper is newer: upgrade the hub",
+            ));
         }
         let _guard = self.canary_write_lock.lock().await;
         if !self.make_room_for_canary(group, node).await? {

@@ -113,8 +113,9 @@ impl EmbeddedDatabase {
     fn commit(
         &self,
         state: &mut DatabaseHandleAndCache,
-        next: LocalLockData,
+        mut next: LocalLockData,
     ) -> Result<(), LockStoreError> {
+        *next.revision.get_or_insert_default() += 1;
         let written = match &state.redb {
             Some(redb) => write_changed_database_rows(redb, &state.content, &next),
             None => Err(redb::Error::DatabaseClosed),
@@ -142,7 +143,10 @@ fn open_and_read_database(path: &Path) -> Result<(redb::Database, LocalLockData)
         LockStoreError::Unusable { message: what }
     };
     let file = open_and_lock_file(path).map_err(unusable)?;
-    verify_last_database_commit(&file).map_err(unusable)?;
+    let mut bytes = Vec::new();
+    (&file).read_to_end(&mut bytes).map_err(|error| unusable(error.into()))?;
+    verify_last_database_commit(&bytes).map_err(unusable)?;
+    drop(bytes);
     let redb = redb::Builder::new().create_file(file).map_err(|error| unusable(error.into()))?;
     let content =
         read_all_database_rows(&redb).map_err(unusable)?.parse_into_lock_data(&location)?;
@@ -163,14 +167,12 @@ fn open_and_lock_file(path: &Path) -> Result<File, redb::Error> {
 ///
 /// redb verifies no checksums after a clean shutdown. After a crash it replaces a damaged one-phase commit, as
 /// version 0.1 wrote them, by the commit before, which may lack a holder or be empty.
-fn verify_last_database_commit(mut file: &File) -> Result<(), redb::Error> {
+pub(crate) fn verify_last_database_commit(bytes: &[u8]) -> Result<(), redb::Error> {
     /// The repair progress that redb reports only when it is about to discard the last commit.
     const REPAIR_PROGRESS_DISCARDING_COMMIT: std::ops::Range<f64> = 0.25..0.35;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
     let copy = InMemoryBackend::new();
     copy.set_len(bytes.len() as u64)?;
-    copy.write(0, &bytes)?;
+    copy.write(0, bytes)?;
     let opened = redb::Builder::new()
         .set_repair_callback(|repair| {
             if REPAIR_PROGRESS_DISCARDING_COMMIT.contains(&repair.progress()) {
@@ -201,8 +203,8 @@ fn is_database_corruption(error: &redb::Error) -> bool {
 #[must_use]
 pub fn corruption_message(path: &Path) -> String {
     format!(
-        "cannot open {0}: it is damaged. Restore it from a backup; or make sure that no machine is down for an \
-            update and move the file away, so that the hub creates a new one in which all slots are free",
+        "cannot open {0}: it is damaged. Restore it from a backup with `lockkeeper-hub restore`; or move the file \
+            away, so that the hub creates a new one, which the agents refill. Clients without an agent then lose their slots",
         path.display()
     )
 }

@@ -1,37 +1,29 @@
 //! Our extensions to the FleetLock protocol through which agents publish and read the
 //! [documents](lockkeeper_fleet::documents) that node records refer to.
 
-use hyper::StatusCode;
 use lockkeeper_fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, MAX_DOCUMENT_BYTES};
 use lockkeeper_lock::{LockStoreError, fleetlock::wire::DocumentsRequest};
 
-use super::{
-    handler::{FleetLockRequestHandler, store_error_response},
-    response::HubResponse,
-    rights::ClientRole,
-};
-
-fn invalid_body(why: impl Into<String>) -> HubResponse {
-    HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why.into())
-}
+use super::{handler::FleetLockRequestHandler, response::HubResponse, rights::ClientRole};
 
 impl FleetLockRequestHandler {
     pub(super) async fn handle_documents_request(
         &self,
-        body: &[u8],
+        request: DocumentsRequest,
         role: &ClientRole,
     ) -> HubResponse {
-        let response = match serde_json::from_slice(body) {
-            Err(error) => Ok(invalid_body(error.to_string())),
-            Ok(DocumentsRequest::Missing(ids) | DocumentsRequest::Read(ids))
+        let response = match request {
+            DocumentsRequest::Missing(ids) | DocumentsRequest::Read(ids)
                 if ids.len() > DOCUMENTS_PER_REQUEST =>
             {
-                Ok(invalid_body(format!("a request may name {DOCUMENTS_PER_REQUEST} documents")))
+                Ok(HubResponse::invalid_body(format!(
+                    "a request may name {DOCUMENTS_PER_REQUEST} documents"
+                )))
             }
-            Ok(DocumentsRequest::Missing(ids)) => {
+            DocumentsRequest::Missing(ids) => {
                 self.store.missing_documents(&ids).await.map(|ids| HubResponse::ok_with_json(&ids))
             }
-            Ok(DocumentsRequest::Read(ids)) => match role.refuse_unless_authenticated() {
+            DocumentsRequest::Read(ids) => match role.refuse_unless_authenticated() {
                 Some(refusal) => Ok(refusal),
                 None => self
                     .store
@@ -39,12 +31,12 @@ impl FleetLockRequestHandler {
                     .await
                     .map(|found| HubResponse::ok_with_json(&found)),
             },
-            Ok(DocumentsRequest::Put { node, text }) => match role.refuse_unless_own_id(&node) {
+            DocumentsRequest::Put { node, text } => match role.refuse_unless_own_id(&node) {
                 Some(refusal) => Ok(refusal),
                 None => self.put_document(&node, &text).await,
             },
         };
-        response.unwrap_or_else(|error| store_error_response(&error))
+        response.unwrap_or_else(HubResponse::from)
     }
 
     /// Accepts only documents that the client's record refers to, which limits their number.
@@ -54,7 +46,7 @@ impl FleetLockRequestHandler {
         if text.len() > MAX_DOCUMENT_BYTES
             || !report.is_some_and(|report| report.documents.ids().any(|used| used == id))
         {
-            return Ok(invalid_body(
+            return Ok(HubResponse::invalid_body(
                 "the document is too large, or the node's record does not refer to it",
             ));
         }

@@ -1,22 +1,28 @@
 //! The group endpoint, our extension to the FleetLock protocol. It shows a lock group, and
 //! applies the changes that the client has the right to make.
 
+use std::sync::Arc;
+
 use hyper::StatusCode;
-use lockkeeper_core::lock::{
-    change::{SemaphoreAdminOp, SemaphoreChange},
-    history::{LockHistoryAction, LockHistoryEntry},
-    semaphore::LockGroupView,
+use lockkeeper_core::{
+    cycle::request::RequestOutcome,
+    lock::{
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        halts::{HUB_AUTHOR, halts_lifted_by_resume},
+        history::LockHistoryAction,
+        semaphore::LockGroupView,
+    },
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    LockStoreError,
-    fleetlock::wire::{
-        ClientParams, ERROR_KIND_NO_RIGHT, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
-    },
+    LockStoreError, NodeRecord,
+    fleetlock::wire::{ERROR_KIND_NO_RIGHT, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse},
 };
 use tracing::info;
 
-use super::{handler::FleetLockRequestHandler, response::HubResponse, rights::ClientRole};
+use super::{
+    handler::FleetLockRequestHandler, limits, recent::RECENT, response::HubResponse, rights::Caller,
+};
 
 /// Maximum number of history entries in a response; the newest are kept.
 const MAX_HISTORY_ENTRIES: usize = 1000;
@@ -26,67 +32,121 @@ impl FleetLockRequestHandler {
     pub(super) async fn query_or_change_group(
         &self,
         request: QueryOrChangeGroupRequest,
-        role: &ClientRole,
-    ) -> HubResponse {
+        caller: &Caller,
+    ) -> Result<HubResponse, HubResponse> {
         let QueryOrChangeGroupRequest {
-            client_params: ClientParams { group, .. },
+            client_params,
             change,
             history,
             with_orders,
+            with_settings,
         } = request;
-        let group = group.as_str();
-        let groups = [group.to_owned()];
-        let current = match self.store.view_groups(&groups).await {
-            Ok(mut views) => views.remove(group).unwrap_or_default(),
-            Err(error) => return super::handler::store_error_response(&error),
-        };
-        let Some(change) = change else {
-            let entries =
-                if history { self.store.group_history(group).await } else { Ok(Vec::new()) };
-            return match entries {
-                Ok(mut entries) => {
-                    let of_orders = [LockHistoryAction::Ordered, LockHistoryAction::OrderEnded];
-                    entries.retain(|entry| with_orders || !of_orders.contains(&entry.action));
-                    let old = entries.len().saturating_sub(MAX_HISTORY_ENTRIES);
-                    entries.drain(..old);
-                    group_state_response(current, entries)
-                }
-                Err(error) => super::handler::store_error_response(&error),
-            };
-        };
-        let allowed = role.check_may_change(&change.op, &current.slots);
-        let change = match allowed.and_then(|()| with_expiry_by_own_clock(change)) {
-            Ok(change) => change,
-            Err(why) => {
-                let (status, kind) = (StatusCode::FORBIDDEN, ERROR_KIND_NO_RIGHT);
-                return HubResponse::refused_change(status, kind, why, current.slots);
-            }
-        };
-        let (by, reason) = (change.by.clone(), change.reason.clone());
-        match self.store.apply_semaphore_change(group, &change).await {
-            Ok(view) => {
-                info!(
-                    group,
-                    by,
-                    reason,
-                    "{}",
-                    change.history_entry(&current.slots, clock::wall_clock_now()).action.name()
-                );
-                group_state_response(view, Vec::new())
-            }
-            Err(LockStoreError::Refused(refusal)) => HubResponse::refused_change(
-                StatusCode::CONFLICT,
-                "change_refused",
-                refusal.to_string(),
-                current.slots,
-            ),
-            Err(error) => super::handler::store_error_response(&error),
+        let group = client_params.group.as_str();
+        let mut view = self.view_group(group).await?;
+        if let Some(change) = change {
+            view = self.change_group(group, view, change, caller).await?;
         }
+        if let Some(recovery) = self.losses.recovery().await? {
+            view.slots = view.slots.with_halt(recovery.as_halt());
+        }
+        let mut history = if history { self.store.group_history(group).await? } else { Vec::new() };
+        history.retain(|entry| match entry.action {
+            LockHistoryAction::Ordered | LockHistoryAction::OrderEnded => with_orders,
+            LockHistoryAction::SettingChanged => with_settings,
+            _ => true,
+        });
+        history.drain(..history.len().saturating_sub(MAX_HISTORY_ENTRIES));
+        let mut settings = None;
+        if with_settings {
+            let read = async { self.store.shared_settings(None).await.map(Arc::new) };
+            settings = Some(self.settings.get(RECENT, read).await?.for_groups(&[group.to_owned()]));
+        }
+        Ok(HubResponse::Group(Box::new(QueryOrChangeGroupResponse {
+            view,
+            history,
+            settings,
+            signature: None,
+        })))
     }
-}
 
-fn group_state_response(view: LockGroupView, history: Vec<LockHistoryEntry>) -> HubResponse {
-    HubResponse::Group(Box::new(QueryOrChangeGroupResponse { view, history }))
+    async fn change_group(
+        &self,
+        group: &str,
+        mut view: LockGroupView,
+        change: SemaphoreChange,
+        caller: &Caller,
+    ) -> Result<LockGroupView, HubResponse> {
+        let before = view.slots.clone();
+        let allowed = caller.check_may_change(&change.op, &before);
+        let mut change =
+            allowed.and_then(|()| with_expiry_by_own_clock(change)).map_err(|why| {
+                HubResponse::refused_change(
+                    StatusCode::FORBIDDEN,
+                    ERROR_KIND_NO_RIGHT,
+                    why,
+                    before.clone(),
+                )
+            })?;
+        let conflict = |why: String| {
+            HubResponse::refused_change(StatusCode::CONFLICT, "change_refused", why, before.clone())
+        };
+        if matches!(change.op, SemaphoreAdminOp::Resume | SemaphoreAdminOp::SetMax(2..))
+            && let Some(why) = self.losses.reason_not_to_lift().await?
+        {
+            return Err(conflict(why));
+        }
+        let author = self.author(caller, &change.by).await?;
+        if let SemaphoreAdminOp::Halt { halt, .. } = &mut change.op {
+            author.sign(halt, caller);
+        }
+        limits::check_change(&mut change, &before, &caller.role)?;
+        self.limits.check_group(&self.store, group, &caller.role).await?;
+        let ops = if change.op == SemaphoreAdminOp::Resume {
+            let liftable = before.halts().filter(|halt| caller.may_lift(halt.node.as_ref()));
+            let lifted = halts_lifted_by_resume(author.signature(&change.by), liftable);
+            lifted.into_iter().cloned().map(SemaphoreAdminOp::EndHalt).collect()
+        } else {
+            vec![change.op]
+        };
+        for op in ops {
+            let change =
+                SemaphoreChange { op, by: author.history.clone(), reason: change.reason.clone() };
+            let changed = self.store.apply_semaphore_change(group, &change).await;
+            self.note_change(group);
+            view = changed.map_err(|error| match error {
+                LockStoreError::Refused(refusal) => conflict(refusal.to_string()),
+                error => error.into(),
+            })?;
+            let action = change.history_entry(&before, clock::wall_clock_now()).action;
+            info!(group, by = change.by, reason = change.reason, "{}", action.name());
+        }
+        Ok(view)
+    }
+
+    /// Withdraws the order that `record` reports as failed. Its machine has no right to do that itself,
+    /// and its halt would not stop the other groups.
+    pub(super) async fn withdraw_failed_order(
+        &self,
+        record: &NodeRecord,
+    ) -> Result<(), LockStoreError> {
+        let is_failing = ["failed", "undoing"].contains(&record.phase.as_str());
+        let status = record.report.as_ref().and_then(|report| report.order.as_ref());
+        let failed =
+            status.filter(|status| status.outcome.map_or(is_failing, RequestOutcome::is_failure));
+        let Some(id) = failed.and_then(|status| status.order) else { return Ok(()) };
+        let reason = format!("the order has failed on {}", record.name);
+        let change = SemaphoreChange {
+            op: SemaphoreAdminOp::WithdrawOrder { id },
+            by: HUB_AUTHOR.to_owned(),
+            reason,
+        };
+        for (group, view) in self.store.view_all_groups().await? {
+            if view.slots.order.is_some_and(|order| order.id == id) {
+                self.store.apply_semaphore_change(&group, &change).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Recomputes a halt's expiry by the hub's own clock.

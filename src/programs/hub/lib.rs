@@ -2,35 +2,57 @@
 //! agent and to agents that should not have access to etcd.
 //!
 //! ```text
-//! connection (TLS) ─► http: path, method, token, header, body ─► handler: one client at a time ─► store
+//! connection (TLS) ─► http: path, token, body, stamp ─► handler ─► waiting room ─► store
 //! ```
 //!
-//! The hub keeps no lock state of its own: slots and queue are in the lock store. So any number of
-//! hubs can serve one etcd, and agents that use etcd directly wait in the same queue.
+//! Slots and the front of each queue are in the lock store. So any number of hubs can serve one etcd,
+//! and agents that use etcd directly wait in the same queue. [`init`] and [`manage`] are the commands
+//! that root runs beside the hub.
 
+mod authors;
 pub mod background;
 mod canaries;
+mod connections;
+pub mod console;
 pub mod database;
 mod documents;
 mod group;
 mod handler;
 mod http;
 pub mod init;
-mod poll_intervals;
+mod limits;
+pub mod manage;
 mod quarantine;
 mod queue_policy;
+mod recent;
 mod records;
+mod recovery;
+mod refusals;
+mod reload;
+mod reminders;
 mod report_schedule;
 mod response;
 mod rights;
 mod secrets;
+mod secrets_error;
 mod server;
+mod settings;
+mod token_users;
+mod tokens;
 mod view;
+mod waiting_room;
 
-pub use self::{handler::FleetLockRequestHandler, queue_policy::QueueTimingPolicy};
-pub use secrets::{ListenerSecrets, SecretsError};
-pub use server::{HubServer, ListenerService, ServerLimits};
-pub use view::CachedFleetReader;
+pub use self::{
+    handler::FleetLockRequestHandler,
+    http::client_paths,
+    queue_policy::QueueTimingPolicy,
+    recovery::{RecoveryProgress, end_of_caution},
+    reload::{ReloadError, ReloadableSecrets},
+    secrets::ListenerSecrets,
+    secrets_error::SecretsError,
+    server::{HubServer, ListenerService, ServerLimits},
+    view::CachedFleetReader,
+};
 
 use lockkeeper_config::hub::{HubLockStoreKind, HubSettings};
 use lockkeeper_lock::{

@@ -1,68 +1,80 @@
 //! Our extension to the FleetLock protocol for the fleet's quarantine. Like a halt, any client may
-//! add to it and lift it.
+//! add to it.
 
 use hyper::StatusCode;
 use lockkeeper_core::quarantine::QuarantineChange;
-use lockkeeper_lock::{LockStoreError, fleetlock::wire::QuarantineRequest};
+use lockkeeper_lock::fleetlock::wire::QuarantineRequest;
 use tracing::info;
 
 use super::{
-    handler::{FleetLockRequestHandler, store_error_response},
+    handler::FleetLockRequestHandler,
     response::HubResponse,
-    rights::ClientRole,
+    rights::{Caller, ClientRole, needs_administrator_message},
 };
 
 impl FleetLockRequestHandler {
     pub(super) async fn handle_quarantine_request(
         &self,
-        body: &[u8],
-        role: &ClientRole,
-    ) -> HubResponse {
-        let request = match serde_json::from_slice(body) {
-            Ok(request) => request,
-            Err(error) => {
-                let (status, kind) = (StatusCode::BAD_REQUEST, "invalid_body");
-                return HubResponse::error_with_status(status, kind, error.to_string());
+        request: QuarantineRequest,
+        caller: &Caller,
+    ) -> Result<HubResponse, HubResponse> {
+        Ok(match request {
+            QuarantineRequest::Read => {
+                HubResponse::ok_with_json(&self.store.read_quarantine().await?)
             }
-        };
-        let store = &self.store;
-        let response = match request {
-            QuarantineRequest::Read => store.read_quarantine().await.map(ok_with_json),
-            QuarantineRequest::Change(change) => self.change_quarantine(&change, role).await,
+            QuarantineRequest::Change(change) => self.change_quarantine(*change, caller).await?,
             QuarantineRequest::EndPassed => {
-                store.end_passed_quarantine_entries().await.map(ok_with_json)
+                let _permit = self.limits.wait_to_read_fleet().await?;
+                HubResponse::ok_with_json(&self.store.end_passed_quarantine_entries().await?)
             }
             QuarantineRequest::Ignoring => {
-                store.machines_ignoring_quarantine().await.map(|names| {
-                    // An unknown client must not learn which machines are out of date.
-                    let is_hidden = *role == ClientRole::Anonymous && !names.is_empty();
-                    ok_with_json(if is_hidden {
-                        ["some machines".to_owned()].into()
-                    } else {
-                        names
-                    })
-                })
+                let _permit = self.limits.wait_to_read_fleet().await?;
+                let mut names = self.store.machines_ignoring_quarantine().await?;
+                // An unknown client must not learn which machines are out of date.
+                if caller.role == ClientRole::Anonymous && !names.is_empty() {
+                    names = ["some machines".to_owned()].into();
+                }
+                HubResponse::ok_with_json(&names)
             }
-        };
-        response.unwrap_or_else(|error| store_error_response(&error))
+        })
     }
 
     async fn change_quarantine(
         &self,
-        change: &QuarantineChange,
-        role: &ClientRole,
-    ) -> Result<HubResponse, LockStoreError> {
-        if let QuarantineChange::Add(entry) = change
-            && let Some(refusal) = entry.node.as_ref().and_then(|id| role.refuse_unless_own_id(id))
-        {
-            return Ok(refusal);
-        }
+        mut change: QuarantineChange,
+        caller: &Caller,
+    ) -> Result<HubResponse, HubResponse> {
         let stored = self.store.read_quarantine().await?.unwrap_or_default();
-        if let Err(why) = stored.with_change(change) {
-            let (status, kind) = (StatusCode::UNPROCESSABLE_ENTITY, "quarantine_refused");
-            return Ok(HubResponse::error_with_status(status, kind, why.to_string()));
+        match &mut change {
+            QuarantineChange::Add(entry) => {
+                if let Some(refusal) =
+                    entry.node.as_ref().and_then(|id| caller.role.refuse_unless_own_id(id))
+                {
+                    return Err(refusal);
+                }
+                let author = self.author(caller, &entry.by).await?;
+                entry.by = if entry.node.is_some() { author.machine } else { author.history };
+            }
+            QuarantineChange::Lift(lift) => {
+                if !stored
+                    .selected_by(&lift.name)
+                    .iter()
+                    .all(|entry| caller.may_lift(entry.node.as_ref()))
+                {
+                    let action = "lift a quarantine that is not this machine's own failure";
+                    return Err(HubResponse::forbidden(needs_administrator_message(action)));
+                }
+                if let Some(why) = self.losses.reason_not_to_lift().await? {
+                    return Err(refusal(why));
+                }
+                lift.by = self.author(caller, &lift.by).await?.history;
+            }
         }
-        let changed = self.store.change_quarantine(change).await?;
+        if let Err(why) = stored.with_change(&change) {
+            return Err(refusal(why.to_string()));
+        }
+        let changed = self.store.change_quarantine(&change).await?;
+        self.losses.note_change();
         match change {
             QuarantineChange::Add(entry) => info!("{}", entry.describe()),
             QuarantineChange::Lift(lift) => {
@@ -74,11 +86,10 @@ impl FleetLockRequestHandler {
                 );
             }
         }
-        Ok(ok_with_json(changed))
+        Ok(HubResponse::ok_with_json(&changed))
     }
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "it is passed to `map`")]
-fn ok_with_json(document: impl serde::Serialize) -> HubResponse {
-    HubResponse::ok_with_json(&document)
+fn refusal(why: String) -> HubResponse {
+    HubResponse::error_with_status(StatusCode::UNPROCESSABLE_ENTITY, "quarantine_refused", why)
 }

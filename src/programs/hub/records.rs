@@ -3,9 +3,12 @@
 
 use std::sync::Arc;
 
-use hyper::StatusCode;
 use lockkeeper_core::lock::semaphore::{MAX_GROUPS_PER_NODE, is_valid_lock_group_name};
-use lockkeeper_fleet::{documents::DOCUMENTS_PER_REQUEST, record::RelayedRecord};
+use lockkeeper_fleet::{
+    documents::DOCUMENTS_PER_REQUEST,
+    overview::{Fleet, FleetMachine, HubWarning},
+    record::{HubContact, RelayedRecord},
+};
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     LockStoreError,
@@ -15,33 +18,47 @@ use lockkeeper_notify as notify;
 use tokio::time::Instant;
 
 use super::{
-    handler::{FleetLockRequestHandler, store_error_response},
+    handler::FleetLockRequestHandler,
+    limits::{MAX_NAME_BYTES, shorten_fleet},
     response::HubResponse,
-    rights::ClientRole,
+    rights::{Caller, ClientRole, needs_administrator_message},
 };
 
 impl FleetLockRequestHandler {
-    /// Stores the node record in `body`, or deletes the stored one if the request has no record.
+    /// Stores the node record of `request`, or deletes the stored one if it has no record.
     pub(super) async fn store_or_delete_node_record(
         &self,
-        body: &[u8],
-        role: &ClientRole,
-    ) -> HubResponse {
-        let bad = |why: String| {
-            HubResponse::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why)
-        };
-        let PublishNodeRecordRequest { id, mut record } = match serde_json::from_slice(body) {
-            Ok(request) => request,
-            Err(error) => return bad(format!("the body is not {{\"id\",\"record\"}}: {error}")),
-        };
+        PublishNodeRecordRequest { id, record }: PublishNodeRecordRequest,
+        caller: &Caller,
+        contact: HubContact,
+    ) -> Result<HubResponse, HubResponse> {
+        let bad = |why: String| Err(HubResponse::invalid_body(why));
         if !(1..=MAX_CLIENT_ID_BYTES).contains(&id.len()) {
             return bad(format!("id must have 1 to {MAX_CLIENT_ID_BYTES} bytes"));
         }
-        if let Some(refusal) = role.refuse_unless_own_id(&id) {
-            return refusal;
+        if record.is_none() && !caller.role.may_act_as(&id) {
+            return Err(HubResponse::forbidden(needs_administrator_message(
+                "remove another machine",
+            )));
         }
-        let mut next_report = None;
-        if let Some(report) = record.as_mut().and_then(|record| record.report.as_mut()) {
+        if let Some(refusal) = caller.role.refuse_unless_own_id(&id) {
+            return Err(refusal);
+        }
+        let sends_messages = self.outbox.is_some();
+        let mut response =
+            PublishNodeRecordResponse { sends_messages, duplicates: Vec::new(), next_report: None };
+        let Some(mut record) = record else {
+            let was_known = self.store.client_record(&id).await?.is_some();
+            self.forget_client(&id).await?;
+            if was_known {
+                self.losses.note_removed_machine().await?;
+            }
+            return Ok(HubResponse::ok_with_json(&response));
+        };
+        if record.name.len() > MAX_NAME_BYTES {
+            return bad(format!("a name has at most {MAX_NAME_BYTES} bytes"));
+        }
+        if let Some(report) = &mut record.report {
             if report.groups.len() > MAX_GROUPS_PER_NODE
                 || !report.groups.iter().all(|group| is_valid_lock_group_name(group))
             {
@@ -54,31 +71,18 @@ impl FleetLockRequestHandler {
             }
             // The hub, not the client, decides the settle time of its clients' groups.
             report.timings.settle = u32::try_from(self.policy.settle.as_secs()).unwrap_or(u32::MAX);
-            next_report = report.timings.report.map(|_| self.reports.schedule_next(Instant::now()));
-            report.timings.report = next_report;
+            response.next_report =
+                report.timings.report.map(|_| self.reports.schedule_next(Instant::now()));
+            report.timings.report = response.next_report;
         }
-        let stored = match record {
-            Some(record) => {
-                self.store
-                    .store_client_record(RelayedRecord {
-                        node: id,
-                        received_at: clock::wall_clock_now(),
-                        record: Arc::new(record),
-                    })
-                    .await
-            }
-            None => self.forget_client(&id).await.map(|()| Vec::new()),
-        };
-        stored.map_or_else(
-            |error| store_error_response(&error),
-            |duplicates| {
-                HubResponse::ok_with_json(&PublishNodeRecordResponse {
-                    sends_messages: self.outbox.is_some(),
-                    duplicates,
-                    next_report,
-                })
-            },
-        )
+        if caller.is_strict {
+            Box::pin(self.withdraw_failed_order(&record)).await?;
+        }
+        let (received_at, record, contact) =
+            (clock::wall_clock_now(), Arc::new(record), Some(Box::new(contact)));
+        let relayed = RelayedRecord { node: id, received_at, record, contact };
+        response.duplicates = self.store.store_client_record(relayed).await?;
+        Ok(HubResponse::ok_with_json(&response))
     }
 
     /// Deletes a client's canary records, and then its status record.
@@ -91,22 +95,54 @@ impl FleetLockRequestHandler {
         self.store.forget_client(id).await
     }
 
-    pub(super) async fn respond_with_fleet(&self, role: &ClientRole) -> HubResponse {
-        if let Some(refusal) = role.refuse_unless_authenticated() {
-            return refusal;
+    pub(super) async fn respond_with_fleet(
+        &self,
+        caller: &Caller,
+    ) -> Result<HubResponse, HubResponse> {
+        if let Some(refusal) = caller.role.refuse_unless_authenticated() {
+            return Err(refusal);
         }
-        self.store.read_fleet().await.map_or_else(
-            |error| store_error_response(&error),
-            |fleet| HubResponse::ok_with_json(&fleet),
-        )
+        let _permit = self.limits.wait_to_read_fleet().await?;
+        let mut fleet =
+            Fleet { hub_warnings: warnings_for(caller), ..self.store.read_fleet().await? };
+        self.complete_fleet(&mut fleet).await;
+        shorten_fleet(&mut fleet)?;
+        Ok(HubResponse::ok_with_json(&fleet))
+    }
+
+    /// Adds what only the hub knows: the clients that wait without a ticket, and its own halt.
+    pub(super) async fn complete_fleet(&self, fleet: &mut Fleet) {
+        self.room.extend_queues(&mut fleet.groups);
+        let Ok(Some(recovery)) = self.losses.recovery().await else { return };
+        for group in fleet.machines.values().flat_map(FleetMachine::groups) {
+            fleet.groups.entry(group.clone()).or_default();
+        }
+        for view in fleet.groups.values_mut() {
+            view.slots = view.slots.with_halt(recovery.as_halt());
+        }
     }
 
     /// Responds with the reasons why notifications cannot be delivered.
-    pub(super) async fn handle_notification_problems(&self) -> HubResponse {
-        let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await;
-        problems.map_or_else(
-            |error| store_error_response(&error),
-            |problems| HubResponse::ok_with_json(&problems),
-        )
+    pub(super) async fn handle_notification_problems(&self) -> Result<HubResponse, HubResponse> {
+        Ok(HubResponse::ok_with_json(
+            &notify::delivery_problems(&self.store, self.outbox.as_deref()).await?,
+        ))
     }
+}
+
+/// It is the agent that reads the fleet for `rebootctl doctor`, so `caller` has the agent's token.
+fn warnings_for(caller: &Caller) -> Vec<HubWarning> {
+    let loose = (!caller.is_strict).then_some((
+        "every machine can lift the halts and quarantines of others, withdraw orders, and sign with any name",
+        "sudoedit /etc/lockkeeper-hub/hub.toml  # on the hub: set strict = true in [auth], and restart it",
+    ));
+    let administrator = (caller.role == ClientRole::Administrator).then_some((
+        "the agent has an administrator's token, so members of the group lockkeeper can administer the fleet",
+        "rebootctl join --repair  # as root; if the token was set by hand, join with the ordinary string",
+    ));
+    let warning = |(text, command): (&str, &str)| HubWarning {
+        text: text.to_owned(),
+        command: command.to_owned(),
+    };
+    loose.into_iter().chain(administrator).map(warning).collect()
 }

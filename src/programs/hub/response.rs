@@ -1,6 +1,6 @@
 //! The responses of the hub's FleetLock API, and their encoding as HTTP.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use http_body_util::Full;
 use hyper::{
@@ -8,14 +8,20 @@ use hyper::{
     body::Bytes,
     header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE},
 };
-use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockGroupView};
+use lockkeeper_core::{
+    lock::semaphore::{GroupSemaphore, LockGroupView},
+    text::truncate_with_ellipsis,
+};
 use lockkeeper_lock::{
     FencingToken, LockStoreError,
     fleetlock::wire::{
-        ERROR_KIND_NO_RIGHT, FENCING_TOKEN_HEADER, FleetLockProblem, HUB_MARKER_HEADER,
-        KIND_DUPLICATE_ID, QueryOrChangeGroupResponse,
+        ERROR_KIND_NO_RIGHT, ERROR_KIND_OVERLOADED, FENCING_TOKEN_HEADER, FleetLockProblem,
+        HUB_MARKER_HEADER, KIND_DUPLICATE_ID, MAX_LOCK_RESPONSE_BYTES, QueryOrChangeGroupResponse,
+        WAIT_HEADER,
     },
 };
+use serde::Serialize;
+use tracing::warn;
 
 /// A response of the hub's FleetLock API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +45,36 @@ pub(super) struct ErrorResponse {
     problem: FleetLockProblem,
     retry_after: Option<Duration>,
     allow: Option<&'static str>,
+    /// The value of [`WAIT_HEADER`].
+    last_change: Option<u64>,
+}
+
+impl From<LockStoreError> for HubResponse {
+    fn from(error: LockStoreError) -> Self {
+        warn!("lock store request failed: {error}");
+        Self::from_store_error(&error)
+    }
+}
+
+impl ErrorResponse {
+    /// Leaves out as much of `view` as clients could not read.
+    fn new(
+        status: StatusCode,
+        kind: &str,
+        value: String,
+        view: Option<LockGroupView>,
+    ) -> Box<Self> {
+        let mut problem = FleetLockProblem { kind: kind.to_owned(), value, view };
+        if json_len(&problem) > MAX_LOCK_RESPONSE_BYTES {
+            problem.value = truncate_with_ellipsis(&problem.value, 1000);
+            problem
+                .view
+                .iter_mut()
+                .for_each(|view| (view.slots.more_halts, view.queue) = Default::default());
+            problem.view.take_if(|view| json_len(view) > MAX_LOCK_RESPONSE_BYTES / 2);
+        }
+        Box::new(Self { status, problem, retry_after: None, allow: None, last_change: None })
+    }
 }
 
 impl HubResponse {
@@ -54,8 +90,20 @@ impl HubResponse {
         kind: &str,
         value: impl Into<String>,
     ) -> Self {
-        let problem = FleetLockProblem { kind: kind.to_owned(), value: value.into(), view: None };
-        Self::Problem(Box::new(ErrorResponse { status, problem, retry_after: None, allow: None }))
+        Self::Problem(ErrorResponse::new(status, kind, value.into(), None))
+    }
+
+    pub(super) fn invalid_body(why: impl Into<String>) -> Self {
+        Self::error_with_status(StatusCode::BAD_REQUEST, "invalid_body", why)
+    }
+
+    /// Creates the response for a request that the hub has no capacity for.
+    pub(super) fn overloaded(pause: Duration) -> Self {
+        let value = format!("the hub has too much to do: ask again in {} s", pause.as_secs());
+        let mut error =
+            ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, ERROR_KIND_OVERLOADED, value, None);
+        error.retry_after = Some(pause);
+        Self::Problem(error)
     }
 
     /// Creates the response for a request that the client has no right to make.
@@ -71,8 +119,7 @@ impl HubResponse {
         slots: GroupSemaphore,
     ) -> Self {
         let view = Some(LockGroupView { slots, ..LockGroupView::default() });
-        let problem = FleetLockProblem { kind: kind.to_owned(), value, view };
-        Self::Problem(Box::new(ErrorResponse { status, problem, retry_after: None, allow: None }))
+        Self::Problem(ErrorResponse::new(status, kind, value, view))
     }
 
     /// Creates the response for a client that must wait for a slot. The status is 423 Locked,
@@ -81,37 +128,30 @@ impl HubResponse {
         kind: &str,
         value: String,
         view: LockGroupView,
-        poll_interval: Option<Duration>,
+        (retry_after, last_change): (Option<Duration>, Option<u64>),
     ) -> Self {
-        let problem = FleetLockProblem { kind: kind.to_owned(), value, view: Some(view) };
-        let status = StatusCode::LOCKED;
-        Self::Problem(Box::new(ErrorResponse {
-            status,
-            problem,
-            retry_after: poll_interval,
-            allow: None,
-        }))
+        let mut error = ErrorResponse::new(StatusCode::LOCKED, kind, value, Some(view));
+        (error.retry_after, error.last_change) = (retry_after, last_change);
+        Self::Problem(error)
     }
 
     /// Creates the 409 Conflict response for a node id whose slot another installation holds.
     /// `view` shows that holder.
     pub(super) fn duplicate_node(value: String, view: LockGroupView) -> Self {
-        let problem =
-            FleetLockProblem { kind: KIND_DUPLICATE_ID.to_owned(), value, view: Some(view) };
-        let status = StatusCode::CONFLICT;
-        Self::Problem(Box::new(ErrorResponse { status, problem, retry_after: None, allow: None }))
+        Self::Problem(ErrorResponse::new(
+            StatusCode::CONFLICT,
+            KIND_DUPLICATE_ID,
+            value,
+            Some(view),
+        ))
     }
 
     /// Creates the 405 response for a request with a method other than `allow`.
     pub(super) fn method_not_allowed(allow: &'static str) -> Self {
-        let (status, kind) = (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed".to_owned());
-        let problem = FleetLockProblem { kind, value: format!("use {allow}"), view: None };
-        Self::Problem(Box::new(ErrorResponse {
-            status,
-            problem,
-            retry_after: None,
-            allow: Some(allow),
-        }))
+        let (status, kind) = (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed");
+        let mut error = ErrorResponse::new(status, kind, format!("use {allow}"), None);
+        error.allow = Some(allow);
+        Self::Problem(error)
     }
 
     /// Converts an error of the lock store into an error response.
@@ -124,6 +164,16 @@ impl HubResponse {
             LockStoreError::Unusable { .. } => (StatusCode::SERVICE_UNAVAILABLE, "store_unusable"),
         };
         Self::error_with_status(status, kind, error.to_string())
+    }
+
+    pub(super) fn is_store_failure(&self) -> bool {
+        matches!(self, Self::Problem(error) if error.status == StatusCode::SERVICE_UNAVAILABLE)
+    }
+
+    /// Returns the text of a refusal or a failure.
+    pub(super) fn problem_text(&self) -> Option<&str> {
+        let Self::Problem(error) = self else { return None };
+        Some(&error.problem.value)
     }
 
     /// Returns a short name for the kind of response, for the log.
@@ -167,6 +217,9 @@ impl HubResponse {
                 if let Some(pause) = error.retry_after {
                     headers.insert(RETRY_AFTER, HeaderValue::from(pause.as_secs().max(1)));
                 }
+                if let Some(number) = error.last_change {
+                    headers.insert(WAIT_HEADER, HeaderValue::from(number));
+                }
                 if let Some(methods) = error.allow {
                     headers.insert(ALLOW, HeaderValue::from_static(methods));
                 }
@@ -177,4 +230,21 @@ impl HubResponse {
         }
         response
     }
+}
+
+/// Returns the length of `value` as JSON, without building that.
+pub(super) fn json_len(value: &impl Serialize) -> usize {
+    struct Counter(usize);
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut counter = Counter(0);
+    serde_json::to_writer(&mut counter, value).map_or(usize::MAX, |()| counter.0)
 }

@@ -5,7 +5,7 @@ use lockkeeper_lock::fleetlock::wire::FLEET_LOCK_NONCE;
 
 use super::response::HubResponse;
 
-/// The role that a client's credentials give it. Every role may halt and resume a group.
+/// The role that a client's credentials give it. Every role may halt a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ClientRole {
     /// A client of a hub that requires no credentials. Like `Shared`, but it may not read the fleet.
@@ -16,6 +16,20 @@ pub(super) enum ClientRole {
     Machine(String),
     /// May do all that `rebootctl` can do with etcd.
     Administrator,
+}
+
+/// A client that the hub has admitted.
+#[derive(Clone, Debug)]
+pub(super) struct Caller {
+    pub role: ClientRole,
+    /// The name on its line of a token file.
+    pub name: Option<String>,
+    /// The machine for which its token was derived.
+    pub node: Option<String>,
+    /// The digest of that line.
+    pub token: Option<String>,
+    /// The setting `auth.strict`.
+    pub is_strict: bool,
 }
 
 impl ClientRole {
@@ -38,29 +52,48 @@ impl ClientRole {
             tls.client_ca_file; set one, or use its page";
         (*self == Self::Anonymous).then(|| HubResponse::forbidden(why))
     }
+}
 
-    /// Checks that this role may apply `op` to a group with these `slots`. The error says how to get
+impl Caller {
+    /// Returns whether the client may lift what the machine `owner` has set, or somebody unknown.
+    pub(super) fn may_lift(&self, owner: Option<&String>) -> bool {
+        match &self.role {
+            ClientRole::Administrator => true,
+            ClientRole::Machine(own) if owner == Some(own) => true,
+            _ => !self.is_strict,
+        }
+    }
+
+    /// Checks that this client may apply `op` to a group with these `slots`. The error says how to get
     /// the right.
     pub(super) fn check_may_change(
         &self,
         op: &SemaphoreAdminOp,
         slots: &GroupSemaphore,
     ) -> Result<(), String> {
-        let is_own_id = |id: &str| matches!(self, Self::Machine(own) if own == id);
+        let is_own_id = |id: &str| matches!(&self.role, ClientRole::Machine(own) if own == id);
         let (is_allowed, action) = match op {
-            SemaphoreAdminOp::Halt { .. }
-            | SemaphoreAdminOp::Resume
-            | SemaphoreAdminOp::EndHalt(_)
-            | SemaphoreAdminOp::WithdrawOrder { .. } => return Ok(()),
-            SemaphoreAdminOp::MarkOverdue { .. } => {
-                return Err("only the hub itself marks a holder as overdue".to_owned());
+            SemaphoreAdminOp::Halt { .. } => return Ok(()),
+            SemaphoreAdminOp::Resume => (
+                slots.halt.is_none() || slots.halts().any(|halt| self.may_lift(halt.node.as_ref())),
+                LIFT_OTHER_HALT,
+            ),
+            SemaphoreAdminOp::EndHalt(halt) => (self.may_lift(halt.node.as_ref()), LIFT_OTHER_HALT),
+            SemaphoreAdminOp::WithdrawOrder { id } => (
+                !self.is_strict || slots.order.as_ref().is_none_or(|order| order.id != *id),
+                "withdraw an order",
+            ),
+            SemaphoreAdminOp::MarkOverdue { .. } | SemaphoreAdminOp::Restore(_) => {
+                return Err(
+                    "only the hub itself marks a holder as overdue, or restores one".to_owned()
+                );
             }
             SemaphoreAdminOp::SetMax(_) => (false, "set the number of slots"),
             SemaphoreAdminOp::Order(_) => (false, "order other machines to update"),
             SemaphoreAdminOp::Lock(holder) => {
                 (holder.is_manual() && is_own_id(&holder.node), "take this slot by hand")
             }
-            SemaphoreAdminOp::Unlock(node) if matches!(self, Self::Machine(_)) => {
+            SemaphoreAdminOp::Unlock(node) if matches!(self.role, ClientRole::Machine(_)) => {
                 (is_own_id(node), FREE_OTHER_SLOT)
             }
             // As in the FleetLock protocol, a client that may request slots under any id may also
@@ -70,18 +103,19 @@ impl ClientRole {
                 "free a slot that was not granted by the hub",
             ),
         };
-        if is_allowed || *self == Self::Administrator {
+        if is_allowed || self.role == ClientRole::Administrator {
             return Ok(());
         }
         Err(needs_administrator_message(action))
     }
 }
 
+const LIFT_OTHER_HALT: &str = "lift a halt that somebody else has set";
 pub(super) const FREE_OTHER_SLOT: &str = "free another machine's slot";
 
 pub(super) fn needs_administrator_message(action: &str) -> String {
     format!(
-        "only an administrator may {action}. To give this machine that right, join it with the string that \
+        "only an administrator may {action}. Run this as root on a machine that has joined with the string that \
             `lockkeeper-hub init --admin` prints on the hub"
     )
 }

@@ -2,45 +2,40 @@
 //! from files at startup and on reload.
 
 use std::{
-    fs, io,
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use hmac::{Hmac, KeyInit as _, Mac as _};
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
-use lockkeeper_lock::fleetlock::join::{MIN_TOKEN_LEN, machine_token, node_id_in_machine_token};
+use lockkeeper_fleet::shared_settings::SharedSettings;
+use lockkeeper_lock::fleetlock::{
+    access::{AnnouncedAddress, HubAddress},
+    join::{hmac_hex, machine_token, node_id_in_machine_token},
+};
 use rustls::{
     RootCertStore, ServerConfig,
     crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     server::WebPkiClientVerifier,
 };
-use sha2::Sha256;
 use tokio_rustls::TlsAcceptor;
 
-use super::rights::ClientRole;
+use super::{
+    rights::{Caller, ClientRole},
+    secrets_error::{SecretsError, read_secret_file},
+    tokens::{TokenLine, find_line, read_token_lines, read_tokens},
+};
 
-/// A token, key or certificate file cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretsError {
-    #[error("cannot read {path}")]
-    Unreadable { path: PathBuf, source: io::Error },
-    /// The file was read, but its content is invalid.
-    #[error("{path} {what}")]
-    InvalidContent {
-        path: PathBuf,
-        /// The problem with the file, phrased to follow its path in a sentence.
-        what: String,
-    },
-    /// The certificate, key and CA do not form a valid TLS configuration.
-    #[error("the certificate in {path} cannot be used")]
-    Tls {
-        /// Path of the certificate file.
-        path: PathBuf,
-        source: rustls::Error,
-    },
+/// Lists the machines that the hub refuses: a node id at the start of each line.
+pub(super) const REVOKED_FILE: &str = "revoked-machines";
+/// Has the [`HubAddress`] that the hub announces, as JSON.
+pub(super) const NEXT_ADDRESS_FILE: &str = "next-address.json";
+
+/// Returns the path of one of the two files above, which are kept with the join tokens.
+pub(super) fn beside_join_tokens(hub: &HubSettings, name: &str) -> Option<PathBuf> {
+    Some(hub.join_token_file.as_ref()?.with_file_name(name))
 }
 
 /// The bearer tokens and TLS configuration of one of the hub's listeners.
@@ -48,10 +43,14 @@ pub enum SecretsError {
 pub struct ListenerSecrets {
     /// The bearer tokens that clients or viewers share. Without these and `join_tokens`, no token is
     /// required.
-    tokens: Option<Vec<String>>,
+    tokens: Option<Vec<TokenLine>>,
     /// The secrets from which machine tokens are derived. They are no bearer tokens themselves.
-    join_tokens: Option<Vec<String>>,
-    admin_tokens: Option<Vec<String>>,
+    join_tokens: Option<Vec<TokenLine>>,
+    admin_tokens: Option<Vec<TokenLine>>,
+    revoked_machines: BTreeSet<String>,
+    /// The setting `auth.strict`.
+    is_strict: bool,
+    pub(super) next_address: Option<HubAddress>,
     /// The TLS acceptor, or `None` for plain HTTP.
     pub(super) tls: Option<TlsAcceptor>,
     /// The CAs of which one must have signed a client's certificate; empty if clients need no
@@ -84,21 +83,71 @@ impl ListenerSecrets {
         let tls = hub.tls.as_ref().map(load_tls_acceptor).transpose()?;
         let ca_file = hub.tls.as_ref().and_then(|tls| tls.client_ca_file.as_deref());
         let client_cas = ca_file.map(read_certificates).transpose()?.unwrap_or_default();
-        Ok(Self { tls, client_cas, ..secrets })
+        let read_if_present = |name| {
+            let path = beside_join_tokens(hub, name).filter(|path| path.exists());
+            path.map(|path| Ok((read_secret_file(&path)?, path))).transpose()
+        };
+        if let Some((text, _)) = read_if_present(REVOKED_FILE)? {
+            let text = String::from_utf8_lossy(&text);
+            let ids = text.lines().filter_map(|line| line.split_whitespace().next());
+            secrets.revoked_machines = ids.map(str::to_owned).collect();
+        }
+        if let Some((text, path)) = read_if_present(NEXT_ADDRESS_FILE)? {
+            let damaged = |error| SecretsError::InvalidContent {
+                path,
+                what: format!("is damaged ({error})"),
+            };
+            secrets.next_address = Some(serde_json::from_slice(&text).map_err(damaged)?);
+        }
+        Ok(Self { tls, client_cas, is_strict: hub.strict, ..secrets })
+    }
+
+    /// Returns each token file's key and lines.
+    pub(super) fn token_files(&self) -> [(&'static str, &[TokenLine]); 3] {
+        [
+            ("auth.token_file", &self.tokens),
+            ("auth.join_token_file", &self.join_tokens),
+            ("auth.admin_token_file", &self.admin_tokens),
+        ]
+        .map(|(key, lines)| (key, lines.as_deref().unwrap_or_default()))
+    }
+
+    /// Returns the token that the machine `node` would get from the newest join string.
+    pub(super) fn ordinary_token_of(&self, node: &str) -> Option<String> {
+        Some(machine_token(&self.join_tokens.as_ref()?.last()?.token, node))
+    }
+
+    /// Returns the next address, with proofs for the administrators' tokens of the machine `node`.
+    pub(super) fn announcement_for(&self, node: Option<&str>) -> Option<AnnouncedAddress> {
+        let address = self.next_address.clone()?;
+        let proof = |line: &TokenLine| Some(address.proof(&machine_token(&line.token, node?)));
+        let proofs = self.admin_tokens.iter().flatten().filter_map(proof).collect();
+        Some(AnnouncedAddress { address, proofs })
+    }
+
+    /// Signs the settings of `group`, with the token that a backup most likely has, too.
+    pub(super) fn sign_settings(&self, group: &str, settings: &SharedSettings) -> Option<String> {
+        let line = self.admin_tokens.iter().flatten().find(|line| line.name.is_none())?;
+        Some(settings_signature(&line.token, group, settings))
+    }
+
+    pub(super) fn has_signed(
+        &self,
+        group: &str,
+        (settings, signature): &(SharedSettings, String),
+    ) -> bool {
+        let sign = |token: &str| settings_signature(token, group, settings);
+        find_line(self.admin_tokens.as_deref(), signature.as_bytes(), sign).is_some()
     }
 
     /// Returns the `tokens` of the file at `path`, unless one of them already has another role.
     fn require_distinct(
         &self,
         path: &Path,
-        tokens: Vec<String>,
-    ) -> Result<Vec<String>, SecretsError> {
-        for (key, known) in [
-            ("auth.token_file", &self.tokens),
-            ("auth.join_token_file", &self.join_tokens),
-            ("auth.admin_token_file", &self.admin_tokens),
-        ] {
-            if known.iter().flatten().any(|token| tokens.contains(token)) {
+        tokens: Vec<TokenLine>,
+    ) -> Result<Vec<TokenLine>, SecretsError> {
+        for (key, known) in self.token_files() {
+            if known.iter().any(|known| tokens.iter().any(|new| new.token == known.token)) {
                 let what = format!("shares a token with {key}: give each file its own");
                 return Err(SecretsError::InvalidContent { path: path.to_owned(), what });
             }
@@ -116,50 +165,58 @@ impl ListenerSecrets {
         };
         let read_own_tokens = |path: &Path| lock.require_distinct(path, read_tokens(path)?);
         let tokens = view.token_file.as_deref().map(read_own_tokens).transpose()?;
-        let tls = hub
-            .tls
-            .clone()
-            .map(|files| load_tls_acceptor(&HubTlsSettings { client_ca_file: None, ..files }))
-            .transpose()?;
+        let tls = hub.page_tls().as_ref().map(load_tls_acceptor).transpose()?;
         Ok(Self { tokens, tls, ..Self::default() })
     }
 
-    /// Returns the role of a lock client that sends this `Authorization` header, or why it has none.
+    /// Returns the lock client that sends this `Authorization` header, or why it is refused.
     pub(super) fn authenticate_client(
         &self,
         authorization: Option<&[u8]>,
-    ) -> Result<ClientRole, &'static str> {
+    ) -> Result<Caller, &'static str> {
         let presented = bearer_token(authorization).unwrap_or_default();
-        let admin_tokens = self.admin_tokens.as_deref().unwrap_or_default();
-        if is_listed(admin_tokens, presented) {
-            return Ok(ClientRole::Administrator);
-        }
-        if self.tokens.as_deref().is_some_and(|tokens| is_listed(tokens, presented)) {
-            return Ok(ClientRole::Shared);
+        let caller = |role, line: Option<&TokenLine>, node: Option<&str>| Caller {
+            role,
+            name: line.and_then(|line| line.name.clone()),
+            node: node.map(str::to_owned),
+            token: line.map(|line| line.digest.clone()),
+            is_strict: self.is_strict,
+        };
+        for (role, lines) in
+            [(ClientRole::Administrator, &self.admin_tokens), (ClientRole::Shared, &self.tokens)]
+        {
+            if let line @ Some(_) = find_line(lines.as_deref(), presented, str::to_owned) {
+                return Ok(caller(role, line, None));
+            }
         }
         if (self.join_tokens.is_some() || self.admin_tokens.is_some())
             && let Some(node) = str::from_utf8(presented).ok().and_then(node_id_in_machine_token)
         {
-            let is_derived_from = |secrets: &[String]| {
-                let derived: Vec<_> = secrets.iter().map(|key| machine_token(key, node)).collect();
-                is_listed(&derived, presented)
-            };
-            return if is_derived_from(admin_tokens) {
-                Ok(ClientRole::Administrator)
-            } else if is_derived_from(self.join_tokens.as_deref().unwrap_or_default()) {
-                Ok(ClientRole::Machine(node.to_owned()))
-            } else {
-                Err(
-                    "the join string of this machine is wrong or was revoked: run `rebootctl join` with the \
-                    string that `lockkeeper-hub init` prints on the hub",
-                )
-            };
+            if self.revoked_machines.contains(node) {
+                return Err(
+                    "this machine was revoked: it is listed in the hub's file revoked-machines",
+                );
+            }
+            let machine = ClientRole::Machine(node.to_owned());
+            for (role, lines) in
+                [(ClientRole::Administrator, &self.admin_tokens), (machine, &self.join_tokens)]
+            {
+                if let line @ Some(_) =
+                    find_line(lines.as_deref(), presented, |key| machine_token(key, node))
+                {
+                    return Ok(caller(role, line, Some(node)));
+                }
+            }
+            return Err(
+                "the join string of this machine is wrong or was revoked: run `rebootctl join` with the \
+                string that `lockkeeper-hub init` prints on the hub",
+            );
         }
         // Adding `auth.admin_token_file` to a hub must not lock its clients out, nor may adding
         // `auth.join_token_file` lock out those that a certificate authenticates.
         match (&self.tokens, &self.join_tokens) {
-            (None, _) if !self.client_cas.is_empty() => Ok(ClientRole::Shared),
-            (None, None) => Ok(ClientRole::Anonymous),
+            (None, _) if !self.client_cas.is_empty() => Ok(caller(ClientRole::Shared, None, None)),
+            (None, None) => Ok(caller(ClientRole::Anonymous, None, None)),
             _ => Err("this server requires a token: Authorization: Bearer …"),
         }
     }
@@ -186,9 +243,15 @@ impl ListenerSecrets {
 
     /// Returns whether a viewer's request with this `Authorization` header may be served.
     fn is_authorized(&self, authorization: Option<&[u8]>) -> bool {
-        let Some(tokens) = &self.tokens else { return true };
-        bearer_token(authorization).is_some_and(|presented| is_listed(tokens, presented))
+        let is_listed =
+            |presented| find_line(self.tokens.as_deref(), presented, str::to_owned).is_some();
+        self.tokens.is_none() || bearer_token(authorization).is_some_and(is_listed)
     }
+}
+
+/// Returns the node id that a refused token claims, for the log.
+pub(super) fn claimed_machine(authorization: Option<&[u8]>) -> Option<&str> {
+    node_id_in_machine_token(str::from_utf8(bearer_token(authorization)?).ok()?)
 }
 
 fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
@@ -196,52 +259,7 @@ fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
 }
 
-fn is_listed(tokens: &[String], presented: &[u8]) -> bool {
-    // Compare against every token, so that the timing does not reveal which one matches.
-    let match_count =
-        tokens.iter().filter(|token| constant_time_eq(token.as_bytes(), presented)).count();
-    match_count > 0
-}
-
-/// Compares two tokens in a time that does not depend on where they differ.
-fn constant_time_eq(token: &[u8], presented: &[u8]) -> bool {
-    let tag = |text: &[u8]| {
-        let mut mac = Hmac::<Sha256>::new_from_slice(token).ok()?;
-        mac.update(text);
-        Some(mac)
-    };
-    let (Some(own), Some(theirs)) = (tag(token), tag(presented)) else { return false };
-    theirs.verify(&own.finalize().into_bytes()).is_ok()
-}
-
-/// Like [`read_token_lines`], but requires at least one token.
-pub(super) fn read_tokens(path: &Path) -> Result<Vec<String>, SecretsError> {
-    let tokens = read_token_lines(path)?;
-    if tokens.is_empty() {
-        let what = "has no token".to_owned();
-        return Err(SecretsError::InvalidContent { path: path.to_owned(), what });
-    }
-    Ok(tokens)
-}
-
-/// Reads the tokens in a file, one per line. Several are allowed so that a new token can be
-/// distributed before the old one is removed.
-fn read_token_lines(path: &Path) -> Result<Vec<String>, SecretsError> {
-    let invalid =
-        |what: &str| SecretsError::InvalidContent { path: path.to_owned(), what: what.to_owned() };
-    let text = String::from_utf8(read_secret_file(path)?).map_err(|_| invalid("is not text"))?;
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let tokens: Vec<String> = lines.map(str::to_owned).collect();
-    if tokens.iter().any(|token| token.len() < MIN_TOKEN_LEN) {
-        return Err(invalid(&format!("has a token of less than {MIN_TOKEN_LEN} characters")));
-    }
-    if !tokens.iter().all(|token| token.bytes().all(|byte| byte.is_ascii_graphic())) {
-        return Err(invalid("has a token with characters other than printable ASCII"));
-    }
-    Ok(tokens)
-}
-
-fn load_tls_acceptor(files: &HubTlsSettings) -> Result<TlsAcceptor, SecretsError> {
+pub(super) fn load_tls_acceptor(files: &HubTlsSettings) -> Result<TlsAcceptor, SecretsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let tls_error = |source| SecretsError::Tls { path: files.cert_file.clone(), source };
     let builder = ServerConfig::builder_with_provider(provider.clone())
@@ -286,19 +304,28 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     Ok(found)
 }
 
-fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretsError> {
-    fs::read(path).map_err(|source| SecretsError::Unreadable { path: path.to_owned(), source })
+/// The key differs from the token, so that no signature is a machine's token.
+fn settings_signature(token: &str, group: &str, settings: &SharedSettings) -> String {
+    hmac_hex(&format!("settings {token}"), &serde_json::json!([group, settings]).to_string())
 }
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
+    fn lines(tokens: &[&str]) -> Vec<TokenLine> {
+        let line = |token: &&str| TokenLine {
+            token: (*token).to_owned(),
+            name: None,
+            line: 1,
+            digest: String::new(),
+        };
+        tokens.iter().map(line).collect()
+    }
+
     fn sample_secrets_with_tokens(tokens: &[&str]) -> ListenerSecrets {
-        ListenerSecrets {
-            tokens: Some(tokens.iter().map(|t| (*t).to_owned()).collect()),
-            ..ListenerSecrets::default()
-        }
+        ListenerSecrets { tokens: Some(lines(tokens)), ..ListenerSecrets::default() }
     }
 
     #[test]
@@ -325,12 +352,12 @@ mod tests {
     #[test]
     fn a_certificate_suffices_unless_shared_tokens_are_required_too() {
         let mut secrets = ListenerSecrets {
-            join_tokens: Some(vec!["0123456789abcdef".to_owned()]),
+            join_tokens: Some(lines(&["0123456789abcdef"])),
             client_cas: vec![CertificateDer::from(vec![0_u8])],
             ..ListenerSecrets::default()
         };
-        assert_eq!(secrets.authenticate_client(None), Ok(ClientRole::Shared));
-        secrets.tokens = Some(vec!["fedcba9876543210".to_owned()]);
+        assert_eq!(secrets.authenticate_client(None).unwrap().role, ClientRole::Shared);
+        secrets.tokens = Some(lines(&["fedcba9876543210"]));
         assert!(secrets.authenticate_client(None).is_err());
     }
 

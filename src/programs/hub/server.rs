@@ -11,23 +11,27 @@ use hyper_util::{
 use lockkeeper_core::text::{DurationPrecision, format_duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    net::{TcpListener, TcpSocket, TcpStream},
+    sync::watch,
     time::{sleep, timeout},
 };
 use tracing::{debug, warn};
 
 use super::{
+    connections::{Connection, Connections},
     handler::FleetLockRequestHandler,
     http,
     secrets::ListenerSecrets,
     view::{self, CachedFleetReader},
 };
 
+/// The connections that the kernel holds while the hub is busy, as at the start of a window.
+const LISTEN_BACKLOG: u32 = 4096;
+
 /// The connection limit and timeouts of a hub listener.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerLimits {
-    /// Maximum number of concurrent connections; further ones wait to be accepted.
+    /// Maximum number of concurrent connections; a further one displaces an idle one.
     pub max_connections: usize,
     /// The timeout for each of the TLS handshake, a request's headers (also those of the next
     /// request on a keep-alive connection) and its body.
@@ -39,7 +43,7 @@ pub struct ServerLimits {
 impl Default for ServerLimits {
     fn default() -> Self {
         Self {
-            max_connections: 1024,
+            max_connections: 2048,
             read_timeout: Duration::from_secs(30),
             shutdown_timeout: Duration::from_secs(10),
         }
@@ -79,13 +83,16 @@ pub struct HubServer {
 impl HubServer {
     /// Listens at `address`. `secrets` may change on reload; each request is checked against the
     /// latest value.
-    pub async fn bind(
+    pub fn bind(
         address: SocketAddr,
         site: impl Into<ListenerService>,
         secrets: watch::Receiver<Arc<ListenerSecrets>>,
         limits: ServerLimits,
     ) -> io::Result<Self> {
-        let listener = TcpListener::bind(address).await?;
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        let listener = socket.listen(LISTEN_BACKLOG)?;
         Ok(Self { listener, site: site.into(), secrets, limits })
     }
 
@@ -97,16 +104,23 @@ impl HubServer {
     /// Serves until `stop` completes, then stops accepting connections and lets requests in
     /// progress finish.
     pub async fn serve_until_stopped(self, stop: impl Future<Output = ()>) {
-        let permits = Arc::new(Semaphore::new(self.limits.max_connections));
+        let connections = Connections::new(self.limits.max_connections);
         let graceful = GracefulShutdown::new();
         let mut stop = std::pin::pin!(stop);
+        let mut follow_store = Box::pin(async {
+            let ListenerService::Lock(handler) = &self.site else {
+                return std::future::pending().await;
+            };
+            handler.follow_store().await
+        });
         loop {
             let accepted = tokio::select! {
-                accepted = self.accept(&permits) => accepted,
+                accepted = self.accept(&connections) => accepted,
+                never = &mut follow_store => match never {},
                 () = &mut stop => break,
             };
             match accepted {
-                Ok((stream, permit)) => self.spawn_connection(stream, permit, &graceful),
+                Ok((stream, connection)) => self.spawn_connection(stream, connection, &graceful),
                 Err(error) => {
                     // Most likely out of file descriptors; give other connections time to finish.
                     warn!("cannot accept a connection: {error}");
@@ -114,25 +128,25 @@ impl HubServer {
                 }
             }
         }
+        drop(follow_store);
         drop(self.listener);
+        if let ListenerService::Lock(handler) = &self.site {
+            handler.room.close();
+        }
         if timeout(self.limits.shutdown_timeout, graceful.shutdown()).await.is_err() {
             warn!("some requests did not finish before the shutdown timeout");
         }
     }
 
-    async fn accept(
-        &self,
-        permits: &Arc<Semaphore>,
-    ) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
-        let permit = Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?;
-        let (stream, _from) = self.listener.accept().await?;
-        Ok((stream, permit))
+    async fn accept(&self, connections: &Arc<Connections>) -> io::Result<(TcpStream, Connection)> {
+        let (stream, from) = self.listener.accept().await?;
+        Ok((stream, connections.add(from.ip()).await))
     }
 
     fn spawn_connection(
         &self,
         stream: TcpStream,
-        permit: OwnedSemaphorePermit,
+        connection: Connection,
         graceful: &GracefulShutdown,
     ) {
         // A lock request and its response are one small packet each, so disable Nagle's algorithm.
@@ -140,17 +154,19 @@ impl HubServer {
         let (site, secrets) = (self.site.clone(), self.secrets.clone());
         let at_accept = Arc::clone(&secrets.borrow());
         let (read_timeout, watcher) = (self.limits.read_timeout, graceful.watcher());
-        // Box the future: a tokio task is an aligned allocation, which glibc reuses badly. Large
-        // tasks leave a hole in the heap next to each record that the hub keeps.
-        tokio::spawn(Box::pin(async move {
-            let _permit = permit;
+        let connection = Arc::new(connection);
+        let limits = (Arc::clone(&connection), read_timeout);
+        let serve = async move {
             let Some(tls) = at_accept.tls.clone() else {
-                return serve_connection(stream, site, at_accept, secrets, read_timeout, watcher)
-                    .await;
+                return Box::pin(serve_connection(
+                    stream, site, at_accept, secrets, limits, watcher,
+                ))
+                .await;
             };
             match timeout(read_timeout, tls.accept(stream)).await {
                 Ok(Ok(stream)) => {
-                    serve_connection(stream, site, at_accept, secrets, read_timeout, watcher).await;
+                    Box::pin(serve_connection(stream, site, at_accept, secrets, limits, watcher))
+                        .await;
                 }
                 Ok(Err(error)) => debug!("TLS handshake failed: {error}"),
                 Err(_) => {
@@ -159,6 +175,14 @@ impl HubServer {
                         format_duration(read_timeout, DurationPrecision::Exact)
                     );
                 }
+            }
+        };
+        // Box the future: a tokio task is an aligned allocation, which glibc reuses badly. Large
+        // tasks leave a hole in the heap next to each record that the hub keeps.
+        tokio::spawn(Box::pin(async move {
+            tokio::select! {
+                () = serve => {}
+                () = connection.wait_until_displaced() => debug!("closed an idle connection to make room"),
             }
         }));
     }
@@ -169,13 +193,14 @@ async fn serve_connection<S>(
     site: ListenerService,
     at_accept: Arc<ListenerSecrets>,
     secrets: watch::Receiver<Arc<ListenerSecrets>>,
-    read_timeout: Duration,
+    (connection, read_timeout): (Arc<Connection>, Duration),
     watcher: hyper_util::server::graceful::Watcher,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = service_fn(move |request| {
         let (site, secrets) = (site.clone(), Arc::clone(&secrets.borrow()));
+        let connection = Arc::clone(&connection);
         let trusted = secrets.trusts_handshake_of(&at_accept);
         async move {
             if !trusted {
@@ -184,12 +209,22 @@ async fn serve_connection<S>(
             }
             Ok(match site {
                 ListenerService::Lock(handler) => {
-                    Box::pin(http::serve_fleetlock_request(handler, secrets, read_timeout, request))
-                        .await
+                    Box::pin(http::serve_fleetlock_request(
+                        &handler,
+                        &secrets,
+                        (&connection, read_timeout),
+                        request,
+                    ))
+                    .await
                 }
                 ListenerService::View(viewer) => {
-                    Box::pin(view::serve_page_or_metrics(&viewer, &secrets, request.into_parts().0))
-                        .await
+                    Box::pin(view::serve_page_or_metrics(
+                        &viewer,
+                        &secrets,
+                        &connection,
+                        request.into_parts().0,
+                    ))
+                    .await
                 }
             })
         }

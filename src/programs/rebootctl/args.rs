@@ -9,7 +9,7 @@ pub use super::etcd_args::{EtcdCredentials, LockSelectorArgs};
 use super::{
     audit_args::{PatchReportArgs, UpdateLogArgs},
     channel::args::ChannelArgs,
-    config::ConfigArgs,
+    config::ConfigCommand,
     fleet_args::{ForecastEnd, NodeListArgs},
     hooks_args::HooksArgs,
     image_slots::ImageSlotsArgs,
@@ -17,6 +17,7 @@ use super::{
     request_args::{ApplyArgs, FleetRebootArgs, RebootArgs},
     rollback::RollbackArgs,
     setup::args::{InitArgs, JoinArgs},
+    shared_args::SharedCommand,
     values::parse_duration_arg,
     windows::MaintenanceWindowsArgs,
 };
@@ -341,12 +342,23 @@ pub enum CliCommand {
         test: bool,
     },
     /// Remove this machine from its fleet: stop the agent, release its slot and its place in the
-    /// queue, and delete its node record. The machine rejoins when the agent starts again. Exits
-    /// with 1, and keeps the slot, if an update is unfinished.
+    /// queue, and delete its node record. It installs nothing until it joins again, unless this runs
+    /// during a shutdown. Exits with 1, and keeps the slot, if an update is unfinished.
     Leave {
         /// Print JSON.
         #[arg(long)]
         json: bool,
+    },
+    /// Remove another machine that is gone for good: release its slots, and delete its record.
+    Forget {
+        /// Its host name, node id or id prefix.
+        machine: String,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+        /// Options that select the lock.
+        #[command(flatten)]
+        target: LockSelectorArgs,
     },
     /// Diagnose problems with this machine, the lock and etcd, and suggest fixes. Exits with 6 if
     /// something needs attention.
@@ -387,8 +399,9 @@ pub enum CliCommand {
     Channel(ChannelArgs),
     /// Show whether a maintenance window is open, and when the next ones open.
     Windows(MaintenanceWindowsArgs),
-    /// Check or show the configuration.
-    Config(ConfigArgs),
+    /// Check or show the configuration, or change that of a group or the fleet.
+    #[command(subcommand)]
+    Config(AnyConfigCommand),
 }
 
 impl CliCommand {
@@ -507,6 +520,15 @@ pub struct BalancerArgs {
     /// Root directory under which the configuration is read.
     #[arg(long, default_value = "/", hide = true)]
     pub config_root: PathBuf,
+}
+
+/// The subcommands of `rebootctl config`.
+#[derive(Debug, Subcommand)]
+pub enum AnyConfigCommand {
+    #[command(flatten)]
+    Own(ConfigCommand),
+    #[command(flatten)]
+    Shared(Box<SharedCommand>),
 }
 
 #[cfg(test)]

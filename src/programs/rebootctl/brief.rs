@@ -154,6 +154,7 @@ mod tests {
             since: Timestamp::UNIX_EPOCH,
             release: None,
             expires: None,
+            node: None,
         });
         doc
     }

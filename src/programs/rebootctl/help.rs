@@ -15,7 +15,7 @@ const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Recovery commands", &["doctor", "rollback", "accept", "allow", "quarantine"]),
     ("Fleet commands", &["nodes", "report", "forecast", "queue", "history", "halt", "resume"]),
-    ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave"]),
+    ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave", "forget"]),
     ("Inspection commands", &["watch", "healthy", "workloads", "stale", "rehearse", "metrics"]),
     ("Setup commands", &["init", "join", "config", "windows", "hooks", "notify", "migrate"]),
     ("Other commands", &["balancer", "channel", "slots", "help"]),

@@ -27,6 +27,7 @@ mod render;
 mod request_args;
 mod rollback;
 mod setup;
+mod shared_args;
 mod values;
 pub mod windows;
 

@@ -502,6 +502,7 @@ mod tests {
                 since: parse_test_timestamp("2026-11-23T10:00:00Z"),
                 release: None,
                 expires: None,
+                node: None,
             }),
             ..lock_with_two_holders()
         };

@@ -62,6 +62,7 @@ fn semaphore(config: &ModelConfig, group: &Group) -> GroupSemaphore {
         since: Timestamp::UNIX_EPOCH,
         release: None,
         expires: group.halt_is_timed.then_some(Timestamp::UNIX_EPOCH),
+        node: None,
     });
     let holders = group.holders.iter().map(|holder| claim(config, *holder)).collect();
     GroupSemaphore { max: group.max, holders, halt, ..GroupSemaphore::default() }

@@ -48,7 +48,14 @@ impl Node {
 async fn halt_for_failed_update(cluster: &Cluster, group: &str, by: &str, reason: &str) {
     let (by, reason) = (by.to_owned(), reason.to_owned());
     let (since, release) = (Timestamp::UNIX_EPOCH, Some("plan".to_owned()));
-    let halt = GroupHalt { reason: reason.clone(), by: by.clone(), since, release, expires: None };
+    let halt = GroupHalt {
+        reason: reason.clone(),
+        by: by.clone(),
+        since,
+        release,
+        expires: None,
+        node: None,
+    };
     let change =
         SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs: None }, by, reason };
     store(cluster).apply_semaphore_change(group, &change).await.unwrap();

@@ -411,6 +411,7 @@ async fn halts_manual_locks_and_unreadable_locks_are_reported_for_every_group() 
         since: Timestamp::UNIX_EPOCH,
         release: Some("p".to_owned()),
         expires: None,
+        node: None,
     };
     store
         .apply_semaphore_change("web", &change(SemaphoreAdminOp::Halt { halt, for_secs: None }))

@@ -39,7 +39,8 @@ async fn publish_read_and_forget(store: &SlotStore) -> SlotStore {
     );
 
     let (node, record) = ("a".to_owned(), Arc::new(NodeRecord::default()));
-    let long_ago = RelayedRecord { node, received_at: Timestamp::UNIX_EPOCH, record };
+    let long_ago =
+        RelayedRecord { node, received_at: Timestamp::UNIX_EPOCH, record, contact: None };
     store.store_client_record(long_ago).await.unwrap();
     agent.publish_node_record("no-canary", &NodeRecord::default()).await.unwrap();
     assert!(!agent.has_live_canary("canary").await.unwrap());

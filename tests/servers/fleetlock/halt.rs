@@ -37,6 +37,7 @@ pub(super) fn halt(by: &str, for_secs: Option<u64>) -> SemaphoreChange {
         release: None,
         // Simulate a wrong client clock: the hub must use its own.
         expires: for_secs.map(|_| Timestamp::MAX),
+        node: None,
     };
     let reason = halt.reason.clone();
     SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs }, by: by.to_owned(), reason }

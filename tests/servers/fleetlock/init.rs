@@ -11,7 +11,10 @@ use std::{
 
 use lockkeeper_hub::{
     ServerLimits,
-    init::{HubHost, InitError, InitReport, PreparedHub, prepare_hub_files, probe_running_hub},
+    init::{
+        HubHost, InitError, InitReport, MessageOptions, PreparedHub, add_message_settings,
+        prepare_hub_files, probe_running_hub,
+    },
 };
 use lockkeeper_lock::{
     SlotStore,
@@ -21,6 +24,7 @@ use lockkeeper_lock::{
     },
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use serde_json::json;
 use support::{
     hub::{NO_DELAY_POLICY, client_settings, serve_with_config},
     rng::SeededRng,
@@ -99,9 +103,17 @@ fn the_shipped_file_is_replaced_and_a_second_run_prints_the_same() {
 
     let report = InitReport::new(init(dir.path(), None).unwrap(), true, false);
     assert!(serde_json::to_string(&report).unwrap().contains(&admin_token));
+    let fingerprint = init(dir.path(), None).unwrap().join.fingerprint;
+    assert!(
+        first.contains("browser will warn")
+            && first.replace(':', "").contains(&fingerprint.to_uppercase())
+    );
     assert_eq!(
-        serde_json::to_string(&report.without_secrets()).unwrap(),
-        r#"{"schema":1,"changed":false,"page":"https://[2001:db8::1]:3334/","viewer_token":null,"join":null}"#
+        json!(report.without_secrets()),
+        json!({
+            "schema": 1, "changed": false, "page": "https://[2001:db8::1]:3334/", "page_fingerprint": fingerprint,
+            "viewer_token": null, "join": null,
+        })
     );
 }
 
@@ -125,11 +137,17 @@ fn the_next_run_completes_one_that_was_interrupted_after_any_file() {
 #[test]
 fn a_bad_address_or_a_missing_key_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    for address in ["", "hub:3333", "https://hub", "$(id)", "0.0.0.0"] {
+    for address in ["", "hub:0", "hub:x", "http://hub", "https://hub/path", "$(id)", "0.0.0.0"] {
         assert!(init_error(dir.path(), Some(address)).starts_with("--address"), "{address}");
     }
     assert_eq!(init(dir.path(), None).unwrap().join.address, "192.0.2.7:3333");
-    assert!(init_error(dir.path(), Some("other")).contains("is not valid for other"));
+    let pinned = init(dir.path(), Some("other:8443")).unwrap().join;
+    assert_eq!(pinned.address, "other:8443");
+    assert_eq!(
+        init(dir.path(), Some("192.0.2.7")).unwrap().join.fingerprint,
+        pinned.fingerprint,
+        "it keeps its names"
+    );
     assert_eq!(init(dir.path(), Some("hub")).unwrap().join.address, "hub:3333");
     fs::remove_file(dir.path().join("tls.key")).unwrap();
     assert!(init_error(dir.path(), None).contains("tls.key is missing"));
@@ -158,9 +176,57 @@ fn a_configuration_by_hand_is_kept_and_the_missing_keys_are_named() {
     ca.distinguished_name.push(DnType::CommonName, "a CA");
     let issuer = Issuer::new(ca, KeyPair::generate().unwrap());
     let leaf = CertificateParams::new(vec!["hub".to_owned()]).unwrap();
-    let leaf = leaf.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap();
-    fs::write(dir.path().join("own.crt"), leaf.pem()).unwrap();
-    assert!(init_error(dir.path(), None).contains("was issued by a CA"));
+    let key = KeyPair::from_pem(&fs::read_to_string(dir.path().join("own.key")).unwrap()).unwrap();
+    fs::write(dir.path().join("own.crt"), leaf.signed_by(&key, &issuer).unwrap().pem()).unwrap();
+    assert!(
+        init(dir.path(), None).unwrap().join.to_string().starts_with("lockkeeper://hub:4444/ca/")
+    );
+    assert!(init_error(dir.path(), Some("other")).contains("is not valid for other"));
+}
+
+#[test]
+fn a_new_hub_is_strict_and_listens_where_its_address_says() {
+    for (address, listen, join, page) in [
+        ("hub:8443", "0.0.0.0:8443", "hub:8443", "https://hub:3334/"),
+        ("hub:443", "0.0.0.0:3333", "hub:443", "https://hub:3334/"),
+        ("[::1]:3334", "0.0.0.0:3334", "[::1]:3334", "https://[::1]:3335/"),
+        ("https://hub/", "127.0.0.1:3333", "hub:443", "http://127.0.0.1:3334/"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), Some(address)).unwrap();
+        let hub = init(dir.path(), None).unwrap();
+        assert!(hub.settings.strict && hub.written.is_empty());
+        assert_eq!(
+            [hub.settings.listen.to_string(), hub.join.address, hub.page.unwrap()],
+            [listen, join, page]
+        );
+        assert_eq!(hub.join.fingerprint == "ca", address.starts_with("https"));
+    }
+}
+
+#[test]
+fn messages_are_added_once_and_bad_ones_change_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let add = |mail: &[&str], webhook: Option<&str>| {
+        let (mut hub, config) = (init(dir.path(), None).unwrap(), dir.path().join("hub.toml"));
+        let (before, mail) = (files(dir.path()), mail.iter().map(|to| (*to).to_owned()).collect());
+        let options =
+            MessageOptions { mail, webhook: webhook.map(str::to_owned), webhook_format: None };
+        let added =
+            add_message_settings(&config, &mut hub, &options, rustix::process::getegid().as_raw());
+        added
+            .map(|()| (hub.settings.notify.destinations().len(), files(dir.path()) != before))
+            .map_err(|error| {
+                assert!(files(dir.path()) == before);
+                error.to_string()
+            })
+    };
+    assert!(add(&["root\nBcc: other"], None).unwrap_err().contains("is not a mail address"));
+    assert!(add(&[], Some("ftp://secret")).unwrap_err().contains("not one HTTP"));
+    assert_eq!(add(&["root"], None), Ok((1, true)));
+    assert_eq!(add(&["root"], Some("https://example.com/secret")), Ok((2, true)));
+    assert_eq!(add(&["root"], Some("https://example.com/secret")), Ok((2, false)));
+    assert!(add(&["other"], None).unwrap_err().contains("has other settings for messages"));
 }
 
 #[tokio::test]

@@ -87,6 +87,7 @@ async fn a_halted_group_reports_who_halted_it_and_why() {
         since: jiff::Timestamp::UNIX_EPOCH,
         release: None,
         expires: None,
+        node: None,
     };
     apply_admin_op(&store, SemaphoreAdminOp::Halt { halt, for_secs: None }).await;
     let halted = lock(&url, "a", "g").await;

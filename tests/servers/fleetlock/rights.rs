@@ -1,20 +1,21 @@
 //! Tests what each kind of client may do at the hub, and the administrator's commands.
 
-use std::{fs, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use jiff::Timestamp;
-use lockkeeper_config::hub::HubSettings;
+use lockkeeper_config::hub::{HubSettings, HubStatusPageSettings};
 use lockkeeper_core::{
+    cycle::request::RequestStatus,
     lock::{
         change::SemaphoreAdminOp,
         order::FleetOrder,
-        semaphore::{LockSlotHolder, SemaphoreRefusal},
+        semaphore::{LockGroupView, LockSlotHolder, SemaphoreRefusal},
     },
     packages::version::NamedVersion,
-    quarantine::{Lift, QuarantineEntry},
+    quarantine::{Lift, QuarantineChange, QuarantineEntry},
 };
 use lockkeeper_fleet::{documents::DocumentId, record::NodeUpdateStatus};
-use lockkeeper_hub::{ListenerSecrets, ServerLimits};
+use lockkeeper_hub::{ListenerSecrets, ServerLimits, client_paths};
 use lockkeeper_lock::{
     LockStoreError, NodeRecord, SlotStore,
     fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
@@ -35,11 +36,12 @@ use super::{
     wire::{HttpResponse, PROTOCOL_HEADER, request, send_once},
 };
 
-const JOIN: &str = "the-join-token-1";
-const ADMIN: &str = "the-admin-token-1";
+pub(super) const JOIN: &str = "the-join-token-1";
+pub(super) const ADMIN: &str = "the-admin-token-1";
+const VIEWER: &str = "the-viewers-token-1";
 const SHARED: &str = "the-shared-token-1";
 
-fn settings(dir: &Path, [join, admin, shared]: [Option<&str>; 3]) -> HubSettings {
+pub(super) fn settings(dir: &Path, [join, admin, shared]: [Option<&str>; 3]) -> HubSettings {
     let file = |name: &str, token: Option<&str>| {
         fs::write(dir.join(name), token?).unwrap();
         Some(dir.join(name))
@@ -48,11 +50,15 @@ fn settings(dir: &Path, [join, admin, shared]: [Option<&str>; 3]) -> HubSettings
         join_token_file: file("join", join),
         admin_token_file: file("admin", admin),
         token_file: file("shared", shared),
+        view: Some(HubStatusPageSettings {
+            token_file: file("viewers", Some(VIEWER)),
+            ..Default::default()
+        }),
         ..HubSettings::default()
     }
 }
 
-fn client_with_token(url: &str, dir: &Path, token: &str) -> FleetLockStore {
+pub(super) fn client_with_token(url: &str, dir: &Path, token: &str) -> FleetLockStore {
     fs::write(dir.join(token), token).unwrap();
     FleetLockStore::new(&FleetLockServer {
         token_file: Some(dir.join(token)),
@@ -60,7 +66,7 @@ fn client_with_token(url: &str, dir: &Path, token: &str) -> FleetLockStore {
     })
 }
 
-async fn post(url: &str, token: &str, path: &str, body: &Value) -> HttpResponse {
+pub(super) async fn post(url: &str, token: &str, path: &str, body: &Value) -> HttpResponse {
     let head = format!("{PROTOCOL_HEADER}Authorization: Bearer {token}\r\n");
     send_once(url, &request("POST", path, &head, &body.to_string())).await
 }
@@ -78,13 +84,14 @@ fn order() -> SemaphoreAdminOp {
     })
 }
 
-fn params(id: &str, group: &str) -> Value {
+pub(super) fn params(id: &str, group: &str) -> Value {
     json!({ "client_params": { "id": id, "group": group } })
 }
 
 /// Returns requests of the machine `own` in `group`, each with its path and with whether it is
-/// allowed (`y`) for an anonymous client, a shared token, a machine and an administrator. `peer` holds
-/// a slot that the hub has granted, and `by-hand` a manual one.
+/// allowed for an anonymous client, a shared token, a machine and an administrator: always (`y`), or
+/// only without `auth.strict` (`l`). `peer` holds a slot that the hub has granted, and `by-hand` a
+/// manual one.
 fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
     let with = |key: &str, value: Value| {
         let mut body = params("-", group);
@@ -106,7 +113,12 @@ fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
         let entry = QuarantineEntry::new(versions, None, (node, "it failed"), at);
         json!({ "change": { "add": QuarantineEntry { node: Some(node.to_owned()), ..entry } } })
     };
-    let lift = Lift::new(group, ("own", ""), Timestamp::UNIX_EPOCH);
+    let lift = |version: &str| {
+        let lift = Lift::new(&format!("{group}={version}"), ("own", ""), Timestamp::UNIX_EPOCH);
+        json!({ "change": { "lift": lift } })
+    };
+    let restore = SemaphoreAdminOp::Restore(claims::holder("own"));
+    let deny = json!({ "group": group, "key": "packages.deny", "toml": "[]", "by": "own", "at": Timestamp::UNIX_EPOCH });
     let overdue = SemaphoreAdminOp::MarkOverdue { node: "peer".into(), nonce: "fleet-lock".into() };
     vec![
         ("yyyy", "/v1/pre-reboot", params("own", group)),
@@ -121,10 +133,11 @@ fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
         ("yyyy", "/v1/group", unlock("own")),
         ("---y", "/v1/group", op(SemaphoreAdminOp::SetMax(7))),
         ("---y", "/v1/group", op(order())),
-        ("yyyy", "/v1/group", op(SemaphoreAdminOp::WithdrawOrder { id: Timestamp::UNIX_EPOCH })),
+        ("llly", "/v1/group", op(SemaphoreAdminOp::WithdrawOrder { id: Timestamp::UNIX_EPOCH })),
         ("----", "/v1/group", op(overdue)),
         ("yyyy", "/v1/group", with("change", json!(halt("own", None)))),
-        ("yyyy", "/v1/group", op(SemaphoreAdminOp::Resume)),
+        ("llyy", "/v1/group", op(SemaphoreAdminOp::Resume)),
+        ("----", "/v1/group", op(restore)),
         ("yyyy", "/v1/group", with("history", json!(true))),
         ("yyyy", "/v1/node", json!({ "id": "own", "record": record })),
         ("yy-y", "/v1/node", json!({ "id": "other", "record": record })),
@@ -138,51 +151,138 @@ fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
         ("yyyy", "/v1/quarantine", json!("read")),
         ("yyyy", "/v1/quarantine", failure("own")),
         ("yy-y", "/v1/quarantine", failure("other")),
-        ("yyyy", "/v1/quarantine", json!({ "change": { "lift": lift } })),
+        ("llyy", "/v1/quarantine", lift("own")),
+        ("llly", "/v1/quarantine", lift("peer")),
+        ("yyyy", "/v1/wait", json!({ "group": group, "seen": 0, "millis": 0 })),
+        ("yyyy", "/v1/messages", json!(null)),
+        ("yyyy", "/v1/settings", json!(null)),
+        ("---y", "/v1/settings", deny),
+        ("yyyy", "/v1/access", json!({ "token_for": "other" })),
+        ("yyyy", "/v1/reminder", json!({})),
         ("yy-y", "/v1/node", json!({ "id": "other", "record": null })),
     ]
 }
 
 #[tokio::test]
 async fn each_role_has_exactly_its_rights_and_a_refusal_changes_nothing() {
-    let (dir, store) = database();
-    let serve = async |tokens: [Option<&str>; 3]| {
-        let hub = settings(dir.path(), tokens);
-        serve_with_config(store.clone(), NO_DELAY_POLICY, &hub, ServerLimits::default()).await
-    };
-    let closed = serve([Some(JOIN), Some(ADMIN), Some(SHARED)]).await;
-    let open = serve([None, Some(ADMIN), None]).await;
-    let clients = [
-        (0, &open, "none".to_owned()),
-        (1, &closed, SHARED.to_owned()),
-        (2, &closed, machine_token(JOIN, "own")),
-        (3, &closed, machine_token(ADMIN, "own")),
-        (3, &open, ADMIN.to_owned()),
-    ];
-    for (number, (role, url, token)) in clients.into_iter().enumerate() {
-        let group = format!("g{number}");
-        for op in [SemaphoreAdminOp::SetMax(9), manual("by-hand")] {
-            store.apply_semaphore_change(&group, &change(op)).await.unwrap();
+    let paths: BTreeSet<_> = operations("g").into_iter().map(|(_, path, _)| path).collect();
+    assert_eq!(paths, client_paths().into(), "every route is in the table");
+    for strict in [false, true] {
+        let (dir, store) = database();
+        let serve = async |tokens: [Option<&str>; 3]| {
+            let hub = HubSettings { strict, ..settings(dir.path(), tokens) };
+            serve_with_config(store.clone(), NO_DELAY_POLICY, &hub, ServerLimits::default()).await
+        };
+        let closed = serve([Some(JOIN), Some(ADMIN), Some(SHARED)]).await;
+        let open = serve([None, Some(ADMIN), None]).await;
+        let clients = [
+            (0, &open, "none".to_owned()),
+            (1, &closed, SHARED.to_owned()),
+            (2, &closed, machine_token(JOIN, "own")),
+            (3, &closed, machine_token(ADMIN, "own")),
+            (3, &open, ADMIN.to_owned()),
+        ];
+        for (number, (role, url, token)) in clients.into_iter().enumerate() {
+            let group = format!("g{number}");
+            prepare_group(&store, url, &group).await;
+            let state = async || {
+                let settings = store.shared_settings(None).await.unwrap();
+                (store.read_fleet().await.unwrap(), store.list_canaries().await.unwrap(), settings)
+            };
+            for (allowed, path, body) in operations(&group) {
+                let before = state().await;
+                let response = post(url, &token, path, &body).await;
+                let right = allowed.as_bytes()[role];
+                let expected = if right == b'y' || (right == b'l' && !strict) { 200 } else { 403 };
+                assert_eq!(
+                    response.status, expected,
+                    "{strict} {token}: {path} {body}: {}",
+                    response.body
+                );
+                assert!(expected == 200 || state().await == before, "{token}: {path} {body}");
+                assert_eq!(
+                    response.body.contains(&machine_token(JOIN, "other")),
+                    path == "/v1/access" && number == 3
+                );
+            }
         }
-        assert_eq!(post(url, ADMIN, "/v1/pre-reboot", &params("peer", &group)).await.status, 200);
-        let state =
-            async || (store.read_fleet().await.unwrap(), store.list_canaries().await.unwrap());
-        for (allowed, path, body) in operations(&group) {
-            let before = state().await;
-            let response = post(url, &token, path, &body).await;
-            let expected = if allowed.as_bytes()[role] == b'y' { 200 } else { 403 };
-            assert_eq!(response.status, expected, "{token}: {path} {body}: {}", response.body);
-            assert!(expected == 200 || state().await == before, "{token}: {path} {body}");
+        let forged = machine_token(JOIN, "own").replace("own", "other");
+        for token in ["none", VIEWER, JOIN, forged.as_str(), machine_token(SHARED, "own").as_str()]
+        {
+            for (_, path, body) in operations("g") {
+                assert_eq!(post(&closed, token, path, &body).await.status, 401, "{token}: {path}");
+            }
         }
     }
-    let forged = machine_token(JOIN, "own").replace("own", "other");
-    for token in ["none", JOIN, forged.as_str(), machine_token(SHARED, "own").as_str()] {
+}
+
+/// Sets up what [`operations`] expects, and an order and a quarantined version of `peer`.
+async fn prepare_group(store: &SlotStore, url: &str, group: &str) {
+    for op in [SemaphoreAdminOp::SetMax(9), manual("by-hand"), order()] {
+        store.apply_semaphore_change(group, &change(op)).await.unwrap();
+    }
+    let entry = QuarantineEntry::new(
+        [NamedVersion::new(group, "peer")],
+        None,
+        ("peer", ""),
+        Timestamp::UNIX_EPOCH,
+    );
+    let entry = QuarantineEntry { node: Some("peer".to_owned()), ..entry };
+    store.change_quarantine(&QuarantineChange::Add(entry)).await.unwrap();
+    assert_eq!(post(url, ADMIN, "/v1/pre-reboot", &params("peer", group)).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_strict_hub_decides_who_has_done_something() {
+    let (dir, store) = database();
+    let alice = "the-token-of-alice";
+    let admins = format!("{alice} alice\n{ADMIN}\n");
+    let hub =
+        HubSettings { strict: true, ..settings(dir.path(), [Some(JOIN), Some(&admins), None]) };
+    let url =
+        serve_with_config(store.clone(), NO_DELAY_POLICY, &hub, ServerLimits::default()).await;
+    let client = |token: &str| SlotStore::FleetLock(client_with_token(&url, dir.path(), token));
+    let (own, other, alice) =
+        (client(&machine_token(JOIN, "own")), client(&machine_token(JOIN, "other")), client(alice));
+    let mut record = NodeRecord { name: "web-1".to_owned(), ..NodeRecord::default() };
+    own.publish_node_record("own", &record).await.unwrap();
+
+    alice.apply_semaphore_change("g", &halt("an admin on laptop", None)).await.unwrap();
+    let view = own.apply_semaphore_change("g", &halt("an admin named alice", None)).await.unwrap();
+    let authors =
+        |view: LockGroupView| view.slots.halts().map(|halt| halt.by.clone()).collect::<Vec<_>>();
+    assert_eq!(authors(view), ["an admin named alice", "an admin on web-1"]);
+    let resume = change(SemaphoreAdminOp::Resume);
+    assert!(
+        other.apply_semaphore_change("g", &resume).await.unwrap_err().to_string().contains("403")
+    );
+    assert_eq!(
+        authors(own.apply_semaphore_change("g", &resume).await.unwrap()),
+        ["an admin named alice"]
+    );
+    assert!(own.apply_semaphore_change("g", &resume).await.is_err());
+    let history = store.group_history("g").await.unwrap();
+    assert_eq!(
+        history.iter().map(|entry| &entry.by).collect::<Vec<_>>(),
+        ["alice (on laptop)", "web-1 [own]", "web-1 [own]"]
+    );
+
+    // The machine may not withdraw an order, so the hub does that when it fails there.
+    alice.apply_semaphore_change("h", &change(order())).await.unwrap();
+    let status = RequestStatus { order: Some(Timestamp::UNIX_EPOCH), ..RequestStatus::default() };
+    record.report =
+        Some(Box::new(NodeUpdateStatus { order: Some(status), ..NodeUpdateStatus::default() }));
+    for (phase, stands) in [("applying", true), ("failed", false)] {
+        record.phase = phase.to_owned();
+        own.publish_node_record("own", &record).await.unwrap();
         assert_eq!(
-            post(&closed, token, "/v1/group", &params("-", "g")).await.status,
-            401,
-            "{token}"
+            store.read_fleet().await.unwrap().groups["h"].slots.order.is_some(),
+            stands,
+            "{phase}"
         );
     }
+    assert!(own.read_fleet().await.unwrap().hub_warnings.is_empty());
+    assert!(alice.read_fleet().await.unwrap().hub_warnings[0].command.contains("join --repair"));
 }
 
 #[tokio::test]

@@ -236,6 +236,7 @@ pub fn halt() -> SemaphoreAdminOp {
         since: Timestamp::UNIX_EPOCH,
         release: None,
         expires: None,
+        node: None,
     };
     SemaphoreAdminOp::Halt { halt, for_secs: None }
 }

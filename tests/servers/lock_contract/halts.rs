@@ -22,7 +22,8 @@ fn halt(by: &str, reason: &str, release: Option<&str>, for_secs: Option<u64>) ->
     let (by, reason, since) = (by.to_owned(), reason.to_owned(), clock::wall_clock_now());
     let expires = for_secs.map(|secs| since + SignedDuration::from_secs(secs.cast_signed()));
     let release = release.map(str::to_owned);
-    let halt = GroupHalt { reason: reason.clone(), by: by.clone(), since, release, expires };
+    let halt =
+        GroupHalt { reason: reason.clone(), by: by.clone(), since, release, expires, node: None };
     SemaphoreChange { op: SemaphoreAdminOp::Halt { halt, for_secs }, by, reason }
 }
 

@@ -29,7 +29,8 @@ fn halted_group() -> LockGroupBeforeImport {
     let mut existing = existing_group(1, &[], false);
     let since = Timestamp::UNIX_EPOCH;
     let (reason, by) = ("bad release".into(), "web-1".into());
-    existing.view.slots.halt = Some(GroupHalt { reason, by, since, release: None, expires: None });
+    existing.view.slots.halt =
+        Some(GroupHalt { reason, by, since, release: None, expires: None, node: None });
     existing
 }
 

@@ -8,6 +8,7 @@ mod every_key;
 mod layers;
 mod mistakes;
 mod named_files;
+mod shared;
 mod values;
 
 use std::{fs, path::PathBuf};

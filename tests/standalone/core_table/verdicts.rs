@@ -253,6 +253,7 @@ fn queue_cases() -> Vec<VerdictCase> {
         since: wall(NIGHT),
         release: None,
         expires: None,
+        node: None,
     };
     let mut gone = queued_state(group_view(GroupSemaphore::default(), false));
     gone.store.error = Some(("connection refused".to_owned(), wall(NIGHT)));

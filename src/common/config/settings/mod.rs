@@ -79,6 +79,9 @@ pub const LOCK_SELECTION_SCHEMA: u32 = 1;
 /// The name of the file in the agent's state directory that stores the [`LockSelection`].
 pub const LOCK_SELECTION_FILE: &str = "lock.json";
 
+/// The machine's own token, which `rebootctl join` writes.
+pub const HUB_TOKEN_FILE: &str = "/etc/lockkeeper/hub-token";
+
 /// The settings that select this node's lock. They must not change while the node holds a slot or
 /// is queued for one.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -97,11 +100,14 @@ impl LockSelection {
     /// valid under the other. Connection details such as credentials and timeouts may differ.
     #[must_use]
     pub fn is_same_lock(&self, other: &Self) -> bool {
+        // A joined machine's token is valid at one hub only, so another address is that hub's new one.
+        let has_joined = |lock: &Self| lock.fleet_lock.token_file == Some(HUB_TOKEN_FILE.into());
         self.strategy == other.strategy
             && self.lock == other.lock
             && self.etcd.endpoints == other.etcd.endpoints
             && self.etcd.prefix == other.etcd.prefix
-            && self.fleet_lock.url == other.fleet_lock.url
+            && (self.fleet_lock.url == other.fleet_lock.url
+                || (has_joined(self) && has_joined(other)))
     }
 }
 

@@ -15,8 +15,8 @@ use crate::{
     names,
     rate::DownloadRate,
     value::{
-        DAY, HOUR, MINUTE, SECOND, ZERO, absolute_path, boolean, duration, globs, keyword, list,
-        optional, optional_path, strings, text_or_empty,
+        DAY, HOUR, MINUTE, SECOND, ValueType, ZERO, absolute_path, boolean, duration, globs,
+        keyword, list, optional, optional_path, strings, text_or_empty,
     },
 };
 
@@ -93,7 +93,7 @@ keys! {
         allow: Vec<String> = Vec::new(), globs("names", names::package_glob);
         /// These packages are never updated.
         deny: Vec<String> = Vec::new(),
-            globs("names", names::package_glob).map(|deny| add_globs_for_denied_regexes(&deny));
+            denied_packages();
         /// Whether an update may install additional packages that it needs.
         new_dependencies: NewDependencyPolicy = NewDependencyPolicy::Allow, keyword();
         /// Updates that would remove an installed package: `"refuse"` keeps them back, `"allow"`
@@ -271,6 +271,10 @@ impl ContainerSettings {
     pub fn image_globs_to_pull(&self) -> Vec<String> {
         self.pull.iter().chain(&self.update).cloned().collect()
     }
+}
+
+pub(crate) fn denied_packages() -> ValueType<Vec<String>> {
+    globs("names", names::package_glob).map(|deny| add_globs_for_denied_regexes(&deny))
 }
 
 /// Returns `packages.deny` plus a glob for each entry that looks like a regular expression

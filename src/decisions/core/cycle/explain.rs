@@ -25,7 +25,10 @@ use super::{
 use crate::{
     cycle::outage,
     health::Evidence,
-    lock::semaphore::{GroupViews, LockGroupView, LockSlotHolder},
+    lock::{
+        halts::HUB_AUTHOR,
+        semaphore::{GroupViews, LockGroupView, LockSlotHolder},
+    },
     reboot::rate_limit::already_rebooted_for,
     time::Now,
 };
@@ -424,8 +427,9 @@ fn group_halted_verdict(state: &State) -> Option<Verdict> {
     let views = state.store.view.as_ref()?;
     let halt = views.iter().find_map(|(group, view)| Some((group, view.slots.halt.as_ref()?)));
     let (group, halt) = halt?;
+    let advice = if halt.by == HUB_AUTHOR { "" } else { " (run `rebootctl resume` to continue)" };
     let text = format!(
-        "{}the group is halted by {}: {} (run `rebootctl resume` to continue)",
+        "{}the group is halted by {}: {}{advice}",
         lock_group_message_prefix(views, group),
         halt.by,
         halt.reason

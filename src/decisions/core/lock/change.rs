@@ -29,6 +29,8 @@ pub enum SemaphoreAdminOp {
     SetMax(u32),
     /// Takes a lock slot manually on behalf of a node.
     Lock(LockSlotHolder),
+    /// Records a slot that the store has lost, even if the group is halted or full.
+    Restore(LockSlotHolder),
     /// Forcibly releases the lock slot of the node with this id, no matter who took it.
     Unlock(String),
     /// Halts the group, so that no node gets a lock slot.
@@ -72,6 +74,7 @@ impl SemaphoreChange {
         match &self.op {
             SemaphoreAdminOp::SetMax(max) => slots.with_max(*max),
             SemaphoreAdminOp::Lock(holder) => slots.admit(holder, 0),
+            SemaphoreAdminOp::Restore(holder) => Ok(slots.with_holder(holder)),
             SemaphoreAdminOp::Unlock(node) => Ok(slots.without_holder(node)),
             SemaphoreAdminOp::Halt { halt, .. } => Ok(slots.with_halt(halt.clone())),
             SemaphoreAdminOp::Resume => {
@@ -99,6 +102,7 @@ impl SemaphoreChange {
             SemaphoreAdminOp::Halt { for_secs, .. } => *for_secs,
             SemaphoreAdminOp::SetMax(_)
             | SemaphoreAdminOp::Lock(_)
+            | SemaphoreAdminOp::Restore(_)
             | SemaphoreAdminOp::Unlock(_)
             | SemaphoreAdminOp::Resume
             | SemaphoreAdminOp::EndHalt(_)
@@ -119,6 +123,9 @@ impl SemaphoreChange {
             }
             SemaphoreAdminOp::Lock(holder) => {
                 (LockHistoryAction::LockedByHand, holder.node.clone(), holder.name.clone())
+            }
+            SemaphoreAdminOp::Restore(holder) => {
+                (LockHistoryAction::Locked, holder.node.clone(), holder.name.clone())
             }
             SemaphoreAdminOp::Unlock(node) => {
                 (LockHistoryAction::UnlockedByForce, node.clone(), holder_name(node))
@@ -148,6 +155,7 @@ impl SemaphoreChange {
             SemaphoreAdminOp::Halt { halt, .. } => halt.release.clone(),
             SemaphoreAdminOp::Lock(holder) => holder.release.clone(),
             SemaphoreAdminOp::SetMax(_)
+            | SemaphoreAdminOp::Restore(_)
             | SemaphoreAdminOp::Unlock(_)
             | SemaphoreAdminOp::Resume
             | SemaphoreAdminOp::EndHalt(_)

@@ -9,6 +9,9 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use super::semaphore::{GroupHalt, GroupSemaphore, GroupViews};
 use crate::time::MonotonicTime;
 
+/// The author of what a hub does by itself, such as the halt that it shows after it has lost data.
+pub const HUB_AUTHOR: &str = "the hub";
+
 impl GroupHalt {
     /// Returns whether an administrator created this halt, rather than a machine whose update
     /// failed.
@@ -19,9 +22,10 @@ impl GroupHalt {
 
     /// Returns whether `other` is a duplicate of this halt. An administrator's halts are
     /// distinguished by reason, a machine's by plan.
-    fn is_repeated_by(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn is_repeated_by(&self, other: &Self) -> bool {
         let both_failures = !self.is_by_administrator() && !other.is_by_administrator();
-        (&self.by, &self.release) == (&other.by, &other.release)
+        (&self.by, &self.release, &self.node) == (&other.by, &other.release, &other.node)
             && (both_failures || self.reason == other.reason)
     }
 
@@ -146,6 +150,7 @@ mod tests {
             since: Timestamp::UNIX_EPOCH,
             release: None,
             expires: secs.map(|secs| Timestamp::from_second(secs).unwrap()),
+            node: None,
         }
     }
 

@@ -49,6 +49,8 @@ pub enum LockHistoryAction {
     /// An urgent fix was ordered.
     Ordered,
     OrderEnded,
+    /// A setting of the group or of the fleet was set or removed.
+    SettingChanged,
 }
 
 impl LockHistoryAction {
@@ -66,6 +68,7 @@ impl LockHistoryAction {
             Self::Overdue => "overdue",
             Self::Ordered => "ordered",
             Self::OrderEnded => "order-ended",
+            Self::SettingChanged => "setting-changed",
         }
     }
 }

@@ -100,6 +100,9 @@ pub struct GroupHalt {
     /// group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
+    /// The id of the machine whose token has set the halt at a hub.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// A node's entry in the queue for a lock slot.
@@ -137,7 +140,7 @@ pub enum SemaphoreRefusal {
         max: u32,
     },
     #[error("the group is halted by {}: {}", .0.by, .0.reason)]
-    Halted(GroupHalt),
+    Halted(Box<GroupHalt>),
     /// Another machine holds or waits for a lock slot under the same node id.
     #[error(
         "node id {node} is in use by another installation ({name}): two machines share one machine-id"
@@ -234,15 +237,21 @@ impl GroupSemaphore {
             return Err(held.refusal_for_conflicting_claim(claim));
         }
         if let Some(halt) = &self.halt {
-            return Err(SemaphoreRefusal::Halted(halt.clone()));
+            return Err(SemaphoreRefusal::Halted(Box::new(halt.clone())));
         }
         if self.free_slots_ignoring_overdue(quarantine) == 0 {
             return Err(SemaphoreRefusal::Full { max: self.max });
         }
-        let mut next = self.clone();
-        next.holders.push(claim.clone());
+        Ok(self.with_holder(claim))
+    }
+
+    /// Returns the semaphore in which `holder` has a slot, whether one is free or not.
+    #[must_use]
+    pub(crate) fn with_holder(&self, holder: &LockSlotHolder) -> Self {
+        let mut next = self.without_holder(&holder.node);
+        next.holders.push(holder.clone());
         next.holders.sort_by(|a, b| a.node.cmp(&b.node));
-        Ok(next)
+        next
     }
 
     /// Returns the semaphore with the slot of `node` released; unchanged if `node` holds none.
@@ -325,6 +334,7 @@ mod tests {
             since: Timestamp::UNIX_EPOCH,
             release: None,
             expires: None,
+            node: None,
         }
     }
 
@@ -381,7 +391,7 @@ mod tests {
         let halted = GroupSemaphore::default().with_halt(sample_halt("bad release"));
         assert_eq!(
             halted.admit(&sample_lock_claim("a", "n"), 0),
-            Err(SemaphoreRefusal::Halted(sample_halt("bad release")))
+            Err(SemaphoreRefusal::Halted(sample_halt("bad release").into()))
         );
         assert!(halted.retain_halts(|_| false).admit(&sample_lock_claim("a", "n"), 0).is_ok());
     }

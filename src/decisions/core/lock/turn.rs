@@ -277,7 +277,7 @@ mod tests {
 
     fn sample_halt(expires: Option<Timestamp>) -> GroupHalt {
         let (reason, by) = ("x".into(), "y".into());
-        GroupHalt { reason, by, since: Timestamp::UNIX_EPOCH, release: None, expires }
+        GroupHalt { reason, by, since: Timestamp::UNIX_EPOCH, release: None, expires, node: None }
     }
 
     #[test]

@@ -98,9 +98,9 @@ impl KeyLayout {
         self.key_in_group(group, &format!("verified/{}", encode_node_id(node)))
     }
 
-    /// Returns the key of the versions that no machine installs, in any group.
-    pub(super) fn quarantine_key(&self) -> String {
-        format!("{}/quarantine", self.prefix)
+    /// Returns the key of a value that all groups share, such as the quarantine.
+    pub(super) fn value_key(&self, name: &str) -> String {
+        format!("{}/{name}", self.prefix)
     }
 
     /// Returns the key prefix of all node status records.

@@ -6,18 +6,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
     time::Duration,
 };
 
 use etcd_client::{
     Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnResponse,
-};
-
-pub use self::access::EtcdConnectionSettings;
-pub use self::{
-    access_error::{CredentialFileProblem, EtcdConnectionSetupError},
-    quorum::QuorumError,
 };
 use lockkeeper_core::lock::{
     change::SemaphoreChange,
@@ -26,6 +20,11 @@ use lockkeeper_core::lock::{
 };
 use lockkeeper_host::clock;
 
+pub use self::{
+    access::EtcdConnectionSettings,
+    access_error::{CredentialFileProblem, EtcdConnectionSetupError},
+    quorum::QuorumError,
+};
 use self::{
     admitted::AcquiredSemaphoreCache,
     backoff::Backoff,
@@ -45,6 +44,7 @@ mod access_error;
 mod admitted;
 mod backoff;
 mod certificates;
+mod changes;
 mod client;
 mod depart;
 mod documents;
@@ -65,13 +65,13 @@ mod missing_nodes;
 mod overview;
 mod poll;
 mod predecessor;
-mod quarantine;
 mod quorum;
 mod route;
 mod snapshot;
 mod tls;
 mod unlisted;
 mod value;
+mod values;
 mod wait;
 mod watch;
 
@@ -110,6 +110,8 @@ pub struct EtcdStore {
     history_lease: Arc<HistoryLease>,
     unconfirmed_admissions: Arc<in_doubt::UnconfirmedAdmissions>,
     admission_cache: Arc<AcquiredSemaphoreCache>,
+    /// How many records of new clients may be stored before they are counted again.
+    room_for_clients: Arc<AtomicUsize>,
 }
 
 /// The result of one attempt to change semaphores with a guarded transaction.
@@ -149,6 +151,7 @@ impl EtcdStore {
             history_lease: Arc::default(),
             unconfirmed_admissions: Arc::default(),
             admission_cache: Arc::default(),
+            room_for_clients: Arc::default(),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Reads and writes the records behind the fleet overview in etcd: those that agents publish, and
 //! those that hubs store for their clients.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use etcd_client::{GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP};
 use lockkeeper_fleet::{
@@ -15,27 +17,16 @@ use super::{
     EtcdStore, KEYS_PER_RANGE_REQUEST, NODE_RECORD_PAGE_SIZE, client::EtcdCallRetrySafety,
     failure::EtcdFailureKind, history, value::encode_json_value,
 };
-use crate::error::LockStoreError;
+use crate::error::{LockStoreError, MAX_CLIENT_RECORDS, too_many_clients};
 
 impl EtcdStore {
     /// Reads all machines of the fleet. The result's lock groups are left empty.
     pub(crate) async fn read_fleet_machines(&self) -> Result<Fleet, LockStoreError> {
         let (mut fleet, now) = (Fleet::default(), clock::wall_clock_now());
-        let client =
-            |kv: KeyValue| {
-                let relayed = parse_json_value_or_warn::<RelayedRecord>(&kv);
-                fleet.machines.extend(relayed.map(|relayed| {
-                    (relayed.node.clone(), FleetMachine::from_relayed(&relayed, now))
-                }));
-            };
-        self.pool
-            .for_each_in_prefix(
-                &self.keys.hub_client_records_prefix(),
-                NODE_RECORD_PAGE_SIZE,
-                GetOptions::new(),
-                client,
-            )
-            .await?;
+        self.visit_client_records(|relayed| {
+            fleet.machines.insert(relayed.node.clone(), FleetMachine::from_relayed(relayed, now));
+        })
+        .await?;
 
         let (prefix, alive) = (self.keys.nodes_prefix(), self.alive_nodes().await?);
         let missed: MissingMachines =
@@ -69,6 +60,36 @@ impl EtcdStore {
             .map(|entry| entry.node)
             .collect();
         Ok(fleet)
+    }
+
+    pub(crate) async fn visit_client_records(
+        &self,
+        mut visit: impl FnMut(&RelayedRecord),
+    ) -> Result<(), LockStoreError> {
+        let prefix = self.keys.hub_client_records_prefix();
+        let parse = |kv: KeyValue| parse_json_value_or_warn(&kv).iter().for_each(&mut visit);
+        self.pool
+            .for_each_in_prefix(&prefix, NODE_RECORD_PAGE_SIZE, GetOptions::new(), parse)
+            .await?;
+        Ok(())
+    }
+
+    pub(crate) async fn count_client_records(&self) -> Result<usize, LockStoreError> {
+        let (prefix, all) =
+            (self.keys.hub_client_records_prefix(), GetOptions::new().with_prefix());
+        let found = self.pool.get_key_range(&prefix, all.with_count_only()).await?;
+        Ok(usize::try_from(found.count()).unwrap_or_default())
+    }
+
+    /// Fails if there is no room for another client's record. Counting them reads all their keys, so
+    /// that is done only now and then.
+    pub(crate) async fn make_room_for_client(&self) -> Result<(), LockStoreError> {
+        let take = |room: usize| room.checked_sub(1);
+        if self.room_for_clients.fetch_update(Relaxed, Relaxed, take).is_err() {
+            let room = MAX_CLIENT_RECORDS.saturating_sub(self.count_client_records().await?);
+            self.room_for_clients.store(take(room).ok_or_else(too_many_clients)? / 10, Relaxed);
+        }
+        Ok(())
     }
 
     pub(crate) async fn node_history(

@@ -29,6 +29,7 @@ use crate::{error::LockStoreError, poll::PollOutcome};
 const MAX_COUNTED_TICKETS: i64 = 1000;
 
 /// The result of one step within a poll for a lock slot.
+#[allow(clippy::large_enum_variant, reason = "none is stored")]
 enum SlotPollStep {
     /// The poll is complete and has this result.
     Done(PollOutcome),

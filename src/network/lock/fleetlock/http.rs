@@ -1,39 +1,32 @@
-//! Sends HTTP requests to a FleetLock server and interprets the responses. `docs/fleet-lock.md`
+//! Makes the requests to a FleetLock server and interprets the responses. `docs/fleet-lock.md`
 //! describes how the servers differ.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use lockkeeper_core::{
     error::format_error_chain,
     lock::{change::SemaphoreChange, history::LockHistoryEntry, semaphore::LockGroupView},
     text::{ControlCharReplacement, sanitized_prefix},
 };
-use lockkeeper_http::{self as http, HttpClientOptions, HttpProxy};
 use reqwest::{
-    Client, StatusCode,
-    header::{CONTENT_TYPE, HeaderMap, HeaderValue, LOCATION, RETRY_AFTER},
+    StatusCode,
+    header::{LOCATION, RETRY_AFTER},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::wire::{
-    BUSY_ERROR_KINDS, CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, ClientParams,
-    ERROR_KIND_NO_RIGHT, FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH,
-    HUB_MARKER_HEADER, KIND_DUPLICATE_ID, LockOrUnlockRequest, PRE_REBOOT_LOCK_URL_PATH,
-    PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, QueryOrChangeGroupRequest, QueryOrChangeGroupResponse,
-    STEADY_STATE_UNLOCK_URL_PATH,
+use super::{
+    reminder::ClientIdentity,
+    transport::{FleetLockServer, Transport, header_text},
+    wire::{
+        BUSY_ERROR_KINDS, ClientParams, ERROR_KIND_NO_RIGHT, ERROR_KIND_OVERLOADED,
+        FENCING_TOKEN_HEADER, FleetLockProblem, HUB_GROUP_URL_PATH, HUB_MARKER_HEADER,
+        HUB_WAIT_URL_PATH, KIND_DUPLICATE_ID, LockOrUnlockRequest, MAX_HUB_RESPONSE_BYTES,
+        MAX_LOCK_RESPONSE_BYTES, PRE_REBOOT_LOCK_URL_PATH, QueryOrChangeGroupRequest,
+        QueryOrChangeGroupResponse, STEADY_STATE_UNLOCK_URL_PATH, WAIT_HEADER, WaitRequest,
+    },
 };
 use crate::{error::LockStoreError, stored::FencingToken};
 
-/// The number of bytes that are read from the response to a lock or unlock request, or from any
-/// error response.
-const MAX_LOCK_RESPONSE_BYTES: usize = 64 * 1024;
-/// The size limit for the hub's description of a group or fleet; enough for tens of thousands of
-/// machines.
-const MAX_HUB_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 /// Text from the server is truncated to this length in messages.
 const MAX_SERVER_TEXT_LEN: usize = 300;
 
@@ -42,18 +35,6 @@ const MAX_SERVER_TEXT_LEN: usize = 300;
 pub(super) enum LockOperation {
     Lock,
     Unlock,
-}
-
-/// Identifies the client in a FleetLock request. Servers that do not distinguish installations use
-/// only the id.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ClientIdentity {
-    pub(super) id: String,
-    /// Distinguishes machines that share an id; see
-    /// [`lockkeeper_core::lock::semaphore::LockSlotHolder::nonce`].
-    pub(super) nonce: String,
-    /// The client's host name; empty in requests that do not need it.
-    pub(super) name: String,
 }
 
 /// Why a FleetLock request was not granted.
@@ -65,7 +46,11 @@ pub(super) enum LockRequestError {
         problem: Box<FleetLockProblem>,
         /// The delay from the server's `Retry-After` header.
         retry_after: Option<Duration>,
+        /// Set if the client's turn is near, and it should wait at the hub for a later change than this.
+        last_change: Option<u64>,
     },
+    /// The server has too much to do, and wants the request again after this time.
+    Overloaded(Duration),
     /// Another machine uses our id. Holds the server's error body, which includes the group's state
     /// if the server is lockkeeper-hub.
     DuplicateId(Box<FleetLockProblem>),
@@ -76,8 +61,7 @@ pub(super) enum LockRequestError {
 /// The HTTP client for one FleetLock server. Clones share its connections.
 #[derive(Clone, Debug)]
 pub(super) struct FleetLockClient {
-    server: Arc<FleetLockServer>,
-    client: Arc<Mutex<Option<Client>>>,
+    pub(super) transport: Transport,
     /// Held while a lock or unlock request is in flight, to keep them in order. A lock request that
     /// arrived after an unlock would take a slot that is never released.
     in_flight: Arc<tokio::sync::Mutex<()>>,
@@ -85,11 +69,11 @@ pub(super) struct FleetLockClient {
 
 impl FleetLockClient {
     pub(super) fn new(server: &FleetLockServer) -> Self {
-        Self { server: Arc::new(server.clone()), client: Arc::default(), in_flight: Arc::default() }
+        Self { transport: Transport::new(server), in_flight: Arc::default() }
     }
 
-    pub(super) fn url(&self) -> &str {
-        &self.server.url
+    pub(super) fn url(&self) -> String {
+        self.transport.url()
     }
 
     /// Sends one lock or unlock request. Once started, the request runs to completion even if this
@@ -122,7 +106,14 @@ impl FleetLockClient {
         };
         let client_params = ClientParams { id: caller.id.clone(), group };
         let response = self.post_json(path, &LockOrUnlockRequest { client_params }, caller).await?;
-        self.parse_lock_response(response).await
+        let token = self.parse_lock_response(response).await?;
+        if let Some(memory) = &self.transport.memory {
+            memory.edit(|known| match operation {
+                LockOperation::Lock => known.holder = Some(caller.clone()),
+                LockOperation::Unlock => drop(known.holder.take_if(|own| own.id == caller.id)),
+            });
+        }
+        Ok(token)
     }
 
     /// Applies `change`, if any, and returns the group's state from lockkeeper-hub. Returns `None`
@@ -143,7 +134,7 @@ impl FleetLockClient {
         Ok(self.send_group_request(group, None, true).await?.map(|parsed| parsed.history))
     }
 
-    async fn send_group_request(
+    pub(super) async fn send_group_request(
         &self,
         group: &str,
         change: Option<SemaphoreChange>,
@@ -151,8 +142,13 @@ impl FleetLockClient {
     ) -> Result<Option<QueryOrChangeGroupResponse>, LockStoreError> {
         // The request concerns no particular machine, but other servers require an id.
         let client_params = ClientParams { id: "-".to_owned(), group: group.to_owned() };
-        let request =
-            QueryOrChangeGroupRequest { client_params, change, history, with_orders: history };
+        let request = QueryOrChangeGroupRequest {
+            client_params,
+            change,
+            history,
+            with_orders: history,
+            with_settings: true,
+        };
         let response = self.post_to_hub(HUB_GROUP_URL_PATH, &request).await?;
         let refusals = [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::CONFLICT];
         if let Some(change) = &request.change
@@ -162,7 +158,12 @@ impl FleetLockClient {
             return Err(self.refused_change_error(change, response).await);
         }
         let parsed = self.parse_hub_response(HUB_GROUP_URL_PATH, response).await;
-        parsed.map_err(|error| self.hub_request_error(error))
+        let parsed: Option<QueryOrChangeGroupResponse> =
+            parsed.map_err(|error| self.hub_request_error(error))?;
+        if let (Some(memory), Some(parsed)) = (&self.transport.memory, &parsed) {
+            memory.note_group(group, parsed);
+        }
+        Ok(parsed)
     }
 
     /// Builds the error for a change that the hub has refused.
@@ -187,7 +188,7 @@ impl FleetLockClient {
         } else {
             format!("{} {}", status.as_u16(), format_problem(&problem))
         };
-        LockStoreError::Unusable { message: format!("{}: {cause}", self.server.url) }
+        LockStoreError::Unusable { message: format!("{}: {cause}", self.url()) }
     }
 
     /// Sends a request that only lockkeeper-hub supports. Returns `None` if the server is another
@@ -210,9 +211,16 @@ impl FleetLockClient {
         response.map_err(|error| self.hub_request_error(error))
     }
 
-    fn hub_request_error(&self, error: LockRequestError) -> LockStoreError {
+    pub(super) fn hub_request_error(&self, error: LockRequestError) -> LockStoreError {
         match error {
             LockRequestError::Failed(error) => error,
+            LockRequestError::Overloaded(pause) => LockStoreError::Unreachable {
+                message: format!(
+                    "{}: the hub is busy: try again in {} s",
+                    self.url(),
+                    pause.as_secs()
+                ),
+            },
             LockRequestError::Busy { problem, .. } | LockRequestError::DuplicateId(problem) => {
                 self.retryable_error_from_refusal(&problem)
             }
@@ -255,34 +263,17 @@ impl FleetLockClient {
         request: &impl Serialize,
         caller: &ClientIdentity,
     ) -> Result<reqwest::Response, LockRequestError> {
-        let url = format!("{}{path}", self.server.url.trim_end_matches('/'));
         let body = serde_json::to_vec(request)
             .map_err(|error| self.unusable_error(&format_error_chain(&error)))?;
-        let mut request = self
-            .http_client()
-            .map_err(|why| self.unusable_error(&why.to_string()))?
-            .post(url)
-            .header(PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE)
-            .header(CONTENT_TYPE, "application/json")
-            .body(body);
-        for (name, value) in
-            [(CLIENT_NONCE_HEADER, &caller.nonce), (CLIENT_HOST_NAME_HEADER, &caller.name)]
-        {
-            if let Some(value) = HeaderValue::from_str(value).ok().filter(|v| !v.is_empty()) {
-                request = request.header(name, value);
-            }
-        }
-        if let Some(path) = &self.server.token_file {
-            request = request.bearer_auth(
-                http::read_newest_bearer_token(path)
-                    .map_err(|why| self.unusable_error(&why.to_string()))?,
-            );
-        }
-        request.send().await.map_err(|error| {
-            // The certificates may have been renewed, so rebuild the client for the next request.
-            *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            self.unreachable_error(&http::describe_request_error(&error))
-        })
+        Box::pin(self.transport.post(path, body, caller)).await.map_err(LockRequestError::Failed)
+    }
+
+    /// Returns when the hub has seen a change of `group` after the one numbered `seen`, or after
+    /// `limit`. It changes nothing, so the future may be dropped.
+    pub(super) async fn wait_for_change(&self, group: &str, seen: u64, limit: Duration) -> bool {
+        let millis = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX);
+        let request = WaitRequest { group: group.to_owned(), seen, millis };
+        matches!(self.request_from_hub::<bool>(HUB_WAIT_URL_PATH, &request).await, Ok(Some(_)))
     }
 
     async fn parse_lock_response(
@@ -302,10 +293,9 @@ impl FleetLockClient {
             }
             return Ok(token.unwrap_or_default());
         }
-        let retry_after = header_text(response.headers(), RETRY_AFTER.as_str())
-            .and_then(|text| text.parse().ok())
-            .map(Duration::from_secs);
-        Err(self.classify_refusal(status, read_problem(response).await, retry_after))
+        let number = |name: &str| header_text(response.headers(), name)?.parse().ok();
+        let hints = (number(RETRY_AFTER.as_str()).map(Duration::from_secs), number(WAIT_HEADER));
+        Err(self.classify_refusal(status, read_problem(response).await, hints))
     }
 
     /// Classifies an error response from any FleetLock server as busy, duplicate id, unreachable or
@@ -314,7 +304,7 @@ impl FleetLockClient {
         &self,
         status: StatusCode,
         problem: FleetLockProblem,
-        retry_after: Option<Duration>,
+        (retry_after, last_change): (Option<Duration>, Option<u64>),
     ) -> LockRequestError {
         let text = format!("{} {}", status.as_u16(), format_problem(&problem));
         if problem.kind == KIND_DUPLICATE_ID {
@@ -322,7 +312,9 @@ impl FleetLockClient {
         } else if BUSY_ERROR_KINDS.contains(&problem.kind.as_str())
             || [StatusCode::LOCKED, StatusCode::CONFLICT].contains(&status)
         {
-            LockRequestError::Busy { problem: Box::new(problem), retry_after }
+            LockRequestError::Busy { problem: Box::new(problem), retry_after, last_change }
+        } else if let Some(pause) = retry_after.filter(|_| problem.kind == ERROR_KIND_OVERLOADED) {
+            LockRequestError::Overloaded(pause)
         } else if status.is_server_error()
             || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
         {
@@ -333,42 +325,22 @@ impl FleetLockClient {
     }
 
     /// Converts an unexpected refusal, such as that of an unlock, into a retryable store error.
-    pub(super) fn retryable_error_from_refusal(
-        &self,
-        problem: &FleetLockProblem,
-    ) -> LockStoreError {
+    fn retryable_error_from_refusal(&self, problem: &FleetLockProblem) -> LockStoreError {
         LockStoreError::Unreachable {
-            message: format!("{}: {}", self.server.url, format_problem(problem)),
+            message: format!("{}: {}", self.url(), format_problem(problem)),
         }
     }
 
     fn unreachable_error(&self, cause: &str) -> LockRequestError {
         LockRequestError::Failed(LockStoreError::Unreachable {
-            message: format!("{}: {cause}", self.server.url),
+            message: format!("{}: {cause}", self.url()),
         })
     }
 
     fn unusable_error(&self, cause: &str) -> LockRequestError {
         LockRequestError::Failed(LockStoreError::Unusable {
-            message: format!("{}: {cause}", self.server.url),
+            message: format!("{}: {cause}", self.url()),
         })
-    }
-
-    fn http_client(&self) -> Result<Client, http::HttpError> {
-        let mut cached = self.client.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = cached.as_ref() {
-            return Ok(client.clone());
-        }
-        let FleetLockServer { ca_file, identity, timeout, proxy, .. } = &*self.server;
-        let options = HttpClientOptions {
-            ca_file: ca_file.as_deref(),
-            identity: identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path())),
-            timeout: *timeout,
-        };
-        let proxy = if proxy.is_empty() { HttpProxy::Direct } else { HttpProxy::Url(proxy) };
-        let client = http::build_client_with_proxy(&options, proxy)?;
-        *cached = Some(client.clone());
-        Ok(client)
     }
 }
 
@@ -398,10 +370,6 @@ async fn read_limited_response_body(response: &mut reqwest::Response, limit: usi
     body
 }
 
-fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name)?.to_str().ok()
-}
-
 /// Detects the HTML page that a captive portal or catch-all site returns with status 200. The
 /// content type is no help, because small lock servers send `text/html` by default.
 fn is_web_page(body: &[u8]) -> bool {
@@ -427,23 +395,4 @@ fn problem_from_http_response(
 /// Reduces untrusted text from the server to one line of limited length.
 fn sanitize_server_text(text: &str) -> String {
     sanitized_prefix(text, ControlCharReplacement::Space, MAX_SERVER_TEXT_LEN)
-}
-
-/// The URL of a FleetLock server, and the credentials and timing for requests to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FleetLockServer {
-    /// The server's base URL (`http://` or `https://`), to which the protocol's paths are appended.
-    pub url: String,
-    /// The URL of an HTTP proxy; empty for none.
-    pub proxy: String,
-    /// A file with a bearer token. It is read again for each request.
-    pub token_file: Option<PathBuf>,
-    /// PEM file with the CAs to trust for the server's certificate. Defaults to the system's CAs.
-    pub ca_file: Option<PathBuf>,
-    /// PEM files with the client certificate and its private key.
-    pub identity: Option<(PathBuf, PathBuf)>,
-    /// The timeout for one request to the FleetLock server.
-    pub timeout: Duration,
-    /// The delay between polls for a slot, unless the server sends `Retry-After`.
-    pub interval: Duration,
 }

@@ -10,6 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 /// The beginning of every join string.
 pub const JOIN_STRING_PREFIX: &str = "lockkeeper://";
+/// Takes the place of the fingerprint if a CA vouches for the hub's certificate.
+pub const VERIFIED_BY_CA: &str = "ca";
 /// Minimum length of a token; a shorter one could eventually be guessed.
 pub const MIN_TOKEN_LEN: usize = 16;
 
@@ -20,9 +22,10 @@ pub const MIN_TOKEN_LEN: usize = 16;
 pub struct JoinString {
     /// `HOST:PORT`, with an IPv6 address in brackets.
     pub address: String,
-    /// The hub's certificate, as [`certificate_fingerprint`] identifies it.
+    /// The hub's certificate, as [`certificate_fingerprint`] identifies it, or [`VERIFIED_BY_CA`].
     pub fingerprint: String,
-    /// A line of the hub's `auth.join_token_file` or `auth.admin_token_file`.
+    /// A line of the hub's `auth.join_token_file` or `auth.admin_token_file`. Empty in the string that
+    /// tells a machine which has joined of the hub's new address.
     pub token: String,
 }
 
@@ -52,29 +55,36 @@ impl FromStr for JoinString {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let rest = text.trim().strip_prefix(JOIN_STRING_PREFIX).ok_or(JoinStringError::Prefix)?;
         let (address, rest) = rest.split_once('/').ok_or(JoinStringError::Incomplete)?;
-        let (fingerprint, token) = rest.split_once('/').ok_or(JoinStringError::Incomplete)?;
+        let is_fingerprint = |text: &str| is_sha256(text) || text == VERIFIED_BY_CA;
+        let (fingerprint, token) = match rest.split_once('/') {
+            Some((fingerprint, token)) => (fingerprint, Some(token)),
+            None if is_fingerprint(rest) => (rest, None),
+            None => return Err(JoinStringError::Incomplete),
+        };
         if !is_host_and_port(address) {
             return Err(JoinStringError::Address);
         }
-        if !is_sha256(fingerprint) {
+        if !is_fingerprint(fingerprint) {
             return Err(JoinStringError::Fingerprint);
         }
         // Enough for hex and base64, and nothing that a shell interprets.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._+/=".contains(&byte);
-        if token.len() < MIN_TOKEN_LEN || !token.bytes().all(is_plain) {
+        if token.is_some_and(|token| token.len() < MIN_TOKEN_LEN || !token.bytes().all(is_plain)) {
             return Err(JoinStringError::Token);
         }
         Ok(Self {
             address: address.to_owned(),
             fingerprint: fingerprint.to_owned(),
-            token: token.to_owned(),
+            token: token.unwrap_or_default().to_owned(),
         })
     }
 }
 
 impl fmt::Display for JoinString {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{JOIN_STRING_PREFIX}{}/{}/{}", self.address, self.fingerprint, self.token)
+        let Self { address, fingerprint, token } = self;
+        let slash = if token.is_empty() { "" } else { "/" };
+        write!(out, "{JOIN_STRING_PREFIX}{address}/{fingerprint}{slash}{token}")
     }
 }
 
@@ -107,12 +117,16 @@ pub fn certificate_fingerprint(der: &[u8]) -> String {
 /// A machine stores only this, so a compromised machine cannot act as another.
 #[must_use]
 pub fn machine_token(join_token: &str, node_id: &str) -> String {
+    format!("{node_id}.{}", hmac_hex(join_token, node_id))
+}
+
+/// Returns the HMAC-SHA256 of `text`.
+#[must_use]
+pub fn hmac_hex(key: &str, text: &str) -> String {
     // HMAC accepts keys of any length, so this cannot fail.
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(join_token.as_bytes()) else {
-        return String::new();
-    };
-    mac.update(node_id.as_bytes());
-    format!("{node_id}.{}", encode_hex(&mac.finalize().into_bytes()))
+    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key.as_bytes()) else { return String::new() };
+    mac.update(text.as_bytes());
+    encode_hex(&mac.finalize().into_bytes())
 }
 
 /// Returns the node id in `token` if that has the form of a machine token. Does not verify it.

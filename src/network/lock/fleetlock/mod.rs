@@ -14,35 +14,51 @@ use std::{
 };
 
 use jiff::Timestamp;
-use tokio::time::{Instant, sleep};
-
-pub use self::{
-    http::FleetLockServer, retained_slot::RETAINED_SLOT_FILE_NAME as RETAINED_SLOT_FILE,
-};
-use lockkeeper_core::lock::{
-    change::{SemaphoreAdminOp, SemaphoreChange},
-    history::LockHistoryEntry,
-    semaphore::{
-        GroupHalt, GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
-        SemaphoreRefusal,
+use lockkeeper_core::{
+    lock::{
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        history::LockHistoryEntry,
+        semaphore::{
+            GroupHalt, GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
+            SemaphoreRefusal,
+        },
     },
+    quarantine::Quarantine,
 };
+use lockkeeper_fleet::shared_settings::SharedSettings;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::{
-    http::{ClientIdentity, FleetLockClient, LockOperation, LockRequestError},
+    addresses::AddressFile,
+    http::{FleetLockClient, LockOperation, LockRequestError},
+    memory::HubMemory,
+    reminder::ClientIdentity,
     retained_slot::{RetainedSlot, RetainedSlotFile},
+};
+pub use self::{
+    addresses::{AddressReader, HUB_ADDRESSES_FILE},
+    memory::HUB_MEMORY_FILE,
+    retained_slot::RETAINED_SLOT_FILE_NAME as RETAINED_SLOT_FILE,
+    transport::FleetLockServer,
 };
 use super::{error::LockStoreError, stored::FencingToken};
 
+pub mod access;
+mod addresses;
 mod canaries;
 mod http;
 pub mod join;
+mod memory;
 mod records;
+pub mod reminder;
 mod retained_slot;
+mod transport;
 pub mod wire;
 
 /// The upper limit for the delay between polls, whatever the server's `Retry-After` header says.
 const MAX_POLL_DELAY: Duration = Duration::from_secs(300);
+/// How much longer than it was asked to the hub may take to end a wait.
+const WAIT_GRACE: Duration = Duration::from_secs(2);
 /// How long to wait before querying groups again at a server that does not support group queries.
 const GROUP_QUERY_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -71,6 +87,8 @@ struct ServerCache {
     /// The hub has reported that it sends the fleet's notifications.
     hub_sends_notifications: bool,
     next_report_secs: Option<u32>,
+    /// The settings in the hub's last description of a group.
+    settings: Option<SharedSettings>,
 }
 
 impl FleetLockStore {
@@ -83,6 +101,7 @@ impl FleetLockStore {
             records_unsupported_since: None,
             hub_sends_notifications: false,
             next_report_secs: None,
+            settings: None,
         };
         Self {
             http: FleetLockClient::new(server),
@@ -98,6 +117,21 @@ impl FleetLockStore {
     #[must_use]
     pub fn with_state_dir(self, state_dir: &Path) -> Self {
         Self { retained_slot_file: Some(RetainedSlotFile::in_dir(state_dir)), ..self }
+    }
+
+    /// Follows the hub to the addresses that it has announced to the agent with this `state_dir`.
+    #[must_use]
+    pub fn following_moves(mut self, state_dir: &Path, reader: AddressReader) -> Self {
+        self.http.transport.addresses = Some(AddressFile::new(state_dir, reader));
+        self
+    }
+
+    /// Makes this the store of the agent in `group`: it keeps in `state_dir` what the hub has announced,
+    /// and what the hub needs to be told if it loses its data.
+    #[must_use]
+    pub fn for_agent(mut self, state_dir: &Path, group: &str) -> Self {
+        self.http.transport.memory = Some(Arc::new(HubMemory::open(state_dir, group)));
+        self.following_moves(state_dir, AddressReader::Agent)
     }
 
     /// Sets the id that this node uses at servers other than lockkeeper-hub.
@@ -116,12 +150,12 @@ impl FleetLockStore {
         let group = self.single_group(groups)?;
         let (mut last_reported, mut id) = (None, None);
         loop {
-            let pause = match self.request_slot(group, claim, &mut id).await {
+            let (pause, last_change) = match self.request_slot(group, claim, &mut id).await {
                 Ok(token) => {
                     self.cache_views(Ok(GroupViews::new()));
                     return Ok(token);
                 }
-                Err(LockRequestError::Busy { problem, retry_after }) => {
+                Err(LockRequestError::Busy { problem, retry_after, last_change }) => {
                     let view = problem
                         .view
                         .clone()
@@ -133,8 +167,9 @@ impl FleetLockStore {
                         on_update(Ok(views.clone()));
                         last_reported = Some(views);
                     }
-                    retry_after
+                    (retry_after, last_change)
                 }
+                Err(LockRequestError::Overloaded(pause)) => (Some(pause), None),
                 Err(LockRequestError::DuplicateId(problem)) => {
                     let (node, view) = (claim.node.clone(), problem.view.as_ref());
                     let other = view.and_then(|view| view.slots.holder(&node));
@@ -152,11 +187,20 @@ impl FleetLockStore {
                         message: error.to_string(),
                     }));
                     on_update(Err(error));
-                    None
+                    (None, None)
                 }
                 Err(LockRequestError::Failed(error)) => return Err(error),
             };
-            sleep(jittered(pause.unwrap_or(self.interval).min(MAX_POLL_DELAY))).await;
+            let pause = pause.unwrap_or(self.interval).min(MAX_POLL_DELAY);
+            let next_poll = Instant::now() + jittered(pause);
+            if let Some(seen) = last_change {
+                let wait =
+                    timeout(pause + WAIT_GRACE, self.http.wait_for_change(group, seen, pause));
+                if wait.await == Ok(true) {
+                    continue;
+                }
+            }
+            sleep_until(next_poll).await;
         }
     }
 
@@ -258,11 +302,8 @@ impl FleetLockStore {
             // Some servers reject an unlock by a non-holder with "held by another". Either way, we
             // hold no slot.
             Err(LockRequestError::Busy { problem, .. }) if problem.kind == "lock_held" => Ok(()),
-            Err(LockRequestError::Busy { problem, .. }) => {
-                Err(self.http.retryable_error_from_refusal(&problem))
-            }
             Err(LockRequestError::DuplicateId(_)) => Ok(()),
-            Err(LockRequestError::Failed(error)) => Err(error),
+            Err(error) => Err(self.http.hub_request_error(error)),
         }
     }
 
@@ -319,9 +360,16 @@ impl FleetLockStore {
         if self.is_known_as_third_party() {
             return Ok(None);
         }
-        let view = self.http.query_or_change_group(group, None).await?;
-        self.response_cache().groups_unsupported_since = view.is_none().then(Instant::now);
+        let response = self.http.send_group_request(group, None, false).await?;
+        let (view, settings) = response.map(|response| (response.view, response.settings)).unzip();
+        let mut cache = self.response_cache();
+        cache.groups_unsupported_since = view.is_none().then(Instant::now);
+        cache.settings = settings.flatten();
         Ok(view)
+    }
+
+    pub(super) fn last_settings(&self) -> Option<SharedSettings> {
+        self.response_cache().settings.clone()
     }
 
     fn is_known_as_third_party(&self) -> bool {
@@ -338,6 +386,18 @@ impl FleetLockStore {
             return Ok(None);
         }
         self.http.request_from_hub(wire::HUB_QUARANTINE_URL_PATH, request).await
+    }
+
+    /// Like [`Self::ask_quarantine`], for the requests that are answered with the quarantine.
+    pub(super) async fn fetch_quarantine(
+        &self,
+        request: &wire::QuarantineRequest,
+    ) -> Result<Option<Quarantine>, LockStoreError> {
+        let stored: Option<Quarantine> = self.ask_quarantine(request).await?;
+        if let (Some(memory), Some(stored)) = (&self.http.transport.memory, &stored) {
+            memory.edit(|known| known.quarantine.clone_from(&stored.entries));
+        }
+        Ok(stored)
     }
 
     /// Returns the group's state according to the last lock request, or that request's error.
@@ -377,7 +437,7 @@ impl FleetLockStore {
             | SemaphoreAdminOp::Lock(_)
             | SemaphoreAdminOp::Order(_)
             | SemaphoreAdminOp::WithdrawOrder { .. } => {}
-            SemaphoreAdminOp::MarkOverdue { .. } => {
+            SemaphoreAdminOp::MarkOverdue { .. } | SemaphoreAdminOp::Restore(_) => {
                 return Err(self.unsupported_operation_error("change a group: do it at the server"));
             }
         }
@@ -409,7 +469,8 @@ impl FleetLockStore {
 
     /// Builds the error, with a workaround, for an operation that only lockkeeper-hub supports.
     fn needs_hub_error(&self, group: &str, op: &SemaphoreAdminOp) -> LockStoreError {
-        let url = self.http.url().trim_end_matches('/');
+        let url = self.http.url();
+        let url = url.trim_end_matches('/');
         let curl_command = |path: &str| {
             format!(
                 "curl -H 'fleet-lock-protocol: true' -d \
@@ -437,6 +498,7 @@ impl FleetLockStore {
             | SemaphoreAdminOp::Lock(_)
             | SemaphoreAdminOp::Unlock(_)
             | SemaphoreAdminOp::EndHalt(_)
+            | SemaphoreAdminOp::Restore(_)
             | SemaphoreAdminOp::MarkOverdue { .. } => {
                 format!("{url}: FleetLock cannot change a group: do it at the server")
             }
@@ -481,10 +543,11 @@ impl FleetLockStore {
         if problem.kind == wire::ERROR_KIND_GROUP_HALTED {
             slots = slots.with_halt(GroupHalt {
                 reason: summary,
-                by: self.http.url().to_owned(),
+                by: self.http.url(),
                 since: Timestamp::UNIX_EPOCH,
                 release: None,
                 expires: None,
+                node: None,
             });
         } else {
             slots.holders.push(placeholder_holder(&format!("another node ({summary})"), ""));

@@ -7,14 +7,17 @@ use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     overview::Fleet,
     record::NodeRecord,
+    shared_settings::{SharedSetting, SharedSettings},
 };
 use tokio::time::Instant;
 
 use super::{
     FleetLockStore,
+    access::{Access, AccessRequest},
     wire::{
-        DocumentsRequest, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH, HUB_NODE_RECORD_URL_PATH,
-        NOTIFICATION_PROBLEMS_URL_PATH, PublishNodeRecordRequest, PublishNodeRecordResponse,
+        DocumentsRequest, HUB_ACCESS_URL_PATH, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH,
+        HUB_NODE_RECORD_URL_PATH, HUB_SETTINGS_URL_PATH, NOTIFICATION_PROBLEMS_URL_PATH,
+        PublishNodeRecordRequest, PublishNodeRecordResponse,
     },
 };
 use crate::error::LockStoreError;
@@ -78,6 +81,33 @@ impl FleetLockStore {
     pub(crate) async fn put_document(&self, node: &str, text: &str) -> Result<(), LockStoreError> {
         let request = DocumentsRequest::Put { node: node.to_owned(), text: text.to_owned() };
         self.http.request_from_hub::<()>(HUB_DOCUMENTS_URL_PATH, &request).await.map(drop)
+    }
+
+    pub(crate) async fn wait_until_node_record_stale(&self) {
+        match &self.http.transport.memory {
+            Some(memory) => memory.record_stale.notified().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(crate) async fn shared_settings(
+        &self,
+        change: Option<&SharedSetting>,
+    ) -> Result<SharedSettings, LockStoreError> {
+        let needs_hub = "keep settings: that needs etcd, or lockkeeper-hub 0.3 or later";
+        let settings = self.http.request_from_hub(HUB_SETTINGS_URL_PATH, &change).await?;
+        settings.ok_or_else(|| self.unsupported_operation_error(needs_hub))
+    }
+
+    /// Asks what this client's token may do. Returns `None` if the server cannot tell.
+    pub async fn access(&self, request: &AccessRequest) -> Result<Option<Access>, LockStoreError> {
+        self.http.request_from_hub(HUB_ACCESS_URL_PATH, request).await
+    }
+
+    /// Returns a text that stays the same as long as this machine is in the same fleet.
+    #[must_use]
+    pub fn fleet_key(&self) -> String {
+        self.http.transport.fleet_key()
     }
 
     /// Returns how long after its last report the hub expects this machine's next one.

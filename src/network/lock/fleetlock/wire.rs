@@ -9,7 +9,9 @@ use lockkeeper_core::{
     },
     quarantine::QuarantineChange,
 };
-use lockkeeper_fleet::{documents::DocumentId, record::NodeRecord};
+use lockkeeper_fleet::{
+    documents::DocumentId, record::NodeRecord, shared_settings::SharedSettings,
+};
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +34,16 @@ pub const HUB_CANARY_URL_PATH: &str = "/v1/canary";
 pub const HUB_QUARANTINE_URL_PATH: &str = "/v1/quarantine";
 /// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
 pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
+/// Hub extension: the path at which a client waits for its group to change. See [`WaitRequest`].
+pub const HUB_WAIT_URL_PATH: &str = "/v1/wait";
+/// Hub extension: the path that returns the settings of groups and of the fleet. A body other than
+/// `null` is a change to them.
+pub const HUB_SETTINGS_URL_PATH: &str = "/v1/settings";
+/// Hub extension: the path for an [`AccessRequest`](super::access::AccessRequest).
+pub const HUB_ACCESS_URL_PATH: &str = "/v1/access";
+/// Hub extension: the path for a [`Reminder`](super::reminder::Reminder), which the hub asks for with
+/// status 428.
+pub const HUB_REMINDER_URL_PATH: &str = "/v1/reminder";
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
 /// request.
 pub const PROTOCOL_HEADER: &str = "fleet-lock-protocol";
@@ -47,6 +59,19 @@ pub const HUB_MARKER_HEADER: &str = "lockkeeper-hub";
 pub const CLIENT_NONCE_HEADER: &str = "fleet-lock-nonce";
 /// Hub extension: the request header with the client's host name, for display.
 pub const CLIENT_HOST_NAME_HEADER: &str = "fleet-lock-name";
+
+/// Hub extension: the response header that invites a refused client to [`HUB_WAIT_URL_PATH`].
+pub const WAIT_HEADER: &str = "fleet-lock-wait";
+/// Hub extension: the header with a [`StoreStamp`](super::reminder::StoreStamp), in both directions.
+pub const STORE_STAMP_HEADER: &str = "fleet-lock-store";
+/// Hub extension: the header with the digest of the hub's next address. A client returns it once it has
+/// stored that address.
+pub const NEXT_ADDRESS_HEADER: &str = "fleet-lock-next";
+
+/// The most bytes that clients read of the response to a lock or unlock request, or of any refusal.
+pub const MAX_LOCK_RESPONSE_BYTES: usize = 64 * 1024;
+/// The most bytes that clients read of any other response.
+pub const MAX_HUB_RESPONSE_BYTES: usize = 32 * 1024 * 1024;
 
 /// The nonce of every claim made over FleetLock. A shared value lets any hub instance release a
 /// slot that another granted, and distinguishes these claims from those of agents. The client's own
@@ -69,6 +94,8 @@ pub const ERROR_KIND_GROUP_SETTLING: &str = "failed_lock_settling";
 pub const KIND_DUPLICATE_ID: &str = "failed_lock_duplicate_id";
 /// Hub extension: the error kind for a request that the client has no right to make.
 pub const ERROR_KIND_NO_RIGHT: &str = "not_for_clients";
+/// Hub extension: the error kind for a request beyond the hub's capacity, with `Retry-After`.
+pub const ERROR_KIND_OVERLOADED: &str = "overloaded";
 
 /// The error kinds which mean that a slot may be free later: those of the specification and the
 /// hub, poseidon's `lock_held`, and airlock's `failed_lock` (which it also uses for write
@@ -103,6 +130,20 @@ pub struct QueryOrChangeGroupRequest {
     /// Whether that history may have entries about orders, which older clients cannot parse.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_orders: bool,
+    /// Whether the response should include the group's settings, and its history their changes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_settings: bool,
+}
+
+/// The body of a request to [`HUB_WAIT_URL_PATH`]. The hub answers when the client should ask for its
+/// slot again: `true` after a change, `false` when the time is up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WaitRequest {
+    pub group: String,
+    /// The value of [`WAIT_HEADER`].
+    pub seen: u64,
+    /// How long the client will wait.
+    pub millis: u64,
 }
 
 /// The hub's response to a [`QueryOrChangeGroupRequest`].
@@ -113,6 +154,12 @@ pub struct QueryOrChangeGroupResponse {
     /// The group's lock history, oldest entry first, if it was requested.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<LockHistoryEntry>,
+    /// The settings that apply to the group, if they were requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<SharedSettings>,
+    /// The hub's signature of those, with which an agent can give them back after a loss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<String>,
 }
 
 /// The body of a request to [`HUB_NODE_RECORD_URL_PATH`], which publishes a node's record. It has no

@@ -14,15 +14,16 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::digest::encode_hex;
-use lockkeeper_fleet::{overview::FleetMachine, record::RelayedRecord};
+use lockkeeper_fleet::record::RelayedRecord;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use crate::{document_dir::DocumentDir, error::LockStoreError};
+use crate::{
+    document_dir::DocumentDir,
+    error::{LockStoreError, MAX_CLIENT_RECORDS, too_many_clients},
+};
 
 const HUB_CLIENT_RECORD_RETENTION: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// Limits the number of records, so that clients that invent ids cannot fill memory and disk.
-const MAX_HUB_CLIENT_RECORDS: usize = 20_000;
 const DOCUMENT_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The status records of a hub's clients, by node id.
@@ -54,12 +55,8 @@ impl HubClientRecords {
                         || self.remove_file(node).is_err()
                 });
             }
-            if records.len() >= MAX_HUB_CLIENT_RECORDS {
-                return Err(LockStoreError::Unusable {
-                    message: format!(
-                        "the embedded store keeps at most {MAX_HUB_CLIENT_RECORDS} records"
-                    ),
-                });
+            if records.len() >= MAX_CLIENT_RECORDS {
+                return Err(too_many_clients());
             }
         }
         let written = fs::create_dir_all(&self.dir).and_then(|()| {
@@ -90,15 +87,16 @@ impl HubClientRecords {
         self.lock_records().get(node).cloned()
     }
 
-    pub fn fleet_machines(&self, now: Timestamp) -> BTreeMap<String, FleetMachine> {
-        let machine = |relayed: &RelayedRecord| {
-            (relayed.node.clone(), FleetMachine::from_relayed(relayed, now))
-        };
-        self.lock_records()
+    pub fn count(&self) -> usize {
+        self.lock_records().len()
+    }
+
+    pub fn visit(&self, now: Timestamp, visit: impl FnMut(&RelayedRecord)) {
+        let records = self.lock_records();
+        records
             .values()
             .filter(|relayed| is_client_record_within_retention(relayed, now))
-            .map(machine)
-            .collect()
+            .for_each(visit);
     }
 
     fn remove_file(&self, node: &str) -> Result<(), LockStoreError> {

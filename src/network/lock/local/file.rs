@@ -7,6 +7,7 @@ use std::{
     io,
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use lockkeeper_core::{
@@ -22,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::LockStoreError,
-    stored::{FencingToken, parse_versioned},
+    stored::{FencingToken, SharedValue, parse_versioned},
 };
 
 /// The number of most recent history entries that are kept for each group.
@@ -47,6 +48,12 @@ pub struct LocalLockData {
     pub configured_groups: Option<BTreeSet<String>>,
     #[serde(default, skip_serializing_if = "Quarantine::is_empty")]
     pub quarantine: Quarantine,
+    /// The fleet's other shared values, as JSON by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub values: BTreeMap<String, String>,
+    /// The number of changes to a hub's database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
 }
 
 /// The persistent state of one lock group.
@@ -55,8 +62,9 @@ pub struct StoredGroup {
     pub slots: GroupSemaphore,
     /// The fencing token of each slot holder, by node id.
     pub tokens: BTreeMap<String, FencingToken>,
-    /// The group's lock history, oldest entry first.
-    pub history: Vec<LockHistoryEntry>,
+    /// The group's lock history, oldest entry first. Shared, because each change copies all groups.
+    #[serde(with = "lockkeeper_fleet::record::shared")]
+    pub history: Arc<Vec<LockHistoryEntry>>,
 }
 
 impl Default for LocalLockData {
@@ -69,6 +77,8 @@ impl Default for LocalLockData {
             pollers: Vec::new(),
             configured_groups: None,
             quarantine: Quarantine::default(),
+            values: BTreeMap::new(),
+            revision: None,
         }
     }
 }
@@ -77,6 +87,11 @@ impl LocalLockData {
     /// Parses the stored JSON, and refuses a newer schema. `location` is used in error messages.
     pub fn parse_json(bytes: &[u8], location: &str) -> Result<Self, LockStoreError> {
         parse_versioned(bytes, location)
+    }
+
+    pub(super) fn value<T: SharedValue>(&self) -> Result<T, LockStoreError> {
+        let parse = |json: &String| parse_versioned(json.as_bytes(), T::NAME);
+        self.values.get(T::NAME).map_or_else(|| Ok(T::default()), parse)
     }
 
     /// Returns the semaphore of `group`, or an empty one if the group is unknown.
@@ -112,9 +127,9 @@ impl LocalLockData {
                 }
             }
             group.slots = slots;
-            group.history.push(entry);
-            let old = group.history.len().saturating_sub(MAX_HISTORY_ENTRIES);
-            group.history.drain(..old);
+            let history = Arc::make_mut(&mut group.history);
+            history.push(entry);
+            history.drain(..history.len().saturating_sub(MAX_HISTORY_ENTRIES));
         }
     }
 }

@@ -44,11 +44,11 @@ use super::{
     document_dir::DocumentDir,
     error::LockStoreError,
     poll::PollOutcome,
-    stored::{FencingToken, with_admission_time},
+    stored::{FencingToken, SharedValue, with_admission_time},
 };
 
 pub(super) mod canaries;
-mod clients;
+pub(super) mod clients;
 mod file;
 mod queue;
 mod storage;
@@ -259,11 +259,15 @@ impl LocalStore {
         let now = Instant::now();
         let groups = [group.to_owned()];
         let mut queue = self.wait_queue();
-        queue.join_as_poller(group, LockQueueTicket::from_claim(claim), now + ttl)?;
-        if let Some(token) = self.try_admit(&mut queue, &groups, claim, now)? {
+        let is_new = queue.join_as_poller(group, LockQueueTicket::from_claim(claim), now + ttl)?;
+        let slots = without_expired_halts(&self.storage.read_data()?.group_semaphore(group));
+        // Most polls change nothing, and an edit copies the whole store.
+        let may_enter = slots.halt.is_none() && slots.available_slots() > 0;
+        if (is_new || may_enter || slots.holder(&claim.node).is_some())
+            && let Some(token) = self.try_admit(&mut queue, &groups, claim, now)?
+        {
             return Ok(PollOutcome::Granted(token));
         }
-        let slots = without_expired_halts(&self.storage.read_data()?.group_semaphore(group));
         let settling = queue.remaining_settle_time(group).is_some();
         let tickets = queue.tickets(group);
         let ahead = tickets.iter().take_while(|t| t.node != claim.node).count() as u64;
@@ -376,7 +380,7 @@ impl LocalStore {
         group: &str,
     ) -> Result<Vec<LockHistoryEntry>, LockStoreError> {
         let content = self.storage.read_data()?;
-        Ok(content.groups.get(group).map(|group| group.history.clone()).unwrap_or_default())
+        Ok(content.groups.get(group).map(|group| group.history.to_vec()).unwrap_or_default())
     }
 
     pub(super) fn read_quarantine(&self) -> Result<Quarantine, LockStoreError> {
@@ -390,6 +394,25 @@ impl LocalStore {
         self.storage.edit_data(|content| {
             content.quarantine = content.quarantine.with_change(change)?;
             Ok(content.quarantine.clone())
+        })
+    }
+
+    pub(super) fn read_value<T: SharedValue>(&self) -> Result<(T, i64), LockStoreError> {
+        let content = self.storage.read_data()?;
+        Ok((content.value()?, content.revision.unwrap_or_default()))
+    }
+
+    pub(super) fn update_value<T: SharedValue>(
+        &self,
+        edit: impl Fn(&mut T) -> Result<(), LockStoreError>,
+    ) -> Result<T, LockStoreError> {
+        self.storage.edit_data(|content| {
+            let mut value = content.value()?;
+            edit(&mut value)?;
+            let json = serde_json::to_string(&value)
+                .map_err(|error| LockStoreError::Unusable { message: error.to_string() })?;
+            content.values.insert(T::NAME.to_owned(), json);
+            Ok(value)
         })
     }
 

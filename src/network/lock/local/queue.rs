@@ -69,13 +69,14 @@ impl WaitQueue {
     }
 
     /// Queues a polling client's `ticket` in `group` unless it is already queued, and sets its
-    /// expiry to `until`. Fails if another installation is queued under the same node id.
+    /// expiry to `until`. Returns whether it is new. Fails if another installation is queued under the
+    /// same node id.
     pub(super) fn join_as_poller(
         &mut self,
         group: &str,
         ticket: LockQueueTicket,
         until: Instant,
-    ) -> Result<(), SemaphoreRefusal> {
+    ) -> Result<bool, SemaphoreRefusal> {
         self.remove_expired();
         let is_same_node = |e: &&mut QueueEntry| {
             e.ticket.node == ticket.node && e.groups.iter().any(|name| name == group)
@@ -89,7 +90,7 @@ impl WaitQueue {
             }
             Some(entry) => {
                 entry.expires_at = Some(until);
-                Ok(())
+                Ok(false)
             }
             None => {
                 let (groups, until) = (vec![group.to_owned()], Some(until));
@@ -99,7 +100,7 @@ impl WaitQueue {
                     waiters: Vec::new(),
                     expires_at: until,
                 });
-                Ok(())
+                Ok(true)
             }
         }
     }

@@ -12,6 +12,7 @@ use lockkeeper_core::{
         event::Event,
         policy::Mode,
         state::{Phase, PhaseEffectStatus},
+        verdict::{Verdict, VerdictCode},
     },
     error::format_error_chain,
     lock::semaphore::LockGroupView,
@@ -31,9 +32,26 @@ use crate::{
 const STALE_SLOT_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Agent {
-    /// Recomputes maintenance windows and freezes for a new time zone. Uses the files as last
-    /// loaded, so edits that have not been reloaded do not take effect.
-    pub(super) fn apply_time_zone_change(&mut self) -> Result<(), AgentError> {
+    /// Takes over the new copy of the fleet's settings, or notes why there is none.
+    pub(super) fn apply_shared_settings(
+        &mut self,
+        failure: Option<String>,
+    ) -> Result<(), AgentError> {
+        self.shared_problem = failure.map(|why| {
+            Verdict::new(
+                VerdictCode::ConfigurationPending,
+                format!("the fleet's changed settings are not in force: {why}"),
+            )
+        });
+        if self.shared_problem.is_some() {
+            return self.handle_event(Event::Tick).map(drop);
+        }
+        self.evaluate_config_again()
+    }
+
+    /// Recomputes the settings for a new time zone, or new settings of the fleet. Uses the files as
+    /// last loaded, so edits that have not been reloaded do not take effect.
+    pub(super) fn evaluate_config_again(&mut self) -> Result<(), AgentError> {
         match self.sources.parse_and_validate(&self.paths.config_root) {
             Ok(loaded) => self.apply_or_defer_settings(loaded.settings),
             Err(errors) => self.refuse_config_reload(format_error_chain(&errors)),
@@ -165,10 +183,8 @@ impl Agent {
                 }
                 self.config_problem = None;
                 lock_switch::leave_fleet_if_needed(&self.paths, &self.settings, &settings);
-                self.store = Arc::new(configured::lock_store_from_settings(
-                    &settings,
-                    &self.paths.state_dir,
-                ));
+                self.store =
+                    Arc::new(configured::agent_lock_store(&settings, &self.paths.state_dir));
                 self.state.store = lockkeeper_core::cycle::state::LockStoreSnapshot::default();
                 self.last_store_poll = None;
                 self.activate_settings(settings)

@@ -43,6 +43,7 @@ use super::{
     omaha::OmahaHandle,
     publisher::NodeRecordPublisher,
 };
+use crate::shared_settings::GroupReader;
 
 mod callers;
 mod channel;
@@ -62,9 +63,14 @@ mod staging;
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for restarting the services that use replaced files.
 const SERVICE_RESTART_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long a machine that has got its slot waits for the fleet's settings.
+const SETTINGS_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+
 /// Starts a task for each effect, and tracks the tasks so that they can be aborted.
 #[derive(Debug)]
 pub(crate) struct EffectRunner {
+    /// The driver keeps it current.
+    pub(super) group_reader: Option<GroupReader>,
     bus: zbus::Connection,
     inputs: UnboundedSender<DriverInput>,
     publisher: NodeRecordPublisher,
@@ -100,6 +106,7 @@ impl EffectRunner {
             canary_publisher: CanaryPublisher::default(),
             pull_lock: Arc::default(),
             acquire_task: None,
+            group_reader: None,
             running: BTreeMap::new(),
         }
     }
@@ -375,7 +382,7 @@ impl EffectRunner {
         if let Some(old) = self.acquire_task.take() {
             old.abort();
         }
-        let inputs = self.inputs.clone();
+        let (inputs, reader) = (self.inputs.clone(), self.group_reader.clone());
         self.acquire_task = Some(tokio::spawn(async move {
             let report_view = |view: Result<_, LockStoreError>| {
                 let view = view.map_err(|error| format_error_chain(&error));
@@ -383,7 +390,14 @@ impl EffectRunner {
             };
             let groups = context.lock_groups_to_queue_in(&report_view).await;
             let outcome = match context.store.acquire_slots(&groups, &claim, report_view).await {
-                Ok(_token) => EffectOutcome::SlotGranted,
+                Ok(_token) => {
+                    // A freeze or a denial from the last minute must still keep the update back.
+                    if let Some(reader) = reader {
+                        let _ = tokio::time::timeout(SETTINGS_READ_TIMEOUT, reader.read_or_go_on())
+                            .await;
+                    }
+                    EffectOutcome::SlotGranted
+                }
                 Err(error) => EffectOutcome::Failed(format_error_chain(&error)),
             };
             let _ = inputs.send(DriverInput::Event(Event::Done { id, outcome }));

@@ -1,19 +1,19 @@
-//! The errors of `lockkeeper-hub init`. None of them contains a secret.
+//! The errors of `lockkeeper-hub init` and of the hub's other commands. None of them contains a secret.
 
 use std::{io, path::PathBuf};
 
 use lockkeeper_config::ConfigErrors;
 use lockkeeper_host::{command::CommandError, node::NodeError};
-use lockkeeper_lock::fleetlock::join::JoinStringError;
+use lockkeeper_lock::{LockStoreError, fleetlock::join::JoinStringError};
 
-use crate::secrets::SecretsError;
+use crate::{console::ConsoleError, secrets_error::SecretsError};
 
 /// Why the hub could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     #[error("the user lockkeeper-hub does not exist: install the package lockkeeper-hub first")]
     NotInstalled,
-    #[error("--address takes a host name or an IP address, without a port")]
+    #[error("--address takes HOST or HOST:PORT; or https://HOST[:PORT] if a proxy ends TLS there")]
     InvalidAddress,
     #[error(transparent)]
     Config(#[from] ConfigErrors),
@@ -27,11 +27,19 @@ pub enum InitError {
          configure the machines by hand"
     )]
     NeedsClientCertificates(PathBuf),
+    #[error("the webhook is not one HTTP or HTTPS URL")]
+    InvalidWebhook,
     #[error(
-        "{0} was issued by a CA. A join string pins the certificate, so a renewal would cut off all machines: \
-         configure them by hand, or remove [tls] to get a self-signed certificate"
+        "{config} has other settings for messages. Put these in its section [notify], and restart the hub:\n{lines}"
     )]
-    NotSelfSigned(PathBuf),
+    OtherMessageSettings { config: PathBuf, lines: String },
+    /// The command cannot do what it was asked to; the text says why.
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Console(#[from] ConsoleError),
+    #[error(transparent)]
+    Store(#[from] LockStoreError),
     #[error(
         "{cert} is not valid for {names}. Pass one of its names with --address. Or delete it and its key to \
          get a new certificate, after which every machine must join again"
@@ -51,10 +59,14 @@ pub enum InitError {
     Node(#[from] NodeError),
     #[error("{}", .0.join("\n"))]
     UnreadableForHub(Vec<String>),
-    #[error("cannot start the hub (see `journalctl -u lockkeeper-hub`)")]
+    #[error("cannot start or stop the hub (see `journalctl -u lockkeeper-hub`)")]
     Service(#[from] CommandError),
     #[error("the hub was started, but its test failed (see `journalctl -u lockkeeper-hub`): {0}")]
     Probe(String),
+    #[error(
+        "the backup was restored, but the hub is stopped: correct this, and run `lockkeeper-hub init`"
+    )]
+    RestoredButNotStarted(#[source] Box<Self>),
     #[error("the hub is running, but this machine could not join it: {0}")]
     Join(String),
 }

@@ -2,43 +2,50 @@
 //! configuration is never replaced.
 
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Write as _},
-    net::{IpAddr, SocketAddr},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown},
+    fs,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
 
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings, load_hub_settings, parse_hub_settings};
-use lockkeeper_host::{node, state_file};
-use lockkeeper_lock::fleetlock::join::JoinString;
-use rcgen::KeyPair;
-use rustls::pki_types::ServerName;
+use lockkeeper_host::state_file::fsync_parent_dir;
+use lockkeeper_lock::fleetlock::join::{JoinString, VERIFIED_BY_CA, certificate_fingerprint};
 
 use super::{
-    certificate::{find_name_in_certificate, is_issued_by_ca, self_signed_certificate},
+    address::{PublicAddress, host_and_port},
+    certificate::{Certificate, self_signed_certificate},
     error::InitError,
     host::HubHost,
+    writer::{
+        FileWriter, create_and_lock_dir, file_error, is_missing_or_empty, pending_path,
+        remove_if_present,
+    },
 };
-use crate::secrets::{ListenerSecrets, read_tokens};
+use crate::{
+    reload::load_both,
+    secrets::{NEXT_ADDRESS_FILE, load_tls_acceptor},
+};
 
 /// Remembers `--address`, so that later runs print the same.
-const ADDRESS_FILE: &str = "address";
+pub(crate) const ADDRESS_FILE: &str = "address";
 const JOIN_TOKENS_FILE: &str = "join-tokens";
 const ADMIN_TOKENS_FILE: &str = "admin-tokens";
 const CERT_FILE: &str = "tls.crt";
 const KEY_FILE: &str = "tls.key";
-const SECRET_FILE_MODE: u32 = 0o640;
+const DEFAULT_PORT: u16 = 3333;
 
-/// A hub whose files are complete, with the newest token of each kind.
+/// A hub whose files are complete, with the newest token of each kind that has no owner.
 pub struct PreparedHub {
     pub settings: HubSettings,
     /// The files that this run has written.
     pub written: Vec<PathBuf>,
+    pub(crate) address: PublicAddress,
     pub join: JoinString,
     pub admin_join: JoinString,
     /// The URL of the fleet's page, if the hub serves it.
     pub page: Option<String>,
+    /// The fingerprint of the page's certificate, if browsers will warn of that.
+    pub page_fingerprint: Option<String>,
     pub viewer_token: Option<String>,
 }
 
@@ -49,51 +56,53 @@ pub fn prepare_hub_files(
     host: &HubHost,
     address: Option<&str>,
 ) -> Result<PreparedHub, InitError> {
-    let address = address.map(parse_address_option).transpose()?;
+    let given: Option<PublicAddress> = address.map(str::parse).transpose()?;
     let dir = config.parent().unwrap_or(Path::new("/"));
     let _lock = create_and_lock_dir(dir).map_err(file_error("open", dir))?;
-    let new_config = has_no_settings(config).then(|| config_text(dir, host.any_address));
+    let address_file = dir.join(ADDRESS_FILE);
+    let stored = fs::read_to_string(&address_file).ok().and_then(|text| text.trim().parse().ok());
+    let chosen = given.as_ref().or(stored.as_ref());
+    let new_config = has_no_settings(config).then(|| config_text(dir, host.any_address, chosen));
     let settings = match &new_config {
         Some(text) => parse_hub_settings(config, text)?,
         None => load_hub_settings(config)?,
     };
-    if let Some(tls) = &settings.tls {
-        if tls.client_ca_file.is_some() {
-            return Err(InitError::NeedsClientCertificates(config.to_owned()));
-        }
-        if is_issued_by_ca(&tls.cert_file) {
-            return Err(InitError::NotSelfSigned(tls.cert_file.clone()));
-        }
+    if settings.tls.as_ref().is_some_and(|tls| tls.client_ca_file.is_some()) {
+        return Err(InitError::NeedsClientCertificates(config.to_owned()));
     }
-    let (Some(tls), Some(join_file), Some(admin_file)) =
-        (&settings.tls, &settings.join_token_file, &settings.admin_token_file)
-    else {
-        let keys = missing_keys(&settings, dir, host.any_address);
-        return Err(InitError::MissingKeys { config: config.to_owned(), keys });
+    let proxy = chosen.filter(|address| address.is_proxy);
+    let missing = || {
+        let keys = missing_keys(&settings, dir, proxy.is_none().then_some(host.any_address));
+        InitError::MissingKeys { config: config.to_owned(), keys }
     };
+    let token_files = settings.join_token_file.as_ref().zip(settings.admin_token_file.as_ref());
+    let (join_file, admin_file) = token_files.ok_or_else(missing)?;
 
-    let mut writer = FileWriter { gid: host.gid, written: Vec::new() };
-    let address_file = dir.join(ADDRESS_FILE);
-    let stored = fs::read_to_string(&address_file).ok().map(|text| text.trim().to_owned());
-    let candidates = match address.as_ref().or(stored.as_ref()) {
-        Some(chosen) => vec![chosen.clone()],
-        None if settings.listen.ip().is_unspecified() => host.names.clone(),
-        None => [vec![settings.listen.ip().to_string()], host.names.clone()].concat(),
+    let mut writer = FileWriter::new(host.gid);
+    let (address, fingerprint) = if let Some(proxy) = proxy {
+        (proxy.clone(), VERIFIED_BY_CA.to_owned())
+    } else {
+        let tls = settings.tls.as_ref().ok_or_else(missing)?;
+        let own =
+            Some(settings.listen.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+        let candidates = match chosen {
+            Some(chosen) => vec![chosen.host.clone()],
+            None => own.into_iter().chain(host.names.clone()).collect(),
+        };
+        let (name, fingerprint) = prepare_certificate(tls, &candidates, host, &mut writer)?;
+        (chosen.cloned().unwrap_or_else(|| PublicAddress::of_host(name)), fingerprint)
     };
-    if is_missing_or_empty(&tls.cert_file) {
-        writer.write_certificate(tls, &[candidates.as_slice(), host.names.as_slice()].concat())?;
-    } else if is_missing_or_empty(&tls.key_file) {
-        let (cert, key) = (tls.cert_file.clone(), tls.key_file.clone());
-        return Err(InitError::KeyMissing { cert, key });
+    if given.is_some() && given != stored {
+        writer.write(&address_file, format!("{address}\n"), 0o644)?;
     }
-    let (name, fingerprint) = find_name_in_certificate(&tls.cert_file, &candidates)?;
-    if address.is_some() && address != stored {
-        writer.write(&address_file, &format!("{name}\n"), 0o644)?;
+    // Machines must not go on being told to trust a certificate that has been replaced.
+    if settings.tls.as_ref().is_some_and(|tls| writer.written.contains(&tls.key_file)) {
+        remove_if_present(&join_file.with_file_name(NEXT_ADDRESS_FILE))?;
     }
 
     let mut join_string = |tokens: &Path| -> Result<JoinString, InitError> {
         let join = JoinString {
-            address: host_and_port(name, settings.listen.port()),
+            address: address.with_port(settings.listen.port()),
             fingerprint: fingerprint.clone(),
             token: writer.newest_or_new_token(tokens)?,
         };
@@ -104,102 +113,133 @@ pub fn prepare_hub_files(
     let (join, admin_join) = (join_string(join_file)?, join_string(admin_file)?);
     let viewers = settings.view.as_ref().and_then(|view| view.token_file.as_deref());
     let viewer_token = viewers.map(|path| writer.newest_or_new_token(path)).transpose()?;
+    let page_certificate =
+        settings.page_tls().map(|tls| Certificate::read(&tls.cert_file)).transpose()?;
     let page = settings.view.as_ref().map(|view| {
-        if view.listen.ip().is_unspecified() {
-            format!("https://{}/", host_and_port(name, view.listen.port()))
+        let name = if view.listen.ip().is_unspecified() {
+            &address.host
         } else {
-            format!("https://{}/", view.listen)
-        }
+            &view.listen.ip().to_string()
+        };
+        let scheme = if page_certificate.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}/", host_and_port(name, view.listen.port()))
     });
+    let page_fingerprint = page_certificate
+        .filter(|own| !own.is_issued_by_ca())
+        .map(|own| certificate_fingerprint(&own.0));
 
     // The configuration comes last, so that the hub never starts with files that it cannot use.
-    let lock_secrets = ListenerSecrets::load_for_fleetlock(&settings)?;
-    ListenerSecrets::load_for_web_page(&settings, &lock_secrets)?;
+    load_both(&settings)?;
     if let Some(text) = &new_config {
         writer.write(config, text, 0o644)?;
     }
-    Ok(PreparedHub { settings, written: writer.written, join, admin_join, page, viewer_token })
+    let written = writer.written;
+    Ok(PreparedHub {
+        settings,
+        written,
+        address,
+        join,
+        admin_join,
+        page,
+        page_fingerprint,
+        viewer_token,
+    })
 }
 
-fn parse_address_option(text: &str) -> Result<String, InitError> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    if let Ok(address) = bare.parse::<IpAddr>() {
-        return if address.is_unspecified() {
-            Err(InitError::InvalidAddress)
-        } else {
-            Ok(address.to_string())
-        };
+/// Makes sure that the certificate is valid for one of `candidates`. Returns that one, and the
+/// fingerprint for a join string.
+fn prepare_certificate<'a>(
+    tls: &HubTlsSettings,
+    candidates: &'a [String],
+    host: &HubHost,
+    writer: &mut FileWriter,
+) -> Result<(&'a str, String), InitError> {
+    let (cert, key) = (&tls.cert_file, &tls.key_file);
+    let names = [candidates, &host.names].concat();
+    if is_missing_or_empty(cert) {
+        writer.write_key_unless_present(key)?;
+        writer.write(cert, self_signed_certificate(key, &names)?, 0o644)?;
+    } else if is_missing_or_empty(key) {
+        return Err(InitError::KeyMissing { cert: cert.clone(), key: key.clone() });
     }
-    if node::is_shell_safe_name(text) && ServerName::try_from(text).is_ok() {
-        return Ok(text.trim_end_matches('.').to_ascii_lowercase());
+    // A move was interrupted between replacing the key and the certificate.
+    let pending = HubTlsSettings { cert_file: pending_path(cert), ..tls.clone() };
+    if load_tls_acceptor(tls).is_err() && load_tls_acceptor(&pending).is_ok() {
+        fs::rename(&pending.cert_file, cert)
+            .and_then(|()| fsync_parent_dir(cert))
+            .map_err(file_error("write", cert))?;
     }
-    Err(InitError::InvalidAddress)
-}
-
-fn host_and_port(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// Returns a lock that keeps a concurrent `init` from replacing the secrets that this one prints.
-fn create_and_lock_dir(dir: &Path) -> io::Result<File> {
-    if !dir.exists() {
-        fs::create_dir_all(dir)?;
-        fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+    let mut certificate = Certificate::read(cert)?;
+    let find_name =
+        |certificate: &Certificate| candidates.iter().find(|name| certificate.is_valid_for(name));
+    if find_name(&certificate).is_none()
+        && let Some(extended) = certificate.extended(key, &names)
+    {
+        writer.write(cert, extended, 0o644)?;
+        certificate = Certificate::read(cert)?;
     }
-    let file = File::open(dir)?;
-    file.lock()?;
-    Ok(file)
-}
-
-/// A symbolic link is an administrator's, so it never counts as missing.
-fn is_missing_or_empty(path: &Path) -> bool {
-    match fs::symlink_metadata(path) {
-        Ok(file) => file.is_file() && file.len() == 0,
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    }
+    let name = find_name(&certificate).ok_or_else(|| InitError::NameNotInCertificate {
+        cert: cert.clone(),
+        names: candidates.join(", "),
+    })?;
+    // A pin would cut off all machines when the CA renews the certificate.
+    let is_pinned = !certificate.is_issued_by_ca();
+    Ok((
+        name,
+        if is_pinned { certificate_fingerprint(&certificate.0) } else { VERIFIED_BY_CA.to_owned() },
+    ))
 }
 
 /// Returns whether the configuration is missing or has only comments, like the shipped file.
-fn has_no_settings(config: &Path) -> bool {
+pub(crate) fn has_no_settings(config: &Path) -> bool {
     let is_comment = |line: &str| line.trim().is_empty() || line.trim().starts_with('#');
     is_missing_or_empty(config)
         || (!config.is_symlink()
             && fs::read_to_string(config).is_ok_and(|text| text.lines().all(is_comment)))
 }
 
-fn config_text(dir: &Path, any_address: IpAddr) -> String {
-    let (dir, lock, page) =
-        (dir.display(), SocketAddr::new(any_address, 3333), SocketAddr::new(any_address, 3334));
+/// Behind a proxy, the hub listens on loopback without TLS. It cannot bind a port below 1024, so it
+/// takes one for a forwarded port.
+fn config_text(dir: &Path, any_address: IpAddr, address: Option<&PublicAddress>) -> String {
+    let (dir, is_proxy) = (dir.display(), address.is_some_and(|address| address.is_proxy));
+    let port = address.and_then(|address| address.port).filter(|port| !is_proxy && *port >= 1024);
+    let ip = if is_proxy { Ipv4Addr::LOCALHOST.into() } else { any_address };
+    let page_port = DEFAULT_PORT + 1 + u16::from(port == Some(DEFAULT_PORT + 1));
+    let [lock, page] =
+        [port.unwrap_or(DEFAULT_PORT), page_port].map(|port| SocketAddr::new(ip, port));
+    let tls =
+        format!("[tls]\ncert_file = \"{dir}/{CERT_FILE}\"\nkey_file = \"{dir}/{KEY_FILE}\"\n\n");
+    let tls = if is_proxy { "" } else { &tls };
     format!(
-        r#"# Written by `lockkeeper-hub init`, which does not change it again. All keys: `man lockkeeper-hub.toml`.
+        r#"# Written by `lockkeeper-hub init`, which never replaces it. All keys: `man lockkeeper-hub.toml`.
 listen = "{lock}"
 store = "embedded"
 
 [auth]
 join_token_file = "{dir}/{JOIN_TOKENS_FILE}"
 admin_token_file = "{dir}/{ADMIN_TOKENS_FILE}"
+strict = true
 
-[tls]
-cert_file = "{dir}/{CERT_FILE}"
-key_file = "{dir}/{KEY_FILE}"
-
-[view]
+{tls}[view]
 listen = "{page}"
 token_file = "{dir}/viewers"
 "#
     )
 }
 
-/// Lists the settings without which other machines cannot join, one per line.
-fn missing_keys(hub: &HubSettings, dir: &Path, any_address: IpAddr) -> String {
+/// Lists the settings without which other machines cannot join, one per line. `any_address` is `None`
+/// behind a proxy.
+fn missing_keys(hub: &HubSettings, dir: &Path, any_address: Option<IpAddr>) -> String {
     let file = |name: &str| dir.join(name).display().to_string();
-    let listen = SocketAddr::new(any_address, hub.listen.port()).to_string();
+    let listen =
+        SocketAddr::new(any_address.unwrap_or(hub.listen.ip()), hub.listen.port()).to_string();
+    let lacks_tls = any_address.is_some() && hub.tls.is_none();
     let keys = [
-        (hub.listen.ip().is_loopback(), "listen", listen),
+        (any_address.is_some() && hub.listen.ip().is_loopback(), "listen", listen),
         (hub.join_token_file.is_none(), "auth.join_token_file", file(JOIN_TOKENS_FILE)),
         (hub.admin_token_file.is_none(), "auth.admin_token_file", file(ADMIN_TOKENS_FILE)),
-        (hub.tls.is_none(), "tls.cert_file", file(CERT_FILE)),
-        (hub.tls.is_none(), "tls.key_file", file(KEY_FILE)),
+        (lacks_tls, "tls.cert_file", file(CERT_FILE)),
+        (lacks_tls, "tls.key_file", file(KEY_FILE)),
     ];
     let missing = keys.into_iter().filter(|(is_missing, ..)| *is_missing);
     let lines = missing.map(|(_, key, value)| match key.split_once('.') {
@@ -207,60 +247,4 @@ fn missing_keys(hub: &HubSettings, dir: &Path, any_address: IpAddr) -> String {
         None => format!("  at the top: {key} = \"{value}\""),
     });
     lines.collect::<Vec<_>>().join("\n")
-}
-
-fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> InitError {
-    move |source| InitError::File { action, path: path.to_owned(), source }
-}
-
-/// Writes files that the hub's group may read, and lists them.
-struct FileWriter {
-    gid: u32,
-    written: Vec<PathBuf>,
-}
-
-impl FileWriter {
-    fn newest_or_new_token(&mut self, path: &Path) -> Result<String, InitError> {
-        if is_missing_or_empty(path) {
-            self.write(path, &format!("{}\n", node::random_hex_nonce()?), SECRET_FILE_MODE)?;
-        }
-        Ok(read_tokens(path)?.pop().unwrap_or_default())
-    }
-
-    /// Writes a certificate for `names`, and a key unless there is one.
-    fn write_certificate(
-        &mut self,
-        tls: &HubTlsSettings,
-        names: &[String],
-    ) -> Result<(), InitError> {
-        let failed = |source| InitError::Certificate { key: tls.key_file.clone(), source };
-        if is_missing_or_empty(&tls.key_file) {
-            let key = KeyPair::generate().map_err(failed)?;
-            self.write(&tls.key_file, &key.serialize_pem(), SECRET_FILE_MODE)?;
-        }
-        let key = fs::read_to_string(&tls.key_file).map_err(file_error("read", &tls.key_file))?;
-        let certificate = self_signed_certificate(&key, names, &node::random_hex_nonce()?);
-        self.write(&tls.cert_file, &certificate.map_err(failed)?, 0o644)
-    }
-
-    /// Replaces a file atomically. It has its group and mode before it gets its name, because a
-    /// later run leaves existing files as they are.
-    fn write(&mut self, path: &Path, text: &str, mode: u32) -> Result<(), InitError> {
-        let mut temporary = path.as_os_str().to_owned();
-        temporary.push(".init-new");
-        let write = || -> io::Result<()> {
-            let _ = fs::remove_file(&temporary);
-            let mut file =
-                File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            file.write_all(text.as_bytes())?;
-            fchown(&file, None, Some(self.gid))?;
-            file.set_permissions(Permissions::from_mode(mode))?;
-            file.sync_all()?;
-            fs::rename(&temporary, path)?;
-            state_file::fsync_parent_dir(path)
-        };
-        write().map_err(file_error("write", path))?;
-        self.written.push(path.to_owned());
-        Ok(())
-    }
 }

@@ -23,7 +23,8 @@ pub struct HubHost {
 }
 
 impl HubHost {
-    pub(super) async fn detect(gid: u32) -> Result<Self, NodeError> {
+    /// Inspects this machine.
+    pub async fn detect(gid: u32) -> Result<Self, NodeError> {
         // Addresses come before names, which other machines may be unable to resolve.
         let mut addresses = node::node_ip_addresses()?;
         let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();

@@ -3,13 +3,16 @@
 //! Each step does only what is still missing, so the next run completes an interrupted one. Nothing
 //! here is logged, because the log may go to the journal.
 
-mod certificate;
-mod error;
-mod files;
-mod host;
+pub(crate) mod address;
+pub(crate) mod certificate;
+pub(crate) mod error;
+pub(crate) mod files;
+pub(crate) mod host;
+mod messages;
 mod probe;
-mod report;
-mod service;
+pub(crate) mod report;
+pub(crate) mod service;
+pub(crate) mod writer;
 
 use std::path::Path;
 
@@ -21,12 +24,13 @@ pub use self::{
     error::InitError,
     files::{PreparedHub, prepare_hub_files},
     host::HubHost,
+    messages::{MessageOptions, add_message_settings},
     probe::probe_running_hub,
     report::InitReport,
 };
 
 /// The command-line options that affect what is set up and reported.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct InitOptions<'a> {
     /// The host name or IP address at which machines reach the hub.
     pub address: Option<&'a str>,
@@ -34,13 +38,20 @@ pub struct InitOptions<'a> {
     pub admin: bool,
     /// Also join this machine, as an administrator.
     pub join: bool,
+    pub messages: MessageOptions,
+}
+
+/// Returns the user under which the hub runs.
+pub fn hub_user() -> Result<UnixCredentials, InitError> {
+    UnixCredentials::from_account(HUB_SERVICE.user).ok_or(InitError::NotInstalled)
 }
 
 /// Sets up and starts the hub on this machine, and says on standard error what it changes. Needs root.
 pub async fn initialize_hub(options: InitOptions<'_>) -> Result<InitReport, InitError> {
     let config = Path::new(HUB_CONFIG_PATH);
-    let user = UnixCredentials::from_account(HUB_SERVICE.user).ok_or(InitError::NotInstalled)?;
-    let hub = prepare_hub_files(config, &HubHost::detect(user.gid).await?, options.address)?;
+    let user = hub_user()?;
+    let mut hub = prepare_hub_files(config, &HubHost::detect(user.gid).await?, options.address)?;
+    add_message_settings(config, &mut hub, &options.messages, user.gid)?;
     for path in &hub.written {
         eprintln!("Wrote {}.", path.display());
     }

@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_lock::fleetlock::{
-    join::{certificate_fingerprint, machine_token},
-    wire::HUB_GROUP_URL_PATH,
-};
+use lockkeeper_lock::fleetlock::{join::machine_token, wire::HUB_GROUP_URL_PATH};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -18,27 +15,32 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
 
-use super::files::PreparedHub;
+use super::{certificate::Certificate, files::PreparedHub};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Checks that the hub's listeners present its certificate and accept its newest tokens. Connects
 /// only to this machine, which may be unable to reach itself at the address in the join string.
 pub async fn probe_running_hub(hub: &PreparedHub) -> Result<(), String> {
-    let lock = [&hub.join, &hub.admin_join]
-        .map(|join| (hub.settings.listen, machine_token(&join.token, "init")));
+    let lock = [&hub.join, &hub.admin_join].map(|join| {
+        (hub.settings.listen, hub.settings.tls.clone(), machine_token(&join.token, "init"))
+    });
     let page = hub.settings.view.as_ref().map(|view| view.listen);
-    let page = page.map(|listen| (listen, hub.viewer_token.clone().unwrap_or_default()));
-    for (listen, token) in lock.into_iter().chain(page) {
-        let why = match timeout(PROBE_TIMEOUT, is_accepted(listen, &hub.join.fingerprint, &token))
-            .await
-        {
+    let page = page.map(|listen| {
+        (listen, hub.settings.page_tls(), hub.viewer_token.clone().unwrap_or_default())
+    });
+    for (listen, tls, token) in lock.into_iter().chain(page) {
+        let certificate = tls
+            .map(|tls| Certificate::read(&tls.cert_file))
+            .transpose()
+            .map_err(|error| error.to_string())?;
+        let why = match timeout(PROBE_TIMEOUT, is_accepted(listen, certificate, &token)).await {
             Ok(Ok(true)) => continue,
             Ok(Ok(false)) => "the token is refused".to_owned(),
             Ok(Err(error)) => error.to_string(),
@@ -50,10 +52,24 @@ pub async fn probe_running_hub(hub: &PreparedHub) -> Result<(), String> {
 }
 
 /// Sends an incomplete request, which has no effect. Both listeners check the token first.
-async fn is_accepted(listen: SocketAddr, fingerprint: &str, token: &str) -> io::Result<bool> {
+async fn is_accepted(
+    listen: SocketAddr,
+    certificate: Option<Certificate>,
+    token: &str,
+) -> io::Result<bool> {
+    let addresses = if listen.ip().is_unspecified() {
+        let port = listen.port();
+        vec![SocketAddr::from((Ipv4Addr::LOCALHOST, port)), (Ipv6Addr::LOCALHOST, port).into()]
+    } else {
+        vec![listen]
+    };
+    let stream = TcpStream::connect(addresses.as_slice()).await?;
+    let Some(Certificate(certificate)) = certificate else {
+        return send_token(stream, token).await;
+    };
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = PinnedCertificateVerifier {
-        fingerprint: fingerprint.to_owned(),
+        certificate,
         algorithms: provider.signature_verification_algorithms,
     };
     let config = ClientConfig::builder_with_provider(provider)
@@ -62,15 +78,14 @@ async fn is_accepted(listen: SocketAddr, fingerprint: &str, token: &str) -> io::
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();
-    let addresses = if listen.ip().is_unspecified() {
-        let port = listen.port();
-        vec![SocketAddr::from((Ipv4Addr::LOCALHOST, port)), (Ipv6Addr::LOCALHOST, port).into()]
-    } else {
-        vec![listen]
-    };
-    let stream = TcpStream::connect(addresses.as_slice()).await?;
     let name = ServerName::from(stream.peer_addr()?.ip());
-    let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+    send_token(TlsConnector::from(Arc::new(config)).connect(name, stream).await?, token).await
+}
+
+async fn send_token(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    token: &str,
+) -> io::Result<bool> {
     let request = format!(
         "POST {HUB_GROUP_URL_PATH} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\
             Content-Length: 0\r\n\r\n"
@@ -85,7 +100,7 @@ async fn is_accepted(listen: SocketAddr, fingerprint: &str, token: &str) -> io::
 /// Accepts only one certificate, so that another program on the hub's port gets no token.
 #[derive(Debug)]
 struct PinnedCertificateVerifier {
-    fingerprint: String,
+    certificate: CertificateDer<'static>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -98,7 +113,7 @@ impl ServerCertVerifier for PinnedCertificateVerifier {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if certificate_fingerprint(certificate) == self.fingerprint {
+        if *certificate == self.certificate {
             Ok(ServerCertVerified::assertion())
         } else {
             Err(CertificateError::UnknownIssuer.into())

@@ -1,29 +1,39 @@
 //! Starts the hub's service, and joins the hub's own machine to it.
 
-use std::io::{self, Write as _};
+use std::{
+    io::{self, Write as _},
+    path::Path,
+};
 
+use lockkeeper_config::hub::HUB_CONFIG_PATH;
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::command::HostCommand;
 use lockkeeper_lock::fleetlock::join::JoinString;
 
 use super::{error::InitError, files::PreparedHub, probe::probe_running_hub};
 
+const UNIT: &str = "lockkeeper-hub.service";
+
+pub(crate) fn systemctl(verb: &str) -> HostCommand {
+    HostCommand::new("systemctl").args([verb, UNIT])
+}
+
 /// Enables the service, and restarts it unless it already runs with the hub's current files. Returns
 /// whether it did either.
 pub(super) async fn enable_and_start_hub(hub: &PreparedHub) -> Result<bool, InitError> {
-    let unit = "lockkeeper-hub.service";
-    let systemctl = |verb: &str| HostCommand::new("systemctl").args([verb, unit]);
     let was_enabled = systemctl("is-enabled").run_unchecked().await?.stdout.trim() == "enabled";
     if !was_enabled {
         systemctl("enable").output().await?;
-        eprintln!("Enabled {unit}.");
+        eprintln!("Enabled {UNIT}.");
     }
-    if probe_running_hub(hub).await.is_ok() {
+    if !hub.written.iter().any(|path| path == Path::new(HUB_CONFIG_PATH))
+        && probe_running_hub(hub).await.is_ok()
+    {
         return Ok(!was_enabled);
     }
     // The unit has `Type=notify`, so this returns when the hub listens.
     systemctl("restart").output().await?;
-    eprintln!("Started {unit} with its current certificate and tokens.");
+    eprintln!("Started {UNIT} with its current certificate and tokens.");
     probe_running_hub(hub).await.map_err(InitError::Probe)?;
     Ok(true)
 }

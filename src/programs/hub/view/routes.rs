@@ -22,7 +22,7 @@ use super::{
     query::PageQuery,
     viewer::CachedFleetReader,
 };
-use crate::secrets::ListenerSecrets;
+use crate::{connections::Connection, refusals::log_refusal, secrets::ListenerSecrets};
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
@@ -45,10 +45,15 @@ type PageError = (StatusCode, &'static str, String);
 pub(crate) async fn serve_page_or_metrics(
     viewer: &CachedFleetReader,
     secrets: &ListenerSecrets,
+    connection: &Connection,
     request: Parts,
 ) -> PageResponse {
     if !secrets.is_browser_authorized(request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes))
     {
+        // A browser first asks without a password.
+        if request.headers.contains_key(AUTHORIZATION) {
+            log_refusal(connection.peer, None, request.uri.path(), "the page's password is wrong");
+        }
         let mut response = build_page_response(
             StatusCode::UNAUTHORIZED,
             TEXT_CONTENT_TYPE,
@@ -59,6 +64,7 @@ pub(crate) async fn serve_page_or_metrics(
             .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"lockkeeper\""));
         return response;
     }
+    let _busy = connection.keep_open();
     if ![Method::GET, Method::HEAD].contains(&request.method) {
         let mut response = build_page_response(
             StatusCode::METHOD_NOT_ALLOWED,

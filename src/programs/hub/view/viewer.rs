@@ -1,7 +1,7 @@
 //! Reads the fleet for the web page. All visitors share one cached snapshot, so their number does
 //! not add load on the lock store.
 
-use std::{cmp::Reverse, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
 
 use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::{
@@ -22,6 +22,7 @@ use tokio::{
 };
 
 use super::query::PageQuery;
+use crate::handler::FleetLockRequestHandler;
 
 /// How long a fleet snapshot is reused before the lock store is read again.
 const FLEET_SNAPSHOT_TTL: Duration = Duration::from_secs(2);
@@ -53,8 +54,7 @@ type SnapshotResult = Result<Arc<FleetSnapshot>, FleetReadError>;
 /// Read-only, cached access to the lock store for the web page and the metrics.
 #[derive(Debug)]
 pub struct CachedFleetReader {
-    store: SlotStore,
-    outbox: Option<PathBuf>,
+    lock: Arc<FleetLockRequestHandler>,
     unchecked_after: Option<Duration>,
     last: Mutex<Option<(Instant, SnapshotResult)>>,
     fixes: Mutex<FixDocuments>,
@@ -62,14 +62,13 @@ pub struct CachedFleetReader {
 
 impl CachedFleetReader {
     #[must_use]
-    pub fn new(store: SlotStore, hub: &HubSettings) -> Self {
-        let (outbox, unchecked_after) =
-            (hub.notification_outbox_path(), hub.notify.policy().unchecked_after);
-        Self { store, outbox, unchecked_after, last: Mutex::default(), fixes: Mutex::default() }
+    pub fn new(lock: Arc<FleetLockRequestHandler>, hub: &HubSettings) -> Self {
+        let unchecked_after = hub.notify.policy().unchecked_after;
+        Self { lock, unchecked_after, last: Mutex::default(), fixes: Mutex::default() }
     }
 
     pub(super) fn store(&self) -> &SlotStore {
-        &self.store
+        &self.lock.store
     }
 
     /// Returns the machines that match the filter and the search of `query`.
@@ -83,7 +82,7 @@ impl CachedFleetReader {
         let mut search = search.start();
         for _ in 0..FixDocuments::ROUNDS {
             let missing = search.missing(fleet, &machines);
-            self.store.visit_documents(missing, |id, text| search.add(id, text)).await?;
+            self.store().visit_documents(missing, |id, text| search.add(id, text)).await?;
         }
         let result = search.retain_matches(fleet, &mut machines);
         Ok((machines, result))
@@ -95,7 +94,7 @@ impl CachedFleetReader {
     ) -> Result<Documents, LockStoreError> {
         let ids: Vec<_> =
             machine.report().iter().flat_map(|report| report.documents.ids()).collect();
-        Box::pin(self.store.read_documents(&ids)).await
+        Box::pin(self.store().read_documents(&ids)).await
     }
 
     pub(super) async fn snapshot(&self) -> SnapshotResult {
@@ -114,11 +113,12 @@ impl CachedFleetReader {
     }
 
     async fn read_snapshot(&self) -> Result<FleetSnapshot, LockStoreError> {
-        let problems = notify::delivery_problems(&self.store, self.outbox.as_deref()).await?;
-        let (mut fleet, mut fixes) = (self.store.read_fleet().await?, self.fixes.lock().await);
+        let problems = notify::delivery_problems(self.store(), self.lock.outbox.as_deref()).await?;
+        let (mut fleet, mut fixes) = (self.store().read_fleet().await?, self.fixes.lock().await);
+        self.lock.complete_fleet(&mut fleet).await;
         fixes.forget_unused(&fleet);
         for _ in 0..FixDocuments::ROUNDS {
-            self.store
+            self.store()
                 .visit_documents(fixes.missing(&fleet), |id, text| fixes.add(id, text))
                 .await?;
         }
@@ -142,7 +142,7 @@ impl CachedFleetReader {
         }
         let mut history = Vec::new();
         for group in groups {
-            let entries = Box::pin(self.store.node_history(group, node)).await?;
+            let entries = Box::pin(self.store().node_history(group, node)).await?;
             history.extend(entries.into_iter().rev().map(|entry| (group.clone(), entry)));
         }
         history.sort_by_key(|(_, entry)| Reverse(entry.at));

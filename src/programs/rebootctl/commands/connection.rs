@@ -20,6 +20,7 @@ use lockkeeper_lock::{
 };
 use lockkeeper_notify as notify;
 
+use super::admin_store::{hub_as_administrator, store_of_fleet};
 use crate::{
     args::{EtcdCredentials, LockSelectorArgs},
     error::CliError,
@@ -101,21 +102,46 @@ impl LockConnection {
         change: &SemaphoreChange,
     ) -> Result<(LockGroupDoc, LockGroupDoc), CliError> {
         let group = self.group_or_default(group);
-        let Self::Store(store) = self else {
-            let change = Json::new(change)?;
-            let response = agent_control_proxy().await?.change_lock_group(group, change).await;
-            let response = response.map_err(|error| CliError::from(error).on_one_line())?;
-            return Ok(response.parse()?);
+        let (store, own_group) = match self {
+            Self::Store(store) => (store.clone(), String::new()),
+            Self::Agent => {
+                let Some(hub) = hub_as_administrator() else {
+                    let change = Json::new(change)?;
+                    let response =
+                        agent_control_proxy().await?.change_lock_group(group, change).await;
+                    let response = response.map_err(|error| CliError::from(error).on_one_line())?;
+                    return Ok(response.parse()?);
+                };
+                hub
+            }
         };
+        let group = if group.is_empty() { &own_group } else { group };
         let groups = [group.to_owned()];
         let before = store.view_groups(&groups).await?.remove(group).unwrap_or_default();
         let after = store.apply_semaphore_change(group, change).await?;
+        self.refresh_agent().await;
         let doc = |view| {
             LockGroupDoc::from_group_view(group, view, Some(clock::wall_clock_now()), |_| {
                 String::new()
             })
         };
         Ok((doc(&before), doc(&after)))
+    }
+
+    /// Returns the store itself, for what the agent does not pass on.
+    pub(super) fn store(&self) -> Result<SlotStore, CliError> {
+        match self {
+            Self::Agent => store_of_fleet(),
+            Self::Store(store) => Ok(store.clone()),
+        }
+    }
+
+    /// Has the local agent read the store, after a change that went past it.
+    pub(super) async fn refresh_agent(&self) {
+        if matches!(self, Self::Agent) {
+            // It also does that by itself within a minute.
+            let _ = fetch_local_agent_status().await;
+        }
     }
 
     /// Returns the records of all nodes, by node id.

@@ -96,6 +96,7 @@ pub async fn run_doctor_command(
         fleet = read.ok().flatten();
     }
     if let Some(fleet) = fleet {
+        problems::add_hub_findings(&mut findings, &fleet.hub_warnings);
         duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
         let own = config::load_config(root).ok().filter(|_| facts.machine.is_some());
         let unchecked_after = own.map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| {

@@ -8,7 +8,7 @@ use lockkeeper_config as config;
 use lockkeeper_core::{
     lock::{
         change::SemaphoreAdminOp,
-        halts::halts_lifted_by_resume,
+        halts::{HUB_AUTHOR, halts_lifted_by_resume},
         semaphore::{ETCD_MEMBERS_GROUP, GroupHalt},
     },
     text::{abbreviated_list, sanitize_to_one_line},
@@ -91,8 +91,14 @@ pub async fn halt_lock_groups(
         .map(ends)
         .transpose()
         .map_err(|error| CliError::Failed(format!("the duration of --for is too long: {error}")))?;
-    let halt =
-        GroupHalt { reason: reason.clone(), by: admin_identity()?, since, release: None, expires };
+    let halt = GroupHalt {
+        reason: reason.clone(),
+        by: admin_identity()?,
+        since,
+        release: None,
+        expires,
+        node: None,
+    };
     let connection = LockConnection::from_target(&target);
     let groups = match &connection {
         _ if fleet => {
@@ -116,6 +122,13 @@ pub async fn halt_lock_groups(
                 "group {group} is not halted: the lock server does not support halts (see docs/fleet-lock.md)"
             )));
         }
+        // A hub may have recorded it under another name.
+        let stored = after
+            .halts()
+            .filter(|kept| kept.reason == halt.reason)
+            .max_by_key(|kept| (kept.by == halt.by, kept.since));
+        let halt =
+            GroupHalt { by: stored.map_or(&halt.by, |stored| &stored.by).clone(), ..halt.clone() };
         // Repeating a halt without a time limit renews only its date.
         let is_same = |old: &GroupHalt| {
             (&old.by, &old.reason, old.expires) == (&halt.by, &halt.reason, halt.expires)
@@ -173,7 +186,7 @@ pub async fn resume_lock_groups(
     for (group, halt) in &remaining {
         let _ = writeln!(text, "group {group} is still halted {}", format_halt(halt));
     }
-    if !remaining.is_empty() {
+    if remaining.iter().any(|(_, halt)| halt.by != HUB_AUTHOR) {
         text.push_str("to lift the next halt, repeat this command\n");
     }
     // The halt is lifted in any case, and an agent from before an upgrade has no quarantine.

@@ -4,7 +4,8 @@
 //! During a shutdown the agent has already exited, and the system bus may be gone too.
 //!
 //! This command runs as root, so it takes the lock's address and credentials only from the
-//! administrator's configuration. The agent's own record of its lock is only compared with that.
+//! administrator's configuration. The agent's own record of its lock is only compared with that. An
+//! address that the hub has announced gets only the agent's own token.
 
 use std::{path::Path, time::Duration};
 
@@ -25,13 +26,18 @@ use lockkeeper_core::{
     time::BootId,
 };
 use lockkeeper_fleet::missing::may_leave_fleet;
-use lockkeeper_host::{boot::boot_id, foreground::TerminationSignals, node, state_file};
+use lockkeeper_host::{
+    boot::boot_id, command::HostCommand, foreground::TerminationSignals, node, state_file,
+};
 use lockkeeper_lock::configured;
 use lockkeeper_systemd::{Systemd, jobs::UnitJobOutcome};
 use zbus::{fdo::DBusProxy, names::BusName};
 
 use super::connection::agent_control_proxy;
-use crate::error::CliError;
+use crate::{
+    error::CliError,
+    setup::left::{left_drop_in_path, stay_away},
+};
 
 const AGENT_UNIT: &str = "lockkeeperd.service";
 /// Time limit for the agent to stop or start.
@@ -41,6 +47,9 @@ const AGENT_START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// changed anything, and what to tell the administrator.
 pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliError> {
     let settings = config::load_config(root)?.settings;
+    if left_drop_in_path(root).exists() && settings.strategy == Strategy::Off {
+        return Ok((false, "this machine has left its fleet already\n"));
+    }
     let dir = root.join("var/lib/lockkeeper");
     let used = state_file::read_state_file::<LockSelection>(
         &dir.join(LOCK_SELECTION_FILE),
@@ -65,7 +74,7 @@ pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliE
     let state = load_agent_state_unless_busy(&dir, &id)?;
     let bus = match zbus::Connection::system().await {
         Ok(bus) if is_agent_running(&bus).await => bus,
-        Ok(_) | Err(_) => return remove_node_from_lock_store(&settings, &dir, &id).await,
+        Ok(_) | Err(_) => return leave_stopped(root, &settings, &dir, &id).await,
     };
     let mut signals = TerminationSignals::catch().map_err(|error| CliError::from_error(&error))?;
     let stop_and_leave = Box::pin(async {
@@ -79,7 +88,7 @@ pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliE
                 "a cycle has just begun: run `rebootctl leave` again".to_owned(),
             ));
         }
-        remove_node_from_lock_store(&settings, &dir, &id).await
+        leave_stopped(root, &settings, &dir, &id).await
     });
     let left = tokio::select! {
         left = stop_and_leave => left,
@@ -105,22 +114,44 @@ fn holds_slot_for_cancellable_cycle(state: Option<State>) -> bool {
     state.is_some_and(|state| state.phase.into_cancelled().is_some())
 }
 
-/// Removes this machine's queue ticket, slot and node record from the lock store. The agent must
-/// not be running.
-async fn remove_node_from_lock_store(
+/// Removes this machine's queue ticket, slot and node record from the lock store, and keeps it away. The
+/// agent must not be running.
+async fn leave_stopped(
+    root: &Path,
     settings: &Settings,
     dir: &Path,
     id: &str,
 ) -> Result<(bool, &'static str), CliError> {
-    let Some(state) = load_agent_state_unless_busy(dir, id)? else {
-        return Ok((false, "this machine has never used the lock\n"));
-    };
+    let state = load_agent_state_unless_busy(dir, id)?;
+    if let Some(state) = &state {
+        remove_node_from_lock_store(settings, dir, id, state).await?;
+    }
+    // `lockkeeper-leave.service` runs this at every power-off, and the machine may be started again.
+    let system = HostCommand::new("systemctl").arg("is-system-running").run_unchecked().await;
+    if system.is_ok_and(|system| system.stdout.trim() == "stopping") {
+        return Ok((
+            state.is_some(),
+            "this machine has left the fleet; it joins again at its next start\n",
+        ));
+    }
+    stay_away(root)?;
+    Ok((true, "this machine has left the fleet, and installs no updates until `rebootctl join`\n"))
+}
+
+async fn remove_node_from_lock_store(
+    settings: &Settings,
+    dir: &Path,
+    id: &str,
+    state: &State,
+) -> Result<(), CliError> {
     let (store, groups) =
         (configured::lock_store_from_settings(settings, dir), settings.lock_groups());
     store.leave_queues(&groups, id, &state.nonce).await?;
     store.release_slots(&groups, id, &state.nonce, settings.lock.settle).await?;
-    configured::report_store_from_settings(settings).unwrap_or(store).deregister_node(id).await?;
-    Ok((true, "this machine has left the fleet; it joins again when its agent starts\n"))
+    Ok(configured::report_store_from_settings(settings, dir)
+        .unwrap_or(store)
+        .deregister_node(id)
+        .await?)
 }
 
 /// Loads the agent's state, if there is one. Fails if an update or reboot is unfinished, because

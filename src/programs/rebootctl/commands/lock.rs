@@ -191,6 +191,49 @@ pub async fn release_lock_slots(
     output.print_change(!held.is_empty(), &text)
 }
 
+/// Frees the slots of a machine that is gone for good, and deletes its record.
+pub async fn forget_machine(
+    query: &str,
+    output: OutputFormat,
+    target: LockSelectorArgs,
+) -> Result<u8, CliError> {
+    if target.group.is_some() {
+        return Err(CliError::Failed(
+            "a machine is forgotten in all groups: leave out --group".to_owned(),
+        ));
+    }
+    let connection = LockConnection::from_target(&target);
+    let store = connection.store()?;
+    let (fleet, none) = (store.read_fleet().await?, || format!("no machine is called {query}"));
+    let holders = fleet.holders();
+    let unlisted =
+        holders.values().filter(|(holder, _)| !fleet.machines.contains_key(&holder.node));
+    let unlisted = unlisted.map(|(holder, _)| NodeLookupCandidate {
+        id: holder.node.clone(),
+        name: holder.name.clone(),
+    });
+    let known: Vec<_> = fleet_nodes(&fleet).into_iter().chain(unlisted).collect();
+    let NodeLookupCandidate { id, name } =
+        find_node_by_query(query, &known)?.ok_or_else(|| CliError::Failed(none()).on_one_line())?;
+    if local_node_id().is_ok_and(|own| own == id) {
+        return Err(CliError::Failed("that is this machine: run `rebootctl leave`".to_owned()));
+    }
+    let (name, mut text) = (sanitize_to_one_line(&name), String::new());
+    let unlock = build_admin_lock_change(
+        SemaphoreAdminOp::Unlock(id.clone()),
+        "the machine is gone".to_owned(),
+    )?;
+    for group in holders.get(id.as_str()).into_iter().flat_map(|(_, groups)| groups) {
+        store.apply_semaphore_change(group, &unlock).await?;
+        text = format!("{text}released the slot of {name} in {}\n", sanitize_to_one_line(group));
+    }
+    store.forget_machine(&id).await?;
+    if fleet.machines.get(&id).is_some_and(|machine| machine.silent_secs.is_none()) {
+        eprintln!("note: {name} has reported lately, and comes back if its agent still runs");
+    }
+    output.print_change(true, &format!("{text}{name} is no longer in the fleet\n"))
+}
+
 /// Returns the locks that `unlock` may change, and the locks of the groups that `--group` excludes.
 async fn partition_locks_for_unlock(
     connection: &LockConnection,

@@ -1,5 +1,6 @@
 //! Dispatches the parsed command line to the function that implements each subcommand.
 
+pub(crate) mod admin_store;
 mod agent;
 mod audit;
 mod balancer;
@@ -17,6 +18,7 @@ mod quarantine;
 mod request;
 mod rollback;
 mod run_locked;
+mod shared_settings;
 mod stale;
 mod unattended;
 
@@ -27,7 +29,7 @@ use lockkeeper_host::clock;
 
 use self::healthy::BootSelector;
 use super::{
-    args::{Args, CliCommand},
+    args::{AnyConfigCommand, Args, CliCommand},
     channel, config,
     error::CliError,
     image_slots,
@@ -144,6 +146,10 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
         }
         CliCommand::Metrics => fleet::print_metrics().await,
         CliCommand::Notify { .. } => fleet::send_test_notification().await,
+        CliCommand::Forget { machine, json, target } => {
+            Box::pin(lock::forget_machine(&machine, OutputFormat::from_json_flag(json), target))
+                .await
+        }
         CliCommand::Leave { json } => {
             let (changed, text) = leave::run_leave_command(Path::new("/")).await?;
             OutputFormat::from_json_flag(json).print_change(changed, text)
@@ -178,7 +184,11 @@ pub async fn dispatch_subcommand(args: Args) -> Result<u8, CliError> {
                 &mut io::stderr(),
             )?)
         }
-        CliCommand::Config(args) => {
+        CliCommand::Config(AnyConfigCommand::Shared(command)) => {
+            Box::pin(shared_settings::run_shared_command(*command)).await
+        }
+        CliCommand::Config(AnyConfigCommand::Own(command)) => {
+            let args = config::ConfigArgs { command };
             let code = config::run_config_command(
                 &args,
                 Path::new("/"),

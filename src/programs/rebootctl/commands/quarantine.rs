@@ -14,6 +14,7 @@ use lockkeeper_core::{
 use lockkeeper_host::clock;
 
 use super::{
+    admin_store::hub_as_administrator,
     connection::{
         LockConnection, agent_control_proxy, agent_status_proxy, fetch_local_agent_status,
     },
@@ -178,6 +179,10 @@ impl LockConnection {
     async fn change_quarantine(&self, change: &QuarantineChange) -> Result<(), CliError> {
         match self {
             Self::Agent => {
+                // The agent then finds the store changed, and only updates its own entries.
+                if let Some((hub, _)) = hub_as_administrator() {
+                    hub.change_quarantine(change).await?;
+                }
                 Ok(agent_control_proxy().await?.change_quarantine(Json::new(change)?).await?)
             }
             Self::Store(store) => Ok(store.change_quarantine(change).await.map(drop)?),

@@ -19,12 +19,16 @@ const MAX_RELOAD_POLLS: u32 = 15;
 /// Fails if the machine holds a slot in another lock than that of `new`: it needs the old
 /// credentials, which a join overwrites, to release the slot. Reads the agent's files, because a
 /// stopped agent holds its slot, too.
-pub(super) fn refuse_lock_change_in_cycle(root: &Path, new: &Settings) -> Result<(), CliError> {
+pub(super) fn refuse_lock_change_in_cycle(
+    root: &Path,
+    new: &Settings,
+    is_other_hub: bool,
+) -> Result<(), CliError> {
     let dir = root.join("var/lib/lockkeeper");
     let used =
         read_state_file::<LockSelection>(&dir.join(LOCK_SELECTION_FILE), LOCK_SELECTION_SCHEMA)
             .map_err(|error| CliError::from_error(&error))?;
-    if used.is_none_or(|used| used.is_same_lock(&new.lock_selection())) {
+    if used.is_none_or(|used| !is_other_hub && used.is_same_lock(&new.lock_selection())) {
         return Ok(());
     }
     let state =

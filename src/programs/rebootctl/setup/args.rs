@@ -2,13 +2,16 @@
 
 use std::path::PathBuf;
 
-use clap::ArgGroup;
+use clap::{ArgGroup, builder::Resettable};
 
 use super::window::WindowChoice;
 use crate::etcd_args::EtcdCredentials;
 
 /// clap does not enforce `requires = "endpoint"` if an argument that excludes `--endpoint` is given.
-const ETCD_OPTIONS: [&str; 6] = ["prefix", "cacert", "cert", "key", "user", "password_file"];
+const ETCD_OPTIONS: [&str; 5] = ["prefix", "cert", "key", "user", "password_file"];
+
+const CACERT_HELP: &str =
+    "The CA of etcd's certificate, or of the hub's if the system does not trust it";
 
 /// Arguments of `init`.
 #[derive(Debug, clap::Args)]
@@ -23,15 +26,21 @@ pub struct InitArgs {
 
 /// Arguments of `join`.
 #[derive(Debug, clap::Args)]
-#[command(group(ArgGroup::new("fleet").required(true).args(["string", "file", "endpoint"])))]
+#[command(group(ArgGroup::new("fleet").required(true).args(["string", "file", "endpoint", "repair"])))]
+#[command(mut_arg("cacert", |cacert| cacert.requires(Resettable::Reset).help(CACERT_HELP)))]
 pub struct JoinArgs {
     /// The join string that `lockkeeper-hub init` has printed, or "-" to read it from standard
-    /// input. It is a secret, and other users can see a command's arguments.
+    /// input. It is a secret, and other users can see a command's arguments. Without its last
+    /// part, it tells a machine that has joined of the hub's new address.
     #[arg(conflicts_with_all = ETCD_OPTIONS)]
     pub string: Option<String>,
     /// Read the join string from this file.
     #[arg(long, conflicts_with_all = ETCD_OPTIONS)]
     pub file: Option<PathBuf>,
+    /// Only take an administrator's token away from the agent, and keep it for root. The package does
+    /// this when it is upgraded.
+    #[arg(long)]
+    pub repair: bool,
     /// Join the fleet whose lock is in this etcd (repeatable, or separated by commas).
     #[arg(long, value_name = "URL", value_delimiter = ',')]
     pub endpoint: Vec<String>,

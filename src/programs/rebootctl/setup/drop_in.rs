@@ -5,14 +5,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_config::{LoadedConfig, load_config_with_drop_in};
+use lockkeeper_config::{LoadedConfig, load_config_with_drop_in_except};
 use serde_json::Value;
 
-use super::files::PlannedFile;
+use super::files::{PlannedFile, Readers};
 use crate::error::CliError;
 
 const HEADER: &str = "# Written by rebootctl. You may edit it: `init` and `join` replace only the keys \
                       that they are asked to set.\n";
+
+/// Follows a window that was asked for, if it would pass for the default otherwise.
+pub(super) const CHOSEN_MARK: &str = "  # chosen, so that no group's window replaces it";
 
 /// A dotted key and its value as TOML.
 pub(super) struct Setting {
@@ -34,6 +37,8 @@ pub(super) struct DropIn<'a> {
     name: &'static str,
     path: PathBuf,
     text: Option<String>,
+    /// A file that the setup is about to remove.
+    pub(super) obsolete: Option<PathBuf>,
 }
 
 impl<'a> DropIn<'a> {
@@ -46,7 +51,7 @@ impl<'a> DropIn<'a> {
                 return Err(CliError::Failed(format!("cannot read {}: {error}", path.display())));
             }
         };
-        Ok(Self { root, name, path, text })
+        Ok(Self { root, name, path, text, obsolete: None })
     }
 
     pub(super) const fn exists(&self) -> bool {
@@ -65,7 +70,11 @@ impl<'a> DropIn<'a> {
     ) -> Result<(Option<PlannedFile>, LoadedConfig), CliError> {
         let old = self.text.as_deref().unwrap_or(HEADER);
         let new = set_keys(old, settings);
-        let loaded = load_config_with_drop_in(self.root, self.name, &new)?;
+        let loaded = load_config_with_drop_in_except(
+            self.root,
+            (self.name, &new),
+            self.obsolete.as_deref(),
+        )?;
         for overridden in loaded.overridden.iter().filter(|key| *key.location.file == *self.path) {
             let Some(setting) = settings.iter().find(|setting| setting.key == overridden.key)
             else {
@@ -83,7 +92,7 @@ impl<'a> DropIn<'a> {
         let file = (new != old).then(|| PlannedFile {
             path: self.path.clone(),
             content: new.into_bytes(),
-            is_secret: false,
+            readers: Readers::All,
         });
         Ok((file, loaded))
     }
@@ -97,7 +106,8 @@ fn set_keys(text: &str, settings: &[Setting]) -> String {
         let first_table = statements.iter().position(|text| text.trim_start().starts_with('['));
         let end = first_table.unwrap_or(statements.len());
         if let Some(at) = statements[..end].iter().position(|text| assigns_key(text, key)) {
-            if parse_table(&statements[at]) != parse_table(&line) {
+            let lacks_mark = toml.ends_with(CHOSEN_MARK) && !statements[at].contains('#');
+            if lacks_mark || parse_table(&statements[at]) != parse_table(&line) {
                 statements[at] = line;
             }
         } else if statements[..end].last().is_some_and(|last| !last.ends_with('\n')) {

@@ -14,15 +14,26 @@ use tempfile::NamedTempFile;
 pub(super) struct PlannedFile {
     pub(super) path: PathBuf,
     pub(super) content: Vec<u8>,
-    /// Whether only root and the agent's group may read the file.
-    pub(super) is_secret: bool,
+    pub(super) readers: Readers,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Readers {
+    All,
+    /// Root and the agent's group.
+    Agent,
+    Root,
 }
 
 impl PlannedFile {
     /// Replaces the file atomically, with its final mode and group. Returns `false` if it was
     /// already as planned.
     pub(super) fn write(&self, agent_gid: u32) -> io::Result<bool> {
-        let (mode, gid) = if self.is_secret { (0o640, Some(agent_gid)) } else { (0o644, None) };
+        let (mode, gid) = match self.readers {
+            Readers::All => (0o644, None),
+            Readers::Agent => (0o640, Some(agent_gid)),
+            Readers::Root => (0o600, None),
+        };
         let has_rights = fs::metadata(&self.path)
             .is_ok_and(|old| old.mode() & 0o777 == mode && gid.is_none_or(|gid| old.gid() == gid));
         if has_rights && fs::read(&self.path)? == self.content {
@@ -54,7 +65,11 @@ mod tests {
         let dir = private_temp_dir().unwrap();
         let (path, gid) = (dir.path().join("token"), fs::metadata(dir.path()).unwrap().gid());
         let write = |content: &str| {
-            let file = PlannedFile { path: path.clone(), content: content.into(), is_secret: true };
+            let file = PlannedFile {
+                path: path.clone(),
+                content: content.into(),
+                readers: Readers::Agent,
+            };
             file.write(gid).unwrap()
         };
         assert_eq!([write("one"), write("one"), write("two")], [true, false, true]);

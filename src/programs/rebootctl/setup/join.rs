@@ -7,20 +7,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lockkeeper_config::settings::{FleetLockSettings, Settings, Strategy};
+use lockkeeper_config::settings::{FleetLockSettings, HUB_TOKEN_FILE, Settings, Strategy};
 use lockkeeper_host::node;
 use lockkeeper_http::{self as http, HttpClientOptions, HttpProxy};
 use lockkeeper_lock::{
-    LockStoreError, configured,
-    fleetlock::join::{JoinString, certificate_fingerprint, machine_token},
+    LockStoreError, SlotStore, configured,
+    fleetlock::{
+        HUB_ADDRESSES_FILE,
+        join::{JoinString, VERIFIED_BY_CA, certificate_fingerprint, machine_token},
+    },
 };
 
 use super::{
+    agent::refuse_lock_change_in_cycle,
     args::JoinArgs,
     drop_in::{DropIn, Setting},
-    files::{PlannedFile, private_temp_dir},
+    files::{PlannedFile, Readers, private_temp_dir},
+    hub_tokens::split_administrator_token,
+    left::left_drop_in_path,
+    plan::SetupPlan,
 };
-use crate::error::CliError;
+use crate::{
+    commands::admin_store::{ADMIN_TOKEN_FILE, AGENT_STATE_DIR},
+    error::CliError,
+};
 
 const FLEET_DROP_IN: &str = "30-fleet.toml";
 
@@ -29,33 +39,55 @@ const FLEET_DROP_IN: &str = "30-fleet.toml";
 struct LockAccess {
     settings: Vec<Setting>,
     files: Vec<PlannedFile>,
+    /// The token for the hub is not the one that the machine had.
+    has_new_token: bool,
 }
 
 impl LockAccess {
-    fn add_file(&mut self, key: &str, name: &str, content: Vec<u8>, is_secret: bool) {
+    fn add_file(&mut self, key: &str, name: &str, content: Vec<u8>, readers: Readers) {
         let path = format!("/etc/lockkeeper/{name}");
         self.settings.push(Setting::new(key, path.as_str()));
-        self.files.push(PlannedFile { path: path.into(), content, is_secret });
+        self.files.push(PlannedFile { path: path.into(), content, readers });
     }
 }
 
-/// Returns the files to write, the drop-in last, and the settings that result.
+/// Adds to `plan` the files that make the machine join. The drop-in comes last, so that a power cut
+/// cannot leave the fleet's strategy without the window.
 pub(super) async fn plan_join(
     root: &Path,
     args: &JoinArgs,
     current: &Settings,
-) -> Result<(Vec<PlannedFile>, Settings), CliError> {
-    let LockAccess { mut settings, mut files } = if args.endpoint.is_empty() {
-        hub_access(&read_join_string(args)?, &current.fleet_lock).await?
-    } else {
-        etcd_access(args)?
+    plan: &mut SetupPlan,
+) -> Result<(), CliError> {
+    let string = args.endpoint.is_empty().then(|| read_join_string(args)).transpose()?;
+    let LockAccess { mut settings, mut files, has_new_token } = match &string {
+        Some(string) => {
+            hub_access(string, args.credentials.cacert.as_deref(), &current.fleet_lock).await?
+        }
+        None => etcd_access(args)?,
     };
     settings
         .extend((!args.group.is_empty()).then(|| Setting::new("lock.group", args.group.clone())));
-    let (drop_in, config) = DropIn::read(root, FLEET_DROP_IN)?.with_settings(&settings)?;
-    Box::pin(test_connection(config.settings.clone(), &files)).await?;
-    files.extend(drop_in);
-    Ok((files, config.settings))
+    let mut drop_in = DropIn::read(root, FLEET_DROP_IN)?;
+    let keeps_token = string.is_some_and(|string| string.token.is_empty());
+    if !keeps_token {
+        drop_in.obsolete = Some(left_drop_in_path(root));
+    }
+    plan.obsolete.extend(drop_in.obsolete.clone());
+    let (drop_in, config) = drop_in.with_settings(&settings)?;
+    let dir = private_temp_dir().map_err(temp_file_error)?;
+    let store = Box::pin(test_connection(config.settings.clone(), &files, dir.path())).await?;
+    if let Some(given) = files.iter().position(|file| file.path == Path::new(HUB_TOKEN_FILE)) {
+        match Box::pin(split_administrator_token(&store, &files[given].content)).await? {
+            Some(split) => drop(files.splice(given..=given, split)),
+            None => plan.obsolete.push(ADMIN_TOKEN_FILE.into()),
+        }
+    }
+    let is_other_hub = has_new_token && config.settings.fleet_lock.url != current.fleet_lock.url;
+    refuse_lock_change_in_cycle(root, &config.settings, is_other_hub)?;
+    plan.obsolete.push(Path::new(AGENT_STATE_DIR).join(HUB_ADDRESSES_FILE));
+    plan.files.extend(files.into_iter().chain(drop_in));
+    Ok(())
 }
 
 /// No error quotes an argument: a misplaced join string would end up in a log.
@@ -75,14 +107,54 @@ fn read_join_string(args: &JoinArgs) -> Result<JoinString, CliError> {
     text.parse::<JoinString>().map_err(|error| CliError::Failed(error.to_string()))
 }
 
-/// Fetches the hub's certificate and compares its fingerprint. `current` has the proxy and the
-/// client certificate, if the hub needs them.
+/// A string without a token changes only the hub's address and certificate.
 async fn hub_access(
     string: &JoinString,
+    ca: Option<&Path>,
     current: &FleetLockSettings,
 ) -> Result<LockAccess, CliError> {
-    let node_id = node::read_own_node_id().map_err(|error| CliError::from_error(&error))?;
-    let url = format!("https://{}", string.address);
+    let (mut access, url) = (LockAccess::default(), format!("https://{}", string.address));
+    if !string.token.is_empty() {
+        access.settings.push(Setting::new("strategy", Strategy::FleetLock.name()));
+    } else if current.token_file.is_none() {
+        let why = "the join string is incomplete: it has no token, which only a machine that has joined can do without";
+        return Err(CliError::Failed(why.to_owned()));
+    }
+    access.settings.push(Setting::new("fleet_lock.url", url.as_str()));
+    let trusted = match (string.fingerprint.as_str(), ca) {
+        (VERIFIED_BY_CA, ca) => ca
+            .map(http::read_file)
+            .transpose()
+            .map_err(|error| CliError::Failed(error.to_string()))?,
+        (_, Some(_)) => {
+            return Err(CliError::Failed(
+                "this join string names the hub's own certificate: leave out --cacert".to_owned(),
+            ));
+        }
+        (fingerprint, None) => Some(fetch_pinned_certificate(&url, fingerprint, current).await?),
+    };
+    match trusted {
+        Some(pem) => access.add_file("fleet_lock.ca_file", "hub.pem", pem, Readers::All),
+        None => access.settings.push(Setting::new("fleet_lock.ca_file", "")),
+    }
+    if !string.token.is_empty() {
+        let node_id = node::read_own_node_id().map_err(|error| CliError::from_error(&error))?;
+        let token = format!("{}\n", machine_token(&string.token, &node_id)).into_bytes();
+        access.has_new_token = [HUB_TOKEN_FILE, ADMIN_TOKEN_FILE]
+            .iter()
+            .all(|path| fs::read(path).ok().as_ref() != Some(&token));
+        access.add_file("fleet_lock.token_file", "hub-token", token, Readers::Agent);
+    }
+    Ok(access)
+}
+
+/// Fetches the hub's certificate as PEM, and compares its fingerprint. `current` has the proxy and the
+/// client certificate, if the hub needs them.
+async fn fetch_pinned_certificate(
+    url: &str,
+    fingerprint: &str,
+    current: &FleetLockSettings,
+) -> Result<Vec<u8>, CliError> {
     let options = HttpClientOptions {
         ca_file: None,
         identity: current.cert_file.as_deref().zip(current.key_file.as_deref()),
@@ -94,20 +166,13 @@ async fn hub_access(
         http::fetch_unverified_certificate(&format!("{url}/healthz"), &options, proxy)
             .await
             .map_err(|error| CliError::Store(format!("cannot reach the hub at {url}: {error}")))?;
-    if certificate_fingerprint(&certificate) != string.fingerprint {
+    if certificate_fingerprint(&certificate) != fingerprint {
         return Err(CliError::Failed(format!(
             "the certificate of {url} does not match the join string: the string is wrong or outdated, or \
                 another server answers there; `lockkeeper-hub init` prints the current string"
         )));
     }
-    let mut access = LockAccess::default();
-    access.settings.push(Setting::new("strategy", Strategy::FleetLock.name()));
-    access.settings.push(Setting::new("fleet_lock.url", url));
-    let certificate = pem::encode(&pem::Pem::new("CERTIFICATE", certificate));
-    access.add_file("fleet_lock.ca_file", "hub.pem", certificate.into_bytes(), false);
-    let token = format!("{}\n", machine_token(&string.token, &node_id));
-    access.add_file("fleet_lock.token_file", "hub-token", token.into_bytes(), true);
-    Ok(access)
+    Ok(pem::encode(&pem::Pem::new("CERTIFICATE", certificate)).into_bytes())
 }
 
 /// The files are copied, because the agent's sandbox hides home directories.
@@ -118,26 +183,34 @@ fn etcd_access(args: &JoinArgs) -> Result<LockAccess, CliError> {
     for (key, value) in [("etcd.prefix", &args.prefix), ("etcd.user", &given.user)] {
         access.settings.extend(value.as_deref().map(|value| Setting::new(key, value)));
     }
-    for (key, name, source, is_secret) in [
-        ("etcd.ca_file", "etcd-ca.pem", &given.cacert, false),
+    for (key, name, source, readers) in [
+        ("etcd.ca_file", "etcd-ca.pem", &given.cacert, Readers::All),
         // One file may hold both the certificate and its key.
-        ("etcd.cert_file", "etcd.crt", &given.cert, true),
-        ("etcd.key_file", "etcd.key", &given.key, true),
-        ("etcd.password_file", "etcd.password", &given.password_file, true),
+        ("etcd.cert_file", "etcd.crt", &given.cert, Readers::Agent),
+        ("etcd.key_file", "etcd.key", &given.key, Readers::Agent),
+        ("etcd.password_file", "etcd.password", &given.password_file, Readers::Agent),
     ] {
         if let Some(source) = source {
             let content =
                 http::read_file(source).map_err(|error| CliError::Failed(error.to_string()))?;
-            access.add_file(key, name, content, is_secret);
+            access.add_file(key, name, content, readers);
         }
     }
     Ok(access)
 }
 
-/// Reads the machine's lock groups as the agent will, but with temporary copies of `files`.
-async fn test_connection(mut settings: Settings, files: &[PlannedFile]) -> Result<(), CliError> {
-    let failed = |error| CliError::Failed(format!("cannot write a temporary file: {error}"));
-    let dir = private_temp_dir().map_err(failed)?;
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn temp_file_error(error: io::Error) -> CliError {
+    CliError::Failed(format!("cannot write a temporary file: {error}"))
+}
+
+/// Reads the machine's lock groups as the agent will, but with copies of `files` in `dir`. Returns the
+/// store that uses those.
+async fn test_connection(
+    mut settings: Settings,
+    files: &[PlannedFile],
+    dir: &Path,
+) -> Result<SlotStore, CliError> {
     let Settings { etcd, fleet_lock, .. } = &mut settings;
     let paths: [&mut Option<PathBuf>; 6] = [
         &mut etcd.ca_file,
@@ -149,11 +222,15 @@ async fn test_connection(mut settings: Settings, files: &[PlannedFile]) -> Resul
     ];
     for path in paths.into_iter().flatten() {
         if let Some(file) = files.iter().find(|file| file.path == *path) {
-            *path = dir.path().join(file.path.file_name().unwrap_or_default());
-            fs::write(&*path, &file.content).map_err(failed)?;
+            *path = dir.join(file.path.file_name().unwrap_or_default());
+            fs::write(&*path, &file.content).map_err(temp_file_error)?;
         }
     }
-    let store = configured::lock_store_from_settings(&settings, dir.path());
+    // The machine may only report, or have paused its updates.
+    if settings.strategy != Strategy::EtcdLock && !settings.fleet_lock.url.is_empty() {
+        settings.strategy = Strategy::FleetLock;
+    }
+    let store = configured::lock_store_from_settings(&settings, dir);
     let url = &settings.fleet_lock.url;
     let is_refusal =
         |text: &str| [401, 403].iter().any(|code| text.starts_with(&format!("{url}: {code} ")));
@@ -162,7 +239,7 @@ async fn test_connection(mut settings: Settings, files: &[PlannedFile]) -> Resul
         Ok(views) if views.is_empty() => {
             Err(CliError::Store(format!("{url} is not lockkeeper-hub")))
         }
-        Ok(_) => Ok(()),
+        Ok(_) => Ok(store),
         Err(LockStoreError::Unusable { message }) if is_refusal(&message) => {
             Err(CliError::Failed(format!(
                 "{url} refused the token: the join string is wrong or revoked; `lockkeeper-hub init` prints the \

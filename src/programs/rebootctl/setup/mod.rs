@@ -5,12 +5,14 @@ mod agent;
 pub(crate) mod args;
 mod drop_in;
 mod files;
+mod hub_tokens;
 mod install;
 mod join;
+pub(crate) mod left;
 mod plan;
 mod questions;
 mod run;
 mod summary;
-mod window;
+pub(crate) mod window;
 
 pub(crate) use run::{run_init_command, run_join_command};

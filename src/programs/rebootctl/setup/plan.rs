@@ -1,11 +1,15 @@
 //! Turns the options that `init` and `join` share into the files to write. Changes nothing.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use lockkeeper_boot::passphrase::find_volume_with_passphrase;
 use lockkeeper_config::{
     LoadedConfig, ValueOrigin,
     settings::{AfterRollback, Strategy},
+    shared::{DEFAULT_WINDOWS, INIT_DROP_IN},
 };
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, UnmigratedOption};
@@ -13,13 +17,13 @@ use url::Url;
 
 use super::{
     args::SetupOptions,
-    drop_in::{DropIn, Setting},
-    files::PlannedFile,
+    drop_in::{CHOSEN_MARK, DropIn, Setting},
+    files::{PlannedFile, Readers},
+    left::left_drop_in_path,
     window::WindowChoice,
 };
 use crate::{error::CliError, neighbours};
 
-const INIT_DROP_IN: &str = "10-init.toml";
 const WEBHOOK_URL_FILE: &str = "/etc/lockkeeper/webhook";
 const REBOOT_WHEN: &str = "reboot.when";
 const AFTER_ROLLBACK: &str = "packages.after_rollback";
@@ -32,6 +36,7 @@ pub(super) struct Machine<'a> {
     /// An encrypted volume for which the boot may wait.
     pub(super) passphrase: Option<String>,
     pub(super) has_snap_services: bool,
+    has_left: bool,
     drop_in: DropIn<'a>,
 }
 
@@ -45,6 +50,8 @@ pub(super) enum SetupCommand {
 pub(super) struct SetupPlan {
     /// In the order of writing: a drop-in follows the files that it names.
     pub(super) files: Vec<PlannedFile>,
+    /// Removed after those are written.
+    pub(super) obsolete: Vec<PathBuf>,
     pub(super) config: LoadedConfig,
     pub(super) replaces_unattended: bool,
     /// The options of unattended-upgrades that were not carried over.
@@ -64,13 +71,14 @@ impl<'a> Machine<'a> {
             unattended,
             passphrase,
             has_snap_services: neighbours::has_snap_services(root),
+            has_left: left_drop_in_path(root).exists(),
             drop_in: DropIn::read(root, INIT_DROP_IN)?,
         })
     }
 
     /// Only a first setup applies defaults: later, they would change a machine that works.
     pub(super) fn is_first_setup(&self) -> bool {
-        self.config.settings.strategy == Strategy::Off && !self.drop_in.exists()
+        self.config.settings.strategy == Strategy::Off && !self.drop_in.exists() && !self.has_left
     }
 
     pub(super) fn plan(
@@ -111,7 +119,8 @@ impl<'a> Machine<'a> {
             settings.push(Setting::new(REBOOT_WHEN, "manual"));
         }
         if self.is_first_setup() && !self.is_decided("window", &settings) {
-            settings.push(window_setting(&WindowChoice::nightly()));
+            settings
+                .push(Setting { key: "window".to_owned(), toml: DEFAULT_WINDOWS[0].to_owned() });
         }
         if self.is_first_setup() && !self.is_decided(AFTER_ROLLBACK, &settings) {
             settings.push(Setting::new(AFTER_ROLLBACK, AfterRollback::Continue.name()));
@@ -126,7 +135,7 @@ impl<'a> Machine<'a> {
             return Err(CliError::Failed(why.to_owned()));
         }
         let files = webhook.into_iter().chain(drop_in).collect();
-        Ok(SetupPlan { files, config, replaces_unattended, left })
+        Ok(SetupPlan { files, obsolete: Vec::new(), config, replaces_unattended, left })
     }
 
     /// Returns whether `key` is among `settings`, or an administrator has set it in a file.
@@ -190,7 +199,8 @@ fn requested_settings(options: &SetupOptions) -> impl Iterator<Item = Setting> {
 }
 
 fn window_setting(window: &WindowChoice) -> Setting {
-    Setting { key: "window".to_owned(), toml: window.toml.clone() }
+    let mark = if DEFAULT_WINDOWS.contains(&&*window.toml) { CHOSEN_MARK } else { "" };
+    Setting { key: "window".to_owned(), toml: format!("{}{mark}", window.toml) }
 }
 
 /// The URL is a secret, so no error quotes it.
@@ -207,7 +217,7 @@ fn webhook_url_file(url_or_path: &str) -> Result<PlannedFile, CliError> {
         return Err(CliError::Failed("the webhook is not one HTTP or HTTPS URL".to_owned()));
     }
     let content = format!("{url}\n").into_bytes();
-    Ok(PlannedFile { path: WEBHOOK_URL_FILE.into(), content, is_secret: true })
+    Ok(PlannedFile { path: WEBHOOK_URL_FILE.into(), content, readers: Readers::Agent })
 }
 
 #[cfg(test)]

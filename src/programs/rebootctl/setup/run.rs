@@ -9,13 +9,14 @@ use std::{
 use lockkeeper_config::load_config;
 use lockkeeper_core::text::sanitize_to_one_line;
 use lockkeeper_doctor::{UnattendedUpgradesActivity, describe_passphrase};
-use lockkeeper_host::node;
+use lockkeeper_host::{node, state_file};
 use lockkeeper_migrate::unattended::{UnattendedConfigTranslation, translate_unattended_options};
 use lockkeeper_named_files::AGENT_SERVICE;
 
 use super::{
     agent,
     args::{InitArgs, JoinArgs, SetupOptions},
+    hub_tokens,
     install::install_if_needed,
     join::plan_join,
     plan::{Machine, SetupCommand, SetupPlan},
@@ -23,7 +24,10 @@ use super::{
     summary::{describe_check, describe_containers, describe_settings},
 };
 use crate::{
-    commands::connection::{agent_control_proxy, fetch_local_agent_status},
+    commands::{
+        admin_store::ADMIN_TOKEN_FILE,
+        connection::{agent_control_proxy, fetch_local_agent_status},
+    },
     error::CliError,
     migrate::unattended,
     output::OutputFormat,
@@ -46,24 +50,31 @@ pub(crate) async fn run_init_command(args: InitArgs) -> Result<u8, CliError> {
 }
 
 pub(crate) async fn run_join_command(args: JoinArgs) -> Result<u8, CliError> {
+    if args.repair {
+        require_root()?;
+        let (changed, text) = Box::pin(hub_tokens::repair()).await?;
+        return OutputFormat::from_json_flag(args.options.json).print_change(changed, text);
+    }
     let (root, machine) = (Path::new("/"), inspect_machine().await?);
     let plan = Box::pin(async {
         let mut plan = machine.plan(&args.options, SetupCommand::Join)?;
-        let (files, settings) = plan_join(root, &args, &machine.config.settings).await?;
-        agent::refuse_lock_change_in_cycle(root, &settings)?;
-        // The fleet's strategy comes last, so that a power cut cannot leave it without the window.
-        plan.files.extend(files);
+        plan_join(root, &args, &machine.config.settings, &mut plan).await?;
         Ok::<_, CliError>(plan)
     });
     let plan = plan.await.map_err(|error| error.with_note(UNCHANGED_NOTE))?;
     Box::pin(apply_and_report(&machine, &plan, args.options.json)).await
 }
 
-async fn inspect_machine() -> Result<Machine<'static>, CliError> {
+fn require_root() -> Result<(), CliError> {
     if !rustix::process::geteuid().is_root() {
         let why = "permission denied: setting up a machine needs root";
         return Err(CliError::Failed(why.to_owned()));
     }
+    Ok(())
+}
+
+async fn inspect_machine() -> Result<Machine<'static>, CliError> {
+    require_root()?;
     let root = Path::new("/");
     Machine::read(root, translate_active_unattended_upgrades(root).await?)
 }
@@ -138,6 +149,13 @@ async fn apply_plan(plan: &SetupPlan, is_booted: bool) -> Result<String, CliErro
         let failed = |error| CliError::Failed(format!("cannot write {path}: {error}"));
         if file.write(agent_gid).map_err(failed)? {
             let _ = writeln!(changes, "Wrote {path}.");
+        }
+    }
+    for path in plan.obsolete.iter().filter(|path| path.exists()) {
+        state_file::remove_state_file(path).map_err(|error| CliError::from_error(&error))?;
+        let _ = writeln!(changes, "Removed {}.", path.display());
+        if path == Path::new(ADMIN_TOKEN_FILE) {
+            changes.push_str("Root on this machine is no longer an administrator of the fleet.\n");
         }
     }
     if agent::enable_agent().await? {

@@ -8,14 +8,10 @@ use serde_json::Value;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WindowChoice {
     /// The TOML value of the key `window`.
-    pub(super) toml: String,
+    pub(crate) toml: String,
 }
 
 impl WindowChoice {
-    pub(super) fn nightly() -> Self {
-        Self::between("daily", "03:00", "05:00")
-    }
-
     fn between(days: &str, start: &str, end: &str) -> Self {
         let [days, start, end] = [days, start, end].map(Value::from);
         Self { toml: format!("[{{ days = {days}, start = {start}, end = {end} }}]") }

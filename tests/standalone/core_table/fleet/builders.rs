@@ -53,5 +53,6 @@ pub fn halt(by: &str, since: i64) -> GroupHalt {
         since: wall(since),
         release: None,
         expires: None,
+        node: None,
     }
 }

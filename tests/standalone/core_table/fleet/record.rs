@@ -94,6 +94,7 @@ fn old_and_unreporting_agents_never_count_as_up_to_date() {
     let mut fleet = Fleet::default();
     add_machine(&mut fleet, "a", |report| report.timings.check = 3000);
     let relayed = RelayedRecord {
+        contact: None,
         node: "a".into(),
         received_at: wall(NOON),
         record: fleet.machines["a"].record.clone(),

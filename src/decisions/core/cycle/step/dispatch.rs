@@ -135,6 +135,7 @@ impl StateMachine<'_> {
                 since: now.wall,
                 release: job.plan.as_ref().map(ToString::to_string),
                 expires: None,
+                node: None,
             })),
             Phase::Failed { job, halted: true, .. } => Some(Effect::Verify(job.plan.clone())),
         }

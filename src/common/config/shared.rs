@@ -1,0 +1,227 @@
+//! Checks the settings of a group or of the fleet, and adds them to a machine's own.
+//!
+//! They come from the lock's store, so they are read with keys of their own: nothing else can be set
+//! through them. The executor keeps the machine's copy, which every program finds when it loads the
+//! configuration.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use lockkeeper_core::{
+    lock::semaphore::is_valid_lock_group_name,
+    window::{MaintenanceFreeze, MaintenanceWindow},
+};
+use lockkeeper_fleet::shared_settings::{SharedSetting, SharedSettings};
+
+use super::{
+    entries::table_list,
+    error::ConfigErrors,
+    keys::keys,
+    layers::{ConfigFileLayer, SHIPPED_DEFAULTS_PATH},
+    merge::{Merged, merge_layers},
+    origin::ValueOrigin,
+    settings::{Settings, Strategy, denied_packages},
+    show::{EffectiveValue, ToConfigValue as _},
+    suggest,
+    windows::{build_freeze, build_window},
+    zones::TimeZoneResolver,
+};
+use crate::settings::ScheduleSettings;
+
+pub const SHARED_KEYS: [&str; 3] = [WINDOW, FREEZE, DENY];
+const WINDOW: &str = "window";
+const FREEZE: &str = "freeze";
+const DENY: &str = "packages.deny";
+const MAX_VALUE_BYTES: usize = 4000;
+const MAX_NAME_BYTES: usize = 300;
+
+/// The drop-in that `rebootctl init` and `join` write.
+pub const INIT_DROP_IN: &str = "10-init.toml";
+/// The windows that they write if nobody has chosen one: their own, and that of apt's stock timer.
+/// A line with anything else, even a comment, is an administrator's choice.
+pub const DEFAULT_WINDOWS: [&str; 2] = [
+    r#"[{ days = "daily", start = "03:00", end = "05:00" }]"#,
+    r#"[{ start = "06:00", length = "2h" }]"#,
+];
+
+keys! {
+    struct SharedKeys {
+        windows as "window": Vec<MaintenanceWindow> = Vec::new(), table_list(build_window);
+        freezes as "freeze": Vec<MaintenanceFreeze> = Vec::new(), table_list(build_freeze);
+        deny as "packages.deny": Vec<String> = Vec::new(), denied_packages();
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SharedSettingError {
+    #[error("only window, freeze and packages.deny can be set for a group or the fleet")]
+    Key,
+    #[error(
+        "a value is one line of at most {MAX_VALUE_BYTES} bytes, and a name has {MAX_NAME_BYTES}"
+    )]
+    Text,
+    #[error("a group's name has only letters, digits, \".\" and \"-\"")]
+    Group,
+    #[error("no update could begin in that window: it must be longer than {} minutes", .0.as_secs() / 60)]
+    ShortWindow(Duration),
+    #[error("{}", describe_errors(.0))]
+    Value(ConfigErrors),
+}
+
+/// The value is in no file, so its errors are told without a place.
+fn describe_errors(errors: &ConfigErrors) -> String {
+    let texts = errors.0.iter().map(|error| {
+        let help = error.help.as_ref().map(|help| format!("; {help}")).unwrap_or_default();
+        format!("{}: {}{help}", error.key, error.problem)
+    });
+    texts.collect::<Vec<_>>().join(". ").trim_start_matches(": ").to_owned()
+}
+
+/// Returns the file with the copy of the machine at `root`.
+#[must_use]
+pub fn shared_settings_path(root: &Path) -> PathBuf {
+    root.join("var/lib/lockkeeper-executor/shared-settings.json")
+}
+
+/// Reads the machine's copy. A missing or damaged one counts as empty, and the agent replaces it.
+#[must_use]
+pub fn load_shared_settings(root: &Path) -> SharedSettings {
+    let text = fs::read(shared_settings_path(root)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+/// Checks a setting with the time zones of the machine at `root`.
+pub fn check_shared_setting(
+    setting: &SharedSetting,
+    root: &Path,
+) -> Result<(), SharedSettingError> {
+    let windows = read_setting(setting, &TimeZoneResolver::new(root))?.settings.windows;
+    let needed = ScheduleSettings::default().min_remaining;
+    if windows.iter().any(|window| window.length <= needed) {
+        return Err(SharedSettingError::ShortWindow(needed));
+    }
+    Ok(())
+}
+
+fn read_setting(
+    setting: &SharedSetting,
+    zones: &TimeZoneResolver,
+) -> Result<Merged<SharedKeys>, SharedSettingError> {
+    let SharedSetting { group, key, toml, by, .. } = setting;
+    let (toml, group) = (toml.as_deref().unwrap_or("[]"), group.as_deref().unwrap_or("fleet"));
+    let is_line = |text: &str, most| text.len() <= most && !text.contains(char::is_control);
+    if !SHARED_KEYS.contains(&key.as_str()) {
+        return Err(SharedSettingError::Key);
+    }
+    if !is_line(toml, MAX_VALUE_BYTES)
+        || ![by, group].iter().all(|name| is_line(name, MAX_NAME_BYTES))
+    {
+        return Err(SharedSettingError::Text);
+    }
+    if !is_valid_lock_group_name(group) {
+        return Err(SharedSettingError::Group);
+    }
+    let layer = ConfigFileLayer { path: Path::new(group).into(), text: format!("{key} = {toml}") };
+    let mut errors = Vec::new();
+    let merged = merge_layers(&[layer], zones, suggest::closest_or_all, &mut errors);
+    if errors.is_empty() {
+        Ok(merged)
+    } else {
+        Err(SharedSettingError::Value(ConfigErrors(errors)))
+    }
+}
+
+/// Adds the copy at `root` to the `settings` and `values` that `layers` have made.
+pub(crate) fn add_shared_settings(
+    root: &Path,
+    (layers, zones): (&[ConfigFileLayer], &TimeZoneResolver),
+    settings: &mut Settings,
+    values: &mut Vec<EffectiveValue>,
+) {
+    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
+        return;
+    }
+    let groups = &settings.lock.groups;
+    let mut shared = load_shared_settings(root).for_groups(groups).values;
+    // The first window wins: that of the machine's first group, and the fleet's only as the last.
+    let place = |name: &String| groups.iter().position(|group| group == name);
+    shared.sort_by_key(|setting| setting.group.as_ref().and_then(place).unwrap_or(usize::MAX));
+    let mut has_window = has_chosen_window(layers, values);
+    for setting in &shared {
+        let Ok(Merged { settings: read, values: shown, .. }) = read_setting(setting, zones) else {
+            continue;
+        };
+        let source = format!("{}, set by {}", setting.scope(), setting.by);
+        match setting.key.as_str() {
+            WINDOW if !has_window => {
+                show_entries(values, (WINDOW, 0), shown, &source);
+                (settings.windows, has_window) = (read.windows, true);
+            }
+            FREEZE => {
+                show_entries(values, (FREEZE, settings.freezes.len()), shown, &source);
+                settings.freezes.extend(read.freezes);
+            }
+            DENY => {
+                settings.packages.deny.extend(read.deny);
+                if let Some(deny) = values.iter_mut().find(|value| value.key == DENY) {
+                    deny.value = settings.packages.deny.to_config_value();
+                    deny.origin = ValueOrigin::Shared(match &deny.origin {
+                        ValueOrigin::BuiltIn => source,
+                        earlier => format!("{earlier}; {source}"),
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the index and the rest of a key such as `window[1].start`. An empty list has index 0.
+fn split_entry_key<'a>(key: &'a str, list: &str) -> Option<(usize, Option<&'a str>)> {
+    let rest = key.strip_prefix(list)?;
+    if rest.is_empty() {
+        return Some((0, None));
+    }
+    let (index, rest) = rest.strip_prefix('[')?.split_once(']')?;
+    Some((index.parse().ok()?, Some(rest)))
+}
+
+/// Makes `values` show the entries of `list` in `added` after its first `kept` ones.
+fn show_entries(
+    values: &mut Vec<EffectiveValue>,
+    (list, kept): (&str, usize),
+    added: Vec<EffectiveValue>,
+    source: &str,
+) {
+    let index = |value: &EffectiveValue| split_entry_key(&value.key, list).map(|(index, _)| index);
+    let end = values.iter().rposition(|value| index(value).is_some()).map_or(0, |last| last + 1);
+    let start = values.iter().position(|value| index(value) >= Some(kept)).unwrap_or(end);
+    let added = added.into_iter().filter_map(|EffectiveValue { key, value, origin }| {
+        let key = match split_entry_key(&key, list)? {
+            (index, Some(rest)) => format!("{list}[{}]{rest}", kept + index),
+            (_, None) => (kept == 0).then_some(key)?,
+        };
+        let shared = || ValueOrigin::Shared(source.to_owned());
+        Some(EffectiveValue {
+            key,
+            value,
+            origin: origin.location().map(|_| shared()).unwrap_or(origin),
+        })
+    });
+    values.splice(start..end, added);
+}
+
+fn has_chosen_window(layers: &[ConfigFileLayer], values: &[EffectiveValue]) -> bool {
+    let mut windows = values.iter().filter(|value| split_entry_key(&value.key, WINDOW).is_some());
+    let Some(place) = windows.find_map(|value| value.origin.location()) else {
+        return false;
+    };
+    let layer = layers.iter().find(|layer| layer.path == place.file);
+    let line = layer.and_then(|layer| layer.text.lines().nth(place.line - 1));
+    let written = line.and_then(|line| line.strip_prefix("window = ")).unwrap_or_default();
+    let is_default = place.file.ends_with(INIT_DROP_IN) && DEFAULT_WINDOWS.contains(&written);
+    !is_default && !place.file.ends_with(SHIPPED_DEFAULTS_PATH)
+}

@@ -1,0 +1,45 @@
+//! Reaches the lock's store without the agent, whose token for a hub has no administrator's rights.
+
+use std::{fs::File, path::Path};
+
+use lockkeeper_config::{
+    load_config,
+    settings::{Settings, Strategy},
+};
+use lockkeeper_lock::{SlotStore, configured};
+
+use crate::error::CliError;
+
+/// Only root can read it.
+pub(crate) const ADMIN_TOKEN_FILE: &str = "/etc/lockkeeper/hub-admin-token";
+pub(crate) const AGENT_STATE_DIR: &str = "/var/lib/lockkeeper";
+
+/// Returns the hub with an administrator's rights and this machine's first group, if the caller has such
+/// a token.
+pub(super) fn hub_as_administrator() -> Option<(SlotStore, String)> {
+    File::open(ADMIN_TOKEN_FILE).ok()?;
+    // The agent goes on with its last good configuration, so an error in it must not prevent a halt.
+    let loaded = load_config(Path::new("/")).ok()?;
+    let Settings { strategy, lock, .. } = &loaded.settings;
+    (*strategy == Strategy::FleetLock).then(|| {
+        let (dir, token) = (Path::new(AGENT_STATE_DIR), Path::new(ADMIN_TOKEN_FILE));
+        (
+            configured::administrator_store(&loaded.settings, dir, token),
+            lock.groups.first().cloned().unwrap_or_default(),
+        )
+    })
+}
+
+/// Returns this machine's fleet's store, with the most rights that the caller has.
+pub(super) fn store_of_fleet() -> Result<SlotStore, CliError> {
+    if let Some((hub, _)) = hub_as_administrator() {
+        return Ok(hub);
+    }
+    let settings = load_config(Path::new("/"))?.settings;
+    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
+        return Err(CliError::Failed(
+            "this machine shares no lock: run the command on a machine of the fleet".to_owned(),
+        ));
+    }
+    Ok(configured::lock_store_from_settings(&settings, Path::new(AGENT_STATE_DIR)))
+}

@@ -1,0 +1,137 @@
+//! `rebootctl config set`, `unset` and `shared`: the windows, freezes and denied packages of a group or
+//! of the fleet.
+
+use std::path::Path;
+
+use lockkeeper_config::shared::check_shared_setting;
+use lockkeeper_core::text::{format_utc, sanitize_to_one_line};
+use lockkeeper_fleet::shared_settings::SharedSetting;
+use lockkeeper_host::clock;
+use serde_json::json;
+
+use super::{connection::LockConnection, lock::admin_identity};
+use crate::{
+    error::CliError,
+    output::OutputFormat,
+    render::format_table,
+    setup::window::WindowChoice,
+    shared_args::{SharedCommand, SharedScope},
+};
+
+pub(super) async fn run_shared_command(command: SharedCommand) -> Result<u8, CliError> {
+    match command {
+        SharedCommand::Set { key, values, time_zone, reason, scope } => {
+            let toml = value_as_toml(&key, &values, time_zone.as_deref(), reason.as_deref())?;
+            change_setting(key, Some(toml), scope).await
+        }
+        SharedCommand::Unset { key, scope } => change_setting(key, None, scope).await,
+        SharedCommand::Shared { json, target } => {
+            let mut values =
+                LockConnection::from_target(&target).store()?.shared_settings(None).await?.values;
+            values.retain(|value| {
+                target
+                    .group
+                    .as_ref()
+                    .is_none_or(|group| value.applies_to(std::slice::from_ref(group)))
+            });
+            OutputFormat::from_json_flag(json).print(&values, |values| format_settings(values))
+        }
+    }
+}
+
+fn value_as_toml(
+    key: &str,
+    values: &[String],
+    time_zone: Option<&str>,
+    reason: Option<&str>,
+) -> Result<String, CliError> {
+    let refusal = |why: &str| CliError::Failed(format!("{why}; nothing was changed"));
+    if reason.is_some() && key != "freeze" {
+        return Err(refusal("only a freeze has a --reason"));
+    }
+    if time_zone.is_some() && key == "packages.deny" {
+        return Err(refusal("only windows and freezes have a --time-zone"));
+    }
+    let extra = [("time_zone", time_zone), ("reason", reason)];
+    let extra: String = extra
+        .into_iter()
+        .filter_map(|(key, value)| Some(format!(", {key} = {}", json!(value?))))
+        .collect();
+    let entry = |value: &String| match key {
+        "window" => {
+            let window: WindowChoice = value.parse().map_err(refusal)?;
+            match window.toml.strip_prefix('[').and_then(|toml| toml.strip_suffix(" }]")) {
+                Some(table) => Ok(format!("{table}{extra} }}")),
+                None if values.len() == 1 => Ok(String::new()),
+                None => Err(refusal("\"any\" cannot be combined with other windows")),
+            }
+        }
+        "freeze" => {
+            let (from, to) = value.split_once("..").unwrap_or((value, value));
+            Ok(format!("{{ from = {}, to = {}{extra} }}", json!(from), json!(to)))
+        }
+        _ => Ok(json!(value).to_string()),
+    };
+    Ok(format!("[{}]", values.iter().map(entry).collect::<Result<Vec<_>, _>>()?.join(", ")))
+}
+
+async fn change_setting(
+    key: String,
+    toml: Option<String>,
+    scope: SharedScope,
+) -> Result<u8, CliError> {
+    let SharedScope { json, target, .. } = scope;
+    let change = SharedSetting {
+        group: target.group.clone(),
+        key,
+        toml,
+        by: admin_identity()?,
+        at: clock::wall_clock_now(),
+    };
+    check_shared_setting(&change, Path::new("/"))
+        .map_err(|why| CliError::Failed(format!("{why}; nothing was changed")).on_one_line())?;
+    let connection = LockConnection::from_target(&target);
+    let store = connection.store()?;
+    let before = store.shared_settings(None).await?;
+    let after = store.shared_settings(Some(&change)).await?;
+    connection.refresh_agent().await;
+    let old = before
+        .values
+        .iter()
+        .find(|old| old.has_same_key(&change))
+        .and_then(|old| old.toml.as_ref());
+    let (key, scope) = (&change.key, change.scope());
+    let mut text = match &change.toml {
+        Some(toml) => format!("{scope} has {key} = {toml}\n"),
+        None => format!("{scope} has no {key} setting\n"),
+    };
+    if let Some(old) = old.filter(|old| Some(*old) != change.toml.as_ref()) {
+        text = format!("{text}it was {}\n", sanitize_to_one_line(old));
+    }
+    if let (Some(group), Some(_), Ok(fleet)) =
+        (&change.group, &change.toml, store.read_fleet().await)
+        && !fleet.machines.values().any(|machine| machine.groups().contains(group))
+    {
+        eprintln!("note: no machine is in group {group} yet");
+    }
+    let changed = before.values != after.values;
+    let when =
+        if changed { "machines with lockkeeper 0.3 or later follow within a minute\n" } else { "" };
+    OutputFormat::from_json_flag(json).print_change(changed, &(text + when))
+}
+
+fn format_settings(values: &[SharedSetting]) -> String {
+    if values.is_empty() {
+        return "nothing is set for a group or the fleet\n".to_owned();
+    }
+    let row = |value: &SharedSetting| {
+        [
+            value.scope(),
+            value.key.clone(),
+            value.by.clone(),
+            format_utc(value.at),
+            value.toml.clone().unwrap_or_default(),
+        ]
+    };
+    format_table(["FOR", "KEY", "BY", "SINCE", "VALUE"], values.iter().map(row))
+}

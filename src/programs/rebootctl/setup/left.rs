@@ -1,0 +1,22 @@
+//! Keeps a machine that has left its fleet from joining it again by itself.
+
+use std::path::{Path, PathBuf};
+
+use super::files::{PlannedFile, Readers};
+use crate::error::CliError;
+
+/// It sorts after the usual names, so that it overrides them.
+const LEFT_DROP_IN: &str = "zz-left.toml";
+const TEXT: &str = "# Written by `rebootctl leave`. `rebootctl join` removes it, and so may you.\n\
+    strategy = \"off\"\nfleet.report_to = \"none\"\n";
+
+pub(crate) fn left_drop_in_path(root: &Path) -> PathBuf {
+    root.join("etc/lockkeeper/conf.d").join(LEFT_DROP_IN)
+}
+
+pub(crate) fn stay_away(root: &Path) -> Result<(), CliError> {
+    let file =
+        PlannedFile { path: left_drop_in_path(root), content: TEXT.into(), readers: Readers::All };
+    let failed = |error| CliError::Failed(format!("cannot write {}: {error}", file.path.display()));
+    file.write(0).map(drop).map_err(failed)
+}
