@@ -300,6 +300,11 @@ bench-lock: needs-bench-lock
 bench-page: needs-bench-page $(HUB_DEB)
 	benches/page --deb $(HUB_DEB)
 
+## bench-hub: up to 10,000 machines that wait at one hub, with both stores
+bench-hub: needs-lab $(HUB_DEB)
+	cargo build --release --locked --example hub-clients
+	$(SUDO) benches/hub --deb $(DEB) --clients $(CARGO_TARGET_DIR)/release/examples/hub-clients
+
 ## bench-restore: how long containers are down for a reboot and for a new image, compared with Docker and Compose
 bench-restore: needs-lab $(DEB)
 	$(SUDO) benches/restore --deb $(DEB)
