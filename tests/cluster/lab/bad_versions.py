@@ -63,7 +63,7 @@ class WebServers:
         reason = until("the group is halted", self._halt_reason, TIMEOUT, 1, self._verdicts)
         assert "redis-server.service" in reason, reason
         until("the slot is free", lambda: not self.nodes[0].status()["locks"][0]["holders"], TIMEOUT, 1, self._verdicts)
-        said = self.nodes[1].rebootctl("resume").stdout
+        said = self.nodes[0].rebootctl("resume").stdout
         self.lab.say(said.strip())
         assert "stays quarantined; `rebootctl quarantine lift redis`" in said, said
         first = self._await_all_but(good, redis, "redis-server")

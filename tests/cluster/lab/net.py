@@ -94,6 +94,7 @@ class Net:
         body: bytes | None = None,
         timeout: float = 2.0,
         tls: ssl.SSLContext | None = None,
+        token: str = "",
     ) -> tuple[int, bytes]:
         """GET, or POST when there is a body; status and content. Raises `OSError` when there is no answer.
 
@@ -102,7 +103,7 @@ class Net:
         """
         connection = _Connection(self, address, port, timeout, tls)
         try:
-            connection.request("POST" if body is not None else "GET", path, body)
+            connection.request("POST" if body is not None else "GET", path, body, {"Authorization": f"Bearer {token}"} if token else {})
             answer = connection.getresponse()
             return answer.status, answer.read()
         except http.client.HTTPException as error:
