@@ -59,7 +59,7 @@ def holders(node: Node) -> list[str]:
 
 
 def fleet_lock(node: Node) -> None:
-    page = Page(node, "docs/fleet-lock.md", {'"ID"': '"gone"', '"GROUP"': '"default"'})
+    page = Page(node, "docs/hub.md")
     folder = "/etc/lockkeeper-hub"
 
     def init(*options: str) -> dict:
@@ -79,15 +79,20 @@ def fleet_lock(node: Node) -> None:
     assert f"rebootctl join {first['join']}\n" in said and first["viewer_token"] in said and not first["changed"], (said, first)
     old = machine_token(first["join"])
     assert post("pre-reboot", old) == "200" and '"gone"' in post("group", old)
-    page.type("curl")
+    Page(node, "docs/fleet-lock.md", {'"ID"': '"gone"', '"GROUP"': '"default"'}).type("curl")
     assert '"gone"' not in post("group", old)
+    page.type("lockkeeper-hub grant")
+    assert " alice\n" in node.read(f"{folder}/admin-tokens") and "bob" not in page.type("lockkeeper-hub status")
 
     page.type("head -c")
     new = machine_token(init()["join"])
     assert old != new and post("group", old).endswith("200") and post("group", new).endswith("200")
     page.type("sed -i")
     until("the old token is revoked", lambda: post("group", old).endswith("401"))
-    page.type("rm ")
+    page.type("lockkeeper-hub backup")
+    assert "has lost data" in page.type("lockkeeper-hub restore") and post("pre-reboot", new).endswith("423")
+    assert "grants slots again" in page.type("lockkeeper-hub status") and post("pre-reboot", new) == "200"
+    page.type("lockkeeper-hub move")
     assert first["join"].split("/")[3] not in init()["join"] and post("group", new).endswith("200")
 
     node.run("systemd-run", "--quiet", "--wait", "--unit=hub-init", "/usr/sbin/lockkeeper-hub", "init", "--admin")
@@ -131,6 +136,7 @@ def etcd(node: Node) -> None:
     node.rebootctl("lock", "--reason", "a new disk")
     assert "a new disk" in page.follow("From an administrator's machine")
     assert holders(node) == []
+    assert "the holidays" in Page(node, "docs/schedules.md").follow("For a group or the fleet")
 
 
 def lock(node: Node) -> None:

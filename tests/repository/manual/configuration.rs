@@ -157,5 +157,5 @@ fn the_keys_of_a_machine_are_documented() {
 fn the_keys_of_the_hub_are_documented() {
     let (mut keys, shared) = (describe_keys::<HubSettings>(), describe_keys::<Settings>());
     keys.retain(|key| shared.iter().all(|other| other.name != key.name));
-    assert_documented(keys, "units/hub/usr/share/lockkeeper-hub/hub.toml", "docs/fleet-lock.md");
+    assert_documented(keys, "units/hub/usr/share/lockkeeper-hub/hub.toml", "docs/hub.md");
 }
