@@ -20,7 +20,7 @@ use lockkeeper_lock::{
     },
 };
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
-use support::hub::client_settings;
+use support::{hub::client_settings, wait::eventually};
 use tempfile::TempDir;
 
 use super::{
@@ -270,4 +270,25 @@ async fn a_move_never_replaces_a_certificate_from_a_ca() {
         fs::read_to_string(hub.config.with_file_name("tls.key")).unwrap(),
         key.serialize_pem()
     );
+}
+
+#[tokio::test]
+async fn a_machine_takes_no_slot_from_a_hub_whose_successor_runs() {
+    let hub = TestHub::start();
+    let a = hub.agent("a");
+    let address = Some(host(&hub.url).replace("127.0.0.1", "127.0.0.5"));
+    let (certificate, patience) = (NextCertificate::Same, Duration::ZERO);
+    let options = MoveOptions { address, certificate, patience, force: false };
+    a.report().await;
+    move_hub(&hub.config, &hub.host, &options).await.unwrap_err();
+    a.report().await;
+    move_hub(&hub.config, &hub.host, &options).await.unwrap();
+
+    let config = hub.config.with_file_name("successor.toml");
+    let text = fs::read_to_string(&hub.config).unwrap().replacen("127.0.0.1", "127.0.0.5", 1);
+    fs::write(&config, text.replace("slots.redb", "successor.redb")).unwrap();
+    let _successor = start_hub(&config);
+    let is_holder = eventually("it has a slot", || async { a.report().await.holders.pop() });
+    tokio::join!(a.take_slot(), is_holder);
+    assert!(hub.agent("untold").report().await.holders.is_empty());
 }

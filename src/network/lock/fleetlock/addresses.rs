@@ -1,5 +1,5 @@
-//! The addresses that a hub has announced. The next one takes the place of the current one once that
-//! fails and the hub answers at the next.
+//! The addresses that a hub has announced. The next one takes the place of the current one when the hub
+//! answers there. That is tried when the current one fails, and before each request for a slot.
 
 use std::{
     fs::{self, Permissions},

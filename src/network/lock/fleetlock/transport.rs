@@ -12,6 +12,7 @@ use reqwest::{
     Client, Response, StatusCode,
     header::{CONTENT_TYPE, HeaderMap, HeaderValue},
 };
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{
@@ -21,11 +22,14 @@ use super::{
     reminder::{ClientIdentity, NO_STAMP},
     wire::{
         CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_ACCESS_URL_PATH, HUB_MARKER_HEADER,
-        HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES, NEXT_ADDRESS_HEADER, PROTOCOL_HEADER,
-        PROTOCOL_HEADER_VALUE, STORE_STAMP_HEADER,
+        HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES, NEXT_ADDRESS_HEADER,
+        PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STORE_STAMP_HEADER,
     },
 };
 use crate::error::LockStoreError;
+
+/// Short, because each request for a slot waits this long while the next address is silent.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The URL of a FleetLock server, and the credentials and timing for requests to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +97,9 @@ impl Transport {
         caller: &ClientIdentity,
     ) -> Result<Response, LockStoreError> {
         let request = Request { path, body: &body, caller };
+        if path == PRE_REBOOT_LOCK_URL_PATH {
+            Box::pin(self.move_if_successor_answers()).await;
+        }
         let mut response = self.send(request).await?;
         if let Some(memory) = &self.memory
             && response.status() == StatusCode::PRECONDITION_REQUIRED
@@ -130,6 +137,19 @@ impl Transport {
         addresses.next = Some(next);
         self.memory.as_ref().filter(|_| file.save(&addresses))?.record_stale.notify_one();
         Some(())
+    }
+
+    /// Keeps a hub that has been replaced, and then started again, from granting this machine a slot.
+    async fn move_if_successor_answers(&self) -> Option<()> {
+        let (file, mut addresses) = (self.addresses.as_ref()?, self.load_addresses());
+        let next = addresses.next.take().filter(|next| next.address.url != self.url())?;
+        let caller = &ClientIdentity::default();
+        let request = Request { path: HUB_ACCESS_URL_PATH, body: b"{}", caller };
+        let response = timeout(SUCCESSOR_TIMEOUT, self.send_to(Some(&next.address), None, request));
+        response.await.ok()?.ok().filter(is_from_hub)?;
+        info!(url = next.address.url, "the hub has moved");
+        addresses.current = Some(next);
+        file.save(&addresses).then_some(())
     }
 
     /// Tries the current address, and then the next one.
