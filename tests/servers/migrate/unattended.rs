@@ -426,6 +426,11 @@ fn the_drop_in_of_an_earlier_version_is_kept() {
     let (code, text) = machine.migrate(&["--switch-over"]);
     assert!(code == 0 && text.contains("an earlier version has written"), "{text}");
     assert_eq!(machine.drop_in().unwrap(), earlier);
+
+    let machine = Machine::new("Unattended-Upgrade::Package-Blacklist { \"^(?!lib)\"; };\n");
+    machine.write(DROP_IN, earlier);
+    let (code, text) = machine.migrate(&["--switch-over"]);
+    assert!(code != 0 && !machine.path(SWITCH_OVER_FILE).exists(), "{text}");
 }
 
 #[test]

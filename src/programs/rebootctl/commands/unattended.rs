@@ -106,7 +106,10 @@ async fn migrate_apt_options(
     let earlier =
         fs::read_to_string(&file).ok().filter(|text| text.starts_with(EARLIER_DROP_IN_HEADER));
     if earlier.is_some() {
-        translation.unmigrated.iter_mut().for_each(|left| left.blocks = false);
+        // Its schedule stays as it is, but a restriction on packages must not be lost.
+        for left in &mut translation.unmigrated {
+            left.blocks &= left.key.as_ref().is_some_and(|key| key.starts_with("packages."));
+        }
         let why = format!(
             "an earlier version has written {}, which is kept: remove it, and run this again",
             file.display()
