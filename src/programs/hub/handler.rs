@@ -41,7 +41,7 @@ use super::{
     response::HubResponse,
     rights::{ClientRole, FREE_OTHER_SLOT, needs_administrator_message},
     token_users::TokenUsers,
-    waiting_room::{Place, WaitingRoom, is_turn_near},
+    waiting_room::{QueuePlace, WaitingRoom, is_turn_near},
 };
 
 const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -186,7 +186,7 @@ impl FleetLockRequestHandler {
         &self,
         group: &str,
         claim: &LockSlotHolder,
-        place: &Place,
+        place: &QueuePlace,
     ) -> Result<Option<LockGroupView>, HubResponse> {
         let halt = self.losses.recovery().await?.map(|recovery| recovery.as_halt());
         let is_cautious = self.cautious_until.is_some_and(|end| Instant::now() < end);

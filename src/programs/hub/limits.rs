@@ -37,7 +37,7 @@ const MAX_CHANGE_BYTES: usize = 8000;
 /// So many requests for a slot are served at once, and as many for records and documents.
 const MAX_CONCURRENT_REQUESTS: usize = 256;
 /// The whole fleet is read for one request at a time. Others wait this long.
-const FLEET_READ_PATIENCE: Duration = Duration::from_secs(5);
+const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const OVERLOAD_PAUSE: Duration = Duration::from_secs(10);
 /// Leaves room for the agent, which passes the answer on over D-Bus.
 const MAX_FLEET_BYTES: usize = MAX_HUB_RESPONSE_BYTES - 2_000_000;
@@ -72,7 +72,7 @@ fn beyond_limit(why: String) -> HubResponse {
 
 impl Limits {
     pub(super) async fn wait_to_read_fleet(&self) -> Result<SemaphorePermit<'_>, HubResponse> {
-        let permit = timeout(FLEET_READ_PATIENCE, self.fleet_reads.acquire()).await;
+        let permit = timeout(FLEET_READ_TIMEOUT, self.fleet_reads.acquire()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| HubResponse::overloaded(OVERLOAD_PAUSE))
     }
 

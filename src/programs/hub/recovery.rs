@@ -56,7 +56,7 @@ pub(super) struct Recovery {
 pub struct RecoveryProgress {
     pub since: Timestamp,
     pub heard: usize,
-    /// Their names. What they last reported is as old as the store, so it would mislead.
+    /// The names of the missing machines, without their state, which is as old as the store.
     pub awaited: Vec<String>,
     /// The number of further machines, of which the store has no record.
     pub unknown: usize,

@@ -34,7 +34,7 @@ const REASON: &str = "restored after the hub had lost it";
 
 impl FleetLockRequestHandler {
     /// After the recovery, only the machine's own slot and failures are taken: the rest may have been
-    /// lifted since. What does not fit a limit is left out, because the agent cannot go on otherwise.
+    /// lifted since. The hub skips any part beyond a limit, because a refusal would block the agent.
     pub(super) async fn handle_reminder(
         &self,
         reminder: Reminder,

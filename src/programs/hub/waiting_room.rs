@@ -72,12 +72,12 @@ struct Waiter {
     interval: Duration,
     pause: Duration,
     /// How long after its last poll it loses its place.
-    patience: Duration,
+    place_ttl: Duration,
 }
 
 /// A client's place at the time of its poll.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct QueuePlace {
     pub ahead: usize,
     pub is_in_front: bool,
     pub ticket_ttl: Duration,
@@ -118,7 +118,7 @@ impl WaitingRoom {
         client: &ClientParams,
         name: &str,
         now: Instant,
-    ) -> Option<Place> {
+    ) -> Option<QueuePlace> {
         let (policy, state) = (&self.policy, &mut *self.lock());
         if state.swept_at.is_none_or(|at| now - at >= SWEEP_INTERVAL) {
             state.sweep(now, policy.ticket_ttl);
@@ -147,12 +147,12 @@ impl WaitingRoom {
         let pause = policy.retry_after.saturating_mul(factor).min(longest);
         let ticket_ttl =
             interval.saturating_mul(2).clamp(policy.initial_ticket_ttl(), policy.ticket_ttl);
-        let (number, name, patience) =
+        let (number, name, place_ttl) =
             (*line.places.get(ahead)?, name.to_owned(), ticket_ttl.max(2 * pause));
-        let waiter = Waiter { number, name, last_poll: now, interval, pause, patience };
+        let waiter = Waiter { number, name, last_poll: now, interval, pause, place_ttl };
         state.waiters += usize::from(line.waiters.insert(client.id.clone(), waiter).is_none());
         let (last_change, view) = (state.last_number, Arc::clone(&line.view));
-        Some(Place { ahead, is_in_front: ahead < front, ticket_ttl, pause, last_change, view })
+        Some(QueuePlace { ahead, is_in_front: ahead < front, ticket_ttl, pause, last_change, view })
     }
 
     pub(super) fn note_view(&self, group: &str, view: &LockGroupView) {
@@ -256,7 +256,7 @@ impl State {
     fn sweep(&mut self, now: Instant, remembered_for: Duration) {
         for line in self.lines.values_mut() {
             let is_late =
-                |waiter: &&Waiter| now - waiter.last_poll >= waiter.patience.min(remembered_for);
+                |waiter: &&Waiter| now - waiter.last_poll >= waiter.place_ttl.min(remembered_for);
             let late: BTreeSet<u64> =
                 line.waiters.values().filter(is_late).map(|waiter| waiter.number).collect();
             line.places.retain(|number| !late.contains(number));

@@ -175,7 +175,7 @@ async fn machines_follow_a_move_and_root_follows_only_the_hubs_word() {
     let options = MoveOptions {
         address,
         certificate: NextCertificate::New,
-        patience: Duration::ZERO,
+        timeout: Duration::ZERO,
         force: false,
     };
     let key = || fs::read(hub.config.with_file_name("tls.key")).unwrap();
@@ -262,8 +262,8 @@ async fn a_move_never_replaces_a_certificate_from_a_ca() {
     let own = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &issuer);
     fs::write(hub.config.with_file_name("tls.crt"), own.unwrap().pem()).unwrap();
     fs::write(hub.config.with_file_name("tls.key"), key.serialize_pem()).unwrap();
-    let (certificate, patience) = (NextCertificate::New, Duration::ZERO);
-    let options = MoveOptions { address: None, certificate, patience, force: true };
+    let (certificate, timeout) = (NextCertificate::New, Duration::ZERO);
+    let options = MoveOptions { address: None, certificate, timeout, force: true };
     let refusal = move_hub(&hub.config, &hub.host, &options).await.unwrap_err().to_string();
     assert!(refusal.contains("not one that the hub has made"), "{refusal}");
     assert_eq!(
@@ -277,8 +277,8 @@ async fn a_machine_takes_no_slot_from_a_hub_whose_successor_runs() {
     let hub = TestHub::start();
     let a = hub.agent("a");
     let address = Some(host(&hub.url).replace("127.0.0.1", "127.0.0.5"));
-    let (certificate, patience) = (NextCertificate::Same, Duration::ZERO);
-    let options = MoveOptions { address, certificate, patience, force: false };
+    let (certificate, timeout) = (NextCertificate::Same, Duration::ZERO);
+    let options = MoveOptions { address, certificate, timeout, force: false };
     a.report().await;
     move_hub(&hub.config, &hub.host, &options).await.unwrap_err();
     a.report().await;

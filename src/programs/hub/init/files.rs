@@ -58,7 +58,7 @@ pub fn prepare_hub_files(
 ) -> Result<PreparedHub, InitError> {
     let given: Option<PublicAddress> = address.map(str::parse).transpose()?;
     let dir = config.parent().unwrap_or(Path::new("/"));
-    let _lock = create_and_lock_dir(dir).map_err(file_error("open", dir))?;
+    let _lock = create_and_lock_dir(dir)?;
     let address_file = dir.join(ADDRESS_FILE);
     let stored = fs::read_to_string(&address_file).ok().and_then(|text| text.trim().parse().ok());
     let chosen = given.as_ref().or(stored.as_ref());

@@ -16,14 +16,17 @@ use crate::tokens::read_tokens;
 pub(crate) const SECRET_FILE_MODE: u32 = 0o640;
 
 /// Returns a lock that keeps a concurrent `init` from replacing the secrets that this one prints.
-pub(crate) fn create_and_lock_dir(dir: &Path) -> io::Result<File> {
-    if !dir.exists() {
-        fs::create_dir_all(dir)?;
-        fs::set_permissions(dir, Permissions::from_mode(0o755))?;
-    }
-    let file = File::open(dir)?;
-    file.lock()?;
-    Ok(file)
+pub(crate) fn create_and_lock_dir(dir: &Path) -> Result<File, InitError> {
+    let lock = || -> io::Result<File> {
+        if !dir.exists() {
+            fs::create_dir_all(dir)?;
+            fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+        }
+        let file = File::open(dir)?;
+        file.lock()?;
+        Ok(file)
+    };
+    lock().map_err(file_error("open", dir))
 }
 
 /// A symbolic link is an administrator's, so it never counts as missing.

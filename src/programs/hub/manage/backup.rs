@@ -97,7 +97,7 @@ pub fn write_backup(config: &Path, out: &Path) -> Result<Vec<String>, InitError>
     if out.exists() && !out.is_file() {
         return Err(InitError::Refused(format!("{} is not a regular file", out.display())));
     }
-    let _lock = create_and_lock_dir(etc).map_err(file_error("open", etc))?;
+    let _lock = create_and_lock_dir(etc)?;
     let (out, temporary) =
         (std::path::absolute(out).map_err(file_error("write", out))?, pending_path(out));
     let write = || {
@@ -237,7 +237,7 @@ impl Backup {
     pub async fn restore(&self, (uid, gid): (u32, u32)) -> Result<Vec<PathBuf>, InitError> {
         let (hub, etc) = (&self.settings, dir_of(&self.config));
         let state = dir_of(&hub.embedded_path);
-        let _lock = create_and_lock_dir(etc).map_err(file_error("open", etc))?;
+        let _lock = create_and_lock_dir(etc)?;
         let aside =
             format!("{REPLACED_PREFIX}{}", clock::wall_clock_now().strftime("%Y%m%dT%H%M%S%.3f"));
         let mut kept = Vec::new();

@@ -158,8 +158,8 @@ pub async fn run_hub_command(
                 None if new_certificate => NextCertificate::New,
                 None => NextCertificate::Same,
             };
-            let patience = if force { Duration::ZERO } else { TIME_TO_TELL_MACHINES };
-            move_hub(config, &host().await?, &MoveOptions { address, certificate, patience, force })
+            let timeout = if force { Duration::ZERO } else { TIME_TO_TELL_MACHINES };
+            move_hub(config, &host().await?, &MoveOptions { address, certificate, timeout, force })
                 .await?
         }
         HubCommand::Grant { .. } if hides_secrets => {

@@ -47,7 +47,7 @@ pub struct MoveOptions {
     pub address: Option<String>,
     pub certificate: NextCertificate,
     /// How long to wait for the machines.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Switch even if some have not been told.
     pub force: bool,
 }
@@ -78,7 +78,7 @@ pub async fn move_hub(
     reload(&hub.settings).await?;
     eprintln!("Announcing {}. Each agent hears that within a minute.", next.url);
 
-    let (told, untold) = wait_for_machines(&hub, Instant::now() + options.patience).await?;
+    let (told, untold) = wait_for_machines(&hub, Instant::now() + options.timeout).await?;
     if !untold.is_empty() && !options.force {
         return Err(InitError::Refused(format!(
             "nothing was switched, because these machines have not been told: {}. They are off, or their agent \

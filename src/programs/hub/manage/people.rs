@@ -34,8 +34,7 @@ fn token_file(hub: &HubSettings, role: PersonRole) -> Option<&Path> {
 }
 
 fn lock_dir_of(config: &Path) -> Result<fs::File, InitError> {
-    let dir = config.parent().unwrap_or(Path::new("/"));
-    create_and_lock_dir(dir).map_err(file_error("open", dir))
+    create_and_lock_dir(config.parent().unwrap_or(Path::new("/")))
 }
 
 /// Gives `name` a token, unless it has one, and returns how to use it.
