@@ -121,7 +121,7 @@ pub fn policy(node: &str) -> Policy {
 
 /// Returns the job of a cycle that installs `plan`, or that only reboots if `plan` is `None`.
 pub fn job(plan: Option<PlanId>) -> Job {
-    let reason = if plan.is_some() { "1 package(s)" } else { "kernel" };
+    let reason = if plan.is_some() { "1 package" } else { "kernel" };
     Job {
         plan,
         reason: reason.to_owned(),

@@ -159,7 +159,7 @@ fn check_canaries(found: &mut Conflicts<'_>, settings: &Settings) {
         found.refuse_if(is_alone, key, "needs another strategy", help);
     }
     let is_own = settings.canary.follow.iter().any(|group| settings.lock.groups.contains(group));
-    let help = "the node would wait for itself: follow another group, or remove this key";
+    let help = "the machine would wait for itself: follow another group, or remove this key";
     found.refuse_if(is_own, "canary.follow", "is a group this node is in", help);
 }
 

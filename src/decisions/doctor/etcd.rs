@@ -2,6 +2,7 @@
 //! and size.
 
 use lockkeeper_core::lock::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
+use lockkeeper_core::text::counted;
 
 use super::{
     facts::DoctorLockStoreFacts,
@@ -534,8 +535,8 @@ fn etcd_healthy_finding(cluster: &EtcdCluster) -> DoctorFinding {
     healthy_finding(
         "etcd-well",
         format!(
-            "etcd {version}: {} voting member(s), all healthy, {} needed; {leader}",
-            cluster.voters().count(),
+            "etcd {version}: {}, all healthy, {} needed; {leader}",
+            counted(cluster.voters().count(), "voting member"),
             cluster.quorum_size()
         ),
     )

@@ -1,6 +1,7 @@
 //! The status record that each machine publishes to the lock store. The web page, the metrics, the
 //! notifications and the forecast all read it.
 
+use lockkeeper_core::text::counted;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
@@ -164,7 +165,7 @@ impl NodeUpdateStatus {
         Some(SecurityWait {
             since: since.or(self.last_check)?,
             count,
-            packages: format!("{count} package(s)"),
+            packages: counted(count, "package"),
         })
     }
 

@@ -235,7 +235,7 @@ impl<'a> PatchReport<'a> {
             "From {} to {}: {}, {waiting} with security updates waiting, {unknown} unknown.",
             time(self.since),
             time(self.until),
-            text::machine_count(self.machines.len())
+            text::counted(self.machines.len(), "machine")
         );
         [totals, REPORT_NOTE.to_owned()]
     }

@@ -29,7 +29,7 @@ pub struct UpdateLogEntry {
     pub ended: Option<Timestamp>,
     pub kind: CycleKind,
     pub plan: Option<PlanId>,
-    /// The cycle's purpose, such as `3 package(s)` or the reason for a reboot.
+    /// The cycle's purpose, such as `3 packages` or the reason for a reboot.
     pub subject: String,
     /// Security updates first, and among them those that have waited longest.
     pub packages: Vec<LoggedPackage>,
@@ -171,7 +171,7 @@ impl UpdateLogEntry {
             .then(|| waited.saturating_add(self.out_of_service_secs.unwrap_or(0)))
     }
 
-    /// Describes the cycle without its packages: `update (3 package(s)), rebooted, out of service for 4 min`.
+    /// Describes the cycle without its packages: `update (3 packages), rebooted, out of service for 4 min`.
     #[must_use]
     pub fn describe(&self) -> String {
         let rebooted = if self.rebooted { ", rebooted" } else { "" };

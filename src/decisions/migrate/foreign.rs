@@ -59,7 +59,7 @@ pub enum ForeignLockKeyProblem {
     Malformed { program: ForeignLockProgram, error: serde_json::Error, value: String },
     #[error("max is not a valid number of slots: {}", quote_untrusted(.0))]
     Max(String),
-    #[error("{holders} nodes hold a slot, but max is {max}")]
+    #[error("{holders} machines hold a slot, but max is {max}")]
     TooManyHolders { holders: usize, max: u32 },
     #[error("the numbers of free and held slots do not add up to max: {}", quote_untrusted(.0))]
     Inconsistent(String),

@@ -155,7 +155,7 @@ fn check_room_for_imported_holders(
     let total = slots.holders.len() + additional;
     if total > max as usize {
         return Err(format!(
-            "{total} nodes would hold a slot, including lockkeeper's current holders, but max is {max}"
+            "{total} machines would hold a slot, including lockkeeper's current holders, but max is {max}"
         ));
     }
     Ok(())

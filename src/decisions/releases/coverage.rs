@@ -1,6 +1,7 @@
 //! Compares a node's packages and its plan with a release. A node installs a release only if the plan
 //! covers all of it, because nobody has tested a part.
 
+use lockkeeper_core::text::counted_with_verb;
 use std::collections::BTreeMap;
 
 use lockkeeper_core::{
@@ -121,9 +122,9 @@ impl AllowedPackages {
             .collect();
         (!waiting.is_empty()).then(|| {
             let text = format!(
-                "{} installed package(s) are not in {}, and {} of them have updates ({} security): {}; give the \
+                "{} not in {}, {} of them with updates ({} security): {}; give the \
                  publisher the output of `rebootctl channel set` from an updated machine like this one",
-                installed.keys().filter(|package| is_unlisted(package)).count(),
+                counted_with_verb(installed.keys().filter(|package| is_unlisted(package)).count(), "installed package", ("is", "are")),
                 self.description(),
                 waiting.len(),
                 waiting.iter().filter(|kept| kept.security).count(),

@@ -40,7 +40,7 @@ pub enum ListingEditError {
     Recalled { version: Version, reason: String },
     #[error("the rollout of {0} is already paused")]
     AlreadyPaused(Version),
-    #[error("{0} is already offered to all nodes")]
+    #[error("{0} is already offered to all machines")]
     RolloutComplete(Version),
     /// The rollback target of a recall must be older than the recalled release.
     #[error("{back_to} is not older than {version}")]
@@ -286,7 +286,7 @@ mod tests {
         listing.set_rollout_share(&version_with_minor(0), 1.0).unwrap();
         assert_eq!(
             edit_error_message(listing.resume_rollout(&version_with_minor(0), pace)),
-            "1.0.0 is already offered to all nodes"
+            "1.0.0 is already offered to all machines"
         );
         assert!(
             edit_error_message(listing.set_rollout_share(&version_with_minor(0), 40.0))

@@ -81,7 +81,7 @@ impl fmt::Display for HeldRelease {
             ReleaseHoldReason::NoSet(system) => write!(f, "{version} has nothing for {system}"),
             ReleaseHoldReason::Denied => write!(
                 f,
-                "{version} failed on this node (run `rebootctl allow {version}` to try it again)"
+                "{version} failed on this machine (run `rebootctl allow {version}` to try it again)"
             ),
             ReleaseHoldReason::OutsideVersionRange(req) => {
                 write!(f, "{version} is not within {req}")
@@ -99,7 +99,7 @@ impl fmt::Display for HeldRelease {
             ReleaseHoldReason::Expired(at) => write!(f, "{version} expired at {at}"),
             ReleaseHoldReason::Rollout { share, position, at } => {
                 let (share, position) = (format_percent(*share), format_percent(*position));
-                write!(f, "{version} is offered to {share}, this node is at {position}")?;
+                write!(f, "{version} is offered to {share}, this machine is at {position}")?;
                 match at {
                     Some(at) => write!(f, ", about {at}"),
                     None => f.write_str(", and the rollout does not advance automatically"),

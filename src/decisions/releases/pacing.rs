@@ -27,7 +27,7 @@ pub struct PacerResponse {
 /// Completes the sentence "VERSION is …" for a release that the pacing server holds back.
 impl fmt::Display for PacerResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not currently allowed for this node by {}", self.server)?;
+        write!(f, "not currently allowed for this machine by {}", self.server)?;
         self.why.as_ref().map_or(Ok(()), |why| write!(f, ": {why}"))
     }
 }

@@ -183,7 +183,7 @@ mod tests {
         let mut rolling_out = channel_listing_from_specs(&["1", "2 recalled to 1", "3"]);
         rolling_out.releases[2].rollout = Rollout::Share(0.5);
         rolling_out.update_legacy_fields(fixed_now());
-        assert!(rolling_out.releases[0].downgrade, "3.0.0 is not yet offered to all nodes");
+        assert!(rolling_out.releases[0].downgrade, "3.0.0 is not yet offered to all machines");
     }
 
     #[test]

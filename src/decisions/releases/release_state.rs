@@ -64,10 +64,10 @@ pub struct ChannelNode {
 /// Why a plan that was made from a channel release must not be started.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChannelPlanObstacle {
-    #[error("release {0} failed on this node (run `rebootctl allow {0}` to try it again)")]
+    #[error("release {0} failed on this machine (run `rebootctl allow {0}` to try it again)")]
     Denied(Version),
     /// The last check of the channel did not allow the release.
-    #[error("release {0} is no longer offered to this node: run `rebootctl check`")]
+    #[error("release {0} is no longer offered to this machine: run `rebootctl check`")]
     NotOffered(Version),
     /// The channel was last verified at the given time, which is now in the future.
     #[error("this machine's clock went backwards: the channel was last verified at {0}")]

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_core::text::counted_with_verb;
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
@@ -63,8 +64,8 @@ impl ChannelCheckReport {
         let release = match (&self.current, &self.target) {
             (None, None) => format!("no release of {channel} runs here yet"),
             (Some(current), None) if self.newer > 0 => format!(
-                "release {current} of {channel} runs here, but {} package(s) are newer than in it",
-                self.newer
+                "release {current} of {channel} runs here, but {} newer than in it",
+                counted_with_verb(self.newer, "package", ("is", "are"))
             ),
             (Some(current), None) => format!("release {current} of {channel} runs here"),
             (current, Some(target)) => {

@@ -14,18 +14,18 @@ pub type SystemsByRelease = BTreeMap<Version, BTreeSet<String>>;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReasonToKeep {
     #[error(
-        "it is one of the two newest releases that all nodes of {0} may take, or newer, so a recall may need it"
+        "it is one of the two newest releases that all machines of {0} may take, or newer, so a recall may need it"
     )]
     Recent(String),
     #[error("it is a barrier; `rebootctl channel lift-barrier` ends that")]
     Barrier,
-    #[error("it is a dead end, which its nodes must keep seeing")]
+    #[error("it is a dead end, which its machines must keep seeing")]
     DeadEnd,
-    #[error("it is recalled, and its nodes can leave it only while they see that")]
+    #[error("it is recalled, and its machines can leave it only while they see that")]
     Recalled,
-    #[error("nodes that run {0} roll back to it")]
+    #[error("machines that run {0} roll back to it")]
     RollbackTarget(Version),
-    #[error("nodes need it on their way to {0}")]
+    #[error("machines need it on their way to {0}")]
     UpgradePath(Version),
 }
 

@@ -127,7 +127,7 @@ pub enum CanaryKeepBackReason<'a> {
     #[error("{group} has verified {version}; it may be installed at {until}")]
     Soaking { group: &'a str, version: &'a str, until: Timestamp },
     /// No canary has verified the version.
-    #[error("no node of {group} has verified {version}")]
+    #[error("no machine of {group} has verified {version}")]
     Unknown { group: &'a str, version: &'a str },
 }
 
@@ -394,7 +394,7 @@ mod tests {
         assert!(is_version_allowed(&soaked, "1") && !is_version_allowed(&soaked, "2"));
         assert_eq!(
             soaked.keep_back_reason("canary", "b:all", "1").unwrap().to_string(),
-            "no node of canary has verified 1"
+            "no machine of canary has verified 1"
         );
         assert!(
             is_version_allowed(&soaking.soaked_versions(Duration::ZERO, timestamp_at_hour(0)), "1"),

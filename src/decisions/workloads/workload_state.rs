@@ -1,6 +1,7 @@
 //! Compares recorded units and containers with their current state. The result tells the restore
 //! step which workloads to start, and the verify step which problems to report.
 
+use lockkeeper_core::text::counted;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -353,7 +354,8 @@ impl ObservedWorkloads {
         for (engine, why) in &self.unreachable_engines {
             let lost = wanted().filter(|c| c.engine == *engine).count();
             if lost > 0 {
-                problems.push(format!("{lost} {engine} container(s) cannot be inspected: {why}"));
+                let lost = counted(lost, &format!("{engine} container"));
+                problems.push(format!("{lost} cannot be inspected: {why}"));
             }
         }
         problems

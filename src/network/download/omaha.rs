@@ -122,7 +122,7 @@ impl OmahaClient {
         }
         if !wants || too_early {
             let why = too_early.then(|| {
-                "the server is queried only when this node may start an update".to_owned()
+                "the server is queried only when this machine may start an update".to_owned()
             });
             return Ok(PacerResponse {
                 server: server.url.to_string(),

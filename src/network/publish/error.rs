@@ -92,12 +92,12 @@ pub enum PublishError {
     #[error("{0:?} is not a valid file name")]
     InvalidFileName(String),
     #[error(
-        "the root expired at {0}, so nodes reject the channel: run `rebootctl channel renew-root`"
+        "the root expired at {0}, so machines reject the channel: run `rebootctl channel renew-root`"
     )]
     RootExpired(Timestamp),
     /// The signature on the releases has expired, and the release key is not available to renew it.
     #[error(
-        "the signature on the releases expired at {until}, so nodes reject them: the release key {key} is \
+        "the signature on the releases expired at {until}, so machines reject them: the release key {key} is \
             needed to sign them again"
     )]
     Expired {

@@ -32,12 +32,12 @@ pub enum UploadError {
     Metadata(#[from] MetadataReadError),
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("nothing was published, because nodes would refuse it: {0}")]
+    #[error("nothing was published, because machines would refuse it: {0}")]
     Invalid(ChannelError),
     #[error(transparent)]
     Destination(#[from] DestinationError),
     #[error(
-        "it has a channel with other keys, and its nodes would refuse this one. Nothing was published. To replace \
+        "it has a channel with other keys, and its machines would refuse this one. Nothing was published. To replace \
          that channel, delete it first"
     )]
     OtherChannel,

@@ -12,7 +12,7 @@ pub enum AgentError {
     Config(#[source] config::ConfigErrors),
     #[error("the agent's state cannot be read or written")]
     State(#[from] StateFileError),
-    #[error("this node's identity cannot be read")]
+    #[error("this machine's identity cannot be read")]
     Node(#[from] NodeError),
     #[error("the boot id cannot be read")]
     Boot(#[from] CurrentBootIdError),

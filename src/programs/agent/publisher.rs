@@ -122,7 +122,7 @@ impl DocumentPublisher {
             while let Err(error) =
                 Box::pin(item.store.publish_documents(node, &ids, &self.own)).await
             {
-                debug!("publishing this node's documents failed: {error}");
+                debug!("publishing this machine's documents failed: {error}");
                 tokio::time::sleep(DOCUMENT_RETRY_DELAY).await;
             }
             self.published = Some((ids, Arc::clone(&item.store), Instant::now()));
@@ -161,7 +161,7 @@ async fn run_node_record_publisher(
             Err(error) => {
                 tries += 1;
                 status.send_modify(|status| status.failure = Some(error.to_string()));
-                debug!("publishing this node's record failed: {error}");
+                debug!("publishing this machine's record failed: {error}");
                 Some(
                     lockkeeper_core::time::exponential_backoff_delay(tries)
                         .min(Duration::from_secs(15)),
@@ -182,7 +182,7 @@ async fn run_node_record_publisher(
                 () = tokio::time::sleep(Duration::from_secs(interval.unwrap_or(0).clamp(60, 3600).into())), if is_relayed => Ok(()),
                 never = documents.publish(&node, &item) => match never {},
                 () = item.store.wait_until_node_record_stale() => {
-                    info!("this node's record in the lock store is lost or out of date; publishing it again");
+                    info!("this machine's record in the lock store is lost or out of date; publishing it again");
                     documents.published = None;
                     losses.send_modify(|count| *count += 1);
                     Ok(())

@@ -260,7 +260,7 @@ fn describe_maintenance_window(state: &State, policy: &Policy, now: Now) -> Stri
         MaintenanceWindowStatus::OpenButWaiting {
             why: WindowWaitReason::Spread, next: at, ..
         } => {
-            format!("now; this node's turn comes {}", next(at))
+            format!("now; this machine's turn comes {}", next(at))
         }
         MaintenanceWindowStatus::OpenButWaiting {
             why: WindowWaitReason::TooShort,

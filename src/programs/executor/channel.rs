@@ -2,6 +2,7 @@
 //! the signed metadata, but the executor does not trust the agent: it verifies everything again,
 //! against the metadata that it last accepted.
 
+use lockkeeper_core::text::counted_with_verb;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -219,7 +220,7 @@ pub async fn evaluate_channel(
         }
         return Err(ChannelFollowError::NoPacingResponse(pacer.url().to_string()));
     }
-    let no_release = format!("{name} has no release for this node");
+    let no_release = format!("{name} has no release for this machine");
     let lasting_hold = lasting_hold
         .or_else(|| (release.is_none() && report.held.is_empty()).then(|| no_release.clone()));
     let mut allowed = match &release {
@@ -353,7 +354,8 @@ impl ChannelOffer {
                 Some(Verdict::new(VerdictCode::ReleaseRecalled, text))
             }
             (None, Some(why)) if waiting > 0 => {
-                let text = format!("{waiting} update(s) wait, and no release brings them: {why}");
+                let waiting = counted_with_verb(waiting, "update", ("waits", "wait"));
+                let text = format!("{waiting}, with no release to install: {why}");
                 Some(Verdict::new(VerdictCode::ReleaseBlocked, text))
             }
             (None, _) => None,

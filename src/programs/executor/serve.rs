@@ -1,5 +1,6 @@
 //! Runs the executor's D-Bus service, which is activated by the first call and exits when idle.
 
+use lockkeeper_core::text::counted;
 use std::{future::Future, sync::Arc, time::Duration};
 
 use lockkeeper_api::{EXECUTOR_BUS_NAME, EXECUTOR_OBJECT_PATH, executor::ExecutorObject};
@@ -68,7 +69,7 @@ pub async fn serve_dbus_until_idle(
     // that were already delivered.
     bus.release_name(EXECUTOR_BUS_NAME).await?;
     if timeout(SHUTDOWN_TIMEOUT, calls.wait_until_idle(Duration::from_millis(100))).await.is_err() {
-        warn!("exiting with {} call(s) still in progress", calls.count());
+        warn!("exiting with {} still in progress", counted(calls.count(), "call"));
     }
     Ok(())
 }

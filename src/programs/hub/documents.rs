@@ -47,7 +47,7 @@ impl FleetLockRequestHandler {
             || !report.is_some_and(|report| report.documents.ids().any(|used| used == id))
         {
             return Ok(HubResponse::invalid_body(
-                "the document is too large, or the node's record does not refer to it",
+                "the document is too large, or the machine's record does not refer to it",
             ));
         }
         self.store.put_document(node, text).await?;

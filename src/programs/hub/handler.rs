@@ -366,8 +366,8 @@ fn reason_to_wait_for_slot(id: &str, ahead: u64, view: &LockGroupView) -> (&'sta
     let slots = &view.slots;
     let position = match ahead {
         0 => "you are next".to_owned(),
-        1 => "1 node is before you".to_owned(),
-        _ => format!("{ahead} nodes are before you"),
+        1 => "1 machine is before you".to_owned(),
+        _ => format!("{ahead} machines are before you"),
     };
     if let Some(halt) = &slots.halt {
         return (
@@ -385,7 +385,7 @@ fn reason_to_wait_for_slot(id: &str, ahead: u64, view: &LockGroupView) -> (&'sta
         let holders = abbreviated_list(slots.holders.iter().map(|h| h.name.as_str()), 20);
         return (
             ERROR_KIND_SLOTS_FULL,
-            format!("all {} slot(s) are taken, by {holders}; {position}", slots.max),
+            format!("{}, by {holders}; {position}", SemaphoreRefusal::Full { max: slots.max }),
         );
     }
     if view.settling {

@@ -195,9 +195,9 @@ pub enum CliCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Take a slot of the reboot lock manually, for this node or another.
+    /// Take a slot of the reboot lock manually, for this machine or another.
     Lock {
-        /// Node id, id prefix, host name or machine id (default: this node).
+        /// Node id, id prefix, host name or machine id (default: this machine).
         id: Option<String>,
         /// Reason for taking the slot; shown on machines that wait for it.
         #[arg(long, default_value = "locked by an admin")]
@@ -216,7 +216,7 @@ pub enum CliCommand {
     /// but the machine will not reboot. First check with `status` that the machine is back, or
     /// permanently gone.
     Unlock {
-        /// Node id, id prefix, host name or machine id (default: this node).
+        /// Node id, id prefix, host name or machine id (default: this machine).
         id: Option<String>,
         /// Reason to record in the lock's history.
         #[arg(long, default_value = "")]
@@ -228,7 +228,7 @@ pub enum CliCommand {
         #[command(flatten)]
         target: LockSelectorArgs,
     },
-    /// Set how many nodes of a group may be down at once.
+    /// Set how many machines of a group may be down at once.
     SetMax {
         /// Number of lock slots; at least 1.
         max: u32,
@@ -296,7 +296,7 @@ pub enum CliCommand {
         #[command(flatten)]
         target: LockSelectorArgs,
     },
-    /// List the nodes of the fleet and what each is doing.
+    /// List the machines of the fleet and what each is doing.
     Nodes {
         /// Options that filter, sort and format the list.
         #[command(flatten)]

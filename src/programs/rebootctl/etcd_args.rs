@@ -30,8 +30,8 @@ pub struct LockSelectorArgs {
     /// https://HOST:PORT with --cacert.
     #[arg(long, value_name = "URL")]
     pub endpoint: Vec<String>,
-    /// Lock group (default: this node's groups, or "default" with --endpoint; commands that act on
-    /// a single group use this node's first).
+    /// Lock group (default: this machine's groups, or "default" with --endpoint; commands that act on
+    /// a single group use this machine's first).
     #[arg(long)]
     pub group: Option<String>,
     /// Prefix of lockkeeper's keys in etcd; needs --endpoint.

@@ -1,6 +1,7 @@
 //! Formats the staged update, kept-back packages and changelogs as text, for `rebootctl check` and
 //! `rebootctl plan`.
 
+use lockkeeper_core::text::counted;
 use std::fmt::Write;
 
 use jiff::Timestamp;
@@ -70,12 +71,15 @@ fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> Strin
             .map(str::to_owned)
     });
     let mut text = format_table(["PACKAGE", "INSTALLED", "STAGED", "WHY", "SIZE", "ORIGIN"], rows);
-    let (id, count, bytes) =
-        (plan.id.short(), plan.packages.len(), format_byte_size(plan.download_bytes()));
+    let (id, count, bytes) = (
+        plan.id.short(),
+        counted(plan.packages.len(), "package"),
+        format_byte_size(plan.download_bytes()),
+    );
     let release = details.and_then(|details| details.release.as_ref());
     let release_suffix =
         release.map(|version| format!(" of release {version}")).unwrap_or_default();
-    let _ = writeln!(text, "\nstaged {id}{release_suffix}: {count} package(s), {bytes}");
+    let _ = writeln!(text, "\nstaged {id}{release_suffix}: {count}, {bytes}");
     for removed in &plan.removes {
         let _ = writeln!(text, "{removed} will be removed by this update");
     }
@@ -100,7 +104,7 @@ fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> Strin
         let old = old_kernels.join(", ");
         let _ = writeln!(
             text,
-            "old kernels will be removed once this node is healthy after the update: {old}"
+            "old kernels will be removed once this machine is healthy after the update: {old}"
         );
     }
     text
@@ -262,12 +266,11 @@ mod tests {
             "{text}"
         );
         assert!(lines[2].starts_with("web      1          2       security"), "{text}");
-        let staged =
-            format!("staged {} of release 2026.9.0: 2 package(s), 3.0 MB", plan.id.short());
+        let staged = format!("staged {} of release 2026.9.0: 2 packages, 3.0 MB", plan.id.short());
         assert!(lines.contains(&staged.as_str()), "{text}");
         let last = [
             "cannot roll back web 1: gone",
-            "old kernels will be removed once this node is healthy after the update: linux-image-1, linux-modules-1",
+            "old kernels will be removed once this machine is healthy after the update: linux-image-1, linux-modules-1",
         ];
         assert!(lines.ends_with(&last), "{text}");
         assert!(

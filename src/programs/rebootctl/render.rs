@@ -1,6 +1,7 @@
 //! Formats the agent's documents and the lock's state as text, for `status`, `explain`, `doctor`
 //! and other commands. Performs no I/O.
 
+use lockkeeper_core::text::counted;
 use std::fmt::Write;
 
 use jiff::Timestamp;
@@ -251,8 +252,8 @@ pub fn format_status(doc: &AgentStatusDoc, now: Timestamp) -> String {
         let _ = writeln!(text, "  {}", format_progress_bar(progress));
     }
     if !doc.kept_back.is_empty() {
-        let count = doc.kept_back.len();
-        let _ = writeln!(text, "  kept back: {count} package(s); `rebootctl plan` shows why");
+        let count = counted(doc.kept_back.len(), "package");
+        let _ = writeln!(text, "  kept back: {count}; `rebootctl plan` shows why");
     }
     let _ = writeln!(text, "  window: {}", doc.window);
     for also in &doc.also {
@@ -318,13 +319,13 @@ pub fn format_stale_process_report(report: &StaleUnitsReport) -> String {
         format_table(["UNIT", "PROCESSES", "NEEDS", "OLD FILE", "WHY"], rows)
     };
     if report.elsewhere > 0 {
-        let _ = writeln!(text, "{} process(es) in containers were skipped", report.elsewhere);
+        let _ = writeln!(text, "skipped {} in containers", counted(report.elsewhere, "process"));
     }
     if report.hidden > 0 {
         let _ = writeln!(
             text,
-            "{} process(es) cannot be inspected: run this command as root",
-            report.hidden
+            "{} cannot be inspected: run this command as root",
+            counted(report.hidden, "process")
         );
     }
     text
@@ -560,8 +561,8 @@ mod tests {
              dbus.service  1          reboot      /lib/a       everybody is on it\n\
              init.scope    1          re-execute  /lib/a\n\
              web.service   2          restart     /lib/a (+1)\n\
-             3 process(es) in containers were skipped\n\
-             1 process(es) cannot be inspected: run this command as root\n"
+             skipped 3 processes in containers\n\
+             1 process cannot be inspected: run this command as root\n"
         );
         let nothing = format_stale_process_report(&StaleUnitsReport::default());
         assert_eq!(nothing, "no process uses deleted or replaced files\n");

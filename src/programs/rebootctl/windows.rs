@@ -149,7 +149,7 @@ impl<'a> MaintenanceWindowsReport<'a> {
         match &self.opening {
             MaintenanceWindowStatus::Open { .. } => "open: a cycle may begin now".to_owned(),
             MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::Spread, .. } => {
-                "open, but this node's start time within the spread has not come yet".to_owned()
+                "open, but this machine's start time within the spread has not come yet".to_owned()
             }
             MaintenanceWindowStatus::OpenButWaiting { why: WindowWaitReason::TooShort, .. } => {
                 format!(

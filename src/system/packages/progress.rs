@@ -3,6 +3,7 @@
 //! transaction is measured from its log, which holds dnf's output or apt's status lines
 //! (`APT::Status-Fd`, see apt's README.progress-reporting).
 
+use lockkeeper_core::text::counted;
 use std::{fs, path::Path};
 
 use lockkeeper_core::{cycle::progress::UpdateTaskProgress, packages::plan::PlanId};
@@ -86,7 +87,7 @@ fn staging_progress(layout: &SystemPathLayout, id: &PlanId) -> Option<UpdateTask
     let subdirs = subdirs.chain(["download", "debs", "rpms"].map(|name| dir.join(name)));
     let downloaded: u64 = subdirs.map(|subdir| total_file_bytes(&subdir)).sum();
     let percent = u8::try_from(downloaded.min(total) * 100 / total).unwrap_or(100);
-    let step = format!("downloading {} package(s)", plan.packages.len());
+    let step = format!("downloading {}", counted(plan.packages.len(), "package"));
     Some(UpdateTaskProgress { doing: "staging".to_owned(), percent, step })
 }
 

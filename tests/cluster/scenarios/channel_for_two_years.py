@@ -173,7 +173,7 @@ def another_kind_of_machine(company: Company) -> None:
     company.wait_until_running(company.monthly_release())
     assert company.db.versions([DATABASE]) == {DATABASE: company.in_archive[DATABASE]}
     shown = company.www.rebootctl("channel", "-C", SERVER, "show").stdout
-    assert "2 machine(s) run 2027.3.0: db-1, web-1" in shown, shown
+    assert "2 machines run 2027.3.0: db-1, web-1" in shown, shown
     assert "stable 2027.3.0" in company.www.rebootctl("nodes").stdout
 
 

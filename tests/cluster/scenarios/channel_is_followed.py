@@ -153,7 +153,7 @@ def half_way(lab: Lab, origin: Node, alpha: Node, stable: list[Node]) -> str:
 
 def place(node: Node, name: str) -> float | None:
     """Where the node stands in the order of a release, in per cent; none while it does not say."""
-    found = re.search(rf"{re.escape(name)} is offered to 0 %, this node is at ([\d.]+) %", verdict(node, "release-held") or "")
+    found = re.search(rf"{re.escape(name)} is offered to 0 %, this machine is at ([\d.]+) %", verdict(node, "release-held") or "")
     return float(found[1]) if found else None
 
 

@@ -109,7 +109,7 @@ def init_mentions_containers(host: Host) -> None:
     host.node.script("cp -a /etc/lockkeeper /root/settings")
     said = host.node.rebootctl("init", "--yes").stdout
     host.node.script("rm -r /etc/lockkeeper; mv /root/settings /etc/lockkeeper")
-    assert "Found 1 running container(s)" in said, said
+    assert "Found 1 running container." in said, said
 
 
 def new_image_starts_a_cycle_on_request(host: Host) -> None:

@@ -107,7 +107,7 @@ def knows_the_cycle(node: Node) -> None:
     assert told["restart_expected"] is False, told
     changes = {p["name"]: (p["from"], p["to"]) for p in told["packages"]}
     assert changes == dict.fromkeys(PACKAGES, ("1.0", "2.0")), changes
-    assert len(told["plan"]) == 64 and "2 package(s)" in told["reason"] and told["cause"] is None, told
+    assert len(told["plan"]) == 64 and "2 packages" in told["reason"] and told["cause"] is None, told
     boots = {p: json.loads(node.path(f"{TOLD}/{p}").read_text())["boot_id"] for p in ("pre-reboot", "post-boot")}
     assert boots["pre-reboot"] != boots["post-boot"] == node.boot_id, boots
 

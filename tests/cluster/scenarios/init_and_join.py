@@ -84,7 +84,7 @@ def init_on_a_terminal(lab: Lab, node: Node) -> None:
     node.write("/root/answers", f"\nsomeday 03:00-05:00\n{closed} 03:00-05:00\nwindow\nall\n{WEBHOOK}\nntfy\n")
     said = node.script("script -qec 'rebootctl init' /dev/null < /root/answers")
     lab.say(said)
-    for text in ("is not a day of the week", f"window:   {closed} 03:00-05:00", "Disabled unattended-upgrades", "Staged 1 package(s)"):
+    for text in ("is not a day of the week", f"window:   {closed} 03:00-05:00", "Disabled unattended-upgrades", "Staged 1 package"):
         assert text in said, text
     status = node.status()
     assert (status["strategy"], status["verdict"]["code"]) == ("reboot", "window-closed"), status

@@ -48,7 +48,7 @@ def paced(lab: Lab, omaha: Omaha) -> None:
     lab.offer("2.0", SET)
     release(lab, origin, alpha, "1.0.0", "2.0", packages=SET)
     promote(origin, "1.0.0")
-    held = f"1.0.0 is not currently allowed for this node by {URL}"
+    held = f"1.0.0 is not currently allowed for this machine by {URL}"
     for node in nodes:
         until(f"{node.name} waits for the server", lambda n=node: held in (verdict(n, "release-held") or ""), 60, 0.3)
     assert all(on(node, "1.0", SET) for node in nodes) and omaha.heard == [], omaha.heard

@@ -63,7 +63,7 @@ def scenario(lab: Lab) -> None:
     journal = node.journal()
     for text in (
         "bob has lingering enabled, but is not in workloads.users: skipping this user",
-        "extra.service is failed (exit-code): it need not be back, so the node does not fail for it",
+        "extra.service is failed (exit-code): it need not be back, so the machine does not fail for it",
     ):
         assert text in journal, f"not in the journal: {text}"
 

@@ -123,7 +123,7 @@ def judge(lab: Lab, node: Node, before: dict[str, str]) -> None:
         "container misspelt (docker): lockkeeper.restore=nope is invalid (expected no, best-effort or required): it counts as required",
         "container always-and-stopped (docker) had been stopped, and its restart policy has started it: stopping it",
         "container extra (docker) is exited",
-        "lab-extra.service is failed (exit-code): it need not be back, so the node does not fail for it",
+        "lab-extra.service is failed (exit-code): it need not be back, so the machine does not fail for it",
     ):
         assert text in journal, f"not in the journal: {text}"
 

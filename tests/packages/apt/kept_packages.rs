@@ -67,7 +67,7 @@ async fn releases_are_installed_and_rolled_back_after_the_archive_has_dropped_th
     );
 
     let said = rebootctl(&fixture, &["recall", "2.0.0", "--reason", "bad", "--back-to", "1.0.0"]);
-    assert!(said.contains("1 package(s) are downgraded, from the channel"), "{said}");
+    assert!(said.contains("1 package is downgraded, from the channel"), "{said}");
     let plan = fixture.check().await.0.plan.unwrap();
     assert_eq!(version_changes(&plan), ["alpha 2.0 1.1"]);
     download(&fixture, &plan);

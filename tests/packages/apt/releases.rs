@@ -138,7 +138,7 @@ async fn a_package_missing_from_the_archive_holds_back_the_whole_release() {
     let release = fixture.update().await;
     assert_eq!(
         concern(&release, "release"),
-        "release 1.0.0 of stable runs here, but 1 package(s) are newer than in it"
+        "release 1.0.0 of stable runs here, but 1 package is newer than in it"
     );
     assert!(!release.is_stuck());
 }
@@ -319,7 +319,10 @@ async fn a_plan_does_not_start_if_its_release_is_recalled_or_it_has_no_release()
     let (report, _) = fixture.check().await;
     assert_eq!(report.plan, None, "the recalled release must no longer be planned");
     let blocker = find_blocker().unwrap();
-    assert_eq!(blocker, "release 1.0.0 is no longer offered to this node: run `rebootctl check`");
+    assert_eq!(
+        blocker,
+        "release 1.0.0 is no longer offered to this machine: run `rebootctl check`"
+    );
     plans::store_plan(layout, &plan, RULES_ID, None).unwrap();
     assert!(find_blocker().unwrap().contains("the plan belongs to no release"));
 }

@@ -58,7 +58,7 @@ async fn a_release_for_other_systems_hides_no_earlier_one_and_is_no_barrier() {
     assert_eq!(current_release(&release).as_deref(), Some("1.0.0"));
     let text = concern(&fixture.check().await.1, "release-blocked");
     assert!(
-        text.starts_with("2 update(s) wait, and no release brings them: 2.0.0 has nothing for"),
+        text.starts_with("2 updates wait, with no release to install: 2.0.0 has nothing for"),
         "{text}"
     );
 }
@@ -68,7 +68,7 @@ async fn packages_that_are_in_no_release_are_counted() {
     let fixture = ChannelFixture::new().await;
     fixture.publish_release("1.0.0", &[("alpha", "1.1")]).await;
     let text = concern(&fixture.update().await, "not-in-release");
-    let expected = "1 installed package(s) are not in release 1.0.0 of stable, and 1 of them have updates (0 security): beta;";
+    let expected = "1 installed package is not in release 1.0.0 of stable, 1 of them with updates (0 security): beta;";
     assert!(text.starts_with(expected), "{text}");
     fixture.publish_release("1.1.0", &[("alpha", "1.1"), ("beta", "1.1")]).await;
     assert_eq!(fixture.update().await.concerns, []);

@@ -145,7 +145,7 @@ async fn three_healthy_members_are_reported_healthy_in_text_and_json() {
     assert_eq!((report.exit_code, report.codes()), (0, vec!["etcd-well", "lock-well"]));
     let (text, _) = report.finding("etcd-well");
     let leader = cluster.leader().await;
-    assert!(text.ends_with(&format!("3 voting member(s), all healthy, 2 needed; m{leader} leads")));
+    assert!(text.ends_with(&format!("3 voting members, all healthy, 2 needed; m{leader} leads")));
     let (code, text) = rebootctl(&["doctor", "--endpoint", &endpoints[0]]).await;
     assert_eq!(code, 0, "{text}");
     assert!(text.starts_with("ok       etcd-well: etcd 3."), "{text}");

@@ -143,7 +143,7 @@ async fn airlock_is_retried_when_full_after_a_race_and_without_etcd() {
     assert_eq!(
         updates,
         [
-            "another node (failed_lock: all 1 semaphore slots currently locked)".to_owned(),
+            "another machine (failed_lock: all 1 semaphore slots currently locked)".to_owned(),
             "another node (failed_lock: conflict on semaphore detected, aborting)".to_owned(),
             format!("{url}: 500 failed_sem_init: context deadline exceeded"),
         ]

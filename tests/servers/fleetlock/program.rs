@@ -92,7 +92,7 @@ async fn the_hub_stops_on_sigterm_and_keeps_its_state_across_a_restart() {
     assert_eq!(lock(&hub.1, "a", "web").await.status, 200, "a still holds its slot");
     assert_eq!(
         lock(&hub.1, "d", "web").await.problem().1,
-        "all 2 slot(s) are taken, by a, b; 1 node is before you"
+        "all 2 slots are taken, by a, b; 1 machine is before you"
     );
     unlock(&hub.1, "a", "web").await;
     assert_eq!(lock(&hub.1, "d", "web").await.kind(), "failed_lock_queued");

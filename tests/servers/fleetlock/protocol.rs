@@ -58,9 +58,9 @@ async fn lock_and_unlock_are_idempotent_and_waiters_queue_in_order() {
     assert_eq!(full.status, 423);
     let (kind, value) = full.problem();
     assert_eq!(kind, "failed_lock_semaphore_full");
-    assert_eq!(value, "all 1 slot(s) are taken, by a; you are next");
+    assert_eq!(value, "the only slot is taken, by a; you are next");
     let second = lock(&url, "c", "g").await.problem().1;
-    assert_eq!(second, "all 1 slot(s) are taken, by a; 1 node is before you");
+    assert_eq!(second, "the only slot is taken, by a; 1 machine is before you");
     for _ in 0..2 {
         assert_eq!(unlock(&url, "a", "g").await.status, 200);
     }

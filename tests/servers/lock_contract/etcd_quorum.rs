@@ -162,7 +162,10 @@ async fn clusters_of_one_or_two_members_allow_a_reboot_with_a_warning() {
         assert_eq!(store.quorum_risk(&local_addrs).await, Evidence::No);
         let warning = store.transfer_etcd_leadership(&local_addrs).await.unwrap().warning.unwrap();
         assert!(
-            warning.starts_with(&format!("etcd has {size} voting member(s), 1 of")),
+            warning.starts_with(&format!(
+                "etcd has {}, 1 of",
+                lockkeeper_core::text::counted(size, "voting member")
+            )),
             "{warning}"
         );
     }

@@ -37,7 +37,7 @@ async fn packages_and_archives_that_cannot_be_fetched_are_refused() {
     write_set(&dir.join("a"), "bookworm", server.url.as_str(), &["app=2", "tool=2"]);
     let refusal = run_failing(dir, &add("1.0.0", &[])).await;
     assert!(
-        refusal.contains("1 package(s) for debian bookworm (amd64) cannot be fetched: tool 2;"),
+        refusal.contains("1 package for debian bookworm (amd64) cannot be fetched: tool 2;"),
         "{refusal}"
     );
     assert!(
@@ -54,7 +54,7 @@ async fn packages_and_archives_that_cannot_be_fetched_are_refused() {
     server.inject_fault(".deb", HttpFault::Status(401));
     let warnings = warnings_of(dir, &add("1.1.0", &[])).await;
     assert!(
-        warnings.contains("2 package(s) for debian bookworm (amd64) could not be checked"),
+        warnings.contains("2 packages for debian bookworm (amd64) could not be checked"),
         "{warnings}"
     );
     assert!(warnings.contains("use --keep-packages"), "{warnings}");
@@ -102,7 +102,7 @@ async fn a_release_is_compared_with_those_beside_it() {
         "{warnings}"
     );
     assert!(
-        warnings.contains("1 package(s) for debian bookworm (amd64) are older than in 1.0.0 (app)"),
+        warnings.contains("for debian bookworm (amd64), 1 package is older than in 1.0.0 (app)"),
         "{warnings}"
     );
     assert!(warnings_of(dir, &add("1.5.0", &[])).await.contains("machines take 2.0.0 instead"));

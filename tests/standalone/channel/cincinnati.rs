@@ -76,7 +76,7 @@ async fn node_takes_only_a_channel_release_that_the_graph_leads_to() {
     let (found, held) =
         paced_target(&lab, &current, query_pacer(&server, &current).await.unwrap()).await;
     assert_eq!(found.as_deref(), Some("1.1.0"), "9.0.0 is not in the channel");
-    assert_eq!(held, [format!("1.2.0 is not currently allowed for this node by {server_url}")]);
+    assert_eq!(held, [format!("1.2.0 is not currently allowed for this machine by {server_url}")]);
     let request = server.requests().remove(0);
     for pair in [
         "channel=stable",

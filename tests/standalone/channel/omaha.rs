@@ -106,7 +106,7 @@ async fn node_takes_only_the_channel_release_that_the_server_offers() {
     assert_eq!(
         held,
         [format!(
-            "1.2.0 is not currently allowed for this node by {server_url}: the server offers 1.1.0"
+            "1.2.0 is not currently allowed for this machine by {server_url}: the server offers 1.1.0"
         )]
     );
     // The server cannot make the node take an unsigned release or an older one.
@@ -372,7 +372,7 @@ async fn update_check_waits_for_the_window_and_an_accepted_offer_outlasts_it() {
     let paced = check(OmahaCheckTiming::Later(None)).await;
     assert_eq!(
         paced.why.as_deref(),
-        Some("the server is queried only when this node may start an update")
+        Some("the server is queried only when this machine may start an update")
     );
     assert!(paced.versions.is_empty());
     assert_eq!(

@@ -141,7 +141,8 @@ async fn dry_run_says_what_a_recall_needs_and_changes_nothing() {
         &["recall", "2.0.0", "--reason", "bad", "--back-to", "1.0.0", "--dry-run"],
     )
     .await;
-    let need = "debian bookworm (amd64): 1 package(s) must be downgraded, and the channel does not keep them";
+    let need =
+        "debian bookworm (amd64): 1 package must be downgraded, and the channel keeps no packages";
     assert!(
         said.starts_with("2.0.0 would be recalled from stable\n") && said.contains(need),
         "{said}"

@@ -592,7 +592,7 @@ fn a_canary_needs_a_fleet_and_another_group_to_follow() {
     }
     let own = "strategy = \"etcd-lock\"\nlock.group = [\"a\", \"b\"]\ncanary.follow = \"b\"";
     assert!(
-        joined_errors(own).contains("canary.follow: is a group this node is in"),
+        joined_errors(own).contains("canary.follow: is a group this machine is in"),
         "{}",
         joined_errors(own)
     );

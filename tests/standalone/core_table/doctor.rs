@@ -144,10 +144,7 @@ fn healthy_cluster_is_reported_as_healthy() {
     assert_eq!(finding_codes(&findings), ["member-here", "etcd-well", "lock-well", "machine-well"]);
     assert!(!has_trouble(&findings));
     assert!(findings[0].text.contains("m1 runs on this machine"));
-    assert_eq!(
-        findings[1].text,
-        "etcd 3.5.16: 3 voting member(s), all healthy, 2 needed; m1 leads"
-    );
+    assert_eq!(findings[1].text, "etcd 3.5.16: 3 voting members, all healthy, 2 needed; m1 leads");
 }
 
 #[test]

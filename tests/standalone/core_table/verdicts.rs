@@ -95,7 +95,7 @@ fn holder(name: &str) -> LockSlotHolder {
         name: name.to_owned(),
         nonce: "other".to_owned(),
         since: wall(NIGHT),
-        reason: "1 package(s)".to_owned(),
+        reason: "1 package".to_owned(),
         ..claims::holder(&format!("{name}-id"))
     }
 }
@@ -151,7 +151,7 @@ fn idle_cases() -> Vec<VerdictCase> {
     let why = KeepBackReason::new(KeepBackCode::Space, "/boot has no room for it");
     full.preparation.kept_back = vec![KeptBackPackage { why, ..kept_back_release_upgrade() }];
     let mut behind = checked.clone();
-    let why = KeepBackReason::new(KeepBackCode::Canary, "no node of canary has verified 13.8");
+    let why = KeepBackReason::new(KeepBackCode::Canary, "no machine of canary has verified 13.8");
     behind.preparation.kept_back = vec![KeptBackPackage { why, ..kept_back_release_upgrade() }];
     let mut security_kept_back = checked.clone();
     let why = KeepBackReason::new(KeepBackCode::Removes, "it would have php7 removed");
@@ -174,7 +174,7 @@ fn idle_cases() -> Vec<VerdictCase> {
         case("security-pending", "packages.deny", denied_security),
         case("denied", "it broke", just_rolled_back),
         case("security-waits", "php7", security_kept_back),
-        case("canary-waits", "base-files is kept back: no node of canary", behind),
+        case("canary-waits", "base-files is kept back: no machine of canary", behind),
         case("packages-broken", "lab-a", broken),
         case("new-release", "bookworm to trixie", upgraded),
         case("no-room", "/boot has no room", full),
@@ -183,7 +183,7 @@ fn idle_cases() -> Vec<VerdictCase> {
         case("rules-changed", "different [packages] or [canary] settings", other),
         case("checking", "checking", checking),
         case("check-slow", "for 7 minutes", hanging),
-        case("staging", "2 package(s)", staging),
+        case("staging", "2 packages", staging),
         case("check-failed", "no route", failing),
         case("denied", "it broke", denying),
     ]

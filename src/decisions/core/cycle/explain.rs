@@ -1,6 +1,7 @@
 //! Turns the agent's state into verdicts that say why this machine is, or is not, being updated or
 //! rebooted. The CLI, D-Bus and the journal all get their explanation from here.
 
+use crate::text::counted;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -184,9 +185,10 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             VerdictCode::Confirming,
             "confirming the machine's new state and cleaning up".to_owned(),
         ),
-        Phase::Returning { .. } => {
-            phase_verdict(VerdictCode::Returning, "putting the node back into service".to_owned())
-        }
+        Phase::Returning { .. } => phase_verdict(
+            VerdictCode::Returning,
+            "putting the machine back into service".to_owned(),
+        ),
         Phase::Undoing { job, reason, .. } if job.is_system_image_update() => phase_verdict(
             VerdictCode::Undoing,
             format!("rolling back to the previous system: {reason}"),
@@ -474,7 +476,7 @@ fn queue_wait_reason(view: &LockGroupView, node: &str) -> Option<String> {
     if let Some(own) = view.slots.holder(node).filter(|holder| holder.is_manual()) {
         let why = &own.reason;
         return Some(format!(
-            "this node's slot was locked manually ({why}): run `rebootctl unlock` first"
+            "this machine's slot was locked manually ({why}): run `rebootctl unlock` first"
         ));
     }
     let before = view.queue.iter().take_while(|ticket| ticket.node != node).last();
@@ -484,8 +486,8 @@ fn queue_wait_reason(view: &LockGroupView, node: &str) -> Option<String> {
     };
     let holders: Vec<String> = view.slots.holders.iter().map(holder).collect();
     let slots = if view.slots.available_slots() == 0 {
-        let (taken, max) = (holders.len(), view.slots.max);
-        Some(format!("{taken} of {max} slot(s) taken by {}", holders.join(", ")))
+        let (taken, max) = (holders.len(), counted(view.slots.max, "slot"));
+        Some(format!("{taken} of {max} taken by {}", holders.join(", ")))
     } else if view.settling {
         Some("the group is pausing after an unlock".to_owned())
     } else {
@@ -548,7 +550,7 @@ fn ineffective_reboot_verdict(state: &State) -> Option<Verdict> {
 fn effect_retry_verdict(state: &State) -> Option<Verdict> {
     match &state.task {
         PhaseEffectStatus::Later { error, tries, since, .. } if !error.is_empty() => {
-            let text = format!("{} failed {tries} time(s): {error}", state.phase.name());
+            let text = format!("{} failed {}: {error}", state.phase.name(), counted(tries, "time"));
             Some(Verdict::new(VerdictCode::Retrying, text).with_start_time(*since))
         }
         PhaseEffectStatus::Due

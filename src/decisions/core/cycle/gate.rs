@@ -242,7 +242,7 @@ pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> R
         }) => Err(Verdict::new(
             VerdictCode::Spread,
             format!(
-                "the window is open, but starts are staggered (schedule.spread): this node may start {}",
+                "the window is open, but starts are staggered (schedule.spread): this machine may start {}",
                 describe_next_window_start(next)
             ),
         )),

@@ -11,7 +11,7 @@ pub struct NodeLookupCandidate {
 
 /// The error for a query that matches several nodes.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{word} matches several nodes: {}; use the node id", format_node_list(nodes.iter()))]
+#[error("{word} matches several machines: {}; use the node id", format_node_list(nodes.iter()))]
 pub struct AmbiguousNode {
     word: String,
     nodes: Vec<NodeLookupCandidate>,
@@ -77,8 +77,7 @@ mod tests {
         }
         assert_eq!(resolve("web-3"), Ok(None));
         assert_eq!(resolve("ce5"), Ok(None), "too short for an id");
-        let both =
-            "web-2 matches several nodes: web-2 (0011223344), web-2 (ce5aaaaaaa); use the node id";
+        let both = "web-2 matches several machines: web-2 (0011223344), web-2 (ce5aaaaaaa); use the node id";
         assert_eq!(resolve("web-2").unwrap_err().to_string(), both);
         let machine = resolve_node_id("some-machine-id", Some("0011223344".to_owned()), &known);
         assert_eq!(machine, Ok(Some("0011223344".to_owned())));

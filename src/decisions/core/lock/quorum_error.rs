@@ -1,6 +1,7 @@
 //! The problems that [`super::quorum`] can find in an etcd cluster. Members appear in them under
 //! their display names.
 
+use crate::text::counted;
 /// Why an etcd member is unhealthy.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EtcdMemberProblem {
@@ -52,8 +53,8 @@ pub struct MemberLocationUnknown {
 /// etcd has no quorum while this machine is down.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "etcd has {voters} voting member(s), {here} of them on this machine: it has no quorum while this machine \
-        is down, so no machine can take or release a slot until this one is up again"
+    "etcd has {}, {here} of them on this machine: it has no quorum while this machine \
+        is down, so no machine can take or release a slot until this one is up again", counted(.voters, "voting member")
 )]
 pub struct QuorumPause {
     pub(super) here: usize,

@@ -134,7 +134,7 @@ pub struct LockGroupView {
 /// Why the semaphore rejected a claim or a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SemaphoreRefusal {
-    #[error("all {max} slot(s) are taken")]
+    #[error("{}", if *.max == 1 { "the only slot is taken".to_owned() } else { format!("all {max} slots are taken") })]
     Full {
         /// The group's number of lock slots.
         max: u32,

@@ -1,6 +1,7 @@
 //! Defines [`Plan`], the exact set of package versions (or the system image) of one update, and its
 //! content-derived id.
 
+use crate::text::counted;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -347,12 +348,12 @@ impl Plan {
         Self { id: PlanId::from_packages(&self.packages, &removes), removes, ..self }
     }
 
-    /// Summarizes the plan for display: `3 package(s)`, `image 2026.11.3`.
+    /// Summarizes the plan for display: `3 packages`, `image 2026.11.3`.
     #[must_use]
     pub fn summary(&self) -> String {
         match &self.image {
             Some(image) => format!("image {}", image.version),
-            None => format!("{} package(s)", self.packages.len()),
+            None => counted(self.packages.len(), "package"),
         }
     }
 

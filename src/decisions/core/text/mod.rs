@@ -16,8 +16,18 @@ pub use self::{
     },
 };
 
-/// Formats a count as `1 machine` or `2 machines`.
+/// Formats a count with its noun, as in `1 package` or `2 processes`.
 #[must_use]
-pub fn machine_count(count: usize) -> String {
-    format!("{count} machine{}", if count == 1 { "" } else { "s" })
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    match count.to_string() {
+        one if one == "1" => format!("1 {noun}"),
+        count if noun.ends_with('s') => format!("{count} {noun}es"),
+        count => format!("{count} {noun}s"),
+    }
+}
+
+/// Like [`counted`], followed by the form of a verb that agrees: `1 package is`, `2 packages are`.
+#[must_use]
+pub fn counted_with_verb(count: usize, noun: &str, (one, many): (&str, &str)) -> String {
+    format!("{} {}", counted(count, noun), if count == 1 { one } else { many })
 }

@@ -96,7 +96,7 @@ impl OutageForecast {
     pub fn summary(&self) -> String {
         let first = match self.outages.len() {
             0 => "No machine".to_owned(),
-            count => text::machine_count(count),
+            count => text::counted(count, "machine"),
         };
         let later = if self.later == 0 {
             String::new()

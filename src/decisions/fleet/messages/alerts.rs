@@ -74,7 +74,7 @@ impl From<StoredReportedProblems> for ReportedProblems {
             );
         }
         if !unchecked.is_empty() {
-            let names = lockkeeper_core::text::machine_count(unchecked.len());
+            let names = lockkeeper_core::text::counted(unchecked.len(), "machine");
             let machines = unchecked.iter().map(|node| hash_node_id(node)).collect();
             open.insert("unchecked".to_owned(), problem(ProblemKind::Unchecked, &names, machines));
         }

@@ -208,7 +208,7 @@ pub fn build_digest_notification(
     );
     let scope = match fleet.machines.values().next() {
         Some(only) if fleet.machines.len() == 1 => only.record.name.clone(),
-        _ => text::machine_count(fleet.machines.len()),
+        _ => text::counted(fleet.machines.len(), "machine"),
     };
     Some(Notification::new("digest", now, &format!("{scope}: {}", counts.join(", ")), lines))
 }

@@ -107,7 +107,7 @@ fn each_hold_reason_has_a_message() {
         (|o, _| o.recalled = Some("boots no more".into()), "2.0.0 was recalled: boots no more"),
         (
             |o, n| n.denied = [o.version.clone()].into(),
-            "2.0.0 failed on this node (run `rebootctl allow 2.0.0` to try it again)",
+            "2.0.0 failed on this machine (run `rebootctl allow 2.0.0` to try it again)",
         ),
         (|_, n| n.within = Some("<2".parse().unwrap()), "2.0.0 is not within <2"),
         (
@@ -115,7 +115,7 @@ fn each_hold_reason_has_a_message() {
                 n.pacing =
                     Some(PacerResponse { server: "a server".into(), ..PacerResponse::default() });
             },
-            "2.0.0 is not currently allowed for this node by a server",
+            "2.0.0 is not currently allowed for this machine by a server",
         ),
         (
             |o, _| o.from = Some(">=1.5".parse().unwrap()),
@@ -125,14 +125,14 @@ fn each_hold_reason_has_a_message() {
         (|o, _| o.expires = Some(fixed_now()), "2.0.0 expired at 2027-01-15T08:00:00Z"),
         (
             |o, _| o.rollout = Rollout::Share(0.0),
-            "2.0.0 is offered to 0 %, this node is at 51.4 %, and the rollout does not advance automatically",
+            "2.0.0 is offered to 0 %, this machine is at 51.4 %, and the rollout does not advance automatically",
         ),
         (
             |o, _| {
                 let start = fixed_now() - Duration::from_secs(36_000);
                 o.rollout = Rollout::Ramp { start, seconds: 86_400, from: 0.0 };
             },
-            "2.0.0 is offered to 41.7 %, this node is at 51.4 %, about 2027-01-15T10:20:07Z",
+            "2.0.0 is offered to 41.7 %, this machine is at 51.4 %, about 2027-01-15T10:20:07Z",
         ),
     ];
     for (change, sentence) in cases {

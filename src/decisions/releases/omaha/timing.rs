@@ -65,7 +65,7 @@ mod tests {
         assert_eq!(
             OmahaCheckTiming::from_schedule(None, free),
             OmahaCheckTiming::Later(None),
-            "the node installs no updates"
+            "the machine installs no updates"
         );
     }
 }

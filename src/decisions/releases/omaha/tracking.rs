@@ -189,7 +189,7 @@ pub fn decide_on_omaha_offer(
             OmahaOfferDecision { versions: [version.clone()].into(), why, ..none }
         }
         (OmahaOffer::InProgress, None) => {
-            let why = "the server considered an update to be in progress on this node, and was notified that none is";
+            let why = "the server considered an update to be in progress on this machine, and was notified that none is";
             let event = Some(OmahaEvent::update_abandoned(current));
             OmahaOfferDecision { why: Some(why.to_owned()), event, ..none }
         }

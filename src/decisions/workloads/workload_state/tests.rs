@@ -322,7 +322,7 @@ fn containers_of_an_unreachable_engine_are_neither_healthy_nor_gone() {
     };
     assert_eq!(
         now.failure_messages(&record),
-        ["2 docker container(s) cannot be inspected: docker does not answer"]
+        ["2 docker containers cannot be inspected: docker does not answer"]
     );
 }
 

@@ -72,7 +72,10 @@ impl HeartbeatTask {
     pub(super) async fn run(&self) {
         loop {
             if let Err(failure) = self.hold_lease().await {
-                tracing::debug!(why = failure.message, "cannot send this node's heartbeat to etcd");
+                tracing::debug!(
+                    why = failure.message,
+                    "cannot send this machine's heartbeat to etcd"
+                );
                 if failure.kind != EtcdFailureKind::LeaseGone {
                     sleep(HEARTBEAT_RETRY_DELAY).await;
                 }

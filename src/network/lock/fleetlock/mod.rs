@@ -462,7 +462,7 @@ impl FleetLockStore {
         };
         tracing::warn!(
             url = self.http.url(),
-            "the FleetLock server cannot halt the group: this node keeps its slot instead"
+            "the FleetLock server cannot halt the group: this machine keeps its slot instead"
         );
         file.save(group, change)
     }
@@ -550,7 +550,7 @@ impl FleetLockStore {
                 node: None,
             });
         } else {
-            slots.holders.push(placeholder_holder(&format!("another node ({summary})"), ""));
+            slots.holders.push(placeholder_holder(&format!("another machine ({summary})"), ""));
         }
         LockGroupView { slots, queue: vec![LockQueueTicket::from_claim(claim)], settling: false }
     }

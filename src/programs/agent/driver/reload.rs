@@ -83,7 +83,8 @@ impl Agent {
             // A queued node leaves the queue. A running cycle finishes with the lock that it
             // started with.
             self.policy.mode = Mode::SwitchingLock;
-            let why = "another lock is configured, and takes effect once this node holds no slot";
+            let why =
+                "another lock is configured, and takes effect once this machine holds no slot";
             info!("{why}");
             self.config_problem = Some(why.to_owned());
         }
@@ -134,7 +135,7 @@ impl Agent {
         let held = views.iter().filter(|(_, view)| own_nonce(view) == Some(nonce));
         let groups: Vec<String> = held.map(|(group, _)| group.clone()).collect();
         warn!(
-            "the lock lists this node as holding a slot in {}, which it no longer needs: releasing the slot",
+            "the lock lists this machine as holding a slot in {}, which it no longer needs: releasing the slot",
             groups.join(", ")
         );
         let release =
@@ -164,7 +165,7 @@ impl Agent {
                     && !settings.lock_selection().is_same_lock(&self.settings.lock_selection())
                 {
                     warn!(
-                        "the lock in which this node held a slot is unreachable: switching to the newly \
+                        "the lock in which this machine held a slot is unreachable: switching to the newly \
                             configured lock. If the old lock comes back, the slot will still be taken there; \
                             release it with: rebootctl unlock {}",
                         self.policy.node

@@ -45,7 +45,7 @@ pub(super) enum EffectError {
     /// Publishing the node's record timed out. Contains the lock store's last error, if it returned
     /// one.
     #[error(
-        "this node's record could not be published in the lock store: {}",
+        "this machine's record could not be published in the lock store: {}",
         .0.as_deref().unwrap_or("no answer")
     )]
     NotPublished(Option<String>),

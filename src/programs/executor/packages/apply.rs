@@ -173,7 +173,7 @@ pub async fn verify_plan_packages(
     let plan = plans::load_stored_plan(layout, id)?;
     if let Some(left) = lockkeeper_snapshots::snapshot_rollback_awaiting_reboot(layout).await? {
         let why =
-            "the node still runs on the root file system that was rolled back, and must reboot";
+            "the machine still runs on the root file system that was rolled back, and must reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
     let manager = package_manager::detect_package_manager(layout)?;

@@ -1,6 +1,7 @@
 //! Handles stale services, which still use files that an update replaced: reports them, restarts
 //! them, or counts them as a reason to reboot.
 
+use lockkeeper_core::text::counted;
 use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_core::{
@@ -68,9 +69,9 @@ pub fn stale_services_reboot_evidence(
         Ok(report) => match (report.reboot_reasons(), report.hidden) {
             (reasons, _) if !reasons.is_empty() => Evidence::Yes { reasons },
             (_, 0) => Evidence::No,
-            (_, hidden) => {
-                Evidence::Unknown { why: format!("{hidden} process(es) cannot be inspected") }
-            }
+            (_, hidden) => Evidence::Unknown {
+                why: format!("{} cannot be inspected", counted(hidden, "process")),
+            },
         },
     }
 }

@@ -145,7 +145,7 @@ pub(crate) async fn restore_recorded_workloads(
     started.extend(own.into_iter().chain(of_users));
     context.lock_restore_progress().restored_at = Some(clock::wall_clock_now());
     for text in snapshot.observed.problems_for_mode(record, RestoreMode::BestEffort) {
-        warn!("{text}: it need not be back, so the node does not fail for it");
+        warn!("{text}: it need not be back, so the machine does not fail for it");
     }
     Ok(started)
 }

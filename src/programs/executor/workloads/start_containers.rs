@@ -1,6 +1,7 @@
 //! Starts recorded containers concurrently during a restore, each as soon as its dependencies are
 //! started or healthy.
 
+use lockkeeper_core::text::counted_with_verb;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -94,7 +95,8 @@ pub(crate) async fn start_containers(
             Err(_) => {
                 let late = starting + waiting.len();
                 warn!(
-                    "{late} container(s) were not started within {} s",
+                    "{} not started within {} s",
+                    counted_with_verb(late, "container", ("was", "were")),
                     TOTAL_CONTAINER_START_TIMEOUT.as_secs()
                 );
                 return started;

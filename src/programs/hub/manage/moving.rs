@@ -8,7 +8,7 @@ use std::{
 };
 
 use lockkeeper_config::hub::HubTlsSettings;
-use lockkeeper_core::text::machine_count;
+use lockkeeper_core::text::counted;
 use lockkeeper_host::state_file::fsync_parent_dir;
 use lockkeeper_lock::fleetlock::{access::HubAddress, join::JoinString};
 use tokio::time::{Instant, sleep};
@@ -104,7 +104,7 @@ pub async fn move_hub(
 
     let mut text = format!(
         "{} will use {} as soon as the present address or certificate fails.\n",
-        machine_count(told),
+        counted(told, "machine"),
         next.url
     );
     if address.host != hub.address.host {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use lockkeeper_config::hub::HubSettings;
-use lockkeeper_core::text::{abbreviated_list, format_utc, machine_count, sanitize_to_one_line};
+use lockkeeper_core::text::{abbreviated_list, counted, format_utc, sanitize_to_one_line};
 
 use crate::console::{ConsoleError, ConsoleRequest, HubStatus, ask_running_hub};
 
@@ -37,19 +37,19 @@ pub(super) fn list_names<'a>(names: impl IntoIterator<Item = &'a String>) -> Str
 #[must_use]
 pub fn format_status(status: &HubStatus) -> String {
     let mut text = match &status.recovery {
-        None if status.grants_slots => format!("The hub grants slots, and knows {}.\n", machine_count(status.machines.len())),
+        None if status.grants_slots => format!("The hub grants slots, and knows {}.\n", counted(status.machines.len(), "machine")),
         None => "The hub has started after a long pause. It grants slots in a minute, when the agents have reported.\n".to_owned(),
         Some(recovery) => {
             let mut text = format!(
                 "The hub has lost data, and has granted no slot since {}.\nHeard from: {}\n",
                 format_utc(recovery.since),
-                machine_count(recovery.heard)
+                counted(recovery.heard, "machine")
             );
             if !recovery.awaited.is_empty() {
                 let _ = writeln!(text, "Waiting for: {}", list_names(&recovery.awaited));
             }
             if recovery.unknown > 0 {
-                let _ = writeln!(text, "Waiting for: {} that it has no record of", machine_count(recovery.unknown));
+                let _ = writeln!(text, "Waiting for: {} that it has no record of", counted(recovery.unknown, "machine"));
             }
             text + "If no missing machine is in an update or has failed one, `lockkeeper-hub resume` goes on.\n"
         }

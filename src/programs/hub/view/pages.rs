@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use askama::Template;
 use lockkeeper_core::{
     lock::history::LockHistoryEntry,
-    text::{DurationPrecision, format_duration, machine_count},
+    text::{DurationPrecision, counted, format_duration},
 };
 use lockkeeper_fleet::{
     forecast::{DAY, OutageForecast, forecast_fleet_outages},

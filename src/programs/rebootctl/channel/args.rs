@@ -57,7 +57,7 @@ pub enum ChannelCommand {
     End {
         /// Name of the channel.
         channel: String,
-        /// Reason, or what to follow instead; shown on every node.
+        /// Reason, or what to follow instead; shown on every machine.
         #[arg(long)]
         reason: String,
     },
@@ -88,7 +88,7 @@ pub enum ChannelCommand {
     },
     /// Withdraw a release: machines discard it if it is staged, and no longer install it.
     Recall(Box<RecallArgs>),
-    /// Remove a release's barrier, so that nodes no longer have to install it before a later
+    /// Remove a release's barrier, so that machines no longer have to install it before a later
     /// release.
     LiftBarrier {
         /// Version of the release.
@@ -149,7 +149,7 @@ pub enum ChannelCommand {
         #[arg(long, value_name = "FILE")]
         root: Option<PathBuf>,
     },
-    /// Download a channel's metadata and verify all of it, as a node would.
+    /// Download a channel's metadata and verify all of it, as a machine would.
     Verify {
         /// Location of the published channel: an http:// or https:// URL, or a path.
         source: String,
@@ -182,7 +182,7 @@ pub struct RecallArgs {
     /// Version of the release.
     #[arg(value_name = "VERSION")]
     pub release: Version,
-    /// Reason for the recall; shown on every node.
+    /// Reason for the recall; shown on every machine.
     #[arg(long)]
     pub reason: String,
     /// Older release to roll machines back to (default: they keep the recalled release until
@@ -233,10 +233,10 @@ pub struct AddReleaseArgs {
     /// The packages or the image that the release consists of.
     #[command(flatten)]
     pub source: ReleaseContentArgs,
-    /// Download the packages into the channel, so that nodes get them after the archives have dropped them.
+    /// Download the packages into the channel, so that machines get them after the archives have dropped them.
     #[arg(long)]
     pub keep_packages: bool,
-    /// Package archive that nodes use in addition to their own, such as a snapshot, as a line of
+    /// Package archive that machines use in addition to their own, such as a snapshot, as a line of
     /// sources.list(5) (repeatable).
     #[arg(long = "archive", value_name = "LINE", value_parser = AptArchive::parse_sources_line)]
     pub archives: Vec<AptArchive>,
@@ -265,7 +265,7 @@ pub struct AddReleaseArgs {
     /// Allow no further updates on machines that run this release, for the given reason.
     #[arg(long, value_name = "REASON")]
     pub dead_end: Option<String>,
-    /// Offer this release only to nodes whose current release is in this version range
+    /// Offer this release only to machines whose current release is in this version range
     /// (">=2026.1").
     #[arg(long = "from", value_name = "RANGE")]
     pub from: Option<VersionReq>,
@@ -287,7 +287,7 @@ pub struct ReleaseContentArgs {
     /// Use the packages that are installed on this machine.
     #[arg(long)]
     pub from_node: bool,
-    /// Complete system image as one EROFS file, for nodes that are prepared for image slots.
+    /// Complete system image as one EROFS file, for machines that are prepared for image slots.
     #[arg(long, value_name = "FILE")]
     pub image: Option<PathBuf>,
 }
@@ -322,7 +322,7 @@ pub enum RolloutChange {
         /// The channel and the release.
         #[command(flatten)]
         which: ReleaseSelectorArgs,
-        /// Percentage of the nodes, from 0 to 100.
+        /// Percentage of the machines, from 0 to 100.
         #[arg(value_name = "PERCENT")]
         percent: f64,
     },

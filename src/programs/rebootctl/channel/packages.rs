@@ -1,5 +1,6 @@
 //! Makes sure that nodes can get the packages of a new release: keeps them in the channel, or asks the archives.
 
+use lockkeeper_core::text::counted;
 use std::path::Path;
 
 use lockkeeper_apt::channel_packages;
@@ -45,8 +46,8 @@ pub(super) async fn keep_packages(
             let megabytes =
                 downloads.iter().map(|(package, ..)| package.size).sum::<u64>().div_ceil(1_000_000);
             let text = format!(
-                "downloading {} package(s) for {}, {megabytes} MB",
-                downloads.len(),
+                "downloading {} for {}, {megabytes} MB",
+                counted(downloads.len(), "package"),
                 set.system_name()
             );
             ProgressLines::default().print_if_changed(&text);
@@ -115,7 +116,8 @@ pub(super) async fn check_packages(
     let system = set.system_name();
     if !gone.is_empty() {
         let names = abbreviated_list(gone.iter().map(String::as_str), 5);
-        let text = format!("{} package(s) for {system} cannot be fetched: {names}", gone.len());
+        let text =
+            format!("{} for {system} cannot be fetched: {names}", counted(gone.len(), "package"));
         // An archive of one's own may have them under other paths.
         if set.archives.is_empty() {
             return Err(CliError::Failed(format!("nothing was added: {text}; {LIST_AGAIN}")));
@@ -123,7 +125,10 @@ pub(super) async fn check_packages(
         warn(&format!("{text}, unless an --archive has them elsewhere"));
     }
     if let Some(why) = unknown.first() {
-        warn(&format!("{} package(s) for {system} could not be checked: {why}", unknown.len()));
+        warn(&format!(
+            "{} for {system} could not be checked: {why}",
+            counted(unknown.len(), "package")
+        ));
     }
     if set.archives.is_empty() && !set.packages.is_empty() {
         warn(&format!(

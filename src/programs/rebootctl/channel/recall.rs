@@ -1,5 +1,7 @@
 //! `rebootctl channel recall`: withdraws a release, and says what that does to which machines.
 
+use lockkeeper_core::text::counted;
+use lockkeeper_core::text::counted_with_verb;
 use std::{fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
@@ -110,21 +112,32 @@ fn describe_effect(
                 0 => continue,
                 count if rollback.is_none() && to < version => {
                     format!(
-                        "{count} package(s) are older in {to}, so these machines stay and report a problem"
+                        "{} older in {to}, so these machines stay and report a problem",
+                        counted_with_verb(count, "package", ("is", "are"))
                     )
                 }
                 count if rollback.is_none() => {
-                    format!("{count} package(s) are older in {to}, and are not downgraded")
+                    format!(
+                        "{} older in {to}, and nothing is downgraded",
+                        counted_with_verb(count, "package", ("is", "are"))
+                    )
                 }
                 count if publisher.keeps_packages_of(to, set) => {
-                    format!("{count} package(s) are downgraded, from the channel")
+                    format!(
+                        "{} downgraded, from the channel",
+                        counted_with_verb(count, "package", ("is", "are"))
+                    )
                 }
                 count if !set.archives.is_empty() => {
-                    format!("{count} package(s) are downgraded, from the archive of {to}")
+                    format!(
+                        "{} downgraded, from the archive of {to}",
+                        counted_with_verb(count, "package", ("is", "are"))
+                    )
                 }
                 count => format!(
-                    "{count} package(s) must be downgraded, and the channel does not keep them: a machine whose archives \
-                     lack one stays, and reports a problem"
+                    "{} must be downgraded, and the channel keeps no packages: a machine whose archives \
+                     lack one stays, and reports a problem",
+                    counted(count, "package")
                 ),
             },
         };

@@ -1,5 +1,6 @@
 //! `rebootctl channel show`, and the text form of listings and signatures.
 
+use lockkeeper_core::text::counted_with_verb;
 use std::{fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
@@ -44,7 +45,8 @@ pub(super) async fn show_channels(
                 (names.len(), abbreviated_list(names.iter().map(String::as_str), 8));
             let _ = writeln!(
                 text,
-                "  {count} machine(s) run {}: {names}",
+                "  {} {}: {names}",
+                counted_with_verb(count, "machine", ("runs", "run")),
                 sanitize_to_one_line(release)
             );
         }
@@ -99,7 +101,7 @@ fn release_status_labels(
     let named = named.into_iter().filter_map(|(name, why)| Some((name, why?)));
     labels.extend(named.map(|(name, why)| format!("{name}: {why}")));
     if let Some(to) = listing.rollback_target(offer) {
-        labels.push(format!("nodes that run it roll back to {}", to.version));
+        labels.push(format!("machines that run it roll back to {}", to.version));
     }
     labels
 }

@@ -26,7 +26,7 @@ pub(super) async fn init(
     print_text(&format!(
         "created {} with the channels {}\n\
          directory to publish: public/\n\
-         trusted root to install on the nodes: public/metadata/1.root.json\n\
+         trusted root to install on the machines: public/metadata/1.root.json\n\
          directory to back up: keys/\n\
          keys to move offline: keys/root-*.pem\n",
         dir.display(),

@@ -125,7 +125,7 @@ pub(super) async fn pull_channel(
     root: Option<&Path>,
     now: Timestamp,
 ) -> Result<u8, CliError> {
-    let no_root = "there is no trusted root here: give --root with a copy of a node's /etc/lockkeeper/channel.root.json";
+    let no_root = "there is no trusted root here: give --root with a copy of a machine's /etc/lockkeeper/channel.root.json";
     let root = root.map(Path::to_owned).or_else(|| find_trusted_root(dir));
     let root = root.ok_or_else(|| CliError::Failed(no_root.to_owned()))?;
     let before =

@@ -1,5 +1,6 @@
 //! Warnings about a release that is valid, but may not do what its publisher expects.
 
+use lockkeeper_core::text::counted_with_verb;
 use std::io::{self, Write as _};
 
 use lockkeeper_core::text::abbreviated_list;
@@ -43,9 +44,9 @@ pub(super) fn warn_about_new_release(
         let older = new.packages_older_than_in(old);
         if !older.is_empty() {
             warn(&format!(
-                "{} package(s) for {system} are older than in {previous} ({}); machines go back only for \
+                "for {system}, {} older than in {previous} ({}); machines go back only for \
                  `recall {previous} --back-to VERSION`",
-                older.len(),
+                counted_with_verb(older.len(), "package", ("is", "are")),
                 abbreviated_list(older, 5)
             ));
         }

@@ -306,7 +306,7 @@ fn select_lock_of_group(locks: Vec<LockGroupDoc>, group: &str) -> Result<LockGro
     found.ok_or_else(|| {
         let known = known.join(", ");
         CliError::Failed(format!(
-            "this node is not in group {group:?}; it is in {known} (use --endpoint for other groups)"
+            "this machine is not in group {group:?}; it is in {known} (use --endpoint for other groups)"
         ))
     })
 }

@@ -246,7 +246,7 @@ async fn partition_locks_for_unlock(
     let mut locks = if listed { Vec::new() } else { connection.fetch_group_locks(group).await? };
     if let Some(error) = locks.iter().find_map(|lock| lock.error.as_ref()) {
         return Err(CliError::Store(format!(
-            "cannot determine which nodes hold a slot: {}",
+            "cannot determine which machines hold a slot: {}",
             error.text
         )));
     }
@@ -293,7 +293,7 @@ fn unknown_node_error(query: &str, locks: &[LockGroupDoc]) -> CliError {
     let holders =
         if holders.is_empty() { "nobody".to_owned() } else { format_node_list(holders.iter()) };
     CliError::Failed(format!(
-        "no node is called {query}; in {} a slot is held by {holders}",
+        "no machine is called {query}; in {} a slot is held by {holders}",
         format_lock_group_names(locks)
     ))
     .on_one_line()

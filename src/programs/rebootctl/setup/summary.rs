@@ -1,6 +1,7 @@
 //! Describes a machine's settings and its first check, for the questions and the output of `init`
 //! and `join`.
 
+use lockkeeper_core::text::counted;
 use std::fmt::Write as _;
 
 use lockkeeper_api::agent::CheckAndStageDoc;
@@ -88,8 +89,8 @@ pub(super) fn describe_check(check: &CheckAndStageDoc) -> String {
         (None, None) => "The check found nothing to install.\n".to_owned(),
     };
     if !check.kept_back.is_empty() {
-        let count = check.kept_back.len();
-        let _ = writeln!(text, "Kept back {count} package(s): `rebootctl plan` says why.");
+        let count = counted(check.kept_back.len(), "package");
+        let _ = writeln!(text, "Kept back {count}: `rebootctl plan` says why.");
     }
     for verdict in &check.also {
         let _ = writeln!(text, "Note: {}", sanitize_to_one_line(&verdict.text));
@@ -102,8 +103,8 @@ pub(super) fn describe_containers(outlook: &RebootOutlook, settings: &Settings) 
     let count = outlook.images.len();
     (count > 0 && settings.containers.update.is_empty()).then(|| {
         format!(
-            "Found {count} running container(s). They come back after a reboot, but their images are not \
-             updated: set containers.update for that (/usr/share/doc/lockkeeper/docs/container-images.md).\n"
+            "Found {}. Containers come back after a reboot, but their images are not \
+             updated: set containers.update for that (/usr/share/doc/lockkeeper/docs/container-images.md).\n", counted(count, "running container")
         )
     })
 }

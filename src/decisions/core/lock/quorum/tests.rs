@@ -188,7 +188,7 @@ fn quorum_pause_is_reported_for_one_or_two_voters_but_not_three() {
             .quorum_pause_warning()
             .unwrap()
             .to_string()
-            .starts_with("etcd has 1 voting member(s), 1 of")
+            .starts_with("etcd has 1 voting member, 1 of")
     );
     assert!(sample_etcd_cluster(2, 1).quorum_pause_warning().is_some());
     assert_eq!(sample_etcd_cluster(3, 1).quorum_pause_warning(), None);
