@@ -1,4 +1,5 @@
 //! Tests that start a private dbus-daemon.
 
 mod checks;
+mod terminal;
 mod workloads;

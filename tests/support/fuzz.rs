@@ -11,19 +11,24 @@ use lockkeeper_agent::alerts;
 use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_core::{health::Evidence, lock::semaphore::is_valid_lock_group_name};
 use lockkeeper_fleet::{
+    incidents::tell_incidents,
     messages::{
         digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
         message::Notification,
         webhook,
     },
     overview::{Fleet, FleetMachine},
+    problems::find_problems,
+    wording::name_next_window,
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
-    fleetlock::join::JoinString,
-    fleetlock::wire::{
-        FleetLockProblem, LockOrUnlockRequest, MAX_CLIENT_ID_BYTES, MAX_GROUP_NAME_BYTES,
-        PublishNodeRecordRequest,
+    fleetlock::{
+        join::JoinString,
+        wire::{
+            FleetLockProblem, LockOrUnlockRequest, MAX_CLIENT_ID_BYTES, MAX_GROUP_NAME_BYTES,
+            PublishNodeRecordRequest,
+        },
     },
     parse_stored_semaphore,
 };
@@ -232,6 +237,22 @@ pub fn fleetlock(data: &[u8]) {
             machines: [(id, FleetMachine::new_reporting(record))].into(),
             ..Fleet::default()
         };
+        let incidents = tell_incidents(&fleet, find_problems(&fleet, Timestamp::UNIX_EPOCH, None));
+        for (_, reason) in incidents.iter().flat_map(|incident| &incident.reasons) {
+            assert!(
+                !reason
+                    .output
+                    .iter()
+                    .chain([&reason.summary])
+                    .any(|line| line.contains(char::is_control))
+            );
+        }
+        for report in fleet.machines.values().filter_map(FleetMachine::report) {
+            assert!(
+                !name_next_window(report, Timestamp::UNIX_EPOCH, &jiff::tz::TimeZone::UTC)
+                    .is_empty()
+            );
+        }
         let message = build_digest_notification(
             &fleet,
             &DigestCycles::new(&fleet, Timestamp::MIN, Timestamp::UNIX_EPOCH),

@@ -14,7 +14,7 @@ use lockkeeper_core::{
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
-        semaphore::{GroupHalt, LockGroupView, LockQueueTicket},
+        semaphore::{FLEET_LOCK_REASON, GroupHalt, LockGroupView, LockQueueTicket},
     },
     packages::{kept_back::KeptBackPackage, plan::Plan},
     quarantine::{LiftedEntry, Quarantine, QuarantineChange, QuarantineEntry},
@@ -23,7 +23,7 @@ use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     messages::outbox::TransportTestResult,
     overview::Fleet,
-    record::NodeRecord,
+    record::{HolderActivity, NodeRecord},
     update_log::UpdateLogEntry,
 };
 use lockkeeper_selection::denied::DenialsToLift;
@@ -265,14 +265,13 @@ impl LockGroupDoc {
         self.halt.iter().chain(&self.more_halts)
     }
 
-    /// Builds the document from a snapshot of a lock group. `phase` maps a holder's node id to the
-    /// name of its phase.
+    /// Builds the document from a snapshot of a lock group. `activity` takes a holder's node id.
     #[must_use]
     pub fn from_group_view(
         group: &str,
         view: &LockGroupView,
         seen: Option<Timestamp>,
-        phase: impl Fn(&str) -> String,
+        activity: impl Fn(&str) -> HolderActivity,
     ) -> Self {
         Self {
             group: group.to_owned(),
@@ -286,8 +285,11 @@ impl LockGroupDoc {
                     node: h.node.clone(),
                     name: h.name.clone(),
                     since: h.since,
-                    reason: h.reason.clone(),
-                    phase: phase(&h.node),
+                    reason: match activity(&h.node).subject {
+                        subject if h.reason == FLEET_LOCK_REASON && !subject.is_empty() => subject,
+                        _ => h.reason.clone(),
+                    },
+                    phase: activity(&h.node).phase,
                     release: h.release.clone(),
                     overdue: h.overdue,
                 })

@@ -160,7 +160,7 @@ fn check_canaries(found: &mut Conflicts<'_>, settings: &Settings) {
     }
     let is_own = settings.canary.follow.iter().any(|group| settings.lock.groups.contains(group));
     let help = "the machine would wait for itself: follow another group, or remove this key";
-    found.refuse_if(is_own, "canary.follow", "is a group this node is in", help);
+    found.refuse_if(is_own, "canary.follow", "is a group this machine is in", help);
 }
 
 /// Refuses each of `keys` that is set although TLS is not in use, for the given `reason`.

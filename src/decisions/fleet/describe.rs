@@ -27,9 +27,11 @@ use lockkeeper_core::{
 
 use super::{
     documents::DocumentRefs,
+    forecast::DAY,
+    pending::start_of_day,
     record::{
-        ALWAYS_OPEN_WINDOW, NodeRecord, NodeTimings, NodeUpdateStatus, PackageCount,
-        PendingMaintenance, RecordWriterId, SecurityWait,
+        ALWAYS_OPEN_WINDOW, NearbySchedule, NodeRecord, NodeTimings, NodeUpdateStatus,
+        PackageCount, PendingMaintenance, RecordWriterId, SecurityWait,
     },
     timeline::{CycleTimingHistory, describe_job_packages_or_reason},
 };
@@ -150,6 +152,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
             | MaintenanceWindowStatus::Closed { next }
             | MaintenanceWindowStatus::Frozen { next, .. } => next,
         },
+        schedule: Some(nearby_schedule(&policy.schedule, now.wall)),
         pending_work: job.map(pending_work),
         timings: NodeTimings { median_cycle_secs: timeline.median_cycle_secs(), ..inputs.pace },
         writer: state.identity.as_ref().map(|identity| RecordWriterId {
@@ -187,7 +190,24 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
     }
 }
 
-fn count_packages(plan: &Plan) -> PackageCount {
+/// The result changes only once a day.
+fn nearby_schedule(schedule: &MaintenanceSchedule, now: Timestamp) -> NearbySchedule {
+    let from = start_of_day(now.checked_sub(DAY).unwrap_or(now));
+    let until = from.checked_add(4 * DAY).unwrap_or(from);
+    let seconds = |(start, end): (Timestamp, Timestamp)| (start.as_second(), end.as_second());
+    let openings = schedule.openings(from).map(|span| {
+        (span.opens.unwrap_or(Timestamp::UNIX_EPOCH), span.closes.unwrap_or(Timestamp::MAX))
+    });
+    let windows = openings.take_while(|(start, _)| *start < until);
+    let freezes = schedule.frozen_periods().filter(|(start, end)| *start < until && *end > from);
+    NearbySchedule {
+        windows: windows.map(seconds).take(MAX_PUBLISHED_WINDOW_OPENINGS).collect(),
+        freezes: freezes.map(seconds).take(MAX_NODE_RECORD_LIST_ENTRIES).collect(),
+    }
+}
+
+#[must_use]
+pub fn count_packages(plan: &Plan) -> PackageCount {
     PackageCount {
         all: plan.packages.len() + usize::from(plan.image.is_some()),
         security: plan

@@ -69,6 +69,7 @@ pub fn list_installed_fixes(entries: &[UpdateLogEntry]) -> Vec<AvailableUpdate> 
             cves: package.cves,
             changelog_read: true,
             installed_on: Some(start_of_day(began)),
+            ..AvailableUpdate::default()
         })
     });
     let mut bytes = 0;
@@ -157,6 +158,7 @@ impl FixDocuments {
                 updates.iter().all(|update| update.changelog_read || !update.security);
             updates.retain_mut(|update| {
                 let cves = std::mem::take(&mut update.cves);
+                (update.source, update.kept_back) = (None, None);
                 self.cve.as_ref().map_or(update.security, |cve| cves.contains(cve))
             });
             updates.shrink_to_fit();

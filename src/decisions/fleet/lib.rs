@@ -2,6 +2,8 @@
 //! page, `rebootctl nodes`, metrics, forecast and notifications are pure functions of these records
 //! and the locks.
 
+pub mod audit_trail;
+pub mod backlog;
 pub mod balancer_list;
 pub mod cycle_recorder;
 pub mod describe;
@@ -9,11 +11,13 @@ pub mod documents;
 pub mod duplicates;
 pub mod fixes;
 pub mod forecast;
+pub mod incidents;
 pub mod messages;
 pub mod metrics;
 pub mod missing;
 pub mod order_progress;
 pub mod overview;
+pub mod patch_state;
 pub mod pending;
 pub mod problems;
 mod quarantine;
@@ -25,3 +29,4 @@ pub mod shared_settings;
 pub mod table;
 pub mod timeline;
 pub mod update_log;
+pub mod wording;

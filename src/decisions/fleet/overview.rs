@@ -64,6 +64,9 @@ pub struct FleetMachine {
     /// When a hub's client that has stopped reporting was last heard, by the hub's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_report: Option<Timestamp>,
+    /// When the hub has last heard its client, also one that is reporting. Only the hub knows it.
+    #[serde(skip)]
+    pub heard: Option<Timestamp>,
 }
 
 impl Fleet {
@@ -101,7 +104,7 @@ impl FleetMachine {
     /// Creates the entry for a machine that is currently reporting.
     #[must_use]
     pub fn new_reporting(record: NodeRecord) -> Self {
-        Self { record: Arc::new(record), silent_secs: None, last_report: None }
+        Self { record: Arc::new(record), silent_secs: None, last_report: None, heard: None }
     }
 
     /// Creates the entry for a hub's client, which counts as not reporting once its next report is
@@ -124,6 +127,7 @@ impl FleetMachine {
             record: Arc::clone(&relayed.record),
             silent_secs,
             last_report: silent_secs.and(Some(relayed.received_at)),
+            heard: Some(relayed.received_at),
         }
     }
 

@@ -10,6 +10,7 @@ use lockkeeper_core::{
         kernel_name::release_of_kernel_part,
         old_code::OldCode,
         plan::{PackageChange, PackageInclusionReason, Plan},
+        version::NamedVersion,
     },
     text,
 };
@@ -37,6 +38,15 @@ pub struct AvailableUpdate {
     /// The day on which it was installed. It stays pending while its old code runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub installed_on: Option<Timestamp>,
+    /// The source package of the new version, if a plan has named it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<NamedVersion>,
+    /// The [code](lockkeeper_core::packages::kept_back::KeepBackCode) of the reason, if it is kept back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_back: Option<String>,
+    /// The day on which its wait began; set only in the published list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub found_on: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +69,7 @@ impl AvailableUpdate {
             from: package.from.clone(),
             to: package.to.clone(),
             security: package.inclusion_reason() == PackageInclusionReason::Security,
+            source: package.source.clone(),
             ..Self::default()
         }
     }
@@ -70,6 +81,7 @@ impl AvailableUpdate {
             from: package.installed.clone(),
             to: package.version.clone(),
             security: package.security && package.installed.is_some(),
+            kept_back: Some(package.why.code.as_str().to_owned()),
             ..Self::default()
         }
     }
@@ -117,6 +129,9 @@ impl PendingUpdates {
         };
         let since = if update.security && !old.update.security { now } else { old.since.min(now) };
         update.security |= old.update.security;
+        if update.source.is_none() && update.to == old.update.to {
+            update.source.clone_from(&old.update.source);
+        }
         if update.from == old.update.from {
             update.cves.clone_from(&old.update.cves);
             update.changelog_read = old.update.changelog_read && update.to == old.update.to;
@@ -173,6 +188,16 @@ impl PendingUpdates {
     #[must_use]
     pub fn updates(&self) -> Vec<&AvailableUpdate> {
         self.0.iter().map(|pending| &pending.update).collect()
+    }
+
+    /// Returns the list that the machine publishes.
+    #[must_use]
+    pub fn to_published(&self) -> Vec<AvailableUpdate> {
+        let with_day = |PendingUpdate { update, since }: &PendingUpdate| AvailableUpdate {
+            found_on: Some(start_of_day(*since)),
+            ..update.clone()
+        };
+        self.0.iter().map(with_day).collect()
     }
 
     /// Summarizes the pending security updates, if there are any.

@@ -1,7 +1,6 @@
 //! The status record that each machine publishes to the lock store. The web page, the metrics, the
 //! notifications and the forecast all read it.
 
-use lockkeeper_core::text::counted;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
@@ -12,6 +11,7 @@ use lockkeeper_core::{
     },
     packages::version::SoftwareVersions,
     quarantine::status::QuarantineStatus,
+    text::counted,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,23 @@ impl NodeRecord {
     }
 }
 
+/// What the holder of a slot is doing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HolderActivity {
+    pub phase: String,
+    /// The packages that it installs, or why it reboots; may be empty.
+    pub subject: String,
+}
+
+impl From<&NodeRecord> for HolderActivity {
+    fn from(record: &NodeRecord) -> Self {
+        let work = record.report.as_ref().and_then(|report| report.pending_work.as_ref());
+        let subject = work.map(|work| work.subject.clone()).unwrap_or_default();
+        Self { phase: record.phase.clone(), subject }
+    }
+}
+
 /// The update status of a machine. All times are by the machine's own clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -100,6 +117,9 @@ pub struct NodeUpdateStatus {
     pub window_open: bool,
     /// When the machine's schedule next allows a cycle to begin, if it does not now.
     pub next_opening: Option<Timestamp>,
+    /// The machine's windows and freezes from yesterday to the day after tomorrow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<NearbySchedule>,
     /// The update or reboot that the machine is waiting to perform.
     #[serde(rename = "wanted")]
     pub pending_work: Option<PendingMaintenance>,
@@ -138,6 +158,14 @@ pub struct NodeUpdateStatus {
     /// Set if the machine obeys the fleet's quarantine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<QuarantineStatus>,
+}
+
+/// Each period has its start and its exclusive end, in Unix seconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NearbySchedule {
+    pub windows: Vec<(i64, i64)>,
+    pub freezes: Vec<(i64, i64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

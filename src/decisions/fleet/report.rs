@@ -223,6 +223,32 @@ impl<'a> PatchReport<'a> {
         Table { columns, rows: self.machines.iter().map(row).collect() }
     }
 
+    /// Returns a table that fits a terminal.
+    #[must_use]
+    pub fn to_narrow_table(&self, zone: &TimeZone) -> Table {
+        let row = |(machine, cells): (&MachineReport<'_>, Vec<String>)| {
+            let count =
+                machine.security_pending.map_or("unknown".to_owned(), |count| count.to_string());
+            let oldest =
+                machine.security_pending_since.map(|at| text::format_elapsed(at, self.until));
+            let own = [machine.name.to_owned(), count, oldest.unwrap_or("-".to_owned())];
+            own.into_iter().chain(cells.into_iter().skip(4).take(4)).collect()
+        };
+        let columns =
+            vec!["Machine", "Security", "Oldest", "Reboot", "Updates", "Failed", "Time to patch"];
+        Table {
+            columns,
+            rows: self.machines.iter().zip(self.to_table(zone).rows).map(row).collect(),
+        }
+    }
+
+    /// Counts the machines whose logs begin after the start of the period.
+    #[must_use]
+    pub fn partly_covered(&self) -> usize {
+        let periods = self.machines.iter().filter_map(|machine| machine.period.as_ref());
+        periods.filter(|period| period.covered_since > self.since).count()
+    }
+
     /// Returns the paragraphs above the table.
     #[must_use]
     pub fn summary(&self, zone: &TimeZone) -> [String; 2] {

@@ -19,6 +19,8 @@ pub enum FleetSearch {
     Package(String),
     /// The machines that are not fixed for this CVE.
     Cve(String),
+    /// Like `Package`, and also the machines whose name or kernel contains this word.
+    Word(String),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +31,11 @@ pub struct BadCveId;
 #[derive(Debug)]
 pub enum RunningSearch<'a> {
     /// With the matches in each inventory part.
-    Package(&'a str, BTreeMap<DocumentId, String>),
+    Package {
+        name: &'a str,
+        read: BTreeMap<DocumentId, String>,
+        is_any_word: bool,
+    },
     Cve(FixDocuments),
 }
 
@@ -50,10 +56,20 @@ impl FleetSearch {
         find_cve_ids(&id).contains(&id).then_some(Self::Cve(id)).ok_or(BadCveId)
     }
 
+    /// Returns the search for what a person has typed: a CVE, or any other word.
+    #[must_use]
+    pub fn for_typed(text: &str) -> Self {
+        Self::for_cve(text).unwrap_or_else(|_| Self::Word(text.trim().to_lowercase()))
+    }
+
     #[must_use]
     pub fn start(&self) -> RunningSearch<'_> {
         match self {
-            Self::Package(name) => RunningSearch::Package(name, BTreeMap::new()),
+            Self::Package(name) | Self::Word(name) => RunningSearch::Package {
+                name,
+                read: BTreeMap::new(),
+                is_any_word: matches!(self, Self::Word(_)),
+            },
             Self::Cve(id) => RunningSearch::Cve(FixDocuments::for_cve(id)),
         }
     }
@@ -62,7 +78,7 @@ impl FleetSearch {
     #[must_use]
     pub fn describe_unknown(&self, result: &SearchResult<'_>) -> Option<String> {
         let why = match self {
-            Self::Package(_) => "no list of installed packages was published",
+            Self::Package(_) | Self::Word(_) => "no list of installed packages was published",
             Self::Cve(_) if result.is_cve_unknown => {
                 "no machine has seen a changelog that names this CVE"
             }
@@ -85,7 +101,7 @@ impl RunningSearch<'_> {
         machines: &[(&String, &FleetMachine)],
     ) -> BTreeSet<DocumentId> {
         match self {
-            Self::Package(name, read) => {
+            Self::Package { name, read, .. } => {
                 let parts = machines
                     .iter()
                     .filter_map(|(_, machine)| machine.report()?.documents.inventory_part_of(name));
@@ -97,7 +113,7 @@ impl RunningSearch<'_> {
 
     pub fn add(&mut self, id: DocumentId, document: &str) {
         match self {
-            Self::Package(name, read) => {
+            Self::Package { name, read, .. } => {
                 read.insert(id, text::abbreviated_list(find_in_inventory(document, name), 5));
             }
             Self::Cve(documents) => documents.add(id, document),
@@ -111,12 +127,19 @@ impl RunningSearch<'_> {
         machines: &mut Vec<(&'a String, &'a FleetMachine)>,
     ) -> SearchResult<'a> {
         let known = match self {
-            Self::Package(..) => KnownFixes::new(),
+            Self::Package { .. } => KnownFixes::new(),
             Self::Cve(documents) => documents.known_fixes(fleet),
         };
         // `None` if unknown, and empty if the machine does not match.
         let find = |machine: &FleetMachine| match self {
-            Self::Package(name, read) => {
+            Self::Package { name, read, is_any_word } => {
+                let kernel = machine.report().map_or("", |report| &report.versions.kernel);
+                if *is_any_word && machine.record.name.to_lowercase().contains(name) {
+                    return Some("its name".to_owned());
+                }
+                if *is_any_word && kernel.contains(name) {
+                    return Some(format!("kernel {kernel}"));
+                }
                 read.get(&machine.report()?.documents.inventory_part_of(name)?).cloned()
             }
             Self::Cve(documents) => match documents.status(machine, &known) {

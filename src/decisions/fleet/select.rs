@@ -4,7 +4,10 @@ use std::{cmp::Reverse, str::FromStr};
 
 use jiff::Timestamp;
 
-use super::overview::{Fleet, FleetMachine};
+use super::{
+    overview::{Fleet, FleetMachine},
+    patch_state::PatchState,
+};
 
 /// A sort order for machines. Ties are sorted by host name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,6 +68,7 @@ pub struct MachineSelection {
     /// Matches machines that run this release of their channel, or whose distribution's name
     /// contains this text, ignoring case.
     pub release: String,
+    pub state: Option<PatchState>,
     pub sort: MachineSortOrder,
 }
 
@@ -79,6 +83,7 @@ impl MachineSelection {
             (self.verdict.is_empty() || machine.verdict() == self.verdict)
                 // An old agent does not publish its groups, so it may be in the requested one.
                 && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
+                && self.state.is_none_or(|state| machine.patch_states().contains(&state))
                 && (part.is_empty() || machine.record.name.to_lowercase().contains(&part))
                 && (self.kernel.is_empty() || versions.is_some_and(|runs| runs.kernel.contains(&self.kernel)))
                 && (release.is_empty() || versions.is_some_and(|runs| {

@@ -344,7 +344,7 @@ fn an_unverified_version_is_kept_back_even_from_an_allowed_archive() {
     let why = rules.keep_back_reason(candidate).unwrap();
     assert_eq!(
         (why.code.as_str(), why.text.as_str()),
-        ("canary", "no node of canary has verified 1")
+        ("canary", "no machine of canary has verified 1")
     );
 }
 

@@ -22,7 +22,7 @@ use lockkeeper_core::{
 pub use lockkeeper_fleet::record::NodeRecord;
 use lockkeeper_fleet::{
     missing::{MachineSilence, MissingMachines},
-    record::RelayedRecord,
+    record::{HolderActivity, RelayedRecord},
 };
 
 pub use self::{
@@ -286,6 +286,34 @@ impl SlotStore {
             Self::Local(store) => store.node_records(),
             Self::FleetLock(store) => Err(store.unsupported_operation_error("list other machines")),
         }
+    }
+
+    /// Returns what the holders in these `views` are doing, by node id.
+    pub async fn holder_activities(
+        &self,
+        views: &GroupViews,
+    ) -> Result<BTreeMap<String, HolderActivity>, LockStoreError> {
+        let mut found = BTreeMap::new();
+        let busy = || views.iter().filter(|(_, view)| !view.slots.holders.is_empty());
+        if let Self::FleetLock(store) = self {
+            for (group, _) in busy() {
+                found.extend(store.holder_activities(group).await?);
+            }
+            return Ok(found);
+        }
+        let mut direct = None;
+        for id in busy().flat_map(|(_, view)| &view.slots.holders).map(|holder| &holder.node) {
+            if let Some(relayed) = self.client_record(id).await? {
+                found.insert(id.clone(), HolderActivity::from(&*relayed.record));
+                continue;
+            }
+            let records = match &mut direct {
+                Some(records) => records,
+                None => direct.insert(self.node_records().await?),
+            };
+            found.extend(records.get(id).map(|record| (id.clone(), record.into())));
+        }
+        Ok(found)
     }
 
     /// Returns the nodes whose agent has sent a heartbeat within the last minute.

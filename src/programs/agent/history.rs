@@ -155,7 +155,7 @@ impl UpdateHistory {
 
     fn publish_pending(&mut self) {
         self.stored.pending.remove_complete(self.old_code.as_ref());
-        self.stored.documents.pending = self.put_json(&self.stored.pending.updates());
+        self.stored.documents.pending = self.put_json(&self.stored.pending.to_published());
     }
 
     fn publish_log(&mut self) {

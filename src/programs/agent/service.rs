@@ -32,6 +32,7 @@ use lockkeeper_fleet::{
     messages::outbox::TransportTestResult,
     metrics,
     overview::Fleet,
+    record::HolderActivity,
 };
 use lockkeeper_host::node;
 use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
@@ -105,29 +106,29 @@ struct AgentCallContext {
 }
 
 impl AgentCallContext {
-    /// Reads the lock store, and waits until the driver has processed the result. Returns the
-    /// records of all nodes.
-    async fn refresh_from_lock_store(&self) -> BTreeMap<String, NodeRecord> {
-        let (store, reader) = {
-            let snapshot = self.snapshots.borrow();
-            (snapshot.store.clone(), snapshot.group_reader.clone())
-        };
-        let Some(reader) = reader else { return BTreeMap::new() };
-        let read_store = async { tokio::join!(reader.read_or_go_on(), store.node_records()) };
-        let (views, nodes) = match tokio::time::timeout(LOCK_STORE_READ_TIMEOUT, read_store).await {
-            Ok((view, nodes)) => {
-                (view.map_err(|e| format_error_chain(&e)), nodes.unwrap_or_default())
-            }
-            Err(_) => (
-                Err(format!("no answer within {} s", LOCK_STORE_READ_TIMEOUT.as_secs())),
-                BTreeMap::new(),
-            ),
-        };
+    /// Reads the lock store, and waits until the driver has processed the result.
+    async fn refresh_from_lock_store(&self) {
+        let Some(reader) = self.snapshots.borrow().group_reader.clone() else { return };
+        let views =
+            match tokio::time::timeout(LOCK_STORE_READ_TIMEOUT, reader.read_or_go_on()).await {
+                Ok(views) => views.map_err(|e| format_error_chain(&e)),
+                Err(_) => Err(format!("no answer within {} s", LOCK_STORE_READ_TIMEOUT.as_secs())),
+            };
         let (reply, processed) = oneshot::channel();
         if self.inputs.send(DriverInput::StorePolled(views, reply)).is_ok() {
             let _ = processed.await;
         }
-        nodes
+    }
+
+    /// Returns what the holders of this machine's groups are doing, or nothing if the store does not tell.
+    async fn read_holder_activities(&self) -> BTreeMap<String, HolderActivity> {
+        let (store, seen) = {
+            let snapshot = self.snapshots.borrow();
+            (snapshot.store.clone(), snapshot.state.store.clone())
+        };
+        let views = seen.view.filter(|_| seen.error.is_none()).unwrap_or_default();
+        let read = tokio::time::timeout(LOCK_STORE_READ_TIMEOUT, store.holder_activities(&views));
+        Box::pin(read).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     async fn send_admin_request(&self, request: AdminRequest) -> fdo::Result<()> {
@@ -195,8 +196,9 @@ impl AgentCallContext {
 
 impl StatusMethods for AgentCallContext {
     async fn agent_status(&self) -> fdo::Result<Json<AgentStatusDoc>> {
-        let nodes = self.refresh_from_lock_store().await;
-        to_json_reply(&self.snapshots.borrow().status_doc(&nodes))
+        self.refresh_from_lock_store().await;
+        let holders = self.read_holder_activities().await;
+        to_json_reply(&self.snapshots.borrow().status_doc(&holders))
     }
 
     async fn explain_agent_state(&self) -> fdo::Result<Json<AgentExplanation>> {
@@ -521,7 +523,7 @@ impl ControlMethods for AgentCallContext {
             .map_err(|error| lock_store_error_to_dbus(&error))?;
         let documents = [before.unwrap_or_default(), after].map(|view| {
             LockGroupDoc::from_group_view(&group, &view, Some(read_clocks().wall), |_| {
-                String::new()
+                HolderActivity::default()
             })
         });
         to_json_reply(&documents.into())

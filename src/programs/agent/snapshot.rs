@@ -25,7 +25,7 @@ use lockkeeper_core::{
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
-use lockkeeper_fleet::missing::MissingMachinePolicy;
+use lockkeeper_fleet::{missing::MissingMachinePolicy, record::HolderActivity};
 use lockkeeper_lock::{NodeRecord, SlotStore};
 use lockkeeper_releases::report::ChannelCheckReport;
 use lockkeeper_workloads::container_images::pull;
@@ -193,9 +193,9 @@ impl AgentSnapshot {
         self.state.preparation.kept_back.iter().chain(refused).cloned().collect()
     }
 
-    /// Builds the response to the D-Bus method `Status`. `nodes` holds the fleet's records, and is
-    /// empty if they could not be read.
-    pub fn status_doc(&self, nodes: &BTreeMap<String, NodeRecord>) -> AgentStatusDoc {
+    /// Builds the response to the D-Bus method `Status`. `holders` is empty if the store
+    /// does not tell what they are doing.
+    pub fn status_doc(&self, holders: &BTreeMap<String, HolderActivity>) -> AgentStatusDoc {
         AgentStatusDoc {
             schema: STATUS_DOC_SCHEMA,
             agent: env!("CARGO_PKG_VERSION").to_owned(),
@@ -222,12 +222,12 @@ impl AgentSnapshot {
             progress: self.progress.clone(),
             window: self.window.clone(),
             config_problem: self.config_problem.clone(),
-            locks: self.lock_group_docs(nodes),
+            locks: self.lock_group_docs(holders),
         }
     }
 
-    fn lock_group_docs(&self, nodes: &BTreeMap<String, NodeRecord>) -> Vec<LockGroupDoc> {
-        let phase = |node: &str| nodes.get(node).map(|r| r.phase.clone()).unwrap_or_default();
+    fn lock_group_docs(&self, holders: &BTreeMap<String, HolderActivity>) -> Vec<LockGroupDoc> {
+        let activity = |node: &str| holders.get(node).cloned().unwrap_or_default();
         let store = &self.state.store;
         let error = store
             .error
@@ -236,7 +236,7 @@ impl AgentSnapshot {
         let view = |group: &String| store.view.as_ref().and_then(|views| views.get(group));
         let lock = |group: &String| {
             let doc = match view(group) {
-                Some(view) => LockGroupDoc::from_group_view(group, view, store.at, phase),
+                Some(view) => LockGroupDoc::from_group_view(group, view, store.at, activity),
                 None => LockGroupDoc { group: group.clone(), ..LockGroupDoc::default() },
             };
             LockGroupDoc { error: error.clone(), ..doc }

@@ -13,7 +13,7 @@ use super::{
 };
 
 /// Agents and `rebootctl` tell a person's halt from a failure by these first words.
-const PERSON: &str = "an admin";
+pub(super) const PERSON: &str = "an admin";
 /// Even in characters of four bytes, two names fit an entry of the quarantine.
 const MAX_NAME_CHARS: usize = 44;
 const MAX_HOST_NAME_CHARS: usize = 64;

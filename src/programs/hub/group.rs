@@ -1,7 +1,7 @@
 //! The group endpoint, our extension to the FleetLock protocol. It shows a lock group, and
 //! applies the changes that the client has the right to make.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use hyper::StatusCode;
 use lockkeeper_core::{
@@ -21,7 +21,11 @@ use lockkeeper_lock::{
 use tracing::info;
 
 use super::{
-    handler::FleetLockRequestHandler, limits, recent::RECENT, response::HubResponse, rights::Caller,
+    handler::FleetLockRequestHandler,
+    limits,
+    recent::RECENT,
+    response::HubResponse,
+    rights::{Caller, ClientRole},
 };
 
 /// Maximum number of history entries in a response; the newest are kept.
@@ -40,6 +44,7 @@ impl FleetLockRequestHandler {
             history,
             with_orders,
             with_settings,
+            with_holders,
         } = request;
         let group = client_params.group.as_str();
         let mut view = self.view_group(group).await?;
@@ -61,15 +66,22 @@ impl FleetLockRequestHandler {
             let read = async { self.store.shared_settings(None).await.map(Arc::new) };
             settings = Some(self.settings.get(RECENT, read).await?.for_groups(&[group.to_owned()]));
         }
+        let mut holders = BTreeMap::new();
+        // An unknown client must not learn which machines lack which updates.
+        if with_holders && caller.role != ClientRole::Anonymous {
+            holders =
+                self.store.holder_activities(&[(group.to_owned(), view.clone())].into()).await?;
+        }
         Ok(HubResponse::Group(Box::new(QueryOrChangeGroupResponse {
             view,
             history,
             settings,
             signature: None,
+            holders,
         })))
     }
 
-    async fn change_group(
+    pub(super) async fn change_group(
         &self,
         group: &str,
         mut view: LockGroupView,

@@ -10,7 +10,9 @@ use std::{
 };
 
 use lockkeeper_core::{
-    lock::semaphore::{LockGroupView, LockQueueTicket, LockSlotHolder, SemaphoreRefusal},
+    lock::semaphore::{
+        FLEET_LOCK_REASON, LockGroupView, LockQueueTicket, LockSlotHolder, SemaphoreRefusal,
+    },
     text::{abbreviated_list, sanitize_to_one_line},
 };
 use lockkeeper_fleet::shared_settings::SharedSettings;
@@ -352,7 +354,7 @@ pub(super) fn build_lock_slot_claim(client: &ClientIdentity) -> LockSlotHolder {
         name: sanitize_to_one_line(name),
         nonce: FLEET_LOCK_NONCE.to_owned(),
         since: clock::wall_clock_now(),
-        reason: "fleet-lock".to_owned(),
+        reason: FLEET_LOCK_REASON.to_owned(),
         release: None,
         boot_id: client.nonce.clone(),
         expected_secs: 0,

@@ -334,7 +334,7 @@ fn bad_request(kind: &str, value: String) -> HubResponse {
     HubResponse::error_with_status(StatusCode::BAD_REQUEST, kind, value)
 }
 
-async fn read_request_body(
+pub(super) async fn read_request_body(
     read_timeout: Duration,
     body: Incoming,
     limit: usize,

@@ -39,7 +39,7 @@ impl FleetLockRequestHandler {
         })
     }
 
-    async fn change_quarantine(
+    pub(super) async fn change_quarantine(
         &self,
         mut change: QuarantineChange,
         caller: &Caller,

@@ -166,7 +166,9 @@ impl ListenerSecrets {
         let read_own_tokens = |path: &Path| lock.require_distinct(path, read_tokens(path)?);
         let tokens = view.token_file.as_deref().map(read_own_tokens).transpose()?;
         let tls = hub.page_tls().as_ref().map(load_tls_acceptor).transpose()?;
-        Ok(Self { tokens, tls, ..Self::default() })
+        // Where the lock asks for a certificate, an administrator's token alone must not be enough.
+        let admin_tokens = lock.admin_tokens.clone().filter(|_| lock.client_cas.is_empty());
+        Ok(Self { tokens, admin_tokens, tls, is_strict: hub.strict, ..Self::default() })
     }
 
     /// Returns the lock client that sends this `Authorization` header, or why it is refused.
@@ -229,23 +231,34 @@ impl ListenerSecrets {
         self.tls.is_some() == earlier.tls.is_some() && (self.client_cas.is_empty() || same_cas)
     }
 
-    /// Like [`Self::is_authorized`], but also accepts the token as an HTTP Basic password, which is
-    /// all that a browser can send.
+    /// Returns whether a request with this `Authorization` header may read the page. It has the token as
+    /// a bearer token, or as the password of HTTP Basic.
     pub(super) fn is_browser_authorized(&self, authorization: Option<&[u8]>) -> bool {
-        let as_bearer = || {
+        let basic_password = || {
             let (scheme, encoded) = authorization?.split_at_checked(6)?;
             let pair =
                 STANDARD.decode(encoded).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic "))?;
-            Some([b"Bearer ", pair.splitn(2, |byte| *byte == b':').nth(1)?].concat())
+            Some(pair.splitn(2, |byte| *byte == b':').nth(1)?.to_vec())
         };
-        self.is_authorized(as_bearer().as_deref().or(authorization))
+        let presented = basic_password().or_else(|| Some(bearer_token(authorization)?.to_vec()));
+        self.tokens.is_none() || presented.is_some_and(|token| self.page_user(&token).is_some())
     }
 
-    /// Returns whether a viewer's request with this `Authorization` header may be served.
-    fn is_authorized(&self, authorization: Option<&[u8]>) -> bool {
-        let is_listed =
-            |presented| find_line(self.tokens.as_deref(), presented, str::to_owned).is_some();
-        self.tokens.is_none() || bearer_token(authorization).is_some_and(is_listed)
+    /// Returns the administrator or the viewer who has this password for the page.
+    pub(super) fn page_user(&self, password: &[u8]) -> Option<Caller> {
+        let roles = [
+            (ClientRole::Administrator, &self.admin_tokens),
+            (ClientRole::Anonymous, &self.tokens),
+        ];
+        roles.into_iter().find_map(|(role, lines)| {
+            let TokenLine { name, digest, .. } =
+                find_line(lines.as_deref(), password, str::to_owned)?.clone();
+            Some(Caller { role, name, node: None, token: Some(digest), is_strict: self.is_strict })
+        })
+    }
+
+    pub(super) fn has_administrators(&self) -> bool {
+        self.admin_tokens.as_ref().is_some_and(|lines| !lines.is_empty())
     }
 }
 
@@ -332,7 +345,7 @@ mod tests {
     fn only_listed_tokens_are_authorized() {
         let secrets = sample_secrets_with_tokens(&["0123456789abcdef", "fedcba9876543210"]);
         for good in ["Bearer 0123456789abcdef", "bearer fedcba9876543210"] {
-            assert!(secrets.is_authorized(Some(good.as_bytes())), "{good}");
+            assert!(secrets.is_browser_authorized(Some(good.as_bytes())), "{good}");
         }
         for bad in [
             "Bearer 0123456789abcdee",
@@ -343,10 +356,10 @@ mod tests {
             "0123456789abcdef",
             "",
         ] {
-            assert!(!secrets.is_authorized(Some(bad.as_bytes())), "{bad}");
+            assert!(!secrets.is_browser_authorized(Some(bad.as_bytes())), "{bad}");
         }
-        assert!(!secrets.is_authorized(None));
-        assert!(ListenerSecrets::default().is_authorized(None));
+        assert!(!secrets.is_browser_authorized(None));
+        assert!(ListenerSecrets::default().is_browser_authorized(None));
     }
 
     #[test]

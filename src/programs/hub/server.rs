@@ -55,7 +55,7 @@ impl Default for ServerLimits {
 pub enum ListenerService {
     /// The FleetLock API.
     Lock(Arc<FleetLockRequestHandler>),
-    /// The read-only web page and the fleet's metrics.
+    /// The web page and the fleet's metrics.
     View(Arc<CachedFleetReader>),
 }
 
@@ -108,10 +108,10 @@ impl HubServer {
         let graceful = GracefulShutdown::new();
         let mut stop = std::pin::pin!(stop);
         let mut follow_store = Box::pin(async {
-            let ListenerService::Lock(handler) = &self.site else {
-                return std::future::pending().await;
-            };
-            handler.follow_store().await
+            match &self.site {
+                ListenerService::Lock(handler) => handler.follow_store().await,
+                ListenerService::View(viewer) => viewer.follow_trend().await,
+            }
         });
         loop {
             let accepted = tokio::select! {
@@ -221,8 +221,8 @@ async fn serve_connection<S>(
                     Box::pin(view::serve_page_or_metrics(
                         &viewer,
                         &secrets,
-                        &connection,
-                        request.into_parts().0,
+                        (&connection, read_timeout),
+                        request,
                     ))
                     .await
                 }

@@ -79,7 +79,7 @@ pub(super) fn find_line<'a>(
 }
 
 /// Compares two tokens in a time that does not depend on where they differ.
-fn constant_time_eq(token: &[u8], presented: &[u8]) -> bool {
+pub(super) fn constant_time_eq(token: &[u8], presented: &[u8]) -> bool {
     let tag = |text: &[u8]| {
         let mut mac = Hmac::<Sha256>::new_from_slice(token).ok()?;
         mac.update(text);

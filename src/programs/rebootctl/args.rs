@@ -18,6 +18,7 @@ use super::{
     rollback::RollbackArgs,
     setup::args::{InitArgs, JoinArgs},
     shared_args::SharedCommand,
+    terminal::LayoutArgs,
     values::parse_duration_arg,
     windows::MaintenanceWindowsArgs,
 };
@@ -29,12 +30,14 @@ pub struct Args {
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: CliCommand,
+    #[command(flatten)]
+    pub layout: LayoutArgs,
 }
 
 /// The subcommands of `rebootctl`.
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
-    /// Show which machines hold the reboot lock, and what this machine is doing.
+    /// Show what this machine is doing, and which machines hold the reboot lock.
     Status(StatusArgs),
     /// Explain why this machine is, or is not, being updated or rebooted.
     Explain {
@@ -421,8 +424,8 @@ pub struct StatusArgs {
     /// Print in another program's format.
     #[arg(long, value_enum)]
     pub format: Option<StatusCompatFormat>,
-    /// Print the login message: at most two lines about a running or failed update, a halt or a
-    /// pending reboot. Usually prints nothing.
+    /// Print the login message: one line about a running or failed update, a halt, a pending
+    /// reboot or security updates. Usually prints nothing.
     #[arg(long, conflicts_with_all = ["json", "format", "endpoint", "group"])]
     pub brief: bool,
     /// Options that select the lock.

@@ -8,6 +8,8 @@ use lockkeeper_config::duration;
 /// Arguments of `log`.
 #[derive(Debug, clap::Args)]
 pub struct UpdateLogArgs {
+    /// Show the details of this entry. The oldest one has the number 1.
+    pub number: Option<usize>,
     /// Show only cycles since then: a duration ("30d") or a time ("2026-11-01").
     #[arg(long, value_name = "WHEN")]
     pub since: Option<PeriodStart>,

@@ -4,9 +4,13 @@
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::AgentStatusDoc;
 use lockkeeper_core::{
-    cycle::verdict::{Verdict, VerdictCode},
-    text::{ControlCharReplacement, format_time_ago, sanitized_prefix},
+    cycle::{
+        failure_reason::FailureReason,
+        verdict::{Verdict, VerdictCode},
+    },
+    text::{ControlCharReplacement, counted_with_verb, format_time_ago, sanitized_prefix},
 };
+use lockkeeper_fleet::describe::count_packages;
 
 const UPDATE_FAILURE_NOTICE_DELAY: SignedDuration = SignedDuration::from_hours(24);
 
@@ -16,8 +20,8 @@ const MAX_LOGIN_LINE_CHARS: usize = 300;
 /// Phases in which no update or reboot has touched the machine yet.
 const IDLE_PHASES: [&str; 4] = ["steady", "probing", "queued", "leaving"];
 
-/// Returns the login message: at most two lines, the more urgent first, or an empty string if
-/// nothing needs attention.
+/// Returns the login message: one line about the most urgent matter, or an empty string if there is
+/// none.
 #[must_use]
 pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
     let why = &doc.verdict;
@@ -95,15 +99,27 @@ pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
         .chain(verdict_text(VerdictCode::Denied))
         .chain(verdict_text(VerdictCode::Quarantined))
         .chain(waits);
-    let lines = lines.chain(reboot);
-    lines.take(2).map(|text| format_login_message_line(&text)).collect()
+    let mut lines = lines.chain(reboot).chain(staged_security_updates(doc));
+    let Some(first) = lines.next() else { return String::new() };
+    let more = if lines.next().is_some() { " (`rebootctl status` has more)" } else { "" };
+    format!("{}{more}\n", format_login_message_line(&FailureReason::parse(&first).summary))
+}
+
+fn staged_security_updates(doc: &AgentStatusDoc) -> Option<String> {
+    let count = count_packages(doc.staged.as_ref().filter(|_| doc.phase == "steady")?).security;
+    let staged = counted_with_verb(count, "security update", ("is", "are"));
+    // Another line quotes any other verdict, or leaves it out on purpose.
+    let waits = [VerdictCode::WindowClosed, VerdictCode::Frozen]
+        .iter()
+        .any(|code| doc.verdict.has_code(*code));
+    (count > 0 && waits).then(|| format!("{staged} staged; {}", doc.verdict.text))
 }
 
 /// Formats `text` as a single terminal line: replaces control characters and limits the length.
 fn format_login_message_line(text: &str) -> String {
     let more = if text.chars().count() > MAX_LOGIN_LINE_CHARS { "…" } else { "" };
     format!(
-        "lockkeeper: {}{more}\n",
+        "lockkeeper: {}{more}",
         sanitized_prefix(text, ControlCharReplacement::Space, MAX_LOGIN_LINE_CHARS)
     )
 }
@@ -262,8 +278,9 @@ mod tests {
         let mut doc = status_with_halt(sample_status_doc("steady", "up-to-date", ""), &bad);
         doc.reboot_needed = vec!["\r\u{9b}2J".to_owned()];
         let message = login_message_at_epoch(&doc);
-        assert_eq!(message.lines().count(), 2, "{message:?}");
+        assert_eq!(message.lines().count(), 1, "{message:?}");
         assert!(message.lines().all(|line| !line.contains(char::is_control)), "{message:?}");
-        assert!(message.chars().count() < 2 * (MAX_LOGIN_LINE_CHARS + 20));
+        assert!(message.ends_with("… (`rebootctl status` has more)\n"), "{message:?}");
+        assert!(message.chars().count() < MAX_LOGIN_LINE_CHARS + 50);
     }
 }

@@ -6,9 +6,10 @@ use clap::{Command, CommandFactory as _, Parser as _};
 
 use crate::args::Args;
 
-/// The headings of `--help` with their commands, everyday commands first. Every visible command
+/// The headings of `--help` with their commands, in the order of use. Every visible command
 /// must be listed.
 const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+    ("Setup commands", &["init", "join", "config", "windows", "hooks", "notify", "migrate"]),
     (
         "Everyday commands",
         &["status", "explain", "check", "plan", "apply", "reboot", "wait", "cancel", "log"],
@@ -17,9 +18,33 @@ const HELP_COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Fleet commands", &["nodes", "report", "forecast", "queue", "history", "halt", "resume"]),
     ("Lock commands", &["lock", "unlock", "set-max", "run", "send-need-reboot", "leave", "forget"]),
     ("Inspection commands", &["watch", "healthy", "workloads", "stale", "rehearse", "metrics"]),
-    ("Setup commands", &["init", "join", "config", "windows", "hooks", "notify", "migrate"]),
     ("Other commands", &["balancer", "channel", "slots", "help"]),
 ];
+
+/// What `rebootctl` without arguments lists.
+const COMMON_COMMANDS: [(&str, &str); 10] = [
+    ("init", "Set this machine up; `join` adds it to a fleet"),
+    ("status", "What this machine is doing, and what happens next"),
+    ("explain", "Why it waits, or why an update has failed"),
+    ("plan", "The updates that it will install"),
+    ("apply", "Install them now"),
+    ("log", "What was installed, and when"),
+    ("rollback", "Undo the last update"),
+    ("halt", "Stop all updates until `resume`"),
+    ("nodes", "The machines of the fleet"),
+    ("doctor", "Look for mistakes in the setup"),
+];
+
+fn command_with_common_commands() -> Command {
+    let all = Args::command();
+    let (header, literal) = (all.get_styles().get_header(), all.get_styles().get_literal());
+    let mut template =
+        format!("{{usage-heading}} {{usage}}\n\n{header}Common commands:{header:#}\n");
+    for (name, about) in COMMON_COMMANDS {
+        let _ = writeln!(template, "  {literal}{name:<9}{literal:#} {about}");
+    }
+    all.help_template(template + "\n`rebootctl --help` lists all commands.")
+}
 
 /// Parses the command line. On `--help` or a usage error, prints the message and exits.
 #[must_use]
@@ -27,7 +52,13 @@ pub fn parse_args() -> Args {
     // Rendering the grouped help is slow, so do it only after parsing has stopped with help or an
     // error.
     Args::try_parse().unwrap_or_else(|error| {
-        command_with_grouped_help().try_get_matches().err().unwrap_or(error).exit()
+        let has_arguments = std::env::args_os().len() > 1;
+        let command = if has_arguments {
+            command_with_grouped_help()
+        } else {
+            command_with_common_commands()
+        };
+        command.try_get_matches().err().unwrap_or(error).exit()
     })
 }
 

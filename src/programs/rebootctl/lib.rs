@@ -28,6 +28,7 @@ mod request_args;
 mod rollback;
 mod setup;
 mod shared_args;
+mod terminal;
 mod values;
 pub mod windows;
 
@@ -42,5 +43,6 @@ pub use output::format_for_terminal;
 /// Returns a [`CliError`] if the command fails. The program then exits with
 /// [`CliError::exit_code`]; [`error`] lists the codes.
 pub async fn run_cli(args: Args) -> Result<u8, CliError> {
+    args.layout.activate();
     commands::dispatch_subcommand(args).await
 }

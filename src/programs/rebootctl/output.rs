@@ -15,7 +15,7 @@ use lockkeeper_core::text::{
 };
 use serde_json::json;
 
-use super::error::CliError;
+use super::{error::CliError, terminal::Screen};
 
 /// The format in which a command prints its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +28,11 @@ impl OutputFormat {
     /// Returns the format that the `--json` flag selects.
     pub(crate) const fn from_json_flag(json: bool) -> Self {
         if json { Self::Json } else { Self::Text }
+    }
+
+    /// Returns the screen on which to lay the result out, if a person reads it.
+    pub(crate) fn screen(self) -> Option<Screen> {
+        Screen::for_stdout().filter(|_| self == Self::Text)
     }
 
     /// Prints `document` as JSON, or as the text that `render` returns for it.
@@ -84,6 +89,10 @@ pub(crate) async fn capture_output<T>(command: impl Future<Output = T>) -> (T, S
     CAPTURED
         .scope(RefCell::default(), async { (command.await, CAPTURED.with(RefCell::take)) })
         .await
+}
+
+pub(crate) fn is_captured() -> bool {
+    CAPTURED.try_with(|_| ()).is_ok()
 }
 
 /// Prints human-readable text with local times and without control characters. Returns exit code 0.

@@ -1,7 +1,6 @@
 //! Formats the staged update, kept-back packages and changelogs as text, for `rebootctl check` and
 //! `rebootctl plan`.
 
-use lockkeeper_core::text::counted;
 use std::fmt::Write;
 
 use jiff::Timestamp;
@@ -20,7 +19,7 @@ use lockkeeper_core::{
         kept_back::KeptBackPackage,
         plan::{PackageChange, Plan, SystemImage},
     },
-    text::{ControlCharReplacement, replace_control_chars},
+    text::{ControlCharReplacement, counted, replace_control_chars},
 };
 use lockkeeper_host::os_release;
 
@@ -80,34 +79,40 @@ fn format_update_plan(plan: &Plan, details: Option<&StagedPlanDetails>) -> Strin
     let release_suffix =
         release.map(|version| format!(" of release {version}")).unwrap_or_default();
     let _ = writeln!(text, "\nstaged {id}{release_suffix}: {count}, {bytes}");
-    for removed in &plan.removes {
-        let _ = writeln!(text, "{removed} will be removed by this update");
-    }
-    let reboot = plan.packages_needing_reboot();
-    if !reboot.is_empty() {
-        let _ = writeln!(text, "a reboot is expected because of {}", reboot.join(", "));
-    }
-    if let Some(trial) = details.and_then(|details| details.kernel_trial.as_ref()) {
-        let _ = writeln!(text, "{trial}");
-    }
-    for missing in details.iter().flat_map(|details| &details.without_rollback) {
-        let _ = writeln!(text, "cannot roll back {missing}");
-    }
-    for skipped in details.iter().flat_map(|details| &details.skipped_files) {
-        let _ = writeln!(text, "{skipped}");
-    }
-    for step in &plan.converts {
-        let _ = writeln!(text, "{step}; if this update fails, it is not rolled back");
-    }
-    let old_kernels = details.map_or(&[][..], |details| &details.old_kernels);
-    if !old_kernels.is_empty() {
-        let old = old_kernels.join(", ");
-        let _ = writeln!(
-            text,
-            "old kernels will be removed once this machine is healthy after the update: {old}"
+    let reboot = plan.packages_needing_reboot().join(", ");
+    let reboot = (!reboot.is_empty()).then(|| format!("a reboot is expected because of {reboot}"));
+    let mut notes = describe_consequences(plan, details);
+    notes.splice(plan.removes.len()..plan.removes.len(), reboot);
+    notes.into_iter().fold(text, |text, note| text + &note + "\n")
+}
+
+/// Returns a sentence for each thing that the update does besides upgrading, beginning with its removals.
+pub(super) fn describe_consequences(
+    plan: &Plan,
+    details: Option<&StagedPlanDetails>,
+) -> Vec<String> {
+    let mut notes: Vec<_> = plan
+        .removes
+        .iter()
+        .map(|removed| format!("{removed} will be removed by this update"))
+        .collect();
+    if let Some(details) = details {
+        notes.extend(details.kernel_trial.iter().map(ToString::to_string));
+        notes.extend(
+            details.without_rollback.iter().map(|missing| format!("cannot roll back {missing}")),
         );
+        notes.extend(details.skipped_files.iter().map(ToString::to_string));
     }
-    text
+    notes.extend(
+        plan.converts
+            .iter()
+            .map(|step| format!("{step}; if this update fails, it is not rolled back")),
+    );
+    let old = details.map(|details| details.old_kernels.join(", ")).filter(|old| !old.is_empty());
+    notes.extend(old.map(|old| {
+        format!("old kernels will be removed once this machine is healthy after the update: {old}")
+    }));
+    notes
 }
 
 fn format_container_updates(updates: &[ContainerUpdate]) -> String {
@@ -125,7 +130,7 @@ fn format_container_updates(updates: &[ContainerUpdate]) -> String {
 
 /// Formats a staged system image: `staged 0123456789ab: image 2026.11.3 (4567890abcde), 1.2 GB, in
 /// slot b; …`
-fn format_image_plan(
+pub(super) fn format_image_plan(
     plan: &Plan,
     image: &SystemImage,
     details: Option<&StagedPlanDetails>,
@@ -160,7 +165,7 @@ fn package_inclusion_reason(
 }
 
 /// Formats a byte count in decimal units, with at most three significant digits: `1.5 MB`.
-fn format_byte_size(bytes: u64) -> String {
+pub(super) fn format_byte_size(bytes: u64) -> String {
     const BYTE_SIZE_UNITS: [&str; 4] = ["B", "kB", "MB", "GB"];
     let (mut value, mut unit) = (bytes, 0);
     let mut tenths = 0;

@@ -1,7 +1,6 @@
 //! Formats the agent's documents and the lock's state as text, for `status`, `explain`, `doctor`
 //! and other commands. Performs no I/O.
 
-use lockkeeper_core::text::counted;
 use std::fmt::Write;
 
 use jiff::Timestamp;
@@ -11,7 +10,8 @@ use lockkeeper_core::{
     lock::history::LockHistoryEntry,
     reboot::stale::{StaleUnitAction, StaleUnitsReport},
     text::{
-        ControlCharReplacement, format_time_ago, format_utc, sanitize_to_one_line, sanitized_prefix,
+        ControlCharReplacement, counted, format_time_ago, format_utc, sanitize_to_one_line,
+        sanitized_prefix,
     },
 };
 use lockkeeper_doctor::{DoctorFinding, FindingSeverity};
@@ -38,16 +38,21 @@ fn is_lock_state_unknown(lock: &LockGroupDoc) -> bool {
     lock.seen.is_none() && lock.max == 0
 }
 
-/// Formats one group's lock for `status`: free slots, holders, queue and halts. `resume` is the
-/// command to suggest for lifting a halt.
-#[must_use]
-pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> String {
-    let mut text = match (&lock.error, lock.seen) {
+/// Formats the first two lines of locksmith's status.
+pub(super) fn format_slot_counts(lock: &LockGroupDoc) -> String {
+    match (&lock.error, lock.seen) {
         (error, None) if error.is_some() || is_lock_state_unknown(lock) => {
             "Available: unknown\nMax: unknown\n".to_owned()
         }
         _ => format!("Available: {}\nMax: {}\n", lock.available, lock.max),
-    };
+    }
+}
+
+/// Formats one group's lock for `status`: free slots, holders, queue and halts. `resume` is the
+/// command to suggest for lifting a halt.
+#[must_use]
+pub fn format_group_lock(lock: &LockGroupDoc, now: Timestamp, resume: &str) -> String {
+    let mut text = format_slot_counts(lock);
     if !lock.holders.is_empty() {
         let rows = lock.holders.iter().map(|h| {
             let phase = if h.overdue {

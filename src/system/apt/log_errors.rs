@@ -20,7 +20,7 @@ pub(super) fn summarize_apt_log_errors(log: &str) -> String {
             line.strip_prefix("E: ").filter(|text| !text.starts_with("Sub-process "))
         {
             let is_of_a_hook = HOOK_ERROR_PREFIXES.iter().any(|begin| text.starts_with(begin));
-            errors.push(append_quote(
+            errors.push(failure_reason::with_quote(
                 text,
                 &if is_of_a_hook { quote_script_output(&lines[..index]) } else { String::new() },
             ));
@@ -98,7 +98,7 @@ fn parse_package_name(text: &str) -> Option<&str> {
 fn explain_dpkg_error(lines: &[&str], index: usize) -> String {
     let below =
         lines.get(index + 1).copied().filter(|next| next.starts_with(' ')).unwrap_or_default();
-    append_quote(
+    failure_reason::with_quote(
         below.trim(),
         &if below.contains("script") {
             quote_script_output(&lines[..index])
@@ -106,10 +106,6 @@ fn explain_dpkg_error(lines: &[&str], index: usize) -> String {
             String::new()
         },
     )
-}
-
-fn append_quote(text: &str, quote: &str) -> String {
-    if quote.is_empty() { text.to_owned() } else { format!("{text}: {quote}") }
 }
 
 /// Prefixes of the log lines that dpkg and apt print themselves, as opposed to the output of
@@ -179,7 +175,7 @@ mod tests {
     fn nginx_is_quoted_once_with_its_own_error() {
         let log = include_str!("../../../tests/fixtures/apt/debian-12/nginx-postinst.txt");
         let why = "installed nginx package post-installation script subprocess returned error exit status 1: \
-                   [emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1";
+                   “[emerg] unknown directive \"ssl_strict\" in /etc/nginx/conf.d/hardening.conf:1”";
         assert_eq!(
             summarize_apt_log_errors(log),
             format!("processing package nginx (--configure): {why}")
@@ -212,7 +208,7 @@ mod tests {
                    dpkg: dependency problems prevent configuration of meta:\n meta depends on linux-image-99; however:\n\
                    dpkg: error processing package meta (--configure):\n dependency problems - leaving unconfigured\n";
         let expected =
-            "exit status 1: [1mthree; four; five; run-parts: dkms exited with return code 11";
+            "exit status 1: “[1mthree; four; five; run-parts: dkms exited with return code 11”";
         assert!(
             summarize_apt_log_errors(log).contains(expected),
             "{}",

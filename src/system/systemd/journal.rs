@@ -83,13 +83,19 @@ impl Systemd {
 }
 
 impl Systemd {
-    /// Returns the last lines that a system unit has logged since its latest start, or `None` if
-    /// they cannot be read.
-    pub async fn unit_log_tail_since_start(&self, name: &str, lines: usize) -> Option<String> {
+    /// Returns the last lines that a system unit has logged since `margin` before its latest start,
+    /// or `None` if they cannot be read.
+    pub async fn unit_log_tail_since_start(
+        &self,
+        name: &str,
+        margin: Duration,
+        lines: usize,
+    ) -> Option<String> {
         // Conditions are checked before the first command. Other timestamps miss `ExecStartPre=`, or move on
         // while the unit waits for its restart.
         let micros: u64 =
             self.read_common_unit_properties(name).await.ok()?.get_or_default("ConditionTimestamp");
+        let micros = u128::from(micros).saturating_sub(margin.as_micros());
         let command = HostCommand::new("journalctl")
             .args(["--quiet", "--no-pager", "--output=cat", "--boot", "--reverse"])
             .arg(format!("--lines={lines}"))

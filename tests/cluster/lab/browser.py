@@ -62,11 +62,11 @@ class Browser:
 
     def value(self, expression: str) -> Any:
         """The value of a JavaScript expression; this works with the page's scripts off, too."""
-        return self.call("Runtime.evaluate", expression=expression, returnByValue=True)["result"].get("value")
+        return self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)["result"].get("value")
 
     def texts(self, selector: str) -> list[str]:
         """The visible text of each such element."""
-        return self.value(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.innerText.trim())")
+        return self.value(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => (e.innerText ?? e.textContent).trim())")
 
     def open(self, url: str) -> None:
         """Loads a page."""
@@ -80,9 +80,29 @@ class Browser:
             self.value(f"window.left = true; document.querySelector({json.dumps(selector)}).click()")
         self._loaded()
 
-    def screen(self, width: int, scheme: str = "light", media: str = "screen") -> None:
+    def press(self, label: str) -> None:
+        """Follows the first link, or presses the first button, whose text or label begins with this."""
+        is_it = f"e => [e.ariaLabel, e.innerText].some(text => text?.startsWith({json.dumps(label)}))"
+        marked = f"[...document.querySelectorAll('a, button')].find({is_it}).toggleAttribute('data-pressed')"
+        assert self.value(marked), f"no {label!r} in {self.texts('body')}"
+        self.click("[data-pressed]")
+
+    def fill(self, **fields: str) -> None:
+        """Types into the fields with these names."""
+        for name, text in fields.items():
+            self.value(f"document.querySelector('[name={name}]').value = {json.dumps(text)}")
+
+    def key(self, name: str, loads_page: bool = False) -> None:
+        """Presses Tab or Enter."""
+        code, text = {"Tab": (9, ""), "Enter": (13, "\r")}[name]
+        self.value(f"window.left = {json.dumps(loads_page)}")
+        for kind in ("keyDown", "keyUp"):
+            self.call("Input.dispatchKeyEvent", type=kind, key=name, windowsVirtualKeyCode=code, text=text)
+        self._loaded()
+
+    def screen(self, width: int, scheme: str = "light", media: str = "screen", height: int = 800) -> None:
         """Behaves like another device."""
-        self.call("Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=False)
+        self.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
         self.call("Emulation.setEmulatedMedia", media=media, features=[{"name": "prefers-color-scheme", "value": scheme}])
 
     def picture(self, file: Path) -> None:

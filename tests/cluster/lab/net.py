@@ -102,8 +102,9 @@ class Net:
         does not within half a second is not there. The answer may take until `timeout`.
         """
         connection = _Connection(self, address, port, timeout, tls)
+        headers = {"Authorization": f"Bearer {token}", "fleet-lock-protocol": "true"} if token else {}
         try:
-            connection.request("POST" if body is not None else "GET", path, body, {"Authorization": f"Bearer {token}"} if token else {})
+            connection.request("POST" if body is not None else "GET", path, body, headers)
             answer = connection.getresponse()
             return answer.status, answer.read()
         except http.client.HTTPException as error:

@@ -72,6 +72,10 @@ class RealPackages:
         """All of Debian's updates. After a point release there are few, so those of `COMMON_UPDATES` are made if necessary."""
         return self.updates_of(COMMON_UPDATES) | self.updates
 
+    def security_updates(self) -> set[str]:
+        """The names of the updates that Debian's security archive has."""
+        return set(re.findall(r"^Inst (\S+) .*Debian-Security", self._apt(self._dir, "--simulate", "dist-upgrade"), re.MULTILINE))
+
     def raised(self, debs: Iterable[Deb], number: int, conffiles: dict[str, dict[str, str]] | None = None) -> dict[str, Deb]:
         """These packages in the version `+labNUMBER`, in which every program, library and conffile differs.
 
@@ -158,10 +162,7 @@ class RealPackages:
 def with_fault(deb: Deb, program: str, fault: str, directory: Path) -> Path:
     """A copy of the package in `directory`, whose `program` runs the shell commands `fault` before it does its work."""
     real = f"/usr/lib/lab-real/{Path(program).name}"
-    result = directory / deb.file.name
-    with tempfile.TemporaryDirectory(dir=directory) as work:
-        tree = Path(work, "tree")
-        host.command("dpkg-deb", "--raw-extract", deb.file, tree)
+    with _rebuilt(deb, directory) as tree:
         wrapper, moved = Path(f"{tree}{program}"), Path(f"{tree}{real}")
         moved.parent.mkdir(parents=True)
         wrapper.rename(moved)
@@ -172,8 +173,25 @@ def with_fault(deb: Deb, program: str, fault: str, directory: Path) -> Path:
         digest = hashlib.md5(wrapper.read_bytes()).hexdigest()
         listed = digests.read_text(encoding="utf-8").replace(f"  {program[1:]}\n", f"  {real[1:]}\n")
         digests.write_text(f"{listed}{digest}  {program[1:]}\n", encoding="utf-8")
-        host.command("dpkg-deb", "--nocheck", "-Zzstd", "-z1", "--build", tree, result)
-    return result
+    return directory / deb.file.name
+
+
+def with_other_library(deb: Deb, program: str, libraries: tuple[bytes, bytes], directory: Path) -> Path:
+    """A copy of the package in `directory`, whose `program` needs the second of these libraries in place of the first."""
+    with _rebuilt(deb, directory) as tree:
+        file = Path(f"{tree}{program}")
+        file.write_bytes(file.read_bytes().replace(*libraries))
+    return directory / deb.file.name
+
+
+@contextlib.contextmanager
+def _rebuilt(deb: Deb, directory: Path) -> Iterator[Path]:
+    """Yields the unpacked package, and then builds it into `directory`."""
+    with tempfile.TemporaryDirectory(dir=directory) as work:
+        tree = Path(work, "tree")
+        host.command("dpkg-deb", "--raw-extract", deb.file, tree)
+        yield tree
+        host.command("dpkg-deb", "--nocheck", "-Zzstd", "-z1", "--build", tree, directory / deb.file.name)
 
 
 def _write_index(directory: Path) -> None:

@@ -232,12 +232,12 @@ class Repo:
 
     # ---- the nodes' side ----
 
-    def trust(self, node: Machine) -> None:
-        """Makes this archive the only one a node knows."""
-        node.write("/usr/share/keyrings/lab.gpg", (self._dir / "archive.gpg").read_bytes())
+    def trust(self, node: Machine, name: str = "lab") -> None:
+        """Makes this archive the only one a node knows under this name."""
+        node.write(f"/usr/share/keyrings/{name}.gpg", (self._dir / "archive.gpg").read_bytes())
         node.write(
-            "/etc/apt/sources.list.d/lab.sources",
-            f"Types: deb\nURIs: {self._url}\nSuites: lab\nComponents: main\nSigned-By: /usr/share/keyrings/lab.gpg\n",
+            f"/etc/apt/sources.list.d/{name}.sources",
+            f"Types: deb\nURIs: {self._url}\nSuites: lab\nComponents: main\nSigned-By: /usr/share/keyrings/{name}.gpg\n",
         )
 
     # ---- inner works ----

@@ -40,7 +40,7 @@ def scenario(lab: Lab) -> None:
     node.script(f"systemctl daemon-reload; systemctl start lab-late; systemctl enable -q {UNIT}; touch {OK}")
 
     reboot(node)
-    failing(node, "check 10-ok failed with exit status 1: not yet")
+    failing(node, "check 10-ok failed with exit status 1: “not yet”")
     assert active(node, "lockkeeperd.service") and active(node, "lab-late.service") and not blessed(node)
     assert node.run("rebootctl", "healthy", check=False).returncode == 1
     node.script(f"touch {OK}")

@@ -38,7 +38,7 @@ name = "fast"
 command = ["/usr/bin/test", "-e", "/usr/share/lab-shop/version"]
 """
 SENTENCES = [
-    "check 10-shop.sh failed with exit status 3: looking; version 2.0 is bad",
+    "check 10-shop.sh failed with exit status 3: “looking; version 2.0 is bad”",
     "check 40-slow took longer than 2 s",
     f"check {GREENBOOT}/required.d/20-green.sh failed with exit status 4",
     "probe shop: 404 Not Found",
@@ -71,8 +71,8 @@ def scenario(lab: Lab) -> None:
     assert observer.went_out() == [first.name], observer.went_out()
     assert named(first.journal("-u", "lockkeeperd")), "the journal names them"
     executor = first.journal("-u", "lockkeeper-executor")
-    assert f"check {GREENBOOT}/wanted.d/30-wish.sh failed with exit status 1: a wish; the check is optional, so this is only logged" in executor
-    assert "check 05-old.sh failed with exit status 1: it is always so; it already fails before the update" in executor
+    assert f"check {GREENBOOT}/wanted.d/30-wish.sh failed with exit status 1: “a wish”; the check is optional, so this is only logged" in executor
+    assert "check 05-old.sh failed with exit status 1: “it is always so”; it already fails before the update" in executor
     assert "Starting lockkeeper-check" not in first.journal(), "a check that is made is no news"
     assert first.path("/root/green").exists(), "a check may write where it likes"
     assert not first.run("pgrep", "-f", "sleep 61[12]", check=False).stdout, "nothing of a slow check is left"

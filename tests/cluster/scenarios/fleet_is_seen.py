@@ -141,24 +141,24 @@ def the_page_agrees_with_rebootctl(lab: Lab, browser: Browser, url: str, webs: l
     browser.screen(1200)
 
     def agree(*args: str) -> bool:
-        table = [re.split("  +", line) for line in webs[0].rebootctl("nodes", "--long", *args).stdout.splitlines()[1:]]
-        shown = [browser.texts(f"#machines tbody tr > :nth-child({column})") for column in range(1, 6)]
-        return list(zip(*shown)) == [(*row[:3], row[8], row[3]) for row in table]
+        listed = said(webs[0], "nodes", *args).values()
+        rows = zip(browser.texts(page.NAMES), browser.texts("#machines tbody tr > :nth-child(3)"))
+        return [row for row in rows if row[0] != "db-1"] == [(one["name"], f"{count} other" if (count := one["report"]["staged"]["all"]) else "none") for one in listed if one["name"] != "db-1"]
 
     until("both say the same", lambda: browser.open(url) or agree(), 20, seen=lambda: browser.texts("#machines tr"))
     assert browser.texts(page.NAMES) == ["db-1", "ops", *(node.name for node in webs)]
-    assert browser.texts("#attention h3") == ["Not back"]
-    assert browser.texts("#forecast tbody th") == ["web-2", "web-3", "web-4"]
+    assert browser.texts(page.INCIDENTS) == ["Not back: db-1"]
+    assert sorted(browser.texts("#timeline .lane:has(.expected) a")) == ["web-2", "web-3", "web-4"]
     page.suits_every_reader(browser, "fleet")
     browser.click("a[href*='sort=staged']")
     assert agree("--sort", "staged") and browser.texts(page.NAMES)[0] == "web-2"
-    browser.click("a[href*='verdict=window-closed']")
+    browser.open(f"{url}?sort=staged&verdict=window-closed")
     assert agree("--sort", "staged", "--verdict", "window-closed")
-    browser.value("document.querySelector('[name=q]').value = 'B-3'")
+    browser.fill(search="B-3")
     browser.click("button")
     assert browser.texts(page.NAMES) == ["web-3"]
     browser.click(f"{page.NAMES} a")
-    assert browser.texts("#history td:nth-child(2)") == ["unlocked", "locked"]
+    assert browser.texts("#history td:nth-child(3)") == ["released its slot in default", "took a slot in default"]
     page.suits_every_reader(browser, "machine")
     browser.call("Emulation.setScriptExecutionDisabled", value=False)
     browser.open(url)
@@ -166,7 +166,7 @@ def the_page_agrees_with_rebootctl(lab: Lab, browser: Browser, url: str, webs: l
 
 def it_comes_back(browser: Browser, lost: Node, other: Node, inbox: Inbox) -> None:
     """While the webhook is down, and another machine is renamed. The page and `--watch` follow by themselves."""
-    browser.value("document.querySelector('[name=q]').value = 'half typed'")
+    browser.value("document.querySelector('[name=search]').value = 'half typed'")
     other.enter("systemd-run", "--property=StandardOutput=file:/root/watched", "rebootctl", "nodes", "--watch", "--json")
     until("the list is printed", lambda: other.read("/root/watched"))
     other.enter("hostname", "shop-1")
@@ -176,8 +176,8 @@ def it_comes_back(browser: Browser, lost: Node, other: Node, inbox: Inbox) -> No
     inbox.status = 200
     [message] = until("it is reported back", lambda: inbox.messages("back"))
     assert message["subject"] == "Back: db-1", message
-    until("the page follows", lambda: "shop-1" in browser.texts(page.NAMES) and "Not back" not in browser.texts("#attention h3"))
-    assert browser.value("document.querySelector('[name=q]').value") == "half typed"
+    until("the page follows", lambda: "shop-1" in browser.texts(page.NAMES) and "Not back: db-1" not in browser.texts(page.INCIDENTS))
+    assert browser.value("document.querySelector('[name=search]').value") == "half typed"
     until("the list follows", lambda: "shop-1" in other.read("/root/watched").rpartition("\n")[0])
     names = [json.loads(line)[other.id]["name"] for line in other.read("/root/watched").split("\n")[:-1]]
     assert (names[0], names[-1]) == ("web-1", "shop-1"), names

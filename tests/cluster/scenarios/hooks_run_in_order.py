@@ -47,7 +47,7 @@ def scenario(lab: Lab) -> None:
     assert "sleep 600" not in node.script("ps ax"), "it is still running"
     node.path("/etc/lockkeeper/hooks.d/pre-lock/10-never").unlink()
 
-    refused(node, "hook pre-apply/60-no failed with exit status 3: the pool does not answer")
+    refused(node, "hook pre-apply/60-no failed with exit status 3: “the pool does not answer”")
     assert lab.at_rest(), lab.etcd.slots()
     assert on(node, "1.0", PACKAGES), node.versions(PACKAGES)
     assert order(node) == ["pre-lock", "pre-lock", "pre-apply", "in-service"], order(node)

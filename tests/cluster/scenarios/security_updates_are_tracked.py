@@ -78,7 +78,7 @@ def scenario(lab: Lab) -> None:
         assert opened["subject"].startswith("shop: Security updates overdue: web-"), opened
 
         update(looking)
-        until("the page is clear", lambda: browser.open(url) or not browser.texts("#attention h3"), 30, 1)
+        until("the page is clear", lambda: browser.open(url) or browser.texts(page.INCIDENTS) == ["Nothing needs attention"], 30, 1)
         [closed] = until("its end is sent", lambda: inbox.messages("resolved"), MESSAGE_TIMEOUT, 1)
         assert (closed["problem_id"], closed["status"]) == (opened["problem_id"], "closed"), closed
         page.kept_to_itself(browser, hub.address)
@@ -118,8 +118,8 @@ def machines_waiting_for(node: Node, cve: str) -> list[str] | None:
 
 def look_at_pages(browser: Browser, url: str, cve: str) -> None:
     browser.open(url)
-    assert browser.texts("#attention h3") == ["Security updates overdue"]
-    browser.value(f"document.querySelector('[name=cve]').value = '{cve}'")
+    assert browser.texts(page.INCIDENTS) == ["Security updates overdue: web-2"]
+    browser.fill(search=cve)
     browser.click("button")
     assert browser.texts(page.NAMES) == ["web-2"]
     page.suits_every_reader(browser, "search")

@@ -195,12 +195,12 @@ async fn exactly_the_failing_checks_and_probes_are_reported() {
     assert_eq!(
         machine.verify_failures().await,
         [
-            "check 10-disk.sh failed with exit status 3: disk is full",
+            "check 10-disk.sh failed with exit status 3: “disk is full”",
             "check 30-slow took longer than 1 s",
             "check 40-open cannot be run: /etc/lockkeeper/health.d/40-open can be written by others \
              (chmod go-w /etc/lockkeeper/health.d/40-open)",
             "probe gone: connection refused",
-            "probe slow failed with exit status 4: slow",
+            "probe slow failed with exit status 4: “slow”",
             "probe none cannot be run: cannot inspect /usr/local/bin/none: No such file or \
              directory (os error 2)",
         ]

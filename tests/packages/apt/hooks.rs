@@ -113,7 +113,7 @@ async fn scripts_and_hooks_can_print_and_failures_quote_their_output() {
 
     archive.publish(&[Package::new("loud", "1.2").script("preinst", "echo no licence; exit 1")]);
     let report = format!("{:?}", apply(&system, &check_and_stage(&system).await.id).await);
-    assert!(report.contains("exit status 1: no licence"), "{report}");
+    assert!(report.contains("exit status 1: “no licence”"), "{report}");
 }
 
 /// Mounts the test system's `/usr` read-only, with apt hooks that make it writable while dpkg runs.

@@ -32,7 +32,7 @@ async fn exactly_the_release_is_installed_and_then_reported_as_current() {
     let fixture = ChannelFixture::new().await;
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None, "nothing is planned without a release");
-    let none = "stable has no release for this node";
+    let none = "stable has no release for this machine";
     assert_eq!(
         kept_back_by_release(&report),
         [format!("alpha 1.2: {none}"), format!("beta 1.2: {none}")]
@@ -217,7 +217,7 @@ async fn a_rolled_back_release_is_not_offered_to_the_node_again() {
     channel::deny_rolled_back_release(&fixture.places(), &fixture.node.layout, &plan.id).unwrap();
     let (report, release) = fixture.check().await;
     assert_eq!(report.plan, None);
-    let expected = "1.0.0 failed on this node (run `rebootctl allow 1.0.0` to try it again)";
+    let expected = "1.0.0 failed on this machine (run `rebootctl allow 1.0.0` to try it again)";
     assert_eq!(release.held, [expected]);
     let denials = fixture.places().load_release_history().unwrap().denied_releases_with_plans();
     assert_eq!(denials, [(Version::new(1, 0, 0), [plan.id.clone()].into())].into());

@@ -131,7 +131,12 @@ async fn the_page_the_ping_and_the_alert_rules_report_every_outage_and_overdue_s
             ),
         ];
         for (title, _, is_true) in truths {
-            let says = [page.contains(&format!("<h3>{title}</h3>")), ping_body.contains(title)];
+            let headline = if title.starts_with("Down") {
+                "which is out of service</h2>".to_owned()
+            } else {
+                format!("<h2>{title}: ")
+            };
+            let says = [page.contains(&headline), ping_body.contains(title)];
             assert_eq!(says, [is_true; 2], "{title}: {machines:?}");
             seen.insert((title, is_true));
         }

@@ -144,7 +144,7 @@ async fn airlock_is_retried_when_full_after_a_race_and_without_etcd() {
         updates,
         [
             "another machine (failed_lock: all 1 semaphore slots currently locked)".to_owned(),
-            "another node (failed_lock: conflict on semaphore detected, aborting)".to_owned(),
+            "another machine (failed_lock: conflict on semaphore detected, aborting)".to_owned(),
             format!("{url}: 500 failed_sem_init: context deadline exceeded"),
         ]
     );
@@ -190,7 +190,7 @@ async fn poseidons_lock_held_delays_acquire_and_counts_as_success_on_release() {
     let store = client(&server.url);
     let (token, updates) = acquire(&store).await;
     token.unwrap();
-    assert_eq!(updates, ["another node (lock_held: reboot lease held by 4f2a)"]);
+    assert_eq!(updates, ["another machine (lock_held: reboot lease held by 4f2a)"]);
     release(&store).await.unwrap();
     assert_eq!(store.leave_queues(&groups(), &claim().node, "n").await.unwrap(), None);
     assert_eq!(server.requests().len(), 4);

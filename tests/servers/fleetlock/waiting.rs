@@ -72,7 +72,7 @@ async fn only_the_front_of_a_long_line_is_in_the_store_and_all_keep_their_order(
     for id in 0..250 {
         last = lock(&url, &id.to_string(), "g").await;
     }
-    assert!(last.problem().1.ends_with("249 nodes are before you"), "{last:?}");
+    assert!(last.problem().1.ends_with("249 machines are before you"), "{last:?}");
     assert_eq!((last.header("retry-after"), last.header("fleet-lock-wait")), (Some("240"), None));
     let stored =
         async |store: &SlotStore| store.read_fleet().await.unwrap().groups["g"].queue.len();

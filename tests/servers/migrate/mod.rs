@@ -282,7 +282,7 @@ async fn a_concurrent_lock_stops_the_migration_halfway_and_is_reported() {
     assert_eq!(holders.iter().map(|h| h.node.as_str()).collect::<Vec<_>>(), ["ab", "xy"]);
     let (code, again) = fleet.migrate(&["airlock"]).await;
     assert_eq!(code, 1);
-    assert!(again.contains("3 nodes would hold a slot, including"), "{again}");
+    assert!(again.contains("3 machines would hold a slot, including"), "{again}");
 }
 
 #[tokio::test]

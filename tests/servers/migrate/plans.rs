@@ -58,7 +58,7 @@ fn invalid_semaphore_values_are_refused() {
         (r#"{"semaphore":0,"max":0,"holders":null}"#, "max is not a valid number of slots"),
         (r#"{"semaphore":-2,"max":-2,"holders":[]}"#, "max is not a valid number of slots"),
         (r#"{"semaphore":0,"max":99999999999,"holders":[]}"#, "max is not a valid number of slots"),
-        (r#"{"semaphore":-1,"max":1,"holders":["a","b"]}"#, "2 nodes hold a slot, but max is 1"),
+        (r#"{"semaphore":-1,"max":1,"holders":["a","b"]}"#, "2 machines hold a slot, but max is 1"),
         (r#"{"semaphore":1,"max":1,"holders":["a"]}"#, "do not add up"),
         (r#"{"semaphore":0,"max":1,"holders":[]}"#, "do not add up"),
         (r#"{"semaphore":0,"max":1,"holders":[""]}"#, "is not a valid node id"),
@@ -140,7 +140,7 @@ fn the_plan_depends_on_the_existing_group() {
             true,
             "was set to 2 in lockkeeper: make them equal (`rebootctl set-max 3",
         ),
-        (existing_group(3, &["x", "y"], true), true, "4 nodes would hold a slot, including"),
+        (existing_group(3, &["x", "y"], true), true, "4 machines would hold a slot, including"),
         (halted_group(), true, "halted here by web-1: bad release"),
     ] {
         let (was_refused, text) =

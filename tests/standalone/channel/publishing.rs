@@ -133,7 +133,7 @@ async fn publisher_starts_again_from_the_server_and_the_keys_even_after_the_expi
     fs::rename(laptop.join("from-a-node"), beside_keys).unwrap();
     assert!(run_ok(&laptop, &["pull", url]).await.contains("the online signature has expired"));
     let publish = ["publish", "../channel/public"];
-    assert!(run_failing(&laptop, &publish).await.contains("nodes would refuse it"));
+    assert!(run_failing(&laptop, &publish).await.contains("machines would refuse it"));
     add_release(&laptop, "1.1.0").await;
     run_ok(&laptop, &publish).await;
     assert_eq!(lab.offered_versions().await.unwrap(), ["1.0.0", "1.1.0"]);

@@ -74,7 +74,7 @@ async fn nodes_roll_back_only_if_the_recall_names_a_rollback_target() {
         Some("2028.2.1")
     );
     let shown = run_ok(channel_dir, &["show"]).await;
-    let line = "recalled: it eats disks, nodes that run it roll back to 2028.1.0\n";
+    let line = "recalled: it eats disks, machines that run it roll back to 2028.1.0\n";
     assert!(shown.contains(line) && shown.matches("roll back").count() == 1, "{shown}");
 }
 

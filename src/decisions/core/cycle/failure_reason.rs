@@ -36,6 +36,65 @@ const MACHINE_CAUSED_ERROR_MESSAGES: &[&str] = &[
     "Disk quota exceeded",
 ];
 
+const QUOTE_START: &str = ": “";
+const QUOTE_END: char = '”';
+const LOG_CLAUSE: &str = "; log: ";
+
+/// The parts of a reason, or of a sentence that contains one. Reasons are stored and sent as one line,
+/// because older agents and hubs pass them on; [`with_quote`] and [`with_log`] mark the parts in it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FailureReason {
+    /// What lockkeeper has observed.
+    pub summary: String,
+    /// The lines that the failing programs have printed.
+    pub output: Vec<String>,
+    /// The file that has the whole output, or the command that shows it.
+    pub log: Option<String>,
+}
+
+impl FailureReason {
+    /// A line without marks, as from version 0.2, is all summary.
+    #[must_use]
+    pub fn parse(line: &str) -> Self {
+        let line = sanitize_to_one_line(line);
+        let (mut reason, mut rest) = (Self::default(), line.as_str());
+        while let Some((before, quoted)) = rest.split_once(QUOTE_START) {
+            // Shortening may have removed the closing mark.
+            let (output, after) = quoted.split_once(QUOTE_END).unwrap_or((quoted, ""));
+            reason.summary.push_str(before);
+            reason.output.extend(output.split("; ").map(str::to_owned));
+            rest = after;
+        }
+        reason.summary.push_str(rest);
+        if let Some((before, log)) = reason.summary.split_once(LOG_CLAUSE) {
+            let (log, after) = log.split_at(
+                [";", ", ", " (", ")"]
+                    .iter()
+                    .filter_map(|end| log.find(end))
+                    .min()
+                    .unwrap_or(log.len()),
+            );
+            (reason.log, reason.summary) = (Some(log.to_owned()), format!("{before}{after}"));
+        }
+        reason
+    }
+}
+
+/// Appends a program's `output`, from [`extract_error_from_output`], to a `sentence` about it.
+#[must_use]
+pub fn with_quote(sentence: &str, output: &str) -> String {
+    if output.is_empty() {
+        return sentence.to_owned();
+    }
+    format!("{sentence}{QUOTE_START}{}{QUOTE_END}", output.replace(['“', QUOTE_END], "\""))
+}
+
+/// Appends the path of the file with the whole output to `reason`.
+#[must_use]
+pub fn with_log(reason: &str, log: impl std::fmt::Display) -> String {
+    format!("{reason}{LOG_CLAUSE}{log}")
+}
+
 /// Returns whether `text` has an error such as a full disk, for which no package is to blame.
 #[must_use]
 pub fn shows_machine_fault(text: &str) -> bool {
@@ -115,12 +174,10 @@ pub fn extract_error_from_output(output: &[&str]) -> String {
             clean_output_line(line).filter(|message| !in_unit_status && !lines.contains(message));
         lines.extend(message);
     }
-    let has =
-        |line: &str, marks: &[&str]| marks.iter().any(|mark| line.to_lowercase().contains(mark));
-    if let Some(fatal) = lines.iter().rfind(|line| has(line, &FATAL_LINE_MARKERS)) {
+    if let Some(fatal) = lines.iter().rfind(|line| has_marker(line, &FATAL_LINE_MARKERS)) {
         return fatal.clone();
     }
-    let error = lines.iter().position(|line| has(line, &ERROR_LINE_MARKERS));
+    let error = lines.iter().position(|line| has_marker(line, &ERROR_LINE_MARKERS));
     let (mut chosen, mut bytes) = (Vec::new(), 0);
     for index in
         error.into_iter().chain((0..lines.len()).rev().filter(|index| Some(*index) != error))
@@ -133,6 +190,16 @@ pub fn extract_error_from_output(output: &[&str]) -> String {
     }
     chosen.sort_unstable();
     chosen.iter().map(|index| lines[*index].as_str()).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns whether a line of output says that it is an error.
+#[must_use]
+pub fn is_error_line(line: &str) -> bool {
+    has_marker(line, &FATAL_LINE_MARKERS) || has_marker(line, &ERROR_LINE_MARKERS)
+}
+
+fn has_marker(line: &str, markers: &[&str]) -> bool {
+    markers.iter().any(|marker| line.to_lowercase().contains(marker))
 }
 
 /// Strips timestamps and terminal control characters from an output line. Returns `None` if the
@@ -173,5 +240,44 @@ fn parse_journal_line(line: &str) -> Option<(&str, &str)> {
             Some((program, text))
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_reason_keeps_its_parts_inside_a_longer_sentence() {
+        let reason = with_log(
+            &with_quote("web.service is failed", "bad “port”; exiting"),
+            "journalctl -u web",
+        );
+        let parsed =
+            FailureReason::parse(&format!("the update failed: {reason}; the slot is kept"));
+        assert_eq!(parsed.summary, "the update failed: web.service is failed; the slot is kept");
+        assert_eq!(parsed.output, ["bad \"port\"", "exiting"]);
+        assert_eq!(parsed.log.as_deref(), Some("journalctl -u web"));
+        let old = "web.service is failed: bad port";
+        assert_eq!(
+            FailureReason::parse(old),
+            FailureReason { summary: old.to_owned(), ..FailureReason::default() }
+        );
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(71),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn output_cannot_leave_its_quote(output in "(: “|”|; log: /x|; |[a-zé\n]){1,30}") {
+            let parsed = FailureReason::parse(&with_quote("it failed", &output));
+            prop_assert_eq!((parsed.summary.as_str(), parsed.log), ("it failed", None));
+            prop_assert_eq!(parsed.output.join("; "), sanitize_to_one_line(&output).replace(['“', '”'], "\""));
+        }
     }
 }

@@ -105,6 +105,9 @@ pub struct GroupHalt {
     pub node: Option<String>,
 }
 
+/// The reason of a slot that a hub has granted: the FleetLock protocol carries none.
+pub const FLEET_LOCK_REASON: &str = "fleet-lock";
+
 /// A node's entry in the queue for a lock slot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LockQueueTicket {

@@ -37,7 +37,8 @@ impl NamedVersion {
         Self::new(if name.is_empty() { &self.name } else { name }, &format!("{version}{rebuild}"))
     }
 
-    pub(crate) fn short_version(&self) -> &str {
+    #[must_use]
+    pub fn short_version(&self) -> &str {
         if self.is_digest() { short_image_id(&self.version) } else { &self.version }
     }
 

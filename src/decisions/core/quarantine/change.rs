@@ -97,12 +97,19 @@ impl Quarantine {
 
     pub(crate) fn with_lift(&self, Lift { name, by, reason, at }: &Lift) -> Self {
         let mut next = self.clone();
-        for QuarantineEntry { id, versions, .. } in self.selected_by(name) {
+        for QuarantineEntry { id, versions, by: author, since, .. } in self.selected_by(name) {
             for entry in next.entries.iter_mut().filter(|entry| entry.id == id) {
                 entry.versions.retain(|version| !versions.contains(version));
             }
             let (versions, by, reason) = (list_versions(&versions), by.clone(), reason.clone());
-            next.lifted.push(LiftedEntry { id, versions, by, reason, at: *at });
+            next.lifted.push(LiftedEntry {
+                id,
+                versions,
+                by,
+                reason,
+                at: *at,
+                added: Some((author, since)),
+            });
         }
         next.entries.retain(|entry| !entry.versions.is_empty());
         let is_too_long = |lifted: &[LiftedEntry]| {

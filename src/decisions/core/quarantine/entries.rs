@@ -77,6 +77,9 @@ pub struct LiftedEntry {
     pub by: String,
     pub reason: String,
     pub at: Timestamp,
+    /// Who had added the entry, and when.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub added: Option<(String, Timestamp)>,
 }
 
 impl Default for Quarantine {
@@ -215,7 +218,8 @@ impl QuarantinedVersion {
     }
 
     /// An image is the same under any name, so its digest is enough.
-    pub(super) fn covers(&self, wanted: &NamedVersion) -> bool {
+    #[must_use]
+    pub fn covers(&self, wanted: &NamedVersion) -> bool {
         self.named.version == wanted.version && (wanted.is_digest() || self.has_name(&wanted.name))
     }
 }

@@ -143,6 +143,12 @@ impl MaintenanceSchedule {
         ScheduleOpeningsIter::new(view, current, now)
     }
 
+    /// Returns the start and the exclusive end of each freeze.
+    pub fn frozen_periods(&self) -> impl Iterator<Item = (Timestamp, Timestamp)> {
+        let periods = self.freezes.iter().map(MaintenanceFreeze::frozen_period);
+        periods.map(|period| (period.opens, period.closes))
+    }
+
     /// Returns when a node at `position` in the staggered order may start within `span`, or `None`
     /// if the span is shorter than `min_remaining`.
     #[must_use]

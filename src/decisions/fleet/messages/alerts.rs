@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use lockkeeper_core::cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode};
+use lockkeeper_core::cycle::{
+    failure_reason::FailureReason, state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -168,7 +170,12 @@ impl ReportedProblems {
 fn opening_notification(problem: &Problem<'_>, now: Timestamp) -> Notification {
     let since = problem.since.map(|since| format!("Since {since}"));
     let advice = format!("{}: {}", problem.advice, problem.command);
-    let lines = problem.describe().into_iter().chain(since).chain([advice]);
+    let lay_out = |line: String| {
+        let FailureReason { summary, output, log } = FailureReason::parse(&line);
+        let output = output.into_iter().map(|line| format!("> {line}"));
+        [summary].into_iter().chain(output).chain(log.map(|log| format!("Log: {log}")))
+    };
+    let lines = problem.describe().into_iter().flat_map(lay_out).chain(since).chain([advice]);
     let about = NotifiedProblem {
         id: problem.id.clone(),
         severity: problem.severity,

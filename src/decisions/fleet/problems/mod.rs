@@ -57,8 +57,8 @@ pub struct AffectedMachine<'a> {
 
 /// The machines of a problem that have the same text.
 #[derive(Debug)]
-pub struct ProblemLine<'a> {
-    pub machines: Vec<&'a AffectedMachine<'a>>,
+pub struct ProblemLine<'a, 'fleet> {
+    pub machines: Vec<&'a AffectedMachine<'fleet>>,
     pub text: &'a str,
 }
 
@@ -233,7 +233,7 @@ fn quarantine_problem<'a>(fleet: &'a Fleet, entry: &QuarantineEntry) -> Problem<
     }
 }
 
-impl Problem<'_> {
+impl<'fleet> Problem<'fleet> {
     /// Names the affected machines in a few words, the quarantined versions, or the halted group and its
     /// failed machine.
     #[must_use]
@@ -254,7 +254,7 @@ impl Problem<'_> {
 
     /// Groups the machines by their text, the most common first.
     #[must_use]
-    pub fn lines(&self) -> Vec<ProblemLine<'_>> {
+    pub fn lines(&self) -> Vec<ProblemLine<'_, 'fleet>> {
         let mut by_text = BTreeMap::<&str, Vec<_>>::new();
         for machine in &self.machines {
             by_text.entry(&machine.text).or_default().push(machine);

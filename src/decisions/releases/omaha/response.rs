@@ -103,7 +103,7 @@ pub enum OmahaResponseError {
 const OMAHA_HOLD_STATUSES: [(&str, &str); 4] = [
     ("error-maxUpdatesPerPeriodLimitReached", "the limit of updates per period is reached"),
     ("error-maxConcurrentUpdatesLimitReached", "the limit of concurrent updates is reached"),
-    ("error-maxTimedOutUpdatesLimitReached", "too many updates of other nodes have timed out"),
+    ("error-maxTimedOutUpdatesLimitReached", "too many updates of other machines have timed out"),
     ("error-updatesDisabled", "updates are currently disabled on the server"),
 ];
 
@@ -112,9 +112,9 @@ const OMAHA_ERROR_STATUSES: [(&str, &str); 8] = [
     ("error-unknownApplication", "the server does not know the application"),
     ("error-unknownApplicationOrGroup", "the server does not know the application or its track"),
     ("error-invalidAppId", "the server rejects the application id as invalid"),
-    ("error-restricted", "the server does not serve this node"),
+    ("error-restricted", "the server does not serve this machine"),
     ("error-noPackageFound", "the server has no release in this track"),
-    ("error-instanceRegistrationFailed", "the server could not register this node"),
+    ("error-instanceRegistrationFailed", "the server could not register this machine"),
     ("error-couldNotCheckUpdatesStats", "the server could not count the updates in progress"),
     ("error-failedToRetrieveUpdatePackageInfo", "the server could not determine the next release"),
 ];

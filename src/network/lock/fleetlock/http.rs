@@ -148,6 +148,7 @@ impl FleetLockClient {
             history,
             with_orders: history,
             with_settings: true,
+            with_holders: false,
         };
         let response = self.post_to_hub(HUB_GROUP_URL_PATH, &request).await?;
         let refusals = [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::CONFLICT];

@@ -46,6 +46,7 @@ use super::{error::LockStoreError, stored::FencingToken};
 pub mod access;
 mod addresses;
 mod canaries;
+mod holders;
 mod http;
 pub mod join;
 mod memory;

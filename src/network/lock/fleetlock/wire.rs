@@ -1,6 +1,8 @@
 //! The paths, headers and JSON bodies of the FleetLock protocol and of lockkeeper's extensions to
 //! it. Shared by the client and the hub.
 
+use std::collections::BTreeMap;
+
 use lockkeeper_core::{
     lock::{
         change::SemaphoreChange,
@@ -10,7 +12,9 @@ use lockkeeper_core::{
     quarantine::QuarantineChange,
 };
 use lockkeeper_fleet::{
-    documents::DocumentId, record::NodeRecord, shared_settings::SharedSettings,
+    documents::DocumentId,
+    record::{HolderActivity, NodeRecord},
+    shared_settings::SharedSettings,
 };
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use serde::{Deserialize, Serialize};
@@ -117,6 +121,7 @@ pub struct LockOrUnlockRequest {
 
 /// The body of a request to [`HUB_GROUP_URL_PATH`], which queries or changes a lock group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each asks for a part of the response")]
 pub struct QueryOrChangeGroupRequest {
     /// Names the lock group. The client id is ignored.
     pub client_params: ClientParams,
@@ -133,6 +138,9 @@ pub struct QueryOrChangeGroupRequest {
     /// Whether the response should include the group's settings, and its history their changes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_settings: bool,
+    /// Whether the response should say what the holders are doing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub with_holders: bool,
 }
 
 /// The body of a request to [`HUB_WAIT_URL_PATH`]. The hub answers when the client should ask for its
@@ -160,6 +168,9 @@ pub struct QueryOrChangeGroupResponse {
     /// The hub's signature of those, with which an agent can give them back after a loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
+    /// What each holder is doing, by node id, if that was requested.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub holders: BTreeMap<String, HolderActivity>,
 }
 
 /// The body of a request to [`HUB_NODE_RECORD_URL_PATH`], which publishes a node's record. It has no

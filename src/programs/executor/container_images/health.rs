@@ -5,12 +5,13 @@ use std::time::Duration;
 use lockkeeper_containers::{self as containers, EngineClient};
 use lockkeeper_core::{cycle::failure_reason, health::HealthReport};
 use lockkeeper_host::clock;
-use lockkeeper_workloads::container_images::{
-    journal::StartedUpdate,
-    judge::{ContainerFailure, UpdateHealth},
+use lockkeeper_workloads::{
+    container::Container,
+    container_images::{
+        journal::StartedUpdate,
+        judge::{ContainerFailure, UpdateHealth},
+    },
 };
-
-use lockkeeper_workloads::container::Container;
 
 use super::{journal::read_image_journal, ports::judge_ports};
 use crate::{context::ExecutorContext, error::WorkloadError, workloads::record_file};
@@ -106,6 +107,5 @@ pub(super) async fn describe_failure(client: &EngineClient, failure: &ContainerF
     let ContainerFailure { name, text, .. } = failure;
     let output = client.last_output(name, failure_reason::ERROR_SEARCH_TAIL_LINES).await;
     let error = failure_reason::extract_error_from_output(&output.lines().collect::<Vec<_>>());
-    let colon = if error.is_empty() { "" } else { ": " };
-    format!("container {name} ({}) {text}{colon}{error}", client.engine())
+    failure_reason::with_quote(&format!("container {name} ({}) {text}", client.engine()), &error)
 }

@@ -3,7 +3,9 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_core::{error::format_error_chain, packages::plan::PlanId};
+use lockkeeper_core::{
+    cycle::failure_reason::with_log, error::format_error_chain, packages::plan::PlanId,
+};
 use lockkeeper_host::layout::SystemPathLayout;
 use lockkeeper_packages::{
     PackageError, PackageManager,
@@ -229,7 +231,7 @@ pub async fn run_and_record_package_transaction(
     };
     let outcome = match (outcome, plans::transaction_log_glob(layout, id, direction)) {
         (TransactionOutcome::Failed { reason }, Some(log)) => {
-            TransactionOutcome::Failed { reason: format!("{reason}; log: {log}") }
+            TransactionOutcome::Failed { reason: with_log(&reason, log) }
         }
         (outcome, _) => outcome,
     };

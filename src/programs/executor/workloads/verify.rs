@@ -39,6 +39,7 @@ use crate::{
 
 /// The maximum number of failed units whose journal output is quoted in a health report.
 const MAX_UNITS_WITH_JOURNAL_QUOTE: usize = 5;
+const PREVIOUS_ATTEMPT_AGE: Duration = Duration::from_secs(30);
 
 /// Returns the workloads that are still starting, including users' workloads. Uses the workload
 /// record if there is one.
@@ -207,13 +208,19 @@ pub(crate) async fn attribute_failures_to_packages(
 
 /// Returns the error that a unit has printed since its last start, or an empty string.
 async fn last_journal_error_of_unit(context: &ExecutorContext, unit: &str) -> String {
-    let output = context
-        .systemd
-        .unit_log_tail_since_start(unit, failure_reason::ERROR_SEARCH_TAIL_LINES)
-        .await;
+    let lines = failure_reason::ERROR_SEARCH_TAIL_LINES;
+    let output = context.systemd.unit_log_tail_since_start(unit, Duration::ZERO, lines).await;
     failure_reason::extract_error_from_output(
         &output.unwrap_or_default().lines().collect::<Vec<_>>(),
     )
+}
+
+/// In a restart loop, the latest attempt may have printed nothing yet, or may have been refused. The line
+/// before it can also be from the old version, so it counts only if it says that it is an error.
+async fn error_of_previous_attempt(context: &ExecutorContext, unit: &str) -> String {
+    let line = context.systemd.unit_log_tail_since_start(unit, PREVIOUS_ATTEMPT_AGE, 1).await;
+    let error = line.as_deref().filter(|line| failure_reason::is_error_line(line));
+    failure_reason::extract_error_from_output(error.as_slice())
 }
 
 /// Appends an error from the journal to the messages of the first failed units. Those messages move
@@ -222,15 +229,27 @@ async fn append_journal_errors_to_failures(context: &ExecutorContext, report: &m
     let units: Vec<String> =
         report.missing_units().take(MAX_UNITS_WITH_JOURNAL_QUOTE).cloned().collect();
     for unit in units.iter().rev() {
-        // Quote only failed units: the last log lines of a unit that was merely stopped are not an
+        // Quote only failed and starting units: the last log lines of a unit that was merely stopped are not an
         // error.
-        let starts = [format!("{unit} is failed"), format!("{unit} waits to be restarted")];
+        let starts = [
+            format!("{unit} is failed"),
+            format!("{unit} waits to be restarted"),
+            format!("{unit} is activating"),
+        ];
         let is_failure = |sentence: &String| starts.iter().any(|start| sentence.starts_with(start));
         let Some(index) = report.failing.iter().position(is_failure) else { continue };
-        let error = last_journal_error_of_unit(context, unit).await;
+        let is_starting = report.failing[index].starts_with(&starts[2]);
+        let mut error = if is_starting {
+            String::new()
+        } else {
+            last_journal_error_of_unit(context, unit).await
+        };
+        if error.is_empty() {
+            error = error_of_previous_attempt(context, unit).await;
+        }
         if !error.is_empty() {
             let sentence = report.failing.remove(index);
-            report.failing.insert(0, format!("{sentence}: {error}"));
+            report.failing.insert(0, failure_reason::with_quote(&sentence, &error));
         }
     }
 }

@@ -46,6 +46,10 @@ impl InitReport {
             let pairs = pairs.join(":").to_uppercase();
             format!("Your browser will warn of the self-signed certificate. Its SHA-256 fingerprint is\n{pairs}")
         }));
+        lines.extend(self.page.iter().map(|_| {
+            "To act on the page, get a password of your own: lockkeeper-hub grant admin NAME"
+                .to_owned()
+        }));
         let Some(join) = &self.join else {
             let note = "Secrets are not written to the journal: run `lockkeeper-hub init` in a shell to see them.";
             return format!("{}\n{note}\n", lines.join("\n"));

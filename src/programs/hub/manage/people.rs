@@ -72,17 +72,17 @@ pub async fn grant(
         token
     };
     reload(&hub.settings).await?;
-    Ok(match role {
-        PersonRole::Viewer => {
-            format!("Page: {}\nName: {name}\nPassword: {token}\n", hub.page.unwrap_or_default())
-        }
-        PersonRole::Administrator => {
-            let command = join_command(&JoinString { token, ..hub.admin_join }.to_string());
-            format!(
-                "Run this as root on the machine from which {name} administers the fleet, and keep it secret:\n\n{command}\n"
-            )
-        }
-    })
+    let login = hub
+        .page
+        .map(|page| format!("Page: {page}login\nName: {name}\nPassword: {token}\n"))
+        .unwrap_or_default();
+    if role == PersonRole::Viewer {
+        return Ok(login);
+    }
+    let command = join_command(&JoinString { token, ..hub.admin_join }.to_string());
+    Ok(format!(
+        "{login}\nFor the command line, run this as root on the machine from which {name} administers the fleet, and keep it secret:\n\n{command}\n"
+    ))
 }
 
 /// Removes the tokens of the person `name`, or else locks out the machine with that name or id.

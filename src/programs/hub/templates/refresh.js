@@ -1,4 +1,4 @@
-// Keeps the page current. Everything else works without this script.
+// Keeps the page current, and in the reader's time zone. Everything else works without this script.
 "use strict";
 
 const EVERY_MS = 5000;
@@ -31,5 +31,7 @@ async function tick() {
   setTimeout(tick, EVERY_MS);
 }
 
+const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+document.cookie = `lockkeeper-zone=${zone}; max-age=${365 * 24 * 3600}; samesite=lax`;
 live.hidden = false;
-setTimeout(tick, EVERY_MS);
+setTimeout(tick, zone === document.documentElement.dataset.zone ? EVERY_MS : 0);

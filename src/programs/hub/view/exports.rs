@@ -1,4 +1,4 @@
-//! The web page's content for programs and for print: JSON, CSV and the patch report.
+//! The web page's content for programs: JSON and CSV.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +15,17 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{
-    clock::PageClock,
+    frame::Frame,
     query::PageQuery,
     viewer::{CachedFleetReader, FleetSnapshot},
 };
 
-pub(super) const EXPORT_PATHS: [&str; 8] = [
+pub(super) const EXPORT_PATHS: [&str; 7] = [
     "/problems.json",
     "/machines.json",
     "/machines.csv",
     "/machine.json",
     "/machine.csv",
-    "/report",
     "/report.json",
     "/report.csv",
 ];
@@ -37,11 +36,11 @@ pub(super) async fn render_export(
     snapshot: &FleetSnapshot,
     path: &str,
     query: &PageQuery,
-    clock: &PageClock,
+    frame: &Frame,
 ) -> Result<Option<String>, LockStoreError> {
     let fleet = &snapshot.fleet;
     if path == "/problems.json" {
-        let problems = find_problems(fleet, clock.now, snapshot.unchecked_after);
+        let problems = find_problems(fleet, frame.now, snapshot.unchecked_after);
         return Ok(Some(
             json!({"schema": 1, "problems": problems, "notify_failures": snapshot.problems})
                 .to_string(),
@@ -55,18 +54,23 @@ pub(super) async fn render_export(
     if let Some(format) = path.strip_prefix("/machines.") {
         return Ok(Some(export_machines(&machines, &search, format)));
     }
-    let since = clock.now.checked_sub(query.period).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
+    let report = read_patch_report(viewer, &machines, query, frame).await?;
+    Ok(Some(if path == "/report.json" { to_json(&report) } else { report.to_csv() }))
+}
+
+pub(super) async fn read_patch_report<'a>(
+    viewer: &CachedFleetReader,
+    machines: &[(&'a String, &'a FleetMachine)],
+    query: &PageQuery,
+    frame: &Frame,
+) -> Result<PatchReport<'a>, LockStoreError> {
+    let since = frame.now.checked_sub(query.period).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
     let mut periods = BTreeMap::new();
     let summarize = |id, log: &str| {
         periods.insert(id, PeriodSummary::from_log(log, since));
     };
-    viewer.store().visit_documents(log_documents(&machines), summarize).await?;
-    let report = PatchReport::new(&machines, &periods, since, clock.now);
-    Ok(Some(match path {
-        "/report.json" => to_json(&report),
-        "/report.csv" => report.to_csv(),
-        _ => report.to_html(&clock.zone),
-    }))
+    viewer.store().visit_documents(log_documents(machines), summarize).await?;
+    Ok(PatchReport::new(machines, &periods, since, frame.now))
 }
 
 /// The values have only string keys, so serializing them cannot fail.

@@ -1,10 +1,16 @@
-//! The fleet's read-only web page and Prometheus metrics, served on a listener of their own.
+//! The fleet's web page and Prometheus metrics, served on a listener of their own.
 
-mod clock;
+mod actions;
 mod exports;
+mod fleet_page;
+mod frame;
 mod pages;
 mod query;
+mod responses;
 mod routes;
+mod sessions;
+mod timeline;
+mod trend;
 mod viewer;
 
 pub(super) use routes::serve_page_or_metrics;

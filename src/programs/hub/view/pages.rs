@@ -1,216 +1,284 @@
-//! The data that each HTML template in `templates/` renders. The templates escape all of it.
+//! The data that the other templates in `templates/` render. The templates escape all of it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use askama::Template;
 use lockkeeper_core::{
-    lock::history::LockHistoryEntry,
+    cycle::failure_reason::FailureReason,
     text::{DurationPrecision, counted, format_duration},
 };
 use lockkeeper_fleet::{
-    forecast::{DAY, OutageForecast, forecast_fleet_outages},
-    overview::{Fleet, FleetMachine},
-    problems::{Problem, ProblemKind, Severity, find_problems},
-    search::SearchResult,
-    update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
+    audit_trail::AuditEvent,
+    backlog::{Backlog, Obstacle, PendingSource},
+    forecast::{OutageForecast, forecast_fleet_outages},
+    incidents::{Incident, MachineName},
+    overview::FleetMachine,
+    table::Table,
+    update_log::PublishedLog,
+    wording::label_verdict,
 };
+use lockkeeper_lock::LockStoreError;
 
 use super::{
-    clock::PageClock,
-    query::{PageQuery, machine_link},
-    viewer::FleetSnapshot,
+    actions::{Fields, Proposal},
+    exports::read_patch_report,
+    frame::{Frame, css_class},
+    query::{PageQuery, action_link, link},
+    sessions::Login,
+    viewer::{CachedFleetReader, FleetSnapshot},
 };
 
-/// Limits for the rows on one page of the machine table, and for the entries of the other lists.
-const ROWS_PER_PAGE: usize = 200;
-const MAX_PAGE_LIST_ENTRIES: usize = 20;
-
-/// The first entries of a list, and the number of entries that were left out.
-struct TruncatedList<T> {
-    first: Vec<T>,
-    more: usize,
-}
-
-impl<T> TruncatedList<T> {
-    fn new(mut all: Vec<T>) -> Self {
-        let more = all.len().saturating_sub(MAX_PAGE_LIST_ENTRIES);
-        all.truncate(MAX_PAGE_LIST_ENTRIES);
-        Self { first: all, more }
-    }
-}
-
-#[derive(Template)]
-#[template(path = "fleet.html")]
-pub(super) struct FleetPage<'a> {
-    clock: &'a PageClock,
-    address: &'a PageQuery,
-    fleet: &'a Fleet,
-    delivery_problems: &'a [String],
-    open_problems: TruncatedList<Problem<'a>>,
-    problem_count: usize,
-    search: SearchResult<'a>,
-    groups: BTreeSet<&'a String>,
-    rows: Vec<(&'a String, &'a FleetMachine)>,
-    selected: usize,
-    /// Whether any selected machine follows a release channel.
-    has_channels: bool,
-    page: usize,
-    pages: usize,
-    forecast: OutageForecast,
-    doubts: TruncatedList<String>,
-}
-
-impl<'a> FleetPage<'a> {
-    pub(super) fn new(
-        snapshot: &'a FleetSnapshot,
-        address: &'a PageQuery,
-        (selected, search): (Vec<(&'a String, &'a FleetMachine)>, SearchResult<'a>),
-        clock: &'a PageClock,
-    ) -> Self {
-        let fleet = &snapshot.fleet;
-        let open_problems = find_problems(fleet, clock.now, snapshot.unchecked_after);
-        let pages = selected.len().div_ceil(ROWS_PER_PAGE).max(1);
-        let page = address.page.min(pages);
-        let group = Some(address.get("group")).filter(|group| !group.is_empty());
-        let forecast = forecast_fleet_outages(
-            fleet,
-            group,
-            clock.now,
-            clock.now.checked_add(DAY).unwrap_or(clock.now),
-        );
-        Self {
-            clock,
-            address,
-            fleet,
-            delivery_problems: &snapshot.problems,
-            problem_count: open_problems.len() + snapshot.problems.len(),
-            open_problems: TruncatedList::new(open_problems),
-            search,
-            groups: fleet.machines.values().flat_map(FleetMachine::groups).collect(),
-            rows: selected
-                .iter()
-                .skip((page - 1) * ROWS_PER_PAGE)
-                .take(ROWS_PER_PAGE)
-                .copied()
-                .collect(),
-            selected: selected.len(),
-            has_channels: selected
-                .iter()
-                .any(|(_, machine)| machine.channel_and_release().is_some()),
-            page,
-            pages,
-            doubts: TruncatedList::new(forecast.unpredictable_reasons()),
-            forecast,
-        }
-    }
-
-    fn found(&self, node: &str) -> &str {
-        self.search.found.get(node).map_or("", String::as_str)
-    }
-
-    fn unknown_note(&self) -> Option<String> {
-        self.address.search.as_ref()?.describe_unknown(&self.search)
-    }
-
-    fn page_link(&self, offset: isize) -> String {
-        self.address.link_with("page", &self.page.saturating_add_signed(offset).to_string())
-    }
-
-    fn phase(&self, node: &str) -> &str {
-        self.fleet.machines.get(node).map_or("holding a slot", |machine| &machine.record.phase)
-    }
-}
+const MAX_NAMES_IN_ORDER: usize = 50;
+/// The fields that say what an action is about.
+const ACTION_FIELDS: [&str; 6] = ["do", "group", "package", "version", "entry", "id"];
 
 #[derive(Template)]
 #[template(path = "machine.html")]
 pub(super) struct MachinePage<'a> {
-    clock: &'a PageClock,
-    id: &'a str,
-    name: &'a str,
-    machine: Option<&'a FleetMachine>,
+    frame: &'a Frame,
     address: &'a PageQuery,
-    problems: Vec<Problem<'a>>,
+    id: &'a str,
+    name: String,
+    machine: Option<&'a FleetMachine>,
+    /// The incidents that concern the machine, with their places on the first page.
+    incidents: Vec<(usize, Incident<'a>)>,
     log: Option<PublishedLog>,
     forecast: OutageForecast,
-    history: &'a [(String, LockHistoryEntry)],
+    events: Vec<AuditEvent>,
 }
 
 impl<'a> MachinePage<'a> {
-    /// Builds a machine's detail page, or returns `None` if nothing is known about the machine.
-    pub(super) fn new(
+    /// Returns `None` if nothing is known about the machine.
+    pub(super) async fn read(
+        viewer: &CachedFleetReader,
         snapshot: &'a FleetSnapshot,
         address: &'a PageQuery,
-        history: &'a [(String, LockHistoryEntry)],
-        log: Option<PublishedLog>,
-        clock: &'a PageClock,
-    ) -> Option<Self> {
+        frame: &'a Frame,
+    ) -> Result<Option<Self>, LockStoreError> {
         let (fleet, id) = (&snapshot.fleet, address.get("id"));
-        let machine = fleet.machines.get(id);
+        let (machine, history) =
+            (fleet.machines.get(id), viewer.history_of_machine(fleet, id).await?);
         let ticket =
             fleet.groups.values().flat_map(|view| &view.queue).find(|ticket| ticket.node == id);
         let names = [
             machine.map(|machine| &machine.record.name),
             fleet.holders().get(id).map(|(holder, _)| &holder.name),
             ticket.map(|ticket| &ticket.name),
-            history.first().map(|(_, entry)| &entry.name),
+            history.last().map(|(_, entry)| &entry.name),
         ];
-        let name = names.into_iter().flatten().next().filter(|_| !id.is_empty())?;
-        let mut problems = find_problems(fleet, clock.now, snapshot.unchecked_after);
-        problems.retain_mut(|problem| {
-            if problem.kind == ProblemKind::Halted {
-                return machine.is_some_and(|machine| {
-                    machine.groups().iter().any(|group| Some(&**group) == problem.group)
-                });
-            }
-            problem.machines.retain(|affected| affected.id == id);
-            problem.since = problem.machines.first().and_then(|affected| affected.since);
-            !problem.machines.is_empty()
-        });
-        let mut forecast = forecast_fleet_outages(fleet, None, clock.now, jiff::Timestamp::MAX);
+        let Some(name) = names.into_iter().flatten().next().filter(|_| !id.is_empty()).cloned()
+        else {
+            return Ok(None);
+        };
+        let (log_id, mut log) = (machine.and_then(|machine| machine.report()?.documents.log), None);
+        viewer.store().visit_documents(log_id, |_, text| log = PublishedLog::parse(text)).await?;
+        let groups = machine.map(FleetMachine::groups).unwrap_or_default();
+        let incidents =
+            snapshot.incidents(frame.now).into_iter().enumerate().filter(|(_, incident)| {
+                incident.machines.contains(&id)
+                    || groups.iter().any(|group| incident.halted_groups.contains(&group.as_str()))
+            });
+        let incidents = incidents.collect();
+        let mut forecast = forecast_fleet_outages(fleet, None, frame.now, jiff::Timestamp::MAX);
         forecast.outages.retain(|outage| outage.node == id);
         forecast.unknown.retain(|unknown| unknown.node == id);
-        Some(Self { clock, id, name, machine, address, problems, log, forecast, history })
+        let events = history
+            .iter()
+            .rev()
+            .map(|(group, entry)| AuditEvent::from_lock(group, entry))
+            .collect();
+        Ok(Some(Self { frame, address, id, name, machine, incidents, log, forecast, events }))
+    }
+
+    /// Returns the machine's verdicts, without those that an incident tells.
+    fn notes(&self) -> Vec<FailureReason> {
+        let Some(machine) = self.machine else { return Vec::new() };
+        let others = machine.report().into_iter().flat_map(|report| &report.other_verdicts);
+        let all = [(machine.verdict(), machine.status_line())]
+            .into_iter()
+            .chain(others.map(|also| (&*also.code, also.text.clone())));
+        let is_told = |code, text: &str| {
+            self.incidents.iter().any(|(_, incident)| incident.tells(code, text))
+        };
+        all.filter(|(code, text)| !is_told(code, text))
+            .map(|(_, text)| FailureReason::parse(&text))
+            .collect()
     }
 
     fn typical_duration(&self) -> Option<String> {
-        let secs = self.machine?.report()?.timings.median_cycle_secs?;
-        Some(format_duration(Duration::from_secs(secs.into()), DurationPrecision::OneUnit))
+        Some(format_secs(self.machine?.report()?.timings.median_cycle_secs?.into()))
     }
+}
+
+fn format_secs(secs: u64) -> String {
+    format_duration(Duration::from_secs(secs), DurationPrecision::OneUnit)
+}
+
+#[derive(Template)]
+#[template(path = "updates.html")]
+pub(super) struct UpdatesPage<'a> {
+    frame: &'a Frame,
+    address: &'a PageQuery,
+    sources: Vec<PendingSource<'a>>,
+    unknown: Vec<MachineName<'a>>,
+    /// The host name, if the list is that of one machine.
+    machine: Option<&'a str>,
+}
+
+impl<'a> UpdatesPage<'a> {
+    pub(super) async fn read(
+        viewer: &CachedFleetReader,
+        snapshot: &'a FleetSnapshot,
+        address: &'a PageQuery,
+        frame: &'a Frame,
+    ) -> Result<Self, LockStoreError> {
+        let fleet = &snapshot.fleet;
+        let only = fleet.machines.get_key_value(address.get("id"));
+        let machines =
+            only.map_or_else(|| address.selection.select_machines(fleet), |only| vec![only]);
+        let mut backlog = Backlog::new(fleet, &machines);
+        viewer.store().visit_documents(backlog.missing(), |id, text| backlog.add(id, text)).await?;
+        let (mut sources, unknown) = backlog.finish();
+        let (word, name) = (address.get("search").trim().to_lowercase(), address.get("package"));
+        sources.retain(|source| {
+            source.matches(&word)
+                && (name.is_empty() || source.named.name == name)
+                && (only.is_none() || !source.machines.is_empty())
+        });
+        Ok(Self {
+            frame,
+            address,
+            sources,
+            unknown,
+            machine: only.map(|(_, machine)| &*machine.record.name),
+        })
+    }
+
+    /// The page of one source package shortens no list.
+    fn limit(&self) -> usize {
+        if self.address.get("package").is_empty() { 3 } else { usize::MAX }
+    }
+
+    fn security_count(&self) -> usize {
+        self.sources.iter().filter(|source| source.security).count()
+    }
+
+    /// Returns the label and the link of the action that installs the listed security updates.
+    fn install_all(&self) -> Option<(String, String)> {
+        let wanted =
+            self.sources.iter().filter(|source| source.security && source.can_be_ordered());
+        let mut names = Vec::new();
+        for name in wanted.map(PendingSource::name_in_order) {
+            names.extend(Some(name).filter(|name| !names.contains(name)));
+        }
+        let label = match names.len() {
+            0 => return None,
+            1..=MAX_NAMES_IN_ORDER => "Install the security updates now…".to_owned(),
+            _ => format!("Install the {MAX_NAMES_IN_ORDER} oldest security updates now…"),
+        };
+        names.truncate(MAX_NAMES_IN_ORDER);
+        Some((label, action_link("install", &[("package", &names.join(" "))])))
+    }
+}
+
+/// Returns the label and the link of each action on a pending version.
+fn actions_on(source: &PendingSource<'_>) -> Vec<(&'static str, String)> {
+    let version = [("package", &*source.named.name), ("version", &source.named.version)];
+    let install = source
+        .can_be_ordered()
+        .then(|| ("Install now", action_link("install", &[("package", source.name_in_order())])));
+    let quarantine = match source.entry {
+        Some(entry) => ("Lift quarantine", action_link("lift", &[("entry", &entry.id)])),
+        None => ("Quarantine", action_link("quarantine", &version)),
+    };
+    install.into_iter().chain([quarantine]).collect()
+}
+
+fn describe_obstacle(obstacle: &Obstacle) -> String {
+    match obstacle {
+        Obstacle::None => String::new(),
+        Obstacle::OldCode => "installed, but old code runs: ".to_owned(),
+        Obstacle::KeptBack(code) => format!("kept back ({}): ", code.replace('-', " ")),
+    }
+}
+
+#[derive(Template)]
+#[template(path = "history.html")]
+pub(super) struct HistoryPage<'a> {
+    frame: &'a Frame,
+    address: &'a PageQuery,
+    events: Vec<AuditEvent>,
+}
+
+impl<'a> HistoryPage<'a> {
+    pub(super) async fn read(
+        viewer: &CachedFleetReader,
+        snapshot: &FleetSnapshot,
+        address: &'a PageQuery,
+        frame: &'a Frame,
+    ) -> Result<Self, LockStoreError> {
+        Ok(Self { frame, address, events: viewer.history_of_fleet(&snapshot.fleet).await? })
+    }
+}
+
+#[derive(Template)]
+#[template(path = "report.html")]
+pub(super) struct ReportPage<'a> {
+    frame: &'a Frame,
+    address: &'a PageQuery,
+    summary: [String; 2],
+    table: Table,
+}
+
+impl<'a> ReportPage<'a> {
+    pub(super) async fn read(
+        viewer: &CachedFleetReader,
+        snapshot: &FleetSnapshot,
+        address: &'a PageQuery,
+        frame: &'a Frame,
+    ) -> Result<Self, LockStoreError> {
+        let (machines, _) = viewer.select_machines(&snapshot.fleet, address).await?;
+        let report = read_patch_report(viewer, &machines, address, frame).await?;
+        Ok(Self {
+            frame,
+            address,
+            summary: report.summary(&frame.zone),
+            table: report.to_table(&frame.zone),
+        })
+    }
+}
+
+#[derive(Template)]
+#[template(path = "action.html")]
+pub(super) struct ActionPage<'a> {
+    pub frame: &'a Frame,
+    pub login: &'a Login,
+    pub fields: &'a Fields,
+    pub proposal: Proposal<'a>,
+    pub problem: &'a str,
+}
+
+impl ActionPage<'_> {
+    fn link_for_group(&self, group: &str) -> String {
+        action_link(
+            self.fields.get("do"),
+            &[("package", self.fields.get("package")), ("group", group)],
+        )
+    }
+}
+
+#[derive(Template)]
+#[template(path = "login.html")]
+pub(super) struct LoginPage<'a> {
+    pub frame: &'a Frame,
+    pub problem: &'a str,
 }
 
 #[derive(Template)]
 #[template(path = "error.html")]
 pub(super) struct ErrorPage<'a> {
-    pub clock: &'a PageClock,
+    pub frame: &'a Frame,
+    pub status: hyper::StatusCode,
     pub title: &'a str,
     pub text: &'a str,
-}
-
-fn severity_css_class(problem: &Problem<'_>) -> &'static str {
-    match problem.severity {
-        Severity::Critical => "bad",
-        Severity::Warning => "warn",
-        Severity::Info => "plain",
-    }
-}
-
-fn outcome_css_class(entry: &UpdateLogEntry) -> &'static str {
-    match entry.outcome {
-        LoggedOutcome::Done => "good",
-        LoggedOutcome::Running | LoggedOutcome::Aborted => "plain",
-        LoggedOutcome::RolledBack | LoggedOutcome::Accepted => "warn",
-        LoggedOutcome::Failed => "bad",
-    }
-}
-
-/// Returns the CSS class that colours a verdict. The page also shows the verdict's code, so colour
-/// is never the only cue.
-fn verdict_css_class(code: impl AsRef<str>) -> &'static str {
-    use lockkeeper_core::cycle::verdict::{ConcernLevel, VerdictCode};
-    match VerdictCode::ALL.iter().find(|word| word.code() == code.as_ref()) {
-        Some(VerdictCode::UpToDate) => "good",
-        Some(word) if word.concern() == ConcernLevel::None => "plain",
-        Some(word) if word.concern() == ConcernLevel::NeedsAction => "bad",
-        _ => "warn",
-    }
 }

@@ -5,13 +5,18 @@ use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_config::duration::parse_duration;
 use lockkeeper_fleet::{
+    patch_state::PatchState,
     search::{BadCveId, FleetSearch},
     select::{MachineSelection, MachineSortOrder, UnknownSortOrder},
 };
 use url::form_urlencoded::{Serializer, parse};
 
-const PAGE_URL_QUERY_KEYS: [&str; 11] =
-    ["q", "verdict", "group", "kernel", "release", "package", "cve", "since", "sort", "page", "id"];
+const PAGE_URL_QUERY_KEYS: [&str; 14] = [
+    "q", "verdict", "group", "kernel", "release", "package", "cve", "search", "state", "since",
+    "sort", "page", "id", "more",
+];
+/// The limit of a list that the reader has asked to see in full.
+const LONGEST_LIST: usize = 10_000;
 
 /// An invalid value in the web page's URL query.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +29,8 @@ pub(super) enum PageQueryError {
     Cve(#[from] BadCveId),
     #[error("search for a package or for a CVE, not for both")]
     TwoSearches,
+    #[error("state must be one of: {}", PatchState::ALL.map(PatchState::code).join(", "))]
+    State,
     #[error("since must be a duration, such as 30d")]
     Since,
 }
@@ -54,6 +61,14 @@ impl PageQuery {
             (Some(name), None) => Some(FleetSearch::Package(name.trim().to_owned())),
             (None, cve) => cve.map(|id| FleetSearch::for_cve(id)).transpose()?,
         };
+        let typed = pairs.get("search").filter(|text| !text.trim().is_empty());
+        let search = search.or(typed.map(|text| FleetSearch::for_typed(text)));
+        let find_state =
+            |code: &String| PatchState::ALL.into_iter().find(|state| state.code() == code);
+        let state = pairs
+            .get("state")
+            .map(|code| find_state(code).ok_or(PageQueryError::State))
+            .transpose()?;
         let period = parse_duration(pairs.get("since").map_or("30d", String::as_str))
             .map_err(|_| PageQueryError::Since)?;
         let sort = pairs.get("sort").map_or(Ok(MachineSortOrder::Name), |word| word.parse())?;
@@ -63,7 +78,7 @@ impl PageQuery {
             .filter(|page| *page > 0);
         let page = page.ok_or(PageQueryError::Page)?;
         Ok(Self {
-            selection: MachineSelection { verdict, group, name, kernel, release, sort },
+            selection: MachineSelection { verdict, group, name, kernel, release, state, sort },
             search,
             period,
             page,
@@ -90,16 +105,35 @@ impl PageQuery {
 
     /// Returns a link to the first page of the machine list, with one query parameter changed.
     pub(super) fn link_with(&self, key: &str, value: &str) -> String {
-        let others =
-            self.pairs.iter().filter(|(other, _)| ![key, "page", "id"].contains(&other.as_str()));
-        format!(
-            "./?{}#machines",
-            Serializer::new(String::new()).extend_pairs(others).append_pair(key, value).finish()
-        )
+        format!("./?{}#machines", self.query_with(key, value, &["page", "id"]))
+    }
+
+    /// Returns how many entries the list with this element id shows.
+    pub(super) fn limit(&self, list: &str, usual: usize) -> usize {
+        if self.has_value("more", list) { LONGEST_LIST } else { usual }
+    }
+
+    /// Returns a link to the same page, on which that list is complete.
+    pub(super) fn link_to_more(&self, list: &str) -> String {
+        format!("?{}#{list}", self.query_with("more", list, &[]))
+    }
+
+    fn query_with(&self, key: &str, value: &str, dropped: &[&str]) -> String {
+        let others = self
+            .pairs
+            .iter()
+            .filter(|(other, _)| *other != key && !dropped.contains(&other.as_str()));
+        Serializer::new(String::new()).extend_pairs(others).append_pair(key, value).finish()
     }
 }
 
-/// Returns a relative link to a machine's detail page.
-pub(super) fn machine_link(node: &str) -> String {
-    format!("machine?{}", Serializer::new(String::new()).append_pair("id", node).finish())
+/// Returns a relative link to `path` with one query parameter.
+pub(super) fn link(path: &str, key: &str, value: impl AsRef<str>) -> String {
+    format!("{path}?{}", Serializer::new(String::new()).append_pair(key, value.as_ref()).finish())
+}
+
+/// Returns a link to the confirmation of an action.
+pub(super) fn action_link(action: &str, pairs: &[(&str, &str)]) -> String {
+    let mut query = Serializer::new(String::new());
+    format!("action?{}", query.append_pair("do", action).extend_pairs(pairs).finish())
 }

@@ -1,87 +1,243 @@
-//! Routes the HTTP requests for the web page, its static files and the metrics.
+//! Routes the HTTP requests for the web page, its forms, its static files and the metrics.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc, time::Duration};
 
-use askama::Template;
-use http_body_util::Full;
 use hyper::{
-    Method, Response, StatusCode,
-    body::Bytes,
-    header::{ALLOW, AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE},
+    Method, Request, StatusCode,
+    body::Incoming,
+    header::{ALLOW, AUTHORIZATION, HeaderValue, SET_COOKIE, WWW_AUTHENTICATE},
     http::request::Parts,
 };
+use jiff::tz::TimeZone;
 use lockkeeper_config as config;
-use lockkeeper_fleet::{metrics, update_log::PublishedLog};
+use lockkeeper_fleet::metrics;
 use lockkeeper_host::clock;
-use lockkeeper_lock::LockStoreError;
 
 use super::{
-    clock::PageClock,
+    actions::{Fields, Proposal},
     exports::{EXPORT_PATHS, render_export},
-    pages::{ErrorPage, FleetPage, MachinePage},
+    fleet_page::FleetPage,
+    frame::Frame,
+    pages::{ActionPage, ErrorPage, HistoryPage, LoginPage, MachinePage, ReportPage, UpdatesPage},
     query::PageQuery,
+    responses::{PageError, PageResponse, TEXT_CONTENT_TYPE, html, redirect, respond, with_header},
+    sessions::{Login, SESSION_COOKIE, cookie, session_cookie},
     viewer::CachedFleetReader,
 };
-use crate::{connections::Connection, refusals::log_refusal, secrets::ListenerSecrets};
+use crate::{
+    connections::Connection, http::read_request_body, refusals::log_refusal,
+    secrets::ListenerSecrets,
+};
 
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
-    form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
-/// The patch report is one self-contained file, without scripts.
-const REPORT_SECURITY_POLICY: &str =
-    "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
-const TEXT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 /// The URL path, content type and content of each static file.
 const STATIC_FILES: [(&str, &str, &str); 3] = [
     ("/style.css", "text/css; charset=utf-8", include_str!("../templates/style.css")),
     ("/refresh.js", "text/javascript; charset=utf-8", include_str!("../templates/refresh.js")),
     ("/icon.svg", "image/svg+xml", include_str!("../templates/icon.svg")),
 ];
+const PAGE_PATHS: [&str; 5] = ["/", "/machine", "/updates", "/history", "/report"];
+const FORM_PATHS: [&str; 3] = ["/login", "/logout", "/action"];
+const MAX_FORM_BYTES: usize = 16 * 1024;
+/// The page's script sets this cookie to the browser's time zone.
+const ZONE_COOKIE: &str = "lockkeeper-zone";
 
-type PageResponse = Response<Full<Bytes>>;
-/// The HTTP status, title and text of an error page.
-type PageError = (StatusCode, &'static str, String);
+/// One request for the page, and what serves it.
+struct Visit<'a> {
+    viewer: &'a Arc<CachedFleetReader>,
+    secrets: &'a ListenerSecrets,
+    connection: &'a Connection,
+    head: &'a Parts,
+    /// The value of the session's cookie, valid or not.
+    session: Option<&'a str>,
+    frame: Frame,
+}
 
-/// Handles one HTTP request for the web page or the metrics.
+/// Handles one HTTP request. `read_timeout` limits the time for receiving a form.
 pub(crate) async fn serve_page_or_metrics(
-    viewer: &CachedFleetReader,
+    viewer: &Arc<CachedFleetReader>,
     secrets: &ListenerSecrets,
-    connection: &Connection,
-    request: Parts,
+    (connection, read_timeout): (&Connection, Duration),
+    request: Request<Incoming>,
 ) -> PageResponse {
-    if !secrets.is_browser_authorized(request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes))
-    {
-        // A browser first asks without a password.
-        if request.headers.contains_key(AUTHORIZATION) {
-            log_refusal(connection.peer, None, request.uri.path(), "the page's password is wrong");
+    let (head, body) = request.into_parts();
+    let session = cookie(&head.headers, SESSION_COOKIE);
+    let hub_zone = config::system_time_zone(Path::new("/")).zone;
+    let zone = cookie(&head.headers, ZONE_COOKIE).and_then(|name| TimeZone::get(name).ok());
+    let shows_notice = head.uri.path() == "/";
+    let frame = Frame {
+        path: head.uri.path().to_owned(),
+        now: clock::wall_clock_now(),
+        zone: zone.unwrap_or_else(|| hub_zone.clone()),
+        hub_zone,
+        login: session.and_then(|id| viewer.sessions.find(id, secrets)),
+        has_administrators: secrets.has_administrators(),
+        notice: session
+            .filter(|_| shows_notice)
+            .and_then(|id| viewer.sessions.replace_notice(id, None)),
+    };
+    let visit = Visit { viewer, secrets, connection, head: &head, session, frame };
+    Box::pin(visit.answer(body, read_timeout)).await.unwrap_or_else(
+        |PageError { status, title, text }| {
+            if status == StatusCode::FORBIDDEN {
+                log_refusal(connection.peer, None, head.uri.path(), &text);
+            }
+            html(status, &ErrorPage { frame: &visit.frame, status, title, text: &text })
+        },
+    )
+}
+
+impl Visit<'_> {
+    async fn answer(
+        &self,
+        body: Incoming,
+        read_timeout: Duration,
+    ) -> Result<PageResponse, PageError> {
+        let (path, frame) = (self.head.uri.path(), &self.frame);
+        let is_read = [Method::GET, Method::HEAD].contains(&self.head.method);
+        let is_form = self.head.method == Method::POST && FORM_PATHS.contains(&path);
+        if let Some((_, kind, content)) =
+            STATIC_FILES.into_iter().find(|(known, ..)| is_read && *known == path)
+        {
+            return Ok(respond(StatusCode::OK, kind, content));
         }
-        let mut response = build_page_response(
-            StatusCode::UNAUTHORIZED,
-            TEXT_CONTENT_TYPE,
-            "Log in with any name, and a viewer's token as the password.\n",
-        );
-        response
-            .headers_mut()
-            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"lockkeeper\""));
-        return response;
+        let site = self.head.headers.get("sec-fetch-site");
+        if is_form && site.is_some_and(|site| site != "same-origin") {
+            return Err(PageError::forbidden(
+                "The form was sent by another site. Nothing was changed.",
+            ));
+        }
+        if is_read && path == "/login" {
+            return Ok(html(StatusCode::OK, &LoginPage { frame, problem: "" }));
+        }
+        if is_form && path == "/login" {
+            return self.log_in(&self.read_form(body, read_timeout).await?);
+        }
+        let authorization = self.head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
+        if frame.login.is_none() && !self.secrets.is_browser_authorized(authorization) {
+            if authorization.is_some() {
+                log_refusal(self.connection.peer, None, path, "the page's password is wrong");
+            }
+            return Ok(self.ask_to_log_in(""));
+        }
+        let _busy = self.connection.keep_open();
+        let query = self.head.uri.query().unwrap_or_default();
+        match path {
+            _ if is_form => {
+                Box::pin(self.handle_form(self.read_form(body, read_timeout).await?)).await
+            }
+            _ if !is_read => {
+                let refusal = respond(
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    TEXT_CONTENT_TYPE,
+                    "This address is read-only.\n",
+                );
+                Ok(with_header(refusal, ALLOW, "GET, HEAD"))
+            }
+            "/metrics" => Ok(self.metrics().await),
+            "/action" => {
+                Box::pin(self.ask_for_confirmation(&Fields::parse(query.as_bytes()), "")).await
+            }
+            _ => Box::pin(self.show(path, query)).await,
+        }
     }
-    let _busy = connection.keep_open();
-    if ![Method::GET, Method::HEAD].contains(&request.method) {
-        let mut response = build_page_response(
-            StatusCode::METHOD_NOT_ALLOWED,
-            TEXT_CONTENT_TYPE,
-            "This page is read-only.\n",
-        );
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return response;
+
+    /// Programs, and browsers that have a password in the address, need the challenge of HTTP Basic. It
+    /// would open a dialog above the form, so a browser that has used the form before does not get it.
+    fn ask_to_log_in(&self, problem: &str) -> PageResponse {
+        let scheme = if self.session.is_some() || !problem.is_empty() { "Bearer" } else { "Basic" };
+        let form = html(StatusCode::UNAUTHORIZED, &LoginPage { frame: &self.frame, problem });
+        with_header(form, WWW_AUTHENTICATE, &format!("{scheme} realm=\"lockkeeper\""))
     }
-    let path = request.uri.path();
-    if let Some((_, content_type, content)) =
-        STATIC_FILES.into_iter().find(|(known, ..)| *known == path)
-    {
-        return build_page_response(StatusCode::OK, content_type, content);
+
+    async fn read_form(&self, body: Incoming, read_timeout: Duration) -> Result<Fields, PageError> {
+        let body =
+            read_request_body(read_timeout, body, MAX_FORM_BYTES).await.map_err(|refusal| {
+                PageError::new(
+                    StatusCode::BAD_REQUEST,
+                    "Bad form",
+                    refusal.problem_text().unwrap_or_default(),
+                )
+            })?;
+        Ok(Fields::parse(&body))
     }
-    if path == "/metrics" {
-        let snapshot = viewer.snapshot().await.ok();
+
+    fn log_in(&self, form: &Fields) -> Result<PageResponse, PageError> {
+        let (sessions, password) = (&self.viewer.sessions, form.get("password"));
+        if self.secrets.page_user(password.as_bytes()).is_none() {
+            log_refusal(self.connection.peer, None, "/login", "the page's password is wrong");
+            return Ok(self.ask_to_log_in("The password is wrong."));
+        }
+        sessions.end(self.session.unwrap_or_default());
+        let id = sessions.begin(form.get("name"), password).map_err(|error| {
+            PageError::new(StatusCode::INTERNAL_SERVER_ERROR, "Cannot log in", error.to_string())
+        })?;
+        let is_secure = self.secrets.tls.is_some()
+            || self.head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        Ok(with_header(redirect("./"), SET_COOKIE, &session_cookie(&id, is_secure)))
+    }
+
+    fn administrator(&self) -> Result<&Login, PageError> {
+        let login = self.frame.login.as_ref().filter(|login| login.is_administrator());
+        login.ok_or_else(|| {
+            PageError::forbidden("Only an administrator who has logged in can do this.")
+        })
+    }
+
+    async fn handle_form(&self, form: Fields) -> Result<PageResponse, PageError> {
+        let session = self.session.unwrap_or_default();
+        if !self.frame.login.as_ref().is_some_and(|login| login.has_sent(form.get("token"))) {
+            return Err(PageError::forbidden(
+                "The form does not belong to your login. Nothing was changed.",
+            ));
+        }
+        if self.head.uri.path() == "/logout" {
+            self.viewer.sessions.end(session);
+            return Ok(redirect("login"));
+        }
+        let (login, viewer) = (self.administrator()?.clone(), Arc::clone(self.viewer));
+        viewer.forget_snapshot().await;
+        let snapshot = viewer.snapshot().await?;
+        let proposal =
+            Proposal::new(&snapshot.fleet, &form, &login, self.frame.now).map_err(not_possible)?;
+        if proposal.digest() != form.get("seen") {
+            return self
+                .ask_for_confirmation(
+                    &form,
+                    "The fleet has changed meanwhile. Please read this again.",
+                )
+                .await;
+        }
+        let (notice, changes) =
+            (proposal.notice, proposal.into_changes(&form).map_err(not_possible)?);
+        // In a task of its own, so that a browser that goes away cannot leave the changes half made.
+        let changing = tokio::spawn(async move {
+            let result = changes.make(&viewer.lock, &login).await;
+            viewer.forget_snapshot().await;
+            result
+        });
+        match changing.await.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(()) => {
+                self.viewer.sessions.replace_notice(session, Some(notice.to_owned()));
+                Ok(redirect("./"))
+            }
+            Err(why) => Err(not_possible(why)),
+        }
+    }
+
+    async fn ask_for_confirmation(
+        &self,
+        fields: &Fields,
+        problem: &str,
+    ) -> Result<PageResponse, PageError> {
+        let (login, snapshot) = (self.administrator()?, self.viewer.snapshot().await?);
+        let proposal =
+            Proposal::new(&snapshot.fleet, fields, login, self.frame.now).map_err(not_possible)?;
+        let status = if problem.is_empty() { StatusCode::OK } else { StatusCode::CONFLICT };
+        Ok(html(status, &ActionPage { frame: &self.frame, login, fields, proposal, problem }))
+    }
+
+    async fn metrics(&self) -> PageResponse {
+        let snapshot = self.viewer.snapshot().await.ok();
         let problems = snapshot.as_ref().map(|seen| seen.problems.as_slice()).unwrap_or_default();
         let (fleet, unchecked_after) =
             snapshot.as_ref().map(|seen| (&seen.fleet, seen.unchecked_after)).unzip();
@@ -91,108 +247,46 @@ pub(crate) async fn serve_page_or_metrics(
             clock::wall_clock_now(),
             unchecked_after.flatten(),
         );
-        return build_page_response(
-            StatusCode::OK,
-            "text/plain; version=0.0.4; charset=utf-8",
-            text,
-        );
+        respond(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
     }
-    let clock = PageClock {
-        now: clock::wall_clock_now(),
-        zone: config::system_time_zone(Path::new("/")).zone,
-    };
-    let page = render_page(viewer, path, request.uri.query().unwrap_or_default(), &clock).await;
-    page.unwrap_or_else(|(status, title, text)| {
-        html_response(status, &ErrorPage { clock: &clock, title, text: &text })
-    })
-}
 
-async fn render_page(
-    viewer: &CachedFleetReader,
-    path: &str,
-    query: &str,
-    clock: &PageClock,
-) -> Result<PageResponse, PageError> {
-    let not_found = |text: &str| (StatusCode::NOT_FOUND, "Not found", text.to_owned());
-    let unavailable =
-        |why: String| (StatusCode::SERVICE_UNAVAILABLE, "The lock store cannot be read", why);
-    let store_failed = |error: LockStoreError| unavailable(error.to_string());
-    let no_machine = || not_found("No machine has this id. It may have left the fleet.");
-    if !["/", "/machine"].contains(&path) && !EXPORT_PATHS.contains(&path) {
-        return Err(not_found("There is no such page."));
-    }
-    let address = PageQuery::parse(query)
-        .map_err(|error| (StatusCode::BAD_REQUEST, "Bad address", error.to_string()))?;
-    let snapshot = viewer.snapshot().await.map_err(|error| unavailable(error.to_string()))?;
-    if path == "/" {
-        let selected =
-            viewer.select_machines(&snapshot.fleet, &address).await.map_err(store_failed)?;
-        return Ok(html_response(
-            StatusCode::OK,
-            &FleetPage::new(&snapshot, &address, selected, clock),
-        ));
-    }
-    if path != "/machine" {
-        let body = Box::pin(render_export(viewer, &snapshot, path, &address, clock)).await;
-        return Ok(export_response(path, body.map_err(store_failed)?.ok_or_else(no_machine)?));
-    }
-    let history = viewer
-        .lock_history_of_node(&snapshot.fleet, address.get("id"))
-        .await
-        .map_err(store_failed)?;
-    let machine = snapshot.fleet.machines.get(address.get("id"));
-    let (log_id, mut log) = (machine.and_then(|machine| machine.report()?.documents.log), None);
-    viewer
-        .store()
-        .visit_documents(log_id, |_, text| log = PublishedLog::parse(text))
-        .await
-        .map_err(store_failed)?;
-    let page = MachinePage::new(&snapshot, &address, &history, log, clock);
-    Ok(html_response(StatusCode::OK, &page.ok_or_else(no_machine)?))
-}
-
-fn export_response(path: &str, body: String) -> PageResponse {
-    match path.rsplit_once('.') {
-        Some((_, "json")) => build_page_response(StatusCode::OK, "application/json", body),
-        Some(_) => build_page_response(StatusCode::OK, "text/csv; charset=utf-8", body),
-        None => {
-            let mut response =
-                build_page_response(StatusCode::OK, "text/html; charset=utf-8", body);
-            response.headers_mut().insert(
-                "content-security-policy",
-                HeaderValue::from_static(REPORT_SECURITY_POLICY),
-            );
-            response
+    async fn show(&self, path: &str, query: &str) -> Result<PageResponse, PageError> {
+        let no_machine =
+            || PageError::not_found("No machine has this id. It may have left the fleet.");
+        if !PAGE_PATHS.contains(&path) && !EXPORT_PATHS.contains(&path) {
+            return Err(PageError::not_found("There is no such page."));
         }
+        let address = &PageQuery::parse(query).map_err(|error| {
+            PageError::new(StatusCode::BAD_REQUEST, "Bad address", error.to_string())
+        })?;
+        let (viewer, frame, ok) = (&**self.viewer, &self.frame, StatusCode::OK);
+        let snapshot = &viewer.snapshot().await?;
+        Ok(match path {
+            "/" => html(ok, &FleetPage::read(viewer, snapshot, address, frame).await?),
+            "/updates" => html(ok, &UpdatesPage::read(viewer, snapshot, address, frame).await?),
+            "/history" => html(ok, &HistoryPage::read(viewer, snapshot, address, frame).await?),
+            "/report" => html(ok, &ReportPage::read(viewer, snapshot, address, frame).await?),
+            "/machine" => html(
+                ok,
+                &MachinePage::read(viewer, snapshot, address, frame)
+                    .await?
+                    .ok_or_else(no_machine)?,
+            ),
+            _ => {
+                let body = render_export(viewer, snapshot, path, address, frame)
+                    .await?
+                    .ok_or_else(no_machine)?;
+                let is_json = path.rsplit('.').next() == Some("json");
+                respond(
+                    ok,
+                    if is_json { "application/json" } else { "text/csv; charset=utf-8" },
+                    body,
+                )
+            }
+        })
     }
 }
 
-fn html_response(status: StatusCode, page: &impl Template) -> PageResponse {
-    match page.render() {
-        Ok(text) => build_page_response(status, "text/html; charset=utf-8", text),
-        Err(error) => build_page_response(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            TEXT_CONTENT_TYPE,
-            error.to_string(),
-        ),
-    }
-}
-
-fn build_page_response(
-    status: StatusCode,
-    content_type: &'static str,
-    body: impl Into<Bytes>,
-) -> PageResponse {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    for (name, value) in [
-        ("content-type", content_type),
-        ("content-security-policy", CONTENT_SECURITY_POLICY),
-        ("x-content-type-options", "nosniff"),
-        ("referrer-policy", "no-referrer"),
-        ("cache-control", "no-store"),
-    ] {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
-    }
-    response
+fn not_possible(why: String) -> PageError {
+    PageError::new(StatusCode::CONFLICT, "Not possible", why)
 }

@@ -1,27 +1,36 @@
 //! Reads the fleet for the web page. All visitors share one cached snapshot, so their number does
 //! not add load on the lock store.
 
-use std::{cmp::Reverse, collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
+use jiff::Timestamp;
 use lockkeeper_config::hub::HubSettings;
 use lockkeeper_core::{
     lock::history::LockHistoryEntry,
     text::{DurationPrecision, format_duration},
 };
 use lockkeeper_fleet::{
+    audit_trail::{AuditEvent, with_quarantine_changes},
     documents::Documents,
     fixes::FixDocuments,
+    incidents::{Incident, tell_incidents},
     overview::{Fleet, FleetMachine},
+    problems::find_problems,
     search::SearchResult,
 };
+use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_notify as notify;
 use tokio::{
     sync::Mutex,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
-use super::query::PageQuery;
+use super::{
+    query::PageQuery,
+    sessions::Sessions,
+    trend::{TrendChart, TrendFile},
+};
 use crate::handler::FleetLockRequestHandler;
 
 /// How long a fleet snapshot is reused before the lock store is read again.
@@ -29,6 +38,8 @@ const FLEET_SNAPSHOT_TTL: Duration = Duration::from_secs(2);
 /// The timeout for reading the fleet. It is shorter than Prometheus's default scrape timeout, so
 /// that a scrape can report that the store is down.
 const FLEET_READ_TIMEOUT: Duration = Duration::from_secs(8);
+
+const TREND_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// The fleet and its notification problems, as read from the lock store at one time.
 #[derive(Debug)]
@@ -38,6 +49,13 @@ pub(super) struct FleetSnapshot {
     pub problems: Vec<String>,
     /// The setting `notify.unchecked_after`.
     pub unchecked_after: Option<Duration>,
+    pub trend: TrendChart,
+}
+
+impl FleetSnapshot {
+    pub(super) fn incidents(&self, now: Timestamp) -> Vec<Incident<'_>> {
+        tell_incidents(&self.fleet, find_problems(&self.fleet, now, self.unchecked_after))
+    }
 }
 
 /// Why the fleet could not be read from the lock store.
@@ -51,10 +69,12 @@ pub(super) enum FleetReadError {
 
 type SnapshotResult = Result<Arc<FleetSnapshot>, FleetReadError>;
 
-/// Read-only, cached access to the lock store for the web page and the metrics.
+/// Cached access to the lock store for the web page and the metrics, and the page's own state.
 #[derive(Debug)]
 pub struct CachedFleetReader {
-    lock: Arc<FleetLockRequestHandler>,
+    pub(super) lock: Arc<FleetLockRequestHandler>,
+    pub(super) sessions: Sessions,
+    trend: Mutex<TrendFile>,
     unchecked_after: Option<Duration>,
     last: Mutex<Option<(Instant, SnapshotResult)>>,
     fixes: Mutex<FixDocuments>,
@@ -64,7 +84,15 @@ impl CachedFleetReader {
     #[must_use]
     pub fn new(lock: Arc<FleetLockRequestHandler>, hub: &HubSettings) -> Self {
         let unchecked_after = hub.notify.policy().unchecked_after;
-        Self { lock, unchecked_after, last: Mutex::default(), fixes: Mutex::default() }
+        let trend = TrendFile::open(hub.embedded_path.with_extension("trend.json")).into();
+        Self {
+            lock,
+            sessions: Sessions::default(),
+            trend,
+            unchecked_after,
+            last: Mutex::default(),
+            fixes: Mutex::default(),
+        }
     }
 
     pub(super) fn store(&self) -> &SlotStore {
@@ -112,6 +140,21 @@ impl CachedFleetReader {
         last.insert((Instant::now(), result)).1.clone()
     }
 
+    /// Makes the next request read the store again.
+    pub(super) async fn forget_snapshot(&self) {
+        *self.last.lock().await = None;
+    }
+
+    /// Reads the fleet now and then, so that the trend has no gaps while nobody looks at the page.
+    pub(crate) async fn follow_trend(&self) -> Infallible {
+        loop {
+            sleep(TREND_INTERVAL).await;
+            // The page and the metrics report a store that cannot be read.
+            let _ = self.snapshot().await;
+            self.forget_snapshot().await;
+        }
+    }
+
     async fn read_snapshot(&self) -> Result<FleetSnapshot, LockStoreError> {
         let problems = notify::delivery_problems(self.store(), self.lock.outbox.as_deref()).await?;
         let (mut fleet, mut fixes) = (self.store().read_fleet().await?, self.fixes.lock().await);
@@ -123,11 +166,12 @@ impl CachedFleetReader {
                 .await?;
         }
         fixes.mark_lagging_machines(&mut fleet);
-        Ok(FleetSnapshot { fleet, problems, unchecked_after: self.unchecked_after })
+        let trend = self.trend.lock().await.record(&fleet, clock::wall_clock_now());
+        Ok(FleetSnapshot { fleet, problems, unchecked_after: self.unchecked_after, trend })
     }
 
-    /// Returns the lock history entries of one machine with their group names, newest first.
-    pub(super) async fn lock_history_of_node(
+    /// Returns the lock history of one machine, oldest first.
+    pub(super) async fn history_of_machine(
         &self,
         fleet: &Fleet,
         node: &str,
@@ -143,9 +187,23 @@ impl CachedFleetReader {
         let mut history = Vec::new();
         for group in groups {
             let entries = Box::pin(self.store().node_history(group, node)).await?;
-            history.extend(entries.into_iter().rev().map(|entry| (group.clone(), entry)));
+            history.extend(entries.into_iter().map(|entry| (group.clone(), entry)));
         }
-        history.sort_by_key(|(_, entry)| Reverse(entry.at));
+        history.sort_by_key(|(_, entry)| entry.at);
         Ok(history)
+    }
+
+    /// Returns the events of the fleet, newest first, without the machines' ordinary turns.
+    pub(super) async fn history_of_fleet(
+        &self,
+        fleet: &Fleet,
+    ) -> Result<Vec<AuditEvent>, LockStoreError> {
+        let mut events = Vec::new();
+        for group in fleet.groups.keys() {
+            let entries = Box::pin(self.store().group_history(group)).await?;
+            let all = entries.iter().map(|entry| AuditEvent::from_lock(group, entry));
+            events.extend(all.filter(|event| !event.is_routine));
+        }
+        Ok(with_quarantine_changes(events, &fleet.quarantine.entries, &fleet.quarantine.lifted))
     }
 }

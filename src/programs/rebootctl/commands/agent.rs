@@ -13,6 +13,7 @@ use lockkeeper_api::{
 };
 use lockkeeper_config as config;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_fleet::update_log::LoggedOutcome;
 use lockkeeper_host::clock;
 
 use super::connection::{self, agent_control_proxy, agent_status_proxy};
@@ -20,9 +21,33 @@ use crate::{
     error::CliError,
     output::{OutputFormat, WithChanged, print_text, print_unescaped},
     plans, render,
+    terminal::{status::OwnMachine, steps::CLEAR_LINE},
 };
 
+/// Returns `None` if the agent is older than this program, as during an upgrade.
+pub(super) async fn fetch_own_machine(status: AgentStatusDoc) -> Option<OwnMachine> {
+    let agent = agent_status_proxy().await.ok()?;
+    let mut log = agent.update_log().await.ok()?.parse().ok()?.entries.into_iter();
+    Some(OwnMachine {
+        status,
+        record: agent.own_record().await.ok()?.parse().ok()?,
+        quarantine: agent
+            .quarantine()
+            .await
+            .ok()
+            .and_then(|reply| reply.parse().ok())
+            .unwrap_or_default(),
+        last_update: log.rfind(|entry| entry.outcome != LoggedOutcome::Running),
+    })
+}
+
 pub async fn show_agent_explanation(output: OutputFormat) -> Result<u8, CliError> {
+    if let Some(mut screen) = output.screen()
+        && let Some(own) = fetch_own_machine(connection::fetch_local_agent_status().await?).await
+    {
+        screen.explain(&own);
+        return screen.print();
+    }
     let doc = agent_status_proxy().await?.explain_agent_state().await?.parse()?;
     output.print(&doc, |doc| render::format_explanation(doc, clock::wall_clock_now()))
 }
@@ -36,7 +61,7 @@ pub async fn check_for_updates(output: OutputFormat) -> Result<u8, CliError> {
     clear_progress_line();
     let doc = response.parse()?;
     let doc = with_plan_details(doc).await;
-    output.print(&doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()))?;
+    print_plan(output, &doc, false).await?;
     match doc.problem {
         None => Ok(0),
         Some(problem) => Err(CliError::Failed(problem.text)),
@@ -62,7 +87,22 @@ pub async fn show_update_plan(output: OutputFormat) -> Result<u8, CliError> {
     let doc =
         CheckAndStageDoc { staged, container_updates, kept_back, problem, also, details: None };
     let doc = with_plan_details(doc).await;
-    output.print(&doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()))
+    print_plan(output, &doc, true).await
+}
+
+async fn print_plan(
+    output: OutputFormat,
+    doc: &CheckAndStageDoc,
+    lists_packages: bool,
+) -> Result<u8, CliError> {
+    let Some(mut screen) = output.screen() else {
+        return output
+            .print(doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()));
+    };
+    let quarantine = connection::LockConnection::Agent.fetch_quarantine().await.unwrap_or_default();
+    screen.tell_once(quarantine.all().map(|entry| &entry.reason));
+    screen.plan(doc, lists_packages);
+    screen.print()
 }
 
 /// Adds the details of the staged plan to `doc`. If they cannot be fetched, the plan is shown
@@ -142,7 +182,7 @@ pub async fn watch_update_progress() -> Result<u8, CliError> {
             None => "nothing is being staged or installed".to_owned(),
         };
         if line != shown {
-            let (start, end) = if terminal { (CLEAR_LINE_SEQUENCE, "") } else { ("", "\n") };
+            let (start, end) = if terminal { (CLEAR_LINE, "") } else { ("", "\n") };
             print_unescaped(&format!("{start}{line}{end}"))?;
             io::stdout().flush()?;
             shown = line;
@@ -153,8 +193,6 @@ pub async fn watch_update_progress() -> Result<u8, CliError> {
 
 /// Interval between polls of the agent's progress.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Terminal sequence that moves to the start of the line and erases it.
-const CLEAR_LINE_SEQUENCE: &str = "\r\x1b[K";
 
 /// Draws a progress bar on standard error while the caller waits for the agent. Runs until it is
 /// dropped, and draws nothing if there is no terminal or the agent reports no progress.
@@ -166,11 +204,7 @@ async fn draw_progress_bar_forever() -> Result<u8, CliError> {
     loop {
         let response = status.plan_progress().await;
         if let Ok(Ok(Some(progress))) = response.map(|response| response.parse()) {
-            let _ = write!(
-                io::stderr(),
-                "{CLEAR_LINE_SEQUENCE}{}",
-                render::format_progress_bar(&progress)
-            );
+            let _ = write!(io::stderr(), "{CLEAR_LINE}{}", render::format_progress_bar(&progress));
             let _ = io::stderr().flush();
         }
         tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
@@ -179,6 +213,6 @@ async fn draw_progress_bar_forever() -> Result<u8, CliError> {
 
 fn clear_progress_line() {
     if io::stderr().is_terminal() {
-        let _ = write!(io::stderr(), "{CLEAR_LINE_SEQUENCE}");
+        let _ = write!(io::stderr(), "{CLEAR_LINE}");
     }
 }

@@ -21,6 +21,7 @@ use crate::{
     error::CliError,
     output::{print_json, print_text, print_unescaped},
     render::format_table,
+    terminal::Screen,
 };
 
 fn resolve_since(since: PeriodStart, zone: &TimeZone) -> Result<Timestamp, CliError> {
@@ -33,14 +34,27 @@ pub async fn show_update_log(args: UpdateLogArgs) -> Result<u8, CliError> {
     let zone = config::system_time_zone(Path::new("/")).zone;
     let since = args.since.map(|since| resolve_since(since, &zone)).transpose()?;
     let mut log = agent_status_proxy().await?.update_log().await?.parse()?;
-    log.entries.retain_mut(|entry| {
-        since.is_none_or(|since| entry.ended.is_none_or(|ended| ended >= since))
+    let mut numbered: Vec<_> = (1..).zip(std::mem::take(&mut log.entries)).collect();
+    if let Some(number) = args.number.filter(|number| !(1..=numbered.len()).contains(number)) {
+        return Err(CliError::Failed(format!("the log has no entry {number}")));
+    }
+    numbered.retain_mut(|(number, entry)| {
+        args.number.is_none_or(|wanted| wanted == *number)
+            && since.is_none_or(|since| entry.ended.is_none_or(|ended| ended >= since))
             && args.package.as_ref().is_none_or(|name| entry.retain_package(name))
     });
+    log.entries = numbered.iter().map(|(_, entry)| entry.clone()).collect();
     if args.json {
         print_json(&log)?;
     } else if args.csv {
         print_unescaped(&update_log_table(&log.entries).to_csv())?;
+    } else if let Some(mut screen) = Screen::for_stdout() {
+        if (args.number.is_some() || args.package.is_some()) && !log.entries.is_empty() {
+            screen.update_log_entries(&log.entries);
+        } else {
+            screen.update_log(&numbered);
+        }
+        screen.print()?;
     } else {
         print_text(&format_update_log(&log.entries))?;
     }
@@ -94,6 +108,10 @@ pub async fn show_patch_report(
         PatchReportArgs { csv: true, .. } => print_unescaped(&report.to_csv()),
         PatchReportArgs { html: true, .. } => print_unescaped(&report.to_html(&zone)),
         _ => {
+            if let Some(mut screen) = Screen::for_stdout() {
+                screen.report(&report);
+                return screen.print();
+            }
             let (Table { columns, rows }, [totals, note]) =
                 (report.to_table(&zone), report.summary(&zone));
             let heads: [String; 10] = std::array::from_fn(|index| columns[index].to_uppercase());

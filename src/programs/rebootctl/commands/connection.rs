@@ -12,6 +12,7 @@ use lockkeeper_core::lock::{change::SemaphoreChange, history::LockHistoryEntry};
 use lockkeeper_fleet::{
     documents::{DOCUMENTS_PER_REQUEST, DocumentId},
     overview::{Fleet, FleetMachine},
+    record::HolderActivity,
 };
 use lockkeeper_host::{clock, node};
 use lockkeeper_lock::{
@@ -60,15 +61,20 @@ impl LockConnection {
         let locks = match self {
             Self::Agent => fetch_local_agent_status().await?.locks,
             Self::Store(store) => {
-                let nodes = store.node_records().await?;
-                let phase = |id: &str| nodes.get(id).map(|n| n.phase.clone()).unwrap_or_default();
                 let groups = match group {
                     Some(group) => vec![group.to_owned()],
                     None => store.group_names().await?,
                 };
                 let views = store.view_groups(&groups).await?;
+                let holders = store.holder_activities(&views).await?;
+                let activity = |id: &str| holders.get(id).cloned().unwrap_or_default();
                 let doc = |(group, view): (&String, &_)| {
-                    LockGroupDoc::from_group_view(group, view, Some(clock::wall_clock_now()), phase)
+                    LockGroupDoc::from_group_view(
+                        group,
+                        view,
+                        Some(clock::wall_clock_now()),
+                        activity,
+                    )
                 };
                 views.iter().map(doc).collect()
             }
@@ -122,7 +128,7 @@ impl LockConnection {
         self.refresh_agent().await;
         let doc = |view| {
             LockGroupDoc::from_group_view(group, view, Some(clock::wall_clock_now()), |_| {
-                String::new()
+                HolderActivity::default()
             })
         };
         Ok((doc(&before), doc(&after)))

@@ -95,20 +95,31 @@ pub async fn run_doctor_command(
         let read = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_own_machine()).await;
         fleet = read.ok().flatten();
     }
-    if let Some(fleet) = fleet {
+    if let Some(fleet) = &fleet {
         problems::add_hub_findings(&mut findings, &fleet.hub_warnings);
-        duplicates::add_duplicate_machine_id_findings(&mut findings, &fleet);
+        duplicates::add_duplicate_machine_id_findings(&mut findings, fleet);
         let own = config::load_config(root).ok().filter(|_| facts.machine.is_some());
         let unchecked_after = own.map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| {
             own.settings.notify.policy().unchecked_after
         });
         let own_node = facts.machine.as_ref().and_then(|_| node::read_own_node_id().ok());
-        let open = find_problems(&fleet, clock::wall_clock_now(), unchecked_after);
+        let open = find_problems(fleet, clock::wall_clock_now(), unchecked_after);
         problems::add_fleet_problem_findings(&mut findings, open, own_node.as_deref());
     }
     let trouble = has_trouble(&findings);
     if output == OutputFormat::Json {
         print_json(&DoctorOutput { schema: 1, trouble, findings: &findings })?;
+    } else if let Some(mut screen) = output.screen() {
+        if let Some(fleet) = &fleet {
+            let halts = fleet.groups.values().flat_map(|view| view.slots.halts());
+            screen.tell_once(
+                halts
+                    .map(|halt| &halt.reason)
+                    .chain(fleet.quarantine.entries.iter().map(|entry| &entry.reason)),
+            );
+        }
+        screen.doctor(&findings);
+        screen.print()?;
     } else {
         print_text(&render::format_doctor_findings(&findings))?;
     }

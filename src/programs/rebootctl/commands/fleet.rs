@@ -65,6 +65,7 @@ pub async fn list_nodes(
         name: String::new(),
         kernel: kernel.unwrap_or_default(),
         release: release.unwrap_or_default(),
+        state: None,
         sort,
     };
     // Returns the list, and a note on the machines that a search could not judge.
@@ -81,9 +82,18 @@ pub async fn list_nodes(
             result = search.retain_matches(&snapshot, &mut machines);
         }
         let json = MachinesById(&machines, &result);
+        let screen = output.screen().filter(|_| !long).map(|mut screen| {
+            if search.is_some() {
+                screen.search_result(&machines, &result);
+            } else {
+                screen.machines(&snapshot, &machines);
+            }
+            screen.into_text()
+        });
         let list = match output {
             OutputFormat::Json if watch => escape_json_for_terminal(&serde_json::to_string(&json)?),
             OutputFormat::Json => escape_json_for_terminal(&serde_json::to_string_pretty(&json)?),
+            OutputFormat::Text if screen.is_some() => screen.unwrap_or_default(),
             OutputFormat::Text if search.is_some() => {
                 format_for_terminal(&fleet::format_search_result(&machines, &result))
             }

@@ -13,7 +13,10 @@ use lockkeeper_core::{
     },
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_fleet::overview::{Fleet, FleetMachine};
+use lockkeeper_fleet::{
+    overview::{Fleet, FleetMachine},
+    record::HolderActivity,
+};
 use lockkeeper_host::clock;
 use lockkeeper_lock::etcd::EtcdConnectionSettings;
 
@@ -62,7 +65,7 @@ async fn fetch_all_locks(
     let fleet = connection.fetch_fleet().await?;
     let lock = |group: &String| {
         let view = fleet.groups.get(group).cloned().unwrap_or_default();
-        LockGroupDoc::from_group_view(group, &view, None, |_| String::new())
+        LockGroupDoc::from_group_view(group, &view, None, |_| HolderActivity::default())
     };
     let mut locks: Vec<_> = groups_of_fleet(&fleet).into_iter().map(lock).collect();
     // Its members are in other groups, too.

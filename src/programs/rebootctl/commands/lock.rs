@@ -16,12 +16,18 @@ use lockkeeper_core::{
     },
     text::sanitize_to_one_line,
 };
-use lockkeeper_fleet::overview::{Fleet, FleetMachine};
+use lockkeeper_fleet::{
+    audit_trail::{AuditEvent, with_quarantine_changes},
+    overview::{Fleet, FleetMachine},
+};
 use lockkeeper_host::{clock, node};
 
-use super::connection::{
-    LockConnection, etcd_access_from_target, fetch_local_agent_status as agent_status,
-    format_etcd_options,
+use super::{
+    agent::fetch_own_machine,
+    connection::{
+        LockConnection, etcd_access_from_target, fetch_local_agent_status as agent_status,
+        format_etcd_options,
+    },
 };
 use crate::{
     args::{LockSelectorArgs, StatusArgs, StatusCompatFormat},
@@ -48,6 +54,12 @@ pub async fn show_status(args: StatusArgs) -> Result<u8, CliError> {
     match (&connection, group) {
         (LockConnection::Agent, None) => {
             let doc = agent_status().await?;
+            if let Some(mut screen) = OutputFormat::from_json_flag(args.json).screen()
+                && let Some(own) = fetch_own_machine(doc.clone()).await
+            {
+                screen.status(&own);
+                return screen.print();
+            }
             if args.json { print_json(&doc) } else { print_text(&render::format_status(&doc, now)) }
         }
         (LockConnection::Agent | LockConnection::Store(_), _) => {
@@ -251,15 +263,16 @@ async fn partition_locks_for_unlock(
         )));
     }
     if let Some(fleet) = fleet {
-        let phase =
-            |id: &str| fleet.machines.get(id).map(|m| m.record.phase.clone()).unwrap_or_default();
+        let activity = |id: &str| {
+            fleet.machines.get(id).map(|machine| (&*machine.record).into()).unwrap_or_default()
+        };
         for (name, view) in &fleet.groups {
             if locks.iter().all(|lock| lock.group != *name) {
                 locks.push(LockGroupDoc::from_group_view(
                     name,
                     view,
                     Some(clock::wall_clock_now()),
-                    phase,
+                    activity,
                 ));
             }
         }
@@ -372,9 +385,16 @@ pub async fn show_lock_history(
     output: OutputFormat,
     target: LockSelectorArgs,
 ) -> Result<u8, CliError> {
-    let entries =
-        LockConnection::from_target(&target).fetch_group_history(target.group.as_deref()).await?;
+    let connection = LockConnection::from_target(&target);
+    let entries = connection.fetch_group_history(target.group.as_deref()).await?;
     print_implied_group_note(&target).await?;
+    if let Some(mut screen) = output.screen() {
+        let quarantine = connection.fetch_quarantine().await.unwrap_or_default();
+        let events =
+            entries.iter().map(|entry| AuditEvent::from_lock("the group", entry)).collect();
+        screen.history(&with_quarantine_changes(events, &quarantine.entries, &quarantine.lifted));
+        return screen.print();
+    }
     output.print(&entries, |entries| render::format_lock_history(entries))
 }
 

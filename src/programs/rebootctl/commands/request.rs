@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use lockkeeper_api::agent::RequestProgressDoc;
-use lockkeeper_core::cycle::request::{RequestOutcome, RequestStatus};
+use lockkeeper_core::cycle::{
+    progress::UpdateTaskProgress,
+    request::{RequestOutcome, RequestStatus},
+};
+use lockkeeper_fleet::wording::Tone;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -12,6 +16,7 @@ use crate::{
     error::{CliError, EXIT_OUT_OF_SERVICE, EXIT_ROLLED_BACK, EXIT_TIMED_OUT},
     output::{OutputFormat, ProgressLines, print_json, print_text},
     request_args::{RebootArgs, WaitArgs},
+    terminal::{Screen, steps::Steps},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -81,6 +86,9 @@ impl RequestReport {
                 }
             }
             print_json(&more)?;
+        } else if let Some(mut screen) = Screen::for_stdout() {
+            screen.outcome(code, self.stage != RequestStage::Requested, &self.message);
+            screen.print()?;
         } else {
             print_text(&format!(
                 "{}\n",
@@ -95,10 +103,14 @@ pub(super) async fn fetch_request_progress() -> Result<RequestProgressDoc, CliEr
     Ok(agent_status_proxy().await?.request_progress().await?.parse()?)
 }
 
+async fn fetch_task_progress() -> Option<UpdateTaskProgress> {
+    agent_status_proxy().await.ok()?.plan_progress().await.ok()?.parse().ok()?
+}
+
 /// Follows the latest request to its end if `script` says so, or else until it waits for its cycle.
 async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, CliError> {
     let (began, mut lines) = (Instant::now(), ProgressLines::default());
-    let mut last_answer = began;
+    let (mut last_answer, mut steps) = (began, Steps::for_stderr());
     loop {
         let has_timed_out = script.timeout.is_some_and(|limit| began.elapsed() >= limit);
         match fetch_request_progress().await {
@@ -125,12 +137,21 @@ async fn follow_request(script: WaitArgs, what: &str) -> Result<RequestReport, C
             }
             Ok(doc) => {
                 last_answer = Instant::now();
-                lines.print_if_changed(&doc.verdict.text);
+                match &mut steps {
+                    Some(steps) => steps.show(&doc.verdict, fetch_task_progress().await.as_ref()),
+                    None => lines.print_if_changed(&doc.verdict.text),
+                }
             }
             Err(error @ CliError::Agent(_))
                 if !has_timed_out && last_answer.elapsed() < AGENT_START_TIMEOUT =>
             {
-                lines.print_if_changed(&error.to_string());
+                match &mut steps {
+                    Some(steps) => steps.show_step(
+                        (Tone::Plain, "waiting for the agent".to_owned()),
+                        &error.to_string(),
+                    ),
+                    None => lines.print_if_changed(&error.to_string()),
+                }
             }
             Err(error) => return Err(error),
         }

@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use lockkeeper_core::text::{self, DurationPrecision};
+use lockkeeper_core::{
+    cycle::failure_reason::with_quote,
+    text::{self, DurationPrecision},
+};
 use tail::OutputTailReader;
 use zbus::Connection;
 
@@ -105,7 +108,7 @@ impl fmt::Display for ScriptExit {
 /// How a script failed, with the last lines of its output. The message is meant to follow the
 /// script's name.
 #[derive(Debug, thiserror::Error)]
-#[error("{exit}{}{last_lines}", if last_lines.is_empty() { "" } else { ": " })]
+#[error("{}", with_quote(&exit.to_string(), last_lines))]
 pub struct ScriptFailure {
     exit: ScriptExit,
     last_lines: String,
@@ -195,7 +198,7 @@ mod tests {
         assert_eq!(message(ScriptExit::Success, "all is well"), None);
         assert_eq!(
             message(ScriptExit::Status(3), "looking\n\ndisk is full\n").unwrap(),
-            "failed with exit status 3: looking; disk is full"
+            "failed with exit status 3: “looking; disk is full”"
         );
         assert_eq!(
             message(ScriptExit::TimedOut(Duration::from_secs(5)), "").unwrap(),

@@ -1,6 +1,7 @@
 //! Tests the fleet overview: node records, duplicate machine ids, forecasts, problems, notifications
 //! and the update log.
 
+mod at_a_glance;
 pub(super) mod builders;
 mod duplicates;
 mod fixes;

@@ -1,0 +1,389 @@
+//! What an administrator can do on the page. The same fields first produce a [`Proposal`] to confirm, and
+//! then its changes, which go through the same checks as those of `rebootctl`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::{
+    cycle::failure_reason::FailureReason,
+    lock::{
+        change::{SemaphoreAdminOp, SemaphoreChange},
+        order::{FleetOrder, is_valid_package_list},
+        semaphore::{GroupHalt, LockSlotHolder},
+    },
+    packages::version::NamedVersion,
+    quarantine::{Lift, QuarantineChange, QuarantineEntry},
+    text::{abbreviated_list, sanitize_to_one_line},
+};
+use lockkeeper_fleet::overview::{Fleet, FleetMachine};
+use lockkeeper_lock::fleetlock::access::short_digest;
+
+use super::sessions::Login;
+use crate::{handler::FleetLockRequestHandler, response::HubResponse};
+
+const ORDER_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
+
+/// The fields of a link or of a form.
+#[derive(Debug, Default)]
+pub(super) struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    pub(super) fn parse(encoded: &[u8]) -> Self {
+        Self(url::form_urlencoded::parse(encoded).into_owned().collect())
+    }
+
+    pub(super) fn get(&self, key: &str) -> &str {
+        self.0.get(key).map_or("", |value| value.trim())
+    }
+}
+
+enum Change {
+    Group(String, SemaphoreAdminOp),
+    Quarantine(QuarantineChange),
+}
+
+#[derive(Default)]
+pub(super) struct Proposal<'a> {
+    /// Also the label of the button: `Halt group web`.
+    pub title: String,
+    pub explanation: &'static str,
+    /// The halts, machines or orders that are affected.
+    pub details: Vec<String>,
+    /// The groups to which the action could be limited.
+    pub narrower: Vec<&'a str>,
+    pub needs_reason: bool,
+    /// What the next page says.
+    pub notice: &'static str,
+    changes: Vec<Change>,
+}
+
+struct Request<'a> {
+    fleet: &'a Fleet,
+    fields: &'a Fields,
+    /// The one group in the fields, or else all that have a machine or a lock.
+    groups: Vec<&'a str>,
+    /// Names those groups.
+    scope: String,
+    by: String,
+    now: Timestamp,
+}
+
+/// Returns whether the page offers to free the slot of `holder`.
+pub(super) fn seems_dead(fleet: &Fleet, holder: &LockSlotHolder) -> bool {
+    let is_silent =
+        fleet.machines.get(&holder.node).is_some_and(|machine| machine.silent_secs.is_some());
+    holder.overdue || is_silent
+}
+
+pub(super) fn describe_order(order: &FleetOrder) -> String {
+    if order.is_reboot() {
+        return "reboot".to_owned();
+    }
+    format!("install {}", abbreviated_list(order.packages.iter().map(String::as_str), 50))
+}
+
+impl<'a> Proposal<'a> {
+    /// The error says why there is nothing to confirm.
+    pub(super) fn new(
+        fleet: &'a Fleet,
+        fields: &'a Fields,
+        login: &Login,
+        now: Timestamp,
+    ) -> Result<Self, String> {
+        let used =
+            fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys());
+        let all: BTreeSet<&str> = used.map(String::as_str).collect();
+        let (groups, scope) = match fields.get("group") {
+            "" => (all.into_iter().collect(), "the fleet".to_owned()),
+            one if all.contains(one) => (vec![one], format!("group {one}")),
+            other => return Err(format!("No machine is in group {other}.")),
+        };
+        let request = Request { fleet, fields, groups, scope, by: login.signature(), now };
+        let proposal = match fields.get("do") {
+            "halt" => request.halt(),
+            "resume" => request.resume(),
+            "quarantine" => request.quarantine(),
+            "lift" => request.lift(),
+            "install" => request.install()?,
+            "reboot" => request.reboot()?,
+            "withdraw" => request.withdraw(),
+            "unlock" => request.unlock(),
+            _ => return Err("There is no such action.".to_owned()),
+        };
+        if proposal.changes.is_empty() {
+            return Err(
+                "There is nothing to change. Somebody else may have done it already.".to_owned()
+            );
+        }
+        Ok(proposal)
+    }
+
+    /// Stands for what the person has read. If it differs when the form arrives, the page asks again.
+    pub(super) fn digest(&self) -> String {
+        short_digest(&format!("{:?}", (&self.title, &self.details)))
+    }
+
+    pub(super) fn into_changes(self, fields: &Fields) -> Result<ConfirmedChanges, String> {
+        let reason = sanitize_to_one_line(fields.get("reason"));
+        if self.needs_reason && reason.is_empty() {
+            return Err("Give a reason.".to_owned());
+        }
+        Ok(ConfirmedChanges { changes: self.changes, reason })
+    }
+}
+
+pub(super) struct ConfirmedChanges {
+    changes: Vec<Change>,
+    reason: String,
+}
+
+impl ConfirmedChanges {
+    pub(super) async fn make(
+        self,
+        handler: &FleetLockRequestHandler,
+        login: &Login,
+    ) -> Result<(), String> {
+        let total = self.changes.len();
+        for (done, change) in self.changes.into_iter().enumerate() {
+            Box::pin(apply(handler, change, login, &self.reason)).await.map_err(|refusal| {
+                let before = if done == 0 {
+                    String::new()
+                } else {
+                    format!(" Before that, {done} of {total} changes were made.")
+                };
+                format!(
+                    "The hub has refused: {}.{before}",
+                    refusal.problem_text().unwrap_or_default()
+                )
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Request<'a> {
+    fn reason(&self) -> String {
+        sanitize_to_one_line(self.fields.get("reason"))
+    }
+
+    fn narrower(&self) -> Vec<&'a str> {
+        if self.groups.len() > 1 { self.groups.clone() } else { Vec::new() }
+    }
+
+    fn in_each_group(&self, op: &SemaphoreAdminOp) -> Vec<Change> {
+        self.groups.iter().map(|group| Change::Group((*group).to_owned(), op.clone())).collect()
+    }
+
+    fn halts(&self) -> impl Iterator<Item = (&'a str, &'a GroupHalt)> {
+        let views =
+            self.groups.iter().filter_map(|group| Some((*group, self.fleet.groups.get(*group)?)));
+        views.flat_map(|(group, view)| view.slots.halts().map(move |halt| (group, halt)))
+    }
+
+    fn orders(&self) -> impl Iterator<Item = (&'a str, &'a FleetOrder)> {
+        let order = |group: &&'a str| {
+            Some((*group, self.fleet.groups.get(*group)?.slots.order.as_deref()?))
+        };
+        self.groups.iter().filter_map(order).filter(|(_, order)| order.expires > self.now)
+    }
+
+    fn halt(&self) -> Proposal<'a> {
+        let halt = GroupHalt {
+            reason: self.reason(),
+            by: self.by.clone(),
+            since: self.now,
+            release: None,
+            expires: None,
+            node: None,
+        };
+        Proposal {
+            title: format!("Halt {}", self.scope),
+            explanation: "No machine begins an update or a reboot until somebody resumes. One that has begun finishes.",
+            narrower: self.narrower(),
+            needs_reason: true,
+            notice: "Halted.",
+            changes: self.in_each_group(&SemaphoreAdminOp::Halt { halt, for_secs: None }),
+            ..Proposal::default()
+        }
+    }
+
+    fn resume(&self) -> Proposal<'a> {
+        let describe = |(group, halt): (&str, &GroupHalt)| {
+            format!("{group}, by {}: {}", halt.by, FailureReason::parse(&halt.reason).summary)
+        };
+        let end = |(group, halt): (&str, &GroupHalt)| {
+            Change::Group(group.to_owned(), SemaphoreAdminOp::EndHalt(halt.clone()))
+        };
+        Proposal {
+            title: format!("Resume {}", self.scope),
+            explanation: "These halts are lifted, and the machines take their turns again. Quarantined versions stay quarantined.",
+            details: self.halts().map(describe).collect(),
+            narrower: self.narrower(),
+            notice: "Resumed.",
+            changes: self.halts().map(end).collect(),
+            ..Proposal::default()
+        }
+    }
+
+    fn quarantine(&self) -> Proposal<'a> {
+        let named = NamedVersion::new(self.fields.get("package"), self.fields.get("version"));
+        let entry =
+            QuarantineEntry::new([named.clone()], None, (&self.by, &self.reason()), self.now);
+        let is_new = self.fleet.quarantine.keep_back_reason(&named).is_none();
+        Proposal {
+            title: format!("Quarantine {named}"),
+            explanation: "No machine installs this version, even if it is a security update. Machines that have it keep it, and a newer version is installed as usual.",
+            needs_reason: true,
+            notice: "Quarantined.",
+            changes: is_new
+                .then_some(Change::Quarantine(QuarantineChange::Add(entry)))
+                .into_iter()
+                .collect(),
+            ..Proposal::default()
+        }
+    }
+
+    fn lift(&self) -> Proposal<'a> {
+        let entry =
+            self.fleet.quarantine.entries.iter().find(|entry| entry.id == self.fields.get("entry"));
+        let Some(entry) = entry else { return Proposal::default() };
+        let lift = Lift::new(&entry.id, (&self.by, &self.reason()), self.now);
+        Proposal {
+            title: "Lift the quarantine".to_owned(),
+            explanation: "The machines install these versions in their next turn. If the cause remains, the first of them fails again.",
+            details: entry.versions.iter().map(|version| version.named.to_string()).collect(),
+            notice: "The quarantine is lifted.",
+            changes: vec![Change::Quarantine(QuarantineChange::Lift(lift))],
+            ..Proposal::default()
+        }
+    }
+
+    fn install(&self) -> Result<Proposal<'a>, String> {
+        let packages: Vec<_> =
+            self.fields.get("package").split_whitespace().map(str::to_owned).collect();
+        if !is_valid_package_list(&packages) {
+            return Err("An order names 1 to 50 packages, without versions or patterns.".to_owned());
+        }
+        Ok(Proposal {
+            title: format!("Install now in {}", self.scope),
+            explanation: "Each machine that has these packages updates them in its turn, and reboots if it has to. Nobody waits for a window, a freeze or a minimum age.",
+            ..self.order(packages.clone(), vec![packages.join(", ")])?
+        })
+    }
+
+    fn reboot(&self) -> Result<Proposal<'a>, String> {
+        let is_affected = |machine: &&FleetMachine| {
+            machine.report().is_some_and(|report| !report.reboot.is_empty())
+                && machine.groups().iter().any(|group| self.groups.contains(&group.as_str()))
+        };
+        let names = self
+            .fleet
+            .machines
+            .values()
+            .filter(is_affected)
+            .map(|machine| machine.record.name.as_str());
+        let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
+        if names.is_empty() {
+            return Err(format!("No machine of {} needs a reboot.", self.scope));
+        }
+        Ok(Proposal {
+            title: format!("Reboot now in {}", self.scope),
+            explanation: "Each machine that needs a reboot, or holds an update back for one, reboots in its turn. Nobody waits for a window or a freeze.",
+            ..self.order(Vec::new(), vec![names])?
+        })
+    }
+
+    fn order(
+        &self,
+        packages: Vec<String>,
+        mut details: Vec<String>,
+    ) -> Result<Proposal<'a>, String> {
+        if let Some((group, _)) = self.halts().next() {
+            return Err(format!("Group {group} is halted. Resume it first."));
+        }
+        let replaced: BTreeSet<_> = self.orders().map(|(_, order)| describe_order(order)).collect();
+        details.extend(
+            replaced.into_iter().map(|order| format!("This replaces the order to {order}.")),
+        );
+        let expires = self.now.checked_add(ORDER_LIFETIME).unwrap_or(self.now);
+        Ok(Proposal {
+            details,
+            narrower: self.narrower(),
+            notice: "Ordered. The machines take the order within a minute.",
+            changes: self.in_each_group(&SemaphoreAdminOp::Order(FleetOrder {
+                id: self.now,
+                packages,
+                expires,
+            })),
+            ..Proposal::default()
+        })
+    }
+
+    fn withdraw(&self) -> Proposal<'a> {
+        let orders =
+            || self.orders().filter(|(_, order)| order.id.to_string() == self.fields.get("id"));
+        let withdraw = |(group, order): (&str, &FleetOrder)| {
+            Change::Group(group.to_owned(), SemaphoreAdminOp::WithdrawOrder { id: order.id })
+        };
+        Proposal {
+            title: "Withdraw the order".to_owned(),
+            explanation: "Machines that have begun finish. The others wait for their windows again.",
+            details: orders().take(1).map(|(_, order)| describe_order(order)).collect(),
+            notice: "The order is withdrawn.",
+            changes: orders().map(withdraw).collect(),
+            ..Proposal::default()
+        }
+    }
+
+    fn unlock(&self) -> Proposal<'a> {
+        let holder = self.fleet.holders().remove(self.fields.get("id"));
+        let Some((holder, groups)) = holder.filter(|(holder, _)| seems_dead(self.fleet, holder))
+        else {
+            return Proposal::default();
+        };
+        let unlock = |group: &&str| {
+            Change::Group((*group).to_owned(), SemaphoreAdminOp::Unlock(holder.node.clone()))
+        };
+        Proposal {
+            title: format!("Free the slot of {}", holder.name),
+            explanation: "Do this only if the machine is gone for good, or your service can do without it. The next machine then goes down while this one is still away.",
+            details: vec![format!(
+                "It has held a slot in {} since {}.",
+                groups.join(" and "),
+                holder.since
+            )],
+            notice: "The slot is free.",
+            changes: groups.iter().map(unlock).collect(),
+            ..Proposal::default()
+        }
+    }
+}
+
+async fn apply(
+    handler: &FleetLockRequestHandler,
+    change: Change,
+    login: &Login,
+    reason: &str,
+) -> Result<(), HubResponse> {
+    let (group, op) = match change {
+        Change::Quarantine(change) => {
+            return handler.change_quarantine(change, &login.caller).await.map(drop);
+        }
+        Change::Group(group, op) => (group, op),
+    };
+    if matches!(op, SemaphoreAdminOp::EndHalt(_))
+        && let Some(why) = handler.losses.reason_not_to_lift().await?
+    {
+        return Err(HubResponse::forbidden(why));
+    }
+    let reason = match &op {
+        SemaphoreAdminOp::Order(order) if reason.is_empty() => describe_order(order),
+        SemaphoreAdminOp::Order(order) => format!("{}: {reason}", describe_order(order)),
+        _ => reason.to_owned(),
+    };
+    let change = SemaphoreChange { op, by: login.signature(), reason };
+    handler
+        .change_group(&group, handler.view_group(&group).await?, change, &login.caller)
+        .await
+        .map(drop)
+}

@@ -1,0 +1,247 @@
+//! The first page: totals, incidents, who is out of service, the machines, and the two pictures.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use lockkeeper_core::{
+    cycle::request::RequestOutcome,
+    lock::{
+        order::FleetOrder,
+        semaphore::{LockGroupView, LockSlotHolder},
+    },
+    text::{counted, counted_with_verb, format_elapsed},
+};
+use lockkeeper_fleet::{
+    incidents::Incident,
+    order_progress::{MachineProgress, OrderProgress},
+    overview::{Fleet, FleetMachine},
+    patch_state::PatchState,
+    problems::ProblemKind,
+    search::SearchResult,
+    wording::{Tone, label_verdict},
+};
+use lockkeeper_lock::LockStoreError;
+
+use super::{
+    actions::{describe_order, seems_dead},
+    frame::{Frame, css_class},
+    query::{PageQuery, action_link, link},
+    timeline::Timeline,
+    trend::TrendChart,
+    viewer::{CachedFleetReader, FleetSnapshot},
+};
+
+const ROWS_PER_PAGE: usize = 200;
+const TIMELINE_ROWS: usize = 12;
+/// Each is compared with all machines.
+const MAX_ORDERS: usize = 5;
+
+#[derive(Template)]
+#[template(path = "fleet.html")]
+pub(super) struct FleetPage<'a> {
+    frame: &'a Frame,
+    address: &'a PageQuery,
+    fleet: &'a Fleet,
+    totals: [(PatchState, usize); 6],
+    incidents: Vec<Incident<'a>>,
+    /// The index of the first incident of each affected machine and each halted group.
+    incident_of_machine: BTreeMap<&'a str, usize>,
+    incident_of_group: BTreeMap<&'a str, usize>,
+    delivery_problems: &'a [String],
+    orders: Vec<StandingOrder<'a>>,
+    search: SearchResult<'a>,
+    rows: Vec<(&'a String, &'a FleetMachine)>,
+    selected: usize,
+    page: usize,
+    pages: usize,
+    timeline: Timeline<'a>,
+    trend: &'a TrendChart,
+}
+
+struct StandingOrder<'a> {
+    order: &'a FleetOrder,
+    done: usize,
+    /// The machines that have not succeeded yet, with their ids.
+    open: Vec<(String, MachineProgress)>,
+}
+
+fn standing_orders<'a>(fleet: &'a Fleet, frame: &Frame) -> Vec<StandingOrder<'a>> {
+    let mut groups = BTreeMap::<_, (&FleetOrder, Vec<&str>)>::new();
+    for (group, view) in &fleet.groups {
+        if let Some(order) = view.slots.order.as_deref().filter(|order| order.expires > frame.now) {
+            groups.entry(order.id).or_insert((order, Vec::new())).1.push(group);
+        }
+    }
+    let follow = |(order, groups): (&'a FleetOrder, Vec<&str>)| {
+        let mut progress = OrderProgress::default();
+        progress.update(fleet, None, order);
+        let is_ordered = |id: &String| {
+            let own = fleet.machines.get(id).map(FleetMachine::groups).unwrap_or_default();
+            own.iter().any(|group| groups.contains(&group.as_str()))
+        };
+        let (done, open): (Vec<_>, _) =
+            progress.0.into_iter().filter(|(id, _)| is_ordered(id)).partition(|(_, machine)| {
+                machine.outcome.is_some_and(|outcome| outcome <= RequestOutcome::Done)
+            });
+        StandingOrder { order, done: done.len(), open }
+    };
+    groups.into_values().rev().take(MAX_ORDERS).map(follow).collect()
+}
+
+impl<'a> FleetPage<'a> {
+    pub(super) async fn read(
+        viewer: &CachedFleetReader,
+        snapshot: &'a FleetSnapshot,
+        address: &'a PageQuery,
+        frame: &'a Frame,
+    ) -> Result<Self, LockStoreError> {
+        let fleet = &snapshot.fleet;
+        let (selected, search) = viewer.select_machines(fleet, address).await?;
+        let pages = selected.len().div_ceil(ROWS_PER_PAGE).max(1);
+        let page = address.page.min(pages);
+        let group = Some(address.get("group")).filter(|group| !group.is_empty());
+        let limit = address.limit("timeline", TIMELINE_ROWS).min(ROWS_PER_PAGE);
+        let mut timeline = Timeline::new(fleet, group, (&selected, limit), frame);
+        viewer
+            .store()
+            .visit_documents(timeline.logs(), |id, log| timeline.add_log(id, log, frame))
+            .await?;
+        let incidents = snapshot.incidents(frame.now);
+        let (mut incident_of_machine, mut incident_of_group) = (BTreeMap::new(), BTreeMap::new());
+        for (index, incident) in incidents.iter().enumerate().rev() {
+            incident_of_machine.extend(incident.machines.iter().map(|id| (*id, index)));
+            incident_of_group.extend(incident.halted_groups.iter().map(|group| (*group, index)));
+        }
+        Ok(Self {
+            frame,
+            address,
+            fleet,
+            totals: PatchState::totals(fleet.machines.values()),
+            incidents,
+            incident_of_machine,
+            incident_of_group,
+            delivery_problems: &snapshot.problems,
+            orders: standing_orders(fleet, frame),
+            search,
+            rows: selected
+                .iter()
+                .skip((page - 1) * ROWS_PER_PAGE)
+                .take(ROWS_PER_PAGE)
+                .copied()
+                .collect(),
+            selected: selected.len(),
+            page,
+            pages,
+            timeline,
+            trend: &snapshot.trend,
+        })
+    }
+
+    fn problem_count(&self) -> usize {
+        self.incidents.len() + self.delivery_problems.len()
+    }
+
+    /// Says in one sentence what will happen in the next 24 hours.
+    fn outlook(&self) -> String {
+        let (outages, frame) = (&self.timeline.forecast.outages, self.frame);
+        let end = outages.iter().map(|outage| outage.to).max();
+        let (Some(first), Some(end)) = (outages.first(), end) else {
+            return "No update is expected in the next 24 hours.".to_owned();
+        };
+        let start =
+            if first.from <= frame.now { "now".to_owned() } else { frame.time(&first.from) };
+        let length = format_elapsed(first.from.max(frame.now), end);
+        format!(
+            "From {start}, {} updated or rebooted, which takes about {length}.",
+            counted_with_verb(outages.len(), "machine", ("is", "are"))
+        )
+    }
+
+    fn shown_incidents(&self) -> usize {
+        self.address.limit("attention", 10)
+    }
+
+    fn needs_reboots(&self) -> bool {
+        self.totals.iter().any(|(state, count)| *state == PatchState::NeedsReboot && *count > 0)
+    }
+
+    /// Returns the link to the incident that explains the state of a machine.
+    fn incident_link(&self, id: &str, machine: &FleetMachine) -> Option<String> {
+        let halt =
+            || machine.groups().iter().find_map(|group| self.incident_of_group.get(group.as_str()));
+        let index = self
+            .incident_of_machine
+            .get(id)
+            .or_else(|| halt().filter(|_| machine.verdict() == "halted"))?;
+        let page = if *index < self.shown_incidents() { "" } else { "?more=attention" };
+        Some(format!("{page}#incident-{index}"))
+    }
+
+    /// Returns the label and the address of each action that an incident calls for.
+    fn actions_for(&self, incident: &Incident<'_>) -> Vec<(&'static str, String)> {
+        let resume = match incident.halted_groups[..] {
+            [] => None,
+            [group] => Some(action_link("resume", &[("group", group)])),
+            _ => Some(action_link("resume", &[])),
+        };
+        let lift = incident.entry.map(|entry| action_link("lift", &[("entry", &entry.id)]));
+        let holder = incident.machines.first().filter(|_| incident.kind == ProblemKind::NotBack);
+        let holder = holder.and_then(|id| self.fleet.holders().remove(id));
+        let unlock = holder.and_then(|(holder, _)| self.unlock_link(holder));
+        let all = [("Resume…", resume), ("Lift the quarantine…", lift), ("Free its slot…", unlock)];
+        all.into_iter()
+            .filter_map(|(label, link)| Some((label, link?)))
+            .filter(|_| self.frame.may_act())
+            .collect()
+    }
+
+    fn unlock_link(&self, holder: &LockSlotHolder) -> Option<String> {
+        let is_offered = self.frame.may_act() && seems_dead(self.fleet, holder);
+        is_offered.then(|| action_link("unlock", &[("id", &holder.node)]))
+    }
+
+    /// Returns the groups in which a machine is out of service or waits for a slot.
+    fn busy_groups(&self) -> Vec<(&'a String, &'a LockGroupView)> {
+        let is_busy =
+            |view: &LockGroupView| !view.slots.holders.is_empty() || !view.queue.is_empty();
+        self.fleet.groups.iter().filter(|(_, view)| is_busy(view)).collect()
+    }
+
+    fn activity(&self, holder: &LockSlotHolder) -> String {
+        match self.fleet.machines.get(&holder.node) {
+            _ if holder.is_manual() => format!("locked by hand: {}", holder.reason),
+            Some(machine) if machine.silent_secs.is_none() => label_verdict(machine.verdict()).1,
+            Some(machine) => format!("last seen {}", machine.record.phase),
+            None => "holding a slot".to_owned(),
+        }
+    }
+
+    fn found(&self, node: &str) -> &str {
+        self.search.found.get(node).map_or("", String::as_str)
+    }
+
+    fn unknown_note(&self) -> Option<String> {
+        self.address.search.as_ref()?.describe_unknown(&self.search)
+    }
+
+    fn page_link(&self, offset: isize) -> String {
+        self.address.link_with("page", &self.page.saturating_add_signed(offset).to_string())
+    }
+
+    /// A second click on a total shows all machines again.
+    fn total_link(&self, state: &str) -> String {
+        if self.address.has_value("state", state) {
+            "./".to_owned()
+        } else {
+            link("./", "state", state) + "#machines"
+        }
+    }
+}
+
+fn incident_class(incident: &Incident<'_>) -> &'static str {
+    css_class(Tone::from(incident.severity))
+}
+
+fn withdraw_link(order: &FleetOrder) -> String {
+    action_link("withdraw", &[("id", &order.id.to_string())])
+}

@@ -1,0 +1,292 @@
+//! `rebootctl status` and `rebootctl explain` on a terminal.
+
+use std::collections::BTreeSet;
+
+use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc, QuarantineDoc};
+use lockkeeper_core::{
+    cycle::{
+        failure_reason::FailureReason,
+        state::SERVICE_STATUS_IN_SERVICE,
+        verdict::{Verdict, VerdictCode},
+    },
+    lock::semaphore::LockGroupView,
+    packages::{kernel_name::is_kernel_package, plan::Plan},
+    text::{abbreviated_list, format_time_ago, sanitize_to_one_line},
+};
+use lockkeeper_fleet::{
+    describe::count_packages,
+    incidents::{Incident, tell_incidents},
+    overview::{Fleet, FleetMachine},
+    problems::{ProblemKind, find_problems},
+    record::NodeRecord,
+    update_log::UpdateLogEntry,
+    wording::{Tone, label_verdict, name_next_window},
+};
+
+use super::screen::{DIM, PLAIN, Screen, plain, style_of};
+use crate::render::{format_progress_bar, format_slot_counts};
+
+/// The lines of `status` say all that these verdicts say.
+const SHOWN_BY_FIELDS: [VerdictCode; 4] =
+    [VerdictCode::UpToDate, VerdictCode::WindowClosed, VerdictCode::Queued, VerdictCode::Spread];
+
+/// What the agent knows about its machine.
+pub(crate) struct OwnMachine {
+    pub status: AgentStatusDoc,
+    pub record: NodeRecord,
+    pub quarantine: QuarantineDoc,
+    pub last_update: Option<UpdateLogEntry>,
+}
+
+impl OwnMachine {
+    /// Returns a fleet of only this machine, with the halts and the quarantine that concern it.
+    fn as_fleet(&self) -> Fleet {
+        let view = |lock: &LockGroupDoc| {
+            let mut view = LockGroupView::default();
+            (view.slots.halt, view.slots.more_halts) = (lock.halt.clone(), lock.more_halts.clone());
+            (lock.group.clone(), view)
+        };
+        let mut fleet = Fleet {
+            machines: [(
+                self.status.node.clone(),
+                FleetMachine::new_reporting(self.record.clone()),
+            )]
+            .into(),
+            groups: self.status.locks.iter().map(view).collect(),
+            ..Fleet::default()
+        };
+        fleet.quarantine.entries = self.quarantine.all().cloned().collect();
+        fleet
+    }
+
+    /// Returns the names of the machines that have a slot, or are queued before this one.
+    fn machines_ahead(&self) -> Vec<&str> {
+        let own = &self.status.node;
+        let ahead = |lock: &LockGroupDoc| lock.queue.iter().position(|ticket| ticket.node == *own);
+        let mut names = Vec::new();
+        for (lock, place) in self.status.locks.iter().filter_map(|lock| Some((lock, ahead(lock)?)))
+        {
+            names.extend(lock.holders.iter().map(|holder| holder.name.as_str()));
+            names.extend(lock.queue[..place].iter().map(|ticket| ticket.name.as_str()));
+        }
+        let mut seen = BTreeSet::new();
+        names.retain(|name| seen.insert(*name));
+        names
+    }
+}
+
+/// Says `a reboot is expected (libc6, kernel)`, if one is.
+pub(super) fn expected_reboot(plan: &Plan) -> Option<String> {
+    let name = |package| if is_kernel_package(package) { "kernel" } else { package };
+    let causes: BTreeSet<_> = plan.packages_needing_reboot().into_iter().map(name).collect();
+    let causes = abbreviated_list(causes, 4);
+    (!causes.is_empty()).then(|| format!("a reboot is expected ({causes})"))
+}
+
+fn describe_updates(status: &AgentStatusDoc, screen: &Screen) -> (Tone, String) {
+    let (mut parts, mut security) = (Vec::new(), 0);
+    let mut count = |all: String, for_security| {
+        security += for_security;
+        if for_security == 0 { all } else { format!("{all}, {for_security} for security") }
+    };
+    if let Some(plan) = &status.staged {
+        let what =
+            if plan.image.is_some() { plan.summary() } else { plan.packages.len().to_string() };
+        parts.push(count(format!("{what} staged"), count_packages(plan).security));
+        parts.extend(expected_reboot(plan));
+    }
+    if !status.container_updates.is_empty() {
+        let names =
+            abbreviated_list(status.container_updates.iter().map(|update| &*update.name), 3);
+        parts.push(format!("new versions for {names}"));
+    }
+    if !status.kept_back.is_empty() {
+        let for_security = status.kept_back.iter().filter(|kept| kept.security).count();
+        parts.push(count(format!("{} kept back", status.kept_back.len()), for_security));
+    }
+    let text = match status.last_check {
+        _ if !parts.is_empty() => parts.join("; "),
+        Some(at) => format!("none staged; checked {}", format_time_ago(at, screen.now)),
+        None => "unknown: no check has succeeded yet".to_owned(),
+    };
+    (if security > 0 { Tone::Warning } else { Tone::Plain }, text)
+}
+
+impl Screen {
+    /// Writes the machine's name and state, and returns the verdicts that no incident tells.
+    fn begin_machine<'a>(
+        &mut self,
+        own: &'a OwnMachine,
+        incidents: &[Incident<'_>],
+    ) -> Vec<&'a Verdict> {
+        let AgentStatusDoc { name, verdict, also, .. } = &own.status;
+        let (tone, label) = label_verdict(&verdict.code);
+        self.headline(name, tone, &label);
+        let is_told = |verdict: &&Verdict| {
+            incidents.iter().any(|incident| incident.tells(&verdict.code, &verdict.text))
+        };
+        [verdict].into_iter().chain(also).filter(|verdict| !is_told(verdict)).collect()
+    }
+
+    fn note(&mut self, label: &str, tone: Tone, text: &str) {
+        let reason = FailureReason::parse(text);
+        self.field(label, tone, &reason.summary);
+        self.quote(&reason);
+    }
+
+    pub(crate) fn status(&mut self, own: &OwnMachine) {
+        let (status, fleet) = (&own.status, own.as_fleet());
+        let incidents = own_incidents(&fleet, self);
+        let verdicts = self.begin_machine(own, &incidents);
+        let (main, others): (Vec<_>, Vec<_>) =
+            verdicts.into_iter().partition(|verdict| **verdict == status.verdict);
+        for verdict in main
+            .iter()
+            .filter(|verdict| !SHOWN_BY_FIELDS.iter().any(|code| verdict.has_code(*code)))
+        {
+            self.note("Now", Tone::Plain, &verdict.text);
+        }
+        if let Some(progress) = &status.progress {
+            self.field("", Tone::Plain, &format_progress_bar(progress));
+        }
+        let (tone, updates) = describe_updates(status, self);
+        self.field("Updates", tone, &updates);
+        if !status.reboot_needed.is_empty() {
+            let since = status
+                .reboot_since
+                .map(|at| format!(" since {}", self.time(at)))
+                .unwrap_or_default();
+            let why = abbreviated_list(status.reboot_needed.iter().map(String::as_str), 3);
+            self.field("Reboot", Tone::Warning, &format!("pending{since}: {why}"));
+        }
+        self.next_turn(own);
+        if let Some(last) = own.last_update.as_ref() {
+            let (tone, outcome) = last.outcome.label();
+            let tone = if tone == Tone::Good { Tone::Plain } else { tone };
+            self.field(
+                "Last",
+                tone,
+                &format!("{}: {}, {outcome}", self.time(last.began), last.headline()),
+            );
+        }
+        for verdict in others.iter().filter(|verdict| verdict.may_block_updates()) {
+            self.note("Note", label_verdict(&verdict.code).0, &verdict.text);
+        }
+        if let Some(problem) = status.config_problem.as_ref() {
+            self.note(
+                "Note",
+                Tone::Bad,
+                &format!("the changed configuration is not in effect: {problem}"),
+            );
+        }
+        for incident in &incidents {
+            self.incident(incident);
+        }
+        // A machine with a lock of its own has no neighbours.
+        let is_alone = ["off", "reboot"].contains(&status.strategy.as_str());
+        let has_manual_slot =
+            |lock: &&LockGroupDoc| !lock.holders.is_empty() && status.phase == "steady";
+        for lock in status.locks.iter().filter(|lock| !is_alone || has_manual_slot(lock)) {
+            self.lock(lock, status.locks.len() > 1);
+        }
+    }
+
+    fn next_turn(&mut self, own: &OwnMachine) {
+        let Some(report) = own.record.report.as_ref().filter(|_| own.status.strategy != "off")
+        else {
+            return;
+        };
+        if own.record.service != SERVICE_STATUS_IN_SERVICE {
+            return;
+        }
+        let window = name_next_window(report, self.now, &self.zone);
+        let is_halted = own.status.locks.iter().any(|lock| lock.halt.is_some());
+        match (&report.pending_work, &own.machines_ahead()[..]) {
+            (Some(work), _) if is_halted || work.blocked => {
+                self.field("Window", Tone::Plain, &window);
+            }
+            (None, _) => self.field("Window", Tone::Plain, &window),
+            (Some(_), []) => self.field("Next", Tone::Plain, &window),
+            (Some(_), ahead) => {
+                let ahead = abbreviated_list(ahead.iter().copied(), 3);
+                self.field("Next", Tone::Plain, &format!("{window}, after {ahead}"));
+            }
+        }
+    }
+
+    /// Writes locksmith's block. The halts are incidents.
+    fn lock(&mut self, lock: &LockGroupDoc, names_group: bool) {
+        let group = if names_group {
+            format!("Group: {}\n", sanitize_to_one_line(&lock.group))
+        } else {
+            String::new()
+        };
+        self.verbatim(&(group + &format_slot_counts(lock)));
+        let rows = lock.holders.iter().map(|holder| {
+            let phase = if holder.overdue {
+                (style_of(Tone::Bad), format!("{} (overdue)", holder.phase))
+            } else {
+                plain(&holder.phase)
+            };
+            vec![
+                plain(&holder.name),
+                plain(format_time_ago(holder.since, self.now)),
+                phase,
+                plain(&holder.reason),
+            ]
+        });
+        self.table(&["machine", "since", "phase", "reason"], rows.collect());
+        if !lock.queue.is_empty() {
+            self.gap();
+            self.field(
+                "Queue",
+                Tone::Plain,
+                &abbreviated_list(lock.queue.iter().map(|ticket| &*ticket.name), 10),
+            );
+        }
+        if let Some(error) = &lock.error {
+            let seen = lock.seen.map_or("never".to_owned(), |at| format_time_ago(at, self.now));
+            self.headline(
+                "",
+                Tone::Bad,
+                &format!("The lock store cannot be reached; last seen: {seen}"),
+            );
+            self.paragraph(PLAIN, &error.text);
+        }
+    }
+
+    pub(crate) fn explain(&mut self, own: &OwnMachine) {
+        let fleet = own.as_fleet();
+        let incidents = own_incidents(&fleet, self);
+        let verdicts = self.begin_machine(own, &incidents);
+        let (main, others): (Vec<_>, Vec<_>) =
+            verdicts.into_iter().partition(|verdict| **verdict == own.status.verdict);
+        for verdict in main {
+            self.sentence(&verdict.text);
+        }
+        for incident in &incidents {
+            self.incident(incident);
+        }
+        for verdict in &others {
+            let (tone, label) = label_verdict(&verdict.code);
+            let since =
+                verdict.since.map(|at| format!(" (since {})", self.time(at))).unwrap_or_default();
+            self.headline("", tone, &format!("Also: {label}{since}"));
+            self.sentence(&verdict.text);
+        }
+        self.gap();
+        let codes =
+            [&own.status.verdict].into_iter().chain(&own.status.also).map(|verdict| &*verdict.code);
+        self.paragraph(DIM, &format!("Verdicts: {}", abbreviated_list(codes, 10)));
+    }
+}
+
+/// Returns the failures, halts and quarantines. The machine's other problems are among its verdicts.
+fn own_incidents<'a>(fleet: &'a Fleet, screen: &Screen) -> Vec<Incident<'a>> {
+    let mut problems = find_problems(fleet, screen.now, None);
+    problems.retain(|problem| problem.kind == ProblemKind::Down);
+    let mut incidents = tell_incidents(fleet, problems);
+    incidents
+        .retain(|incident| !incident.machines.is_empty() || !incident.halted_groups.is_empty());
+    incidents
+}
