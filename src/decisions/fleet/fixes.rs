@@ -50,6 +50,9 @@ pub struct FixDocuments {
     cve: Option<String>,
     /// With whether the changelogs of all security updates in the list have been read.
     lists: BTreeMap<DocumentId, (Vec<AvailableUpdate>, bool)>,
+    /// The packages that the lists name.
+    names: BTreeSet<String>,
+    /// Only the lines of these packages, because each machine of a large fleet may have its own.
     inventories: BTreeMap<DocumentId, String>,
 }
 
@@ -152,7 +155,9 @@ impl FixDocuments {
 
     pub fn add(&mut self, id: DocumentId, document: &str) {
         if !document.starts_with('[') {
-            self.inventories.insert(id, document.to_owned());
+            let named = inventory_versions(document).filter(|(name, _)| self.names.contains(*name));
+            let lines = named.flat_map(|(name, version)| [name, " ", version, "\n"]);
+            self.inventories.insert(id, lines.collect());
         } else if let Ok(mut updates) = serde_json::from_str::<Vec<AvailableUpdate>>(document) {
             let is_complete =
                 updates.iter().all(|update| update.changelog_read || !update.security);
@@ -162,6 +167,11 @@ impl FixDocuments {
                 self.cve.as_ref().map_or(update.security, |cve| cves.contains(cve))
             });
             updates.shrink_to_fit();
+            for update in &updates {
+                if self.names.insert(update.name.clone()) {
+                    self.inventories.clear();
+                }
+            }
             self.lists.insert(id, (updates, is_complete));
         }
     }
@@ -173,6 +183,9 @@ impl FixDocuments {
             reports.flat_map(|report| report.documents.ids()).collect();
         self.lists.retain(|id, _| used.contains(id));
         self.inventories.retain(|id, _| used.contains(id));
+        let updates = self.lists.values().flat_map(|(updates, _)| updates);
+        let named: BTreeSet<_> = updates.map(|update| &update.name).collect();
+        self.names.retain(|name| named.contains(name));
     }
 
     pub(super) fn known_fixes(&self, fleet: &Fleet) -> KnownFixes<'_> {

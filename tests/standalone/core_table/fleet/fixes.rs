@@ -155,3 +155,29 @@ fn a_lagging_machine_has_a_pending_security_update_unless_it_follows_another_ser
         });
     assert_eq!(waiting.collect::<Vec<_>>(), [("lags", wall(NOON))]);
 }
+
+#[test]
+fn a_hub_that_keeps_its_documents_learns_of_a_fix_for_another_package() {
+    // Both packages are in one part of the inventory, which has been read before the second fix is known.
+    let parts_with = |name: &str| {
+        let parts = split_inventory(&[(name.to_owned(), "1".to_owned())].into());
+        parts.iter().position(|part| !part.is_empty())
+    };
+    let mut names = (0..).map(|number| format!("lib{number}"));
+    let neighbour = names.find(|name| parts_with(name) == parts_with("libpq5")).unwrap();
+    let (mut store, mut read) = (Store::default(), FixDocuments::default());
+    store.add("lags", "15.8-1", [&[], &[]], |_| ());
+    let mut lagging = Vec::new();
+    for fixed in [fix(&neighbour, Some("1.0-1"), "1.0-2"), fix("libpq5", Some("15.8-1"), "15.10-1")]
+    {
+        store.add(&fixed.name.clone(), "15.10-1", [&[], &[fixed]], |_| ());
+        for _ in 0..FixDocuments::ROUNDS {
+            for id in read.missing(&store.fleet) {
+                read.add(id, &store.documents[&id]);
+            }
+        }
+        read.mark_lagging_machines(&mut store.fleet);
+        lagging.push(store.fleet.machines["lags"].report().unwrap().security_wait().is_some());
+    }
+    assert_eq!(lagging, [false, true]);
+}
