@@ -170,6 +170,21 @@ async fn text_from_machines_cannot_control_the_terminal() {
 }
 
 #[tokio::test]
+async fn a_failed_holder_is_not_mended_by_a_resume() {
+    let agent = RecordedAgent::start("busy", |text| {
+        let holder = r#"{"node": "b", "name": "web-2", "since": "2026-12-30T00:00:00Z", "reason": "", "phase": "failed", "overdue": false}"#;
+        text.replacen(r#""holders": []"#, &format!(r#""holders": [{holder}]"#), 1)
+    })
+    .await;
+    let shown = agent.in_terminal("NO_COLOR=1", "status").await;
+    assert!(
+        shown.contains("✗ An update failed on web-2, which is out of service")
+            && !shown.contains("resume"),
+        "{shown}"
+    );
+}
+
+#[tokio::test]
 async fn without_arguments_ten_commands_are_listed() {
     let output = Command::new(REBOOTCTL).output().await.unwrap();
     let help = String::from_utf8(output.stderr).unwrap();

@@ -163,6 +163,11 @@ impl<'a> PendingSource<'a> {
         self.entry.is_none() && self.machines.keys().any(is_free)
     }
 
+    #[must_use]
+    pub fn is_named(&self, name: &str, version: &str) -> bool {
+        self.named.version == version && (self.named.name == name || self.packages.contains(name))
+    }
+
     /// Returns whether `word` is part of one of its names, or one of its CVEs.
     #[must_use]
     pub fn matches(&self, word: &str) -> bool {

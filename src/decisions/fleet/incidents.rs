@@ -53,10 +53,11 @@ impl Incident<'_> {
     #[must_use]
     pub fn tells(&self, code: &str, text: &str) -> bool {
         // A record may have only the start of a verdict.
+        let summary = FailureReason::parse(text).summary;
         let has_reason = |(_, reason): &(_, FailureReason)| {
-            FailureReason::parse(text)
-                .summary
-                .contains(&reason.summary.chars().take(30).collect::<String>())
+            let cause =
+                reason.summary.split_once(" failed: ").map_or(&*reason.summary, |(_, cause)| cause);
+            summary.contains(&cause.chars().take(30).collect::<String>())
         };
         VERDICTS_OF_INCIDENTS.iter().any(|known| known.code() == code)
             && self.reasons.iter().any(has_reason)
@@ -135,7 +136,9 @@ fn find_failures<'a>(fleet: &'a Fleet, problems: &[Problem<'a>]) -> Vec<Failure<
     let down = problems.iter().filter(|problem| problem.kind == ProblemKind::Down);
     for affected in down.flat_map(|problem| &problem.machines) {
         let is_current = |failure: &&mut Failure<'_>| {
-            let is_cause = |entry: &QuarantineEntry| affected.text.contains(&entry.reason);
+            let is_cause = |entry: &QuarantineEntry| {
+                affected.text.is_empty() || affected.text.contains(&entry.reason)
+            };
             failure.machine.is_some_and(|(id, _)| id == affected.id)
                 && (!failure.halts.is_empty() || failure.entry.is_some_and(is_cause))
         };
@@ -155,7 +158,9 @@ impl<'a> Failure<'a> {
         let status = self.machine.map_or("", |(_, machine)| &machine.record.text);
         let reason = match (halt, self.entry) {
             // Its own status also tells how a rollback has failed, or why none is tried.
-            _ if self.is_down => status.split("; the slot is kept").next().unwrap_or(status),
+            _ if self.is_down && !status.is_empty() => {
+                status.split("; the slot is kept").next().unwrap_or(status)
+            }
             (Some(halt), _) => &halt.reason,
             (None, entry) => entry.map_or(status, |entry| &entry.reason),
         };
@@ -167,6 +172,9 @@ impl<'a> Failure<'a> {
                 0,
                 format!("No machine of {} is updated for now.", name_groups(&halted_groups)),
             );
+        }
+        if self.is_down {
+            effects.insert(0, "It keeps its slot until it is healthy again, or `rebootctl accept` takes it as it is.".to_owned());
         }
         let (kind, severity) = match (self.is_down, halt) {
             (true, _) => (ProblemKind::Down, Severity::Critical),
@@ -224,16 +232,13 @@ impl<'a> Failure<'a> {
                 entry.lift_command(),
             ),
             (Some(_), _) if !self.is_down => {
-                ("To let the other updates go on".to_owned(), resume_command(halted_groups))
+                ("To let the other updates go on, run as an administrator".to_owned(), resume_command(halted_groups))
             }
             _ if status.contains("or run `rebootctl rollback`") => (
                 format!("To return to the previous versions, run on {name}"),
                 "rebootctl rollback".to_owned(),
             ),
-            _ => (
-                format!("Repair {name} and resume, or keep it as it is by running there"),
-                "rebootctl accept".to_owned(),
-            ),
+            _ => (format!("To see the ways out, run on {name}"), "rebootctl explain --details".to_owned()),
         }
     }
 }
@@ -295,7 +300,7 @@ fn tell_deliberate_halts(fleet: &Fleet) -> impl Iterator<Item = Incident<'_>> {
         let (advice, command) = if halt.by == HUB_AUTHOR {
             ("To see what it waits for, run on the hub", "lockkeeper-hub status".to_owned())
         } else {
-            ("To let the updates go on", resume_command(&groups))
+            ("To let the updates go on, run as an administrator", resume_command(&groups))
         };
         Incident {
             kind: ProblemKind::Halted,

@@ -9,7 +9,7 @@ use lockkeeper_core::{
 use super::{
     overview::{FleetMachine, NOT_REPORTING_LABEL},
     problems::Severity,
-    record::NodeUpdateStatus,
+    record::{ALWAYS_OPEN_WINDOW, NodeUpdateStatus},
     update_log::{CycleKind, LoggedOutcome, LoggedPackage, UpdateLogEntry},
 };
 
@@ -99,7 +99,12 @@ pub fn name_time(at: Timestamp, now: Timestamp, zone: &TimeZone) -> String {
 #[must_use]
 pub fn name_next_window(report: &NodeUpdateStatus, now: Timestamp, zone: &TimeZone) -> String {
     // Pending work may have a window of its own, as reboots on Sundays do.
-    let openings = report.pending_work.iter().flat_map(|work| &work.openings);
+    // A request that does not wait has none.
+    let openings = report
+        .pending_work
+        .iter()
+        .flat_map(|work| &work.openings)
+        .filter(|opening| **opening != ALWAYS_OPEN_WINDOW);
     let own = openings.copied().find(|(_, last)| *last >= now.as_second()).map(|(first, _)| first);
     let general = if report.window_open { Some(now) } else { report.next_opening };
     let Some(start) = own.or(general.map(Timestamp::as_second)) else { return "never".to_owned() };

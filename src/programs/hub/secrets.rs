@@ -246,14 +246,27 @@ impl ListenerSecrets {
 
     /// Returns the administrator or the viewer who has this password for the page.
     pub(super) fn page_user(&self, password: &[u8]) -> Option<Caller> {
+        let find = |lines: &Option<Vec<TokenLine>>| {
+            Some(find_line(lines.as_deref(), password, str::to_owned)?.digest.clone())
+        };
+        self.page_user_with_digest(&find(&self.admin_tokens).or_else(|| find(&self.tokens))?)
+    }
+
+    pub(super) fn page_user_with_digest(&self, digest: &str) -> Option<Caller> {
+        // A viewer has no rights at the lock.
         let roles = [
-            (ClientRole::Administrator, &self.admin_tokens),
             (ClientRole::Anonymous, &self.tokens),
+            (ClientRole::Administrator, &self.admin_tokens),
         ];
         roles.into_iter().find_map(|(role, lines)| {
-            let TokenLine { name, digest, .. } =
-                find_line(lines.as_deref(), password, str::to_owned)?.clone();
-            Some(Caller { role, name, node: None, token: Some(digest), is_strict: self.is_strict })
+            let name = lines.iter().flatten().find(|line| line.digest == digest)?.name.clone();
+            Some(Caller {
+                role,
+                name,
+                node: None,
+                token: Some(digest.to_owned()),
+                is_strict: self.is_strict,
+            })
         })
     }
 

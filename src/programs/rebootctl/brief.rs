@@ -99,7 +99,13 @@ pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
         .chain(verdict_text(VerdictCode::Denied))
         .chain(verdict_text(VerdictCode::Quarantined))
         .chain(waits);
-    let mut lines = lines.chain(reboot).chain(staged_security_updates(doc));
+    let others =
+        [VerdictCode::FailedLater, VerdictCode::HookFailed, VerdictCode::LockStoreUnreachable];
+    let others = others.map(verdict_text).into_iter().flatten();
+    let others: Vec<_> = others
+        .filter(|text| !reboot.as_ref().is_some_and(|reboot| reboot.contains(text)))
+        .collect();
+    let mut lines = lines.chain(others).chain(reboot).chain(staged_security_updates(doc));
     let Some(first) = lines.next() else { return String::new() };
     let more = if lines.next().is_some() { " (`rebootctl status` has more)" } else { "" };
     format!("{}{more}\n", format_login_message_line(&FailureReason::parse(&first).summary))
@@ -256,6 +262,19 @@ mod tests {
             1,
             "{}",
             login_message_at_epoch(&waits)
+        );
+    }
+
+    #[test]
+    fn a_fault_comes_before_a_pending_reboot() {
+        let mut doc = sample_status_doc("steady", "window-closed", "it opens at 02:00");
+        (doc.reboot_needed, doc.also) = (
+            vec!["libc6".to_owned()],
+            vec![Verdict::new(VerdictCode::HookFailed, "a hook failed")],
+        );
+        assert_eq!(
+            login_message_at_epoch(&doc),
+            "lockkeeper: a hook failed (`rebootctl status` has more)\n"
         );
     }
 

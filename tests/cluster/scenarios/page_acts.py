@@ -148,8 +148,14 @@ def quarantines_and_lifts(browser: Browser, url: str, node: Node) -> None:
         node.look()
         return [package["name"] for package in (node.status()["staged"] or {"packages": []})["packages"]]
 
+    for version, expected in [("v2.0", "No machine is offered this version"), ("2 0", "not a valid name or version")]:
+        browser.open(f"{url}updates")
+        browser.fill(package="lab-docs", version=version)
+        browser.click("#quarantine button")
+        assert expected in browser.texts("main")[0], browser.texts("main")
     browser.open(f"{url}updates")
     browser.press("Quarantine: lab-docs")
+    assert not browser.texts("[role=alert]")
     confirm(browser, "its changelog looks wrong")
     until("the machine skips it", lambda: staged() == ["lab-tool"])
     until("the page says so", lambda: browser.open(f"{url}updates") or "kept back (quarantined): web-1" in browser.texts("#updates")[0])
@@ -177,10 +183,8 @@ def installs_and_reboots(browser: Browser, url: str, node: Node) -> None:
     assert browser.texts("main li")[0] == "web-1"
     confirm(browser)
     until("it has rebooted", lambda: node.boot_id not in (None, boot) and node.phase() == "steady", 180, 1)
-    # The hub has rebooted with it, and has forgotten the login.
-    browser.open(url)
-    assert browser.texts("h1") == ["Log in"]
-    page.log_in(browser, hubs.run(node, "grant", "admin", "alice"))
+    # The hub has rebooted with it, and still knows the login.
+    until("it is done", is_done, 60, 1, lambda: browser.texts("main"))
 
 
 def frees_a_slot(browser: Browser, url: str, hub: HubClient) -> None:

@@ -9,7 +9,7 @@ use lockkeeper_core::{
     lock::{
         change::{SemaphoreAdminOp, SemaphoreChange},
         order::{FleetOrder, is_valid_package_list},
-        semaphore::{GroupHalt, LockSlotHolder},
+        semaphore::{ETCD_MEMBERS_GROUP, GroupHalt, LockSlotHolder},
     },
     packages::version::NamedVersion,
     quarantine::{Lift, QuarantineChange, QuarantineEntry},
@@ -92,7 +92,11 @@ impl<'a> Proposal<'a> {
     ) -> Result<Self, String> {
         let used =
             fleet.machines.values().flat_map(FleetMachine::groups).chain(fleet.groups.keys());
-        let all: BTreeSet<&str> = used.map(String::as_str).collect();
+        let mut all: BTreeSet<&str> = used.map(String::as_str).collect();
+        // Its members are in other groups, too.
+        if fleet.groups.get(ETCD_MEMBERS_GROUP).is_some_and(|view| view.slots.halt.is_none()) {
+            all.remove(ETCD_MEMBERS_GROUP);
+        }
         let (groups, scope) = match fields.get("group") {
             "" => (all.into_iter().collect(), "the fleet".to_owned()),
             one if all.contains(one) => (vec![one], format!("group {one}")),
@@ -102,7 +106,7 @@ impl<'a> Proposal<'a> {
         let proposal = match fields.get("do") {
             "halt" => request.halt(),
             "resume" => request.resume(),
-            "quarantine" => request.quarantine(),
+            "quarantine" => request.quarantine()?,
             "lift" => request.lift(),
             "install" => request.install()?,
             "reboot" => request.reboot()?,
@@ -225,22 +229,24 @@ impl<'a> Request<'a> {
         }
     }
 
-    fn quarantine(&self) -> Proposal<'a> {
+    fn quarantine(&self) -> Result<Proposal<'a>, String> {
         let named = NamedVersion::new(self.fields.get("package"), self.fields.get("version"));
         let entry =
             QuarantineEntry::new([named.clone()], None, (&self.by, &self.reason()), self.now);
         let is_new = self.fleet.quarantine.keep_back_reason(&named).is_none();
-        Proposal {
+        let change = QuarantineChange::Add(entry);
+        self.fleet
+            .quarantine
+            .with_change(&change)
+            .map_err(|why| format!("Nothing was changed: {why}."))?;
+        Ok(Proposal {
             title: format!("Quarantine {named}"),
             explanation: "No machine installs this version, even if it is a security update. Machines that have it keep it, and a newer version is installed as usual.",
             needs_reason: true,
             notice: "Quarantined.",
-            changes: is_new
-                .then_some(Change::Quarantine(QuarantineChange::Add(entry)))
-                .into_iter()
-                .collect(),
+            changes: is_new.then_some(Change::Quarantine(change)).into_iter().collect(),
             ..Proposal::default()
-        }
+        })
     }
 
     fn lift(&self) -> Proposal<'a> {
@@ -264,10 +270,14 @@ impl<'a> Request<'a> {
         if !is_valid_package_list(&packages) {
             return Err("An order names 1 to 50 packages, without versions or patterns.".to_owned());
         }
+        let entries = packages.iter().flat_map(|name| self.fleet.quarantine.selected_by(name));
+        let skipped = entries
+            .map(|entry| format!("{} is quarantined, and is not installed.", entry.summary()));
+        let details = [packages.join(", ")].into_iter().chain(skipped).collect();
         Ok(Proposal {
             title: format!("Install now in {}", self.scope),
             explanation: "Each machine that has these packages updates them in its turn, and reboots if it has to. Nobody waits for a window, a freeze or a minimum age.",
-            ..self.order(packages.clone(), vec![packages.join(", ")])?
+            ..self.order(packages, details)?
         })
     }
 

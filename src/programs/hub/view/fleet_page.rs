@@ -9,7 +9,7 @@ use lockkeeper_core::{
         order::FleetOrder,
         semaphore::{LockGroupView, LockSlotHolder},
     },
-    text::{counted, counted_with_verb, format_elapsed},
+    text::{counted, counted_with_verb},
 };
 use lockkeeper_fleet::{
     incidents::Incident,
@@ -150,10 +150,10 @@ impl<'a> FleetPage<'a> {
         };
         let start =
             if first.from <= frame.now { "now".to_owned() } else { frame.time(&first.from) };
-        let length = format_elapsed(first.from.max(frame.now), end);
+        let machines = counted_with_verb(outages.len(), "machine", ("is", "are"));
         format!(
-            "From {start}, {} updated or rebooted, which takes about {length}.",
-            counted_with_verb(outages.len(), "machine", ("is", "are"))
+            "From {start}, {machines} updated or rebooted. The last should be back {}.",
+            frame.time(&end.max(frame.now))
         )
     }
 
@@ -180,6 +180,8 @@ impl<'a> FleetPage<'a> {
     /// Returns the label and the address of each action that an incident calls for.
     fn actions_for(&self, incident: &Incident<'_>) -> Vec<(&'static str, String)> {
         let resume = match incident.halted_groups[..] {
+            // It would change nothing while the machine keeps its slot.
+            _ if incident.kind == ProblemKind::Down => None,
             [] => None,
             [group] => Some(action_link("resume", &[("group", group)])),
             _ => Some(action_link("resume", &[])),

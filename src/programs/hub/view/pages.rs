@@ -9,7 +9,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{
     audit_trail::AuditEvent,
-    backlog::{Backlog, Obstacle, PendingSource},
+    backlog::{Obstacle, PendingSource},
     forecast::{OutageForecast, forecast_fleet_outages},
     incidents::{Incident, MachineName},
     overview::FleetMachine,
@@ -136,9 +136,7 @@ impl<'a> UpdatesPage<'a> {
         let only = fleet.machines.get_key_value(address.get("id"));
         let machines =
             only.map_or_else(|| address.selection.select_machines(fleet), |only| vec![only]);
-        let mut backlog = Backlog::new(fleet, &machines);
-        viewer.store().visit_documents(backlog.missing(), |id, text| backlog.add(id, text)).await?;
-        let (mut sources, unknown) = backlog.finish();
+        let (mut sources, unknown) = viewer.read_backlog(fleet, &machines).await?;
         let (word, name) = (address.get("search").trim().to_lowercase(), address.get("package"));
         sources.retain(|source| {
             source.matches(&word)

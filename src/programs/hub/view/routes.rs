@@ -63,13 +63,14 @@ pub(crate) async fn serve_page_or_metrics(
     let session = cookie(&head.headers, SESSION_COOKIE);
     let hub_zone = config::system_time_zone(Path::new("/")).zone;
     let zone = cookie(&head.headers, ZONE_COOKIE).and_then(|name| TimeZone::get(name).ok());
+    let now = clock::wall_clock_now();
     let shows_notice = head.uri.path() == "/";
     let frame = Frame {
         path: head.uri.path().to_owned(),
-        now: clock::wall_clock_now(),
+        now,
         zone: zone.unwrap_or_else(|| hub_zone.clone()),
         hub_zone,
-        login: session.and_then(|id| viewer.sessions.find(id, secrets)),
+        login: session.and_then(|id| viewer.sessions.find(id, secrets, now)),
         has_administrators: secrets.has_administrators(),
         notice: session
             .filter(|_| shows_notice)
@@ -163,12 +164,12 @@ impl Visit<'_> {
 
     fn log_in(&self, form: &Fields) -> Result<PageResponse, PageError> {
         let (sessions, password) = (&self.viewer.sessions, form.get("password"));
-        if self.secrets.page_user(password.as_bytes()).is_none() {
+        let Some(caller) = self.secrets.page_user(password.as_bytes()) else {
             log_refusal(self.connection.peer, None, "/login", "the page's password is wrong");
             return Ok(self.ask_to_log_in("The password is wrong."));
-        }
+        };
         sessions.end(self.session.unwrap_or_default());
-        let id = sessions.begin(form.get("name"), password).map_err(|error| {
+        let id = sessions.begin(caller, form.get("name"), self.frame.now).map_err(|error| {
             PageError::new(StatusCode::INTERNAL_SERVER_ERROR, "Cannot log in", error.to_string())
         })?;
         let is_secure = self.secrets.tls.is_some()
@@ -233,6 +234,17 @@ impl Visit<'_> {
         let proposal =
             Proposal::new(&snapshot.fleet, fields, login, self.frame.now).map_err(not_possible)?;
         let status = if problem.is_empty() { StatusCode::OK } else { StatusCode::CONFLICT };
+        let mut problem = problem;
+        if fields.get("do") == "quarantine" {
+            let machines = Vec::from_iter(&snapshot.fleet.machines);
+            let (sources, _) = self.viewer.read_backlog(&snapshot.fleet, &machines).await?;
+            if !sources
+                .iter()
+                .any(|source| source.is_named(fields.get("package"), fields.get("version")))
+            {
+                problem = "No machine is offered this version. Check the spelling.";
+            }
+        }
         Ok(html(status, &ActionPage { frame: &self.frame, login, fields, proposal, problem }))
     }
 

@@ -1,15 +1,21 @@
-//! The page's logins. Sessions are kept in memory, so a restart of the hub ends them.
+//! The page's logins. They are kept in a file, because the hub's machine reboots like any other.
 
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use hyper::{HeaderMap, header::COOKIE};
-use lockkeeper_core::text::sanitize_and_truncate_line;
-use lockkeeper_host::node::{NodeError, random_hex_nonce};
-use tokio::time::Instant;
+use jiff::{SignedDuration, Timestamp};
+use lockkeeper_core::{digest::encode_hex, text::sanitize_and_truncate_line};
+use lockkeeper_host::{
+    node::{NodeError, random_hex_nonce},
+    state_file::{read_state_file, write_state_file},
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tracing::warn;
 
 use crate::{
     authors::PERSON,
@@ -19,7 +25,8 @@ use crate::{
 };
 
 pub(super) const SESSION_COOKIE: &str = "lockkeeper-session";
-const SESSION_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const SESSIONS_SCHEMA: u32 = 1;
+const SESSION_LIFETIME: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// One more login ends the oldest session of the same password.
 const MAX_SESSIONS_PER_PASSWORD: usize = 100;
 
@@ -33,23 +40,28 @@ pub(super) struct Login {
     pub form_token: String,
 }
 
-/// It has no `Debug`, because it holds a secret.
+#[derive(Debug, Serialize, Deserialize)]
 struct Session {
-    password: String,
+    /// The digest of the password.
+    token: Option<String>,
     typed_name: String,
-    form_token: String,
-    began: Instant,
+    began: Timestamp,
     /// What the next page tells about the last action.
+    #[serde(skip)]
     notice: Option<String>,
 }
 
-#[derive(Default)]
-pub(super) struct Sessions(Mutex<BTreeMap<String, Session>>);
+/// It has only digests, so whoever reads it cannot log in.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct StoredSessions {
+    schema: u32,
+    by_digest: BTreeMap<String, Session>,
+}
 
-impl std::fmt::Debug for Sessions {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Sessions").finish_non_exhaustive()
-    }
+#[derive(Debug)]
+pub(super) struct Sessions {
+    path: PathBuf,
+    stored: Mutex<StoredSessions>,
 }
 
 impl Login {
@@ -70,43 +82,84 @@ impl Login {
     }
 }
 
+fn digest(purpose: &str, id: &str) -> String {
+    encode_hex(&Sha256::digest(format!("{purpose} {id}")))
+}
+
+fn key(id: &str) -> String {
+    digest("session", id)
+}
+
+impl Session {
+    fn is_current(&self, now: Timestamp) -> bool {
+        now.duration_since(self.began).abs() < SESSION_LIFETIME
+    }
+}
+
 impl Sessions {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Session>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    /// If the file cannot be read, everybody has to log in again.
+    pub(super) fn open(path: PathBuf) -> Self {
+        let stored = read_state_file(&path, SESSIONS_SCHEMA).ok().flatten().unwrap_or_default();
+        Self { path, stored: Mutex::new(stored) }
     }
 
-    /// Begins a session for a valid `password`, and returns its id.
-    pub(super) fn begin(&self, name: &str, password: &str) -> Result<String, NodeError> {
-        let (id, form_token, mut all) = (random_hex_nonce()?, random_hex_nonce()?, self.all());
-        all.retain(|_, session| session.began.elapsed() < SESSION_LIFETIME);
-        let own = all.iter().filter(|(_, session)| session.password == password);
-        let oldest = own.clone().min_by_key(|(_, session)| session.began).map(|(id, _)| id.clone());
+    fn stored(&self) -> MutexGuard<'_, StoredSessions> {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn save(&self, stored: &mut StoredSessions) {
+        stored.schema = SESSIONS_SCHEMA;
+        if let Err(error) = write_state_file(&self.path, stored) {
+            warn!("cannot save the page's logins: {error}");
+        }
+    }
+
+    /// Begins a session, and returns its id.
+    pub(super) fn begin(
+        &self,
+        caller: Caller,
+        name: &str,
+        now: Timestamp,
+    ) -> Result<String, NodeError> {
+        let (id, mut stored) = (random_hex_nonce()?, self.stored());
+        let all = &mut stored.by_digest;
+        all.retain(|_, session| session.is_current(now));
+        let own = all.iter().filter(|(_, session)| session.token == caller.token);
+        let oldest =
+            own.clone().min_by_key(|(_, session)| session.began).map(|(key, _)| key.clone());
         if let Some(oldest) = oldest.filter(|_| own.count() >= MAX_SESSIONS_PER_PASSWORD) {
             all.remove(&oldest);
         }
-        let (password, typed_name) = (password.to_owned(), sanitize_and_truncate_line(name, 30));
-        let session =
-            Session { password, typed_name, form_token, began: Instant::now(), notice: None };
-        all.insert(id.clone(), session);
+        let typed_name = sanitize_and_truncate_line(name, 30);
+        all.insert(key(&id), Session { token: caller.token, typed_name, began: now, notice: None });
+        self.save(&mut stored);
         Ok(id)
     }
 
-    /// The password is checked each time, so revoking it ends its sessions.
-    pub(super) fn find(&self, id: &str, secrets: &ListenerSecrets) -> Option<Login> {
-        let all = self.all();
-        let session = all.get(id).filter(|session| session.began.elapsed() < SESSION_LIFETIME)?;
-        let caller = secrets.page_user(session.password.as_bytes())?;
+    /// The password is looked up each time, so revoking it ends its sessions.
+    pub(super) fn find(
+        &self,
+        id: &str,
+        secrets: &ListenerSecrets,
+        now: Timestamp,
+    ) -> Option<Login> {
+        let stored = self.stored();
+        let session = stored.by_digest.get(&key(id)).filter(|session| session.is_current(now))?;
+        let caller = secrets.page_user_with_digest(session.token.as_ref()?)?;
         let name = caller.name.clone().unwrap_or_else(|| session.typed_name.clone());
-        Some(Login { caller, name, form_token: session.form_token.clone() })
+        Some(Login { caller, name, form_token: digest("form", id) })
     }
 
     pub(super) fn end(&self, id: &str) {
-        self.all().remove(id);
+        let mut stored = self.stored();
+        if stored.by_digest.remove(&key(id)).is_some() {
+            self.save(&mut stored);
+        }
     }
 
     /// Stores the notice for the next page, and returns the one before it.
     pub(super) fn replace_notice(&self, id: &str, notice: Option<String>) -> Option<String> {
-        std::mem::replace(&mut self.all().get_mut(id)?.notice, notice)
+        std::mem::replace(&mut self.stored().by_digest.get_mut(&key(id))?.notice, notice)
     }
 }
 

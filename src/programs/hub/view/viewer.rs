@@ -11,9 +11,10 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{
     audit_trail::{AuditEvent, with_quarantine_changes},
+    backlog::{Backlog, PendingSource},
     documents::Documents,
     fixes::FixDocuments,
-    incidents::{Incident, tell_incidents},
+    incidents::{Incident, MachineName, tell_incidents},
     overview::{Fleet, FleetMachine},
     problems::find_problems,
     search::SearchResult,
@@ -87,7 +88,7 @@ impl CachedFleetReader {
         let trend = TrendFile::open(hub.embedded_path.with_extension("trend.json")).into();
         Self {
             lock,
-            sessions: Sessions::default(),
+            sessions: Sessions::open(hub.embedded_path.with_extension("logins.json")),
             trend,
             unchecked_after,
             last: Mutex::default(),
@@ -114,6 +115,16 @@ impl CachedFleetReader {
         }
         let result = search.retain_matches(fleet, &mut machines);
         Ok((machines, result))
+    }
+
+    pub(super) async fn read_backlog<'a>(
+        &self,
+        fleet: &'a Fleet,
+        machines: &[(&'a String, &'a FleetMachine)],
+    ) -> Result<(Vec<PendingSource<'a>>, Vec<MachineName<'a>>), LockStoreError> {
+        let mut backlog = Backlog::new(fleet, machines);
+        self.store().visit_documents(backlog.missing(), |id, text| backlog.add(id, text)).await?;
+        Ok(backlog.finish())
     }
 
     pub(super) async fn read_documents_of(

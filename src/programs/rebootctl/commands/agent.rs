@@ -16,7 +16,7 @@ use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 use lockkeeper_fleet::update_log::LoggedOutcome;
 use lockkeeper_host::clock;
 
-use super::connection::{self, agent_control_proxy, agent_status_proxy};
+use super::connection::{self, LockConnection, agent_control_proxy, agent_status_proxy};
 use crate::{
     error::CliError,
     output::{OutputFormat, WithChanged, print_text, print_unescaped},
@@ -31,12 +31,7 @@ pub(super) async fn fetch_own_machine(status: AgentStatusDoc) -> Option<OwnMachi
     Some(OwnMachine {
         status,
         record: agent.own_record().await.ok()?.parse().ok()?,
-        quarantine: agent
-            .quarantine()
-            .await
-            .ok()
-            .and_then(|reply| reply.parse().ok())
-            .unwrap_or_default(),
+        quarantine: LockConnection::Agent.fetch_quarantine_if_quick().await,
         last_update: log.rfind(|entry| entry.outcome != LoggedOutcome::Running),
     })
 }
@@ -99,7 +94,7 @@ async fn print_plan(
         return output
             .print(doc, |doc| plans::format_update_check_result(doc, clock::wall_clock_now()));
     };
-    let quarantine = connection::LockConnection::Agent.fetch_quarantine().await.unwrap_or_default();
+    let quarantine = LockConnection::Agent.fetch_quarantine_if_quick().await;
     screen.tell_once(quarantine.all().map(|entry| &entry.reason));
     screen.plan(doc, lists_packages);
     screen.print()

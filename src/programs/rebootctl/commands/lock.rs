@@ -389,7 +389,7 @@ pub async fn show_lock_history(
     let entries = connection.fetch_group_history(target.group.as_deref()).await?;
     print_implied_group_note(&target).await?;
     if let Some(mut screen) = output.screen() {
-        let quarantine = connection.fetch_quarantine().await.unwrap_or_default();
+        let quarantine = connection.fetch_quarantine_if_quick().await;
         let events =
             entries.iter().map(|entry| AuditEvent::from_lock("the group", entry)).collect();
         screen.history(&with_quarantine_changes(events, &quarantine.entries, &quarantine.lifted));

@@ -1,6 +1,6 @@
 //! `rebootctl quarantine`: lists, adds and lifts the versions that no machine installs.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, time::Duration};
 
 use lockkeeper_api::{
     Json,
@@ -174,6 +174,12 @@ impl LockConnection {
             Self::Agent => Ok(agent_status_proxy().await?.quarantine().await?.parse()?),
             Self::Store(store) => Ok(store.read_quarantine().await?.unwrap_or_default().into()),
         }
+    }
+
+    /// For output that the quarantine only adds to: it is empty if the store does not answer soon.
+    pub(super) async fn fetch_quarantine_if_quick(&self) -> QuarantineDoc {
+        let answer = tokio::time::timeout(Duration::from_secs(2), self.fetch_quarantine()).await;
+        answer.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     async fn change_quarantine(&self, change: &QuarantineChange) -> Result<(), CliError> {

@@ -34,7 +34,7 @@ impl Screen {
         let headline = format!("{}: {}", counted(machines.len(), "machine"), counts.join(", "));
         self.headline("", tone.unwrap_or(Tone::Plain), headline.trim_end_matches([':', ' ']));
         let rows = machines.iter().map(|(_, machine)| self.machine_row(machine)).collect();
-        self.table(&["machine", "state", "security", "other", "reboot", "next", "release"], rows);
+        self.table(&["machine", "state", "security", "other", "reboot", "window", "release"], rows);
         let mut incidents =
             tell_incidents(fleet, find_problems(fleet, self.now, Some(DEFAULT_UNCHECKED_AFTER)));
         incidents.retain(|incident| {

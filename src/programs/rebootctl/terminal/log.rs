@@ -21,7 +21,7 @@ impl Screen {
     /// Writes one line for each of the numbered `entries`, newest first.
     pub(crate) fn update_log(&mut self, entries: &[(usize, UpdateLogEntry)]) {
         let Some((newest, _)) = entries.last() else {
-            return self.headline("", Tone::Plain, "No such update has been logged");
+            return self.headline("", Tone::Plain, "There is no update to list");
         };
         let rows = entries.iter().rev().map(|(number, entry)| {
             let (tone, outcome) = entry.outcome.label();

@@ -18,12 +18,12 @@ use lockkeeper_fleet::{
     incidents::{Incident, tell_incidents},
     overview::{Fleet, FleetMachine},
     problems::{ProblemKind, find_problems},
-    record::NodeRecord,
+    record::{ALWAYS_OPEN_WINDOW, NodeRecord},
     update_log::UpdateLogEntry,
     wording::{Tone, label_verdict, name_next_window},
 };
 
-use super::screen::{DIM, PLAIN, Screen, plain, style_of};
+use super::screen::{DIM, Screen, plain, style_of};
 use crate::render::{format_progress_bar, format_slot_counts};
 
 /// The lines of `status` say all that these verdicts say.
@@ -39,7 +39,8 @@ pub(crate) struct OwnMachine {
 }
 
 impl OwnMachine {
-    /// Returns a fleet of only this machine, with the halts and the quarantine that concern it.
+    /// Returns a fleet of only this machine, with the halts, the quarantine and the failed holders that
+    /// concern it.
     fn as_fleet(&self) -> Fleet {
         let view = |lock: &LockGroupDoc| {
             let mut view = LockGroupView::default();
@@ -55,6 +56,18 @@ impl OwnMachine {
             groups: self.status.locks.iter().map(view).collect(),
             ..Fleet::default()
         };
+        let holders = self.status.locks.iter().flat_map(|lock| &lock.holders);
+        for holder in holders.filter(|holder| holder.phase == "failed") {
+            let record = NodeRecord {
+                name: holder.name.clone(),
+                phase: holder.phase.clone(),
+                ..NodeRecord::default()
+            };
+            fleet
+                .machines
+                .entry(holder.node.clone())
+                .or_insert(FleetMachine::new_reporting(record));
+        }
         fleet.quarantine.entries = self.quarantine.all().cloned().collect();
         fleet
     }
@@ -149,8 +162,11 @@ impl Screen {
         if let Some(progress) = &status.progress {
             self.field("", Tone::Plain, &format_progress_bar(progress));
         }
-        let (tone, updates) = describe_updates(status, self);
-        self.field("Updates", tone, &updates);
+        // What a failed machine has staged is the update that has failed, and may be installed.
+        if status.phase != "failed" {
+            let (tone, updates) = describe_updates(status, self);
+            self.field("Updates", tone, &updates);
+        }
         if !status.reboot_needed.is_empty() {
             let since = status
                 .reboot_since
@@ -201,17 +217,14 @@ impl Screen {
         }
         let window = name_next_window(report, self.now, &self.zone);
         let is_halted = own.status.locks.iter().any(|lock| lock.halt.is_some());
-        match (&report.pending_work, &own.machines_ahead()[..]) {
-            (Some(work), _) if is_halted || work.blocked => {
-                self.field("Window", Tone::Plain, &window);
-            }
-            (None, _) => self.field("Window", Tone::Plain, &window),
-            (Some(_), []) => self.field("Next", Tone::Plain, &window),
-            (Some(_), ahead) => {
-                let ahead = abbreviated_list(ahead.iter().copied(), 3);
-                self.field("Next", Tone::Plain, &format!("{window}, after {ahead}"));
-            }
-        }
+        let Some(work) = report.pending_work.as_ref().filter(|work| !is_halted && !work.blocked)
+        else {
+            return self.field("Window", Tone::Plain, &window);
+        };
+        let when = if work.openings == [ALWAYS_OPEN_WINDOW] { "now" } else { &window };
+        let ahead = abbreviated_list(own.machines_ahead(), 3);
+        let after = if ahead.is_empty() { "" } else { ", after " };
+        self.field("Next", Tone::Plain, &format!("{when}{after}{ahead}"));
     }
 
     /// Writes locksmith's block. The halts are incidents.
@@ -244,14 +257,12 @@ impl Screen {
                 &abbreviated_list(lock.queue.iter().map(|ticket| &*ticket.name), 10),
             );
         }
-        if let Some(error) = &lock.error {
+        if lock.error.is_some() {
             let seen = lock.seen.map_or("never".to_owned(), |at| format_time_ago(at, self.now));
-            self.headline(
-                "",
-                Tone::Bad,
-                &format!("The lock store cannot be reached; last seen: {seen}"),
+            self.paragraph(
+                style_of(Tone::Bad),
+                &format!("The lock cannot be read; last seen: {seen}"),
             );
-            self.paragraph(PLAIN, &error.text);
         }
     }
 

@@ -14,7 +14,9 @@ use lockkeeper_fleet::{
     patch_state::PatchState,
     pending::AvailableUpdate,
     problems::find_problems,
-    record::{FinishedCycle, NearbySchedule, NodeUpdateStatus, PendingMaintenance},
+    record::{
+        ALWAYS_OPEN_WINDOW, FinishedCycle, NearbySchedule, NodeUpdateStatus, PendingMaintenance,
+    },
     wording::{name_next_window, name_time},
 };
 use support::builders::{NOON, wall};
@@ -104,7 +106,7 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
     );
 
     add_machine(&mut fleet, "a", |report| report.failed_since = Some(wall(NOON)));
-    let down = "nginx 2 failed on a, which is out of service [a b] rebootctl accept";
+    let down = "nginx 2 failed on a, which is out of service [a b] rebootctl explain --details";
     assert_eq!(told(&fleet), [down]);
 
     // Neither a person's halt nor another failure hides behind it.
@@ -203,5 +205,8 @@ fn the_next_window_is_that_of_the_pending_work() {
     let openings = vec![period("13T03:00", "13T04:45")];
     report.pending_work = Some(PendingMaintenance { openings, ..PendingMaintenance::default() });
     assert_eq!(name(&report, "08T03:30"), "Sun 03:00");
+    let openings = vec![ALWAYS_OPEN_WINDOW];
+    report.pending_work = Some(PendingMaintenance { openings, ..PendingMaintenance::default() });
+    assert_eq!(name(&report, "07T08:00"), "tonight 03:00–05:00");
     assert_eq!(name(&NodeUpdateStatus::default(), "07T08:00"), "never");
 }
