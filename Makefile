@@ -109,6 +109,10 @@ test-system:
 	@scripts/as-user scripts/install-deps test-system
 	@$(SUDO) env "PATH=$$PATH:/usr/sbin:/sbin" scripts/test-system $(PARTS)
 
+## docs: the manual as a site with search, in build/docs; a broken link fails it
+docs: needs-docs
+	scripts/build-docs
+
 ## doc: the crates' documentation, in target/doc; a warning fails it
 doc: export RUSTC_WORKSPACE_WRAPPER =
 doc: export RUSTDOCFLAGS = -Dwarnings

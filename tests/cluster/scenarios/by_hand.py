@@ -64,7 +64,7 @@ def waits_for_its_turn(lab: Lab, node: Node) -> None:
     page.follow("A colleague without sudo", "Halt and resume")
     node.script("runuser -u alice -- rebootctl lock web-2")
     refused(node, "taken by", "--timeout", "5s")
-    page.follow("A machine that is gone for good")
+    Page(node, "docs/troubleshooting.md").follow("A machine is gone")
     at_rest(lab, node)
     node.write("/root/busy", "")
     refused(node, "10-mark")
@@ -103,7 +103,7 @@ def unhealthy(lab: Lab, node: Node) -> None:
     done = node.rebootctl("run", "--", "touch", "/root/broken", check=False)
     assert done.returncode == 1 and "10-shop" in done.stderr, done
     until("the group is halted", lambda: lab.etcd.slots().get("halt"))
-    Page(node, "docs/operating.md").follow("An update that fails")
+    Page(node, "docs/failed-update.md").follow("A machine that stays out of service")
     node.path("/root/broken").unlink()
 
 

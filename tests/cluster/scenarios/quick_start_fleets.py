@@ -13,7 +13,6 @@ from lab.repo import Kind
 from lab.wait import until
 
 SUITE = "trixie"
-DOCUMENT = "docs/quick-start.md"
 OUT_OF_SERVICE = {"draining", "recording", "applying", "deciding", "rebooting", "restoring", "verifying", "failed"}
 PACKAGES = {"lab-kernel": Kind.REBOOT}
 QUICK = """
@@ -40,7 +39,7 @@ def scenario(lab: Lab) -> None:
     nodes = fresh(lab, ["web-1", "web-2", "web-3"])
     with_hub(lab, nodes)
     with_etcd(lab, nodes)
-    said = manual.Page(nodes[0], DOCUMENT).follow("One machine")
+    said = manual.Page(nodes[0], "docs/quick-start.md").follow("Installing")
     assert "Nothing had to be changed" in said and nodes[0].status()["strategy"] == "etcd-lock", f"init keeps a fleet's strategy: {said}"
 
 
@@ -61,7 +60,7 @@ def fresh(lab: Lab, names: list[str]) -> list[Node]:
 
 
 def with_hub(lab: Lab, nodes: list[Node]) -> None:
-    on_first, on_others, look = manual.section(DOCUMENT, "A fleet")
+    on_first, on_others, look = manual.section("docs/first-fleet.md", "Setting it up")
     [said] = manual.follow(nodes[0], [on_first])
     found = re.search(r"Page: (https://\S+)\nPassword.*: (\S+)\n(?s:.*)rebootctl join (\S+)", said)
     assert found, said
@@ -79,7 +78,7 @@ def with_hub(lab: Lab, nodes: list[Node]) -> None:
 
 
 def with_etcd(lab: Lab, nodes: list[Node]) -> None:
-    install, join, look = manual.section(DOCUMENT, "Three machines with etcd")
+    install, join, look = manual.section("docs/etcd-fleet.md", "Three machines with etcd")
     each(nodes, lambda node: manual.follow(node, [install]))
     until("all members run", lambda: all(node.enter("systemctl", "is-active", "etcd", check=False).returncode == 0 for node in nodes), 60)
     each(nodes, lambda node: manual.follow(node, [join]))

@@ -148,12 +148,13 @@ fn links_point_to_existing_pages_and_sections() {
 }
 
 #[test]
-fn each_page_is_in_the_table_of_the_readme() {
-    let readme = Page::read(repo_root().join("README.md"));
-    let linked: BTreeSet<_> = readme.links.iter().map(|link| link.text.as_str()).collect();
-    let all = read_all_pages();
-    let names = all.iter().map(Page::name).filter(|name| name != "README.md");
-    let missing: Vec<_> = names.filter(|name| !linked.contains(name.as_str())).collect();
+fn each_page_is_in_the_table_of_contents() {
+    let contents = Page::read(repo_root().join("docs/SUMMARY.md"));
+    let resolve = |link: &str| contents.path.with_file_name(link).canonicalize().unwrap();
+    let linked: BTreeSet<_> = contents.links.iter().map(|link| resolve(&link.text)).collect();
+    let unlisted = |page: &&Page| !linked.contains(&page.path.canonicalize().unwrap());
+    let mut missing: Vec<_> = read_all_pages().iter().filter(unlisted).map(Page::name).collect();
+    missing.retain(|name| !["README.md", "docs/SUMMARY.md"].contains(&name.as_str()));
     assert_no_problems(&missing);
 }
 
