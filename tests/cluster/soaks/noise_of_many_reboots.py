@@ -66,9 +66,10 @@ def scenario(lab: Lab) -> None:
     for number in range(GOOD + 2, GOOD + BAD + 2):
         captures = each(nodes, machine_state.capture)
         lab.offer(f"{number}.0", noise.KERNEL | {noise.APP: Kind.BAD_SERVICE})
-        each(nodes, lambda node: bad(node, f"{GOOD + 1}.0"))
+        each(nodes, lambda node, before=f"{number - 1}.0": bad(node, before))
         for capture in captures:
             capture.assert_restored()
+        each(nodes, lambda node, version=f"{number}.0": go_on(node, version))
         lab.say(f"{(number - GOOD - 1) * len(nodes)} bad updates, all undone")
 
 
@@ -145,4 +146,14 @@ def bad(node: Node, before: str) -> None:
     until(f"{node.name} has undone it", done, 300, 1, lambda: (node.phase(), node.explain()))
     assert on(node, before, noise.KERNEL) and on(node, "1.0", [noise.APP]), node.versions([*SET])
     assert halt(node).startswith(f"{noise.APP}.service is failed (exit-code)"), halt(node)
+
+
+def go_on(node: Node, version: str) -> None:
+    """After `resume`, the rest of the update is installed without the quarantined package."""
     node.rebootctl("resume")
+
+    def done() -> bool:
+        return on(node, version, noise.KERNEL) and node.phase() == "steady"
+
+    until(f"{node.name} has the rest of {version}", done, 300, 1, lambda: (node.phase(), node.explain()))
+    assert on(node, "1.0", [noise.APP]) and not halt(node), (node.versions([*SET]), halt(node))
