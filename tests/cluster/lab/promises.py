@@ -49,3 +49,21 @@ def judge(lab: Lab, nodes: list[Machine], observer: Observer, version: str, pack
         Promise("the slot is free", not slots["holders"] and not slots.get("halt"), str(slots)),
         Promise("the queue is empty", not queue, f"{len(queue)} waiting"),
     ]
+
+
+def judge_bad_version(lab: Lab, nodes: list[Machine], observer: Observer, package: str, versions: tuple[str, str]) -> list[Promise]:
+    """All promises of an update from a good version to one whose service, of the package's name, does not start."""
+    good, bad = versions
+    tried = [n.name for n in nodes if f" upgrade {package}:all {good} {bad}" in (n.read("/var/log/dpkg.log") or "")]
+    found = {n.name: (n.versions([package])[package], n.run("systemctl", "is-active", package, check=False).stdout.strip()) for n in nodes}
+    slots, _ = lab.etcd.group("default")
+    return [
+        Promise("only one machine installed the bad version (dpkg.log)", len(tried) == 1, ", ".join(tried)),
+        Promise("the others never left service", observer.went_out() == tried, f"out of service: {', '.join(observer.went_out())}"),
+        Promise(
+            "every machine runs the previous version",
+            set(found.values()) == {(good, "active")},
+            "; ".join(f"{name}: {version}, {state}" for name, (version, state) in found.items()),
+        ),
+        Promise("the slot is free, and other updates can go on", not slots["holders"] and not slots.get("halt"), str(slots)),
+    ]
