@@ -44,7 +44,7 @@ released-%:
 
 ##@ Everyday
 
-## demo: three machines update themselves, one at a time, in containers on this one
+## demo: three machines, in containers on this one, update themselves and stop a bad version
 demo: export CARGO_PROFILE_DEV_DEBUG = 0
 demo: export CARGO_INCREMENTAL = 0
 demo: export DPKG_DEB_COMPRESSOR_TYPE = gzip
@@ -242,7 +242,7 @@ test-newer-apt: needs-test-system
 
 ## test-long: all of the above, or those in PARTS, before a release; takes hours, and continues where it stopped
 LONG_PARTS = test-models test-lock-faults test-newer-etcd test-newer-apt cluster soak test-oldest test-next fuzz $(VMS:%=boot-%)
-LONG_PARTS += test-look-alike lint-workflows
+LONG_PARTS += test-look-alike lint-workflows demo
 test-long:
 	@scripts/test-long $(or $(PARTS),$(LONG_PARTS))
 

@@ -183,14 +183,39 @@ fn assert_exposure_at_most(unit: &Path, tenths: u32) {
     assert!(output.status.success(), "{}", combined_output(&output));
 }
 
+fn drop_in(kind: &str, file: &str) -> String {
+    read_shipped(&format!("usr/lib/systemd/system/lockkeeper-{kind}-.service.d/{file}.conf"))
+}
+
+#[test]
+fn services_have_the_rights_that_the_security_policy_states() {
+    let (save, ask) = (drop_in("save", "fences"), drop_in("ask", "fences"));
+    let shipped = [EXECUTOR_UNIT, CHANNEL_REFRESH_UNIT, BALANCER_UNIT].map(read_shipped);
+    let count = |unit: &String| {
+        unit_values(unit, "CapabilityBoundingSet").join(" ").split_whitespace().count()
+    };
+    assert_eq!(shipped.each_ref().map(count), [4, 3, 7]);
+    assert_eq!([&drop_in("fetch", "fences"), &save].map(count), [5, 1]);
+    let mail = read_shipped("usr/lib/systemd/system/lockkeeper-mail@.service");
+    let hub_mail = read_shipped("hub/usr/lib/systemd/system/lockkeeper-hub-mail@.service");
+    for (unit, key, value) in [
+        (&save, "PrivateNetwork", "yes"),
+        (&save, "ProtectSystem", "strict"),
+        (&save, "ReadWritePaths", "/var/lib/lockkeeper-executor"),
+        (&ask, "User", "lockkeeper"),
+        (&drop_in("ask-registry", "user"), "User", "lockkeeper-registry"),
+        (&mail, "User", "lockkeeper-mail"),
+        (&hub_mail, "User", "lockkeeper-hub-mail"),
+    ] {
+        assert_eq!(unit_values(unit, key), [value], "{key}");
+    }
+}
+
 /// The transient units of the executor get their sandboxes from drop-ins, since they have no unit files.
 #[test]
 fn executor_has_no_network_and_its_transient_units_are_sandboxed() {
     assert_eq!(unit_values(&read_shipped(EXECUTOR_UNIT), "RestrictAddressFamilies"), ["AF_UNIX"]);
     let directory = tempfile::tempdir().unwrap();
-    let drop_in = |kind: &str, file: &str| {
-        read_shipped(&format!("usr/lib/systemd/system/lockkeeper-{kind}-.service.d/{file}.conf"))
-    };
     for (kind, sandbox, tenths) in [
         ("fetch", drop_in("fetch", "fences"), 25),
         ("ask", drop_in("ask", "fences"), 12),

@@ -143,6 +143,8 @@ async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
     drop(hub);
 
     let hub = start_hub(&config);
+    let answer = get(&hub, "/").await;
+    assert!(answer.header("content-security-policy").unwrap().contains("script-src 'self';"));
     let encoded: String = url::form_urlencoded::byte_serialize(HOSTILE_TEXT.as_bytes()).collect();
     for path in [
         "/",
