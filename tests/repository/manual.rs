@@ -1,4 +1,4 @@
-//! Generates the manual pages and shell completions from the command-line definitions, and
+//! Generates the manual pages, the shell completions and the reference from the code, and
 //! checks that the committed copies are up to date.
 //!
 //! Run `BLESS=1 cargo test --test repository manual::` to regenerate them.
@@ -8,7 +8,9 @@
     reason = "reads BLESS from the environment, and runs lockkeeper's programs"
 )]
 
+mod commands;
 mod configuration;
+mod reference;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +33,7 @@ const COMPLETIONS: [(Shell, &str); 3] = [
     (Shell::Fish, "usr/share/fish/vendor_completions.d/rebootctl.fish"),
 ];
 /// The exit codes of `rebootctl`, as defined in `src/programs/rebootctl/error.rs`.
-const EXIT_CODES: [(&str, &str); 7] = [
+const EXIT_CODES: [(&str, &str); 10] = [
     ("0", "Success."),
     ("1", "The command failed or was refused; the error message gives the reason."),
     ("2", "The command line is invalid."),
@@ -39,6 +41,9 @@ const EXIT_CODES: [(&str, &str); 7] = [
     ("4", "The agent cannot be reached."),
     ("5", "The lock store cannot be reached, or is not usable as a lock store."),
     ("6", "rebootctl doctor found problems."),
+    ("7", "The awaited update has failed, and was rolled back."),
+    ("8", "The awaited update has failed, and the machine is still out of service."),
+    ("9", "The timeout has passed. The request stands."),
 ];
 
 fn repo_root() -> &'static Path {
@@ -54,6 +59,21 @@ fn assert_up_to_date(path: &Path, expected: &[u8]) {
     let found = fs::read(path).unwrap_or_default();
     let same = found == expected;
     assert!(same, "{}: run `BLESS=1 cargo test --test repository manual::`", path.display());
+}
+
+/// Asserts that the marked parts of a page of the manual are `parts`, in this order.
+fn assert_generated(page: &str, parts: &[String]) {
+    const START: &str = "<!-- Generated from the code: see CONTRIBUTING.md. -->\n";
+    const END: &str = "<!-- End of the generated part. -->\n";
+    let path = repo_root().join(page);
+    let text = fs::read_to_string(&path).unwrap();
+    let mut pieces = text.split(START);
+    let mut expected = pieces.next().unwrap().to_owned();
+    assert_eq!(pieces.clone().count(), parts.len(), "{page}");
+    for (piece, part) in pieces.zip(parts) {
+        expected.extend([START, "\n", part.trim(), "\n\n", END, piece.split_once(END).unwrap().1]);
+    }
+    assert_up_to_date(&path, expected.as_bytes());
 }
 
 fn rebootctl_command() -> clap::Command {

@@ -3,7 +3,10 @@
 use lockkeeper_core::cycle::hook::HookPoint;
 use serde::Serialize;
 
-use super::finding::{DoctorFinding, trouble_finding, warning_finding};
+use super::{
+    code::FindingCode,
+    finding::{DoctorFinding, trouble_finding, warning_finding},
+};
 
 /// A shipped drain hook that is linked at some of its points, but not at all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -25,12 +28,12 @@ impl HalfLinkedDrain {
         let problem = format!("the hook {name} is not linked at {}", missing.join(", "));
         let finding = if drains && self.missing.contains(&HookPoint::InService) {
             trouble_finding(
-                "drain-never-undone",
+                FindingCode::DrainNeverUndone,
                 format!("{problem}, so this machine stays drained after an update"),
             )
         } else {
             warning_finding(
-                "drain-half-linked",
+                FindingCode::DrainHalfLinked,
                 format!("{problem}, so it does only a part of its job"),
             )
         };

@@ -3,7 +3,10 @@
 use lockkeeper_core::cycle::verdict::VerdictCode;
 use lockkeeper_fleet::{duplicates, overview::Fleet};
 
-use super::finding::{DoctorFinding, trouble_finding};
+use super::{
+    code::FindingCode,
+    finding::{DoctorFinding, trouble_finding},
+};
 
 /// Returns the commands that fix a duplicate machine id.
 pub(super) fn machine_id_fix_commands() -> Vec<String> {
@@ -25,7 +28,8 @@ pub fn add_duplicate_machine_id_findings(findings: &mut Vec<DoctorFinding>, flee
             ))
         })
         .map(|text| {
-            trouble_finding("duplicate-machine-id", text).with_commands(machine_id_fix_commands())
+            trouble_finding(FindingCode::DuplicateMachineId, text)
+                .with_commands(machine_id_fix_commands())
         })
         .collect();
     if found.is_empty() {

@@ -1,10 +1,13 @@
 //! `doctor` findings about the etcd cluster that stores the lock: quorum, members, alarms, versions
 //! and size.
 
-use lockkeeper_core::lock::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
-use lockkeeper_core::text::counted;
+use lockkeeper_core::{
+    lock::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader},
+    text::counted,
+};
 
 use super::{
+    code::FindingCode,
     facts::DoctorLockStoreFacts,
     finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
 };
@@ -44,7 +47,7 @@ pub(super) fn diagnose_etcd_cluster(
 
 fn etcd_unreachable_finding(store: &DoctorLockStoreFacts, why: &str) -> DoctorFinding {
     let text = format!("no etcd member is reachable: {why}; no update starts until one responds");
-    trouble_finding("etcd-unreachable", text).with_commands([
+    trouble_finding(FindingCode::EtcdUnreachable, text).with_commands([
         "systemctl status etcd  # on each machine with a member".to_owned(),
         format!("{} endpoint status", store.etcdctl),
     ])
@@ -67,7 +70,7 @@ fn diagnose_etcd_quorum(
         );
         let peers: Vec<&str> =
             cluster.voters().flat_map(|m| &m.peer_urls).map(String::as_str).collect();
-        return Some(trouble_finding("no-leader", text).with_commands([
+        return Some(trouble_finding(FindingCode::NoLeader, text).with_commands([
             format!(
                 "journalctl -u etcd -n 50  # on each member: do they reach {} ?",
                 peers.join(" ")
@@ -90,7 +93,7 @@ fn diagnose_etcd_quorum(
         answering.len()
     );
     Some(
-        trouble_finding("quorum-lost", text)
+        trouble_finding(FindingCode::QuorumLost, text)
             .with_commands(quorum_recovery_commands(store, cluster)),
     )
 }
@@ -113,10 +116,9 @@ fn quorum_unknown_finding(store: &DoctorLockStoreFacts, cluster: &EtcdCluster) -
     );
     let members = cluster.voters().filter(|member| member.status.is_err());
     let inspect = members.map(|m| format!("systemctl status etcd  # on {}", etcd_member_host(m)));
-    trouble_finding("quorum-unknown", text).with_commands(inspect).with_commands([format!(
-        "{} endpoint health  # on a machine that reaches them all",
-        store.etcdctl
-    )])
+    trouble_finding(FindingCode::QuorumUnknown, text).with_commands(inspect).with_commands([
+        format!("{} endpoint health  # on a machine that reaches them all", store.etcdctl),
+    ])
 }
 
 /// Returns the commands for a lost quorum: first those that restart the missing members, then those
@@ -215,7 +217,7 @@ fn member_health_unknown_finding(
         "cannot determine the health of etcd member {} from here: {why}; until it is known, no machine with a member reboots",
         member.display_name()
     );
-    trouble_finding("member-unseen", text).with_commands([
+    trouble_finding(FindingCode::MemberUnseen, text).with_commands([
         format!("{} endpoint health  # does it reject other clients, too?", store.etcdctl),
         format!("systemctl status etcd  # on {}", etcd_member_host(member)),
     ])
@@ -235,7 +237,7 @@ fn unresponsive_member_finding(
         if member.id == 0 { String::new() } else { format!(" (id {:x})", member.id) }
     );
     let inspect = format!("systemctl status etcd  # on {}", etcd_member_host(member));
-    let found = trouble_finding("member-silent", text).with_commands([inspect]);
+    let found = trouble_finding(FindingCode::MemberSilent, text).with_commands([inspect]);
     if !removable {
         return found;
     }
@@ -257,7 +259,7 @@ fn unstarted_member_finding(
         "an etcd member was added for {} but has not been started: {why}; it counts as a voter that is down",
         member.peer_urls.join(", ")
     );
-    trouble_finding("member-unstarted", text).with_commands([
+    trouble_finding(FindingCode::MemberUnstarted, text).with_commands([
         format!("systemctl start etcd  # on {}", etcd_member_host(member)),
         format!("{} member remove {:x}  # or remove it again", store.etcdctl, member.id),
     ])
@@ -270,7 +272,7 @@ fn unhealthy_member_finding(member: &EtcdMember, why: &str) -> DoctorFinding {
         member.id
     );
     let log = format!("journalctl -u etcd -n 50  # on {}", etcd_member_host(member));
-    trouble_finding("member-ill", text).with_commands([log])
+    trouble_finding(FindingCode::MemberIll, text).with_commands([log])
 }
 
 fn etcd_learner_finding(
@@ -281,14 +283,14 @@ fn etcd_learner_finding(
     let title = member.display_name();
     match problem {
         None => {
-            note_finding("learner", format!("etcd member {title} is a learner: it follows and has no vote"))
+            note_finding(FindingCode::Learner, format!("etcd member {title} is a learner: it follows and has no vote"))
                 .with_commands([format!(
                     "{} member promote {:x}  # gives it a vote",
                     store.etcdctl, member.id
                 )])
         }
         Some(why) => warning_finding(
-            "learner-ill",
+            FindingCode::LearnerIll,
             format!(
                 "etcd member {title} is a learner and is unhealthy: {why}; this does not block reboots"
             ),
@@ -310,7 +312,7 @@ fn diagnose_etcd_endpoints(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
         let why = endpoint.member_id.as_ref().err()?;
         let text = format!("a configured endpoint leads to no member of this etcd: {why}");
         Some(
-            warning_finding("endpoint-dead", text)
+            warning_finding(FindingCode::EndpointDead, text)
                 .with_commands(["rebootctl config show --origin".to_owned()]),
         )
     })
@@ -327,7 +329,7 @@ fn etcd_alarm_finding(
     let disarm = format!("{etcdctl} alarm disarm");
     match raised.kind.as_str() {
         "NOSPACE" => trouble_finding(
-            "alarm-no-space",
+            FindingCode::AlarmNoSpace,
             format!(
                 "{description}: its database has reached the quota, and etcd accepts no writes until the alarm is \
                     disarmed, even after space is freed. To prevent this, set ETCD_AUTO_COMPACTION_RETENTION=1h, \
@@ -336,7 +338,7 @@ fn etcd_alarm_finding(
         )
         .with_commands(etcd_compaction_commands(store).into_iter().chain([disarm])),
         "CORRUPT" => trouble_finding(
-            "alarm-corrupt",
+            FindingCode::AlarmCorrupt,
             format!("{description}: its data differs from that of the other members"),
         )
         .with_commands([
@@ -346,7 +348,7 @@ fn etcd_alarm_finding(
             ),
             disarm,
         ]),
-        _ => trouble_finding("alarm", description).with_commands([format!("{etcdctl} alarm list"), disarm]),
+        _ => trouble_finding(FindingCode::Alarm, description).with_commands([format!("{etcdctl} alarm list"), disarm]),
     }
 }
 
@@ -371,7 +373,8 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
                     .to_owned(),
                 "# one minor version at a time, or keep the lock in lockkeeper-hub instead".to_owned(),
             ];
-            findings.push(trouble_finding("version-unsupported", text).with_commands(advice));
+            findings
+                .push(trouble_finding(FindingCode::VersionUnsupported, text).with_commands(advice));
         }
     }
     if known.iter().any(|(.., series)| *series != known[0].2) {
@@ -382,7 +385,7 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
             list.join(", ")
         );
         findings.push(
-            warning_finding("versions-mixed", text)
+            warning_finding(FindingCode::VersionsMixed, text)
                 .with_commands(["apt install etcd-server  # on each".to_owned()]),
         );
     }
@@ -413,7 +416,7 @@ fn diagnose_etcd_database_size(
             quota >> 20,
             status.db_in_use >> 20
         );
-        (percent >= 80).then(|| warning_finding("nearly-full", text))
+        (percent >= 80).then(|| warning_finding(FindingCode::NearlyFull, text))
     };
     let found = cluster.members.iter().find_map(check_member)?;
     Some(found.with_commands(etcd_compaction_commands(store)))
@@ -450,7 +453,9 @@ fn diagnose_restricted_etcd_access(
                 to be all. A machine with a member reboots only if at least three endpoints are configured. Later \
                 releases of etcd list the members for every user"
         );
-        return Some(warning_finding("members-unlisted", text).with_commands([rerun_as_root]));
+        return Some(
+            warning_finding(FindingCode::MembersUnlisted, text).with_commands([rerun_as_root]),
+        );
     }
     if !cluster.has_restricted_status() || !cluster.has_quorum() {
         return None;
@@ -458,7 +463,7 @@ fn diagnose_restricted_etcd_access(
     let text = "etcd shows member status only to its root user, so versions, sizes, the leader and replication lag are \
         unknown. All members that respond see a leader, which is enough for the lock to work. etcd 3.4.46, 3.5.32 \
         and 3.6.12 show the status to every user";
-    Some(note_finding("members-half-seen", text).with_commands([rerun_as_root]))
+    Some(note_finding(FindingCode::MembersHalfSeen, text).with_commands([rerun_as_root]))
 }
 
 fn diagnose_etcd_cluster_size(
@@ -472,7 +477,7 @@ fn diagnose_etcd_cluster_size(
     let add_member = || member_add_command(&store.etcdctl, "NAME", "http://HOST:2380");
     match voters {
         1 => Some(note_finding(
-            "one-member",
+            FindingCode::OneMember,
             "etcd has one member: while its machine reboots, no machine can take or release a slot, which is \
                 safe; if its disk is lost, so is the lock (it can be set up again, empty)",
         )),
@@ -480,7 +485,7 @@ fn diagnose_etcd_cluster_size(
 2 if cluster.members.len() > voters => None,
         2 => Some(
             warning_finding(
-                "two-members",
+                FindingCode::TwoMembers,
                 "etcd has two voting members and needs both: while either machine reboots, no machine can take \
                     or release a slot, which is safe; but if either is permanently lost, so is the quorum. A third \
                     member, however small, fixes that; a single member is no worse than two",
@@ -489,7 +494,7 @@ fn diagnose_etcd_cluster_size(
         ),
         4 | 6 | 8 => Some(
             note_finding(
-                "even-voters",
+                FindingCode::EvenVoters,
                 format!("etcd has {voters} voting members, which tolerate no more failures than {}", voters - 1),
             )
             .with_commands([add_member()]),
@@ -502,18 +507,20 @@ fn diagnose_etcd_cluster_size(
 fn diagnose_local_etcd_member(cluster: &EtcdCluster) -> Option<DoctorFinding> {
     if let Err(why) = cluster.has_local_member() {
         let text = format!("{why}; until that is known this machine does not reboot");
-        return Some(warning_finding("place-unknown", text).with_commands([
+        return Some(warning_finding(FindingCode::PlaceUnknown, text).with_commands([
             "getent hosts HOST  # make the name resolve here, or have the member advertise an IP address".to_owned(),
         ]));
     }
     let here: Vec<&EtcdMember> = cluster.voters().filter(|member| member.is_local()).collect();
     if let Some(fault) = cluster.too_many_local_voters_fault() {
-        return Some(trouble_finding("members-crowded", fault.to_string()).with_commands([
-            format!(
-                "systemctl status etcd  # on {}: one machine, one member",
-                here.first().map_or_else(String::new, |member| etcd_member_host(member))
-            ),
-        ]));
+        return Some(
+            trouble_finding(FindingCode::MembersCrowded, fault.to_string()).with_commands([
+                format!(
+                    "systemctl status etcd  # on {}: one machine, one member",
+                    here.first().map_or_else(String::new, |member| etcd_member_host(member))
+                ),
+            ]),
+        );
     }
     let member = here.first()?;
     let text = format!(
@@ -521,7 +528,7 @@ fn diagnose_local_etcd_member(cluster: &EtcdCluster) -> Option<DoctorFinding> {
             healthy, and releases its slot only when they are healthy again",
         member.display_name()
     );
-    Some(note_finding("member-here", text))
+    Some(note_finding(FindingCode::MemberHere, text))
 }
 
 fn etcd_healthy_finding(cluster: &EtcdCluster) -> DoctorFinding {
@@ -533,7 +540,7 @@ fn etcd_healthy_finding(cluster: &EtcdCluster) -> DoctorFinding {
     let versions = versions.map(|status| status.version.as_str());
     let version = versions.filter(|version| !version.is_empty()).min().unwrap_or("(unknown)");
     healthy_finding(
-        "etcd-well",
+        FindingCode::EtcdWell,
         format!(
             "etcd {version}: {}, all healthy, {} needed; {leader}",
             counted(cluster.voters().count(), "voting member"),

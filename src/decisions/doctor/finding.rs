@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::code::FindingCode;
+
 /// The severity of a `doctor` finding, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -29,8 +31,12 @@ pub struct DoctorFinding {
 }
 
 impl DoctorFinding {
-    pub(super) fn new(severity: FindingSeverity, code: &str, text: impl Into<String>) -> Self {
-        Self { severity, code: code.to_owned(), text: text.into(), commands: Vec::new() }
+    pub(super) fn new(
+        severity: FindingSeverity,
+        code: FindingCode,
+        text: impl Into<String>,
+    ) -> Self {
+        Self { severity, code: code.as_str().to_owned(), text: text.into(), commands: Vec::new() }
     }
 
     pub(super) fn with_commands(mut self, commands: impl IntoIterator<Item = String>) -> Self {
@@ -39,19 +45,19 @@ impl DoctorFinding {
     }
 }
 
-pub(super) fn trouble_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+pub(super) fn trouble_finding(code: FindingCode, text: impl Into<String>) -> DoctorFinding {
     DoctorFinding::new(FindingSeverity::Trouble, code, text)
 }
 
-pub(super) fn warning_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+pub(super) fn warning_finding(code: FindingCode, text: impl Into<String>) -> DoctorFinding {
     DoctorFinding::new(FindingSeverity::Warning, code, text)
 }
 
-pub(super) fn note_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+pub(super) fn note_finding(code: FindingCode, text: impl Into<String>) -> DoctorFinding {
     DoctorFinding::new(FindingSeverity::Note, code, text)
 }
 
-pub(super) fn healthy_finding(code: &str, text: impl Into<String>) -> DoctorFinding {
+pub(super) fn healthy_finding(code: FindingCode, text: impl Into<String>) -> DoctorFinding {
     DoctorFinding::new(FindingSeverity::Ok, code, text)
 }
 

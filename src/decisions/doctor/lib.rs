@@ -2,7 +2,7 @@
 //! fix them.
 //!
 //! `rebootctl doctor` gathers the facts and prints the findings; this crate only derives the
-//! findings from the facts. docs/doctor.md lists every finding.
+//! findings from the facts.
 
 pub use self::{
     facts::{
@@ -14,6 +14,7 @@ pub use self::{
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
+mod code;
 pub mod drains;
 pub mod duplicates;
 mod etcd;

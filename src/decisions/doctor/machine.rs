@@ -7,6 +7,7 @@ use lockkeeper_core::{
 };
 
 use super::{
+    code::FindingCode,
     drains::HalfLinkedDrain,
     facts::{DoctorMachineFacts, UpdateStrategyKind},
     finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
@@ -54,7 +55,7 @@ pub(super) fn diagnose_local_machine(
     if findings.is_empty() {
         let version = machine.agent.as_ref().map_or("", |agent| &agent.version);
         return vec![healthy_finding(
-            "machine-well",
+            FindingCode::MachineWell,
             format!("the agent (version {version}) runs and this machine's clock is synchronised"),
         )];
     }
@@ -64,15 +65,18 @@ pub(super) fn diagnose_local_machine(
 fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     match &machine.mode {
         Err(why) => Some(
-            trouble_finding("configuration-bad", format!("the configuration has errors: {why}"))
-                .with_commands(["rebootctl config check".to_owned()]),
+            trouble_finding(
+                FindingCode::ConfigurationBad,
+                format!("the configuration has errors: {why}"),
+            )
+            .with_commands(["rebootctl config check".to_owned()]),
         ),
         Ok(UpdateStrategyKind::Off) => Some(note_finding(
-            "strategy-off",
+            FindingCode::StrategyOff,
             "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
         )),
         Ok(UpdateStrategyKind::Standalone) => Some(note_finding(
-            "no-fleet",
+            FindingCode::NoFleet,
             "strategy is \"reboot\": this machine updates on its own and does not take turns with other machines",
         )),
         Ok(UpdateStrategyKind::Fleet) => None,
@@ -83,7 +87,7 @@ fn diagnose_agent(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     match &machine.agent {
         Err(why) => Some(
             trouble_finding(
-                "agent-silent",
+                FindingCode::AgentSilent,
                 format!(
                     "lockkeeperd does not respond: {why}; this machine is not updated, and any slot that it holds is not released"
                 ),
@@ -103,7 +107,7 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
         Ok(true) => None,
         Ok(false) => Some(
             warning_finding(
-                "clock-unsynchronised",
+                FindingCode::ClockUnsynchronised,
                 "this machine's clock is not synchronised: the lock does not depend on it, but \
                  maintenance windows, freeze dates and certificates do",
             )
@@ -113,7 +117,7 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
             ]),
         ),
         Err(why) => Some(note_finding(
-            "clock-unknown",
+            FindingCode::ClockUnknown,
             format!("cannot determine whether this machine's clock is synchronised: {why}"),
         )),
     }
@@ -127,7 +131,8 @@ fn never_rebooted_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding>
     let never = machine.agent.as_ref().is_ok_and(|agent| agent.never_rebooted);
     let text = "lockkeeper has never rebooted this machine, so it is not known yet whether everything comes back by itself";
     let rehearse = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
-    (is_enabled && never).then(|| note_finding("never-rebooted", text).with_commands([rehearse]))
+    (is_enabled && never)
+        .then(|| note_finding(FindingCode::NeverRebooted, text).with_commands([rehearse]))
 }
 
 fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -135,7 +140,7 @@ fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<Doct
     let text = format!("{sentences}; no update starts here until that is fixed");
     let inspect = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
     (!machine.unrunnable_checks.is_empty())
-        .then(|| trouble_finding("check-cannot-run", text).with_commands([inspect]))
+        .then(|| trouble_finding(FindingCode::CheckCannotRun, text).with_commands([inspect]))
 }
 
 fn unrunnable_hooks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -143,7 +148,7 @@ fn unrunnable_hooks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFindin
     let text = format!("{sentences}; a hook that cannot be run counts as failed");
     let inspect = "rebootctl hooks    # lists all hooks".to_owned();
     (!machine.unrunnable_hooks.is_empty())
-        .then(|| trouble_finding("hook-cannot-run", text).with_commands([inspect]))
+        .then(|| trouble_finding(FindingCode::HookCannotRun, text).with_commands([inspect]))
 }
 
 fn executor_dir_symlink_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -155,13 +160,13 @@ fn executor_dir_symlink_finding(machine: &DoctorMachineFacts) -> Option<DoctorFi
         "echo \"$folder /var/lib/lockkeeper-executor none bind 0 0\" >> /etc/fstab",
         "mount /var/lib/lockkeeper-executor",
     ];
-    Some(trouble_finding("folder-moved", text).with_commands(commands.map(str::to_owned)))
+    Some(trouble_finding(FindingCode::FolderMoved, text).with_commands(commands.map(str::to_owned)))
 }
 
 fn volatile_root_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = machine.volatile_root.as_ref()?;
     let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
-    Some(trouble_finding("root-forgets", text).with_commands([inspect]))
+    Some(trouble_finding(FindingCode::RootForgets, text).with_commands([inspect]))
 }
 
 #[must_use]
@@ -175,7 +180,7 @@ pub fn describe_passphrase(volume: &str) -> String {
 fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = describe_passphrase(machine.passphrase.as_ref()?);
     Some(
-        warning_finding("boot-passphrase", text)
+        warning_finding(FindingCode::BootPassphrase, text)
             .with_commands(["rebootctl init --reboot never".to_owned()]),
     )
 }
@@ -186,24 +191,26 @@ fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
         "updates have kept edited files, and left the new defaults beside them: {}; merge what you need, and delete these",
         sanitize_to_one_line(&files)
     );
-    (!files.is_empty()).then(|| note_finding("new-defaults", text))
+    (!files.is_empty()).then(|| note_finding(FindingCode::NewDefaults, text))
 }
 
 fn unusable_file_finding(sentence: &String) -> DoctorFinding {
-    trouble_finding("file-unusable", sentence).with_commands(["rebootctl config check".to_owned()])
+    trouble_finding(FindingCode::FileUnusable, sentence)
+        .with_commands(["rebootctl config check".to_owned()])
 }
 
 fn credential_denied_finding(file: &str) -> DoctorFinding {
     let text =
         format!("you may not read {file}, so only the agent's view of the lock was examined");
-    note_finding("etcd-not-examined", text).with_commands(["sudo rebootctl doctor".to_owned()])
+    note_finding(FindingCode::EtcdNotExamined, text)
+        .with_commands(["sudo rebootctl doctor".to_owned()])
 }
 
 fn kernel_origin_excluded_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = machine.kernel_origin_excluded.as_ref()?;
     let line = text.split_once("packages.origins = ").map(|(_, line)| line);
     let line = line.map(|line| format!("# in [packages]: origins = {line}"));
-    Some(warning_finding("kernel-left-out", text).with_commands(line))
+    Some(warning_finding(FindingCode::KernelLeftOut, text).with_commands(line))
 }
 
 fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -214,19 +221,20 @@ fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFin
     let text =
         format!("if the staged update fails, these packages cannot be rolled back: {packages}");
     let inspect = "rebootctl plan    # lists all of them".to_owned();
-    (!packages.is_empty()).then(|| warning_finding("no-rollback", text).with_commands([inspect]))
+    (!packages.is_empty())
+        .then(|| warning_finding(FindingCode::NoRollback, text).with_commands([inspect]))
 }
 
 fn failing_health_check_finding(sentence: &String) -> DoctorFinding {
     let text =
         format!("{sentence}; because it already fails, it is ignored when an update is verified");
     let inspect = "rebootctl config check  # is the check configured as intended?".to_owned();
-    warning_finding("check-fails", text).with_commands([inspect])
+    warning_finding(FindingCode::CheckFails, text).with_commands([inspect])
 }
 
 fn workload_at_risk_finding(sentence: &String) -> DoctorFinding {
     let inspect = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
-    warning_finding("workload-at-risk", sentence).with_commands([inspect])
+    warning_finding(FindingCode::WorkloadAtRisk, sentence).with_commands([inspect])
 }
 
 #[cfg(test)]

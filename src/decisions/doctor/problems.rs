@@ -6,12 +6,15 @@ use lockkeeper_fleet::{
     problems::{Problem, ProblemKind, Severity},
 };
 
-use super::finding::{DoctorFinding, FindingSeverity, warning_finding};
+use super::{
+    code::FindingCode,
+    finding::{DoctorFinding, FindingSeverity, warning_finding},
+};
 
 /// Adds what the hub has said about its clients' rights.
 pub fn add_hub_findings(findings: &mut Vec<DoctorFinding>, warnings: &[HubWarning]) {
     findings.extend(warnings.iter().map(|HubWarning { text, command }| {
-        warning_finding("hub-rights", text).with_commands([command.clone()])
+        warning_finding(FindingCode::HubRights, text).with_commands([command.clone()])
     }));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
 }
@@ -59,8 +62,12 @@ pub fn add_fleet_problem_findings(
         let text = format!("{}{since}: {}", problem.kind.title(), problem.describe().join("; "));
         let command = format!("{}  # {}", problem.command, problem.advice.to_lowercase());
         findings.push(
-            DoctorFinding::new(severity, "fleet-problem", text::sanitize_to_one_line(&text))
-                .with_commands([command]),
+            DoctorFinding::new(
+                severity,
+                FindingCode::FleetProblem,
+                text::sanitize_to_one_line(&text),
+            )
+            .with_commands([command]),
         );
     }
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

@@ -7,6 +7,7 @@ use lockkeeper_core::{
 };
 
 use super::{
+    code::FindingCode,
     duplicates,
     facts::AgedVerdict,
     finding::{DoctorFinding, FindingSeverity},
@@ -40,8 +41,8 @@ pub(super) fn diagnose(verdicts: &[AgedVerdict]) -> impl Iterator<Item = DoctorF
             }
         };
         let code = match verdict_code {
-            VerdictCode::CheckFailed | VerdictCode::StageFailed => "no-updates",
-            word => word.code(),
+            VerdictCode::CheckFailed | VerdictCode::StageFailed => FindingCode::NoUpdates,
+            word => FindingCode::Verdict(word),
         };
         Some(
             DoctorFinding::new(severity, code, describe_verdict(verdict))

@@ -196,7 +196,11 @@ fn write_group_metrics(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
         [("admin", true), ("update", false)]
             .map(|(cause, is)| ([group, ("cause", cause)], u8::from(deliberate == Some(is))))
     });
-    out.write_series("group_halted", "Whether the group is halted.", halts);
+    out.write_series(
+        "group_halted",
+        "Whether the group is halted, by an `update` or an `admin`.",
+        halts,
+    );
     let holders = || {
         groups().flat_map(|(group, view)| {
             view.slots.holders.iter().map(move |holder| {
@@ -222,7 +226,11 @@ fn write_machine_counts(out: &mut PrometheusGaugeWriter, fleet: &Fleet) {
         .map(|state| {
             ([("state", state)], all().filter(|machine| machine.service() == state).count())
         });
-    out.write_series("nodes", "Machines by service state.", states);
+    out.write_series(
+        "nodes",
+        "Machines that are `in-service`, `draining`, `down` or `not-heard`.",
+        states,
+    );
     // Only known verdict codes become labels, so that no client can create new time series.
     let codes = VerdictCode::ALL
         .iter()

@@ -1,7 +1,6 @@
 //! Compares a node's packages and its plan with a release. A node installs a release only if the plan
 //! covers all of it, because nobody has tested a part.
 
-use lockkeeper_core::text::counted_with_verb;
 use std::collections::BTreeMap;
 
 use lockkeeper_core::{
@@ -11,7 +10,7 @@ use lockkeeper_core::{
         kept_back::{KeepBackCode, KeptBackPackage},
         plan::Plan,
     },
-    text::abbreviated_list,
+    text::{abbreviated_list, counted_with_verb},
 };
 
 use super::{

@@ -1,8 +1,10 @@
 //! The result of a node's channel check, and its verdicts.
 
 use jiff::Timestamp;
-use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
-use lockkeeper_core::text::counted_with_verb;
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    text::counted_with_verb,
+};
 use semver::Version;
 use serde::{Deserialize, Serialize};
 

@@ -1,13 +1,13 @@
 //! Compares recorded units and containers with their current state. The result tells the restore
 //! step which workloads to start, and the verify step which problems to report.
 
-use lockkeeper_core::text::counted;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use jiff::Timestamp;
+use lockkeeper_core::text::counted;
 
 pub use super::restart_loop::{RestartCounts, find_newly_restarted_workloads};
 use super::{

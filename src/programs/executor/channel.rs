@@ -2,7 +2,6 @@
 //! the signed metadata, but the executor does not trust the agent: it verifies everything again,
 //! against the metadata that it last accepted.
 
-use lockkeeper_core::text::counted_with_verb;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -22,6 +21,7 @@ use lockkeeper_core::{
         kept_back::{KeepBackCode, KeptBackPackage},
         plan::{Plan, PlanId, SystemImage},
     },
+    text::counted_with_verb,
 };
 use lockkeeper_host::{
     clock,

@@ -1,10 +1,9 @@
 //! Runs the executor's D-Bus service, which is activated by the first call and exits when idle.
 
-use lockkeeper_core::text::counted;
 use std::{future::Future, sync::Arc, time::Duration};
 
 use lockkeeper_api::{EXECUTOR_BUS_NAME, EXECUTOR_OBJECT_PATH, executor::ExecutorObject};
-use lockkeeper_core::error::format_error_chain;
+use lockkeeper_core::{error::format_error_chain, text::counted};
 use lockkeeper_host::{node, state_file};
 use lockkeeper_packages::plans;
 use tokio::time::timeout;

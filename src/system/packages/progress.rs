@@ -3,10 +3,9 @@
 //! transaction is measured from its log, which holds dnf's output or apt's status lines
 //! (`APT::Status-Fd`, see apt's README.progress-reporting).
 
-use lockkeeper_core::text::counted;
 use std::{fs, path::Path};
 
-use lockkeeper_core::{cycle::progress::UpdateTaskProgress, packages::plan::PlanId};
+use lockkeeper_core::{cycle::progress::UpdateTaskProgress, packages::plan::PlanId, text::counted};
 use lockkeeper_host::layout::SystemPathLayout;
 
 use super::{

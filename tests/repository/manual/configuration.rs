@@ -6,13 +6,10 @@ use lockkeeper_config::{KeyReference, describe_keys, hub::HubSettings, settings:
 use regex::{Captures, Regex};
 use serde_json::Value;
 
-use super::{assert_up_to_date, repo_root};
+use super::{assert_generated, assert_up_to_date, repo_root};
 
 /// The width of comments in the shipped files.
 const WIDTH: usize = 100;
-/// The lines around a generated table.
-const TABLE_START: &str = "<!-- Generated from the keys' declarations: see CONTRIBUTING.md. -->\n";
-const TABLE_END: &str = "<!-- End of the generated table. -->\n";
 
 /// The keys of one `[section]`, or of one entry of a `[[list]]`.
 struct Section {
@@ -127,20 +124,14 @@ fn assert_documented(keys: Vec<KeyReference>, example: &str, page: &str) {
     for key in sections.iter().flat_map(|section| &section.keys) {
         assert!(key.description.ends_with('.'), "{} needs a description", key.name);
     }
-    let (example, page) = (repo_root().join(example), repo_root().join(page));
+    let example = repo_root().join(example);
     let text = fs::read_to_string(&example).unwrap();
     let (introduction, _) = text.split_once("\n\n").unwrap();
     assert_up_to_date(
         &example,
         format!("{introduction}\n{}", render_example(&sections)).as_bytes(),
     );
-    let text = fs::read_to_string(&page).unwrap();
-    let (before, rest) = text.split_once(TABLE_START).unwrap();
-    let (table, (_, after)) = (render_table(&sections), rest.split_once(TABLE_END).unwrap());
-    assert_up_to_date(
-        &page,
-        format!("{before}{TABLE_START}\n{table}\n{TABLE_END}{after}").as_bytes(),
-    );
+    assert_generated(page, &[render_table(&sections)]);
 }
 
 #[test]
@@ -157,5 +148,9 @@ fn the_keys_of_a_machine_are_documented() {
 fn the_keys_of_the_hub_are_documented() {
     let (mut keys, shared) = (describe_keys::<HubSettings>(), describe_keys::<Settings>());
     keys.retain(|key| shared.iter().all(|other| other.name != key.name));
-    assert_documented(keys, "units/hub/usr/share/lockkeeper-hub/hub.toml", "docs/hub.md");
+    assert_documented(
+        keys,
+        "units/hub/usr/share/lockkeeper-hub/hub.toml",
+        "docs/hub-configuration.md",
+    );
 }

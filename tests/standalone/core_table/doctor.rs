@@ -1,21 +1,13 @@
-//! Tests the findings of `rebootctl doctor` about etcd, and checks that docs/doctor.md lists every
-//! finding.
+//! Tests the findings of `rebootctl doctor` about etcd.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::Path,
-};
+use std::collections::BTreeMap;
 
-use lockkeeper_core::{
-    cycle::verdict::{ConcernLevel, VerdictCode},
-    lock::{
-        quorum::{
-            EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus,
-            EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
-        },
-        semaphore::{GroupSemaphore, LockGroupView},
+use lockkeeper_core::lock::{
+    quorum::{
+        EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus,
+        EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
     },
+    semaphore::{GroupSemaphore, LockGroupView},
 };
 use lockkeeper_doctor::{
     DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
@@ -396,70 +388,4 @@ fn remote_diagnosis_has_no_findings_about_the_local_machine() {
         finding_codes(&diagnose_machine_and_lock_store(&from_elsewhere)),
         ["etcd-well", "lock-well"]
     );
-}
-
-/// Source text of the calls that create a finding. The finding's code follows as a string literal.
-const FINDING_CONSTRUCTORS: [&str; 5] = [
-    "trouble_finding(",
-    "warning_finding(",
-    "note_finding(",
-    "healthy_finding(",
-    "DoctorFinding::new(severity, ",
-];
-
-/// Returns the finding codes that occur in `src/decisions/doctor`, outside its tests.
-fn finding_codes_in_source() -> BTreeSet<String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decisions/doctor");
-    let mut codes_found = BTreeSet::new();
-    for file in fs::read_dir(root).unwrap() {
-        let text = fs::read_to_string(file.unwrap().path()).unwrap();
-        let code = text.split("#[cfg(test)]").next().unwrap();
-        for constructor in FINDING_CONSTRUCTORS {
-            let calls =
-                code.match_indices(constructor).map(|(at, _)| &code[at + constructor.len()..]);
-            let parse_code = |rest: &str| {
-                Some(rest.trim_start().strip_prefix('"')?.split_once('"')?.0.to_owned())
-            };
-            codes_found.extend(calls.filter_map(parse_code));
-        }
-    }
-    codes_found
-}
-
-#[test]
-fn manual_lists_exactly_the_existing_findings() {
-    let text =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/doctor.md")).unwrap();
-    let rows: Vec<(&str, &str)> =
-        text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).collect();
-    let listed: BTreeSet<String> = rows.iter().map(|(code, _)| (*code).to_owned()).collect();
-    assert_eq!(listed, finding_codes_in_source());
-    assert_eq!(listed.len(), rows.len(), "each finding must be listed once");
-    assert!(rows.iter().all(|(_, meaning)| meaning.len() > 15), "each finding needs a description");
-    assert!(
-        finding_codes_in_source().contains("quorum-lost")
-            && finding_codes_in_source().contains("halted"),
-        "the source scan must find known codes"
-    );
-}
-
-#[test]
-fn manual_lists_the_verdicts_of_each_concern_level() {
-    let text =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/doctor.md")).unwrap();
-    for (when, concern) in [
-        ("at once", ConcernLevel::NeedsAction),
-        ("after a day; a warning before", ConcernLevel::Warning),
-        ("after a day", ConcernLevel::Transient),
-    ] {
-        let start = format!("| {when} | ");
-        let row = text.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
-        let listed: BTreeSet<&str> = row.trim_end_matches(" |").split(", ").collect();
-        let words = VerdictCode::ALL.iter().filter(|word| word.concern() == concern);
-        // The manual describes these separately.
-        let separate = [VerdictCode::Halted, VerdictCode::ChannelExpires];
-        let words = words.filter(|word| !separate.contains(word));
-        let words: Vec<String> = words.map(|word| format!("`{}`", word.code())).collect();
-        assert_eq!(listed, words.iter().map(String::as_str).collect(), "{when}");
-    }
 }

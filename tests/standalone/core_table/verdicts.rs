@@ -1,12 +1,6 @@
-//! Tests that `explain` gives the right verdict for every wait, and that docs/verdicts.md lists
-//! every verdict code.
+//! Tests that `explain` gives the right verdict for every wait.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::PathBuf,
-    time::Duration,
-};
+use std::time::Duration;
 
 use lockkeeper_core::{
     cycle::{
@@ -392,13 +386,12 @@ fn secondary_problems_are_reported_with_the_main_verdict() {
 }
 
 #[test]
-fn every_state_in_the_table_has_a_documented_verdict() {
-    let listed = documented_verdicts();
+fn every_state_in_the_table_has_a_known_verdict() {
     let check = |state: &State, policy: &Policy, now, name: &str| {
         let explanation = explain_agent_state(state, policy, now);
         assert_eq!(every_wait_has_a_reason(&explanation.verdict), Ok(()), "{name}");
         for verdict in explanation.also.iter().chain([&explanation.verdict]) {
-            assert!(listed.contains_key(&verdict.code), "{name}: {verdict:?} is not in the manual");
+            assert!(verdict.known_code().is_some(), "{name}: {verdict:?}");
         }
     };
     for row in situations::all_situations() {
@@ -412,29 +405,6 @@ fn every_state_in_the_table_has_a_documented_verdict() {
             check(&after, &row.policy, row.now, &format!("{} × boot {n}", row.name));
         }
     }
-}
-
-fn repository_root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-}
-
-/// Returns the meaning of each verdict code, from the table in docs/verdicts.md.
-fn documented_verdicts() -> BTreeMap<String, String> {
-    let text = fs::read_to_string(repository_root().join("docs/verdicts.md")).unwrap();
-    let rows = text.lines().filter_map(|line| {
-        let (code, meaning) = line.strip_prefix("| `")?.split_once("` | ")?;
-        Some((code.to_owned(), meaning.trim_end_matches(" |").to_owned()))
-    });
-    rows.collect()
-}
-
-#[test]
-fn manual_lists_exactly_the_existing_verdict_codes() {
-    let listed = documented_verdicts();
-    let codes: BTreeSet<String> =
-        VerdictCode::ALL.iter().map(|word| word.code().to_owned()).collect();
-    assert_eq!(listed.keys().cloned().collect::<BTreeSet<_>>(), codes);
-    assert!(listed.values().all(|meaning| meaning.len() > 15), "each verdict needs a description");
 }
 
 /// The verdict codes for normal waits and work in progress, which `doctor` must not report as

@@ -16,6 +16,7 @@ pub mod hook;
 pub mod identity;
 pub mod invariants;
 pub mod job;
+mod lock_verdicts;
 pub mod outage;
 mod package_verdicts;
 mod phase;

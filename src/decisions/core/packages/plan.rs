@@ -1,7 +1,6 @@
 //! Defines [`Plan`], the exact set of package versions (or the system image) of one update, and its
 //! content-derived id.
 
-use crate::text::counted;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +10,7 @@ use super::{kernel_name::KernelPart, version::NamedVersion};
 use crate::{
     digest::{encode_hex, is_sha256},
     packages::kept_back::{KeepBackReason, KeptBackPackage},
+    text::counted,
 };
 
 /// Identity of a plan: the SHA-256 of its canonical set, 64 lower-case hex digits.

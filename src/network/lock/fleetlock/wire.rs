@@ -19,35 +19,60 @@ use lockkeeper_fleet::{
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use serde::{Deserialize, Serialize};
 
-/// The FleetLock path that takes a slot. Repeating the request while holding the slot changes
-/// nothing.
+// # FleetLock
+
+/// Takes a slot. Repeating the request while holding the slot changes nothing.
 pub const PRE_REBOOT_LOCK_URL_PATH: &str = "/v1/pre-reboot";
-/// The FleetLock path that releases the client's slot, if it holds one.
+/// Releases the client's slot, if it holds one.
 pub const STEADY_STATE_UNLOCK_URL_PATH: &str = "/v1/steady-state";
-/// Hub extension: the path that shows or changes a group. See [`QueryOrChangeGroupRequest`].
+
+// # Extensions of the hub
+
+/// With `{"client_params": {"id": "-", "group": "web"}}`, answers `{"view": …}`: the slots,
+/// holders, halt and queue. `"history": true` adds the history. `"change"` changes the group; `409
+/// change_refused` means that its state forbids that.
+///
+/// See [`QueryOrChangeGroupRequest`].
 pub const HUB_GROUP_URL_PATH: &str = "/v1/group";
-/// Hub extension: the path that accepts a machine's status record. See [`PublishNodeRecordRequest`].
+/// With `{"id": …, "record": …}`, publishes a machine's record, which the hub keeps for 30 days.
+/// Without `record`, forgets it.
+///
+/// See [`PublishNodeRecordRequest`].
 pub const HUB_NODE_RECORD_URL_PATH: &str = "/v1/node";
-/// Hub extension: the path that lists all machines and groups.
+/// Lists all records and groups, if the hub requires a token or certificate.
 pub const HUB_FLEET_URL_PATH: &str = "/v1/fleet";
-/// Hub extension: the path for the documents that records refer to. See [`DocumentsRequest`].
+/// Publishes the package lists and the log that a record refers to. Reads them, if the hub requires
+/// a token or certificate.
+///
+/// See [`DocumentsRequest`].
 pub const HUB_DOCUMENTS_URL_PATH: &str = "/v1/documents";
-/// Hub extension: the path for the versions that canaries have verified. See [`CanaryRequest`].
+/// Publishes or reads the versions that [canaries](canaries.md) have verified.
+///
+/// See [`CanaryRequest`].
 pub const HUB_CANARY_URL_PATH: &str = "/v1/canary";
-/// Hub extension: the path for the versions that no machine installs. See [`QuarantineRequest`].
+/// Reads or changes the [quarantine](quarantine.md). `422 quarantine_refused` means that the entry
+/// is invalid or does not fit.
+///
+/// See [`QuarantineRequest`].
 pub const HUB_QUARANTINE_URL_PATH: &str = "/v1/quarantine";
-/// Hub extension: the path that lists the reasons why the hub cannot deliver notifications.
+/// Lists the reasons why the hub cannot deliver messages.
 pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
-/// Hub extension: the path at which a client waits for its group to change. See [`WaitRequest`].
+/// A client at the front of the queue waits here, for up to 25 seconds, until its group changes.
+///
+/// See [`WaitRequest`].
 pub const HUB_WAIT_URL_PATH: &str = "/v1/wait";
-/// Hub extension: the path that returns the settings of groups and of the fleet. A body other than
-/// `null` is a change to them.
+/// Returns the [shared settings](schedules.md#for-a-group-or-the-fleet). A body other than `null`
+/// is a change to them.
 pub const HUB_SETTINGS_URL_PATH: &str = "/v1/settings";
-/// Hub extension: the path for an [`AccessRequest`](super::access::AccessRequest).
+/// Returns the client's rights, and the hub's next address and certificate.
+///
+/// See [`AccessRequest`](super::access::AccessRequest).
 pub const HUB_ACCESS_URL_PATH: &str = "/v1/access";
-/// Hub extension: the path for a [`Reminder`](super::reminder::Reminder), which the hub asks for with
-/// status 428.
+/// After status 428, an agent sends what it remembers of the lock.
+///
+/// See [`Reminder`](super::reminder::Reminder).
 pub const HUB_REMINDER_URL_PATH: &str = "/v1/reminder";
+
 /// Every FleetLock request carries this header, so that a stray redirect cannot produce a valid
 /// request.
 pub const PROTOCOL_HEADER: &str = "fleet-lock-protocol";

@@ -1,7 +1,6 @@
 //! Handles stale services, which still use files that an update replaced: reports them, restarts
 //! them, or counts them as a reason to reboot.
 
-use lockkeeper_core::text::counted;
 use std::{collections::BTreeMap, time::Duration};
 
 use lockkeeper_core::{
@@ -12,6 +11,7 @@ use lockkeeper_core::{
         AGENT_SYSTEMD_UNIT, SYSTEMD_MANAGER_UNIT, ServiceRestartFacts, StaleRestartMode,
         StaleRestartRules, StaleUnitAction, StaleUnitsReport, choose_stale_unit_action,
     },
+    text::counted,
 };
 use lockkeeper_packages::plans::{self, TransactionDirection};
 use lockkeeper_stale::{self as stale, restarted};

@@ -1,12 +1,11 @@
 //! Starts recorded containers concurrently during a restore, each as soon as its dependencies are
 //! started or healthy.
 
-use lockkeeper_core::text::counted_with_verb;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use lockkeeper_containers::ContainerError;
-use lockkeeper_core::error::format_error_chain;
+use lockkeeper_core::{error::format_error_chain, text::counted_with_verb};
 use lockkeeper_host::clock;
 use lockkeeper_workloads::{
     container::ContainerStartCondition,

@@ -21,12 +21,19 @@ use super::{
 };
 
 pub(super) const EXPORT_PATHS: [&str; 7] = [
+    // The [open problems](problems.md) of the whole fleet.
     "/problems.json",
+    // The machines, and what a search has found.
     "/machines.json",
+    // The same as CSV.
     "/machines.csv",
+    // With `?id=ID`, one machine's log, packages and pending updates.
     "/machine.json",
+    // With `?id=ID`, its log as CSV.
     "/machine.csv",
+    // The [patch report](audit.md#the-patch-report), with a period such as `?since=30d`.
     "/report.json",
+    // The same as CSV.
     "/report.csv",
 ];
 

@@ -1,10 +1,12 @@
 //! Makes sure that nodes can get the packages of a new release: keeps them in the channel, or asks the archives.
 
-use lockkeeper_core::text::counted;
 use std::path::Path;
 
 use lockkeeper_apt::channel_packages;
-use lockkeeper_core::{error::format_error_chain, text::abbreviated_list};
+use lockkeeper_core::{
+    error::format_error_chain,
+    text::{abbreviated_list, counted},
+};
 use lockkeeper_publish::{
     ChannelPublisher,
     availability::{Availability, check_urls},

@@ -1,11 +1,9 @@
 //! `rebootctl channel recall`: withdraws a release, and says what that does to which machines.
 
-use lockkeeper_core::text::counted;
-use lockkeeper_core::text::counted_with_verb;
 use std::{fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
-use lockkeeper_core::text::abbreviated_list;
+use lockkeeper_core::text::{abbreviated_list, counted, counted_with_verb};
 use lockkeeper_publish::ChannelPublisher;
 use lockkeeper_releases::listing::ChannelListing;
 use semver::Version;

@@ -1,10 +1,9 @@
 //! `rebootctl channel show`, and the text form of listings and signatures.
 
-use lockkeeper_core::text::counted_with_verb;
 use std::{fmt::Write as _, path::Path};
 
 use jiff::Timestamp;
-use lockkeeper_core::text::{abbreviated_list, sanitize_to_one_line};
+use lockkeeper_core::text::{abbreviated_list, counted_with_verb, sanitize_to_one_line};
 use lockkeeper_publish::ChannelPublisher;
 use lockkeeper_releases::{
     listing::{ChannelListing, ReleaseOffer},

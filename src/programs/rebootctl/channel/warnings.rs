@@ -1,9 +1,8 @@
 //! Warnings about a release that is valid, but may not do what its publisher expects.
 
-use lockkeeper_core::text::counted_with_verb;
 use std::io::{self, Write as _};
 
-use lockkeeper_core::text::abbreviated_list;
+use lockkeeper_core::text::{abbreviated_list, counted_with_verb};
 use lockkeeper_publish::ChannelPublisher;
 use lockkeeper_releases::listing::ChannelListing;
 use semver::Version;

@@ -1,7 +1,6 @@
 //! Describes a machine's settings and its first check, for the questions and the output of `init`
 //! and `join`.
 
-use lockkeeper_core::text::counted;
 use std::fmt::Write as _;
 
 use lockkeeper_api::agent::CheckAndStageDoc;
@@ -10,7 +9,7 @@ use lockkeeper_config::{
     reboot_times::RebootTimes,
     settings::{Settings, Strategy},
 };
-use lockkeeper_core::text::sanitize_to_one_line;
+use lockkeeper_core::text::{counted, sanitize_to_one_line};
 use lockkeeper_workloads::outlook::RebootOutlook;
 use serde_json::Value;
 

@@ -5,22 +5,23 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The machine-readable code of a [`KeepBackReason`](super::KeepBackReason). docs/packages.md lists
-/// the codes.
+/// The machine-readable code of a [`KeepBackReason`](super::KeepBackReason). docs/verdicts.md is
+/// generated from the descriptions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeepBackCode {
-    /// The version is younger than `packages.min_age`.
+    /// The version is younger than its [minimum age](urgent.md#a-minimum-age).
     Age,
-    /// The canary group has not verified the version, or its soak time has not passed.
+    /// The [canary](canaries.md) group has not verified the version, or its soak time has not passed.
     Canary,
-    /// The update converts data, and waits for an administrator's approval.
+    /// The update [converts data](data.md), and waits for an administrator's approval.
     ConvertsData,
     /// The package matches `packages.deny`.
     Denied,
-    /// The version is older than the installed one.
+    /// A pin demands an older version than the installed one.
     Downgrade,
-    /// Installing the version has failed on this machine, under lockkeeper 0.2 or earlier.
+    /// The version failed to install here before lockkeeper 0.3. `rebootctl allow NAME` tries it
+    /// again.
     Failed,
     /// The package is on hold.
     Held,
@@ -28,31 +29,33 @@ pub enum KeepBackCode {
     Needs,
     /// The package is a new dependency, and `packages.new_dependencies` refuses those.
     New,
-    /// The version belongs to a distribution release that the machine is still being upgraded to.
+    /// The version belongs to the [next release](packages.md#an-upgrade-to-the-next-release) of the
+    /// distribution.
     NewRelease,
     /// The package does not match `packages.allow`.
     NotAllowed,
     /// Other packages go first: an administrator has asked for them, or this update converts data.
     NotRequested,
-    /// `packages.origins` excludes the version's archive.
+    /// `packages.origins` excludes the version's archive, or apt would take a different file with
+    /// that version from an archive that is listed earlier.
     Origin,
     /// A phased update that has not reached this machine.
     Phased,
     /// apt's preferences choose another version.
     Pinned,
-    /// The version has failed on a machine of the fleet, or an administrator has quarantined it.
+    /// The version is in the [quarantine](quarantine.md).
     Quarantined,
-    /// A hook or the package manager refused to install the version.
+    /// A hook or the package manager refused to install the version. It is tried again.
     Refused,
-    /// The release channel does not allow the version.
+    /// The machine's [channel](channels.md#nodes) does not offer this file.
     Release,
-    /// The update would remove another package.
+    /// The update would remove a package that must stay, or would be removed for one.
     Removes,
-    /// An administrator has rolled the version back on this machine.
+    /// An administrator has rolled the version back here. `rebootctl allow NAME` tries it again.
     RolledBack,
-    /// There is not enough disk space for the update.
+    /// The update [does not fit on the disk](installing.md#not-enough-disk-space).
     Space,
-    /// A dependency of the version is not available.
+    /// A dependency, or a newly recommended package, is not available.
     Unmet,
     /// Another update would remove the package. Serialized with the same code as [`Self::Removes`].
     #[serde(skip)]

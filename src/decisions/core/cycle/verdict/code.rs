@@ -1,0 +1,384 @@
+//! The codes of all verdicts. docs/verdicts.md is generated from their descriptions.
+
+/// How urgently a verdict needs an administrator's attention, judged by whether it keeps updates
+/// from being installed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConcernLevel {
+    /// Normal operation: the machine is idle, is making progress, or is waiting for a window, for a
+    /// lock slot or on purpose.
+    None,
+    /// A temporary blocker or an intermittent failure. It counts as a problem after it has lasted a
+    /// day.
+    Transient,
+    /// A fault that may clear by itself. It gets a warning immediately, and counts as a problem
+    /// after a day.
+    Warning,
+    /// Updates are stuck until an administrator acts.
+    NeedsAction,
+}
+
+macro_rules! verdict_codes {
+    ($($(#[$doc:meta])* $word:ident = $code:literal, $concern:ident;)*) => {
+        /// The stable code of a verdict.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum VerdictCode {
+            $($(#[$doc])* $word,)*
+        }
+
+        impl VerdictCode {
+            /// All verdict codes.
+            pub const ALL: &[Self] = &[$(Self::$word),*];
+
+            /// Returns the code as it appears in output, such as `window-closed`.
+            #[must_use]
+            pub const fn code(self) -> &'static str {
+                match self { $(Self::$word => $code,)* }
+            }
+
+            /// Returns how urgently a verdict with this code needs an administrator's attention.
+            #[must_use]
+            pub const fn concern(self) -> ConcernLevel {
+                match self { $(Self::$word => ConcernLevel::$concern,)* }
+            }
+        }
+    };
+}
+
+verdict_codes! {
+    // # Nothing disturbs the machine
+
+    /// lockkeeper has not checked for updates since its installation. The first check comes a few
+    /// minutes after the agent's start.
+    NotChecked = "not-checked", None;
+    /// lockkeeper is checking for updates.
+    Checking = "checking", None;
+    /// The same, for more than five minutes. It is stopped after half an hour at the latest, and
+    /// tried again.
+    CheckSlow = "check-slow", Warning;
+    /// An update is being downloaded and verified.
+    Staging = "staging", None;
+    /// There is nothing to install and no reboot is pending.
+    UpToDate = "up-to-date", None;
+    /// The staged update was chosen by rules (`[packages]`, `[canary]`) that are no longer in
+    /// effect, or not yet: after you change configuration files, run `systemctl reload
+    /// lockkeeperd`. The update is not installed; the next check replaces it.
+    RulesChanged = "rules-changed", None;
+    /// There is something to do, and it may begin now: the machine is about to queue for a slot.
+    Ready = "ready", None;
+    /// The last check failed. It is retried after 20 s; the delay then doubles, up to six times
+    /// `check.interval` and at most four hours. `rebootctl check` checks at once.
+    CheckFailed = "check-failed", Transient;
+    /// An update could not be downloaded or verified. The next check tries again.
+    StageFailed = "stage-failed", Transient;
+    /// The connection is metered, or NetworkManager does not respond, and `download.on_metered` is
+    /// `"wait"`. So nothing is checked or staged. lockkeeper retries every five minutes, or every
+    /// `check.interval` if that is less.
+    Metered = "metered", Transient;
+    /// The available update failed on this machine before, so it is not retried automatically. To
+    /// allow it, run `rebootctl allow` with the plan's first digits.
+    Denied = "denied", NeedsAction;
+    /// An update is kept back, because its version is in the [quarantine](quarantine.md).
+    /// Everything else is installed. The text says who has put it there, why, and how to lift that.
+    Quarantined = "quarantined", Warning;
+    /// A service that the last update has changed has [failed
+    /// since](health.md#after-the-slot-is-released). Repair it, or run `rebootctl rollback`.
+    FailedLater = "failed-later", NeedsAction;
+    /// An administrator has [rolled back](rollback.md#rolling-back-an-update-later) an update. Its
+    /// versions are left out until `rebootctl allow`; newer ones are installed as usual.
+    RolledBack = "rolled-back", None;
+    /// A requested rollback had become impossible when its turn came, and nothing was changed. The
+    /// text says why. It is shown until the next update or `rebootctl cancel`.
+    RollbackRefused = "rollback-refused", Warning;
+    /// An update needs you, and the text says why: it [converts data](data.md), a hook or dpkg has
+    /// refused it, [container images](container-images.md) or [snaps](snaps.md) cannot be
+    /// installed, `packages.origins` matches no archive, or the version failed here before
+    /// lockkeeper 0.3. Other updates go on.
+    UpdateWaits = "update-waits", Warning;
+    /// The agent cannot write its state. The machine stays as it is, and nothing begins until there
+    /// is space.
+    DiskFull = "disk-full", NeedsAction;
+    /// A newer version exists, but the group in `canary.follow` has not verified it, it has not
+    /// passed `canary.soak`, or that group is halted. `rebootctl plan` lists all such packages.
+    CanaryWaits = "canary-waits", None;
+    /// A package source [is broken](installing.md#faults-during-an-update): it does not respond, or
+    /// cannot be trusted. Updates from the other sources are installed. The text names the file and
+    /// apt's reason.
+    SourceSilent = "source-silent", Transient;
+    /// No machine of the group in `canary.follow` reports, so no new version will be verified. The
+    /// canaries are gone, or the name is wrong.
+    CanarySilent = "canary-silent", Warning;
+    /// One update [does not fit on the disk](installing.md#not-enough-disk-space); all others are
+    /// installed. The text says on which file system, and how to free space.
+    NoRoom = "no-room", NeedsAction;
+    /// An update is younger than its [minimum age](urgent.md#a-minimum-age).
+    AgeWaits = "age-waits", None;
+    /// Nothing will be installed, but a security update is available: your rules or a canary keep
+    /// it back.
+    SecurityPending = "security-pending", None;
+    /// The machine cannot [report to its fleet](audit.md#looking-before-updating). Its updates go
+    /// on.
+    ReportFailed = "report-failed", Warning;
+    /// A security update is kept back: it is on hold or pinned, would remove another package, or
+    /// has an unavailable dependency. The text says which and why.
+    SecurityWaits = "security-waits", Warning;
+    /// dpkg was interrupted, or a package's script fails. The text names the packages, and the
+    /// command to run. Updates complete them first, if possible; other reboots wait. Packages that
+    /// were already broken at the last boot block nothing, unless they are kernels.
+    PackagesBroken = "packages-broken", Warning;
+    /// This machine is being upgraded to another distribution release, or its sources name one.
+    /// Nothing of that release is installed until you run `rebootctl allow` with its codename, to
+    /// confirm that the upgrade is complete. See
+    /// [packages](packages.md#an-upgrade-to-the-next-release).
+    NewRelease = "new-release", NeedsAction;
+    /// A reboot is needed, and waits for [its own times](reboots.md#when-the-machine-reboots), for
+    /// you, or for the end of [Livepatch](kernels.md#livepatch)'s cover.
+    RebootPending = "reboot-pending", None;
+    /// A reboot has been pending for longer than `reboot.overdue_after`. Run `rebootctl reboot`.
+    RebootOverdue = "reboot-overdue", NeedsAction;
+    /// lockkeeper cannot tell whether a reboot is needed, so it does not reboot.
+    RebootUnknown = "reboot-unknown", NeedsAction;
+    /// The machine was rebooted for these reasons, but they are still there. There is no second
+    /// reboot for the same reasons, or some of them.
+    RebootDidNotHelp = "reboot-did-not-help", None;
+
+    // # In addition to the others
+
+    /// These services use files that were replaced. They are restarted at the end of the next
+    /// update. See [restarts](restarts.md).
+    StaleRestart = "stale-restart", None;
+    /// These services use files that were replaced, and cannot be restarted. So they are a reason
+    /// for a reboot.
+    StaleReboot = "stale-reboot", None;
+    /// These processes use replaced files, but lockkeeper leaves them alone. The text says why.
+    StaleLeft = "stale-left", None;
+    /// A running service [would not start again](restarts.md#configuration-tests); the text quotes
+    /// its configuration test. It is not restarted, and its updates and all reboots wait. Fix the
+    /// configuration, or add `config UNIT` to `verify.ignore`.
+    ConfigTestFailed = "config-test-failed", NeedsAction;
+    /// The next kernel [would not boot](kernels.md#checks-before-the-reboot), so reboots wait. The
+    /// text says what it lacks, or who has quarantined it.
+    KernelNotReady = "kernel-not-ready", NeedsAction;
+    /// The boot loader is [pinned](kernels.md#the-pin) to the running kernel until lockkeeper has
+    /// tried the new one.
+    KernelPinned = "kernel-pinned", None;
+    /// A kernel has [failed its trial](kernels.md#when-the-kernel-fails) and is still installed, so
+    /// the pin stays.
+    KernelFailed = "kernel-failed", Warning;
+    /// A new kernel would [get no trial boot](kernels.md#where-there-is-no-trial) here. The text
+    /// says why.
+    NoKernelTrial = "no-kernel-trial", None;
+    /// The pending reboot will be a [soft-reboot](reboots.md#soft-reboots): it is allowed, and
+    /// enough.
+    RebootSoft = "reboot-soft", None;
+    /// The pending reboot will be made by [kexec](reboots.md#kexec): it is allowed, and enough. The
+    /// text names the kernel.
+    RebootKexec = "reboot-kexec", None;
+    /// Quicker kinds of reboot are allowed, but the pending reboot will be a full one. The text
+    /// says why.
+    RebootFull = "reboot-full", None;
+    /// A registry has newer [images](container-images.md) than these containers run, or newer tags
+    /// than a pinned one. The text says for each container whether it is recreated in the next
+    /// cycle, or why not.
+    ImagesNewer = "images-newer", None;
+    /// These images could not be pulled, or snapd could not look for refreshes; the text says why.
+    /// The next check tries again.
+    ImagesNotPulled = "images-not-pulled", None;
+    /// Which release of the machine's [channel](channels.md#nodes) runs here, and which one is
+    /// offered.
+    Release = "release", None;
+    /// Releases that are not installed here, each with the reason: this machine's place in a
+    /// rollout and about when its turn comes, a barrier, `channel.within`, a dead end, … It lists
+    /// newer releases, and the running one if it was recalled.
+    ReleaseHeld = "release-held", None;
+    /// Nothing of the offered release is installed, because some of its packages cannot be; the
+    /// text says why. If the archives have dropped them, publish a release with
+    /// [`--keep-packages`](channels.md#where-packages-come-from).
+    ReleaseIncomplete = "release-incomplete", NeedsAction;
+    /// This machine runs a [recalled](rollouts.md) release, and cannot leave it.
+    ReleaseRecalled = "release-recalled", NeedsAction;
+    /// Updates wait, and no release will bring them: the channel has none, or the newer ones have
+    /// no set for this system or a condition that it does not meet.
+    ReleaseBlocked = "release-blocked", Warning;
+    /// Installed packages that the release does not list have updates. Add a set from such a
+    /// machine to the next release.
+    NotInRelease = "not-in-release", Warning;
+    /// A [signature](publishing.md#keys-and-signatures) of the channel that this machine follows or
+    /// publishes is in the last third of its lifetime.
+    ChannelExpires = "channel-expires", Warning;
+    /// The channel's signatures have expired, so nothing is installed.
+    ChannelExpired = "channel-expired", NeedsAction;
+    /// The channel gets no more releases. Change `channel.name`.
+    ChannelEnded = "channel-ended", NeedsAction;
+    /// The channel has a new name. The old one keeps working.
+    ChannelRenamed = "channel-renamed", None;
+    /// The channel cannot be read or verified; the text names the file and the likely cause. The
+    /// last verified metadata applies until it expires. After that, nothing is installed.
+    ChannelProblem = "channel-problem", Warning;
+    /// The configuration files are not in effect: they have errors, were changed without `systemctl
+    /// reload lockkeeperd`, or name another lock while this machine still has a slot of the old
+    /// one.
+    ConfigurationPending = "configuration-pending", NeedsAction;
+    /// A requested reboot, rehearsal, rollback or immediate installation is waiting; the text says
+    /// why.
+    RebootRequested = "reboot-requested", None;
+    /// An update failed on this machine, and another one is staged. It is installed after
+    /// `rebootctl resume`.
+    CureStaged = "cure-staged", None;
+    /// An administrator has accepted this machine as it was after a failure (`rebootctl accept`):
+    /// who, why, and what was missing. This is shown until the next cycle ends.
+    Accepted = "accepted", None;
+    /// In the last week, this machine of a fleet [rebooted or lost power without a
+    /// slot](by-hand.md#a-bare-reboot).
+    DownWithoutSlot = "down-without-slot", None;
+    /// This disk was [copied from another machine](lock.md#clones) during a cycle. This machine
+    /// neither continues that cycle nor releases its slot. Shown until it asks for a slot itself.
+    CycleAbandoned = "cycle-abandoned", None;
+    /// Another machine [has the same machine id](lock.md#clones). The text names both, and the
+    /// commands that give a clone its own.
+    DuplicateMachineId = "duplicate-machine-id", NeedsAction;
+    /// A reboot was [rehearsed](reboots.md#rehearsing-one), and everything that ran before it came
+    /// back.
+    Rehearsed = "rehearsed", None;
+    /// These services were restarted at the end of the last update, because it had replaced files
+    /// that they used.
+    Restarted = "restarted", None;
+
+    // # Something is to be done, but not now
+
+    /// The strategy is `off`: lockkeeper looks for updates and stages them, nothing else.
+    StrategyOff = "strategy-off", None;
+    /// No maintenance window is open. This applies to the beginning of an update, and to its
+    /// reboot.
+    WindowClosed = "window-closed", None;
+    /// A window is open, but not for long enough to begin.
+    WindowTooShort = "window-too-short", None;
+    /// The window is open, but this machine's time within `schedule.spread` has not come yet.
+    Spread = "spread", None;
+    /// Today is a freeze date.
+    Frozen = "frozen", None;
+    /// The machine has just booted and its clock is not synchronised yet. It waits for that, for at
+    /// most ten minutes after the boot.
+    ClockUnset = "clock-unset", None;
+    /// A process holds a shutdown inhibitor, or the reboot was refused; the text says why.
+    Inhibited = "inhibited", Transient;
+    /// A user is logged in, and `blockers.users` is `"wait"`.
+    UsersLoggedIn = "users-logged-in", Transient;
+    /// A job (such as a backup) or a Compose deployment is running, or a service is still starting.
+    /// The text says which, and how long lockkeeper waits for it.
+    AtWork = "at-work", Transient;
+    /// A unit in `blockers.units` is running.
+    UnitRunning = "unit-running", Transient;
+    /// An image is being tried by hand (`rebootctl slots`): the next boot will start it, or it is
+    /// running but not confirmed yet. A reboot by lockkeeper would interfere.
+    ImageTried = "image-tried", Transient;
+    /// The staged update would be refused: its release was recalled or failed here, its channel has
+    /// expired, the clock has jumped backwards, or other rules have chosen it. The machine is not
+    /// drained for it, and the next successful check replaces it.
+    PlanRefused = "plan-refused", Transient;
+    /// The machine runs on battery, and `blockers.battery` is `"wait"`.
+    OnBattery = "on-battery", Transient;
+    /// Alerts fire at `blockers.alerts_url`.
+    AlertsFiring = "alerts-firing", Transient;
+    /// Another program is installing or removing packages. The text names it and its process.
+    /// lockkeeper waits for it.
+    PackagesAtWork = "packages-at-work", Transient;
+    /// Another program changed packages in the last five minutes, and may continue. A reboot that
+    /// is needed only for packages waits.
+    PackagesChanged = "packages-changed", Transient;
+    /// The machine was rebooted within the last hour, and no update was installed since. The next
+    /// reboot waits until the hour is over. To reboot at once, run `rebootctl reboot`.
+    RebootTooSoon = "reboot-too-soon", None;
+    /// There were three reboots without an update in between, and something requires another one.
+    /// Find out what it is, then run `rebootctl reboot`.
+    RebootLimit = "reboot-limit", NeedsAction;
+    /// An administrator has cancelled the update (`rebootctl cancel`) before anything was changed.
+    /// The next one can begin an hour later, or with `rebootctl reboot`.
+    CalledOff = "called-off", None;
+    /// A member of etcd runs on this machine, and another one is not healthy, or too few would be
+    /// left. `rebootctl doctor` says what to do.
+    QuorumAtRisk = "quorum-at-risk", Transient;
+    /// lockkeeper cannot tell whether there is a blocker, so it does not begin.
+    ProbeUnknown = "probe-unknown", NeedsAction;
+    /// The server is not a usable lock store, or it refuses this machine. lockkeeper retries after
+    /// half a minute.
+    LockStoreUnusable = "lock-store-unusable", NeedsAction;
+    /// The machine could not be drained. It released its slot before anything was changed. It tries
+    /// again [less and less often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
+    DrainFailed = "drain-failed", NeedsAction;
+    /// lockkeeper could not record what is running, or a [check](health.md) cannot be run. The
+    /// machine released its slot before anything was changed. It tries again [less and less
+    /// often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
+    RecordFailed = "record-failed", NeedsAction;
+    /// A [hook](hooks.md) has failed, or could not be run; the text names it. Nothing was changed.
+    /// If the machine had a slot, it released it.
+    HookFailed = "hook-failed", Warning;
+    /// The installation was refused before anything was changed. The update is staged again.
+    ApplyRefused = "apply-refused", Warning;
+
+    // # In the queue
+
+    /// The machine is waiting for a slot. The text says who holds the slots.
+    Queued = "queued", None;
+    /// The group is halted after a failed update, or by an administrator. No machine gets a slot
+    /// until `rebootctl resume`.
+    Halted = "halted", NeedsAction;
+    /// The lock store cannot be reached, or has no quorum. Nothing begins until it is back.
+    LockStoreUnreachable = "lock-store-unreachable", NeedsAction;
+
+    // # In a cycle
+
+    /// The machine is about to queue for a slot: lockkeeper checks for blockers, and runs the
+    /// `pre-lock` hooks.
+    Probing = "probing", None;
+    /// The machine gives up its place in the queue.
+    Leaving = "leaving", None;
+    /// The machine has a slot. lockkeeper checks for blockers again.
+    Preflight = "preflight", None;
+    /// The machine has announced that it is going out of service, and waits for load balancers and
+    /// for the hooks that drain it.
+    Draining = "draining", None;
+    /// lockkeeper records what is running.
+    Recording = "recording", None;
+    /// The staged update is being installed.
+    Applying = "applying", None;
+    /// The machine is drained, and a command of [`rebootctl run`](by-hand.md) is running.
+    Running = "running", None;
+    /// `rebootctl run` has exited without reporting the end of its command. The slot is kept until
+    /// you run `rebootctl cancel`, or the machine reboots.
+    CommandLost = "command-lost", NeedsAction;
+    /// lockkeeper checks whether a reboot is needed.
+    Deciding = "deciding", None;
+    /// A reboot was requested, or waits for the next window to be requested again.
+    Rebooting = "rebooting", None;
+    /// lockkeeper starts the recorded workloads that are not running.
+    Restoring = "restoring", None;
+    /// The machine is healthy so far. lockkeeper watches it for `verify.settle`.
+    Verifying = "verifying", None;
+    /// A recorded workload is not running yet, or a [check](health.md) fails. The text names it.
+    NotHealthy = "not-healthy", None;
+    /// systemd or a container engine still waits for a workload to start. Meanwhile lockkeeper's
+    /// timeouts are paused, and neither a rollback nor a reboot [interrupts
+    /// it](health.md#what-is-still-starting).
+    StillStarting = "still-starting", None;
+    /// The update was successful, and is being made permanent.
+    Confirming = "confirming", None;
+    /// The machine goes back into service, before it releases its slot.
+    Returning = "returning", None;
+    /// The machine releases its slot. If that fails, the text says why.
+    Releasing = "releasing", None;
+    /// The update has failed here, or an administrator has requested its rollback, and the previous
+    /// packages are being installed again.
+    Undoing = "undoing", None;
+    /// A package's script [seems to hang](installing.md#a-script-that-hangs). The text names the
+    /// package, the script, the process, and the command that ends it.
+    ScriptStalled = "script-stalled", NeedsAction;
+    /// Notes of the last rollback, such as a file that stays because it was changed after the
+    /// update. This is shown for a week. The journal of `lockkeeper-executor` has the whole list.
+    RollbackNotes = "rollback-notes", None;
+    /// The update has failed here, or the machine is not healthy after a reboot. The machine keeps
+    /// its slot, and the group is halted, until you repair the machine or [accept it as it
+    /// is](failed-update.md) (`rebootctl accept`).
+    Failed = "failed", NeedsAction;
+    /// The current step has failed and is being repeated. The text says how often, and why.
+    Retrying = "retrying", None;
+}
