@@ -20,6 +20,9 @@ const BYTES_BETWEEN_FREE_SPACE_CHECKS: u64 = 4 * 1024 * 1024;
 /// Adjacent chunks are combined into one write of up to this many bytes.
 const MAX_COMBINED_WRITE_SIZE: usize = 1024 * 1024;
 
+/// Each read wakes the sender, so read several chunks at once.
+const PIPE_READ_SIZE: usize = 256 * 1024;
+
 /// A system image file that is being assembled from chunks.
 #[derive(Debug)]
 pub struct PartialImage<'a> {
@@ -98,7 +101,7 @@ impl<'a> PartialImage<'a> {
         on_progress: &mut dyn FnMut(u64),
     ) -> io::Result<()> {
         let mut reader =
-            ChunkReader::new(self.index, BufReader::with_capacity(MAX_CHUNK_SIZE, source));
+            ChunkReader::new(self.index, BufReader::with_capacity(PIPE_READ_SIZE, source));
         let (mut buffer, mut begin) = (Vec::with_capacity(MAX_COMBINED_WRITE_SIZE), 0);
         let result = loop {
             let (number, chunk) = match reader.read_chunk() {

@@ -63,9 +63,6 @@ pub fn write_and_read_back(
         let mut last = 0;
         write(&mut |end| {
             if end >= last + READ_BACK_INTERVAL {
-                // Dirty pages cannot be dropped yet, but this makes the kernel start writing them
-                // back.
-                let _ = fadvise(file, last, NonZeroU64::new(end - last), Advice::DontNeed);
                 last = end - end % READ_BACK_INTERVAL;
                 let _ = progress_tx.send(last);
             }
