@@ -23,7 +23,11 @@ def page(lab: Lab) -> Iterator[str]:
     """Runs the hub in the lab's network, and forwards a loopback port of the host to it; yields the URL."""
     host.command("dpkg-deb", "-x", hub_of(lab.deb), lab.dir / "hub")
     config = lab.dir / "hub.toml"
-    config.write_text(f'etcd.endpoints = {dumps(lab.etcd.endpoints)}\netcd.timeout = "1s"\nview.listen = "{PAGE[0]}:{PAGE[1]}"\n')
+    # The page keeps its chart beside the embedded store, which by default is the host's own.
+    config.write_text(
+        f'etcd.endpoints = {dumps(lab.etcd.endpoints)}\netcd.timeout = "1s"\nview.listen = "{PAGE[0]}:{PAGE[1]}"\n'
+        f'embedded.path = "{lab.dir}/slots.redb"\n'
+    )
     inside = ["setpriv", "--pdeathsig", "KILL", "nsenter", f"--net={lab.net.path}"]
     command = [*inside, lab.dir / "hub/usr/libexec/lockkeeper/lockkeeper-hub", "--config", config]
 
