@@ -223,7 +223,7 @@ mod tests {
                        E: Sub-process returned an error code\n";
         assert_eq!(
             summarize_apt_log_errors(refused),
-            "Problem executing scripts DPkg::Pre-Invoke 'keeper': ** commit first"
+            "Problem executing scripts DPkg::Pre-Invoke 'keeper': “** commit first”"
         );
     }
 }

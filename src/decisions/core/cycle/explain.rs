@@ -116,7 +116,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             VerdictCode::Probing,
             format!("checking for blockers before {}", describe_job(job)),
         ),
-        Phase::Queued { job } => queued_verdict(state, policy, job, at),
+        Phase::Queued { job } => queued_verdict(state, policy, &describe_job(job), at),
         Phase::Leaving => {
             phase_verdict(VerdictCode::Leaving, "leaving the queue for a slot".to_owned())
         }
@@ -473,7 +473,7 @@ fn effect_retry_verdict(state: &State) -> Option<Verdict> {
     }
 }
 
-pub(super) fn describe_job(job: &Job) -> String {
+fn describe_job(job: &Job) -> String {
     match &job.plan {
         Some(_) if job.is_rollback() => format!("the {}", job.reason),
         Some(plan) => format!("{} ({})", plan.short(), job.reason),

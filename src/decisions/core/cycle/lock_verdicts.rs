@@ -3,9 +3,8 @@
 use jiff::Timestamp;
 
 use super::{
-    explain::describe_job,
     policy::Policy,
-    state::{Job, State},
+    state::State,
     verdict::{Verdict, VerdictCode},
 };
 use crate::{
@@ -16,16 +15,13 @@ use crate::{
     text::counted,
 };
 
-pub(super) fn queued_verdict(state: &State, policy: &Policy, job: &Job, at: Timestamp) -> Verdict {
+pub(super) fn queued_verdict(state: &State, policy: &Policy, job: &str, at: Timestamp) -> Verdict {
     if let Some(problem) = lock_store_unreachable_verdict(state) {
         return problem;
     }
     let Some(views) = &state.store.view else {
-        return Verdict::new(
-            VerdictCode::Queued,
-            format!("joining the queue for {}", describe_job(job)),
-        )
-        .with_start_time(at);
+        return Verdict::new(VerdictCode::Queued, format!("joining the queue for {job}"))
+            .with_start_time(at);
     };
     if let Some(halted) = group_halted_verdict(state) {
         return halted;
