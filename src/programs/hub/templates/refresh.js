@@ -9,9 +9,18 @@ const stale = document.getElementById("stale");
 function patch(old, fresh) {
   if (old.isEqualNode(fresh)) return;
   if (!old.cloneNode().isEqualNode(fresh.cloneNode())) return old.replaceWith(fresh);
-  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
-  after.forEach((node, index) => (before[index] ? patch(before[index], node) : old.append(node)));
-  before.slice(after.length).forEach((node) => node.remove());
+  const rest = [...old.childNodes];
+  for (const node of [...fresh.childNodes]) {
+    // A section is found by its id, because those above it come and go. Other nodes are paired by position.
+    const index = node.id ? rest.findIndex((other) => other.id === node.id) : rest[0] && !rest[0].id ? 0 : -1;
+    if (index < 0) {
+      old.insertBefore(node, rest[0] ?? null);
+    } else {
+      rest.splice(0, index).forEach((gone) => gone.remove());
+      patch(rest.shift(), node);
+    }
+  }
+  rest.forEach((gone) => gone.remove());
 }
 
 async function refresh() {
