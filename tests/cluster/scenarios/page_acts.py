@@ -217,6 +217,7 @@ def frees_a_slot(browser: Browser, url: str, hub: HubClient) -> None:
 
 
 def everything_is_in_the_history(browser: Browser, url: str) -> None:
+    browser.screen(1200, "light", "screen")
     browser.open(f"{url}history")
     rows = [row.split("\t")[2:] for row in browser.texts("tbody tr") if "\talice (on the page)\t" in row]
     for expected in (

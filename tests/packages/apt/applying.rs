@@ -168,7 +168,7 @@ async fn a_killed_script_runs_once_and_is_reported() {
     archive.publish(&[Package::new("bad", "1.1").script("postinst", "echo it has run; kill $$")]);
     let plan = check_and_stage(&system).await;
     let reason = failure_reason(apply(&system, &plan.id).await);
-    assert!(reason.contains("killed by signal (Terminated): it has run"), "{reason}");
+    assert!(reason.contains("killed by signal (Terminated): “it has run”"), "{reason}");
     let (_, log) = reason.rsplit_once("; log: ").unwrap();
     let log = run(std::process::Command::new("sh").args(["-c", &format!("cat {log}")]));
     assert_eq!(log.matches("it has run").count(), 1, "{log}");
