@@ -180,11 +180,12 @@ def installs_and_reboots(browser: Browser, url: str, node: Node) -> None:
     node.look()
     until("the page knows", lambda: browser.open(f"{url}?state=reboot") or browser.texts(page.NAMES) == ["web-1"])
     browser.press("Reboot now")
-    assert browser.texts("main li")[0] == "web-1"
+    assert browser.texts("main li")[0] == "web-1" and "installs its staged updates" in browser.texts("main")[0]
     confirm(browser)
     until("it has rebooted", lambda: node.boot_id not in (None, boot) and node.phase() == "steady", 180, 1)
     # The hub has rebooted with it, and still knows the login.
     until("it is done", is_done, 60, 1, lambda: browser.texts("main"))
+    assert on(node, "2.0", PACKAGES)
 
 
 def frees_a_slot(browser: Browser, url: str, hub: HubClient) -> None:
@@ -259,7 +260,7 @@ def hostile_text_stays_text(browser: Browser, url: str, node: Node, hub: HubClie
     for text in texts.values():
         hub.post("documents", {"put": {"node": HOSTILE[:40], "text": text}})
     hub.change("default", {"halt": {"halt": {"reason": HOSTILE, "by": HOSTILE, "since": datetime.now(UTC).isoformat()}}}, HOSTILE)
-    node.rebootctl("quarantine", "add", "lab-docs", "--reason", HOSTILE)
+    node.rebootctl("quarantine", "add", "lab-docs=3.0", "--reason", HOSTILE)
     until("it is listed", lambda: browser.open(url) or HOSTILE in browser.texts(page.NAMES))
     word = quote(HOSTILE)
     others = [f"machine?id={quote(HOSTILE[:40])}", f"?search={word}", f"updates?package={word}", "action?do=resume"]

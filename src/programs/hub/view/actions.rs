@@ -298,7 +298,7 @@ impl<'a> Request<'a> {
         }
         Ok(Proposal {
             title: format!("Reboot now in {}", self.scope),
-            explanation: "Each machine that needs a reboot, or holds an update back for one, reboots in its turn. Nobody waits for a window or a freeze.",
+            explanation: "Each machine that needs a reboot, or holds an update back for one, installs its staged updates and reboots in its turn. Nobody waits for a window or a freeze.",
             ..self.order(Vec::new(), vec![names])?
         })
     }
