@@ -372,7 +372,7 @@ def rate_limit_pauses_the_pulls(host: Host) -> None:
     host.project("busy", {"one": "busy:1", "two": "busy:2"})
     host.node.write("/usr/local/bin/refuse", REFUSE, 0o755)
     host.node.script("systemctl stop lab-registry.service; systemd-run systemd-socket-activate -l 5000 --inetd -a refuse >&2")
-    assert "whether the containers have new images is unknown" in host.apply(1)
+    assert "whether there are new container images or snaps is unknown" in host.apply(1)
     requests = host.node.read("/var/log/refused")
     assert "/busy/manifests/1" in requests and "/busy/manifests/2" not in requests, requests
     assert "has a rate limit" in host.says("check") and host.node.read("/var/log/refused") == requests
