@@ -303,8 +303,8 @@ bench-packages: needs-bench-packages
 	$(SUDO) env "PATH=$$PATH" benches/rollback
 
 ## bench-lock: the lock in etcd, compared with the least that etcd can do
-bench-lock: needs-bench-lock
-	cargo bench --locked --bench lock
+bench-lock: needs-bench-lock $(BINS)
+	cargo run --release --locked --example lock -- $(BIN_DIR)/rebootctl
 
 ## bench-page: the hub's page for 10,000 machines
 bench-page: needs-bench-page $(HUB_DEB)

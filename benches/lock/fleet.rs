@@ -26,7 +26,7 @@ pub struct CommandMeasurement {
 }
 
 /// Fills etcd with a large fleet and measures the commands that display it.
-pub async fn measure(cluster: &Cluster) -> Result<Vec<CommandMeasurement>> {
+pub async fn measure(cluster: &Cluster, rebootctl: &str) -> Result<Vec<CommandMeasurement>> {
     let record = |index| {
         let text = "up-to-date: nothing to install and no reboot pending";
         format!(
@@ -57,7 +57,7 @@ pub async fn measure(cluster: &Cluster) -> Result<Vec<CommandMeasurement>> {
     for (name, verb) in [("nodes", "nodes"), ("status --endpoint, all of them wait", "status")] {
         let mut command = CommandMeasurement { name, durations: Vec::new(), memory: 0.0 };
         for _ in 0..ROUNDS {
-            let (took, memory) = run_rebootctl(url, verb).await?;
+            let (took, memory) = run_rebootctl(rebootctl, url, verb).await?;
             command.durations.push(took);
             command.memory = command.memory.max(memory);
         }
@@ -69,8 +69,7 @@ pub async fn measure(cluster: &Cluster) -> Result<Vec<CommandMeasurement>> {
 /// Runs `rebootctl` and returns its duration and peak memory in MB. The output exceeds the pipe's
 /// capacity, so the process is still alive after its work, and its memory use can be read.
 #[expect(clippy::disallowed_methods, reason = "runs the program that is measured")]
-async fn run_rebootctl(url: &str, verb: &str) -> Result<(Duration, f64)> {
-    let program = env!("CARGO_BIN_EXE_rebootctl");
+async fn run_rebootctl(program: &str, url: &str, verb: &str) -> Result<(Duration, f64)> {
     let started = Instant::now();
     let mut child = tokio::process::Command::new(program)
         .args([verb, "--json", "--endpoint", url, "--prefix", PREFIX])

@@ -4,7 +4,7 @@
 //! run alternately against one real etcd on loopback, so that background load affects them equally.
 //! Prints tables for docs/benchmarks.md and asserts no figure.
 //!
-//! `cargo bench --bench lock -- --quick` skips the rounds that take minutes.
+//! Its argument is the path of `rebootctl`. A `--quick` after it skips the rounds that take minutes.
 
 #![allow(clippy::print_stdout, reason = "it prints a report")]
 
@@ -36,17 +36,14 @@ trait Lock: Send + 'static {
 // Single-threaded like the agent, which leaves the other cores to etcd.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    // Cargo passes `--bench` only when it runs this as a benchmark rather than as a test.
-    let options: Vec<_> = std::env::args().skip(1).collect();
-    if !options.iter().any(|option| option == "--bench") {
-        return Ok(());
-    }
-    let quick = options.iter().any(|option| option == "--quick");
+    let mut arguments = std::env::args().skip(1);
+    let rebootctl = arguments.next().context("usage: lock REBOOTCTL [--quick]")?;
+    let quick = arguments.any(|option| option == "--quick");
     raise_open_file_limit()?;
     let cluster = Cluster::start(1).await;
     let latencies = latency::measure(&cluster).await?;
     println!("{}", report::latency(&latencies));
-    println!("{}", report::fleet(&fleet::measure(&cluster).await?));
+    println!("{}", report::fleet(&fleet::measure(&cluster, &rebootctl).await?));
     let mut rows = Vec::new();
     for plan in handoff_scenarios(quick) {
         rows.push(handoff::measure(&cluster, &plan).await?);
