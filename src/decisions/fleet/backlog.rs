@@ -33,6 +33,8 @@ pub struct PendingSource<'a> {
     /// The machines that need it, by what keeps each from having it.
     pub machines: BTreeMap<Obstacle, Vec<MachineName<'a>>>,
     pub entry: Option<&'a QuarantineEntry>,
+    /// The machines of a list count once, however many packages of this source it has.
+    last_list: Option<DocumentId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +81,6 @@ impl<'a> Backlog<'a> {
     pub fn add(&mut self, id: DocumentId, document: &str) {
         let Ok(updates) = serde_json::from_str::<Vec<AvailableUpdate>>(document) else { return };
         let Some(machines) = self.unread.remove(&id) else { return };
-        let mut counted = BTreeSet::new();
         for update in updates {
             let (named, entry) = self.source_of(&update);
             let obstacle = match update.installed_on {
@@ -88,14 +89,14 @@ impl<'a> Backlog<'a> {
             };
             let source = self
                 .sources
-                .entry(named.clone())
-                .or_insert_with(|| PendingSource::new(named.clone(), entry));
+                .entry(named)
+                .or_insert_with_key(|named| PendingSource::new(named.clone(), entry));
             source.packages.insert(update.name);
             source.installed.extend(update.from);
             source.security |= update.security;
             source.cves.extend(update.cves);
             source.found_on = source.found_on.into_iter().chain(update.found_on).min();
-            if counted.insert(named) {
+            if source.last_list.replace(id) != Some(id) {
                 source.machines.entry(obstacle).or_default().extend(&machines);
             }
         }
@@ -138,8 +139,18 @@ impl<'a> Backlog<'a> {
 
 impl<'a> PendingSource<'a> {
     fn new(named: NamedVersion, entry: Option<&'a QuarantineEntry>) -> Self {
-        let (packages, installed, cves, machines) = Default::default();
-        Self { named, packages, installed, security: false, cves, found_on: None, machines, entry }
+        let (packages, installed, security, cves, found_on, machines) = Default::default();
+        Self {
+            named,
+            packages,
+            installed,
+            security,
+            cves,
+            found_on,
+            machines,
+            entry,
+            last_list: None,
+        }
     }
 
     /// Returns the name with which an order installs it.

@@ -132,13 +132,15 @@ impl FixDocuments {
     /// this takes [`Self::ROUNDS`] calls.
     #[must_use]
     pub fn missing(&self, fleet: &Fleet) -> BTreeSet<DocumentId> {
-        let parts = |fixes: &BTreeMap<&str, _>| {
-            fixes.keys().map(|name| inventory_part_index(name)).collect()
+        let parts_of = |updates: Vec<&AvailableUpdate>| {
+            let mut names = BTreeSet::new();
+            let new = updates.into_iter().filter(|update| names.insert(&update.name));
+            new.map(|update| inventory_part_index(&update.name)).collect()
         };
         let parts: BTreeMap<String, BTreeSet<usize>> = self
-            .known_fixes(fleet)
+            .updates_by_release(fleet)
             .into_iter()
-            .map(|(release, fixes)| (release, parts(&fixes)))
+            .map(|(release, updates)| (release, parts_of(updates)))
             .collect();
         let mut wanted = BTreeSet::new();
         for report in fleet.machines.values().filter_map(FleetMachine::report) {
@@ -188,19 +190,36 @@ impl FixDocuments {
         self.names.retain(|name| named.contains(name));
     }
 
-    pub(super) fn known_fixes(&self, fleet: &Fleet) -> KnownFixes<'_> {
-        let (mut known, mut seen) = (KnownFixes::new(), BTreeSet::new());
+    /// Returns the updates in the lists of each release's machines. A list that several share counts once.
+    fn updates_by_release(&self, fleet: &Fleet) -> BTreeMap<String, Vec<&AvailableUpdate>> {
+        let mut lists = BTreeMap::<_, BTreeSet<_>>::new();
         for report in fleet.machines.values().filter_map(FleetMachine::report) {
-            let release = distribution_release(report);
-            let lists = report.documents.pending.into_iter().chain(report.documents.fixes);
-            let new = lists
-                .filter(|id| seen.insert((release.clone(), *id)))
-                .filter_map(|id| self.lists.get(&id));
-            for update in new.flat_map(|(updates, _)| updates) {
-                let steps =
-                    known.entry(release.clone()).or_default().entry(&update.name).or_default();
+            let own = report.documents.pending.into_iter().chain(report.documents.fixes);
+            lists.entry(distribution_release(report)).or_default().extend(own);
+        }
+        let read = |ids: BTreeSet<DocumentId>| {
+            let found = ids.into_iter().filter_map(|id| self.lists.get(&id));
+            found.flat_map(|(updates, _)| updates).collect()
+        };
+        lists.into_iter().map(|(release, ids)| (release, read(ids))).collect()
+    }
+
+    /// Returns the fixes among the updates that are `wanted`.
+    pub(super) fn known_fixes(
+        &self,
+        fleet: &Fleet,
+        wanted: fn(&AvailableUpdate) -> bool,
+    ) -> KnownFixes<'_> {
+        let mut known = KnownFixes::new();
+        for (release, updates) in self.updates_by_release(fleet) {
+            let mut fixes = BTreeMap::<_, Steps<'_>>::new();
+            for update in updates.into_iter().filter(|update| wanted(update)) {
+                let steps = fixes.entry(update.name.as_str()).or_default();
                 let since = steps.entry((update.from.as_deref(), &update.to)).or_default();
                 *since = since.iter().copied().chain(update.installed_on).min();
+            }
+            if !fixes.is_empty() {
+                known.insert(release, fixes);
             }
         }
         known
@@ -280,7 +299,8 @@ impl FixDocuments {
     /// Gives each machine that knows of no pending security update those that it lacks although others
     /// have installed them. So the report, the page and the metrics count it.
     pub fn mark_lagging_machines(&self, fleet: &mut Fleet) {
-        let (known, mut lacks_by_part) = (self.known_fixes(fleet), BTreeMap::new());
+        let known = self.known_fixes(fleet, |update| update.installed_on.is_some());
+        let mut lacks_by_part = BTreeMap::new();
         for machine in fleet.machines.values_mut() {
             let Some(report) = machine.report().filter(|report| report.security_wait().is_none())
             else {

@@ -128,7 +128,7 @@ impl RunningSearch<'_> {
     ) -> SearchResult<'a> {
         let known = match self {
             Self::Package { .. } => KnownFixes::new(),
-            Self::Cve(documents) => documents.known_fixes(fleet),
+            Self::Cve(documents) => documents.known_fixes(fleet, |_| true),
         };
         // `None` if unknown, and empty if the machine does not match.
         let find = |machine: &FleetMachine| match self {

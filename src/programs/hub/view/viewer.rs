@@ -172,9 +172,11 @@ impl CachedFleetReader {
         self.lock.complete_fleet(&mut fleet).await;
         fixes.forget_unused(&fleet);
         for _ in 0..FixDocuments::ROUNDS {
-            self.store()
-                .visit_documents(fixes.missing(&fleet), |id, text| fixes.add(id, text))
-                .await?;
+            let missing = fixes.missing(&fleet);
+            if missing.is_empty() {
+                break;
+            }
+            self.store().visit_documents(missing, |id, text| fixes.add(id, text)).await?;
         }
         fixes.mark_lagging_machines(&mut fleet);
         let trend = self.trend.lock().await.record(&fleet, clock::wall_clock_now());
