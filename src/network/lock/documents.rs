@@ -3,9 +3,13 @@
 //! A machine publishes its record first, and then the documents that the store lacks. Writers
 //! occasionally delete the documents that no record refers to.
 
+use futures_util::{StreamExt as _, stream};
 use lockkeeper_fleet::documents::{DOCUMENTS_PER_REQUEST, DocumentId, Documents};
 
 use super::{SlotStore, document_dir::DocumentDir, error::LockStoreError};
+
+/// etcd prepares the next batches of documents while one is visited.
+const CONCURRENT_ETCD_READS: usize = 3;
 
 impl SlotStore {
     /// Returns those of up to [`DOCUMENTS_PER_REQUEST`] documents that the store has.
@@ -23,8 +27,13 @@ impl SlotStore {
         ids: impl IntoIterator<Item = DocumentId>,
         mut visit: impl FnMut(DocumentId, &str),
     ) -> Result<(), LockStoreError> {
-        for batch in Vec::from_iter(ids).chunks(DOCUMENTS_PER_REQUEST) {
-            for (id, text) in Box::pin(self.read_documents(batch)).await? {
+        let ids = Vec::from_iter(ids);
+        let batches = ids.chunks(DOCUMENTS_PER_REQUEST);
+        let reads: Vec<_> = batches.map(|batch| Box::pin(self.read_documents(batch))).collect();
+        let at_once = if matches!(self, Self::Etcd(_)) { CONCURRENT_ETCD_READS } else { 1 };
+        let mut reads = stream::iter(reads).buffered(at_once);
+        while let Some(documents) = reads.next().await {
+            for (id, text) in documents? {
                 visit(id, &text);
             }
             // A hub serves the lock on the same thread.

@@ -65,10 +65,10 @@ use tracing::info;
 /// configured number of slots per group, and fails if the database cannot be opened or written.
 pub fn open_configured_lock_store(hub: &HubSettings) -> Result<SlotStore, LockStoreError> {
     Ok(match hub.store {
-        HubLockStoreKind::Etcd => SlotStore::Etcd(EtcdStore::new(
-            &EtcdConnectionSettings::from(&hub.etcd),
-            &hub.etcd.prefix,
-        )),
+        HubLockStoreKind::Etcd => SlotStore::Etcd(
+            EtcdStore::new(&EtcdConnectionSettings::from(&hub.etcd), &hub.etcd.prefix)
+                .with_record_cache(),
+        ),
         HubLockStoreKind::Embedded => {
             let initial_ttl = QueueTimingPolicy::from_config(hub).initial_ticket_ttl();
             let store = database::open_embedded_lock_store(&hub.embedded_path, initial_ttl)?;

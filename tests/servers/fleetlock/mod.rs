@@ -17,6 +17,7 @@ mod monitoring;
 mod other_servers;
 mod program;
 mod protocol;
+mod records;
 mod rights;
 mod secrets;
 mod view;

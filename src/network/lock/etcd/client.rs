@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use super::access::{EtcdConnectionSettings, EtcdLeaderRequirement};
 use super::failure::{EtcdFailure, EtcdFailureKind, is_auth_disabled, is_connection_broken};
 
+const KEYS_BETWEEN_YIELDS: usize = 25;
+
 /// Whether an etcd call may be repeated at another endpoint when its outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EtcdCallRetrySafety {
@@ -113,7 +115,7 @@ impl EtcdEndpointPool {
         Ok(found)
     }
 
-    /// Calls `visit` for each key that starts with `prefix`, keeping only one page in memory.
+    /// Calls `visit` for each key that starts with `prefix`. etcd prepares the next page meanwhile.
     pub(super) async fn for_each_in_prefix(
         &self,
         prefix: &str,
@@ -121,29 +123,33 @@ impl EtcdEndpointPool {
         options: GetOptions,
         mut visit: impl FnMut(KeyValue),
     ) -> Result<(), EtcdFailure> {
-        let (mut from, end, mut revision) =
-            (prefix.as_bytes().to_vec(), prefix_range_end(prefix), 0);
+        let options = options.with_range(prefix_range_end(prefix)).with_limit(page_size);
+        let read_page = |from: Vec<u8>, revision| {
+            let options = options.clone().with_revision(revision);
+            Box::pin(self.call_with_failover(EtcdCallRetrySafety::Read, move |mut client| {
+                let (from, options) = (from.clone(), options.clone());
+                async move { client.get(from, Some(options)).await }
+            }))
+        };
+        let mut response = read_page(prefix.as_bytes().to_vec(), 0).await?;
+        let revision = response.header().map_or(0, ResponseHeader::revision);
         loop {
-            let options = options
-                .clone()
-                .with_range(end.clone())
-                .with_limit(page_size)
-                .with_revision(revision);
-            let mut response = self
-                .call_with_failover(EtcdCallRetrySafety::Read, |mut client| {
-                    let (from, options) = (from.clone(), options.clone());
-                    async move { client.get(from, Some(options)).await }
-                })
-                .await?;
-            revision = response.header().map_or(0, ResponseHeader::revision);
-            let next = response
-                .kvs()
-                .last()
-                .filter(|_| response.more())
-                .map(|last| [last.key(), b"\0"].concat());
-            response.take_kvs().into_iter().for_each(&mut visit);
-            let Some(next) = next else { return Ok(()) };
-            from = next;
+            let page = response.take_kvs();
+            let Some(last) = page.last().filter(|_| response.more()) else {
+                page.into_iter().for_each(visit);
+                return Ok(());
+            };
+            let next = read_page([last.key(), b"\0"].concat(), revision);
+            let visit_page = async {
+                for (number, kv) in page.into_iter().enumerate() {
+                    // The connection's tasks share this thread, and must send the next request.
+                    if number % KEYS_BETWEEN_YIELDS == 0 {
+                        tokio::task::yield_now().await;
+                    }
+                    visit(kv);
+                }
+            };
+            response = tokio::join!(next, visit_page).0?;
         }
     }
 

@@ -112,6 +112,7 @@ pub struct EtcdStore {
     admission_cache: Arc<AcquiredSemaphoreCache>,
     /// How many records of new clients may be stored before they are counted again.
     room_for_clients: Arc<AtomicUsize>,
+    parsed_clients: Option<Arc<overview::ParsedClientRecords>>,
 }
 
 /// The result of one attempt to change semaphores with a guarded transaction.
@@ -152,7 +153,16 @@ impl EtcdStore {
             unconfirmed_admissions: Arc::default(),
             admission_cache: Arc::default(),
             room_for_clients: Arc::default(),
+            parsed_clients: None,
         }
+    }
+
+    /// Keeps the records of hubs' clients in memory, so that a reading parses only those that have
+    /// changed. Parsing all takes half the time of a page.
+    #[must_use]
+    pub fn with_record_cache(mut self) -> Self {
+        self.parsed_clients = Some(Arc::default());
+        self
     }
 
     /// Sets how long a waiter's ticket survives without renewal. etcd grants no lease shorter than

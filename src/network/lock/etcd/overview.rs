@@ -1,23 +1,28 @@
 //! Reads and writes the records behind the fleet overview in etcd: those that agents publish, and
 //! those that hubs store for their clients.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use etcd_client::{GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP};
 use lockkeeper_fleet::{
+    documents::DocumentId,
     missing::MissingMachines,
     overview::{Fleet, FleetMachine},
     record::RelayedRecord,
 };
 use lockkeeper_host::clock;
 use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
 
 use super::{
     EtcdStore, KEYS_PER_RANGE_REQUEST, NODE_RECORD_PAGE_SIZE, client::EtcdCallRetrySafety,
     failure::EtcdFailureKind, history, value::encode_json_value,
 };
 use crate::error::{LockStoreError, MAX_CLIENT_RECORDS, too_many_clients};
+
+/// By key, each with the digest of its value. A revision would not do: it repeats after etcd is restored.
+pub(super) type ParsedClientRecords = Mutex<BTreeMap<Vec<u8>, (DocumentId, RelayedRecord)>>;
 
 impl EtcdStore {
     /// Reads all machines of the fleet. The result's lock groups are left empty.
@@ -67,7 +72,21 @@ impl EtcdStore {
         mut visit: impl FnMut(&RelayedRecord),
     ) -> Result<(), LockStoreError> {
         let prefix = self.keys.hub_client_records_prefix();
-        let parse = |kv: KeyValue| parse_json_value_or_warn(&kv).iter().for_each(&mut visit);
+        // A second reader does not wait for the cache.
+        let mut cache = self.parsed_clients.as_ref().and_then(|cache| cache.try_lock().ok());
+        let mut earlier = cache.as_deref_mut().map(std::mem::take).unwrap_or_default();
+        let parse = |kv: KeyValue| {
+            let Some(cache) = &mut cache else {
+                return parse_json_value_or_warn(&kv).iter().for_each(&mut visit);
+            };
+            let digest = DocumentId::of(kv.value_str().unwrap_or_default());
+            let known = earlier.remove(kv.key()).filter(|(known, _)| *known == digest);
+            let relayed = known.map(|(_, relayed)| relayed);
+            if let Some(relayed) = relayed.or_else(|| parse_json_value_or_warn(&kv)) {
+                visit(&relayed);
+                cache.insert(kv.key().to_vec(), (digest, relayed));
+            }
+        };
         self.pool
             .for_each_in_prefix(&prefix, NODE_RECORD_PAGE_SIZE, GetOptions::new(), parse)
             .await?;

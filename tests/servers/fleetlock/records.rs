@@ -1,0 +1,55 @@
+//! Tests how a hub reads its clients' records from etcd: in pages, and with a cache.
+
+use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
+
+use etcd_client::Client;
+use jiff::Timestamp;
+use lockkeeper_fleet::record::RelayedRecord;
+use lockkeeper_lock::{
+    NodeRecord, SlotStore,
+    etcd::{EtcdConnectionSettings, EtcdStore},
+};
+use support::etcd::Cluster;
+use tokio::runtime::Builder;
+
+/// They fill three pages.
+const MACHINES: usize = 520;
+
+async fn put(endpoints: &[String], numbers: impl Iterator<Item = usize>, name: &str) {
+    let mut client = Client::connect(endpoints, None).await.unwrap();
+    for node in numbers.map(|number| format!("{number:03}")) {
+        let record = Arc::new(NodeRecord { name: name.to_owned(), ..NodeRecord::default() });
+        let key = format!("/p/clients/{node}");
+        let relayed =
+            RelayedRecord { node, received_at: Timestamp::UNIX_EPOCH, record, contact: None };
+        client.put(key, serde_json::to_vec(&relayed).unwrap(), None).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_reading_is_of_one_moment_and_the_next_parses_only_what_has_changed() {
+    let cluster = Cluster::start(1).await;
+    let endpoints = cluster.endpoints();
+    let access = EtcdConnectionSettings::insecure(&endpoints, Duration::from_secs(20));
+    let store = SlotStore::Etcd(EtcdStore::new(&access, "/p").with_record_cache());
+    put(&endpoints, 0..MACHINES, "old").await;
+    let change_the_last = || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(put(&endpoints, 519..MACHINES, "new"));
+    };
+
+    let mut first = BTreeMap::new();
+    let visit = store.visit_client_records(|relayed| {
+        if first.is_empty() {
+            thread::scope(|scope| scope.spawn(change_the_last).join().unwrap());
+        }
+        first.insert(relayed.node.clone(), Arc::clone(&relayed.record));
+    });
+    visit.await.unwrap();
+    assert_eq!((first.len(), first["519"].name.as_str()), (MACHINES, "old"));
+
+    cluster.client().await.delete("/p/clients/001", None).await.unwrap();
+    let second = store.read_fleet().await.unwrap().machines;
+    assert_eq!((second.len(), second["519"].record.name.as_str()), (MACHINES - 1, "new"));
+    assert!(Arc::ptr_eq(&first["300"], &second["300"].record));
+}
