@@ -18,6 +18,7 @@ use lockkeeper_core::lock::{
     history::{LockHistoryAction, LockHistoryEntry},
     semaphore::{GroupSemaphore, GroupViews, LockGroupView, SemaphoreRefusal},
 };
+use lockkeeper_fleet::{documents::DocumentId, record::RelayedRecord};
 use lockkeeper_host::clock;
 
 pub use self::{
@@ -99,6 +100,9 @@ struct EtcdTiming {
     heartbeat_ttl: Duration,
 }
 
+/// By key, each with the digest of its value. A revision would not do: it repeats after etcd is restored.
+type ParsedClientRecords = tokio::sync::Mutex<BTreeMap<Vec<u8>, (DocumentId, RelayedRecord)>>;
+
 /// A lock store that keeps the fleet's semaphores in etcd.
 #[derive(Clone, Debug)]
 pub struct EtcdStore {
@@ -112,7 +116,7 @@ pub struct EtcdStore {
     admission_cache: Arc<AcquiredSemaphoreCache>,
     /// How many records of new clients may be stored before they are counted again.
     room_for_clients: Arc<AtomicUsize>,
-    parsed_clients: Option<Arc<overview::ParsedClientRecords>>,
+    parsed_clients: Option<Arc<ParsedClientRecords>>,
 }
 
 /// The result of one attempt to change semaphores with a guarded transaction.

@@ -1,7 +1,7 @@
 //! Reads and writes the records behind the fleet overview in etcd: those that agents publish, and
 //! those that hubs store for their clients.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use etcd_client::{GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP};
@@ -13,16 +13,12 @@ use lockkeeper_fleet::{
 };
 use lockkeeper_host::clock;
 use serde::de::DeserializeOwned;
-use tokio::sync::Mutex;
 
 use super::{
     EtcdStore, KEYS_PER_RANGE_REQUEST, NODE_RECORD_PAGE_SIZE, client::EtcdCallRetrySafety,
     failure::EtcdFailureKind, history, value::encode_json_value,
 };
 use crate::error::{LockStoreError, MAX_CLIENT_RECORDS, too_many_clients};
-
-/// By key, each with the digest of its value. A revision would not do: it repeats after etcd is restored.
-pub(super) type ParsedClientRecords = Mutex<BTreeMap<Vec<u8>, (DocumentId, RelayedRecord)>>;
 
 impl EtcdStore {
     /// Reads all machines of the fleet. The result's lock groups are left empty.
