@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -111,6 +111,9 @@ class Suite:
         try:
             work = [(pool, part) for pool, lane in zip(pools, lanes, strict=True) for part in lane.parts if self.is_selected(part)]
             for future in [pool.submit(self._run_part, part) for pool, part in work]:
+                # A signal may reach another thread, and Python handles it only when this one wakes up.
+                while wait([future], timeout=1).not_done:
+                    pass
                 future.result()
         except BaseException:
             with self._lock:
