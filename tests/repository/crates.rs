@@ -62,3 +62,12 @@ fn every_crate_in_the_programs_is_listed_with_its_licence() {
     assert!(!listed.contains("lockkeeper-core"));
     assert!(licences.contains("Permission is hereby granted, free of charge"));
 }
+
+#[test]
+fn an_option_is_not_taken_for_the_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/crates");
+    let output = Command::new(script).arg("--help").current_dir(dir.path()).output().unwrap();
+    assert!(!output.status.success());
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}
