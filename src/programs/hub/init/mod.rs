@@ -38,6 +38,8 @@ pub struct InitOptions<'a> {
     pub admin: bool,
     /// Also join this machine, as an administrator.
     pub join: bool,
+    /// The lock group that it joins.
+    pub group: Option<&'a str>,
     pub messages: MessageOptions,
 }
 
@@ -63,7 +65,7 @@ pub async fn initialize_hub(options: InitOptions<'_>) -> Result<InitReport, Init
     let mut changed = !hub.written.is_empty();
     changed |= service::enable_and_start_hub(&hub).await?;
     if options.join {
-        changed |= service::join_this_machine(&hub.admin_join).await?;
+        changed |= service::join_this_machine(&hub.admin_join, options.group).await?;
     }
     if !changed {
         eprintln!("The hub was already set up; nothing has changed.");

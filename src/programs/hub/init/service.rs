@@ -39,7 +39,10 @@ pub(super) async fn enable_and_start_hub(hub: &PreparedHub) -> Result<bool, Init
 }
 
 /// Runs `rebootctl join`, and returns whether that has changed anything.
-pub(super) async fn join_this_machine(join: &JoinString) -> Result<bool, InitError> {
+pub(super) async fn join_this_machine(
+    join: &JoinString,
+    group: Option<&str>,
+) -> Result<bool, InitError> {
     let io_error = |error: io::Error| InitError::Join(error.to_string());
     // On standard input, because every user can read a program's arguments.
     let (input, mut writer) = io::pipe().map_err(io_error)?;
@@ -47,6 +50,7 @@ pub(super) async fn join_this_machine(join: &JoinString) -> Result<bool, InitErr
     drop(writer);
     let command = HostCommand::new("rebootctl")
         .args(["join", "-", "--json"])
+        .args(group.map(|group| format!("--group={group}")))
         .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
         .with_stdin(input);
     let output = command.run_unchecked().await.map_err(|error| {

@@ -71,6 +71,9 @@ pub struct InitArgs {
     /// Also join this machine, and make root on it an administrator.
     #[arg(long)]
     join: bool,
+    /// With --join: this machine's lock group (default: "default").
+    #[arg(long, requires = "join")]
+    group: Option<String>,
     /// Send the fleet's messages to this mail address (repeatable).
     #[arg(long, value_name = "ADDRESS")]
     mail: Vec<String>,
@@ -121,15 +124,16 @@ pub async fn run_hub_command(
             address,
             admin,
             join,
+            group,
             mail,
             webhook,
             webhook_format,
             json,
         }) => {
             let messages = MessageOptions { mail, webhook, webhook_format };
+            let (address, group) = (address.as_deref(), group.as_deref());
             let report =
-                initialize_hub(InitOptions { address: address.as_deref(), admin, join, messages })
-                    .await?;
+                initialize_hub(InitOptions { address, admin, join, group, messages }).await?;
             let report = if hides_secrets { report.without_secrets() } else { report };
             if json { to_json(&report) } else { report.to_text() }
         }

@@ -10,6 +10,7 @@ use crate::etcd_args::EtcdCredentials;
 /// clap does not enforce `requires = "endpoint"` if an argument that excludes `--endpoint` is given.
 const ETCD_OPTIONS: [&str; 5] = ["prefix", "cert", "key", "user", "password_file"];
 
+const FLEET_ARGUMENTS: [&str; 4] = ["string", "file", "endpoint", "repair"];
 const CACERT_HELP: &str =
     "The CA of etcd's certificate, or of the hub's if the system does not trust it";
 
@@ -26,7 +27,8 @@ pub struct InitArgs {
 
 /// Arguments of `join`.
 #[derive(Debug, clap::Args)]
-#[command(group(ArgGroup::new("fleet").required(true).args(["string", "file", "endpoint", "repair"])))]
+#[command(group(ArgGroup::new("fleet").args(FLEET_ARGUMENTS)))]
+#[command(group(ArgGroup::new("change").required(true).multiple(true).args(FLEET_ARGUMENTS).arg("group")))]
 #[command(mut_arg("cacert", |cacert| cacert.requires(Resettable::Reset).help(CACERT_HELP)))]
 pub struct JoinArgs {
     /// The join string that `lockkeeper-hub init` has printed, or "-" to read it from standard
@@ -50,7 +52,8 @@ pub struct JoinArgs {
     /// TLS and login options for etcd.
     #[command(flatten)]
     pub credentials: EtcdCredentials,
-    /// This machine's lock group (default: "default"; repeatable with etcd).
+    /// This machine's lock group (default: "default"; repeatable with etcd). Without a join string
+    /// or --endpoint, a machine that has joined moves to this group, and keeps its rights.
     #[arg(long)]
     pub group: Vec<String>,
     /// The other settings to change.

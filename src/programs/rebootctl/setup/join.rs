@@ -59,12 +59,21 @@ pub(super) async fn plan_join(
     current: &Settings,
     plan: &mut SetupPlan,
 ) -> Result<(), CliError> {
-    let string = args.endpoint.is_empty().then(|| read_join_string(args)).transpose()?;
+    let names_hub = args.string.is_some() || args.file.is_some();
+    let string = names_hub.then(|| read_join_string(args)).transpose()?;
     let LockAccess { mut settings, mut files, has_new_token } = match &string {
         Some(string) => {
             hub_access(string, args.credentials.cacert.as_deref(), &current.fleet_lock).await?
         }
-        None => etcd_access(args)?,
+        None if !args.endpoint.is_empty() => etcd_access(args)?,
+        None if matches!(current.strategy, Strategy::EtcdLock | Strategy::FleetLock) => {
+            LockAccess::default()
+        }
+        None => {
+            let why =
+                "this machine takes no turns in a fleet: give a join string or --endpoint, too";
+            return Err(CliError::Failed(why.to_owned()));
+        }
     };
     settings
         .extend((!args.group.is_empty()).then(|| Setting::new("lock.group", args.group.clone())));
