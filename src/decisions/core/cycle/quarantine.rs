@@ -95,9 +95,7 @@ impl QuarantineMemory {
     pub fn observe_store(&mut self, stored: Quarantine, node: &str) {
         let own = self.fleet.entries.drain(..).filter(|entry| entry.node.as_deref() == Some(node));
         self.local.entries.extend(own);
-        self.local.entries.retain(|own| {
-            stored.entries.iter().all(|entry| entry.id != own.id) && !stored.was_lifted(&own.id)
-        });
+        self.local.entries.retain(|own| !stored.contains(own) && !stored.was_lifted(&own.id));
         self.fleet = Quarantine { entries: stored.entries, ..Quarantine::default() };
     }
 }
@@ -120,7 +118,7 @@ impl QuarantineReceipt {
     ) -> bool {
         match (self, change) {
             (Self::Stored { quarantine, is_obeyed }, QuarantineChange::Add(entry)) => {
-                let is_second = quarantine.has_other_recent_failure(entry.since);
+                let is_second = quarantine.has_other_recent_failure(entry);
                 let has_limit = policy.continues_after_rollback;
                 *is_obeyed
                     && !quarantine.was_lifted(&entry.id)

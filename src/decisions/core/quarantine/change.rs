@@ -80,11 +80,14 @@ impl Quarantine {
     fn with_entry(&self, entry: &QuarantineEntry) -> Result<Self, QuarantineRefusal> {
         entry.validate()?;
         let mut next = self.clone();
-        if self.entries.iter().any(|old| old.id == entry.id) || self.was_lifted(&entry.id) {
+        if self.contains(entry) || self.was_lifted(&entry.id) {
             return Ok(next);
         }
-        next.entries.push(entry.clone());
-        if entry.node.is_some() {
+        let mut new = entry.clone();
+        new.versions.retain(|version| self.entry_covering(&version.named).is_none());
+        let is_new_failure = entry.node.is_some() && new.versions.len() == entry.versions.len();
+        next.entries.push(new);
+        if is_new_failure {
             next.failures =
                 self.failures.last().copied().into_iter().chain([entry.since]).collect();
         }
@@ -93,6 +96,19 @@ impl Quarantine {
             return Err(QuarantineRefusal::Full);
         }
         Ok(next)
+    }
+
+    /// Returns whether `entry` is in the quarantine, by itself or as versions of other entries.
+    #[must_use]
+    pub fn contains(&self, entry: &QuarantineEntry) -> bool {
+        self.entries.iter().any(|old| old.id == entry.id)
+            || entry.versions.iter().all(|version| self.entry_covering(&version.named).is_some())
+    }
+
+    fn entry_covering(&self, wanted: &NamedVersion) -> Option<&QuarantineEntry> {
+        self.entries
+            .iter()
+            .find(|entry| entry.versions.iter().any(|version| version.covers(wanted)))
     }
 
     pub(crate) fn with_lift(&self, Lift { name, by, reason, at }: &Lift) -> Self {
@@ -126,11 +142,18 @@ impl Quarantine {
     /// of an entry or of its plan, a name, a version, `NAME=VERSION`, or an image's digest.
     #[must_use]
     pub fn selected_by(&self, name: &str) -> Vec<QuarantineEntry> {
-        let select = |entry: &QuarantineEntry| {
+        let is_named = |entry: &&QuarantineEntry| {
             let mut ids = entry.plan.iter().map(ToString::to_string).chain([entry.id.clone()]);
-            let is_whole = name.len() >= MIN_ID_PREFIX && ids.any(|id| id.starts_with(name));
+            name.len() >= MIN_ID_PREFIX && ids.any(|id| id.starts_with(name))
+        };
+        // Version 0.3 has stored one version in several entries.
+        let named = self.entries.iter().filter(is_named).flat_map(|entry| &entry.versions);
+        let named: Vec<&NamedVersion> = named.map(|version| &version.named).collect();
+        let select = |entry: &QuarantineEntry| {
             let mut entry = entry.clone();
-            entry.versions.retain(|version| is_whole || version.is_selected_by(name));
+            entry
+                .versions
+                .retain(|version| named.contains(&&version.named) || version.is_selected_by(name));
             (!entry.versions.is_empty()).then_some(entry)
         };
         self.entries.iter().filter_map(select).collect()
@@ -140,10 +163,14 @@ impl Quarantine {
         self.lifted.iter().any(|lifted| lifted.id == id)
     }
 
-    /// Returns whether another failure was quarantined within a week of the one `at` this time.
-    pub(crate) fn has_other_recent_failure(&self, at: Timestamp) -> bool {
-        let is_recent = |other: &Timestamp| at.duration_since(*other).abs() < SECOND_FAILURE_PERIOD;
-        self.failures.iter().any(|other| *other != at && is_recent(other))
+    /// Returns whether other versions have failed within a week of those in `entry`.
+    pub(crate) fn has_other_recent_failure(&self, entry: &QuarantineEntry) -> bool {
+        let holders =
+            entry.versions.iter().filter_map(|version| self.entry_covering(&version.named));
+        let same: Vec<Timestamp> = holders.chain([entry]).map(|entry| entry.since).collect();
+        let is_recent =
+            |other: &Timestamp| entry.since.duration_since(*other).abs() < SECOND_FAILURE_PERIOD;
+        self.failures.iter().any(|other| !same.contains(other) && is_recent(other))
     }
 }
 

@@ -170,3 +170,21 @@ proptest! {
         prop_assert_eq!(serde_json::from_slice::<Quarantine>(&json).unwrap(), quarantine);
     }
 }
+
+#[test]
+fn one_version_is_one_entry_and_one_failure_on_any_number_of_machines() {
+    let failure = |node: &str, secs, versions: &[(&str, &str)]| QuarantineEntry {
+        id: format!("entry-of-{node}"),
+        node: Some(node.to_owned()),
+        since: Timestamp::from_second(secs).unwrap(),
+        ..entry(versions)
+    };
+    let (first, second) = (failure("a", 1, &[("redis", "2")]), failure("b", 2, &[("redis", "2")]));
+    let once = add(&Quarantine::default(), first).unwrap();
+    assert_eq!(add(&once, second.clone()).unwrap(), once);
+    assert!(!once.has_other_recent_failure(&second));
+
+    let wider = add(&once, failure("c", 3, &[("redis", "2"), ("curl", "8")])).unwrap();
+    assert_eq!((wider.entries[1].summary().as_str(), wider.failures.len()), ("curl 8", 1));
+    assert!(wider.has_other_recent_failure(&failure("d", 4, &[("nginx", "2")])));
+}
