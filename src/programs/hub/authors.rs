@@ -3,6 +3,7 @@
 
 use lockkeeper_core::{
     lock::{halts::HUB_AUTHOR, semaphore::GroupHalt},
+    quarantine::QuarantineEntry,
     text::sanitize_and_truncate_line,
 };
 
@@ -31,6 +32,10 @@ impl Author {
     /// Returns the name for a halt that the client has signed with `claimed`.
     pub(super) fn signature(&self, claimed: &str) -> &str {
         if claimed.starts_with(PERSON) { &self.person } else { &self.machine }
+    }
+
+    pub(super) fn sign_entry(self, entry: &mut QuarantineEntry) {
+        entry.by = if entry.node.is_some() { self.machine } else { self.history };
     }
 
     pub(super) fn sign(&self, halt: &mut GroupHalt, caller: &Caller) {

@@ -77,6 +77,7 @@ impl FleetLockRequestHandler {
             history,
             settings,
             signature: None,
+            slots_signature: None,
             holders,
         })))
     }

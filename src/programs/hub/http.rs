@@ -17,7 +17,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::{documents::MAX_DOCUMENT_BYTES, record::HubContact};
 use lockkeeper_lock::fleetlock::{
     access::{Access, AccessRequest, HubAddress},
-    reminder::{Reminder, StoreStamp},
+    reminder::{StoreStamp, memorable_part},
     wire::{self, QueryOrChangeGroupRequest, WaitRequest},
 };
 use serde::de::DeserializeOwned;
@@ -30,10 +30,12 @@ use super::{
     handler::{FleetLockClientIdentity, FleetLockRequestHandler},
     limits::take_permit,
     recent::RECENT,
+    recovery::SOLE_WITNESS_REASON,
     refusals::log_refusal,
     response::HubResponse,
     rights::{Caller, ClientRole},
     secrets::{ListenerSecrets, claimed_machine},
+    signatures::Signed,
 };
 
 /// Maximum size of a request body. A FleetLock request has about a hundred bytes.
@@ -162,8 +164,11 @@ impl Exchange<'_> {
         );
         // No slot is granted on an old reading. The hub's next address must be learnt without the store.
         let max_age = if route == Route::Lock { Duration::ZERO } else { RECENT };
+        let mut fits = true;
         if let Some(stamp) = self.stamp().filter(|_| route != Route::Access) {
-            let fits = losses.check_stamp(&stamp, max_age).await?;
+            let signature = self.header(wire::STAMP_SIGNATURE_HEADER);
+            let is_signed = || self.secrets.has_signed(Signed::Stamp(&stamp), signature.as_deref());
+            fits = losses.check_stamp(&stamp, max_age, (&caller, is_signed)).await?;
             if !fits && route != Route::Reminder {
                 let why = "the hub has lost data, and needs this machine's reminder first";
                 return Err(HubResponse::error_with_status(
@@ -173,12 +178,21 @@ impl Exchange<'_> {
                 ));
             }
         }
-        let answer = self.dispatch(route, &body, caller).await;
+        let answer = match route {
+            // The hub has not asked for it.
+            Route::Reminder if fits => Ok(HubResponse::Ok),
+            Route::Lock if losses.is_sole_witness(&caller) => {
+                let kind = wire::ERROR_KIND_GROUP_HALTED;
+                Err(HubResponse::error_with_status(StatusCode::CONFLICT, kind, SOLE_WITNESS_REASON))
+            }
+            _ => self.dispatch(route, &body, caller).await,
+        };
         if is_agent && !answer.as_ref().is_err_and(HubResponse::is_store_failure) {
-            add_header(
-                wire::STORE_STAMP_HEADER,
-                losses.stamp().await.ok().map(|stamp| stamp.to_string()),
-            );
+            let stamp = losses.stamp().await.ok();
+            let signature =
+                stamp.as_ref().and_then(|stamp| self.secrets.sign(Signed::Stamp(stamp)));
+            add_header(wire::STORE_STAMP_HEADER, stamp.map(|stamp| stamp.to_string()));
+            add_header(wire::STAMP_SIGNATURE_HEADER, signature);
         }
         answer
     }
@@ -225,19 +239,15 @@ impl Exchange<'_> {
                 Ok(Box::pin(handler.handle_canary_request(parse(body)?, &caller.role)).await)
             }
             Route::Quarantine => {
-                Box::pin(handler.handle_quarantine_request(parse(body)?, &caller)).await
+                Box::pin(handler.handle_quarantine_request(parse(body)?, &caller, self.secrets))
+                    .await
             }
             Route::Messages => Box::pin(handler.handle_notification_problems()).await,
             Route::Settings => {
                 Box::pin(handler.read_or_change_settings(parse(body)?, &caller)).await
             }
             Route::Reminder => {
-                let mut reminder: Reminder = parse(body)?;
-                // Settings can also allow updates, so a machine's word is not enough.
-                reminder
-                    .settings
-                    .take_if(|signed| !self.secrets.has_signed(&reminder.group, signed));
-                Box::pin(handler.handle_reminder(reminder, &caller)).await
+                Box::pin(handler.handle_reminder(parse(body)?, &caller, self.secrets)).await
             }
             Route::Access => {
                 let AccessRequest { token_for } = parse(body)?;
@@ -289,7 +299,9 @@ impl Exchange<'_> {
         if let HubResponse::Group(seen) = &mut response {
             let settings = seen.settings.as_ref().filter(|settings| settings.changed.is_some());
             seen.signature =
-                settings.and_then(|settings| self.secrets.sign_settings(&group, settings));
+                settings.and_then(|settings| self.secrets.sign(Signed::Settings(&group, settings)));
+            let slots = memorable_part(&seen.view.slots);
+            seen.slots_signature = self.secrets.sign(Signed::Slots(&group, &slots));
         }
         Ok(response)
     }

@@ -37,6 +37,7 @@ mod secrets;
 mod secrets_error;
 mod server;
 mod settings;
+mod signatures;
 mod token_users;
 mod tokens;
 mod view;

@@ -2,14 +2,16 @@
 //! add to it.
 
 use hyper::StatusCode;
-use lockkeeper_core::quarantine::QuarantineChange;
-use lockkeeper_lock::fleetlock::wire::QuarantineRequest;
+use lockkeeper_core::quarantine::{Quarantine, QuarantineChange};
+use lockkeeper_lock::fleetlock::wire::{QuarantineRequest, SignedQuarantine};
 use tracing::info;
 
 use super::{
     handler::FleetLockRequestHandler,
     response::HubResponse,
     rights::{Caller, ClientRole, needs_administrator_message},
+    secrets::ListenerSecrets,
+    signatures::Signed,
 };
 
 impl FleetLockRequestHandler {
@@ -17,15 +19,14 @@ impl FleetLockRequestHandler {
         &self,
         request: QuarantineRequest,
         caller: &Caller,
+        secrets: &ListenerSecrets,
     ) -> Result<HubResponse, HubResponse> {
-        Ok(match request {
-            QuarantineRequest::Read => {
-                HubResponse::ok_with_json(&self.store.read_quarantine().await?)
-            }
+        let quarantine = match request {
+            QuarantineRequest::Read => self.store.read_quarantine().await?,
             QuarantineRequest::Change(change) => self.change_quarantine(*change, caller).await?,
             QuarantineRequest::EndPassed => {
                 let _permit = self.limits.wait_to_read_fleet().await?;
-                HubResponse::ok_with_json(&self.store.end_passed_quarantine_entries().await?)
+                self.store.end_passed_quarantine_entries().await?
             }
             QuarantineRequest::Ignoring => {
                 let _permit = self.limits.wait_to_read_fleet().await?;
@@ -34,16 +35,19 @@ impl FleetLockRequestHandler {
                 if caller.role == ClientRole::Anonymous && !names.is_empty() {
                     names = ["some machines".to_owned()].into();
                 }
-                HubResponse::ok_with_json(&names)
+                return Ok(HubResponse::ok_with_json(&names));
             }
-        })
+        };
+        let quarantine = quarantine.unwrap_or_default();
+        let signature = secrets.sign(Signed::Quarantine(&quarantine.entries));
+        Ok(HubResponse::ok_with_json(&SignedQuarantine { quarantine, signature }))
     }
 
     pub(super) async fn change_quarantine(
         &self,
         mut change: QuarantineChange,
         caller: &Caller,
-    ) -> Result<HubResponse, HubResponse> {
+    ) -> Result<Option<Quarantine>, HubResponse> {
         let stored = self.store.read_quarantine().await?.unwrap_or_default();
         match &mut change {
             QuarantineChange::Add(entry) => {
@@ -52,8 +56,7 @@ impl FleetLockRequestHandler {
                 {
                     return Err(refusal);
                 }
-                let author = self.author(caller, &entry.by).await?;
-                entry.by = if entry.node.is_some() { author.machine } else { author.history };
+                self.author(caller, &entry.by).await?.sign_entry(entry);
             }
             QuarantineChange::Lift(lift) => {
                 if !stored
@@ -86,7 +89,7 @@ impl FleetLockRequestHandler {
                 );
             }
         }
-        Ok(HubResponse::ok_with_json(&changed))
+        Ok(changed)
     }
 }
 

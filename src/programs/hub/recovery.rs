@@ -3,8 +3,15 @@
 //! Each answer to an agent has a stamp of the store, and the agent returns the newest. If the store is
 //! behind a stamp, it gets a new id. Every agent with an old id must then send a reminder before
 //! anything else, and publishes its record again. The recovery ends when all records have the new id.
+//!
+//! A stamp proves a loss only if the hub has signed it. Agents before 0.4 return no signature, so it
+//! takes two of them.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_config::hub::{HubLockStoreKind, HubSettings};
@@ -21,6 +28,7 @@ use tracing::{info, warn};
 use super::{
     recent::{RECENT, Recent},
     response::HubResponse,
+    rights::{Caller, ClientRole},
 };
 
 const MAX_FORMER_IDS: usize = 32;
@@ -31,6 +39,11 @@ const TIME_TO_HEAR_AGENTS: Duration = Duration::from_secs(75);
 const RECOVERY_REASON: &str = "it has lost data, and waits until every machine has told it what it \
     knows. On the hub, `lockkeeper-hub status` lists the missing machines, and `lockkeeper-hub resume` \
     goes on without them";
+
+/// Long enough for a machine that was in its cycle to come back, and confirm the loss.
+const TIME_TO_FIND_WITNESS: Duration = Duration::from_secs(3600);
+pub(super) const SOLE_WITNESS_REASON: &str = "only this machine says that the hub has lost data, so it \
+    gets no slot for an hour. On the hub, `lockkeeper-hub resume` ends that";
 
 /// What the hubs of one store share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,11 +99,15 @@ impl HubState {
         }
     }
 
-    /// Takes note of a stamp that does not fit the store at `revision`.
-    fn note_outdated(&mut self, stamp: &StoreStamp, revision: i64, new_id: &str) {
+    /// Returns whether a stamp that does not fit the store at `revision` shows a loss that was unknown.
+    fn is_news(&self, stamp: &StoreStamp, revision: i64) -> bool {
         let is_news =
             if stamp.id == self.id { stamp.revision > revision } else { self.recovery.is_none() };
-        if is_news && !self.former_ids.contains(&stamp.id) {
+        is_news && !self.former_ids.contains(&stamp.id)
+    }
+
+    fn note_outdated(&mut self, stamp: &StoreStamp, revision: i64, new_id: &str) {
+        if self.is_news(stamp, revision) {
             self.begin_recovery(new_id);
         }
         if let Some(Recovery { newest, .. }) = &mut self.recovery {
@@ -144,11 +161,29 @@ pub(super) struct LossDetector {
     store: SlotStore,
     state: Recent<(HubState, i64)>,
     machines: Recent<usize>,
+    /// The machine that has told of a loss without proof, and when.
+    witness: Mutex<Option<(String, Instant)>>,
 }
 
 impl LossDetector {
     pub(super) fn new(store: SlotStore) -> Self {
-        Self { store, state: Recent::default(), machines: Recent::default() }
+        Self {
+            store,
+            state: Recent::default(),
+            machines: Recent::default(),
+            witness: Mutex::default(),
+        }
+    }
+
+    /// Returns whether `caller` has told of a loss that no other machine has confirmed yet.
+    pub(super) fn is_sole_witness(&self, caller: &Caller) -> bool {
+        self.lock_witness().as_ref().is_some_and(|(node, _)| caller.node.as_ref() == Some(node))
+    }
+
+    fn lock_witness(&self) -> MutexGuard<'_, Option<(String, Instant)>> {
+        let mut witness = self.witness.lock().unwrap_or_else(PoisonError::into_inner);
+        witness.take_if(|(_, since)| since.elapsed() > TIME_TO_FIND_WITNESS);
+        witness
     }
 
     /// Makes the next stamp cover a change that this hub has made.
@@ -220,6 +255,7 @@ impl LossDetector {
         &self,
         stamp: &StoreStamp,
         max_age: Duration,
+        (caller, is_signed): (&Caller, impl FnOnce() -> bool),
     ) -> Result<bool, HubResponse> {
         let fits = |(state, revision): &(HubState, i64)| {
             state.id == stamp.id && *revision >= stamp.revision
@@ -231,8 +267,18 @@ impl LossDetector {
         if fits(&current) {
             return Ok(true);
         }
+        // Clients of the other roles may act as any machine, so a second one would prove nothing.
+        if let ClientRole::Machine(node) = &caller.role
+            && current.0.is_news(stamp, current.1)
+            && !is_signed()
+            && self.lock_witness().get_or_insert_with(|| (node.clone(), Instant::now())).0 == *node
+        {
+            warn!(node, "{SOLE_WITNESS_REASON}");
+            return Ok(false);
+        }
         let new_id = new_store_id()?;
         if self.update(|state| state.note_outdated(stamp, current.1, &new_id)).await?.id == new_id {
+            *self.lock_witness() = None;
             warn!("the hub grants no slot: {RECOVERY_REASON}");
         }
         Ok(false)
@@ -280,6 +326,6 @@ impl LossDetector {
             self.update(|state| state.recovery = None).await?;
             warn!("an administrator has ended the recovery: the hub grants slots again");
         }
-        Ok(was_recovering)
+        Ok(self.lock_witness().take().is_some() || was_recovering)
     }
 }

@@ -9,10 +9,9 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use lockkeeper_config::hub::{HubSettings, HubTlsSettings};
-use lockkeeper_fleet::shared_settings::SharedSettings;
 use lockkeeper_lock::fleetlock::{
     access::{AnnouncedAddress, HubAddress},
-    join::{hmac_hex, machine_token, node_id_in_machine_token},
+    join::{machine_token, node_id_in_machine_token},
 };
 use rustls::{
     RootCertStore, ServerConfig,
@@ -25,6 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use super::{
     rights::{Caller, ClientRole},
     secrets_error::{SecretsError, read_secret_file},
+    signatures::Signed,
     tokens::{TokenLine, find_line, read_token_lines, read_tokens},
 };
 
@@ -125,19 +125,17 @@ impl ListenerSecrets {
         Some(AnnouncedAddress { address, proofs })
     }
 
-    /// Signs the settings of `group`, with the token that a backup most likely has, too.
-    pub(super) fn sign_settings(&self, group: &str, settings: &SharedSettings) -> Option<String> {
+    /// Signs with the token that a backup most likely has, too.
+    pub(super) fn sign(&self, content: Signed<'_>) -> Option<String> {
         let line = self.admin_tokens.iter().flatten().find(|line| line.name.is_none())?;
-        Some(settings_signature(&line.token, group, settings))
+        Some(content.signature(&line.token))
     }
 
-    pub(super) fn has_signed(
-        &self,
-        group: &str,
-        (settings, signature): &(SharedSettings, String),
-    ) -> bool {
-        let sign = |token: &str| settings_signature(token, group, settings);
-        find_line(self.admin_tokens.as_deref(), signature.as_bytes(), sign).is_some()
+    pub(super) fn has_signed(&self, content: Signed<'_>, signature: Option<&str>) -> bool {
+        let sign = |token: &str| content.signature(token);
+        signature.is_some_and(|signature| {
+            find_line(self.admin_tokens.as_deref(), signature.as_bytes(), sign).is_some()
+        })
     }
 
     /// Returns the `tokens` of the file at `path`, unless one of them already has another role.
@@ -330,10 +328,6 @@ pub(super) fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
     Ok(found)
 }
 
-/// The key differs from the token, so that no signature is a machine's token.
-fn settings_signature(token: &str, group: &str, settings: &SharedSettings) -> String {
-    hmac_hex(&format!("settings {token}"), &serde_json::json!([group, settings]).to_string())
-}
 #[cfg(test)]
 mod tests {
     use std::fs;

@@ -18,6 +18,7 @@ mod other_servers;
 mod program;
 mod protocol;
 mod records;
+mod reminders;
 mod rights;
 mod secrets;
 mod view;

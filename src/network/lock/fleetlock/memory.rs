@@ -6,13 +6,13 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use lockkeeper_core::{error::format_error_chain, lock::halts::HUB_AUTHOR};
+use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::state_file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
-    reminder::{Reminder, StoreStamp},
+    reminder::{Reminder, StoreStamp, memorable_part},
     wire::QueryOrChangeGroupResponse,
 };
 
@@ -35,6 +35,12 @@ struct Stored {
     /// Identifies the fleet, so that a machine that joins another one brings nothing along.
     fleet: String,
     stamp: Option<StoreStamp>,
+    /// The hub's signature of that stamp.
+    #[serde(default)]
+    signature: Option<String>,
+    /// The configured URL, once a hub has answered there.
+    #[serde(default)]
+    hub_url: Option<String>,
     reminder: Reminder,
 }
 
@@ -50,8 +56,8 @@ impl HubMemory {
         }
     }
 
-    /// Returns the newest stamp of the hub of `fleet`.
-    pub(super) fn stamp(&self, fleet: &str) -> Option<StoreStamp> {
+    /// Returns the newest stamp of the hub of `fleet`, and its signature.
+    pub(super) fn stamp(&self, fleet: &str) -> (Option<StoreStamp>, Option<String>) {
         let mut stored = self.lock();
         if stored.fleet != fleet {
             if stored.stamp.is_some() {
@@ -59,27 +65,44 @@ impl HubMemory {
             }
             *stored = Stored { schema: SCHEMA, fleet: fleet.to_owned(), ..Stored::default() };
         }
-        stored.stamp.clone()
+        (stored.stamp.clone(), stored.signature.clone())
+    }
+
+    /// Notes whether a hub has answered at the configured `url`, and returns whether one ever has.
+    pub(super) fn note_server(&self, url: &str, is_hub: bool) -> bool {
+        let mut stored = self.lock();
+        if is_hub && stored.hub_url.as_deref() != Some(url) {
+            stored.hub_url = Some(url.to_owned());
+            self.save(&stored);
+        }
+        // Version 0.3 has stored only the stamp.
+        stored.hub_url.as_ref().map_or(stored.stamp.is_some(), |known| known == url)
     }
 
     /// Takes over a newer stamp. That of another store is taken only once the hub `was_reminded`.
-    pub(super) fn note_stamp(&self, new: StoreStamp, was_reminded: bool) {
-        let mut stored = self.lock();
+    pub(super) fn note_stamp(
+        &self,
+        new: StoreStamp,
+        signature: Option<String>,
+        was_reminded: bool,
+    ) {
+        let stored = &mut *self.lock();
         match &mut stored.stamp {
             // Revisions rise too often to write each; the next change of content takes it along.
             Some(old) if old.id == new.id && !was_reminded => {
-                let is_news = new.machines != old.machines;
+                let is_news = new.machines != old.machines
+                    || signature.is_some() != stored.signature.is_some();
                 if new.revision >= old.revision {
-                    *old = new;
+                    (*old, stored.signature) = (new, signature);
                     if is_news {
-                        self.save(&stored);
+                        self.save(stored);
                     }
                 }
             }
             Some(_) if !was_reminded => {}
             old => {
-                *old = Some(new);
-                self.save(&stored);
+                (*old, stored.signature) = (Some(new), signature);
+                self.save(stored);
                 if was_reminded {
                     self.record_stale.notify_one();
                 }
@@ -92,13 +115,10 @@ impl HubMemory {
     }
 
     pub(super) fn note_group(&self, group: &str, seen: &QueryOrChangeGroupResponse) {
-        let mut slots = seen.view.slots.retain_halts(|halt| halt.by != HUB_AUTHOR);
-        // The hub keeps an agent's nonce there.
-        slots.holders.retain(|holder| holder.boot_id.is_empty());
-        slots.order = None;
         if group == self.group {
             self.edit(|reminder| {
-                reminder.slots = Some(slots);
+                reminder.slots = Some(memorable_part(&seen.view.slots));
+                reminder.slots_signature.clone_from(&seen.slots_signature);
                 reminder.settings = seen.settings.clone().zip(seen.signature.clone());
             });
         }

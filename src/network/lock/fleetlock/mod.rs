@@ -394,11 +394,14 @@ impl FleetLockStore {
         &self,
         request: &wire::QuarantineRequest,
     ) -> Result<Option<Quarantine>, LockStoreError> {
-        let stored: Option<Quarantine> = self.ask_quarantine(request).await?;
+        let stored: Option<wire::SignedQuarantine> = self.ask_quarantine(request).await?;
         if let (Some(memory), Some(stored)) = (&self.http.transport.memory, &stored) {
-            memory.edit(|known| known.quarantine.clone_from(&stored.entries));
+            memory.edit(|known| {
+                known.quarantine.clone_from(&stored.quarantine.entries);
+                known.quarantine_signature.clone_from(&stored.signature);
+            });
         }
-        Ok(stored)
+        Ok(stored.map(|stored| stored.quarantine))
     }
 
     /// Returns the group's state according to the last lock request, or that request's error.

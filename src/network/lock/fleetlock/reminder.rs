@@ -2,9 +2,22 @@
 
 use std::{fmt, str::FromStr};
 
-use lockkeeper_core::{lock::semaphore::GroupSemaphore, quarantine::QuarantineEntry};
+use lockkeeper_core::{
+    lock::{
+        change::SemaphoreAdminOp,
+        halts::HUB_AUTHOR,
+        semaphore::{GroupHalt, GroupSemaphore},
+    },
+    quarantine::QuarantineEntry,
+};
 use lockkeeper_fleet::shared_settings::SharedSettings;
+use lockkeeper_host::clock;
 use serde::{Deserialize, Serialize};
+
+use super::wire::FLEET_LOCK_NONCE;
+
+/// The most holders that a group gets from what other machines remember.
+const MAX_HOLDERS_BY_HEARSAY: usize = 100;
 
 /// Identifies a state of the hub's store. An agent returns the newest that it has seen, so the hub
 /// learns if its store is behind that.
@@ -28,9 +41,13 @@ pub struct Reminder {
     pub group: String,
     /// That group's halts, its number of slots, and the holders that have no agent to speak for them.
     pub slots: Option<GroupSemaphore>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots_signature: Option<String>,
     /// The machine itself, if it holds a slot.
     pub holder: Option<ClientIdentity>,
     pub quarantine: Vec<QuarantineEntry>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quarantine_signature: Option<String>,
     /// The settings for that group, and the hub's signature of them.
     pub settings: Option<(SharedSettings, String)>,
 }
@@ -45,6 +62,42 @@ pub struct ClientIdentity {
     pub nonce: String,
     /// The client's host name; empty in requests that do not need it.
     pub name: String,
+}
+
+/// Returns what an agent remembers of its group at a hub.
+#[must_use]
+pub fn memorable_part(slots: &GroupSemaphore) -> GroupSemaphore {
+    let mut slots = slots.retain_halts(|halt| halt.by != HUB_AUTHOR);
+    // The hub keeps an agent's nonce there.
+    slots.holders.retain(|holder| holder.boot_id.is_empty());
+    GroupSemaphore { order: None, ..slots }
+}
+
+/// Returns the changes that add to `current` what it lacks of `remembered`.
+#[must_use]
+pub fn missing_in(current: &GroupSemaphore, remembered: GroupSemaphore) -> Vec<SemaphoreAdminOp> {
+    let restore_halt = |halt: &GroupHalt| {
+        let left = halt
+            .expires
+            .map(|at| u64::try_from(at.duration_since(clock::wall_clock_now()).as_secs()));
+        let for_secs = left.transpose().ok().filter(|secs| *secs != Some(0))?;
+        let is_missing =
+            halt.by != HUB_AUTHOR && !current.halts().any(|old| old.is_repeated_by(halt));
+        is_missing.then(|| SemaphoreAdminOp::Halt { halt: halt.clone(), for_secs })
+    };
+    let mut ops: Vec<_> = remembered.halts().filter_map(restore_halt).collect();
+    ops.extend(
+        (1..current.max)
+            .contains(&remembered.max)
+            .then_some(SemaphoreAdminOp::SetMax(remembered.max)),
+    );
+    let holders = remembered.holders.into_iter().filter(|holder| {
+        current.holder(&holder.node).is_none()
+            && (holder.is_manual() || holder.nonce == FLEET_LOCK_NONCE)
+    });
+    let room = MAX_HOLDERS_BY_HEARSAY.saturating_sub(current.holders.len());
+    ops.extend(holders.take(room).map(SemaphoreAdminOp::Restore));
+    ops
 }
 
 impl fmt::Display for StoreStamp {

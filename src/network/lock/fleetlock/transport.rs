@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{
+    HUB_MEMORY_FILE,
     access::{Access, HubAddress, short_digest},
     addresses::{AddressFile, Addresses},
     memory::HubMemory,
@@ -23,7 +24,8 @@ use super::{
     wire::{
         CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_ACCESS_URL_PATH, HUB_MARKER_HEADER,
         HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES, NEXT_ADDRESS_HEADER,
-        PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STORE_STAMP_HEADER,
+        PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STAMP_SIGNATURE_HEADER,
+        STORE_STAMP_HEADER,
     },
 };
 use crate::error::LockStoreError;
@@ -190,13 +192,14 @@ impl Transport {
         if let Some(token) = self.read_token().map_err(unusable)? {
             request = request.bearer_auth(token);
         }
-        let stamp = self.memory.as_ref().map(|memory| {
-            memory.stamp(&self.fleet_key()).map_or(NO_STAMP.to_owned(), |stamp| stamp.to_string())
-        });
+        let (stamp, signature) =
+            self.memory.as_ref().map(|memory| memory.stamp(&self.fleet_key())).unzip();
+        let stamp = stamp.map(|stamp| stamp.map_or(NO_STAMP.to_owned(), |stamp| stamp.to_string()));
         for (name, value) in [
             (CLIENT_NONCE_HEADER, caller.nonce.as_str()),
             (CLIENT_HOST_NAME_HEADER, &caller.name),
             (STORE_STAMP_HEADER, stamp.as_deref().unwrap_or_default()),
+            (STAMP_SIGNATURE_HEADER, &signature.flatten().unwrap_or_default()),
             (NEXT_ADDRESS_HEADER, latest_address.unwrap_or_default()),
         ] {
             if let Some(value) = HeaderValue::from_str(value).ok().filter(|v| !v.is_empty()) {
@@ -212,8 +215,23 @@ impl Transport {
         let stamp =
             header_text(response.headers(), STORE_STAMP_HEADER).and_then(|text| text.parse().ok());
         if let (Some(memory), Some(stamp)) = (&self.memory, stamp) {
-            memory
-                .note_stamp(stamp, path == HUB_REMINDER_URL_PATH && response.status().is_success());
+            let signature =
+                header_text(response.headers(), STAMP_SIGNATURE_HEADER).map(str::to_owned);
+            let was_reminded = path == HUB_REMINDER_URL_PATH && response.status().is_success();
+            memory.note_stamp(stamp, signature, was_reminded);
+        }
+        // Taken for another FleetLock server, a proxy would switch the quarantine and the freezes off.
+        let is_hub = is_from_hub(&response);
+        if let Some(memory) = &self.memory
+            && memory.note_server(&self.server.url, is_hub)
+            && !is_hub
+        {
+            let message = format!(
+                "{url}: {} is not an answer of the hub, but probably of a proxy. If another FleetLock \
+                 server has replaced the hub, delete /var/lib/lockkeeper/{HUB_MEMORY_FILE} and restart lockkeeperd",
+                response.status()
+            );
+            return Err(LockStoreError::Unreachable { message });
         }
         Ok(response)
     }

@@ -9,7 +9,7 @@ use lockkeeper_core::{
         history::LockHistoryEntry,
         semaphore::{LockGroupView, is_valid_lock_group_name},
     },
-    quarantine::QuarantineChange,
+    quarantine::{Quarantine, QuarantineChange},
 };
 use lockkeeper_fleet::{
     documents::DocumentId,
@@ -93,6 +93,8 @@ pub const CLIENT_HOST_NAME_HEADER: &str = "fleet-lock-name";
 pub const WAIT_HEADER: &str = "fleet-lock-wait";
 /// Hub extension: the header with a [`StoreStamp`](super::reminder::StoreStamp), in both directions.
 pub const STORE_STAMP_HEADER: &str = "fleet-lock-store";
+/// Hub extension: the header with the hub's signature of that stamp, in both directions.
+pub const STAMP_SIGNATURE_HEADER: &str = "fleet-lock-store-signature";
 /// Hub extension: the header with the digest of the hub's next address. A client returns it once it has
 /// stored that address.
 pub const NEXT_ADDRESS_HEADER: &str = "fleet-lock-next";
@@ -193,6 +195,9 @@ pub struct QueryOrChangeGroupResponse {
     /// The hub's signature of those, with which an agent can give them back after a loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<String>,
+    /// The same for the [part of the view](super::reminder::memorable_part) that an agent remembers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots_signature: Option<String>,
     /// What each holder is doing, by node id, if that was requested.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holders: BTreeMap<String, HolderActivity>,
@@ -242,6 +247,16 @@ pub enum QuarantineRequest {
     EndPassed,
     /// Asks for the names of the machines that know no quarantine.
     Ignoring,
+}
+
+/// The quarantine as the hub sends it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SignedQuarantine {
+    #[serde(flatten)]
+    pub quarantine: Quarantine,
+    /// The hub's signature of the entries, with which an agent can give them back after a loss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<String>,
 }
 
 /// The hub's response to a [`PublishNodeRecordRequest`].
