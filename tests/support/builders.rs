@@ -11,7 +11,7 @@ use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event},
-        policy::{Mode, Policy, RebootSchedule},
+        policy::{Mode, Policy, RebootSchedule, UnreadableSettings},
         rollback::RollbackRequest,
         state::{Job, Phase, PhaseEffectStatus, StagedPlan, State},
         step::Step,
@@ -114,6 +114,7 @@ pub fn policy(node: &str) -> Policy {
         continues_after_rollback: false,
         images_start_cycle: false,
         accepts_orders: true,
+        unreadable_settings: UnreadableSettings::default(),
         node: node.to_owned(),
         name: node.to_owned(),
     }

@@ -5,21 +5,28 @@
 //! configuration.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use jiff::{
+    Timestamp,
+    tz::{self, TimeZone},
+};
 use lockkeeper_core::{
+    cycle::policy::UnreadableSettings,
     lock::semaphore::is_valid_lock_group_name,
+    text::sanitize_and_truncate_line,
     window::{MaintenanceFreeze, MaintenanceWindow},
 };
 use lockkeeper_fleet::shared_settings::{SharedSetting, SharedSettings};
+use toml::de::DeValue;
 
 use super::{
     entries::table_list,
     error::ConfigErrors,
-    keys::keys,
+    keys::{Key, Section, keys},
     layers::{ConfigFileLayer, SHIPPED_DEFAULTS_PATH},
     merge::{Merged, merge_layers},
     origin::ValueOrigin,
@@ -55,6 +62,13 @@ keys! {
     }
 }
 
+/// It is a part of [`Settings`] that no file can set.
+impl Section for UnreadableSettings {
+    fn keys<const DOCS: bool>(&mut self, _prefix: &str) -> Vec<Key<'_>> {
+        Vec::new()
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum SharedSettingError {
     #[error("only window, freeze and packages.deny can be set for a group or the fleet")]
@@ -86,11 +100,13 @@ pub fn shared_settings_path(root: &Path) -> PathBuf {
     root.join("var/lib/lockkeeper-executor/shared-settings.json")
 }
 
-/// Reads the machine's copy. A missing or damaged one counts as empty, and the agent replaces it.
+/// Reads the machine's copy. A missing one is empty; a damaged one is `None`, and the agent replaces it.
 #[must_use]
-pub fn load_shared_settings(root: &Path) -> SharedSettings {
-    let text = fs::read(shared_settings_path(root)).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
+pub fn load_shared_settings(root: &Path) -> Option<SharedSettings> {
+    match fs::read(shared_settings_path(root)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Some(SharedSettings::default()),
+        text => serde_json::from_slice(&text.ok()?).ok(),
+    }
 }
 
 /// Checks a setting with the time zones of the machine at `root`.
@@ -98,12 +114,59 @@ pub fn check_shared_setting(
     setting: &SharedSetting,
     root: &Path,
 ) -> Result<(), SharedSettingError> {
-    let windows = read_setting(setting, &TimeZoneResolver::new(root))?.settings.windows;
-    let needed = ScheduleSettings::default().min_remaining;
-    if windows.iter().any(|window| window.length <= needed) {
-        return Err(SharedSettingError::ShortWindow(needed));
+    read_setting(setting, &TimeZoneResolver::new(root)).map(drop)
+}
+
+/// Returns `change` with the entries of the `old` settings that stay: all of them if it `adds`, and
+/// otherwise the freezes that may be in effect `now`, which only `config unset` ends.
+#[must_use]
+pub fn with_kept_entries(
+    change: &SharedSetting,
+    old: &SharedSettings,
+    adds: bool,
+    now: Timestamp,
+) -> SharedSetting {
+    let old = old.values.iter().find(|old| old.has_same_key(change));
+    let Some((old, new)) = old.and_then(|old| old.toml.as_deref()).zip(change.toml.as_deref())
+    else {
+        return change.clone();
+    };
+    let may_be_in_effect = |entry: &str| {
+        let alone = SharedSetting { toml: Some(format!("[{entry}]")), ..change.clone() };
+        let Ok(read) = read_setting(&alone, &TimeZoneResolver::new(Path::new("/"))) else {
+            return true;
+        };
+        let has_zone = read
+            .values
+            .iter()
+            .any(|value| value.key.ends_with("time_zone") && value.origin.location().is_some());
+        read.settings.freezes.iter().any(|freeze| {
+            // Without a zone, each machine uses its own.
+            let zone = |hours| {
+                if has_zone { freeze.zone.clone() } else { TimeZone::fixed(tz::offset(hours)) }
+            };
+            freeze.from <= zone(14).to_datetime(now).date()
+                && zone(-12).to_datetime(now).date() <= freeze.to
+        })
+    };
+    let (mut kept, new) = (split_list(old), split_list(new));
+    kept.retain(|entry| adds || (change.key == FREEZE && may_be_in_effect(entry)));
+    if kept.iter().all(|entry| new.contains(entry)) && !adds {
+        return change.clone();
     }
-    Ok(())
+    let added = new.into_iter().filter(|entry| !kept.contains(entry));
+    let all: Vec<&str> = kept.iter().copied().chain(added).collect();
+    SharedSetting { toml: Some(format!("[{}]", all.join(", "))), ..change.clone() }
+}
+
+/// Returns the text of each entry of a TOML list.
+fn split_list(toml: &str) -> Vec<&str> {
+    match DeValue::parse(toml).map(toml::Spanned::into_inner) {
+        Ok(DeValue::Array(entries)) => {
+            entries.iter().filter_map(|entry| toml.get(entry.span())).collect()
+        }
+        _ => vec![toml],
+    }
 }
 
 fn read_setting(
@@ -127,11 +190,15 @@ fn read_setting(
     let layer = ConfigFileLayer { path: Path::new(group).into(), text: format!("{key} = {toml}") };
     let mut errors = Vec::new();
     let merged = merge_layers(&[layer], zones, suggest::closest_or_all, &mut errors);
-    if errors.is_empty() {
-        Ok(merged)
-    } else {
-        Err(SharedSettingError::Value(ConfigErrors(errors)))
+    if !errors.is_empty() {
+        return Err(SharedSettingError::Value(ConfigErrors(errors)));
     }
+    let (merged, needed): (Merged<SharedKeys>, _) =
+        (merged, ScheduleSettings::default().min_remaining);
+    if merged.settings.windows.iter().any(|window| window.length <= needed) {
+        return Err(SharedSettingError::ShortWindow(needed));
+    }
+    Ok(merged)
 }
 
 /// Adds the copy at `root` to the `settings` and `values` that `layers` have made.
@@ -145,14 +212,30 @@ pub(crate) fn add_shared_settings(
         return;
     }
     let groups = &settings.lock.groups;
-    let mut shared = load_shared_settings(root).for_groups(groups).values;
+    let Some(copy) = load_shared_settings(root) else {
+        let why = format!(
+            "{} is damaged, and will be fetched again",
+            shared_settings_path(root).display()
+        );
+        settings.unreadable = UnreadableSettings { reasons: vec![why], has_denial: true };
+        return;
+    };
+    let mut shared = copy.for_groups(groups).values;
     // The first window wins: that of the machine's first group, and the fleet's only as the last.
     let place = |name: &String| groups.iter().position(|group| group == name);
     shared.sort_by_key(|setting| setting.group.as_ref().and_then(place).unwrap_or(usize::MAX));
     let mut has_window = has_chosen_window(layers, values);
     for setting in &shared {
-        let Ok(Merged { settings: read, values: shown, .. }) = read_setting(setting, zones) else {
-            continue;
+        let Merged { settings: read, values: shown, .. } = match read_setting(setting, zones) {
+            Ok(read) => read,
+            Err(SharedSettingError::Key) => continue,
+            Err(_) if setting.key == WINDOW && has_window => continue,
+            Err(why) => {
+                let why = format!("{} of {}: {why}", setting.key, setting.scope());
+                settings.unreadable.reasons.push(sanitize_and_truncate_line(&why, MAX_NAME_BYTES));
+                settings.unreadable.has_denial |= setting.key == DENY;
+                continue;
+            }
         };
         let source = format!("{}, set by {}", setting.scope(), setting.by);
         match setting.key.as_str() {

@@ -1,7 +1,9 @@
 //! Values that the whole fleet shares, each under a name of its own, in etcd or in a local store.
 
+use lockkeeper_config::shared::with_kept_entries;
 use lockkeeper_core::lock::semaphore::GroupViews;
 use lockkeeper_fleet::shared_settings::{SharedSetting, SharedSettings};
+use lockkeeper_host::clock;
 
 use super::{SlotStore, error::LockStoreError, stored::SharedValue};
 
@@ -43,7 +45,11 @@ impl SlotStore {
             (_, None) => Ok(self.read_value().await?.0),
             (_, Some(change)) => {
                 let full = |why| LockStoreError::Unusable { message: format!("{why}") };
-                self.update_value(|all: &mut SharedSettings| all.apply(change).map_err(full)).await
+                let apply = |all: &mut SharedSettings| {
+                    let change = with_kept_entries(change, all, false, clock::wall_clock_now());
+                    all.apply(&change).map_err(full)
+                };
+                self.update_value(apply).await
             }
         }
     }

@@ -281,6 +281,8 @@ impl Agent {
                         info!("the time zone has changed");
                         zone = found;
                         self.evaluate_config_again()?;
+                    } else if !self.settings.unreadable.reasons.is_empty() {
+                        self.retry_unreadable_settings()?;
                     }
                 }
                 _ = reload.recv() => self.reload_config()?,
@@ -476,7 +478,8 @@ impl Agent {
             self.last_store_poll = Some(at);
             let (reader, sender) = (self.group_reader(), self.sender.clone());
             tokio::spawn(async move {
-                let views = reader.read().await.map_err(|error| format_error_chain(&error));
+                let views = reader.read().await.map(|read| read.views);
+                let views = views.map_err(|error| format_error_chain(&error));
                 if needs_store || views.is_ok() {
                     let _ = sender.send(DriverInput::Event(Event::Store(views)));
                 }

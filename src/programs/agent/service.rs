@@ -111,7 +111,7 @@ impl AgentCallContext {
         let Some(reader) = self.snapshots.borrow().group_reader.clone() else { return };
         let views =
             match tokio::time::timeout(LOCK_STORE_READ_TIMEOUT, reader.read_or_go_on()).await {
-                Ok(views) => views.map_err(|e| format_error_chain(&e)),
+                Ok(read) => read.map(|read| read.views).map_err(|e| format_error_chain(&e)),
                 Err(_) => Err(format!("no answer within {} s", LOCK_STORE_READ_TIMEOUT.as_secs())),
             };
         let (reply, processed) = oneshot::channel();

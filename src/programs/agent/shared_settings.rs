@@ -36,6 +36,12 @@ pub struct GroupReader {
     fleet_file: PathBuf,
 }
 
+pub(super) struct GroupReading {
+    pub views: GroupViews,
+    /// Why the machine's copy of the settings is out of date.
+    pub failure: Option<String>,
+}
+
 impl GroupReader {
     pub(super) fn new(
         (bus, inputs): (&zbus::Connection, &UnboundedSender<DriverInput>),
@@ -58,9 +64,16 @@ impl GroupReader {
     }
 
     /// If the settings have changed, the driver gets that news before any that the caller sends.
-    pub(super) async fn read(&self) -> Result<GroupViews, LockStoreError> {
+    pub(super) async fn read(&self) -> Result<GroupReading, LockStoreError> {
         let (views, settings) = Box::pin(self.store.view_groups_and_settings(&self.groups)).await?;
-        let Some(new) = settings else { return Ok(views) };
+        let failure = match settings {
+            Some(settings) => self.update_copy(&settings).await.err(),
+            None => None,
+        };
+        Ok(GroupReading { views, failure })
+    }
+
+    async fn update_copy(&self, new: &SharedSettings) -> Result<(), String> {
         let _guard = ONE_AT_A_TIME.lock().await;
         let fleet = match &*self.store {
             SlotStore::FleetLock(hub) => hub.fleet_key(),
@@ -70,28 +83,25 @@ impl GroupReader {
         let is_same_fleet =
             std::fs::read_to_string(&self.fleet_file).is_ok_and(|from| from == fleet);
         // A store that has gone back to an old copy must not lift a freeze.
-        if is_same_fleet && new.changed < old.changed {
-            return Ok(views);
+        if is_same_fleet && old.as_ref().is_some_and(|old| new.changed < old.changed) {
+            return Ok(());
         }
-        if new.values != old.values {
-            let failure =
-                self.hand_to_executor(&new).await.err().map(|error| format_error_chain(&error));
-            let has_failed = failure.is_some();
-            let _ = self.inputs.send(DriverInput::SharedSettings(failure));
-            if has_failed {
-                return Ok(views);
-            }
+        if old.is_none_or(|old| new.values != old.values) {
+            let stored =
+                self.hand_to_executor(new).await.map_err(|error| format_error_chain(&error));
+            let _ = self.inputs.send(DriverInput::SharedSettings(stored.clone().err()));
+            stored?;
         }
         if !is_same_fleet && new.changed.is_some() {
             // Without the file, an old copy is taken for the truth, which is no reason to stop.
             let _ = state_file::replace_file_atomically(&self.fleet_file, fleet.as_bytes(), 0o640);
         }
-        Ok(views)
+        Ok(())
     }
 
     /// Like [`Self::read`], but finishes even if the future is dropped, so that the driver learns of
     /// every copy that the executor has stored.
-    pub(super) async fn read_or_go_on(self) -> Result<GroupViews, LockStoreError> {
+    pub(super) async fn read_or_go_on(self) -> Result<GroupReading, LockStoreError> {
         let read = tokio::spawn(async move { self.read().await }).await;
         read.unwrap_or_else(|error| Err(LockStoreError::Unreachable { message: error.to_string() }))
     }

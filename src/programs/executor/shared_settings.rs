@@ -8,25 +8,23 @@ use std::{
 };
 
 use lockkeeper_api::error::Error;
-use lockkeeper_config::shared::{SHARED_KEYS, check_shared_setting, shared_settings_path};
-use lockkeeper_core::lock::semaphore::MAX_GROUPS_PER_NODE;
+use lockkeeper_config::shared::shared_settings_path;
 use lockkeeper_fleet::shared_settings::SharedSettings;
 use lockkeeper_host::state_file;
+
+/// Well above what a store keeps.
+const MAX_COPY_BYTES: usize = 1 << 20;
 
 pub(crate) fn replace_copy(root: &Path, new: SharedSettings) -> Result<(), Error> {
     let new =
         SharedSettings { changed: new.changed, values: new.values, ..SharedSettings::default() };
-    if new.values.len() > SHARED_KEYS.len() * (MAX_GROUPS_PER_NODE + 1) {
-        return Err(Error::InvalidArgument("too many settings".to_owned()));
-    }
-    for setting in &new.values {
-        check_shared_setting(setting, root)
-            .map_err(|why| Error::InvalidArgument(format!("{}: {why}", setting.scope())))?;
-    }
+    // Each value is checked when it is read, so that one bad value does not void the others.
+    let text = serde_json::to_vec_pretty(&new).ok().filter(|text| text.len() <= MAX_COPY_BYTES);
+    let text = text.ok_or_else(|| Error::InvalidArgument("too many settings".to_owned()))?;
     let path = shared_settings_path(root);
     // Like the configuration, it is read by the agent and by every user's `rebootctl`.
     let write = || {
-        state_file::replace_file_atomically(&path, &serde_json::to_vec_pretty(&new)?, 0o644)?;
+        state_file::replace_file_atomically(&path, &text, 0o644)?;
         fs::set_permissions(&path, Permissions::from_mode(0o644))
     };
     write().map_err(|error| Error::Failed(format!("cannot write {}: {error}", path.display())))

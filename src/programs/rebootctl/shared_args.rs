@@ -9,13 +9,17 @@ use crate::etcd_args::LockSelectorArgs;
 pub enum SharedCommand {
     /// Set the windows, freezes or denied packages of a group or of the fleet
     Set {
-        /// The key. Its earlier value for this group or the fleet is replaced.
+        /// The key. Its earlier value for this group or the fleet is replaced, except a freeze that is
+        /// in effect: only `unset` ends that.
         #[arg(id = "setting", value_name = "KEY", value_parser = SHARED_KEYS)]
         key: String,
         /// Windows ("sun 03:00-05:00", or "any"), dates (2026-12-20..2027-01-03), or names of
         /// packages ("postgresql-*").
         #[arg(required = true, value_name = "VALUE")]
         values: Vec<String>,
+        /// Add the values to the earlier ones.
+        #[arg(long)]
+        add: bool,
         /// The time zone of the windows or dates (default: that of each machine).
         #[arg(long, value_name = "ZONE")]
         time_zone: Option<String>,

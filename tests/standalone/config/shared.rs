@@ -1,6 +1,12 @@
 //! Tests how the settings of a group and of the fleet combine with a machine's own.
 
-use lockkeeper_config::{LoadedConfig, shared::DEFAULT_WINDOWS};
+use jiff::Timestamp;
+use lockkeeper_config::{
+    LoadedConfig,
+    shared::{DEFAULT_WINDOWS, with_kept_entries},
+};
+use lockkeeper_core::cycle::policy::UnreadableSettings;
+use lockkeeper_fleet::shared_settings::{SharedSetting, SharedSettings};
 use serde_json::json;
 
 use super::{ETC_CONFIG, TestRoot};
@@ -92,8 +98,57 @@ fn freezes_and_denials_add_up_and_nothing_else_can_be_set() {
     let mut expected = load(&[(INIT, &own)], &[]).1.settings;
     expected.packages.deny.push("b*".to_owned());
     expected.freezes.clone_from(&loaded.settings.freezes);
+    assert_eq!(loaded.settings.unreadable.reasons.len(), 1);
+    expected.unreadable =
+        UnreadableSettings { has_denial: true, ..loaded.settings.unreadable.clone() };
     assert_eq!(loaded.settings, expected);
 
     machine.write(COPY, "{\"values\": [");
-    assert_eq!(machine.load().unwrap().settings.packages.deny, ["a"]);
+    let damaged = machine.load().unwrap().settings;
+    assert_eq!(
+        (damaged.packages.deny, damaged.unreadable.has_denial),
+        (vec!["a".to_owned()], true)
+    );
+}
+
+#[test]
+fn a_setting_that_cannot_be_read_is_noted_and_voids_no_other() {
+    let freeze = "[{ from = 2026-12-20, to = 2026-12-21, time_zone = \"Mars/Olympus\" }]";
+    let settings =
+        load(&[], &[(Some("web"), "freeze", freeze), (None, "packages.deny", "[\"b\"]")])
+            .1
+            .settings;
+    assert_eq!(settings.packages.deny, ["b"]);
+    assert!(
+        settings.unreadable.reasons[0].starts_with("freeze of group web")
+            && !settings.unreadable.has_denial
+    );
+}
+
+#[test]
+fn setting_a_freeze_keeps_the_one_in_effect_and_adding_keeps_all() {
+    let now: Timestamp = "2026-12-15T12:00:00Z".parse().unwrap();
+    let freezes = |days: &[u8]| {
+        let entries: Vec<_> = days
+            .iter()
+            .map(|day| format!("{{ from = 2026-12-{day}, to = 2026-12-{day} }}"))
+            .collect();
+        let toml = (!days.is_empty()).then(|| format!("[{}]", entries.join(", ")));
+        SharedSetting {
+            group: None,
+            key: "freeze".to_owned(),
+            toml,
+            by: "alice".to_owned(),
+            at: now,
+        }
+    };
+    let old = SharedSettings { values: vec![freezes(&[10, 15, 20])], ..SharedSettings::default() };
+    for (days, adds, expected) in [
+        (&[24][..], false, &[15, 24][..]),
+        (&[24, 15], false, &[24, 15]),
+        (&[20, 24], true, &[10, 15, 20, 24]),
+        (&[], false, &[]),
+    ] {
+        assert_eq!(with_kept_entries(&freezes(days), &old, adds, now), freezes(expected));
+    }
 }

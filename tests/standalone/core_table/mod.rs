@@ -32,4 +32,5 @@ mod rollback;
 mod situations;
 mod startup_wait;
 mod suggestions;
+mod unreadable_settings;
 mod verdicts;

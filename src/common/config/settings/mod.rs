@@ -6,6 +6,7 @@ mod lock;
 mod updates;
 
 use lockkeeper_core::{
+    cycle::policy::UnreadableSettings,
     digest::encode_hex,
     lock::semaphore::ETCD_MEMBERS_GROUP,
     window::{MaintenanceFreeze, MaintenanceSchedule, MaintenanceWindow},
@@ -64,6 +65,7 @@ keys! {
         /// [Probes](health.md#probes): any number. Each has one of `http`, `tcp` and `command`, and
         /// must succeed for the machine to be healthy.
         probes as "probe": Vec<HealthProbe> = Vec::new(), table_list(build_probe);
+        unreadable: UnreadableSettings;
     }
 }
 

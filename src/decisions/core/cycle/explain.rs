@@ -66,6 +66,7 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
     let waiting = [data_steps_verdict(state), state.containers.waiting_verdict()];
     let mut also: Vec<Verdict> = [
         state.preparation.problem.clone(),
+        policy.unreadable_settings.verdict(),
         lock_store_unreachable_verdict(state),
         reboot_need_unknown_verdict(state),
         ineffective_reboot_verdict(state),

@@ -268,6 +268,13 @@ pub fn may_stay_queued(state: &State, policy: &Policy, now: Now, job: &Job) -> R
             ));
         }
     }
+    let may_be_denied =
+        policy.unreadable_settings.has_denial && job.plan.is_some() && !job.is_rollback();
+    if let Some(why) =
+        policy.unreadable_settings.verdict().filter(|_| !job.immediate || may_be_denied)
+    {
+        return Err(why);
+    }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
         return Err(hold_off.why.clone());
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use super::verdict::{Verdict, VerdictCode};
 use crate::window::MaintenanceSchedule;
 
 /// Whether the agent may start cycles.
@@ -39,6 +40,7 @@ pub struct Policy {
     pub mode: Mode,
     /// The maintenance windows and freezes.
     pub schedule: MaintenanceSchedule,
+    pub unreadable_settings: UnreadableSettings,
     pub reboots: RebootSchedule,
     /// How long a reboot may be pending before it is a problem; zero for no limit.
     pub reboot_overdue_after: Duration,
@@ -74,6 +76,26 @@ pub struct Policy {
     pub node: String,
     /// This node's host name, for messages.
     pub name: String,
+}
+
+/// The windows, freezes and denials of the fleet that apply to this machine, but that it cannot read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnreadableSettings {
+    /// One for each setting.
+    pub reasons: Vec<String>,
+    /// A denial also binds a request that ignores the schedule.
+    pub has_denial: bool,
+}
+
+impl UnreadableSettings {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        let text = format!(
+            "no cycle begins, because a setting of the fleet cannot be read here ({}): correct it with \
+             `rebootctl config set`, or install what it needs",
+            self.reasons.first()?
+        );
+        Some(Verdict::new(VerdictCode::ConfigurationPending, text))
+    }
 }
 
 /// When the machine may reboot without an administrator's request.

@@ -49,6 +49,19 @@ impl Agent {
         self.evaluate_config_again()
     }
 
+    /// Takes over the fleet's settings that have become readable, for example with a new time zone file.
+    pub(super) fn retry_unreadable_settings(&mut self) -> Result<(), AgentError> {
+        match self.sources.parse_and_validate(&self.paths.config_root) {
+            Ok(loaded)
+                if loaded.settings.unreadable != self.settings.unreadable
+                    && self.pending_settings.is_none() =>
+            {
+                self.activate_settings(loaded.settings)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Recomputes the settings for a new time zone, or new settings of the fleet. Uses the files as
     /// last loaded, so edits that have not been reloaded do not take effect.
     pub(super) fn evaluate_config_again(&mut self) -> Result<(), AgentError> {

@@ -31,6 +31,7 @@ use crate::{
     network,
     omaha::OmahaHandle,
     publisher::NodeRecordPublisher,
+    shared_settings::GroupReader,
 };
 
 /// Timeout for verifying the staged packages and requesting a reboot, long enough for a whole point
@@ -76,6 +77,7 @@ pub(super) struct EffectContext {
     /// Every group in which this node may hold a slot, including the group for etcd members.
     pub(super) lock_groups: Vec<String>,
     pub(super) quarantine: QuarantineMemory,
+    pub(super) group_reader: Option<GroupReader>,
 }
 
 pub(super) type EffectResult = Result<EffectOutcome, EffectError>;

@@ -15,8 +15,7 @@ use lockkeeper_core::{
         event::EffectOutcome,
         gate,
         hook::HookPoint,
-        state::State,
-        state::{Job, JobPurpose},
+        state::{Job, JobPurpose, State},
     },
     error::format_error_chain,
     health::{Evidence, StartingWorkload},
@@ -108,6 +107,11 @@ pub(super) async fn check_blockers_holding_lock(
             CycleBlockerKind::Work,
             cancel_downloads(&context).await?,
         ));
+        if let Some(reader) = context.group_reader.clone()
+            && let Some(why) = reader.read_or_go_on().await?.failure
+        {
+            return Err(EffectError::SettingsNotStored(why));
+        }
         // Check the plan again: a download that has just finished may have replaced it.
         blockers.push(check_executor_refusal(&context, job).await);
         context.read_quarantine().await?;

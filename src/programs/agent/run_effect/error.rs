@@ -12,6 +12,8 @@ use crate::{canary::CanaryError, executor_calls::ExecutorCallError};
 /// Why an effect failed. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EffectError {
+    #[error("the fleet's freezes and denials cannot be stored: {0}")]
+    SettingsNotStored(String),
     #[error(transparent)]
     Call(#[from] ExecutorCallError),
     #[error(transparent)]

@@ -156,6 +156,7 @@ impl EffectRunner {
             groups: settings.lock.groups.clone(),
             lock_groups: settings.lock_groups(),
             quarantine: state.quarantine.clone(),
+            group_reader: self.group_reader.clone(),
         };
         if !state.may_check_for_updates() {
             self.abort_update_check_and_staging();
@@ -382,7 +383,7 @@ impl EffectRunner {
         if let Some(old) = self.acquire_task.take() {
             old.abort();
         }
-        let (inputs, reader) = (self.inputs.clone(), self.group_reader.clone());
+        let inputs = self.inputs.clone();
         self.acquire_task = Some(tokio::spawn(async move {
             let report_view = |view: Result<_, LockStoreError>| {
                 let view = view.map_err(|error| format_error_chain(&error));
@@ -391,8 +392,8 @@ impl EffectRunner {
             let groups = context.lock_groups_to_queue_in(&report_view).await;
             let outcome = match context.store.acquire_slots(&groups, &claim, report_view).await {
                 Ok(_token) => {
-                    // A freeze or a denial from the last minute must still keep the update back.
-                    if let Some(reader) = reader {
+                    // The job is chosen next, so it should leave out what was denied in the last minute.
+                    if let Some(reader) = context.group_reader.clone() {
                         let _ = tokio::time::timeout(SETTINGS_READ_TIMEOUT, reader.read_or_go_on())
                             .await;
                     }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use lockkeeper_config::shared::check_shared_setting;
+use lockkeeper_config::shared::{check_shared_setting, with_kept_entries};
 use lockkeeper_core::text::{format_utc, sanitize_to_one_line};
 use lockkeeper_fleet::shared_settings::SharedSetting;
 use lockkeeper_host::clock;
@@ -20,11 +20,11 @@ use crate::{
 
 pub(super) async fn run_shared_command(command: SharedCommand) -> Result<u8, CliError> {
     match command {
-        SharedCommand::Set { key, values, time_zone, reason, scope } => {
+        SharedCommand::Set { key, values, add, time_zone, reason, scope } => {
             let toml = value_as_toml(&key, &values, time_zone.as_deref(), reason.as_deref())?;
-            change_setting(key, Some(toml), scope).await
+            change_setting(key, Some(toml), add, scope).await
         }
-        SharedCommand::Unset { key, scope } => change_setting(key, None, scope).await,
+        SharedCommand::Unset { key, scope } => change_setting(key, None, false, scope).await,
         SharedCommand::Shared { json, target } => {
             let mut values =
                 LockConnection::from_target(&target).store()?.shared_settings(None).await?.values;
@@ -78,21 +78,29 @@ fn value_as_toml(
 async fn change_setting(
     key: String,
     toml: Option<String>,
+    adds: bool,
     scope: SharedScope,
 ) -> Result<u8, CliError> {
     let SharedScope { json, target, .. } = scope;
-    let change = SharedSetting {
+    let asked = SharedSetting {
         group: target.group.clone(),
         key,
         toml,
         by: admin_identity()?,
         at: clock::wall_clock_now(),
     };
-    check_shared_setting(&change, Path::new("/"))
-        .map_err(|why| CliError::Failed(format!("{why}; nothing was changed")).on_one_line())?;
+    let check = |setting| {
+        check_shared_setting(setting, Path::new("/"))
+            .map_err(|why| CliError::Failed(format!("{why}; nothing was changed")).on_one_line())
+    };
+    check(&asked)?;
     let connection = LockConnection::from_target(&target);
     let store = connection.store()?;
+    // The agent first gives back what a restored store lacks.
+    connection.refresh_agent().await;
     let before = store.shared_settings(None).await?;
+    let change = with_kept_entries(&asked, &before, adds, asked.at);
+    check(&change)?;
     let after = store.shared_settings(Some(&change)).await?;
     connection.refresh_agent().await;
     let old = before
@@ -107,6 +115,11 @@ async fn change_setting(
     };
     if let Some(old) = old.filter(|old| Some(*old) != change.toml.as_ref()) {
         text = format!("{text}it was {}\n", sanitize_to_one_line(old));
+    }
+    if change != asked && !adds {
+        text.push_str(
+            "a freeze that is in effect has stayed: `rebootctl config unset freeze` ends it\n",
+        );
     }
     if let (Some(group), Some(_), Ok(fleet)) =
         (&change.group, &change.toml, store.read_fleet().await)
