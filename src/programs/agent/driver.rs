@@ -488,7 +488,13 @@ impl Agent {
     }
 
     fn group_reader(&self) -> GroupReader {
-        GroupReader::new((&self.bus, &self.sender), &self.store, &self.settings, &self.paths)
+        GroupReader::new(
+            (&self.bus, &self.sender),
+            &self.store,
+            &self.settings,
+            &self.paths,
+            &self.policy,
+        )
     }
 
     /// Marks slot holders as overdue in the lock store once they exceed their expected duration.

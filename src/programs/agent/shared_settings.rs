@@ -7,10 +7,14 @@ use std::{
 
 use lockkeeper_api::{Json, executor::ExecutorProxy};
 use lockkeeper_config::{settings::Settings, shared::load_shared_settings};
-use lockkeeper_core::{error::format_error_chain, lock::semaphore::GroupViews};
+use lockkeeper_core::{
+    cycle::policy::Policy, error::format_error_chain, lock::semaphore::GroupViews,
+};
 use lockkeeper_fleet::shared_settings::SharedSettings;
 use lockkeeper_host::state_file;
-use lockkeeper_lock::{LockStoreError, SlotStore, fleetlock::access::short_digest};
+use lockkeeper_lock::{
+    LockStoreError, SlotStore, etcd::recovery::EtcdMemory, fleetlock::access::short_digest,
+};
 use tokio::sync::{Mutex, mpsc::UnboundedSender};
 
 use super::{
@@ -21,6 +25,7 @@ use super::{
 
 /// Names the fleet that the copy is from, in the state directory.
 const FLEET_FILE: &str = "shared-settings-from";
+const ETCD_MEMORY_FILE: &str = "etcd-memory.json";
 
 /// Keeps an older reading from being stored after a newer one.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
@@ -31,7 +36,7 @@ pub struct GroupReader {
     inputs: UnboundedSender<DriverInput>,
     store: Arc<SlotStore>,
     groups: Vec<String>,
-    etcd_key: String,
+    etcd: EtcdMemory,
     config_root: PathBuf,
     fleet_file: PathBuf,
 }
@@ -48,16 +53,23 @@ impl GroupReader {
         store: &Arc<SlotStore>,
         settings: &Settings,
         paths: &AgentPaths,
+        policy: &Policy,
     ) -> Self {
         Self {
             bus: bus.clone(),
             inputs: inputs.clone(),
             store: Arc::clone(store),
             groups: settings.lock_groups(),
-            etcd_key: short_digest(&format!(
-                "{:?}{}",
-                settings.etcd.endpoints, settings.etcd.prefix
-            )),
+            etcd: EtcdMemory {
+                file: paths.state_dir.join(ETCD_MEMORY_FILE),
+                fleet: short_digest(&format!(
+                    "{:?}{}",
+                    settings.etcd.endpoints, settings.etcd.prefix
+                )),
+                node: policy.node.clone(),
+                name: policy.name.clone(),
+                groups: settings.lock_groups(),
+            },
             config_root: paths.config_root.clone(),
             fleet_file: Path::join(&paths.state_dir, FLEET_FILE),
         }
@@ -65,6 +77,10 @@ impl GroupReader {
 
     /// If the settings have changed, the driver gets that news before any that the caller sends.
     pub(super) async fn read(&self) -> Result<GroupReading, LockStoreError> {
+        if let SlotStore::Etcd(etcd) = &*self.store {
+            let _guard = ONE_AT_A_TIME.lock().await;
+            Box::pin(self.etcd.compare(etcd)).await?;
+        }
         let (views, settings) = Box::pin(self.store.view_groups_and_settings(&self.groups)).await?;
         let failure = match settings {
             Some(settings) => self.update_copy(&settings).await.err(),
@@ -77,7 +93,7 @@ impl GroupReader {
         let _guard = ONE_AT_A_TIME.lock().await;
         let fleet = match &*self.store {
             SlotStore::FleetLock(hub) => hub.fleet_key(),
-            SlotStore::Etcd(_) | SlotStore::Local(_) => self.etcd_key.clone(),
+            SlotStore::Etcd(_) | SlotStore::Local(_) => self.etcd.fleet.clone(),
         };
         let old = load_shared_settings(&self.config_root);
         let is_same_fleet =

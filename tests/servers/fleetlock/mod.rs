@@ -19,6 +19,7 @@ mod program;
 mod protocol;
 mod records;
 mod reminders;
+mod restored_etcd;
 mod rights;
 mod secrets;
 mod view;

@@ -67,6 +67,7 @@ mod overview;
 mod poll;
 mod predecessor;
 mod quorum;
+pub mod recovery;
 mod route;
 mod snapshot;
 mod tls;

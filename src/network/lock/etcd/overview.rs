@@ -90,9 +90,17 @@ impl EtcdStore {
     }
 
     pub(crate) async fn count_client_records(&self) -> Result<usize, LockStoreError> {
-        let (prefix, all) =
-            (self.keys.hub_client_records_prefix(), GetOptions::new().with_prefix());
-        let found = self.pool.get_key_range(&prefix, all.with_count_only()).await?;
+        self.count_keys(&self.keys.hub_client_records_prefix()).await
+    }
+
+    /// Counts the machines that use etcd directly.
+    pub(crate) async fn count_node_records(&self) -> Result<usize, LockStoreError> {
+        self.count_keys(&self.keys.nodes_prefix()).await
+    }
+
+    async fn count_keys(&self, prefix: &str) -> Result<usize, LockStoreError> {
+        let all = GetOptions::new().with_prefix().with_count_only();
+        let found = self.pool.get_key_range(prefix, all).await?;
         Ok(usize::try_from(found.count()).unwrap_or_default())
     }
 

@@ -24,7 +24,7 @@ use lockkeeper_core::{
     reboot::kernel_trial::boot_check,
 };
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
-use lockkeeper_lock::SlotStore;
+use lockkeeper_lock::{LockStoreError, SlotStore, etcd::recovery::recovery_halt_reason};
 use lockkeeper_systemd::Systemd;
 use lockkeeper_workloads::remote_commands::Callers;
 use tracing::{info, warn};
@@ -43,6 +43,7 @@ use crate::{
     },
     quarantine::STORE_TIMEOUT,
     rollback,
+    shared_settings::GroupReading,
 };
 
 /// How long before the disruption logged-in users get their last warning.
@@ -107,10 +108,12 @@ pub(super) async fn check_blockers_holding_lock(
             CycleBlockerKind::Work,
             cancel_downloads(&context).await?,
         ));
-        if let Some(reader) = context.group_reader.clone()
-            && let Some(why) = reader.read_or_go_on().await?.failure
-        {
-            return Err(EffectError::SettingsNotStored(why));
+        if let Some(reader) = context.group_reader.clone() {
+            let GroupReading { views, failure } = reader.read_or_go_on().await?;
+            failure.map_or(Ok(()), |why| Err(EffectError::SettingsNotStored(why)))?;
+            if let Some(why) = recovery_halt_reason(&views) {
+                return Err(LockStoreError::Unreachable { message: why.to_owned() }.into());
+            }
         }
         // Check the plan again: a download that has just finished may have replaced it.
         blockers.push(check_executor_refusal(&context, job).await);
