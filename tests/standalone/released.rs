@@ -132,9 +132,11 @@ fn agent_resumes_from_every_phase_stored_by_a_release() {
 
 #[test]
 fn workload_records_and_plans_from_releases_still_load() {
+    // Not every release writes this file in a cycle without container images.
+    parse_all_losslessly::<journal::ContainerUpdateJournal>(Path::new(FIXTURES), "recreated.json");
     for release in release_dirs() {
         parse_all_losslessly::<WorkloadRecord>(&release, "record.json");
-        parse_all_losslessly::<journal::ContainerUpdateJournal>(&release, "recreated.json");
+
         let documents: [(&str, PlanDocumentCheck); 6] = [
             ("plan.json", |layout, id| plans::load_stored_plan(layout, id).unwrap().id == *id),
             ("chosen.json", |layout, id| plans::selection_rules_id(layout, id).unwrap().is_some()),
