@@ -79,5 +79,13 @@ pub(super) fn build_rollback_request(
         MAX_PACKAGES_IN_ROLLBACK_REASON,
     );
     let reason = format!("rollback of {names}, requested by {by}");
-    Ok(RollbackRequest { plan, reason, at: clock::wall_clock_now(), until, now, refused: None })
+    Ok(RollbackRequest {
+        plan,
+        reason,
+        at: clock::wall_clock_now(),
+        until,
+        now,
+        refused: None,
+        automatic: false,
+    })
 }

@@ -13,8 +13,7 @@ use lockkeeper_core::{
     },
     health::{Evidence, HealthReport, StartingWorkload},
     lock::semaphore::{GroupSemaphore, LockGroupView},
-    packages::named::NamedPackages,
-    packages::{plan::Plan, unfinished::UnfinishedPackages},
+    packages::{named::NamedPackages, plan::Plan, unfinished::UnfinishedPackages},
     quarantine::Lift,
 };
 use support::builders::{NIGHT, SELECTION_RULES_ID, done, plan, rollback_request, wall};
@@ -76,6 +75,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("images pulled", pulled(&["shop"])),
         ("old code unknown", Event::OldCode(None)),
         ("names matched", Event::NamesMatched(NamedPackages::default())),
+        ("no late failure", Event::LateFailure(None)),
         ("stale drained", done(STALE_EFFECT_ID, EffectOutcome::Drained)),
     ]
 }

@@ -23,6 +23,7 @@ mod failures;
 mod fleet;
 mod golden;
 mod invariants;
+mod late_failure;
 mod manual;
 mod quarantine;
 mod reboots;

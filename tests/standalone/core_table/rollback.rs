@@ -24,7 +24,7 @@ use support::builders::{
     rollback_request, staged_state, wall,
 };
 
-fn noon() -> Now {
+pub fn noon() -> Now {
     now(NOON, 1000)
 }
 
@@ -33,21 +33,21 @@ fn quick_policy() -> Policy {
 }
 
 /// Handles `event` outside the maintenance window, and asserts the invariants.
-fn handle_event(state: &State, event: Event) -> Step {
+pub fn handle_event(state: &State, event: Event) -> Step {
     let (policy, answered) = (quick_policy(), completes_running_effect(state, &event));
     let result = step(state, &policy, noon(), event);
     assert_eq!(check_step_invariants(state, &result, &policy, noon(), answered), Ok(()));
     result
 }
 
-fn complete_effect(state: &State, outcome: EffectOutcome) -> Step {
+pub fn complete_effect(state: &State, outcome: EffectOutcome) -> Step {
     let PhaseEffectStatus::Running { id, .. } = state.task else {
         panic!("no effect is running: {state:?}")
     };
     handle_event(state, done(id, outcome))
 }
 
-fn probed(blockers: Vec<BlockerProbeResult>) -> EffectOutcome {
+pub fn probed(blockers: Vec<BlockerProbeResult>) -> EffectOutcome {
     EffectOutcome::Probed { inhibitors: Evidence::No, quorum: Evidence::No, blockers }
 }
 
@@ -87,7 +87,7 @@ pub fn advance_to_phase(phase: &str) -> State {
     state
 }
 
-fn explanation_text(state: &State) -> String {
+pub fn explanation_text(state: &State) -> String {
     let explanation = explain_agent_state(state, &quick_policy(), noon());
     let all = explanation.also.iter().chain([&explanation.verdict]);
     all.map(|verdict| format!("{}: {}", verdict.code, verdict.text)).collect::<Vec<_>>().join("\n")

@@ -45,6 +45,8 @@ fn event_of(command: &str, state: &State) -> Option<Event> {
         "cancel" => Event::Admin(AdminRequest::Cancel),
         "apply" => Event::Admin(AdminRequest::Apply),
         "reboot" => Event::Admin(AdminRequest::Reboot { now }),
+        // Between cycles, the executor keeps what was accepted.
+        "accept" if state.phase.name() == "steady" => return None,
         "accept" => Event::Accept(events::acceptance(command.ends_with("--allow"))),
         "allow" => Event::Allow(plan(0).id),
         "rollback" => {

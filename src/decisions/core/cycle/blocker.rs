@@ -48,6 +48,10 @@ pub enum CycleBlockerKind {
     ConfigTest,
     /// The kernel that the next boot starts would not boot.
     Kernel,
+    /// Too few machines of a group would stay in service.
+    Group,
+    /// Another machine is the first to try a version.
+    FirstTrial,
 }
 
 impl CycleBlockerKind {
@@ -66,6 +70,8 @@ impl CycleBlockerKind {
             }
             Self::ConfigTest => Verdict::new(VerdictCode::ConfigTestFailed, text),
             Self::Kernel => boot_refusal_verdict(text),
+            Self::Group => Verdict::new(VerdictCode::GroupDegraded, text),
+            Self::FirstTrial => Verdict::new(VerdictCode::FirstTrial, text),
             Self::Clock => Verdict::new(VerdictCode::ClockUnset, text),
             Self::Trial => Verdict::new(VerdictCode::ImageTried, text),
             Self::Power => Verdict::new(VerdictCode::OnBattery, format!("on battery: {text}")),
@@ -95,6 +101,7 @@ impl CycleBlockerKind {
             Self::Rollback => "whether the update can be rolled back",
             Self::ConfigTest => "whether all services could start again",
             Self::Kernel => "whether the next kernel can boot",
+            Self::Group | Self::FirstTrial => "what the other machines are doing",
             Self::Clock => "whether the clock is synchronised",
             Self::Trial => "whether an image is being tried manually",
             Self::Power => "whether the machine runs on battery",

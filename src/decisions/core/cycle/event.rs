@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     blocker::BlockerProbeResult, command::RunCommandEvent, containers::AvailableContainerUpdates,
     effect::EffectId, job::FailureAcceptance, quarantine::QuarantineReceipt,
-    request::InstallRequest, rollback::RollbackRequest,
+    request::InstallRequest, rollback::RollbackRequest, service::LateFailure,
 };
 use crate::{
     health::{Evidence, HealthReport, StartingWorkload},
@@ -56,6 +56,8 @@ pub enum Event {
     Packages(UnfinishedPackages),
     /// The packages whose old code still runs have been looked for; `None` if that has failed.
     OldCode(Option<OldCode>),
+    /// The services of the last update have been looked at.
+    LateFailure(Option<Box<LateFailure>>),
     /// A check for named packages has found which ones the names mean.
     NamesMatched(NamedPackages),
     /// Container images have been pulled.

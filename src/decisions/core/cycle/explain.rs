@@ -67,6 +67,7 @@ pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExp
     let mut also: Vec<Verdict> = [
         state.preparation.problem.clone(),
         policy.unreadable_settings.verdict(),
+        late_failure_verdict(state),
         lock_store_unreachable_verdict(state),
         reboot_need_unknown_verdict(state),
         ineffective_reboot_verdict(state),
@@ -214,6 +215,12 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
     }
 }
 
+fn late_failure_verdict(state: &State) -> Option<Verdict> {
+    // A cycle may be changing just what has failed.
+    let open = state.late_failure.as_ref().filter(|_| state.phase.job_holding_slot().is_none())?;
+    Some(open.failure.verdict(gate::pending_rollback(state).is_some()))
+}
+
 fn name_cycle_failure(job: &Job) -> &'static str {
     match job.purpose {
         JobPurpose::Rollback => "the rollback failed",
@@ -326,6 +333,9 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
         let text = "the staged update will not be installed, because it was selected under different [packages] or \
             [canary] settings; the next check replaces it";
         return Verdict::new(VerdictCode::RulesChanged, text);
+    }
+    if let Some(failure) = late_failure_verdict(state) {
+        return failure;
     }
     if let Some(problem) = &state.preparation.problem {
         return problem.clone();

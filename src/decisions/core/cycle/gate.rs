@@ -47,6 +47,7 @@ pub fn pending_job(state: &State, policy: &Policy) -> Option<Job> {
         .map(|staged| &staged.plan)
         .filter(|plan| !state.denied.contains_key(&plan.id) && !is_staged_plan_quarantined(state));
     let plan = plan.filter(|_| deferral::deferred_plan(state, policy).is_none());
+    let plan = plan.filter(|_| !is_staged_plan_held(state));
     let pending = pending_reboot_reasons(state)
         .filter(|_| state.reboot_deferral.is_none() || request.is_some());
     let repairs = state.repairs.is_repair_due();
@@ -116,6 +117,21 @@ pub(crate) fn is_staged_plan_quarantined(state: &State) -> bool {
         .staged
         .as_ref()
         .is_some_and(|staged| state.quarantine.plan_refusal(&staged.plan).is_some())
+}
+
+/// Returns whether the staged plan waits for the end of a late failure.
+pub(crate) fn is_staged_plan_held(state: &State) -> bool {
+    let both = state.staged.as_ref().zip(state.late_failure.as_ref());
+    both.is_some_and(|(staged, open)| !open.failure.is_replaced_by(&staged.plan))
+}
+
+/// Returns whether a late failure, or its end, has made `job` obsolete since it was chosen.
+pub(crate) fn is_job_overtaken(state: &State, job: &Job) -> bool {
+    if job.is_rollback() {
+        let is_due = state.late_failure.as_ref().is_some_and(|open| open.failure.may_roll_back);
+        return !is_due && state.rollback.as_ref().is_some_and(|request| request.automatic);
+    }
+    job.plan.is_some() && job.recovers_from.is_none() && is_staged_plan_held(state)
 }
 
 /// Returns whether `job` would install a quarantined version.

@@ -24,6 +24,9 @@ pub struct RollbackRequest {
     /// again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
+    /// The agent has made the request, after a late failure.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub automatic: bool,
 }
 
 impl RollbackRequest {

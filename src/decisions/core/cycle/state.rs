@@ -16,6 +16,7 @@ use super::{
     quarantine::QuarantineMemory,
     request::{InstallRequest, TrackedRequest},
     rollback::RollbackRequest,
+    service::OpenLateFailure,
     startup_wait::WorkloadStartupWait,
     verdict::Verdict,
 };
@@ -117,6 +118,8 @@ pub struct State {
     /// A requested rollback of the last confirmed update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackRequest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_failure: Option<OpenLateFailure>,
     /// Set if the machine held no lock slot when it last went down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<UnplannedOutage>,
@@ -364,6 +367,7 @@ impl State {
             seen_orders: Vec::new(),
             command: None,
             rollback: None,
+            late_failure: None,
             outage: None,
             denied: BTreeMap::new(),
             quarantine: QuarantineMemory::default(),

@@ -143,6 +143,7 @@ impl StateMachine<'_> {
         // verdict disappears as soon as it no longer applies.
         if probe_result.is_ok()
             && !gate::is_job_quarantined(&self.state, &job)
+            && !gate::is_job_overtaken(&self.state, &job)
             && gate::may_stay_queued(&self.state, self.policy, self.now, &job).is_ok()
         {
             return self.enter_phase(Phase::Draining { job });

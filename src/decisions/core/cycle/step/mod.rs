@@ -8,6 +8,7 @@ mod cycle;
 mod dispatch;
 pub(crate) mod failure;
 mod kernel;
+mod late_failure;
 mod preparation;
 mod quarantine;
 mod reboot;
@@ -44,6 +45,8 @@ const NOTHING_TO_APPLY: &str =
     "there is nothing to install, and no reboot is pending: `rebootctl check` looks for updates";
 const ONLY_REBOOT_LEFT: &str =
     "nothing is left to install without a reboot: run `rebootctl reboot --now`";
+const LATE_FAILURE_FIRST: &str = "a service has failed since the last update, and this one would discard its \
+    rollback: repair the service, or run `rebootctl rollback` or `rebootctl accept`";
 const NAMED_PACKAGES_FIRST: &str = "single packages are being installed: `rebootctl wait` waits for that, \
     `rebootctl cancel` cancels it";
 
@@ -138,6 +141,7 @@ impl<'a> StateMachine<'a> {
             Event::Command(command_event) => self.handle_run_command_event(command_event),
             Event::Packages(scan) => self.handle_unfinished_package_scan(&scan),
             Event::OldCode(found) => self.state.old_code = found,
+            Event::LateFailure(found) => self.note_late_failure(found.map(|found| *found)),
             Event::NamesMatched(named) => self.note_named_packages(named),
             Event::ImagesPulled(found) => _ = self.replace_container_updates(found),
             Event::Done { id, outcome } => self.handle_effect_outcome(id, outcome),
@@ -174,6 +178,7 @@ impl<'a> StateMachine<'a> {
             AdminRequest::Apply if gate::pending_rollback(&self.state).is_some() => self.ignore_event(
                 "a rollback is requested: `rebootctl rollback --now` starts it, `rebootctl cancel` cancels it",
             ),
+            AdminRequest::Apply if gate::is_staged_plan_held(&self.state) => self.ignore_event(LATE_FAILURE_FIRST),
             AdminRequest::Apply if !self.state.named_packages().is_empty() => {
                 self.ignore_event(NAMED_PACKAGES_FIRST);
             }
@@ -220,6 +225,7 @@ self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY })
     pub(crate) fn advance_without_event(&mut self) {
         self.update_reboot_deferral();
         self.plan_again_if_quarantined();
+        self.review_late_failure();
         self.review_container_updates();
         self.expire_install_request();
         self.start_update_check_if_due();

@@ -23,7 +23,7 @@ impl StateMachine<'_> {
         earlier: Vec<NamedVersion>,
     ) {
         let is_ordered = self.current_order().is_some();
-        let Phase::Failed { job, reason, .. } = &mut self.state.phase else { return };
+        let Phase::Failed { job, reason, .. } = &self.state.phase else { return };
         if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
             return;
         }
@@ -47,12 +47,26 @@ impl StateMachine<'_> {
             plan: job.plan.clone(),
             ..QuarantineEntry::new(versions, plan, (&self.policy.name, &reason), self.now.wall)
         };
+        let mut known = self.state.quarantine.effective();
+        known.entries.push(entry.clone());
+        let is_covered = has_suspects
+            || has_earlier
+            || plan.is_some_and(|plan| known.plan_refusal(plan).is_some());
+        self.blame_failed_job(entry, evidence, is_covered);
+    }
+
+    /// Makes `entry` the result of the failure that the machine has just entered. `is_covered`: the entry
+    /// keeps the failed plan from being installed again.
+    pub(super) fn blame_failed_job(
+        &mut self,
+        entry: QuarantineEntry,
+        evidence: Option<SuspectEvidence>,
+        is_covered: bool,
+    ) {
+        let Phase::Failed { job, .. } = &mut self.state.phase else { return };
         job.blame = Some(Blame { entry: entry.id.clone(), evidence });
         self.state.quarantine.local.entries.push(entry.clone());
         self.state.quarantine.unwritten = Some(QuarantineChange::Add(entry));
-        let is_covered = has_suspects
-            || has_earlier
-            || plan.is_some_and(|plan| self.state.quarantine.plan_refusal(plan).is_some());
         if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
             denied.quarantined = is_covered;
         }

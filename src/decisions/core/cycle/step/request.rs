@@ -1,7 +1,7 @@
 //! Follows an administrator's request to its outcome, and carries out requests to install after a
 //! check, which may come from the fleet's orders.
 
-use super::{NAMED_PACKAGES_FIRST, ONLY_REBOOT_LEFT, StateMachine};
+use super::{LATE_FAILURE_FIRST, NAMED_PACKAGES_FIRST, ONLY_REBOOT_LEFT, StateMachine};
 use crate::{
     cycle::{
         deferral, gate,
@@ -117,6 +117,9 @@ impl StateMachine<'_> {
         {
             let why = format!("this update has failed here before: {}", denied.reason);
             return self.end_install_request(RequestOutcome::Refused, &why);
+        }
+        if gate::is_staged_plan_held(&self.state) {
+            return self.end_install_request(RequestOutcome::Refused, LATE_FAILURE_FIRST);
         }
         let waits_for_reboot = deferral::deferred_plan(&self.state, self.policy).is_some();
         if (self.state.staged.is_some() && !waits_for_reboot)
@@ -321,6 +324,11 @@ impl StateMachine<'_> {
         {
             let why = self.state.refused.as_ref().map(|refused| refused.why.clone());
             self.end_install_request(RequestOutcome::Refused, &why.unwrap_or_default());
+        } else if self.state.immediate_apply_since.is_some()
+            && gate::is_staged_plan_held(&self.state)
+        {
+            self.note_request_outcome(RequestOutcome::Refused, LATE_FAILURE_FIRST);
+            self.end_install_request(RequestOutcome::Refused, LATE_FAILURE_FIRST);
         }
     }
 

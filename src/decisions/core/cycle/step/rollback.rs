@@ -6,7 +6,7 @@ use crate::{
         gate,
         request::TrackedRequest,
         rollback::RollbackRequest,
-        state::{FailureCause, HaltPolicy, Job, Phase},
+        state::{CycleOutcome, FailureCause, HaltPolicy, Job, Phase},
     },
     window::MaintenanceWindowStatus,
 };
@@ -76,6 +76,13 @@ impl StateMachine<'_> {
         self.state.staged = None;
         self.state.refused = None;
         self.state.preparation.requested = true;
+        if self.state.rollback.as_ref().is_some_and(|request| request.automatic) {
+            let due = self.state.late_failure.as_ref().filter(|open| open.failure.may_roll_back);
+            return match due.map(|open| open.failure.entry.clone()) {
+                Some(entry) => self.fail_confirmed_update(job, entry),
+                None => self.enter_phase(Phase::Returning { job, ended: CycleOutcome::Aborted }),
+            };
+        }
         let (reason, job) =
             (job.reason.clone(), Job { halting: HaltPolicy::IfRollbackFails, ..job });
         self.enter_phase(Phase::Undoing {

@@ -81,8 +81,12 @@ verdict_codes! {
     /// Everything else is installed. The text says who has put it there, why, and how to lift that.
     Quarantined = "quarantined", Warning;
     /// A service that the last update has changed has [failed
-    /// since](health.md#after-the-slot-is-released). Repair it, or run `rebootctl rollback`.
+    /// since](health.md#after-the-slot-is-released). Unless it is about to be rolled back, repair it, or
+    /// run `rebootctl rollback`. Other packages wait meanwhile.
     FailedLater = "failed-later", NeedsAction;
+    /// A probe fails, or a service or container that was running has failed, so this machine is [out of
+    /// service](lock.md#machines-that-are-out-of-service). Repair it, or run `rebootctl accept`.
+    OutOfService = "out-of-service", NeedsAction;
     /// An administrator has [rolled back](rollback.md#rolling-back-an-update-later) an update. Its
     /// versions are left out until `rebootctl allow`; newer ones are installed as usual.
     RolledBack = "rolled-back", None;
@@ -297,6 +301,11 @@ verdict_codes! {
     /// A member of etcd runs on this machine, and another one is not healthy, or too few would be
     /// left. `rebootctl doctor` says what to do.
     QuorumAtRisk = "quorum-at-risk", Transient;
+    /// Other machines of the group are [out of service](lock.md#machines-that-are-out-of-service), and
+    /// too few would be left, or one of them goes first. The text names the command that ends the wait.
+    GroupDegraded = "group-degraded", NeedsAction;
+    /// Another machine is the [first to try](quarantine.md#one-first-trial) a version that this one needs.
+    FirstTrial = "first-trial", Transient;
     /// lockkeeper cannot tell whether there is a blocker, so it does not begin.
     ProbeUnknown = "probe-unknown", NeedsAction;
     /// The server is not a usable lock store, or it refuses this machine. lockkeeper retries after

@@ -52,7 +52,7 @@ impl Verdict {
             matches!(
                 code,
                 Code::SourceSilent
-                    | Code::FailedLater
+                    | Code::OutOfService
                     | Code::KernelPinned
                     | Code::KernelFailed
                     | Code::KernelNotReady

@@ -1,0 +1,79 @@
+//! The transitions for a [late failure](crate::cycle::service::LateFailure). Its rollback takes a slot and
+//! drains like a requested one, and then goes on like that after a failed health check.
+
+use jiff::Timestamp;
+
+use super::StateMachine;
+use crate::{
+    cycle::{
+        policy::Mode,
+        quarantine::SuspectEvidence,
+        rollback::RollbackRequest,
+        service::{LateFailure, OpenLateFailure},
+        state::{FailureCause, Job},
+    },
+    quarantine::QuarantineEntry,
+};
+
+impl StateMachine<'_> {
+    pub(super) fn note_late_failure(&mut self, found: Option<LateFailure>) {
+        let known = self.state.late_failure.take();
+        self.state.late_failure = found.map(|mut failure| {
+            (failure.entry.by, failure.entry.node) =
+                (self.policy.name.clone(), Some(self.policy.node.clone()));
+            failure.entry.since = failure.since;
+            match known.filter(|known| known.failure.entry.id == failure.entry.id) {
+                Some(known) => OpenLateFailure { failure, ..known },
+                None => OpenLateFailure {
+                    failure,
+                    was_quarantined: false,
+                    was_rollback_requested: false,
+                },
+            }
+        });
+    }
+
+    /// Requests the rollback of a late failure, or withdraws it until the machine is drained.
+    pub(super) fn review_late_failure(&mut self) {
+        let state = &mut self.state;
+        if let Some(open) = &mut state.late_failure {
+            open.was_quarantined |= state.quarantine.fleet.contains(&open.failure.entry);
+        }
+        if state.phase.job_holding_slot().is_some() {
+            return;
+        }
+        let is_enabled = self.policy.roll_back && self.policy.mode == Mode::Active;
+        let due =
+            state.late_failure.as_mut().filter(|open| is_enabled && open.failure.may_roll_back);
+        let Some(open) = due else {
+            state.rollback.take_if(|request| request.automatic);
+            return;
+        };
+        let entry = &open.failure.entry;
+        if let Some(plan) =
+            entry.plan.clone().filter(|_| !open.was_rollback_requested && state.rollback.is_none())
+        {
+            state.rollback = Some(RollbackRequest {
+                plan,
+                reason: format!(
+                    "rollback of {}, which has failed after its update",
+                    entry.summary()
+                ),
+                at: self.now.wall,
+                until: Timestamp::MAX,
+                now: true,
+                refused: None,
+                automatic: true,
+            });
+            open.was_rollback_requested = true;
+        }
+    }
+
+    /// Fails the plan of the drained machine's automatic rollback, as if its health check had failed.
+    pub(super) fn fail_confirmed_update(&mut self, job: Job, entry: QuarantineEntry) {
+        self.state.rollback = None;
+        let job = Job { plan: job.plan, reason: job.reason, ..Job::default() };
+        self.fail_cycle(job, FailureCause::Health, entry.reason.clone());
+        self.blame_failed_job(entry, Some(SuspectEvidence::Health), true);
+    }
+}

@@ -1,0 +1,73 @@
+//! The versions that a cycle tries, for the fleet's [first trials](crate::lock::trials).
+
+use super::{
+    containers::ContainerUpdate,
+    deferral,
+    job::{Job, JobPurpose},
+    state::State,
+};
+use crate::{
+    packages::{kernel_name::kernel_release_from_package_name, plan::Plan, version::NamedVersion},
+    reboot::reason::RebootReason,
+};
+
+/// A kernel is tried by the boot, which may come days after its package.
+fn booted_kernel(release: &str) -> NamedVersion {
+    NamedVersion::new("kernel", release)
+}
+
+fn staged_plan_of<'a>(state: &'a State, job: &Job) -> Option<&'a Plan> {
+    let plan = state.staged.as_ref().map(|staged| &staged.plan);
+    plan.filter(|plan| Some(&plan.id) == job.plan.as_ref())
+}
+
+/// Binary packages, because a machine with only the library of a source does not try its server.
+fn versions_of(plan: &Plan) -> impl Iterator<Item = NamedVersion> {
+    plan.whole_versions()
+        .chain(plan.packages.iter().map(|package| NamedVersion::new(&package.name, &package.to)))
+}
+
+/// Returns the versions that a cycle which begins with `job` may put into service.
+#[must_use]
+pub fn versions_to_try(state: &State, job: &Job) -> Vec<NamedVersion> {
+    if job.is_rollback() || job.run_command_caller().is_some() {
+        return Vec::new();
+    }
+    let plan = staged_plan_of(state, job);
+    let mut versions: Vec<NamedVersion> = plan.into_iter().flat_map(versions_of).collect();
+    if job.purpose != JobPurpose::Rehearsal {
+        versions.extend(
+            state.containers.available.ready.iter().flat_map(ContainerUpdate::new_versions),
+        );
+    }
+    if job.containers().is_none()
+        && (state.reboot_deferral.is_none() || job.must_reboot || job.always_reboot)
+    {
+        let pending =
+            deferral::pending_reboot_reasons(state).into_iter().flatten().filter_map(|reason| {
+                match RebootReason::parse(reason) {
+                    RebootReason::Kernel { next, .. } => Some(next),
+                    _ => None,
+                }
+            });
+        let packages = plan.iter().flat_map(|plan| &plan.packages);
+        let added = packages.filter_map(|package| kernel_release_from_package_name(&package.name));
+        versions.extend(pending.chain(added).map(booted_kernel));
+    }
+    versions
+}
+
+/// Returns the versions that `job` has shown to work, now that it is being confirmed on the kernel `running`.
+#[must_use]
+pub fn proven_versions(state: &State, job: &Job, running: &str) -> Vec<NamedVersion> {
+    if job.is_rollback()
+        || job.rollback_result.is_some()
+        || job.accepted.is_some()
+        || job.blame.is_some()
+    {
+        return Vec::new();
+    }
+    let packages = staged_plan_of(state, job).into_iter().flat_map(versions_of);
+    let images = job.containers().into_iter().flat_map(|job| job.update.new_versions());
+    packages.chain(images).chain([booted_kernel(running)]).collect()
+}

@@ -1,0 +1,89 @@
+//! Tests what follows when a service fails after its update was confirmed.
+
+use lockkeeper_core::{
+    cycle::{
+        event::{AdminRequest, EffectOutcome, Event},
+        gate,
+        policy::Policy,
+        service::LateFailure,
+        state::{FailureCause, Phase, State},
+        step::step,
+    },
+    packages::version::NamedVersion,
+    quarantine::QuarantineEntry,
+};
+use support::builders::{NOON, idle_state, plan, policy, staged_state, wall};
+
+use super::rollback::{complete_effect, explanation_text, handle_event, noon, probed};
+
+fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
+    let versions = [NamedVersion::new(suspect, "0.9")];
+    let entry =
+        QuarantineEntry::new(versions, Some(&plan(2)), ("", "web.service has failed"), wall(NOON));
+    let entry = QuarantineEntry { plan: Some(plan(2).id), ..entry };
+    Event::LateFailure(Some(Box::new(LateFailure { entry, since: wall(NOON), may_roll_back })))
+}
+
+/// Returns the state in which the slot has just been granted.
+fn with_slot() -> State {
+    let state = handle_event(&idle_state(noon()), failure_of("web", true)).state;
+    let queued = complete_effect(&state, probed(Vec::new())).state;
+    complete_effect(&queued, EffectOutcome::SlotGranted).state
+}
+
+#[test]
+fn an_early_failure_takes_a_slot_outside_the_window_and_ends_like_a_failed_health_check() {
+    let mut state = with_slot();
+    for outcome in [probed(Vec::new()), EffectOutcome::Drained, EffectOutcome::Recorded] {
+        state = complete_effect(&state, outcome).state;
+    }
+    let Phase::Failed { cause: FailureCause::Health, job, .. } = &state.phase else {
+        panic!("{:?}", state.phase)
+    };
+    assert_eq!((&job.plan, &state.rollback), (&Some(plan(2).id), &None));
+    assert_eq!(state.quarantine.effective().entries[0].summary(), "web 0.9");
+}
+
+#[test]
+fn a_repair_before_the_drain_ends_the_rollback() {
+    let repaired = handle_event(&with_slot(), Event::LateFailure(None)).state;
+    let state = complete_effect(&repaired, probed(Vec::new())).state;
+    assert_eq!(state.phase.name(), "releasing");
+    assert_eq!(complete_effect(&state, EffectOutcome::Released).state.rollback, None);
+}
+
+#[test]
+fn a_cancelled_rollback_is_not_requested_again() {
+    let state = handle_event(&idle_state(noon()), failure_of("web", true)).state;
+    assert!(state.rollback.is_some());
+    let cancelled = handle_event(&state, Event::Admin(AdminRequest::Cancel)).state;
+    assert_eq!(handle_event(&cancelled, failure_of("web", true)).state.rollback, None);
+}
+
+#[test]
+fn any_other_failure_waits_for_a_person() {
+    let without_rollbacks = Policy { roll_back: false, ..policy("web-1") };
+    for (policy, may_roll_back) in [(policy("web-1"), false), (without_rollbacks, true)] {
+        let state =
+            step(&idle_state(noon()), &policy, noon(), failure_of("web", may_roll_back)).state;
+        assert_eq!((state.phase.name(), &state.rollback), ("steady", &None));
+        assert!(
+            explanation_text(&state)
+                .contains("failed-later: since the last update, web.service has failed")
+        );
+    }
+}
+
+#[test]
+fn only_an_update_that_replaces_the_suspect_begins() {
+    let staged = staged_state(noon());
+    let replaced = staged.staged.as_ref().unwrap().plan.packages[0].source_version().name;
+    for (suspect, begins) in [(replaced.as_str(), true), ("another", false)] {
+        let state = handle_event(&staged, failure_of(suspect, false)).state;
+        assert_eq!(gate::pending_job(&state, &policy("web-1")).is_some(), begins, "{suspect}");
+        assert_eq!(
+            handle_event(&state, Event::Admin(AdminRequest::Apply)).ignored.is_none(),
+            begins
+        );
+    }
+}
