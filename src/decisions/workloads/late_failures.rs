@@ -15,6 +15,7 @@ use super::{
 /// A service that has failed this often in [`LOOP_WINDOW`] is in a loop, even if it runs just now.
 const FAILURES_OF_LOOP: usize = 3;
 const LOOP_WINDOW: SignedDuration = SignedDuration::from_mins(15);
+const AUTOMATIC_ROLLBACK_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 /// Returns a message for each of `units` that worked when `record` was confirmed, and now has failed
 /// or loops. `events` are those of the units in this boot.
@@ -25,32 +26,13 @@ pub fn find_failing_services(
     record: &WorkloadRecord,
     (confirmed, now): (Timestamp, Timestamp),
 ) -> BTreeMap<String, String> {
-    let ended_well = stop_reasons(events, confirmed);
     let is_watched =
         |unit: &&SystemdUnit| match record.units.iter().find(|own| own.name == unit.name) {
             Some(own) => own.restore == RestoreMode::Required && !own.in_restart_loop,
             None => is_daemon(unit) && !record.failing.contains(&unit.name),
         };
     let describe = |unit: &SystemdUnit| {
-        let recent = events.iter().filter(|event| {
-            (&event.name, event.kind) == (&unit.name, WorkloadEventKind::Failed)
-                && event.at > confirmed
-                && now.duration_since(event.at) < LOOP_WINDOW
-        });
-        let message = match recent.count() {
-            _ if ended_well.contains_key(&unit.name) => return None,
-            _ if unit.active == "failed" => describe_unit_failure(unit),
-            // A start by hand resets the count of restarts.
-            count @ FAILURES_OF_LOOP.. if unit.restarts > 0 => {
-                format!(
-                    "{} has failed {count} times in {} minutes",
-                    unit.name,
-                    LOOP_WINDOW.as_mins()
-                )
-            }
-            _ => return None,
-        };
-        Some((unit.name.clone(), message))
+        Some((unit.name.clone(), describe_failure(unit, events, (confirmed, now))?))
     };
     units
         .values()
@@ -60,12 +42,95 @@ pub fn find_failing_services(
         .collect()
 }
 
+/// Describes the failure or the loop of `unit`, as far as the `events` after `since` show one.
+pub(crate) fn describe_failure(
+    unit: &SystemdUnit,
+    events: &[WorkloadEvent],
+    (since, now): (Timestamp, Timestamp),
+) -> Option<String> {
+    let recent =
+        failure_times(unit, events, since).filter(|at| now.duration_since(*at) < LOOP_WINDOW);
+    let message = match recent.count() {
+        _ if unit.active == "failed" => describe_unit_failure(unit),
+        // A start by hand resets the count of restarts.
+        count @ FAILURES_OF_LOOP.. if unit.restarts > 0 => {
+            format!("{} has failed {count} times in {} minutes", unit.name, LOOP_WINDOW.as_mins())
+        }
+        _ => return None,
+    };
+    (!stop_reasons(events, since).contains_key(&unit.name)).then_some(message)
+}
+
+fn failure_times(
+    unit: &SystemdUnit,
+    events: &[WorkloadEvent],
+    since: Timestamp,
+) -> impl Iterator<Item = Timestamp> {
+    let is_failure = move |event: &&WorkloadEvent| {
+        (&event.name, event.kind) == (&unit.name, WorkloadEventKind::Failed) && event.at > since
+    };
+    events.iter().filter(is_failure).map(|event| event.at)
+}
+
+/// Returns whether the failure of `unit` is like a failed health check: it came soon after the update was
+/// `confirmed`, and since then only systemd has started or stopped the unit.
+#[must_use]
+pub fn has_failed_by_itself(
+    unit: &SystemdUnit,
+    events: &[WorkloadEvent],
+    confirmed: Timestamp,
+) -> bool {
+    let mut starts = 0;
+    for event in events.iter().filter(|event| event.name == unit.name && event.at > confirmed) {
+        match event.kind {
+            WorkloadEventKind::Started => starts += 1,
+            WorkloadEventKind::Failed => {}
+            // A restart by hand first ends the service cleanly.
+            WorkloadEventKind::Completed
+            | WorkloadEventKind::Stopped
+            | WorkloadEventKind::Reloaded
+            | WorkloadEventKind::Removed => return false,
+        }
+    }
+    let is_soon = |at: Timestamp| at.duration_since(confirmed) <= AUTOMATIC_ROLLBACK_PERIOD;
+    // One crash that systemd has made up for says nothing about a failure on the next day.
+    starts <= unit.restarts && failure_times(unit, events, confirmed).last().is_some_and(is_soon)
+}
+
 #[cfg(test)]
 mod tests {
-    use WorkloadEventKind::{Failed, Stopped};
+    use WorkloadEventKind::{Failed, Reloaded, Started, Stopped};
 
     use super::*;
     use crate::unit::testing::running_service;
+
+    #[test]
+    fn only_an_untouched_service_that_fails_in_the_first_hour_has_failed_by_itself() {
+        for (restarts, events, expected) in [
+            (0, &[(120, Failed)][..], true),
+            (
+                2,
+                &[(120, Failed), (121, Started), (130, Failed), (131, Started), (140, Failed)],
+                true,
+            ),
+            (0, &[(30, Stopped), (31, Started), (120, Failed)], true),
+            (0, &[(3700, Failed)], false),
+            (0, &[(100, Stopped), (101, Started), (120, Failed)], false),
+            (0, &[(100, Reloaded), (120, Failed)], false),
+            (0, &[(120, Failed), (200, Started), (210, Failed)], false),
+            (0, &[], false),
+        ] {
+            let at = |secs| Timestamp::from_second(secs).unwrap();
+            let unit = SystemdUnit { restarts, ..running_service("web.service") };
+            let event = |&(secs, kind): &(i64, _)| WorkloadEvent {
+                name: unit.name.clone(),
+                at: at(secs),
+                kind,
+            };
+            let events: Vec<_> = events.iter().map(event).collect();
+            assert_eq!(has_failed_by_itself(&unit, &events, at(60)), expected, "{events:?}");
+        }
+    }
 
     #[test]
     fn a_crash_or_a_loop_counts_but_not_a_stop_or_one_restart() {

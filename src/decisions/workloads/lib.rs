@@ -15,6 +15,7 @@ pub mod engine_commands;
 pub mod excuse;
 pub mod fail_fast;
 pub(crate) mod failures;
+pub mod in_service;
 pub mod instances;
 pub mod late_failures;
 pub mod nameless;

@@ -24,6 +24,8 @@ pub enum WorkloadEventKind {
     Completed,
     /// The workload exited with an error on its own.
     Failed,
+    /// It was told to read its configuration again.
+    Reloaded,
     Removed,
 }
 
@@ -73,6 +75,7 @@ pub fn stop_reasons(
             WorkloadEventKind::Stopped => StopReason::Stopped,
             WorkloadEventKind::Removed => StopReason::Removed,
             WorkloadEventKind::Completed => StopReason::Completed,
+            WorkloadEventKind::Reloaded => continue,
             WorkloadEventKind::Started | WorkloadEventKind::Failed => {
                 reasons.remove(name);
                 continue;
@@ -88,7 +91,7 @@ pub fn stop_reasons(
 pub fn workloads_failed_before(events: &[WorkloadEvent], until: Timestamp) -> Vec<String> {
     let last: BTreeMap<&str, WorkloadEventKind> = events
         .iter()
-        .filter(|note| note.at <= until)
+        .filter(|note| note.at <= until && note.kind != WorkloadEventKind::Reloaded)
         .map(|note| (note.name.as_str(), note.kind))
         .collect();
     let failed = last.into_iter().filter(|(_, event)| *event == WorkloadEventKind::Failed);

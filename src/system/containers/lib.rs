@@ -87,6 +87,21 @@ pub async fn connect_active_engines(
     Ok(clients)
 }
 
+/// Like [`connect_active_engines`], but wakes a Podman without running containers only if it `has_had` some.
+pub async fn connect_busy_engines(
+    systemd: &Systemd,
+    has_had: bool,
+) -> Result<Vec<EngineClient>, ContainerError> {
+    let mut clients = Vec::new();
+    if !is_docker_stopped(systemd).await? {
+        clients.extend(connect_engine(ContainerEngine::Docker, systemd).await?);
+    }
+    if has_had || podman::may_have_running_containers().unwrap_or(true) {
+        clients.extend(connect_engine(ContainerEngine::Podman, systemd).await?);
+    }
+    Ok(clients)
+}
+
 async fn connect_engines_skipping_broken_idle_podman(
     systemd: &Systemd,
 ) -> Result<(Vec<EngineClient>, Vec<String>), ContainerError> {

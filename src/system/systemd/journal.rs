@@ -20,6 +20,7 @@ const UNIT_STARTED_MESSAGE_ID: &str = "39f53479d3a045ac8e11786248231fbf";
 const UNIT_STOPPED_MESSAGE_ID: &str = "9d1aaa27d60140bd96365438aad20286";
 const UNIT_SUCCEEDED_MESSAGE_ID: &str = "7ad2d189f7e94e70a38c781354912448";
 const UNIT_FAILED_MESSAGE_ID: &str = "d9b373ed55a64feb8242e02dbe79a49c";
+const UNIT_RELOADING_MESSAGE_ID: &str = "d34d037fff1847e6ae669a370e694725";
 
 /// The fields that lockkeeper needs from an entry in `journalctl`'s JSON output.
 #[derive(Deserialize)]
@@ -60,6 +61,7 @@ impl Systemd {
             UNIT_STOPPED_MESSAGE_ID,
             UNIT_SUCCEEDED_MESSAGE_ID,
             UNIT_FAILED_MESSAGE_ID,
+            UNIT_RELOADING_MESSAGE_ID,
         ]
         .map(|id| format!("MESSAGE_ID={id}"));
         let command = HostCommand::new("journalctl")
@@ -136,6 +138,7 @@ fn parse_unit_event(line: &str) -> Option<WorkloadEvent> {
         (UNIT_STOPPED_MESSAGE_ID, Some("stop")) => WorkloadEventKind::Stopped,
         (UNIT_SUCCEEDED_MESSAGE_ID, _) => WorkloadEventKind::Completed,
         (UNIT_FAILED_MESSAGE_ID, _) => WorkloadEventKind::Failed,
+        (UNIT_RELOADING_MESSAGE_ID, _) => WorkloadEventKind::Reloaded,
         _ => return None,
     };
     let at = Timestamp::from_microsecond(at.parse().ok()?).ok()?;

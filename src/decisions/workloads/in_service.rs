@@ -1,0 +1,249 @@
+//! Decides whether a machine is in service between cycles: whether its probes pass, and the services and
+//! containers that it has been running still work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use lockkeeper_core::cycle::service::ServiceFault;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    container::{Container, ContainerEngine, ContainerHealth, RestartPolicy},
+    late_failures::describe_failure,
+    restart_loop::is_in_restart_loop,
+    stop_reason::{WorkloadEvent, WorkloadEventKind},
+    unit::SystemdUnit,
+};
+
+pub const SERVICE_MEMORY_SCHEMA: u32 = 1;
+
+/// The state of one service, container or probe. One that is stopped on purpose, or is a job, has none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Condition {
+    Working,
+    /// It is still starting, or its state is unknown.
+    Unsure(String),
+    Failed(String),
+}
+
+/// What the machine has been running, by the names of health reports. It outlasts a reboot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceMemory {
+    pub schema: u32,
+    /// What has worked since it was last stopped, and the probes.
+    pub expected: BTreeSet<String>,
+    /// Since when each of those has not worked.
+    pub down_since: BTreeMap<String, Timestamp>,
+    /// The failures that a person has accepted. Each counts again once it has worked.
+    pub accepted: BTreeSet<String>,
+    /// The failing services that the last update has changed, and since when there have been any.
+    pub late_failures: BTreeSet<String>,
+    late_since: Option<Timestamp>,
+}
+
+impl ServiceMemory {
+    /// Takes note of the present `conditions`, and returns the faults, the newest first.
+    pub fn update(
+        &mut self,
+        conditions: &BTreeMap<String, Condition>,
+        now: Timestamp,
+    ) -> Vec<ServiceFault> {
+        let is_down =
+            |name: &String| conditions.get(name).is_some_and(|found| *found != Condition::Working);
+
+        self.expected.retain(is_down);
+        self.accepted.retain(is_down);
+        self.down_since.retain(|name, _| is_down(name));
+        let mut faults = Vec::new();
+        for (name, condition) in conditions {
+            let (Condition::Unsure(text) | Condition::Failed(text)) = condition else {
+                self.expected.insert(name.clone());
+                continue;
+            };
+            if self.expected.contains(name) && !self.accepted.contains(name) {
+                let since = *self.down_since.entry(name.clone()).or_insert(now);
+                let has_failed = matches!(condition, Condition::Failed(_));
+                faults.push(ServiceFault { text: text.clone(), since, has_failed });
+            }
+        }
+        faults.sort_by_key(|fault| std::cmp::Reverse(fault.since));
+        faults
+    }
+
+    /// Returns since when there has been a late failure, if `names` has one.
+    pub fn note_late_failures(
+        &mut self,
+        names: BTreeSet<String>,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
+        self.late_since = (!names.is_empty()).then(|| self.late_since.unwrap_or(now));
+        self.late_failures = names;
+        self.late_since
+    }
+
+    /// Stops counting the failures of `names`.
+    pub fn accept(&mut self, names: &[&str]) {
+        self.accepted.extend(names.iter().map(|name| (*name).to_owned()));
+        self.down_since.retain(|name, _| !names.contains(&name.as_str()));
+    }
+}
+
+/// `events` are those of the unit in this boot.
+#[must_use]
+pub fn condition_of_unit(
+    unit: &SystemdUnit,
+    events: &[WorkloadEvent],
+    now: Timestamp,
+) -> Option<Condition> {
+    let is_trigger_of_job =
+        |name: &String| matches!(name.rsplit('.').next(), Some("timer" | "path"));
+    if unit.kind() != "service"
+        || unit.triggered_by.iter().any(is_trigger_of_job)
+        || !unit.is_required()
+    {
+        return None;
+    }
+    if let Some(why) = describe_failure(unit, events, (Timestamp::MIN, now)) {
+        Some(Condition::Failed(why))
+    } else if unit.should_be_recorded() && unit.service_type != "oneshot" {
+        Some(Condition::Working)
+    } else {
+        let is_starting = unit.active == "activating" || unit.has_job;
+        is_starting.then(|| Condition::Unsure(format!("{} is still starting", unit.name)))
+    }
+}
+
+/// `events` are those of its engine since about the container's exit.
+#[must_use]
+pub fn condition_of_container(
+    container: &Container,
+    events: &[WorkloadEvent],
+    now: Timestamp,
+) -> Option<Condition> {
+    let Container { policy, health, exit_code, error, .. } = container;
+    let is_job = *policy == RestartPolicy::No && container.ports.is_empty();
+    // A unit or an orchestrator answers for its own containers.
+    if is_job
+        || container.unit.is_some()
+        || container.starter.is_some()
+        || !container.restore_policy.is_required()
+    {
+        return None;
+    }
+    let name = container.workload_name();
+    let uptime =
+        container.started.map(|at| now.duration_since(at).unsigned_abs()).unwrap_or_default();
+    if container.running || container.restarting {
+        return Some(
+            if is_in_restart_loop(container.restarts, container.started, now)
+                || (container.restarting && container.restarts > 1)
+            {
+                Condition::Failed(format!("{name} keeps restarting"))
+            } else if container.restarting || container.is_still_starting(uptime) {
+                Condition::Unsure(format!("{name} is still starting"))
+            } else if *health == ContainerHealth::Unhealthy {
+                Condition::Failed(format!("{name} is unhealthy"))
+            } else {
+                Condition::Working
+            },
+        );
+    }
+    // Docker would have restarted such a container after a crash, if it could.
+    let is_kept_up = container.engine == ContainerEngine::Docker
+        && matches!(policy, RestartPolicy::Always | RestartPolicy::UnlessStopped);
+    let last_event = events.iter().rfind(|event| event.name == name).map(|event| event.kind);
+    if last_event == Some(WorkloadEventKind::Stopped) {
+        None
+    } else if error.is_empty() {
+        (*exit_code != 0 && !is_kept_up)
+            .then(|| Condition::Failed(format!("{name} has exited with status {exit_code}")))
+    } else {
+        Some(Condition::Failed(format!("{name} is not running: {error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{container::testing::running_container, unit::testing::running_service};
+
+    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+
+    fn letter(condition: Option<&Condition>) -> char {
+        match condition {
+            None => '-',
+            Some(Condition::Working) => 'w',
+            Some(Condition::Unsure(_)) => '?',
+            Some(Condition::Failed(_)) => 'f',
+        }
+    }
+
+    #[test]
+    fn a_failure_counts_only_if_it_has_worked_before_and_was_not_accepted() {
+        // Besides the conditions: a person accepts it (`a`).
+        for (history, counts) in [
+            ("wf", true),
+            ("w?", true),
+            ("w?f", true),
+            ("f", false),
+            ("w-f", false),
+            ("wfw", false),
+            ("wfaf", false),
+            ("wfawf", true),
+        ] {
+            let (mut memory, mut faults) = (ServiceMemory::default(), Vec::new());
+            for step in history.chars() {
+                let all = [
+                    Condition::Working,
+                    Condition::Unsure(String::new()),
+                    Condition::Failed(String::new()),
+                ];
+                let found = all.into_iter().filter(|condition| letter(Some(condition)) == step);
+                match step {
+                    'a' => memory.accept(&["web"]),
+                    _ => {
+                        faults = memory.update(
+                            &found.map(|condition| ("web".to_owned(), condition)).collect(),
+                            NOW,
+                        );
+                    }
+                }
+            }
+            assert_eq!(faults.len(), usize::from(counts), "{history}");
+        }
+    }
+
+    #[test]
+    fn a_job_or_a_stopped_service_has_no_condition() {
+        let web = running_service("web.service");
+        let is = |active: &str| SystemdUnit { active: active.to_owned(), ..web.clone() };
+        let job = SystemdUnit { triggered_by: vec!["web.timer".to_owned()], ..is("failed") };
+        for (unit, expected) in
+            [(is("active"), 'w'), (is("failed"), 'f'), (is("inactive"), '-'), (job, '-')]
+        {
+            assert_eq!(letter(condition_of_unit(&unit, &[], NOW).as_ref()), expected, "{unit:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_or_a_stopped_container_has_no_condition() {
+        let exited = |container, exit_code| Container { running: false, exit_code, ..container };
+        let job = Container { policy: RestartPolicy::No, ..running_container("app") };
+        let app = Container { policy: RestartPolicy::UnlessStopped, ..job.clone() };
+        for (container, expected) in [
+            (app.clone(), 'w'),
+            (Container { health: ContainerHealth::Unhealthy, ..app.clone() }, 'f'),
+            (Container { restarting: true, restarts: 5, ..app.clone() }, 'f'),
+            (Container { error: "port is in use".to_owned(), ..exited(app.clone(), 128) }, 'f'),
+            (exited(app, 137), '-'),
+            (exited(job, 1), '-'),
+        ] {
+            assert_eq!(
+                letter(condition_of_container(&container, &[], NOW).as_ref()),
+                expected,
+                "{container:?}"
+            );
+        }
+    }
+}
