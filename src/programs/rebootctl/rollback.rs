@@ -3,6 +3,7 @@
 
 use std::fmt::Write;
 
+use jiff::Timestamp;
 use lockkeeper_api::rollback::{RollbackPackageChange, RollbackPreview};
 use lockkeeper_core::text::sanitize_to_one_line;
 
@@ -44,11 +45,12 @@ pub fn format_rollback_preview(preview: &RollbackPreview) -> String {
     let mut text =
         format_table(["PACKAGE", "INSTALLED", "AFTER ROLLBACK"], preview.packages.iter().map(row));
     if let (Some(plan), Some(at), Some(until)) = (&preview.plan, preview.confirmed, preview.until) {
-        let _ = writeln!(
-            text,
-            "\nupdate {} of {at:.0} can be rolled back until {until:.0}",
-            plan.short()
-        );
+        let limit = if until == Timestamp::MAX {
+            "for as long as its service fails".to_owned()
+        } else {
+            format!("until {until:.0}")
+        };
+        let _ = writeln!(text, "\nupdate {} of {at:.0} can be rolled back {limit}", plan.short());
     }
     let _ = match preview.reboot_expected.join(", ") {
         none if none.is_empty() => writeln!(text, "no reboot is expected"),

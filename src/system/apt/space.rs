@@ -16,6 +16,7 @@ use lockkeeper_core::packages::{
 use lockkeeper_host::{layout::SystemPathLayout, mounts::mount_point};
 use lockkeeper_packages::{
     error::format_remedies,
+    failing::is_failing,
     file_system::{self, SpaceRequirement},
     plans,
     shortage::{DiskResource, SpaceShortage},
@@ -180,7 +181,9 @@ pub(crate) fn free_rollback_space(
     shortage: Option<&SpaceShortage>,
 ) -> Result<(), AptError> {
     if shortage.is_some_and(|lack| lack.mount == mount_point(&layout.package_plans_dir())) {
-        plans::discard_kept_rollbacks(layout, "the next update needs the space", |_| true)?;
+        plans::discard_kept_rollbacks(layout, "the next update needs the space", |id| {
+            !is_failing(layout, id)
+        })?;
     }
     Ok(())
 }

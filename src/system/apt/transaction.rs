@@ -10,6 +10,7 @@ use lockkeeper_core::{
 use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{
     TransactionRefusal,
+    failing::is_failing,
     log::TransactionLog,
     plans::{self, TransactionOutcome},
     quarantine,
@@ -87,7 +88,7 @@ pub async fn prepare_installation(
             if plans::discard_kept_rollbacks(
                 layout,
                 "the next update needs the space",
-                |_| true,
+                |id| !is_failing(layout, id),
             )? =>
         {
             capture::record_files_before_installation(layout, &plan, &installed, &mut watcher)

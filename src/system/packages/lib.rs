@@ -37,6 +37,7 @@ pub mod database;
 pub mod db_status;
 pub mod durable;
 pub mod error;
+pub mod failing;
 pub mod faulty;
 pub mod file_system;
 pub mod locks;

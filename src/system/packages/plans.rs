@@ -58,8 +58,10 @@ struct PlanConfirmationFile {
     at: Timestamp,
 }
 
+pub(crate) const FAILING_MARKER: &str = "failing";
+
 #[derive(Serialize, Deserialize)]
-struct StagedMarker {}
+pub(crate) struct Marker {}
 
 /// Selects one of a plan's two transactions: its installation or its rollback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,7 +219,7 @@ pub fn is_staged(layout: &SystemPathLayout, id: &PlanId) -> bool {
 
 /// Durably marks the plan as completely staged.
 pub fn mark_staged(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
-    write_plan_file(&plan_file_path(layout, id, "staged"), StagedMarker {})
+    write_plan_file(&plan_file_path(layout, id, "staged"), Marker {})
 }
 
 /// Removes the plan's "staged" marker. Call this before changing any staged file.
@@ -484,6 +486,7 @@ pub fn plan_with_kept_rollback(layout: &SystemPathLayout) -> Result<Option<PlanI
 /// Deletes the rollback of a plan. The order of deletions ensures that an interruption never makes
 /// a confirmed plan look unconfirmed.
 pub fn discard_rollback(layout: &SystemPathLayout, id: &PlanId) -> Result<(), PackageError> {
+    state_file::remove_state_file(&plan_file_path(layout, id, FAILING_MARKER))?;
     state_file::remove_state_file(&plan_file_path(layout, id, "back.json"))?;
     durable::remove_file_or_dir(&layout.rollback_dir(id))?;
     Ok(state_file::remove_state_file(&plan_file_path(layout, id, "confirmed.json"))?)

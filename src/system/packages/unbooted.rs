@@ -7,7 +7,7 @@ use lockkeeper_core::packages::plan::{Plan, PlanId};
 use lockkeeper_host::{layout::SystemPathLayout, state_file};
 use serde::{Deserialize, Serialize};
 
-use crate::{PackageError, plans};
+use crate::{PackageError, failing::is_failing, plans};
 
 const MARKER_FILE: &str = "unbooted.json";
 /// Limits the disk space on a machine that is never rebooted.
@@ -49,6 +49,9 @@ pub fn load_marker(layout: &SystemPathLayout, id: &PlanId) -> Option<UnbootedMar
 /// Returns for how long the rollback of a plan is kept. `keep` is `packages.keep_rollback`.
 #[must_use]
 pub fn retention(layout: &SystemPathLayout, id: &PlanId, keep: Duration) -> Duration {
+    if !keep.is_zero() && is_failing(layout, id) {
+        return Duration::MAX;
+    }
     if keep.is_zero() || load_marker(layout, id).is_none() { keep } else { keep.max(RETENTION) }
 }
 
