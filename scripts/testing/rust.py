@@ -20,6 +20,7 @@ SLOW_MODELS = (
     "core_model::quarantine_scopes::",
     "core_properties::",
     "lock_model::",
+    "turn_model::",
 )
 # `make test-models` runs it.
 SLOWEST_MODEL = "lock_model::three_nodes_in_two_groups_share_the_slots"

@@ -35,6 +35,7 @@ use super::{
     },
     timeline::{CycleTimingHistory, describe_job_packages_or_reason},
 };
+use crate::outage::Availability;
 
 /// Number of upcoming maintenance windows that a record lists, and thus how far a forecast can see.
 const MAX_PUBLISHED_WINDOW_OPENINGS: usize = 14;
@@ -64,6 +65,7 @@ pub struct NodeRecordInputs<'a> {
     /// The setting `fleet.security_limit`.
     pub security_limit: Duration,
     pub documents: &'a DocumentRefs,
+    pub availability: &'a Availability,
 }
 
 /// Builds the machine's record. The record does not contain `now`, so an idle agent has nothing new
@@ -176,6 +178,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         documents: inputs.documents.clone(),
         takes_no_slot: false,
         quarantine: Some(state.quarantine_status()),
+        availability: Some(inputs.availability.clone()),
     };
     NodeRecord {
         name: policy.name.clone(),

@@ -3,6 +3,7 @@
 //! and the locks.
 
 pub mod audit_trail;
+pub mod availability;
 pub mod backlog;
 pub mod balancer_list;
 pub mod cycle_recorder;
@@ -16,6 +17,7 @@ pub mod messages;
 pub mod metrics;
 pub mod missing;
 pub mod order_progress;
+pub mod outage;
 pub mod overview;
 pub mod patch_state;
 pub mod pending;

@@ -79,6 +79,7 @@ impl FleetMachine {
         let report = self.report();
         let has_failed = ["failed", "undoing"].contains(&self.record.phase.as_str())
             || self.find_verdict(VerdictCode::FailedLater).is_some()
+            || self.find_verdict(VerdictCode::OutOfService).is_some()
             || report.is_some_and(|report| {
                 report.failed_since.is_some()
                     || report.last_cycle.as_ref().is_some_and(|cycle| cycle.rolled_back)

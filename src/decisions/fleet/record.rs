@@ -16,6 +16,7 @@ use lockkeeper_core::{
 use serde::{Deserialize, Serialize};
 
 use super::documents::DocumentRefs;
+use crate::outage::Availability;
 
 /// The default of `fleet.security_limit`, which also applies to agents that publish none.
 pub const DEFAULT_SECURITY_LIMIT_SECS: u64 = 7 * 24 * 3600;
@@ -158,6 +159,9 @@ pub struct NodeUpdateStatus {
     /// Set if the machine obeys the fleet's quarantine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<QuarantineStatus>,
+    /// Whether the machine is in service between its cycles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub availability: Option<Availability>,
 }
 
 /// Each period has its start and its exclusive end, in Unix seconds.

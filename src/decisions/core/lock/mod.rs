@@ -10,4 +10,5 @@ pub mod overdue;
 pub mod quorum;
 mod quorum_error;
 pub mod semaphore;
+pub mod trials;
 pub mod turn;

@@ -180,7 +180,8 @@ fn find_blocking_verdicts<'a>(
                 });
             }
             _ if code == VerdictCode::FailedLater => {
-                return Some(warning(ProblemKind::FailedLater, text));
+                let severity = Severity::Critical;
+                return Some(Symptom { severity, ..warning(ProblemKind::FailedLater, text) });
             }
             _ if code == VerdictCode::Quarantined => {
                 return Some(warning(ProblemKind::Quarantined, text));

@@ -1,11 +1,11 @@
 //! The one list of a fleet's open problems. The web page, `doctor`, notifications, the dead man's
 //! switch and the metrics all use it, so they cannot disagree.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::state::SERVICE_STATUS_IN_SERVICE,
+    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     lock::semaphore::{GroupHalt, LockSlotHolder},
     quarantine::QuarantineEntry,
     text,
@@ -15,6 +15,7 @@ use serde::Serialize;
 pub use self::kind::{ProblemKind, Severity};
 use self::machine::{Symptom, find_symptoms};
 use super::overview::Fleet;
+use crate::availability::{IS_OUT_OF_SERVICE, Member, members_of};
 
 mod kind;
 mod machine;
@@ -71,6 +72,11 @@ pub fn find_problems(
     unchecked_after: Option<Duration>,
 ) -> Vec<Problem<'_>> {
     let holders = fleet.holders();
+    let out_of_service = LazyCell::new(|| {
+        let mut members = members_of(fleet, now);
+        members.retain(|member| member.availability.outage.is_some());
+        members
+    });
     let mut found = BTreeMap::new();
     for (id, machine) in &fleet.machines {
         let is_in_cycle = holders
@@ -82,10 +88,34 @@ pub fn find_problems(
             symptoms.retain(|symptom| symptom.kind != ProblemKind::Quarantined);
         }
         for symptom in symptoms {
-            add_symptom(&mut found, id, &machine.record.name, symptom);
+            let mut way_past = None;
+            if symptom.cause == VerdictCode::GroupDegraded.code()
+                && symptom.text.contains(IS_OUT_OF_SERVICE)
+            {
+                let is_in_group = |member: &&Member| {
+                    member.id != *id
+                        && member.groups.iter().any(|group| machine.groups().contains(group))
+                };
+                // The verdict stays until the machine's next attempt, which may be in the next window.
+                let Some(missing) = out_of_service.iter().find(is_in_group) else { continue };
+                way_past = Some(missing.way_past());
+            }
+            let problem = add_symptom(&mut found, id, &machine.record.name, symptom);
+            if let Some(way_past) = way_past {
+                (problem.advice, problem.command) = way_past;
+            }
         }
     }
-    for (holder, groups) in holders.values().filter(|(holder, _)| holder.overdue) {
+    // A machine that is alone in its group may have nobody to mark it as overdue.
+    let is_missed = |holder: &LockSlotHolder| {
+        let silence = fleet.machines.get(&holder.node).and_then(|machine| machine.silent_secs);
+        fleet.first_trials.contains_key(&holder.node)
+            && holder.expected_secs > 0
+            && silence > Some(holder.expected_secs)
+    };
+    for (holder, groups) in
+        holders.values().filter(|(holder, _)| holder.overdue || is_missed(holder))
+    {
         add_overdue_holder(&mut found, fleet, holder, groups);
     }
     let halts = fleet.groups.iter().filter_map(|(group, view)| {
@@ -114,7 +144,7 @@ fn add_symptom<'a, 'm>(
     name: &'a str,
     Symptom { kind, cause, severity, since, text }: Symptom,
 ) -> &'m mut Problem<'a> {
-    use ProblemKind::{Clock, SecurityOverdue, Unchecked};
+    use ProblemKind::{Clock, FailedLater, SecurityOverdue, Unchecked};
     let id = match if kind.is_outage() { node } else { cause } {
         "" => kind.code().to_owned(),
         detail => format!("{}/{detail}", kind.code()),
@@ -124,7 +154,7 @@ fn add_symptom<'a, 'm>(
         id: id.clone(),
         kind,
         severity,
-        alarm: kind.is_outage() || matches!(kind, SecurityOverdue | Unchecked),
+        alarm: kind.is_outage() || matches!(kind, FailedLater | SecurityOverdue | Unchecked),
         group: None,
         machines: Vec::new(),
         since,
@@ -153,9 +183,13 @@ fn add_overdue_holder<'a>(
         .machines
         .get(&holder.node)
         .map(|machine| format!("; last status: {}", machine.record.text));
+    let trial = fleet.first_trials.get(&holder.node).map(|versions| {
+        format!("; it is the first to try {versions}, so all machines that need any of that wait")
+    });
     let text = format!(
-        "has held its slot in {} for longer than expected{}",
+        "has held its slot in {} for longer than expected{}{}",
         groups.join(" and "),
+        trial.unwrap_or_default(),
         last.unwrap_or_default()
     );
     let symptom = Symptom {

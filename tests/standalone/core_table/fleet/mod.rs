@@ -2,6 +2,7 @@
 //! and the update log.
 
 mod at_a_glance;
+mod availability;
 pub(super) mod builders;
 mod duplicates;
 mod fixes;

@@ -12,6 +12,7 @@ use lockkeeper_fleet::{
     describe::{NodeRecordInputs, build_node_record},
     documents::DocumentRefs,
     metrics,
+    outage::Availability,
     overview::{Fleet, FleetMachine},
     record::{NodeRecord, NodeTimings, RelayedRecord},
     timeline::CycleTimingHistory,
@@ -40,6 +41,7 @@ pub(super) fn record_at(state: &State, timeline: &mut CycleTimingHistory, secs: 
             security: None,
             security_limit: std::time::Duration::ZERO,
             documents: &DocumentRefs::default(),
+            availability: &Availability::default(),
         },
         at,
     )

@@ -1,0 +1,112 @@
+//! First trials: while one machine tries versions that no machine has confirmed, the others that need any
+//! of them wait, in all groups.
+//!
+//! A trial lasts as long as its machine holds the slot, so nothing has to end it. If it has failed, the
+//! quarantine is written before that.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::semaphore::{GroupViews, LockSlotHolder};
+use crate::{digest::encode_hex, packages::version::NamedVersion, text};
+
+/// With these limits, the stored value stays below etcd's limit for a request.
+const MAX_TRIALS: usize = 20;
+pub const MAX_VERSIONS_IN_TRIAL: usize = 3000;
+/// A version that is forgotten only gets another first trial.
+const MAX_CONFIRMED: usize = 6000;
+
+/// Versions are stored as short digests.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FirstTrials {
+    schema: u32,
+    /// Also has trials whose machine no longer holds its slot.
+    pub trials: Vec<Trial>,
+    /// Oldest first.
+    confirmed: VecDeque<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Trial {
+    pub node: String,
+    /// A group in which it holds a slot.
+    pub group: String,
+    /// Differs for each attempt.
+    pub token: String,
+    /// Names the first few versions.
+    pub summary: String,
+    versions: BTreeSet<String>,
+}
+
+/// An image is the same under any name.
+fn digest_of(version: &NamedVersion) -> String {
+    let name = if version.is_digest() { "" } else { &version.name };
+    encode_hex(&Sha256::digest(format!("{name} {}", version.version))[..6])
+}
+
+impl Trial {
+    /// Returns the slot that keeps the trial going.
+    #[must_use]
+    pub fn holder<'a>(&self, views: &'a GroupViews) -> Option<&'a LockSlotHolder> {
+        views.get(&self.group)?.slots.holder(&self.node).filter(|holder| !holder.is_manual())
+    }
+}
+
+impl FirstTrials {
+    /// Returns the trial that `node` would begin with `versions`, or `None` if all are confirmed.
+    #[must_use]
+    pub fn needed_trial(
+        &self,
+        (node, group, token): (&str, &str, &str),
+        versions: &[NamedVersion],
+    ) -> Option<Trial> {
+        let confirmed: BTreeSet<&String> = self.confirmed.iter().collect();
+        let all = versions.iter().map(|version| (digest_of(version), version));
+        let new = all.filter(|(digest, _)| !confirmed.contains(digest)).take(MAX_VERSIONS_IN_TRIAL);
+        let (versions, names): (BTreeSet<String>, Vec<String>) =
+            new.map(|(digest, version)| (digest, version.to_string())).unzip();
+        let summary = text::abbreviated_list(names.iter().map(String::as_str), 3);
+        (!versions.is_empty()).then(|| Trial {
+            node: node.to_owned(),
+            group: group.to_owned(),
+            token: token.to_owned(),
+            summary: text::sanitize_and_truncate_line(&summary, 300),
+            versions,
+        })
+    }
+
+    /// Returns the trial of another machine that `wanted` has to wait for.
+    #[must_use]
+    pub fn find_conflict(&self, wanted: &Trial) -> Option<&Trial> {
+        let others = || self.trials.iter().filter(|trial| trial.node != wanted.node);
+        others()
+            .find(|trial| !trial.versions.is_disjoint(&wanted.versions))
+            .or_else(|| others().nth(MAX_TRIALS - 1))
+    }
+
+    /// Removes the trials that have ended. `views` must have been read after `seen`, which is an earlier
+    /// reading of this value: a trial that has begun since may be missing in them.
+    pub fn remove_ended(&mut self, seen: &Self, views: &GroupViews) {
+        self.trials.retain(|trial| trial.holder(views).is_some() || !seen.trials.contains(trial));
+    }
+
+    /// Makes `trial` the one of `node`, in place of any earlier one.
+    pub fn set_trial(&mut self, node: &str, trial: Option<Trial>) {
+        self.trials.retain(|old| old.node != node);
+        self.trials.extend(trial);
+    }
+
+    /// Notes that `versions` work on `node`, as far as it has been trying them.
+    pub fn confirm(&mut self, node: &str, versions: &[NamedVersion]) {
+        for trial in self.trials.iter_mut().filter(|trial| trial.node == node) {
+            self.confirmed.extend(
+                versions.iter().filter_map(|version| trial.versions.take(&digest_of(version))),
+            );
+        }
+        self.trials.retain(|trial| !trial.versions.is_empty());
+        self.confirmed.drain(..self.confirmed.len().saturating_sub(MAX_CONFIRMED));
+    }
+}

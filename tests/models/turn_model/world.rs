@@ -1,0 +1,511 @@
+//! The machines of a fleet and their store, one request at a time. The decisions are those of production:
+//! `Member::new`, `check_group` and `FirstTrials`.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeSet, HashMap},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+};
+
+use lockkeeper_core::{
+    lock::{semaphore::GroupViews, trials::FirstTrials},
+    packages::version::NamedVersion,
+};
+use lockkeeper_fleet::{
+    availability::{Applicant, Freshness, Member, check_group},
+    outage::{Availability, Outage, OutageKind},
+    overview::FleetMachine,
+    record::{NodeRecord, NodeUpdateStatus},
+};
+use support::{
+    builders::{NOON, wall},
+    claims,
+};
+
+/// A deliberate mistake, which the search must find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Mutant {
+    None,
+    NoRollCall,
+    AnswersWithoutLooking,
+    ForgetsOtherHolders,
+    FailedMachineWaits,
+    OutageNeverExpires,
+    EndsUnseenTrials,
+    SilenceEndsTrial,
+    ReadsQuarantineFirst,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Scope {
+    /// The group of each machine.
+    pub groups: &'static [&'static str],
+    /// So many machines, from the first, have the update.
+    pub updating: usize,
+    /// So many, from the last, never fail, and answer at once.
+    pub reliable: usize,
+    pub max: usize,
+    pub faults: u8,
+    pub keeps_majority: bool,
+    /// Whether the update has a new version, and whether that works.
+    pub version_works: Option<bool>,
+    pub mutant: Mutant,
+}
+
+/// A set of machines.
+type Machines = u8;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Report {
+    has_failed: bool,
+    is_silent: bool,
+    is_queued: bool,
+    /// Whose current roll call it answers.
+    answered: Machines,
+}
+
+/// A write to the trials, with the readings that it is based on.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct TrialWrite {
+    seen: FirstTrials,
+    holders: Machines,
+    token: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+enum Phase {
+    #[default]
+    Idle,
+    Queued,
+    /// It has its slot, and has not called the roll yet.
+    Admitted,
+    Asking,
+    Judging(Vec<Report>, FirstTrials),
+    Writing(TrialWrite),
+    ReadingQuarantine,
+    Down,
+    Releasing {
+        is_done: bool,
+    },
+    Done,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Machine {
+    phase: Phase,
+    has_failed: bool,
+    is_off: bool,
+    /// What the store has.
+    report: Report,
+    /// A write that it has given up on, which may still arrive.
+    late_write: Option<TrialWrite>,
+    /// The machines that have been out of service, without a slot, ever since its roll call.
+    missed: Machines,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Step,
+    Report,
+    LateWrite,
+    Recover,
+    ServiceFails,
+    PowerFails,
+    /// The agent crashes, or gets no answer. It begins its phase again, or gives up its slot.
+    Interrupt {
+        gives_up: bool,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct World {
+    machines: Vec<Machine>,
+    trials: FirstTrials,
+    is_quarantined: bool,
+    was_unpacked: bool,
+    has_worked: bool,
+    pub has_week_passed: bool,
+    faults_left: u8,
+}
+
+fn versions() -> [NamedVersion; 1] {
+    [NamedVersion::new("redis", "2")]
+}
+
+fn has(set: Machines, index: usize) -> bool {
+    set & (1 << index) != 0
+}
+
+impl Machine {
+    fn holds_slot(&self) -> bool {
+        !matches!(self.phase, Phase::Idle | Phase::Queued | Phase::Done)
+    }
+
+    fn is_out(&self) -> bool {
+        self.has_failed || self.is_off
+    }
+}
+
+impl World {
+    pub fn new(scope: &Scope) -> Self {
+        let machine = |index| Machine {
+            phase: if index < scope.updating { Phase::Idle } else { Phase::Done },
+            ..Machine::default()
+        };
+        Self {
+            machines: (0..scope.groups.len()).map(machine).collect(),
+            trials: FirstTrials::default(),
+            is_quarantined: false,
+            was_unpacked: false,
+            has_worked: false,
+            has_week_passed: false,
+            faults_left: scope.faults,
+        }
+    }
+
+    fn all_that(&self, test: impl Fn(&Machine) -> bool) -> Machines {
+        self.machines
+            .iter()
+            .enumerate()
+            .map(|(index, machine)| u8::from(test(machine)) << index)
+            .sum()
+    }
+
+    /// A slot that is held by a machine without power stays taken, and so does its trial.
+    pub fn has_lost_holder(&self) -> bool {
+        self.all_that(|machine| machine.is_off && machine.holds_slot()) != 0
+    }
+
+    pub fn fingerprint(&self, salt: bool) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((self, salt))
+    }
+
+    pub fn is_finished(&self, only_failed: bool) -> bool {
+        self.all_that(|machine| {
+            !machine.is_off && machine.phase != Phase::Done && (machine.has_failed || !only_failed)
+        }) == 0
+    }
+
+    pub fn apply(&mut self, scope: &Scope, index: usize, action: Action) -> Result<(), String> {
+        if matches!(action, Action::ServiceFails | Action::PowerFails | Action::Interrupt { .. }) {
+            let matters = scope.keeps_majority || action != Action::ServiceFails;
+            if self.faults_left > 0 && matters && index < self.machines.len() - scope.reliable {
+                let before = self.clone();
+                self.inject_fault(index, action);
+                self.faults_left -= u8::from(*self != before);
+            }
+            return Ok(());
+        }
+        let callers =
+            self.all_that(|machine| matches!(machine.phase, Phase::Asking | Phase::Judging(..)));
+        let machine = &mut self.machines[index];
+        match action {
+            Action::Recover => (machine.has_failed, machine.is_off) = (false, false),
+            Action::LateWrite => {
+                if let Some(write) = machine.late_write.take() {
+                    self.write_trial(scope, index, &write);
+                }
+            }
+            _ if machine.is_off => machine.report.is_silent |= action == Action::Report,
+            Action::Report if index >= scope.groups.len() - scope.reliable => {}
+            Action::Report if scope.keeps_majority && !machine.holds_slot() => {
+                let looks = scope.mutant != Mutant::AnswersWithoutLooking || callers == 0;
+                let has_failed = if looks { machine.has_failed } else { machine.report.has_failed };
+                let is_queued = has_failed && machine.phase == Phase::Queued;
+                machine.report =
+                    Report { has_failed, is_silent: false, is_queued, answered: callers };
+            }
+            Action::Report => machine.report.is_silent = false,
+            _ => self.machines[index].phase = self.next_phase(scope, index)?,
+        }
+        self.forget_the_past();
+        Ok(())
+    }
+
+    fn inject_fault(&mut self, index: usize, action: Action) {
+        let machine = &mut self.machines[index];
+        machine.has_failed |= action == Action::ServiceFails;
+        machine.is_off |= action == Action::PowerFails;
+        let gives_up = action == Action::Interrupt { gives_up: true };
+        match machine.phase.clone() {
+            _ if action == Action::ServiceFails => {}
+            // The confirmation gets lost.
+            Phase::Down if gives_up && self.has_worked => {
+                machine.phase = Phase::Releasing { is_done: true }
+            }
+            Phase::Idle | Phase::Queued | Phase::Down | Phase::Releasing { .. } | Phase::Done => {}
+            phase => {
+                if let Phase::Writing(write) = phase {
+                    machine.late_write = Some(write);
+                }
+                machine.phase =
+                    if gives_up { Phase::Releasing { is_done: false } } else { Phase::Admitted };
+            }
+        }
+        self.forget_the_past();
+    }
+
+    /// Each attempt has a new token, so answers to earlier ones mean nothing.
+    fn forget_the_past(&mut self) {
+        let callers =
+            self.all_that(|machine| matches!(machine.phase, Phase::Asking | Phase::Judging(..)));
+        let out = self.all_that(|machine| machine.is_out() && !machine.holds_slot());
+        for machine in &mut self.machines {
+            machine.report.answered &= callers;
+            machine.missed &=
+                if machine.holds_slot() && machine.phase != Phase::Down { out } else { 0 };
+        }
+    }
+
+    fn next_phase(&mut self, scope: &Scope, index: usize) -> Result<Phase, String> {
+        let holders = self.all_that(Machine::holds_slot);
+        let reports: Vec<Report> = self.machines.iter().map(|machine| machine.report).collect();
+        let is_rival =
+            |other: &usize| has(holders, *other) && scope.groups[*other] == scope.groups[index];
+        let has_room = (0..self.machines.len()).filter(is_rival).count() < scope.max;
+        let reads_first = scope.mutant == Mutant::ReadsQuarantineFirst;
+        Ok(match self.machines[index].phase.clone() {
+            Phase::Idle if self.judge(scope, index, reports.clone(), false) == Decision::Begin => {
+                Phase::Queued
+            }
+            Phase::Queued if has_room => {
+                self.machines[index].report.is_queued = false;
+                Phase::Admitted
+            }
+            phase @ (Phase::Idle | Phase::Queued | Phase::Done) => phase,
+            Phase::Admitted if reads_first && self.is_quarantined => {
+                Phase::Releasing { is_done: true }
+            }
+            Phase::Admitted => {
+                self.machines[index].missed = self.all_that(Machine::is_out);
+                Phase::Asking
+            }
+            Phase::Asking => {
+                let own_call =
+                    |report: Report| Report { answered: report.answered & (1 << index), ..report };
+                Phase::Judging(reports.into_iter().map(own_call).collect(), self.trials.clone())
+            }
+            Phase::Judging(reports, seen) => {
+                match self.judge(scope, index, reports, scope.mutant != Mutant::NoRollCall) {
+                    Decision::Begin if scope.version_works.is_none() => Phase::ReadingQuarantine,
+                    Decision::Begin => {
+                        Phase::Writing(TrialWrite { seen, holders, token: self.new_token(index) })
+                    }
+                    Decision::AskAgain => Phase::Asking,
+                    Decision::GiveUp => Phase::Releasing { is_done: false },
+                }
+            }
+            Phase::Writing(write) if self.write_trial(scope, index, &write) => {
+                Phase::ReadingQuarantine
+            }
+            Phase::Writing(_) => Phase::Releasing { is_done: false },
+            Phase::ReadingQuarantine if self.is_quarantined && !reads_first => {
+                Phase::Releasing { is_done: true }
+            }
+            Phase::ReadingQuarantine => {
+                self.check_going_down(scope, index)?;
+                self.was_unpacked |= scope.version_works.is_some();
+                Phase::Down
+            }
+            Phase::Down => {
+                self.is_quarantined |= scope.version_works == Some(false);
+                self.has_worked |= scope.version_works == Some(true);
+                if self.has_worked {
+                    self.trials.confirm(&index.to_string(), &versions());
+                }
+                Phase::Releasing { is_done: true }
+            }
+            Phase::Releasing { is_done } => {
+                if is_done {
+                    Phase::Done
+                } else {
+                    Phase::Idle
+                }
+            }
+        })
+    }
+
+    /// The two rules, in terms of what is really so.
+    fn check_going_down(&self, scope: &Scope, index: usize) -> Result<(), String> {
+        if self.was_unpacked && !self.has_worked {
+            return Err("a second machine unpacks a version that has not worked yet".to_owned());
+        }
+        let own = &self.machines[index];
+        let group =
+            || (0..self.machines.len()).filter(|other| scope.groups[*other] == scope.groups[index]);
+        let stays = |other: &usize| {
+            *other != index
+                && !has(own.missed, *other)
+                && self.machines[*other].phase != Phase::Down
+        };
+        let is_bound = scope.keeps_majority && !own.has_failed && !self.has_week_passed;
+        if is_bound
+            && group().any(|other| has(own.missed, other))
+            && 2 * group().filter(stays).count() <= group().count()
+        {
+            return Err("a healthy machine goes down, and leaves no majority".to_owned());
+        }
+        Ok(())
+    }
+
+    fn judge(
+        &mut self,
+        scope: &Scope,
+        index: usize,
+        reports: Vec<Report>,
+        calls_roll: bool,
+    ) -> Decision {
+        if self.machines[index].has_failed && scope.mutant != Mutant::FailedMachineWaits {
+            // It may work again by the time it goes down, which it cannot know.
+            self.machines[index].missed = 0;
+            return Decision::Begin;
+        }
+        let is_old = self.has_week_passed && scope.mutant != Mutant::OutageNeverExpires;
+        let question = Question {
+            scope: *scope,
+            index,
+            reports,
+            holders: self.all_that(Machine::holds_slot),
+            calls_roll,
+            is_old,
+        };
+        DECISIONS
+            .with_borrow_mut(|known| *known.entry(question).or_insert_with_key(Question::decide))
+    }
+
+    /// Returns a token that no trial of the machine has, in the store or in any reading of it.
+    fn new_token(&self, index: usize) -> String {
+        let writes = || {
+            self.machines.iter().flat_map(|machine| {
+                let current =
+                    if let Phase::Writing(write) = &machine.phase { Some(write) } else { None };
+                current.into_iter().chain(&machine.late_write)
+            })
+        };
+        let judged = self.machines.iter().filter_map(|machine| {
+            if let Phase::Judging(_, seen) = &machine.phase { Some(seen) } else { None }
+        });
+        let trials = writes()
+            .map(|write| &write.seen)
+            .chain(judged)
+            .chain([&self.trials])
+            .flat_map(|all| &all.trials);
+        let used: BTreeSet<&String> =
+            trials.map(|trial| &trial.token).chain(writes().map(|write| &write.token)).collect();
+        (0..=used.len())
+            .map(|number| format!("{index}.{number}"))
+            .find(|token| !used.contains(token))
+            .unwrap()
+    }
+
+    /// The compare-and-swap. Returns whether the machine may begin.
+    fn write_trial(
+        &mut self,
+        scope: &Scope,
+        index: usize,
+        TrialWrite { seen, holders, token }: &TrialWrite,
+    ) -> bool {
+        let seen =
+            if scope.mutant == Mutant::EndsUnseenTrials { &self.trials.clone() } else { seen };
+        let silent = self.all_that(|machine| {
+            machine.report.is_silent && scope.mutant == Mutant::SilenceEndsTrial
+        });
+        self.trials.remove_ended(seen, &views(scope, holders & !silent));
+        let node = index.to_string();
+        let wanted = self.trials.needed_trial((&node, scope.groups[index], token), &versions());
+        let is_free =
+            wanted.as_ref().is_none_or(|wanted| self.trials.find_conflict(wanted).is_none());
+        if is_free {
+            self.trials.set_trial(&node, wanted);
+        }
+        is_free
+    }
+}
+
+/// All that a decision about the group depends on.
+#[derive(PartialEq, Eq, Hash)]
+struct Question {
+    scope: Scope,
+    index: usize,
+    reports: Vec<Report>,
+    holders: Machines,
+    calls_roll: bool,
+    /// Each outage has lasted for a week.
+    is_old: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Decision {
+    Begin,
+    AskAgain,
+    GiveUp,
+}
+
+thread_local! {
+    /// The production code is not optimized in this build, and gets the same questions again and again.
+    static DECISIONS: RefCell<HashMap<Question, Decision>> = RefCell::default();
+}
+
+impl Question {
+    fn decide(&self) -> Decision {
+        let Self { scope, index, .. } = *self;
+        let age = if self.is_old { 7 * 86_400 } else { 600 };
+        let forgotten = if scope.mutant == Mutant::ForgetsOtherHolders { self.holders } else { 0 };
+        let member = |(other, report): (usize, &Report)| {
+            let has_answered = has(report.answered, index)
+                || has(forgotten, other)
+                || other >= scope.groups.len() - scope.reliable;
+            let machine = fleet_machine(scope.groups[other], *report, has_answered, age);
+            Member::new(&other.to_string(), &machine, wall(NOON))
+        };
+        let members: Vec<Member> = self.reports.iter().enumerate().filter_map(member).collect();
+        let (group, id) = (scope.groups[index], index.to_string());
+        let freshness = if self.calls_roll { Freshness::RollCall("token") } else { Freshness::Any };
+        let applicant =
+            Applicant { id: &id, keeps_majority: scope.keeps_majority, freshness, is_known: true };
+        match check_group(
+            (group, &views(&scope, self.holders & !forgotten)[group].slots),
+            &members,
+            applicant,
+        ) {
+            Ok(()) => Decision::Begin,
+            Err(wait) if wait.is_brief => Decision::AskAgain,
+            Err(_) => Decision::GiveUp,
+        }
+    }
+}
+
+fn views(scope: &Scope, holders: Machines) -> GroupViews {
+    let mut views = GroupViews::new();
+    for (index, group) in scope.groups.iter().enumerate() {
+        let slots = &mut views.entry((*group).to_owned()).or_default().slots;
+        slots.holders.extend(has(holders, index).then(|| claims::holder(&index.to_string())));
+    }
+    views
+}
+
+/// An outage has lasted for `age` seconds.
+fn fleet_machine(group: &str, report: Report, has_answered: bool, age: u32) -> FleetMachine {
+    let availability = Availability {
+        keeps_majority: true,
+        outage: report
+            .has_failed
+            .then(|| Outage::new(OutageKind::Failure, "", wall(NOON - i64::from(age)))),
+        answered: has_answered.then(|| "token".to_owned()).into_iter().collect(),
+    };
+    let status = NodeUpdateStatus {
+        groups: vec![group.to_owned()],
+        availability: Some(availability),
+        ..NodeUpdateStatus::default()
+    };
+    let record = NodeRecord {
+        phase: if report.is_queued { "queued" } else { "steady" }.to_owned(),
+        service: "in-service".to_owned(),
+        report: Some(Box::new(status)),
+        ..NodeRecord::default()
+    };
+    FleetMachine {
+        silent_secs: report.is_silent.then_some(age.into()),
+        ..FleetMachine::new_reporting(record)
+    }
+}
