@@ -7,10 +7,14 @@
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
-use lockkeeper_core::lock::semaphore::LockSlotHolder;
-use lockkeeper_fleet::record::{NodeTimings, NodeUpdateStatus, PendingMaintenance};
+use lockkeeper_core::{lock::semaphore::LockSlotHolder, packages::version::NamedVersion};
+use lockkeeper_fleet::{
+    outage::Availability,
+    record::{NodeTimings, NodeUpdateStatus, PendingMaintenance},
+};
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
+    application::Application,
     fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
 };
 use support::claims;
@@ -39,6 +43,7 @@ impl Machine {
         let report = NodeUpdateStatus {
             verdict: "queued".to_owned(),
             groups: self.groups.to_vec(),
+            availability: Some(Availability { keeps_majority: true, ..Availability::default() }),
             timings: NodeTimings {
                 report: Some(600),
                 check: 3000,
@@ -65,7 +70,22 @@ impl Machine {
         }
     }
 
-    /// Reads its group every minute, and reports when the hub has told it to.
+    /// Asks whether it may begin, as an agent does before it queues, and again with its slot.
+    async fn apply(&self, has_slot: bool) {
+        let application = Application {
+            node: self.claim.node.clone(),
+            groups: self.groups.to_vec(),
+            keeps_majority: true,
+            versions: (0..12)
+                .map(|number| NamedVersion::new(&format!("package-{number}"), "2"))
+                .collect(),
+            token: has_slot.then(|| self.claim.node.clone()),
+            ..Application::default()
+        };
+        assert_eq!(self.store.apply_for_turn(&application).await.unwrap(), None);
+    }
+
+    /// Looks for roll calls, reads its group every minute, and reports when the hub has told it to.
     async fn live(&self, offset: Duration) {
         let SlotStore::FleetLock(hub) = &self.store else { return };
         let polls = async {
@@ -81,7 +101,14 @@ impl Machine {
                 self.report().await;
             }
         };
-        tokio::select! { () = polls => {}, () = reports => {} }
+        let roll_calls = async {
+            sleep(offset).await;
+            loop {
+                let _ = self.store.read_roll_calls(&self.claim.node, &self.groups).await;
+                sleep(self.store.roll_call_interval()).await;
+            }
+        };
+        tokio::select! { () = polls => {}, () = reports => {}, () = roll_calls => {} }
     }
 }
 
@@ -114,6 +141,7 @@ async fn main() {
             (Arc::clone(&arriving).acquire_owned().await.unwrap(), granted.clone());
         tokio::spawn(Box::pin(async move {
             machine.report().await;
+            machine.apply(false).await;
             let wait = async {
                 let arrival = std::sync::Mutex::new(Some(arrival));
                 let on_update =
@@ -132,6 +160,7 @@ async fn main() {
     println!("waiting");
     let (mut holder, _) = holders.recv().await.unwrap();
     for _ in 0..TURNS {
+        holder.apply(true).await;
         sleep(TURN).await;
         assert!(holders.is_empty(), "two machines have a slot");
         let (began, claim) = (Instant::now(), &holder.claim);

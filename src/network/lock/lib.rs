@@ -32,6 +32,7 @@ pub use self::{
 };
 use self::{etcd::QuorumError, poll::PollOutcome};
 
+pub mod application;
 mod canaries;
 pub mod configured;
 mod document_dir;
@@ -44,6 +45,7 @@ mod overview;
 pub mod poll;
 mod quarantine;
 mod stored;
+pub mod turn;
 mod values;
 
 /// A storage backend with one semaphore per lock group. Clones refer to the same store.

@@ -8,6 +8,7 @@ use lockkeeper_core::lock::{
     history::LockHistoryEntry,
     overdue::OverdueHolderTracker,
     semaphore::GroupViews,
+    trials::FirstTrials,
 };
 use lockkeeper_fleet::{
     duplicates,
@@ -25,8 +26,22 @@ use super::{
 impl SlotStore {
     /// Reads all machines and all lock groups of the fleet.
     pub async fn read_fleet(&self) -> Result<Fleet, LockStoreError> {
-        let fleet = match self {
-            Self::FleetLock(store) => return store.read_fleet().await,
+        if let Self::FleetLock(store) = self {
+            return store.read_fleet().await;
+        }
+        let fleet = self.read_machines().await?;
+        let quarantine = Box::pin(self.read_quarantine()).await?.unwrap_or_default();
+        let (groups, (trials, _)) =
+            (self.view_all_groups().await?, self.read_value::<FirstTrials>().await?);
+        let running = trials.trials.into_iter().filter(|trial| trial.holder(&groups).is_some());
+        let first_trials = running.map(|trial| (trial.node, trial.summary)).collect();
+        Ok(Fleet { groups, quarantine, first_trials, ..fleet })
+    }
+
+    /// Like [`Self::read_fleet`], but may leave out all except the machines.
+    pub(crate) async fn read_machines(&self) -> Result<Fleet, LockStoreError> {
+        Ok(match self {
+            Self::FleetLock(store) => store.read_fleet().await?,
             Self::Etcd(store) => Box::pin(store.read_fleet_machines()).await?,
             Self::Local(store) => {
                 let (mut machines, now) = (BTreeMap::new(), clock::wall_clock_now());
@@ -42,9 +57,7 @@ impl SlotStore {
                 );
                 Fleet { machines, ..Fleet::default() }
             }
-        };
-        let quarantine = Box::pin(self.read_quarantine()).await?.unwrap_or_default();
-        Ok(Fleet { groups: self.view_all_groups().await?, quarantine, ..fleet })
+        })
     }
 
     /// Reads all lock groups. Unlike [`Self::read_fleet`], this stays cheap in a large fleet.

@@ -6,7 +6,10 @@ use lockkeeper_core::quarantine::{Lift, Quarantine, QuarantineChange};
 use lockkeeper_host::clock;
 
 use super::{
-    SlotStore, error::LockStoreError, fleetlock::wire::QuarantineRequest, stored::SharedValue,
+    SlotStore,
+    error::LockStoreError,
+    fleetlock::wire::{HUB_QUARANTINE_URL_PATH, QuarantineRequest},
+    stored::SharedValue,
 };
 
 impl SharedValue for Quarantine {
@@ -69,7 +72,7 @@ impl SlotStore {
         let Self::FleetLock(store) = self else {
             return Ok(self.read_fleet().await?.machines_ignoring_quarantine());
         };
-        let names = store.ask_quarantine(&QuarantineRequest::Ignoring).await?;
+        let names = store.ask_hub(HUB_QUARANTINE_URL_PATH, &QuarantineRequest::Ignoring).await?;
         names.ok_or_else(|| store.unsupported_operation_error("keep a quarantine"))
     }
 

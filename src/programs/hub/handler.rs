@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, PoisonError, Weak, atomic::AtomicU32},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use lockkeeper_core::{
     },
     text::{abbreviated_list, sanitize_to_one_line},
 };
-use lockkeeper_fleet::shared_settings::SharedSettings;
+use lockkeeper_fleet::{availability::Member, shared_settings::SharedSettings};
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     LockStoreError, SlotStore,
@@ -27,6 +27,7 @@ use lockkeeper_lock::{
         },
     },
     poll::PollOutcome,
+    turn::RollCalls,
 };
 use tokio::{
     sync::OwnedMutexGuard,
@@ -58,6 +59,8 @@ pub(super) struct FleetLockClientIdentity {
     pub(super) nonce: String,
     /// The client's host name; empty if the client does not send the header.
     pub(super) name: String,
+    /// The client itself asks whether enough of its group stays in service.
+    pub(super) asks_for_turn: bool,
 }
 
 /// Executes FleetLock requests against the lock store.
@@ -76,6 +79,9 @@ pub struct FleetLockRequestHandler {
     /// No slot is granted before this time.
     pub(super) cautious_until: Option<Instant>,
     pub(super) settings: Recent<Arc<SharedSettings>>,
+    pub(super) members: Recent<Arc<Vec<Member>>>,
+    pub(super) member_count: AtomicU32,
+    pub(super) roll_calls: Recent<Arc<RollCalls>>,
     pub(super) token_users: TokenUsers,
     pub(super) reports: ReportSchedule,
     /// Held while a canary record is stored, so that concurrent requests cannot exceed the limits.
@@ -94,6 +100,9 @@ impl FleetLockRequestHandler {
             limits: Limits::default(),
             cautious_until: None,
             settings: Recent::default(),
+            members: Recent::default(),
+            member_count: AtomicU32::default(),
+            roll_calls: Recent::default(),
             token_users: TokenUsers::default(),
             reports: ReportSchedule::default(),
             canary_write_lock: tokio::sync::Mutex::default(),
@@ -158,6 +167,23 @@ impl FleetLockRequestHandler {
             return Ok(wait_for_slot_response(id, place.ahead as u64, view, (place.pause, None)));
         }
         let _permit = take_permit(&self.limits.slot_requests)?;
+        let mut _turn = None;
+        if !client.asks_for_turn
+            && let Some(members) = self.members_to_check(&client.params).await?
+        {
+            // Two clients must not both count on the other's staying up.
+            let whole_group = ClientParams { id: String::new(), group: group.clone() };
+            _turn = Some(self.lock_per_client_mutex(&whole_group).await);
+            if let Some(refusal) =
+                self.refusal_for_group(&client.params, &client.role, &members).await?
+            {
+                // Its place in the queue would keep out the machine that is out of service.
+                self.room.remove(&client.params);
+                self.store.end_polled_claim(group, id, FLEET_LOCK_NONCE, Duration::ZERO).await?;
+                self.note_change(group);
+                return Ok(refusal);
+            }
+        }
         let token = match self.store.poll_for_slot(group, &claim, place.ticket_ttl).await? {
             PollOutcome::Granted(token) => token,
             PollOutcome::Waiting { ahead, view } => {

@@ -54,6 +54,7 @@ enum Route {
     Documents,
     Canary,
     Quarantine,
+    Turn,
     Messages,
     Settings,
     Access,
@@ -61,7 +62,7 @@ enum Route {
 }
 
 /// Each route with its path and the size limit of its body.
-const ROUTES: [(Route, &str, usize); 13] = [
+const ROUTES: [(Route, &str, usize); 14] = [
     (Route::Lock, wire::PRE_REBOOT_LOCK_URL_PATH, MAX_REQUEST_BODY_BYTES),
     (Route::Unlock, wire::STEADY_STATE_UNLOCK_URL_PATH, MAX_REQUEST_BODY_BYTES),
     (Route::Wait, wire::HUB_WAIT_URL_PATH, MAX_REQUEST_BODY_BYTES),
@@ -72,6 +73,7 @@ const ROUTES: [(Route, &str, usize); 13] = [
     (Route::Documents, wire::HUB_DOCUMENTS_URL_PATH, 2 * MAX_DOCUMENT_BYTES),
     (Route::Canary, wire::HUB_CANARY_URL_PATH, MAX_CANARY_REQUEST_BYTES),
     (Route::Quarantine, wire::HUB_QUARANTINE_URL_PATH, MAX_QUARANTINE_BYTES),
+    (Route::Turn, wire::HUB_TURN_URL_PATH, MAX_QUARANTINE_BYTES),
     (Route::Messages, wire::NOTIFICATION_PROBLEMS_URL_PATH, MAX_REQUEST_BODY_BYTES),
     (Route::Settings, wire::HUB_SETTINGS_URL_PATH, MAX_REQUEST_BODY_BYTES),
     (Route::Access, wire::HUB_ACCESS_URL_PATH, MAX_REQUEST_BODY_BYTES),
@@ -242,6 +244,7 @@ impl Exchange<'_> {
                 Box::pin(handler.handle_quarantine_request(parse(body)?, &caller, self.secrets))
                     .await
             }
+            Route::Turn => Box::pin(handler.handle_turn_request(parse(body)?, &caller.role)).await,
             Route::Messages => Box::pin(handler.handle_notification_problems()).await,
             Route::Settings => {
                 Box::pin(handler.read_or_change_settings(parse(body)?, &caller)).await
@@ -281,6 +284,7 @@ impl Exchange<'_> {
             role: caller.role.clone(),
             nonce,
             name,
+            asks_for_turn: self.header(wire::ASKS_FOR_TURN_HEADER).is_some(),
         };
         let (handler, group) = (Arc::clone(self.handler), client.params.group.clone());
         // Run in a separate task, so that a client that disconnects cannot interrupt a change to the

@@ -40,6 +40,7 @@ mod settings;
 mod signatures;
 mod token_users;
 mod tokens;
+mod turn;
 mod view;
 mod waiting_room;
 

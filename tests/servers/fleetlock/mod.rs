@@ -22,6 +22,7 @@ mod reminders;
 mod restored_etcd;
 mod rights;
 mod secrets;
+mod turns;
 mod view;
 mod waiting;
 mod wire;

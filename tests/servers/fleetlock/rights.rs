@@ -153,6 +153,8 @@ fn operations(group: &str) -> Vec<(&'static str, &'static str, Value)> {
         ("yy-y", "/v1/quarantine", failure("other")),
         ("llyy", "/v1/quarantine", lift("own")),
         ("llly", "/v1/quarantine", lift("peer")),
+        ("yyyy", "/v1/turn", json!({ "confirm": { "node": "own", "versions": [] } })),
+        ("yy-y", "/v1/turn", json!({ "confirm": { "node": "other", "versions": [] } })),
         ("yyyy", "/v1/wait", json!({ "group": group, "seen": 0, "millis": 0 })),
         ("yyyy", "/v1/messages", json!(null)),
         ("yyyy", "/v1/settings", json!(null)),

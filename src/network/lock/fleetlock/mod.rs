@@ -14,16 +14,13 @@ use std::{
 };
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    lock::{
-        change::{SemaphoreAdminOp, SemaphoreChange},
-        history::LockHistoryEntry,
-        semaphore::{
-            GroupHalt, GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
-            SemaphoreRefusal,
-        },
+use lockkeeper_core::lock::{
+    change::{SemaphoreAdminOp, SemaphoreChange},
+    history::LockHistoryEntry,
+    semaphore::{
+        GroupHalt, GroupSemaphore, GroupViews, LockGroupView, LockQueueTicket, LockSlotHolder,
+        SemaphoreRefusal,
     },
-    quarantine::Quarantine,
 };
 use lockkeeper_fleet::shared_settings::SharedSettings;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -376,32 +373,6 @@ impl FleetLockStore {
     fn is_known_as_third_party(&self) -> bool {
         let since = self.response_cache().groups_unsupported_since;
         since.is_some_and(|since| since.elapsed() < GROUP_QUERY_RETRY_INTERVAL)
-    }
-
-    /// Returns `None` if the server keeps no quarantine.
-    pub(super) async fn ask_quarantine<T: serde::de::DeserializeOwned>(
-        &self,
-        request: &wire::QuarantineRequest,
-    ) -> Result<Option<T>, LockStoreError> {
-        if self.is_known_as_third_party() {
-            return Ok(None);
-        }
-        self.http.request_from_hub(wire::HUB_QUARANTINE_URL_PATH, request).await
-    }
-
-    /// Like [`Self::ask_quarantine`], for the requests that are answered with the quarantine.
-    pub(super) async fn fetch_quarantine(
-        &self,
-        request: &wire::QuarantineRequest,
-    ) -> Result<Option<Quarantine>, LockStoreError> {
-        let stored: Option<wire::SignedQuarantine> = self.ask_quarantine(request).await?;
-        if let (Some(memory), Some(stored)) = (&self.http.transport.memory, &stored) {
-            memory.edit(|known| {
-                known.quarantine.clone_from(&stored.quarantine.entries);
-                known.quarantine_signature.clone_from(&stored.signature);
-            });
-        }
-        Ok(stored.map(|stored| stored.quarantine))
     }
 
     /// Returns the group's state according to the last lock request, or that request's error.

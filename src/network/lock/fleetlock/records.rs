@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use lockkeeper_core::quarantine::Quarantine;
 use lockkeeper_fleet::{
     documents::{DocumentId, Documents},
     overview::Fleet,
@@ -16,8 +17,9 @@ use super::{
     access::{Access, AccessRequest},
     wire::{
         DocumentsRequest, HUB_ACCESS_URL_PATH, HUB_DOCUMENTS_URL_PATH, HUB_FLEET_URL_PATH,
-        HUB_NODE_RECORD_URL_PATH, HUB_SETTINGS_URL_PATH, NOTIFICATION_PROBLEMS_URL_PATH,
-        PublishNodeRecordRequest, PublishNodeRecordResponse,
+        HUB_NODE_RECORD_URL_PATH, HUB_QUARANTINE_URL_PATH, HUB_SETTINGS_URL_PATH,
+        NOTIFICATION_PROBLEMS_URL_PATH, PublishNodeRecordRequest, PublishNodeRecordResponse,
+        QuarantineRequest, SignedQuarantine,
     },
 };
 use crate::error::LockStoreError;
@@ -26,6 +28,34 @@ use crate::error::LockStoreError;
 const RECORD_PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl FleetLockStore {
+    /// Returns `None` if the server is not a hub, or one that is too old for `path`.
+    pub(crate) async fn ask_hub<T: serde::de::DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl serde::Serialize,
+    ) -> Result<Option<T>, LockStoreError> {
+        if self.is_known_as_third_party() {
+            return Ok(None);
+        }
+        self.http.request_from_hub(path, request).await
+    }
+
+    /// Like [`Self::ask_hub`], for the requests that are answered with the quarantine.
+    pub(crate) async fn fetch_quarantine(
+        &self,
+        request: &QuarantineRequest,
+    ) -> Result<Option<Quarantine>, LockStoreError> {
+        let stored: Option<SignedQuarantine> =
+            self.ask_hub(HUB_QUARANTINE_URL_PATH, request).await?;
+        if let (Some(memory), Some(stored)) = (&self.http.transport.memory, &stored) {
+            memory.edit(|known| {
+                known.quarantine.clone_from(&stored.quarantine.entries);
+                known.quarantine_signature.clone_from(&stored.signature);
+            });
+        }
+        Ok(stored.map(|stored| stored.quarantine))
+    }
+
     /// Publishes the node's status record, or withdraws it if `record` is `None`. If several
     /// machines use this node id, returns their host names.
     pub(crate) async fn publish_node_record(

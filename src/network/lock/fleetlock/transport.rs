@@ -22,8 +22,8 @@ use super::{
     memory::HubMemory,
     reminder::{ClientIdentity, NO_STAMP},
     wire::{
-        CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_ACCESS_URL_PATH, HUB_MARKER_HEADER,
-        HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES, NEXT_ADDRESS_HEADER,
+        ASKS_FOR_TURN_HEADER, CLIENT_HOST_NAME_HEADER, CLIENT_NONCE_HEADER, HUB_ACCESS_URL_PATH,
+        HUB_MARKER_HEADER, HUB_REMINDER_URL_PATH, MAX_LOCK_RESPONSE_BYTES, NEXT_ADDRESS_HEADER,
         PRE_REBOOT_LOCK_URL_PATH, PROTOCOL_HEADER, PROTOCOL_HEADER_VALUE, STAMP_SIGNATURE_HEADER,
         STORE_STAMP_HEADER,
     },
@@ -198,6 +198,7 @@ impl Transport {
         for (name, value) in [
             (CLIENT_NONCE_HEADER, caller.nonce.as_str()),
             (CLIENT_HOST_NAME_HEADER, &caller.name),
+            (ASKS_FOR_TURN_HEADER, if self.memory.is_some() { "true" } else { "" }),
             (STORE_STAMP_HEADER, stamp.as_deref().unwrap_or_default()),
             (STAMP_SIGNATURE_HEADER, &signature.flatten().unwrap_or_default()),
             (NEXT_ADDRESS_HEADER, latest_address.unwrap_or_default()),

@@ -9,6 +9,7 @@ use lockkeeper_core::{
         history::LockHistoryEntry,
         semaphore::{LockGroupView, is_valid_lock_group_name},
     },
+    packages::version::NamedVersion,
     quarantine::{Quarantine, QuarantineChange},
 };
 use lockkeeper_fleet::{
@@ -18,6 +19,8 @@ use lockkeeper_fleet::{
 };
 use lockkeeper_selection::canary::CanaryVerifiedVersions;
 use serde::{Deserialize, Serialize};
+
+use crate::application::Application;
 
 // # FleetLock
 
@@ -55,6 +58,12 @@ pub const HUB_CANARY_URL_PATH: &str = "/v1/canary";
 ///
 /// See [`QuarantineRequest`].
 pub const HUB_QUARANTINE_URL_PATH: &str = "/v1/quarantine";
+/// Asks whether a machine may begin its cycle: whether enough of its group
+/// [stays in service](lock.md#machines-that-are-out-of-service), and no other machine has the
+/// [first trial](quarantine.md#one-first-trial) of its versions.
+///
+/// See [`TurnRequest`].
+pub const HUB_TURN_URL_PATH: &str = "/v1/turn";
 /// Lists the reasons why the hub cannot deliver messages.
 pub const NOTIFICATION_PROBLEMS_URL_PATH: &str = "/v1/messages";
 /// A client at the front of the queue waits here, for up to 25 seconds, until its group changes.
@@ -89,6 +98,8 @@ pub const CLIENT_NONCE_HEADER: &str = "fleet-lock-nonce";
 /// Hub extension: the request header with the client's host name, for display.
 pub const CLIENT_HOST_NAME_HEADER: &str = "fleet-lock-name";
 
+/// Hub extension: the request header of a client that asks at [`HUB_TURN_URL_PATH`]. The hub decides for the others.
+pub const ASKS_FOR_TURN_HEADER: &str = "fleet-lock-turn";
 /// Hub extension: the response header that invites a refused client to [`HUB_WAIT_URL_PATH`].
 pub const WAIT_HEADER: &str = "fleet-lock-wait";
 /// Hub extension: the header with a [`StoreStamp`](super::reminder::StoreStamp), in both directions.
@@ -247,6 +258,18 @@ pub enum QuarantineRequest {
     EndPassed,
     /// Asks for the names of the machines that know no quarantine.
     Ignoring,
+}
+
+/// The body of a request to [`HUB_TURN_URL_PATH`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TurnRequest {
+    /// The response is an [`Objection`](crate::application::Objection), or `null`.
+    Apply(Application),
+    /// Asks for the tokens of the roll calls that `node` has to answer.
+    RollCalls { node: String, groups: Vec<String> },
+    /// Reports the versions that have worked on `node`.
+    Confirm { node: String, versions: Vec<NamedVersion> },
 }
 
 /// The quarantine as the hub sends it.

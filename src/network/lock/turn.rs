@@ -1,0 +1,238 @@
+//! Asks the fleet whether a machine may begin its cycle: enough machines of its groups must
+//! [stay in service](lockkeeper_fleet::availability), and no other may have the
+//! [first trial](lockkeeper_core::lock::trials) of its versions. A hub answers this for its clients.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use lockkeeper_core::{
+    cycle::blocker::CycleBlockerKind,
+    lock::{
+        semaphore::GroupViews,
+        trials::{FirstTrials, Trial},
+    },
+    packages::version::NamedVersion,
+    text,
+};
+use lockkeeper_fleet::availability::{Applicant, Freshness, Member, Wait, check_group, members_of};
+use lockkeeper_host::clock;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    LockStoreError, SharedValue, SlotStore,
+    application::{Application, Objection},
+    fleetlock::wire::{HUB_TURN_URL_PATH, TurnRequest},
+};
+
+/// The calls of so many machines are kept. One that is pushed out early is made again.
+const MAX_ROLL_CALLS: usize = 100;
+/// In a larger fleet, not all machines read all records when their window opens.
+const MAX_MACHINES_FOR_EARLY_CHECK: usize = 200;
+const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The latest roll call of each machine, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RollCalls {
+    schema: u32,
+    calls: VecDeque<RollCall>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct RollCall {
+    node: String,
+    groups: Vec<String>,
+    token: String,
+}
+
+impl SharedValue for RollCalls {
+    const NAME: &str = "roll-calls";
+}
+
+impl SharedValue for FirstTrials {
+    const NAME: &str = "trials";
+}
+
+impl RollCalls {
+    /// Returns the tokens of the calls that `node` has to answer.
+    #[must_use]
+    pub fn tokens_for(&self, node: &str, groups: &[String]) -> BTreeSet<String> {
+        let calls = self.calls.iter().filter(|call| {
+            call.node != node && call.groups.iter().any(|group| groups.contains(group))
+        });
+        calls.map(|call| call.token.clone()).collect()
+    }
+}
+
+impl SlotStore {
+    /// Returns why the machine may not begin now. If it may, and holds its slot, its first trial has begun.
+    /// A single machine, a third-party server and a hub before 0.4 never object.
+    pub async fn apply_for_turn(
+        &self,
+        application: &Application,
+    ) -> Result<Option<Objection>, LockStoreError> {
+        let etcd = match self {
+            Self::Local(_) => return Ok(None),
+            Self::FleetLock(hub) => {
+                return Ok(hub
+                    .ask_hub(HUB_TURN_URL_PATH, &TurnRequest::Apply(application.clone()))
+                    .await?
+                    .flatten());
+            }
+            Self::Etcd(etcd) => etcd,
+        };
+        let is_early = application.token.is_none() && !application.has_waited;
+        if is_early && etcd.count_node_records().await? > MAX_MACHINES_FOR_EARLY_CHECK {
+            return Ok(None);
+        }
+        self.judge_application(application, &self.read_members().await?, true).await
+    }
+
+    pub async fn read_members(&self) -> Result<Vec<Member>, LockStoreError> {
+        Ok(members_of(&self.read_machines().await?, clock::wall_clock_now()))
+    }
+
+    /// Like [`Self::apply_for_turn`], in the store that has the data. The answer has details about other
+    /// machines only if the applicant `is_known`.
+    pub async fn judge_application(
+        &self,
+        application: &Application,
+        members: &[Member],
+        is_known: bool,
+    ) -> Result<Option<Objection>, LockStoreError> {
+        let Application { node, groups, versions, token, .. } = application;
+        let (seen, _) = self.read_value::<FirstTrials>().await?;
+        let trial_groups = seen.trials.iter().map(|trial| &trial.group);
+        let all: BTreeSet<String> = groups.iter().chain(trial_groups).cloned().collect();
+        let views = Box::pin(self.view_groups(&Vec::from_iter(all))).await?;
+
+        let attempt = (
+            node.as_str(),
+            groups.first().map_or("", String::as_str),
+            token.as_deref().unwrap_or_default(),
+        );
+        // Returns the trial to wait for, or else begins the applicant's.
+        let begin = |trials: &mut FirstTrials| {
+            trials.remove_ended(&seen, &views);
+            let wanted = trials.needed_trial(attempt, versions);
+            let conflict = wanted.as_ref().and_then(|wanted| trials.find_conflict(wanted)).cloned();
+            if conflict.is_none() {
+                trials.set_trial(node, wanted);
+            }
+            conflict
+        };
+        let mut next = seen.clone();
+        // The queue of its own group usually lasts as long as the trial does.
+        let may_queue = |trial: &Trial| {
+            token.is_none() && !application.has_waited && groups.contains(&trial.group)
+        };
+        if let Some(trial) = begin(&mut next).filter(|trial| !may_queue(trial)) {
+            return Ok(Some(trial_objection(&trial, &views, is_known)));
+        }
+
+        let applicant = Applicant {
+            id: node,
+            keeps_majority: application.keeps_majority,
+            freshness: token.as_deref().map_or(Freshness::Any, Freshness::RollCall),
+            is_known,
+        };
+        let own_views = views
+            .iter()
+            .filter(|(group, _)| groups.contains(group) && !application.is_out_of_service);
+        let waits = own_views.filter_map(|(group, view)| {
+            check_group((group, &view.slots), members, applicant).err()
+        });
+        if let Some(wait) = waits.min_by_key(|wait| wait.is_brief) {
+            if let Some(token) = token.clone().filter(|_| wait.is_brief) {
+                self.call_roll(RollCall { node: node.clone(), groups: groups.clone(), token })
+                    .await?;
+            }
+            return Ok(Some(Objection { kind: CycleBlockerKind::Group, wait }));
+        }
+
+        if token.is_none() || next == seen {
+            return Ok(None);
+        }
+        let write = |trials: &mut FirstTrials| {
+            begin(trials);
+            Ok(())
+        };
+        let conflict = begin(&mut self.update_value(write).await?);
+        Ok(conflict.map(|trial| trial_objection(&trial, &views, is_known)))
+    }
+
+    async fn call_roll(&self, call: RollCall) -> Result<(), LockStoreError> {
+        if self.read_value::<RollCalls>().await?.0.calls.contains(&call) {
+            return Ok(());
+        }
+        let add = |all: &mut RollCalls| {
+            all.calls.retain(|old| old.node != call.node);
+            all.calls.push_back(call.clone());
+            all.calls.drain(..all.calls.len().saturating_sub(MAX_ROLL_CALLS));
+            Ok(())
+        };
+        self.update_value(add).await.map(drop)
+    }
+
+    /// Returns the tokens of the roll calls that `node` has to answer.
+    pub async fn read_roll_calls(
+        &self,
+        node: &str,
+        groups: &[String],
+    ) -> Result<BTreeSet<String>, LockStoreError> {
+        match self {
+            Self::Local(_) => Ok(BTreeSet::new()),
+            Self::Etcd(_) => Ok(self.read_value::<RollCalls>().await?.0.tokens_for(node, groups)),
+            Self::FleetLock(hub) => {
+                let request =
+                    TurnRequest::RollCalls { node: node.to_owned(), groups: groups.to_vec() };
+                Ok(hub.ask_hub(HUB_TURN_URL_PATH, &request).await?.unwrap_or_default())
+            }
+        }
+    }
+
+    /// Returns how often machines look for roll calls: less often at the hub of a large fleet.
+    #[must_use]
+    pub fn roll_call_interval(&self) -> Duration {
+        let Self::FleetLock(hub) = self else { return ROLL_CALL_INTERVAL };
+        let report = Duration::from_secs(hub.next_report_secs().unwrap_or_default().into());
+        (report / 6).clamp(ROLL_CALL_INTERVAL, 6 * ROLL_CALL_INTERVAL)
+    }
+
+    /// Ends the first trial of those of `versions` that `node` has been trying.
+    pub async fn confirm_versions(
+        &self,
+        node: &str,
+        versions: &[NamedVersion],
+    ) -> Result<(), LockStoreError> {
+        if let Self::FleetLock(hub) = self {
+            let request =
+                TurnRequest::Confirm { node: node.to_owned(), versions: versions.to_vec() };
+            return hub.ask_hub::<()>(HUB_TURN_URL_PATH, &request).await.map(drop);
+        }
+        if self.read_value::<FirstTrials>().await?.0.trials.iter().all(|trial| trial.node != node) {
+            return Ok(());
+        }
+        let confirm = |trials: &mut FirstTrials| {
+            trials.confirm(node, versions);
+            Ok(())
+        };
+        self.update_value(confirm).await.map(drop)
+    }
+}
+
+fn trial_objection(trial: &Trial, views: &GroupViews, is_known: bool) -> Objection {
+    let holder = trial.holder(views);
+    let name = holder
+        .map_or("another machine".to_owned(), |holder| text::sanitize_to_one_line(&holder.name));
+    let versions = if is_known { &trial.summary } else { "an update" };
+    let mut why =
+        format!("{name} is the first to try {versions}; this machine waits for the result");
+    if holder.is_some_and(|holder| holder.overdue) {
+        let node = text::shell_quote(&trial.node);
+        why = format!("{why}, which is overdue. If it is gone for good: `rebootctl unlock {node}`");
+    }
+    Objection { kind: CycleBlockerKind::FirstTrial, wait: Wait { why, is_brief: false } }
+}
