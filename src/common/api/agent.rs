@@ -257,6 +257,9 @@ pub struct AcceptedFailuresDoc {
     pub missing: Vec<String>,
     /// The lock groups that this machine had halted, and that are now resumed.
     pub resumed: Vec<String>,
+    /// The machine was between cycles, and held no slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_idle: bool,
 }
 
 impl LockGroupDoc {

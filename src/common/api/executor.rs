@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use lockkeeper_core::{
     cycle::{
-        containers::ContainerUpdate, progress::UpdateTaskProgress, state::FailureCause,
-        verdict::Verdict,
+        containers::ContainerUpdate, progress::UpdateTaskProgress, service::ServiceReport,
+        state::FailureCause, verdict::Verdict,
     },
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{
@@ -79,8 +79,6 @@ pub struct InstalledReview {
     pub old_code: Option<OldCode>,
     /// Says that the boot loader is pinned, and why.
     pub kernel_pin: Option<Verdict>,
-    /// The versions whose services fail although their update was confirmed, with the reason.
-    pub late_failure: Option<QuarantineEntry>,
     /// The versions of a kernel that has failed its trial outside a cycle.
     #[serde(default)]
     pub failed_kernel: Option<QuarantineEntry>,
@@ -426,8 +424,15 @@ interface! {
     /// Confirms that the node is healthy with `plan` (which may be empty), and deletes the staged
     /// files and the workload record.
     fn confirm_update as "Confirm"(plan: &str);
-    /// Returns which old code still runs, and which services of the last update have failed since.
+    /// Returns which old code still runs, and what has become of the kernel's trial.
     fn review_installed as "Review"() -> Json<InstalledReview>;
+    /// Returns which services of the last update have failed since. With `watches_all`, also returns
+    /// all other faults that keep the machine out of service.
+    fn report_service as "Service"(watches_all: bool) -> Json<ServiceReport>;
+    /// Stops counting the named faults, until each has worked again.
+    fn accept_faults as "AcceptFaults"(names: Vec<&str>);
+    /// Adds the services of a late failure to the workload record.
+    fn expect_failed_services as "ExpectFailed"();
     /// Reboots through logind, if `boot_id` is still the current boot. `by_hand` marks an
     /// administrator's request, which always gets a full reboot, even if faster kinds are allowed.
     fn request_reboot as "Reboot"(boot_id: &str, by_hand: bool) -> Json<RebootReport>;

@@ -176,6 +176,9 @@ finding_codes! {
     /// Updates have kept files that you had edited, and left the new defaults beside them
     /// (`.dpkg-dist`, `.ucf-dist`).
     NewDefaults = "new-defaults";
+    /// This machine takes its turn even while the others of its group are
+    /// [out of service](lock.md#machines-that-are-out-of-service).
+    IgnoresOutages = "ignores-outages";
     /// lockkeeper has never rebooted this machine. [Rehearse it](reboots.md#rehearsing-one) by day,
     /// to see what does not come back.
     NeverRebooted = "never-rebooted";

@@ -53,6 +53,8 @@ pub struct DoctorMachineFacts {
     pub volatile_root: Option<String>,
     /// The files in `/etc` in which a package has left its new default beside an edited file.
     pub new_defaults: Vec<String>,
+    /// The machine takes turns in a fleet without `fleet.keep_majority`.
+    pub ignores_outages: bool,
     /// An encrypted volume for which the boot may wait, on a machine that reboots by itself.
     pub passphrase: Option<String>,
     /// An etcd credential file that the calling user may not read, so that etcd was not examined.

@@ -70,6 +70,7 @@ mod testing {
             volatile_root: None,
             passphrase: None,
             new_defaults: Vec::new(),
+            ignores_outages: false,
             credential_denied: None,
             unusable_files: Vec::new(),
             kernel_origin_excluded: None,

@@ -37,6 +37,7 @@ pub(super) fn diagnose_local_machine(
         diagnose_agent(machine),
         diagnose_system_clock(machine),
         never_rebooted_finding(machine),
+        machine.ignores_outages.then(ignored_outages_finding),
     ]
     .into_iter()
     .chain(file_findings)
@@ -183,6 +184,12 @@ fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
         warning_finding(FindingCode::BootPassphrase, text)
             .with_commands(["rebootctl init --reboot never".to_owned()]),
     )
+}
+
+fn ignored_outages_finding() -> DoctorFinding {
+    let text = "this machine takes its turn even if it is the last of its group that works; to prevent that, \
+    set `keep_majority = true` under `[fleet]` in /etc/lockkeeper/lockkeeper.toml on each machine";
+    note_finding(FindingCode::IgnoresOutages, text.to_owned())
 }
 
 fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {

@@ -122,6 +122,12 @@ fn fix_commands(verdict_code: VerdictCode, text: &str) -> Vec<String> {
         VerdictCode::FailedLater => {
             &["systemctl --failed", "rebootctl rollback  # unless you can repair it"]
         }
+        VerdictCode::OutOfService => {
+            &["systemctl --failed", "rebootctl accept  # if it is meant to stay so"]
+        }
+        VerdictCode::GroupDegraded | VerdictCode::FirstTrial => {
+            &["rebootctl nodes  # shows the other machines"]
+        }
         VerdictCode::ScriptStalled => {
             &["systemctl status 'lockkeeper-*'  # shows what the script waits for"]
         }

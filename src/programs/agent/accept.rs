@@ -18,9 +18,14 @@ use lockkeeper_core::{
 };
 use lockkeeper_lock::LockStoreError;
 use lockkeeper_workloads::excuse::{WorkloadNotMissingError, find_missing_by_user_input};
+use tokio::sync::mpsc::UnboundedSender;
 use zbus::Connection;
 
-use super::{input::read_clocks, snapshot::AgentSnapshot};
+use super::{
+    in_service::look_at_services,
+    input::{DriverInput, read_clocks},
+    snapshot::AgentSnapshot,
+};
 
 /// Why `rebootctl accept` failed. Print it with `format_error_chain`.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +34,8 @@ pub(super) enum AcceptFailuresError {
     NothingToAccept(Box<Verdict>),
     #[error(transparent)]
     Executor(#[from] zbus::Error),
+    #[error("{0}")]
+    Unknown(String),
     #[error(transparent)]
     InvalidResponse(#[from] serde_json::Error),
     #[error(transparent)]
@@ -46,15 +53,13 @@ pub(super) enum AcceptFailuresError {
 /// failures. Also returns the event that ends the cycle, if the request names no workloads or no
 /// others are missing.
 pub async fn accept_workload_failures(
-    bus: &Connection,
+    (bus, inputs): (&Connection, &UnboundedSender<DriverInput>),
     snapshot: &AgentSnapshot,
     by: String,
     request: AcceptFailuresRequest,
 ) -> Result<(Option<Event>, AcceptedFailuresDoc), AcceptFailuresError> {
     let (Phase::Verifying { job, .. } | Phase::Failed { job, .. }) = &snapshot.state.phase else {
-        return Err(AcceptFailuresError::NothingToAccept(Box::new(
-            snapshot.explanation.verdict.clone(),
-        )));
+        return Ok((None, accept_between_cycles((bus, inputs), snapshot, &request.names).await?));
     };
     let plan = job.plan.as_ref().map_or("", PlanId::as_str);
     let is_failed = matches!(snapshot.state.phase, Phase::Failed { .. });
@@ -71,17 +76,55 @@ pub async fn accept_workload_failures(
             names.extend(find_missing_by_user_input(&missing, typed_name)?);
         }
         executor.excuse_workloads(names.clone()).await?;
+        executor.accept_faults(names.clone()).await?;
         accepted = names.into_iter().map(str::to_owned).collect();
         missing.retain(|name| !accepted.contains(name));
         if !missing.is_empty() {
-            return Ok((None, AcceptedFailuresDoc { accepted, missing, resumed: Vec::new() }));
+            return Ok((
+                None,
+                AcceptedFailuresDoc { accepted, missing, ..AcceptedFailuresDoc::default() },
+            ));
         }
     }
+    executor.accept_faults(missing.iter().map(String::as_str).collect()).await?;
     let AcceptFailuresRequest { why, allow, .. } = request;
     let failures = accepted.clone();
     let event =
         Event::Accept(FailureAcceptance { by, why, at: read_clocks().wall, failures, allow });
     Ok((Some(event), AcceptedFailuresDoc { accepted, ..AcceptedFailuresDoc::default() }))
+}
+
+/// Accepts the faults that keep the machine out of service: those that are `typed`, or else all.
+async fn accept_between_cycles(
+    (bus, inputs): (&Connection, &UnboundedSender<DriverInput>),
+    snapshot: &AgentSnapshot,
+    typed: &[String],
+) -> Result<AcceptedFailuresDoc, AcceptFailuresError> {
+    let look = async || {
+        look_at_services((bus, inputs), snapshot.watches_service, None)
+            .await
+            .map_err(AcceptFailuresError::Unknown)
+    };
+    let is_idle = snapshot.state.phase.job_holding_slot().is_none();
+    let failing = if is_idle { Vec::from_iter(look().await?.failing) } else { Vec::new() };
+    if failing.is_empty() {
+        return Err(AcceptFailuresError::NothingToAccept(Box::new(
+            snapshot.explanation.verdict.clone(),
+        )));
+    }
+    let mut names: Vec<&str> =
+        failing.iter().filter(|_| typed.is_empty()).map(String::as_str).collect();
+    for name in typed {
+        names.extend(find_missing_by_user_input(&failing, name)?);
+    }
+    ExecutorProxy::new(bus).await?.accept_faults(names.clone()).await?;
+    let accepted = names.into_iter().map(str::to_owned).collect();
+    Ok(AcceptedFailuresDoc {
+        accepted,
+        missing: Vec::from_iter(look().await?.failing),
+        resumed: Vec::new(),
+        was_idle: true,
+    })
 }
 
 /// Lifts the halts that this machine has set. Returns the groups that have no other halt and

@@ -2,6 +2,7 @@
 //! and publishes the new state, and only then starts the effects.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -22,6 +23,7 @@ use lockkeeper_core::{
         policy::{Mode, Policy},
         progress::UpdateTaskProgress,
         resume::resume_from_stored_state,
+        service::ServiceReport,
         state::{AGENT_STATE_FILE_NAME, Phase, State},
         step::{Step, next_wakeup, step},
         verdict::{Verdict, VerdictCode},
@@ -36,7 +38,7 @@ use lockkeeper_core::{
     reboot::{reboot_kind, stale::StaleUnitsReport},
     time::{MonotonicTime, Now},
 };
-use lockkeeper_fleet::duplicates;
+use lockkeeper_fleet::{duplicates, outage::Outage};
 use lockkeeper_host::{boot::boot_id, node};
 use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
@@ -50,7 +52,7 @@ use super::{
     error::AgentError,
     fleet_report::FleetReport,
     history::UpdateHistory,
-    identity,
+    identity, in_service,
     input::{DriverInput, read_clocks},
     last_good, lock_switch, notes, orders,
     paths::AgentPaths,
@@ -61,6 +63,7 @@ use super::{
     review,
     run_effect::EffectRunner,
     service::serve_dbus,
+    service_status::ServiceStatus,
     shared_settings::GroupReader,
     snapshot::AgentSnapshot,
 };
@@ -103,7 +106,7 @@ pub struct Agent {
     notes: notes::CheckNotes,
     duplicate_id: Option<Verdict>,
     effect_note: Option<Verdict>,
-    late_failure: Option<Verdict>,
+    service: ServiceStatus,
     /// Why the fleet's settings are not in force.
     shared_problem: Option<Verdict>,
     state_writer: StateFileWriter,
@@ -192,7 +195,7 @@ impl Agent {
             pull_report: pull::ImagePullReport::default(),
             duplicate_id: None,
             effect_note: None,
-            late_failure: None,
+            service: ServiceStatus::default(),
             shared_problem: None,
             state_writer,
             progress: None,
@@ -201,7 +204,12 @@ impl Agent {
             sender: sender.clone(),
         };
         agent.commit_state_machine_step(resumed, now)?;
-        tokio::spawn(review::watch_services(bus.clone(), snapshot_rx.clone(), sender.clone()));
+        tokio::spawn(in_service::watch_services(bus.clone(), snapshot_rx.clone(), sender.clone()));
+        tokio::spawn(in_service::answer_roll_calls(
+            bus.clone(),
+            snapshot_rx.clone(),
+            sender.clone(),
+        ));
         serve_dbus(&bus, snapshot_rx, sender, state_dir).await?;
         Ok(agent)
     }
@@ -242,6 +250,7 @@ impl Agent {
                     }
                     Some(DriverInput::ImagesPulled(report)) => self.handle_pull_report(*report)?,
                     Some(DriverInput::Reviewed(review)) => self.handle_review(*review)?,
+                    Some(DriverInput::Service(report, answered)) => self.handle_service_report(*report, answered)?,
                     Some(DriverInput::CheckNotes(notes)) => {
                         notes::save_verdict_notes(&self.paths.state_dir, &notes);
                         self.notes = *notes;
@@ -324,17 +333,33 @@ impl Agent {
     }
 
     fn handle_review(&mut self, review: InstalledReview) -> Result<(), AgentError> {
-        let InstalledReview { old_code, kernel_pin, late_failure, failed_kernel } = review;
+        let InstalledReview { old_code, kernel_pin, failed_kernel } = review;
         if let Some(kernel) = failed_kernel {
             review::quarantine_in_background(kernel, None, &self.snapshots.borrow(), &self.sender);
         }
         self.notes.notes.retain(|note| !note.is_about_kernel_pin());
         self.notes.notes.extend(kernel_pin);
         notes::save_verdict_notes(&self.paths.state_dir, &self.notes);
-        self.late_failure = late_failure.map(|failure| {
-            review::report_late_failure(failure, &self.snapshots.borrow(), &self.sender)
-        });
         self.handle_event(Event::OldCode(old_code)).map(drop)
+    }
+
+    fn handle_service_report(
+        &mut self,
+        report: Result<ServiceReport, String>,
+        answered: Option<BTreeSet<String>>,
+    ) -> Result<(), AgentError> {
+        self.service.update(report.as_ref().map_err(String::as_str), answered);
+        self.runner.outage.clone_from(&self.service.outage);
+        self.handle_event(
+            report.map_or(Event::Tick, |report| {
+                Event::LateFailure(report.late_failure.map(Box::new))
+            }),
+        )?;
+        if let Some(open) = self.state.late_failure.as_ref().filter(|open| !open.was_quarantined) {
+            let (entry, since) = (open.failure.entry.clone(), Some(open.failure.since));
+            review::quarantine_in_background(entry, since, &self.snapshots.borrow(), &self.sender);
+        }
+        Ok(())
     }
 
     /// Handles an administrator's request, and returns the reason if it is refused.
@@ -392,6 +417,9 @@ impl Agent {
         let is_current = self.state.may_check_for_updates();
         let notes =
             self.notes.notes.iter().filter(|note| is_current || !note.is_about_kernel_pin());
+        let is_idle = self.state.phase.job_holding_slot().is_none();
+        let out_of_service =
+            self.service.outage.as_ref().filter(|_| is_idle).and_then(Outage::verdict);
         let mut snapshot = AgentSnapshot::new(
             &self.state,
             &self.policy,
@@ -407,13 +435,14 @@ impl Agent {
             self.state_writer
                 .disk_full_verdict()
                 .into_iter()
-                .chain(self.late_failure.iter().filter(|_| is_current))
+                .chain(&out_of_service)
                 .chain(notes)
                 .chain(&self.duplicate_id)
                 .chain(&self.shared_problem),
         )
         .with_informational_verdicts(self.effect_note.iter())
         .with_progress(self.progress.clone());
+        snapshot.service.clone_from(&self.service);
         snapshot.record = self.reporter.write_and_build_node_record(
             &snapshot,
             &self.policy,

@@ -1,9 +1,11 @@
 //! The messages that background tasks and D-Bus calls send to the driver, and the clock that
 //! timestamps them.
 
+use std::collections::BTreeSet;
+
 use lockkeeper_api::executor::InstalledReview;
 use lockkeeper_core::{
-    cycle::{event::Event, progress::UpdateTaskProgress, verdict::Verdict},
+    cycle::{event::Event, progress::UpdateTaskProgress, service::ServiceReport, verdict::Verdict},
     lock::semaphore::GroupViews,
     reboot::stale::StaleUnitsReport,
     time::{MonotonicTime, Now},
@@ -30,6 +32,8 @@ pub(super) enum DriverInput {
     CheckNotes(Box<CheckNotes>),
     /// How the installed updates have turned out.
     Reviewed(Box<InstalledReview>),
+    /// Whether the machine is in service, and the roll calls that this answers.
+    Service(Box<Result<ServiceReport, String>>, Option<BTreeSet<String>>),
     /// Installed or available packages, for the update log and the fleet.
     Packages(Box<PackageNews>),
     /// The host names of all machines that use this node id, if there is more than one.

@@ -94,6 +94,7 @@ impl TimelineAndMetricsWriter {
             security: security.as_ref(),
             security_limit: settings.fleet.security_limit,
             documents: history.documents(),
+            availability: &snapshot.service.availability(snapshot.watches_service),
             pace: NodeTimings {
                 median_cycle_secs: None,
                 expected: secs(settings.lock.expected),

@@ -414,9 +414,10 @@ impl ControlMethods for AgentCallContext {
             .map_err(|error| fdo::Error::InvalidArgs(format!("invalid request: {error}")))?;
         let by = self.caller_user_name().await;
         let snapshot = self.snapshots.borrow().clone();
-        let (event, doc) = accept::accept_workload_failures(&self.bus, &snapshot, by, request)
-            .await
-            .map_err(|error| dbus_failure(format_error_chain(&error)))?;
+        let (event, doc) =
+            accept::accept_workload_failures((&self.bus, &self.inputs), &snapshot, by, request)
+                .await
+                .map_err(|error| dbus_failure(format_error_chain(&error)))?;
         let Some(event) = event else { return to_json_reply(&doc) };
         self.send_event_to_driver(event).await?;
         to_json_reply(&AcceptedFailuresDoc {

@@ -30,7 +30,7 @@ use lockkeeper_lock::{NodeRecord, SlotStore};
 use lockkeeper_releases::report::ChannelCheckReport;
 use lockkeeper_workloads::container_images::pull;
 
-use super::shared_settings::GroupReader;
+use super::{service_status::ServiceStatus, shared_settings::GroupReader};
 
 /// The agent's state, settings and explanation at one point in time.
 #[derive(Clone, Debug)]
@@ -60,6 +60,9 @@ pub struct AgentSnapshot {
     pub fleet: MissingMachinePolicy,
     /// The setting `packages.keep_rollback`.
     pub keep_rollback: Duration,
+    pub watches_service: bool,
+    /// The driver fills it in.
+    pub service: ServiceStatus,
     /// Why a changed configuration has not taken effect.
     pub config_problem: Option<String>,
     /// The active lock store.
@@ -103,6 +106,8 @@ impl AgentSnapshot {
             notify: settings.notify.clone(),
             fleet: settings.fleet.missing_machine_policy(),
             keep_rollback: settings.packages.keep_rollback,
+            watches_service: settings.watches_service(),
+            service: ServiceStatus::default(),
             config_problem: config_problem.map(str::to_owned),
             store: Arc::clone(store),
             fleet_store: Arc::clone(store),

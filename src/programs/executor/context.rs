@@ -115,6 +115,8 @@ pub struct ExecutorContext {
     pub(super) kernel_helper_lock: tokio::sync::Mutex<()>,
     /// Whether the agent was last told that workloads are still starting.
     pub(super) has_starting_workloads: AtomicBool,
+    /// Held while the memory of what the machine has been running is read and changed.
+    pub(super) service_memory_lock: tokio::sync::Mutex<()>,
     /// Held while container image tags are being changed.
     pub(super) retag_lock: WorkLock,
 }
@@ -149,6 +151,7 @@ impl ExecutorContext {
             user_helper_lock: tokio::sync::Mutex::default(),
             kernel_helper_lock: tokio::sync::Mutex::default(),
             has_starting_workloads: AtomicBool::default(),
+            service_memory_lock: tokio::sync::Mutex::default(),
             retag_lock: WorkLock::default(),
         }
     }

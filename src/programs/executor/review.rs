@@ -12,14 +12,12 @@ use crate::{
     conversions::{or_dbus_failed_error, or_dbus_package_error},
     package_manager::detect_package_manager,
     reboot::kernel_trial,
-    workloads::late_failures,
 };
 
 pub(crate) async fn review_installed(context: &ExecutorContext) -> Result<InstalledReview, Error> {
     Ok(InstalledReview {
         old_code: find_old_code(context).await.ok().flatten(),
         kernel_pin: or_dbus_failed_error(kernel_trial::pin_verdict(&context.layout))?,
-        late_failure: late_failures::find_late_failure(context).await?,
         failed_kernel: or_dbus_failed_error(
             kernel_trial::find_unattended_failure(&context.layout).await,
         )?,

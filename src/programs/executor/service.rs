@@ -15,7 +15,10 @@ use lockkeeper_api::{
 };
 use lockkeeper_containers::PULL_UNIT;
 use lockkeeper_core::{
-    cycle::{containers::ContainerUpdate, hook::HookPoint, progress::UpdateTaskProgress},
+    cycle::{
+        containers::ContainerUpdate, hook::HookPoint, progress::UpdateTaskProgress,
+        service::ServiceReport,
+    },
     health::{Evidence, HealthReport, StartingWorkload},
     packages::{stalled::MaintainerScriptSample, unfinished::UnfinishedPackages},
     quarantine::Quarantine,
@@ -55,7 +58,9 @@ use super::{
     review, update_check,
     workloads::{config_test, late_failures, outlook, record, record_file, restore, verify},
 };
-use crate::{image_arrival as arrival, packages::earlier, shared_settings, snaps};
+use crate::{
+    image_arrival as arrival, packages::earlier, shared_settings, snaps, workloads::in_service,
+};
 
 /// The longest grace period that the `Restore` method accepts.
 const MAX_WORKLOAD_RESTORE_GRACE: Duration = Duration::from_secs(3600);
@@ -560,6 +565,19 @@ impl ExecutorMethods for AuthorizedCall {
         self.clean_up_cycle(plan.as_ref())?;
         old_kernels::clean_up_kernels(&self.context, &self.bus).await;
         kernel
+    }
+
+    async fn report_service(&self, watches_all: bool) -> Result<Json<ServiceReport>, Error> {
+        json_reply(&Box::pin(in_service::report_service(&self.context, watches_all)).await?)
+    }
+
+    async fn accept_faults(&self, names: Vec<&str>) -> Result<(), Error> {
+        in_service::accept_faults(&self.context, &names).await
+    }
+
+    async fn expect_failed_services(&self) -> Result<(), Error> {
+        let _guard = self.workloads_lock.lock().await;
+        late_failures::expect_failed_services(&self.context)
     }
 
     async fn review_installed(&self) -> Result<Json<InstalledReview>, Error> {

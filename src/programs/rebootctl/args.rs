@@ -154,7 +154,8 @@ pub enum CliCommand {
         command: Vec<std::ffi::OsString>,
     },
     /// Accept this machine's state after a failed update or reboot: ignore missing workloads and
-    /// failing checks, release the slot, and resume the group if this machine halted it.
+    /// failing checks, release the slot, and resume the group if this machine halted it. Between cycles,
+    /// stop counting what keeps this machine out of service.
     Accept {
         /// Accept only these services, containers or checks, named as in `explain` (default: all).
         #[arg(value_name = "NAME")]

@@ -99,8 +99,12 @@ pub(crate) fn login_message(doc: &AgentStatusDoc, now: Timestamp) -> String {
         .chain(verdict_text(VerdictCode::Denied))
         .chain(verdict_text(VerdictCode::Quarantined))
         .chain(waits);
-    let others =
-        [VerdictCode::FailedLater, VerdictCode::HookFailed, VerdictCode::LockStoreUnreachable];
+    let others = [
+        VerdictCode::FailedLater,
+        VerdictCode::OutOfService,
+        VerdictCode::HookFailed,
+        VerdictCode::LockStoreUnreachable,
+    ];
     let others = others.map(verdict_text).into_iter().flatten();
     let others: Vec<_> = others
         .filter(|text| !reboot.as_ref().is_some_and(|reboot| reboot.contains(text)))

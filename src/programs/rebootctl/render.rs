@@ -280,10 +280,18 @@ pub fn format_accepted_failures(doc: &AcceptedFailuresDoc) -> String {
     }
     if !doc.missing.is_empty() {
         let missing = doc.missing.join(", ");
-        let _ = writeln!(text, "still missing, so the slot is kept: {missing}");
+        let _ = writeln!(
+            text,
+            "still missing{}: {missing}",
+            if doc.was_idle { "" } else { ", so the slot is kept" }
+        );
         return text;
     }
-    text.push_str("the slot is released\n");
+    text.push_str(if doc.was_idle {
+        "this machine counts as in service again\n"
+    } else {
+        "the slot is released\n"
+    });
     if !doc.resumed.is_empty() {
         let _ = writeln!(text, "no longer halted: {}", doc.resumed.join(", "));
     }

@@ -104,7 +104,7 @@ def later_crash_is_a_problem(server: Cases) -> None:
     node = server.node
     make_app(server.lab, "2.0")
     server.update("done")
-    node.script(f"systemctl start nightly || true; systemctl kill --signal=SEGV {APP}")
+    node.script(f"systemctl start nightly || true; systemctl restart {APP}; systemctl kill --signal=SEGV {APP}")
     until("the crash is noticed", lambda: node.explain()["verdict"]["code"] == "failed-later", 30, 1, node.explain)
     text = node.explain()["verdict"]["text"]
     assert f"{APP}.service is failed" in text and "`rebootctl rollback`" in text and "nightly" not in text, text
@@ -113,7 +113,7 @@ def later_crash_is_a_problem(server: Cases) -> None:
     until("it is quarantined", lambda: f"{APP} 2.0" in node.rebootctl("quarantine").stdout, 10)
     assert on(node, "2.0", [APP])
     node.rebootctl("rollback", "--yes", "--now", "--wait")
-    node.script(f"systemctl start {APP}; systemctl reset-failed")
+    node.script("systemctl reset-failed")
     assert on(node, "1.0", [APP]) and node.rebootctl("healthy").stdout == "healthy\n"
 
 

@@ -78,6 +78,10 @@ keys! {
         /// Where a machine with strategy `"off"` or `"reboot"`
         /// [reports](audit.md#looking-before-updating). The hub is the one at `fleet_lock.url`.
         report_to: ReportTarget = ReportTarget::None, keyword();
+        /// Whether this machine watches its services, containers and probes between cycles, and
+        /// [waits](lock.md#machines-that-are-out-of-service) while its update would leave only half
+        /// of its group in service, or less. `rebootctl init` and `join` set it on new machines.
+        keep_majority: bool = false, boolean();
         /// Whether this machine carries out the fleet's [urgent fixes](urgent.md#on-all-machines):
         /// `rebootctl apply PACKAGE --fleet` and `--group`.
         accept_orders: bool = true, boolean();

@@ -114,6 +114,12 @@ impl LockSelection {
 }
 
 impl Settings {
+    /// Returns whether the machine looks between cycles whether it is in service.
+    #[must_use]
+    pub fn watches_service(&self) -> bool {
+        self.fleet.keep_majority && self.strategy != Strategy::Off
+    }
+
     /// Resets the optional sections that are not in use.
     pub(crate) fn drop_unused_sections(&mut self) {
         self.channel.take_if(|channel| channel.name.is_empty());

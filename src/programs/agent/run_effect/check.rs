@@ -23,6 +23,7 @@ use crate::{
     canary,
     executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response},
     history::PackageNews,
+    in_service::look_at_services,
     input::DriverInput,
     notes::CheckNotes,
     published_channels, review,
@@ -42,7 +43,15 @@ pub(super) async fn check_for_updates(
         warn!("cannot check for half-installed packages: {}", format_error_chain(&why));
     }
     context.send_installed_packages().await;
-    review::send_review(&context.bus, &context.inputs).await;
+    let look = async {
+        if last == LastUpdateResult::Good {
+            let _ =
+                look_at_services((&context.bus, &context.inputs), context.watches_service, None)
+                    .await;
+        }
+    };
+    // Together, because each call takes 25 seconds to fail if the executor cannot start.
+    tokio::join!(review::send_review(&context.bus, &context.inputs), look);
     if let Some(metered) = context.defer_download_if_metered().await {
         return Ok(metered);
     }

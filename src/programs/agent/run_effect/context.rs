@@ -16,6 +16,7 @@ use lockkeeper_core::{
     packages::{plan::PlanId, stalled::MaintainerScriptWatch},
     reboot::stale::StaleUnitsReport,
 };
+use lockkeeper_fleet::outage::Outage;
 use lockkeeper_host::node;
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use lockkeeper_systemd::Systemd;
@@ -78,6 +79,9 @@ pub(super) struct EffectContext {
     pub(super) lock_groups: Vec<String>,
     pub(super) quarantine: QuarantineMemory,
     pub(super) group_reader: Option<GroupReader>,
+    pub(super) watches_service: bool,
+    /// Why the machine was out of service when the agent last looked.
+    pub(super) outage: Option<Outage>,
 }
 
 pub(super) type EffectResult = Result<EffectOutcome, EffectError>;

@@ -24,7 +24,9 @@ use lockkeeper_core::{
     reboot::kernel_trial::boot_check,
 };
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
-use lockkeeper_lock::{LockStoreError, SlotStore, etcd::recovery::recovery_halt_reason};
+use lockkeeper_lock::{
+    LockStoreError, SlotStore, application::Application, etcd::recovery::recovery_halt_reason,
+};
 use lockkeeper_systemd::Systemd;
 use lockkeeper_workloads::remote_commands::Callers;
 use tracing::{info, warn};
@@ -35,6 +37,7 @@ use super::{
         ensure_node_record_published,
     },
     error::EffectError,
+    turn,
 };
 use crate::{
     alerts,
@@ -56,10 +59,11 @@ pub(super) struct BlockerCheck {
     broken: BrokenPackagePolicy,
     /// Maintenance windows or freezes are configured, so the clock must be synchronised.
     is_scheduled: bool,
+    application: Application,
 }
 
 impl BlockerCheck {
-    pub(super) fn new(state: &State, settings: &Settings) -> Self {
+    pub(super) fn new(state: &State, settings: &Settings, application: Application) -> Self {
         let job = state.phase.job().cloned();
         let repairs = job.as_ref().is_some_and(|job| gate::needs_package_repair_step(state, job));
         Self {
@@ -67,6 +71,7 @@ impl BlockerCheck {
             job,
             broken: if repairs { BrokenPackagePolicy::Repair } else { BrokenPackagePolicy::Block },
             is_scheduled: !settings.windows.is_empty() || !settings.freezes.is_empty(),
+            application,
         }
     }
 }
@@ -89,7 +94,8 @@ pub(super) async fn check_blockers_before_queueing(
 ) -> EffectResult {
     // This only saves a turn in the queue: the quarantine is read again with the slot held.
     let _ = tokio::time::timeout(STORE_TIMEOUT, context.read_quarantine()).await;
-    find_blockers(&context, &check).await
+    let objection = turn::ask_before_queueing(&context, check.application.clone()).await;
+    find_blockers(&context, &check, objection).await
 }
 
 /// Checks for blockers again once the slot is held. Downloads are cancelled only if nothing else
@@ -98,12 +104,17 @@ pub(super) async fn check_blockers_holding_lock(
     mut context: EffectContext,
     check: BlockerCheck,
 ) -> EffectResult {
-    let mut outcome = find_blockers(&context, &check).await?;
+    let mut outcome = find_blockers(&context, &check, None).await?;
     if let (EffectOutcome::Probed { inhibitors, quorum, blockers }, Some(job)) =
         (&mut outcome, &check.job)
         && gate::check_inhibitors_and_quorum(inhibitors, quorum).is_ok()
         && blocker::ensure_job_not_blocked(job, blockers).is_ok()
     {
+        if let Some(objection) = turn::ask_holding_slot(&context, check.application.clone()).await?
+        {
+            blockers.push(objection);
+            return Ok(outcome);
+        }
         blockers.push(BlockerProbeResult::new(
             CycleBlockerKind::Work,
             cancel_downloads(&context).await?,
@@ -140,7 +151,11 @@ async fn cancel_downloads(context: &EffectContext) -> Result<Evidence, EffectErr
 }
 
 /// Collects everything that forbids disrupting the node now, and runs the pre-lock hooks.
-async fn find_blockers(context: &EffectContext, check: &BlockerCheck) -> EffectResult {
+async fn find_blockers(
+    context: &EffectContext,
+    check: &BlockerCheck,
+    of_fleet: Option<BlockerProbeResult>,
+) -> EffectResult {
     let job = check.job.as_ref();
     let systemd = Systemd::new(context.bus.clone());
     let inhibitors = systemd.check_inhibitors().await;
@@ -169,6 +184,7 @@ async fn find_blockers(context: &EffectContext, check: &BlockerCheck) -> EffectR
     if let Some(job) = job {
         blockers.push(check_executor_refusal(context, job).await);
     }
+    blockers.extend(of_fleet);
     let is_unblocked =
         job.is_none_or(|job| blocker::ensure_job_not_blocked(job, &blockers).is_ok());
     // Run the pre-lock hooks last, and only if nothing else blocks the cycle, because they may do

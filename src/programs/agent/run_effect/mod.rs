@@ -12,15 +12,16 @@ use lockkeeper_core::{
         event::{EffectOutcome, Event},
         hook::HookPoint,
         state::{CycleOutcome, Phase, State},
+        versions::proven_versions,
     },
     error::format_error_chain,
     health::HealthReport,
     lock::semaphore::LockSlotHolder,
-    packages::plan::PlanId,
+    packages::{plan::PlanId, version::NamedVersion},
     reboot::stale::StaleUnitsReport,
 };
-use lockkeeper_fleet::pending::PendingUpdates;
-use lockkeeper_host::clock;
+use lockkeeper_fleet::{outage::Outage, pending::PendingUpdates};
+use lockkeeper_host::{clock, node};
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::{
     sync::{Mutex, mpsc::UnboundedSender},
@@ -43,7 +44,7 @@ use super::{
     omaha::OmahaHandle,
     publisher::NodeRecordPublisher,
 };
-use crate::shared_settings::GroupReader;
+use crate::{in_service::look_at_services, shared_settings::GroupReader};
 
 mod callers;
 mod channel;
@@ -57,6 +58,7 @@ mod lock;
 mod packages;
 mod quarantine;
 mod staging;
+mod turn;
 
 /// Timeout for inspecting the node's health. The administrator's health checks take five minutes at
 /// most.
@@ -71,6 +73,8 @@ const SETTINGS_READ_TIMEOUT: std::time::Duration = std::time::Duration::from_sec
 pub(crate) struct EffectRunner {
     /// The driver keeps it current.
     pub(super) group_reader: Option<GroupReader>,
+    /// The same goes for why the machine is out of service.
+    pub(super) outage: Option<Outage>,
     bus: zbus::Connection,
     inputs: UnboundedSender<DriverInput>,
     publisher: NodeRecordPublisher,
@@ -107,6 +111,7 @@ impl EffectRunner {
             pull_lock: Arc::default(),
             acquire_task: None,
             group_reader: None,
+            outage: None,
             running: BTreeMap::new(),
         }
     }
@@ -157,6 +162,8 @@ impl EffectRunner {
             lock_groups: settings.lock_groups(),
             quarantine: state.quarantine.clone(),
             group_reader: self.group_reader.clone(),
+            watches_service: settings.watches_service(),
+            outage: self.outage.clone(),
         };
         if !state.may_check_for_updates() {
             self.abort_update_check_and_staging();
@@ -205,7 +212,8 @@ impl EffectRunner {
                 );
             }
             Effect::Probe => {
-                let check = BlockerCheck::new(state, settings);
+                let check =
+                    BlockerCheck::new(state, settings, turn::build_application(&context, state));
                 self.spawn_effect_task(
                     effect_name,
                     id,
@@ -213,7 +221,8 @@ impl EffectRunner {
                 );
             }
             Effect::Preflight => {
-                let check = BlockerCheck::new(state, settings);
+                let check =
+                    BlockerCheck::new(state, settings, turn::build_application(&context, state));
                 self.spawn_effect_task(
                     effect_name,
                     id,
@@ -228,7 +237,12 @@ impl EffectRunner {
                     disruption::drain_node(context, config, settings.drain.wait),
                 );
             }
-            Effect::Record => self.spawn_effect_task(effect_name, id, record_workloads(context)),
+            Effect::Record => {
+                // The only plans that a late failure lets through are its rollback and its successor.
+                let mends_failure = state.late_failure.is_some()
+                    && state.phase.job().is_some_and(|job| job.plan.is_some());
+                self.spawn_effect_task(effect_name, id, record_workloads(context, mends_failure));
+            }
             Effect::Apply(plan) => {
                 self.spawn_effect_task(
                     effect_name,
@@ -317,7 +331,13 @@ impl EffectRunner {
                 );
             }
             Effect::Confirm(plan) => {
-                self.spawn_effect_task(effect_name, id, confirm_update(context, plan));
+                let kernel = node::running_software_versions().kernel;
+                let proven = state.phase.job().map(|job| proven_versions(state, job, &kernel));
+                self.spawn_effect_task(
+                    effect_name,
+                    id,
+                    confirm_update(context, plan, proven.unwrap_or_default()),
+                );
             }
             Effect::Undrain => {
                 self.spawn_effect_task(effect_name, id, disruption::undrain_node(context));
@@ -426,9 +446,12 @@ impl EffectRunner {
     }
 }
 
-async fn record_workloads(mut context: EffectContext) -> EffectResult {
-    call_with_timeout(HEALTH_CHECK_TIMEOUT, context.executor_proxy().await?.record_workloads())
-        .await?;
+async fn record_workloads(mut context: EffectContext, mends_failure: bool) -> EffectResult {
+    let executor = context.executor_proxy().await?;
+    call_with_timeout(HEALTH_CHECK_TIMEOUT, executor.record_workloads()).await?;
+    if mends_failure {
+        call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.expect_failed_services()).await?;
+    }
     // A drain can take minutes, in which a machine of another group may have failed.
     context.hand_quarantine_to_executor().await?;
     Ok(EffectOutcome::Recorded)
@@ -508,13 +531,19 @@ async fn verify_health(
     Ok(EffectOutcome::Verified(report))
 }
 
-async fn confirm_update(context: EffectContext, plan: Option<PlanId>) -> EffectResult {
+async fn confirm_update(
+    context: EffectContext,
+    plan: Option<PlanId>,
+    proven: Vec<NamedVersion>,
+) -> EffectResult {
     let plan = plan.as_ref().map_or("", PlanId::as_str);
     call_with_timeout(
         QUICK_EXECUTOR_CALL_TIMEOUT,
         context.executor_proxy().await?.confirm_update(plan),
     )
     .await?;
+    turn::confirm_versions(&context, proven).await;
+    let _ = look_at_services((&context.bus, &context.inputs), context.watches_service, None).await;
     context.send_installed_packages().await;
     crate::review::send_review(&context.bus, &context.inputs).await;
     context.publish_canary_versions_or_log(LastUpdateResult::Good).await;

@@ -56,6 +56,15 @@ pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCh
     findings
 }
 
+/// Runs only the probes of the configuration. Returns `None` while that cannot be read.
+pub(super) async fn run_probes(context: &ExecutorContext) -> Option<Vec<HealthCheckResult>> {
+    let (_guard, deadline) =
+        (context.health_check_lock.lock().await, Instant::now() + TOTAL_HEALTH_CHECK_TIMEOUT);
+    let settings = lockkeeper_config::load_config(&context.config_root).ok()?.settings;
+    let probes = settings.probes.into_iter().map(HealthCheck::Probe);
+    Some(join_all(probes.map(|probe| run_one_health_check(context, probe, deadline))).await)
+}
+
 /// Returns the messages of required checks that already fail, and so would not be blamed on an
 /// update. Returns none if the checks exceed `PREVIEW_HEALTH_CHECK_TIMEOUT`.
 pub(crate) async fn currently_failing_health_checks(context: &ExecutorContext) -> Vec<String> {

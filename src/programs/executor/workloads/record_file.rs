@@ -19,7 +19,7 @@ pub(crate) fn load_workload_record(
 }
 
 /// Replaces the stored record, if there is one, by what `change` makes of it.
-fn edit_workload_record(
+pub(super) fn edit_workload_record(
     context: &ExecutorContext,
     change: impl FnOnce(WorkloadRecord) -> WorkloadRecord,
 ) -> Result<(), WorkloadError> {

@@ -71,7 +71,7 @@ pub(super) async fn wait_until_healthy(
             Ok(status) => match health_in_phase(&status.phase) {
                 HealthImpliedByPhase::Healthy
                     if !(is_requested
-                        || find_late_failure(&status).is_some()
+                        || find_outage(&status).is_some()
                         || (waits_for_requested_reboot && status.reboot_requested)) =>
                 {
                     return print_text("healthy\n");
@@ -91,16 +91,14 @@ pub(super) async fn wait_until_healthy(
     }
 }
 
-fn find_late_failure(status: &AgentStatusDoc) -> Option<&Verdict> {
-    status
-        .also
-        .iter()
-        .chain([&status.verdict])
-        .find(|verdict| verdict.has_code(VerdictCode::FailedLater))
+fn find_outage(status: &AgentStatusDoc) -> Option<&Verdict> {
+    status.also.iter().chain([&status.verdict]).find(|verdict| {
+        verdict.has_code(VerdictCode::FailedLater) || verdict.has_code(VerdictCode::OutOfService)
+    })
 }
 
 fn not_healthy_error(status: &AgentStatusDoc) -> CliError {
-    let verdict = find_late_failure(status).unwrap_or(&status.verdict);
+    let verdict = find_outage(status).unwrap_or(&status.verdict);
     CliError::Failed(format!("{}: {}", status.phase, verdict.text)).on_one_line()
 }
 

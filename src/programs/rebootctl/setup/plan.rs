@@ -27,6 +27,7 @@ use crate::{error::CliError, neighbours};
 const WEBHOOK_URL_FILE: &str = "/etc/lockkeeper/webhook";
 const REBOOT_WHEN: &str = "reboot.when";
 const AFTER_ROLLBACK: &str = "packages.after_rollback";
+const KEEP_MAJORITY: &str = "fleet.keep_majority";
 
 /// A machine before its setup.
 pub(super) struct Machine<'a> {
@@ -124,6 +125,12 @@ impl<'a> Machine<'a> {
         }
         if self.is_first_setup() && !self.is_decided(AFTER_ROLLBACK, &settings) {
             settings.push(Setting::new(AFTER_ROLLBACK, AfterRollback::Continue.name()));
+        }
+        let is_new_to_fleets = command == SetupCommand::Join
+            && !matches!(self.config.settings.strategy, Strategy::EtcdLock | Strategy::FleetLock);
+        if (self.is_first_setup() || is_new_to_fleets) && !self.is_decided(KEEP_MAJORITY, &settings)
+        {
+            settings.push(Setting::new(KEEP_MAJORITY, true));
         }
         let webhook = options.webhook.as_deref().map(webhook_url_file).transpose()?;
         let (drop_in, config) = self.drop_in.with_settings(&settings)?;

@@ -33,8 +33,13 @@ impl Screen {
             totals.iter().map(|(state, count)| format!("{count} {}", state.label())).collect();
         let headline = format!("{}: {}", counted(machines.len(), "machine"), counts.join(", "));
         self.headline("", tone.unwrap_or(Tone::Plain), headline.trim_end_matches([':', ' ']));
-        let rows = machines.iter().map(|(_, machine)| self.machine_row(machine)).collect();
-        self.table(&["machine", "state", "security", "other", "reboot", "window", "release"], rows);
+        let shows_groups = machines.windows(2).any(|pair| pair[0].1.groups() != pair[1].1.groups());
+        let rows =
+            machines.iter().map(|(_, machine)| self.machine_row(machine, shows_groups)).collect();
+        self.table(
+            &["machine", "group", "state", "security", "other", "reboot", "window", "release"],
+            rows,
+        );
         let mut incidents =
             tell_incidents(fleet, find_problems(fleet, self.now, Some(DEFAULT_UNCHECKED_AFTER)));
         incidents.retain(|incident| {
@@ -57,7 +62,7 @@ impl Screen {
         }
     }
 
-    fn machine_row(&self, machine: &FleetMachine) -> Vec<Cell> {
+    fn machine_row(&self, machine: &FleetMachine, shows_groups: bool) -> Vec<Cell> {
         let count = |count, style| match count {
             0 if machine.are_checks_working() => (DIM, "0".to_owned()),
             0 => (DIM, "?".to_owned()),
@@ -70,6 +75,7 @@ impl Screen {
             report.filter(|report| report.pending_work.is_some() && machine.silent_secs.is_none());
         vec![
             (BOLD, machine.record.name.clone()),
+            plain(if shows_groups { machine.groups().join(",") } else { String::new() }),
             state_cell(machine),
             count(machine.security_updates(), style_of(Tone::Warning)),
             count(machine.other_updates(), style_of(Tone::Plain)),

@@ -1,0 +1,128 @@
+//! Keeps track of whether this machine is in service between its cycles, and answers the roll calls of its
+//! groups. The executor looks at the workloads; it is started only if something may have changed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use lockkeeper_api::executor::ExecutorProxy;
+use lockkeeper_core::{cycle::service::ServiceReport, error::format_error_chain};
+use lockkeeper_fleet::outage::OutageKind;
+use lockkeeper_host::clock;
+use lockkeeper_systemd::Systemd;
+use tokio::sync::{mpsc::UnboundedSender, watch};
+
+use super::{
+    executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response},
+    input::DriverInput,
+    snapshot::AgentSnapshot,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
+/// Counting restarts takes a request for each service, and containers and probes need the executor.
+const POLLS_BETWEEN_FULL_LOOKS: u32 = 6;
+/// The probes take five minutes at most.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(360);
+
+/// Asks the executor, and sends the answer to the driver.
+pub(super) async fn look_at_services(
+    (bus, inputs): (&zbus::Connection, &UnboundedSender<DriverInput>),
+    watches_all: bool,
+    answered: Option<BTreeSet<String>>,
+) -> Result<ServiceReport, String> {
+    let report = async {
+        let executor = ExecutorProxy::new(bus).await?;
+        parse_executor_response(
+            &call_with_timeout(REPORT_TIMEOUT, executor.report_service(watches_all)).await?,
+        )
+    };
+    let report: Result<ServiceReport, ExecutorCallError> = report.await;
+    let report = report.map_err(|error| {
+        format!("its services cannot be inspected: {}", format_error_chain(&error))
+    });
+    let _ = inputs.send(DriverInput::Service(Box::new(report.clone()), answered));
+    report
+}
+
+/// What systemd shows without the executor.
+#[derive(Clone, Default, PartialEq)]
+struct UnitSigns {
+    failing: BTreeSet<String>,
+    restarts: BTreeMap<String, u32>,
+    /// The services that have ever been seen running; for a template, its name.
+    started: BTreeSet<String>,
+}
+
+/// Looks at the services whenever systemd's failures change, and now and then while anything is wrong.
+pub(super) async fn watch_services(
+    bus: zbus::Connection,
+    snapshots: watch::Receiver<AgentSnapshot>,
+    inputs: UnboundedSender<DriverInput>,
+) {
+    let (systemd, mut signs) = (Systemd::new(bus.clone()), UnitSigns::default());
+    for poll in (0..POLLS_BETWEEN_FULL_LOOKS).cycle() {
+        let (is_watching, watches_all, is_due) = {
+            let AgentSnapshot { state, keep_rollback, watches_service, service, .. } =
+                &*snapshots.borrow();
+            let age =
+                state.last.as_ref().map(|last| clock::wall_clock_now().duration_since(last.at));
+            let is_kept = age.is_some_and(|age| age.unsigned_abs() < *keep_rollback);
+            // A loop, a start and a probe's failure end without any sign.
+            let is_due = match (service.needs_polling, &service.outage) {
+                (None, None) => true,
+                (Some(_), Some(outage)) if outage.kind == OutageKind::Unsure => true,
+                (Some(needs_polling), None) => needs_polling && poll == 0,
+                (_, Some(_)) => poll % (POLLS_BETWEEN_FULL_LOOKS / 2) == 0,
+            };
+            let is_of_interest = *watches_service || is_kept || state.late_failure.is_some();
+            (is_of_interest && state.phase.job_holding_slot().is_none(), *watches_service, is_due)
+        };
+        if is_watching {
+            let before = signs.clone();
+            let list = async |states: &[&str]| {
+                systemd.list_unit_names(states, &["*.service"]).await.unwrap_or_default()
+            };
+            signs.failing = list(&["failed", "auto-restart"]).await.into_iter().collect();
+            if watches_all {
+                let running = list(&["running"]).await;
+                signs.started.extend(
+                    running.iter().filter_map(|name| name.split('@').next()).map(str::to_owned),
+                );
+            }
+            if poll == 0 {
+                signs.restarts = systemd.auto_restart_counts().await.unwrap_or_default();
+            }
+            if is_due || signs != before {
+                let _ = look_at_services((&bus, &inputs), watches_all, None).await;
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) async fn answer_roll_calls(
+    bus: zbus::Connection,
+    snapshots: watch::Receiver<AgentSnapshot>,
+    inputs: UnboundedSender<DriverInput>,
+) {
+    loop {
+        let (store, own, answered) = {
+            let AgentSnapshot { state, store, node, groups, watches_service, service, .. } =
+                &*snapshots.borrow();
+            let is_asked = *watches_service && state.phase.job_holding_slot().is_none();
+            (
+                store.clone(),
+                is_asked.then(|| (node.clone(), groups.clone())),
+                service.answered.clone(),
+            )
+        };
+        if let Some((node, groups)) = own
+            && let Ok(calls) = Box::pin(store.read_roll_calls(&node, &groups)).await
+            && !calls.is_subset(&answered)
+        {
+            let _ = look_at_services((&bus, &inputs), true, Some(calls)).await;
+        }
+        tokio::time::sleep(store.roll_call_interval()).await;
+    }
+}

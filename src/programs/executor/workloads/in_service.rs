@@ -1,0 +1,150 @@
+//! The `Service` and `AcceptFaults` methods: whether the machine is in service between cycles.
+
+use std::collections::BTreeMap;
+
+use jiff::SignedDuration;
+use lockkeeper_api::error::Error;
+use lockkeeper_containers as containers;
+use lockkeeper_core::{
+    cycle::service::ServiceReport, error::format_error_chain, glob::matches_any_glob,
+};
+use lockkeeper_host::clock;
+use lockkeeper_workloads::{
+    check::HealthCheckOutcome,
+    in_service::{Condition, ServiceMemory, condition_of_container, condition_of_unit},
+};
+use tracing::warn;
+
+use super::{
+    checks, late_failures,
+    service_memory::{load_memory, save_memory},
+};
+use crate::{context::ExecutorContext, conversions::or_dbus_failed_error, error::WorkloadError};
+
+/// The event of a stop may come this long before the container's exit.
+const LONGEST_STOP: SignedDuration = SignedDuration::from_mins(10);
+
+type Conditions = BTreeMap<String, Condition>;
+
+pub(crate) async fn accept_faults(context: &ExecutorContext, names: &[&str]) -> Result<(), Error> {
+    let _guard = context.service_memory_lock.lock().await;
+    let mut memory = load_memory(context);
+    memory.accept(names);
+    or_dbus_failed_error(save_memory(context, &memory))
+}
+
+/// Looks only for late failures, unless the agent `watches_all` that the machine runs.
+pub(crate) async fn report_service(
+    context: &ExecutorContext,
+    watches_all: bool,
+) -> Result<ServiceReport, Error> {
+    let _guard = context.service_memory_lock.lock().await;
+    let before = load_memory(context);
+    let (mut memory, mut report) = (before.clone(), ServiceReport::default());
+    let mut conditions = or_dbus_failed_error(observe_units(context, &memory, watches_all).await)?;
+    if watches_all {
+        let (containers, probes) =
+            tokio::join!(observe_containers(context, &memory), observe_probes(context));
+        report.needs_polling = containers.is_some() || !probes.is_empty();
+        memory.expected.extend(probes.keys().cloned());
+        conditions.extend(containers.into_iter().flatten().chain(probes));
+    }
+    report.faults = memory.update(&conditions, clock::wall_clock_now());
+    report.faults.retain(|_| watches_all);
+    report.late_failure = late_failures::find_late_failure(context, &mut memory).await?;
+    report.failing = memory
+        .down_since
+        .keys()
+        .filter(|_| watches_all)
+        .chain(&memory.late_failures)
+        .cloned()
+        .collect();
+    if memory != before
+        && let Err(error) = save_memory(context, &memory)
+    {
+        warn!("{}", format_error_chain(&error));
+    }
+    Ok(report)
+}
+
+/// Without `watches_all`, only the accepted services are of interest.
+async fn observe_units(
+    context: &ExecutorContext,
+    memory: &ServiceMemory,
+    watches_all: bool,
+) -> Result<Conditions, WorkloadError> {
+    let systemd = &context.systemd;
+    let mut units = if watches_all { systemd.workload_units().await? } else { BTreeMap::new() };
+    // At a boot, a service is inactive until its turn comes.
+    let known = memory.expected.union(&memory.accepted);
+    let absent = known.filter(|name| {
+        name.ends_with(".service") && !name.contains(' ') && !units.contains_key(*name)
+    });
+    let mut absent = systemd.read_units(&absent.cloned().collect::<Vec<_>>()).await?;
+    // The list of workloads leaves out a failed unit that need not run.
+    absent.retain(|name, unit| unit.has_job || memory.accepted.contains(name));
+    units.extend(absent);
+    units.retain(|name, _| !matches_any_glob(&context.ignore, name));
+    let troubled = units.values().filter(|unit| unit.active == "failed" || unit.restarts > 0);
+    let troubled: Vec<String> = troubled.map(|unit| unit.name.clone()).collect();
+    let (events, now) =
+        (systemd.unit_journal_events(None, &troubled).await, clock::wall_clock_now());
+    Ok(units
+        .iter()
+        .filter_map(|(name, unit)| Some((name.clone(), condition_of_unit(unit, &events, now)?)))
+        .collect())
+}
+
+/// Returns `None` if no engine is in use.
+async fn observe_containers(
+    context: &ExecutorContext,
+    memory: &ServiceMemory,
+) -> Option<Conditions> {
+    let expected = || memory.expected.iter().filter(|name| name.starts_with("container "));
+    let observe = async {
+        let has_had_podman = expected().any(|name| name.ends_with("(podman)"));
+        let clients = containers::connect_busy_engines(&context.systemd, has_had_podman).await?;
+        let mut conditions = Conditions::new();
+        for client in &clients {
+            let mut found = client.list_containers().await?;
+            found.retain(|container| {
+                (container.is_started() || memory.expected.contains(&container.workload_name()))
+                    && !matches_any_glob(&context.ignore, &container.name)
+            });
+            let (exited, now) =
+                (found.iter().filter(|container| !container.is_started()), clock::wall_clock_now());
+            let first_exit = exited.filter_map(|container| container.finished).min();
+            let events = match first_exit.and_then(|at| at.checked_sub(LONGEST_STOP).ok()) {
+                Some(since) => client.container_events(since, now).await,
+                None => Vec::new(),
+            };
+            conditions.extend(found.iter().filter_map(|container| {
+                Some((container.workload_name(), condition_of_container(container, &events, now)?))
+            }));
+        }
+        Ok::<_, containers::ContainerError>((!clients.is_empty()).then_some(conditions))
+    };
+    observe.await.unwrap_or_else(|error| {
+        let why = format_error_chain(&error);
+        let unknown = |name: &String| {
+            (name.clone(), Condition::Unsure(format!("{name} cannot be inspected: {why}")))
+        };
+        Some(expected().map(unknown).collect())
+    })
+}
+
+async fn observe_probes(context: &ExecutorContext) -> Conditions {
+    let Some(results) = checks::run_probes(context).await else {
+        let why = "its probes are unknown, because its configuration has an error".to_owned();
+        return [("configuration".to_owned(), Condition::Unsure(why))].into();
+    };
+    let conditions = results.into_iter().map(|result| {
+        let condition = match result.outcome {
+            HealthCheckOutcome::Passed => Condition::Working,
+            HealthCheckOutcome::Failed(why) => Condition::Failed(why),
+            HealthCheckOutcome::CannotRun(why) => Condition::Unsure(why),
+        };
+        (result.name, condition)
+    });
+    conditions.collect()
+}
