@@ -197,7 +197,7 @@ test-vm: boot-prerequisites
 boot-prerequisites: needs-boot $(DEB) released-bd3603d
 
 ## soak: hundreds of updates among harmless noise, beside Pacemaker, and with a released lockkeeper
-soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc
+soak: needs-cluster $(DEB) released-cf58113 released-bd3603d released-62f15bc released-2b11f97
 	$(SUDO) tests/cluster/run --deb $(DEB) --soaks --jobs 2
 
 ## test-next: packages and some scenarios on Debian testing, which changes daily

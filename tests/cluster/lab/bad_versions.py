@@ -70,6 +70,16 @@ class WebServers:
         self._assert_everybody_is_told(first, "redis")
         self._fixed_version_reaches_all("redis-server")
 
+    def bad_redis_has_one_first_trial(self) -> None:
+        """For machines in different groups, which all have a slot at once."""
+        redis = self._raised("redis-server", 1)
+        self._offer(redis, "redis-tools", "/usr/bin/redis-check-rdb", "--fleet")
+        first = self._await_all_but({}, redis, "redis-server")
+        self._assert_everybody_is_told(first, "redis")
+        assert all("first-trial" in node.journal("-u", "lockkeeperd") for node in self.nodes if node is not first)
+        assert not any(node.status()["locks"][0]["halt"] for node in self.nodes)
+        self._fixed_version_reaches_all("redis-server")
+
     def _good_updates(self) -> dict[str, Deb]:
         """Debian's updates. If it has too few, the programs of the base are raised."""
         installed = self.packages.installed
@@ -83,16 +93,16 @@ class WebServers:
     def _raised(self, name: str, number: int) -> dict[str, Deb]:
         return self.packages.raised([self.packages.installed[one] for one in self.packages.with_siblings([name])], number)
 
-    def _offer(self, updates: dict[str, Deb], broken: str = "", program: str = "") -> None:
+    def _offer(self, updates: dict[str, Deb], broken: str = "", program: str = "", *scope: str) -> None:
         fault = f'echo "{program}: cannot start" >&2; exit 1'
         files = (with_fault(deb, program, fault, self.lab.dir) if name == broken else deb.file for name, deb in updates.items())
         self.lab.repo.replace_all(files)
         self.lab.repo.publish()
         # All of them stage the bad version before the first has tried it.
-        self.nodes[0].rebootctl("halt", "--reason", "until all have staged")
+        self.nodes[0].rebootctl("halt", "--reason", "until all have staged", *scope)
         each(self.nodes, lambda node: node.run("rebootctl", "check", timeout=TIMEOUT))
         assert all({change["name"] for change in node.status()["staged"]["packages"]} >= set(updates) for node in self.nodes)
-        self.nodes[0].rebootctl("resume")
+        self.nodes[0].rebootctl("resume", *scope)
 
     def _await_installed(self, debs: dict[str, Deb], verdicts: set[str]) -> None:
         versions = {name: deb.version for name, deb in debs.items()}

@@ -50,4 +50,4 @@ def install(node: Node, package: Path) -> None:
 
 def is_new(node: Node) -> bool:
     """Tells the two packages apart."""
-    return node.rebootctl("quarantine", "--help", check=False).returncode == 0
+    return "--add" in node.rebootctl("config", "set", "--help", check=False).stdout
