@@ -45,7 +45,7 @@ fn format_missing_workloads_hint(missing: &[String]) -> String {
 }
 
 /// Returns the entries of `missing` that match the user input `typed`. Besides the full display
-/// name, it accepts a service name without `.service`, and the bare name of a container or check.
+/// name, it accepts a service name without `.service`, and the bare name of a container, check or probe.
 ///
 /// # Errors
 /// Fails if no entry matches.
@@ -60,7 +60,7 @@ pub fn find_missing_by_user_input<'a>(
             || typed == local_name
             || local_name.strip_suffix(".service") == Some(typed)
             || container.is_some_and(|(name, _)| name == typed)
-            || local_name.strip_prefix("check ") == Some(typed)
+            || ["check ", "probe "].iter().any(|kind| local_name.strip_prefix(kind) == Some(typed))
     };
     let matching: Vec<&str> = missing.iter().filter(is_match).map(String::as_str).collect();
     if !matching.is_empty() {
@@ -129,6 +129,8 @@ mod tests {
         let missing =
             ["web.service", "container web (docker)", "check 10-disk.sh", "alice: web.timer"]
                 .map(str::to_owned);
+        let probes = ["probe shop".to_owned()];
+        assert_eq!(find_missing_by_user_input(&probes, "shop").unwrap(), probes);
         assert_eq!(
             find_missing_by_user_input(&missing, "web").unwrap(),
             ["web.service", "container web (docker)"]
