@@ -106,6 +106,10 @@ pub fn condition_of_unit(
     }
     if let Some(why) = describe_failure(unit, events, (Timestamp::MIN, now)) {
         Some(Condition::Failed(why))
+    } else if unit.is_awaiting_restart() {
+        // A worker may exit by design, and be started again.
+        let text = format!("{} has crashed, and waits for its restart", unit.name);
+        Some(if unit.result == "success" { Condition::Working } else { Condition::Unsure(text) })
     } else if unit.should_be_recorded() && unit.service_type != "oneshot" {
         Some(Condition::Working)
     } else {
@@ -219,9 +223,21 @@ mod tests {
         let web = running_service("web.service");
         let is = |active: &str| SystemdUnit { active: active.to_owned(), ..web.clone() };
         let job = SystemdUnit { triggered_by: vec!["web.timer".to_owned()], ..is("failed") };
-        for (unit, expected) in
-            [(is("active"), 'w'), (is("failed"), 'f'), (is("inactive"), '-'), (job, '-')]
-        {
+        let exited = |result: &str| SystemdUnit {
+            sub: "auto-restart".to_owned(),
+            result: result.to_owned(),
+            ..is("activating")
+        };
+        let masked = SystemdUnit { load: "masked".to_owned(), ..is("failed") };
+        for (unit, expected) in [
+            (exited("success"), 'w'),
+            (exited("signal"), '?'),
+            (masked, '-'),
+            (is("active"), 'w'),
+            (is("failed"), 'f'),
+            (is("inactive"), '-'),
+            (job, '-'),
+        ] {
             assert_eq!(letter(condition_of_unit(&unit, &[], NOW).as_ref()), expected, "{unit:?}");
         }
     }

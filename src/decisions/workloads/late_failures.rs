@@ -51,6 +51,8 @@ pub(crate) fn describe_failure(
     let recent =
         failure_times(unit, events, since).filter(|at| now.duration_since(*at) < LOOP_WINDOW);
     let message = match recent.count() {
+        // It stays failed when a person masks or deletes it.
+        _ if matches!(unit.load.as_str(), "masked" | "not-found") => return None,
         _ if unit.active == "failed" => describe_unit_failure(unit),
         // A start by hand resets the count of restarts.
         count @ FAILURES_OF_LOOP.. if unit.restarts > 0 => {
