@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// After this long, an outage keeps no other machine from its update.
 pub(crate) const OUTAGE_LIMIT: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// A machine does not show a shorter start as an outage.
+const USUAL_START: SignedDuration = SignedDuration::from_secs(30);
 const MAX_REASON_BYTES: usize = 300;
 
 /// A machine's part of its record. Agents and hubs before 0.4 leave it out.
@@ -50,7 +52,7 @@ pub enum OutageKind {
 }
 
 impl OutageKind {
-    /// Returns whether the machine has certainly failed, and so has nothing to lose by its turn.
+    /// Returns whether something on the machine has certainly failed.
     #[must_use]
     pub fn has_failed(self) -> bool {
         matches!(self, Self::Failure | Self::LateFailure)
@@ -70,7 +72,7 @@ impl Outage {
         let faults = || report.faults.iter().filter(|fault| fault.has_failed == has_failed);
         let late = report.late_failure.as_ref();
         let since = faults().map(|fault| fault.since).chain(late.map(|late| late.since)).max()?;
-        let why = faults().map(|fault| fault.text.as_str()).collect::<Vec<_>>().join("; ");
+        let why = text::abbreviated_list(faults().map(|fault| fault.text.as_str()), 3);
         Some(match late {
             Some(late) => Self::new(OutageKind::LateFailure, &late.entry.reason, since),
             None if has_failed => Self::new(OutageKind::Failure, &why, since),
@@ -90,9 +92,11 @@ impl Outage {
 
     /// Returns what the machine itself shows. A late failure has a verdict of its own.
     #[must_use]
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub fn verdict(&self, now: Timestamp) -> Option<Verdict> {
+        let has_lasted =
+            self.kind == OutageKind::Unsure && now.duration_since(self.since) > USUAL_START;
         let text = format!("out of service: {}; repair that, or run `rebootctl accept`", self.why);
-        (self.kind == OutageKind::Failure)
+        (self.kind == OutageKind::Failure || has_lasted)
             .then(|| Verdict::new(VerdictCode::OutOfService, text).with_start_time(self.since))
     }
 }

@@ -38,7 +38,7 @@ use lockkeeper_core::{
     reboot::{reboot_kind, stale::StaleUnitsReport},
     time::{MonotonicTime, Now},
 };
-use lockkeeper_fleet::{duplicates, outage::Outage};
+use lockkeeper_fleet::duplicates;
 use lockkeeper_host::{boot::boot_id, node};
 use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
@@ -418,8 +418,12 @@ impl Agent {
         let notes =
             self.notes.notes.iter().filter(|note| is_current || !note.is_about_kernel_pin());
         let is_idle = self.state.phase.job_holding_slot().is_none();
-        let out_of_service =
-            self.service.outage.as_ref().filter(|_| is_idle).and_then(Outage::verdict);
+        let out_of_service = self
+            .service
+            .outage
+            .as_ref()
+            .filter(|_| is_idle)
+            .and_then(|outage| outage.verdict(now.wall));
         let mut snapshot = AgentSnapshot::new(
             &self.state,
             &self.policy,

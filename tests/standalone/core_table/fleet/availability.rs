@@ -104,6 +104,21 @@ fn more_than_half_of_a_group_stays_in_service() {
 }
 
 #[test]
+fn a_machine_shows_a_failure_at_once_and_a_start_only_if_it_lasts() {
+    for (kind, age, is_shown) in [
+        (OutageKind::Failure, 0, true),
+        (OutageKind::Unsure, 5, false),
+        (OutageKind::Unsure, 60, true),
+    ] {
+        assert_eq!(
+            Outage::new(kind, "so", wall(NOON - age)).verdict(wall(NOON)).is_some(),
+            is_shown,
+            "{kind:?}"
+        );
+    }
+}
+
+#[test]
 fn the_wait_is_a_problem_that_names_the_missing_machine_and_one_command() {
     for (others, command) in [("o", "rebootctl forget web-0"), ("f", "rebootctl accept")] {
         let wait = check(others, true).unwrap_err();
