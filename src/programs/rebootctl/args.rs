@@ -45,8 +45,8 @@ pub enum CliCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Report whether this machine passed its health checks after the last update or reboot. If
-    /// not, name the failures and exit with 1.
+    /// Report whether this machine passed its health checks after the last update or reboot, and is
+    /// still in service. If not, name the failures and exit with 1.
     Healthy {
         /// Wait up to this long for the result ("10m").
         #[arg(long, value_name = "DURATION", value_parser = parse_duration_arg, default_value = "0s")]
