@@ -6,7 +6,10 @@ use lockkeeper_core::{
     cycle::{
         failure_reason::FailureReason, state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode,
     },
-    lock::{halts::HUB_AUTHOR, semaphore::GroupHalt},
+    lock::{
+        halts::{AGENTS_AUTHOR, HUB_AUTHOR},
+        semaphore::GroupHalt,
+    },
     quarantine::QuarantineEntry,
     text::{abbreviated_list, counted_with_verb, shell_quote},
 };
@@ -105,7 +108,7 @@ fn all_halts(fleet: &Fleet) -> impl Iterator<Item = (&str, &GroupHalt)> {
 }
 
 fn is_deliberate(halt: &GroupHalt) -> bool {
-    halt.is_by_administrator() || halt.by == HUB_AUTHOR
+    halt.is_by_administrator() || [HUB_AUTHOR, AGENTS_AUTHOR].contains(&halt.by.as_str())
 }
 
 fn find_failures<'a>(fleet: &'a Fleet, problems: &[Problem<'a>]) -> Vec<Failure<'a>> {

@@ -52,7 +52,7 @@ async fn all_groups_are_halted_until_each_agent_has_given_back_what_it_knows() {
 
     for _ in 0..2 {
         assert!(
-            authors(&poll(&second, "a").await).contains(&"lockkeeper".to_owned()),
+            authors(&poll(&second, "a").await).contains(&"the agents".to_owned()),
             "b is missing"
         );
     }

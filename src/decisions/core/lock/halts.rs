@@ -11,6 +11,8 @@ use crate::time::MonotonicTime;
 
 /// The author of what a hub does by itself, such as the halt that it shows after it has lost data.
 pub const HUB_AUTHOR: &str = "the hub";
+/// The author of the halt that the agents set after etcd has lost data.
+pub const AGENTS_AUTHOR: &str = "the agents";
 
 impl GroupHalt {
     /// Returns whether an administrator created this halt, rather than a machine whose update

@@ -15,6 +15,7 @@ use lockkeeper_core::{
     error::format_error_chain,
     lock::{
         change::{SemaphoreAdminOp, SemaphoreChange},
+        halts::AGENTS_AUTHOR,
         semaphore::{GroupHalt, GroupSemaphore, GroupViews, SEMAPHORE_SCHEMA},
     },
     quarantine::{Quarantine, QuarantineChange, QuarantineEntry},
@@ -32,7 +33,6 @@ use crate::{
     fleetlock::reminder::{memorable_part, missing_in},
 };
 
-const AUTHOR: &str = "lockkeeper";
 const REASON: &str = "etcd has lost data, and not every machine has put back what it remembers yet; \
     agents before 0.4 cannot. Resume only if no missing machine is in an update or has failed one";
 /// The name under which the revision of the whole store is remembered.
@@ -94,7 +94,7 @@ pub fn recovery_halt_reason(views: &GroupViews) -> Option<&str> {
 }
 
 fn is_recovery_halt(halt: &GroupHalt) -> bool {
-    halt.by == AUTHOR && halt.reason == REASON
+    halt.by == AGENTS_AUTHOR && halt.reason == REASON
 }
 
 impl EtcdMemory {
@@ -201,7 +201,7 @@ impl EtcdMemory {
         if outdated.is_some() || !recovery.heard.contains(&self.node) {
             for group in groups.difference(&recovery.halted) {
                 let (reason, by, since) =
-                    (REASON.to_owned(), AUTHOR.to_owned(), clock::wall_clock_now());
+                    (REASON.to_owned(), AGENTS_AUTHOR.to_owned(), clock::wall_clock_now());
                 let halt =
                     GroupHalt { reason, by, since, release: None, expires: None, node: None };
                 self.change(etcd, group, SemaphoreAdminOp::Halt { halt, for_secs: None }).await?;

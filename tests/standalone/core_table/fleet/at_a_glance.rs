@@ -119,6 +119,16 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
 }
 
 #[test]
+fn a_restored_etcd_is_no_failed_update() {
+    let mut fleet = Fleet::default();
+    web_group(&mut fleet).slots.halt = Some(halt("the agents", NOON));
+    assert_eq!(
+        told(&fleet),
+        ["Updates of group web are halted by the agents [] rebootctl resume --group=web"]
+    );
+}
+
+#[test]
 fn pending_updates_are_grouped_by_source_and_missing_lists_are_named() {
     let update = |name: &str, source: Option<&str>, kept_back: Option<&str>| AvailableUpdate {
         name: name.into(),
