@@ -75,20 +75,30 @@ struct Failure<'a> {
     halts: Vec<(&'a str, &'a GroupHalt)>,
     /// The machine is still out of service, and waits for an administrator.
     is_down: bool,
+    /// The machine's verdict, while a service fails after the update was confirmed.
+    late: Option<&'a str>,
 }
 
 /// Returns the incidents that the `problems` of `fleet` make up, most urgent first.
 #[must_use]
 pub fn tell_incidents<'a>(fleet: &'a Fleet, mut problems: Vec<Problem<'a>>) -> Vec<Incident<'a>> {
     let failures = find_failures(fleet, &problems);
-    let has_failed = |id: &str| {
-        failures.iter().any(|failure| failure.machine.is_some_and(|(failed, _)| failed == id))
+    let find_failures_of = |id| {
+        failures
+            .iter()
+            .filter(move |failure| failure.machine.is_some_and(|(failed, _)| failed == id))
     };
     problems.retain_mut(|problem| match problem.kind {
         ProblemKind::Down | ProblemKind::Halted => false,
         ProblemKind::Quarantined => problem.subject.is_none(),
         ProblemKind::RolledBack => {
-            problem.machines.retain(|machine| !has_failed(machine.id));
+            problem.machines.retain(|machine| find_failures_of(machine.id).next().is_none());
+            !problem.machines.is_empty()
+        }
+        ProblemKind::FailedLater => {
+            problem.machines.retain(|machine| {
+                find_failures_of(machine.id).all(|failure| failure.late.is_none())
+            });
             !problem.machines.is_empty()
         }
         _ => true,
@@ -112,13 +122,24 @@ fn is_deliberate(halt: &GroupHalt) -> bool {
 }
 
 fn find_failures<'a>(fleet: &'a Fleet, problems: &[Problem<'a>]) -> Vec<Failure<'a>> {
-    let new =
-        |name, machine| Failure { name, machine, entry: None, halts: Vec::new(), is_down: false };
+    let new = |name, machine| Failure {
+        name,
+        machine,
+        entry: None,
+        halts: Vec::new(),
+        is_down: false,
+        late: None,
+    };
     let mut failures = Vec::new();
     for entry in &fleet.quarantine.entries {
         if let Some(node) = &entry.node {
             let machine = fleet.machines.get_key_value(node);
-            failures.push(Failure { entry: Some(entry), ..new(entry.by.as_str(), machine) });
+            let is_newest = fleet.quarantine.entries.iter().rfind(|other| other.node == entry.node)
+                == Some(entry);
+            let verdict =
+                machine.and_then(|(_, machine)| machine.find_verdict(VerdictCode::FailedLater));
+            let late = verdict.filter(|_| is_newest).map(|(text, _)| text);
+            failures.push(Failure { entry: Some(entry), late, ..new(entry.by.as_str(), machine) });
         }
     }
     for (group, halt) in all_halts(fleet).filter(|(_, halt)| !is_deliberate(halt)) {
@@ -165,7 +186,9 @@ impl<'a> Failure<'a> {
                 status.split("; the slot is kept").next().unwrap_or(status)
             }
             (Some(halt), _) => &halt.reason,
-            (None, entry) => entry.map_or(status, |entry| &entry.reason),
+            (None, entry) => {
+                self.late.or(entry.map(|entry| entry.reason.as_str())).unwrap_or(status)
+            }
         };
         let halted_groups: Vec<_> = self.halts.iter().map(|(group, _)| *group).collect();
         let (mut effects, waiting) =
@@ -181,6 +204,7 @@ impl<'a> Failure<'a> {
         }
         let (kind, severity) = match (self.is_down, halt) {
             (true, _) => (ProblemKind::Down, Severity::Critical),
+            _ if self.late.is_some() => (ProblemKind::FailedLater, Severity::Critical),
             (false, Some(_)) => (ProblemKind::Halted, Severity::Warning),
             (false, None) => (ProblemKind::Quarantined, Severity::Warning),
         };
@@ -212,7 +236,7 @@ impl<'a> Failure<'a> {
     fn headline(&self) -> String {
         let what = self.entry.map_or("An update".to_owned(), QuarantineEntry::summary);
         let outcome = match self.machine.map(|(_, machine)| machine) {
-            _ if self.is_down => ", which is out of service",
+            _ if self.is_down || self.late.is_some() => ", which is out of service",
             Some(machine) if machine.record.phase == "undoing" => ", which is rolling back",
             Some(machine) if self.entry.is_some_and(|entry| machine.waits_for(entry)) => {
                 ", and was rolled back"
@@ -228,7 +252,12 @@ impl<'a> Failure<'a> {
     /// `status` is the machine's verdict, which names the ways out of its failure.
     fn next_step(&self, status: &str, halted_groups: &[&str]) -> (String, String) {
         let name = self.name;
+        let roll_back = (
+            format!("To return to the previous versions, run on {name}"),
+            "rebootctl rollback".to_owned(),
+        );
         match (self.halts.first(), self.entry) {
+            _ if self.late.is_some() => roll_back,
             (None, Some(entry)) if !self.is_down => (
                 "Nothing to do: a newer version is installed when it appears. To try this one again"
                     .to_owned(),
@@ -237,10 +266,7 @@ impl<'a> Failure<'a> {
             (Some(_), _) if !self.is_down => {
                 ("To let the other updates go on, run as an administrator".to_owned(), resume_command(halted_groups))
             }
-            _ if status.contains("or run `rebootctl rollback`") => (
-                format!("To return to the previous versions, run on {name}"),
-                "rebootctl rollback".to_owned(),
-            ),
+            _ if status.contains("or run `rebootctl rollback`") => roll_back,
             _ => (format!("To see the ways out, run on {name}"), "rebootctl explain --details".to_owned()),
         }
     }

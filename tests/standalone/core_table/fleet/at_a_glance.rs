@@ -119,6 +119,17 @@ fn one_failure_is_one_incident_whatever_it_has_caused() {
 }
 
 #[test]
+fn a_late_failure_is_one_incident_and_its_machine_is_out_of_service() {
+    let mut fleet = Fleet::default();
+    add_machine(&mut fleet, "a", |report| also(report, VerdictCode::FailedLater));
+    fleet.quarantine.entries.push(nginx_entry());
+    assert_eq!(
+        told(&fleet),
+        ["nginx 2 failed on a, which is out of service [a] rebootctl rollback"]
+    );
+}
+
+#[test]
 fn a_restored_etcd_is_no_failed_update() {
     let mut fleet = Fleet::default();
     web_group(&mut fleet).slots.halt = Some(halt("the agents", NOON));
