@@ -82,7 +82,11 @@ impl Machine {
             token: has_slot.then(|| self.claim.node.clone()),
             ..Application::default()
         };
-        assert_eq!(self.store.apply_for_turn(&application).await.unwrap(), None);
+        let answer = self.store.apply_for_turn(&application).await;
+        // Like the agent, it queues even if it gets no answer: a full hub closes idle connections.
+        if has_slot || answer.is_ok() {
+            assert_eq!(answer.unwrap(), None);
+        }
     }
 
     /// Looks for roll calls, reads its group every minute, and reports when the hub has told it to.
