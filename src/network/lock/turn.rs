@@ -198,7 +198,8 @@ impl SlotStore {
     pub fn roll_call_interval(&self) -> Duration {
         let Self::FleetLock(hub) = self else { return ROLL_CALL_INTERVAL };
         let report = Duration::from_secs(hub.next_report_secs().unwrap_or_default().into());
-        (report / 6).clamp(ROLL_CALL_INTERVAL, 6 * ROLL_CALL_INTERVAL)
+        // Each look costs the hub a connection, so there are only about two for each report.
+        (report / 2).saturating_sub(2 * ROLL_CALL_INTERVAL).max(ROLL_CALL_INTERVAL)
     }
 
     /// Ends the first trial of those of `versions` that `node` has been trying.
