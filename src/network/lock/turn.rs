@@ -116,12 +116,7 @@ impl SlotStore {
         // Returns the trial to wait for, or else begins the applicant's.
         let begin = |trials: &mut FirstTrials| {
             trials.remove_ended(&seen, &views);
-            let wanted = trials.needed_trial(attempt, versions);
-            let conflict = wanted.as_ref().and_then(|wanted| trials.find_conflict(wanted)).cloned();
-            if conflict.is_none() {
-                trials.set_trial(node, wanted);
-            }
-            conflict
+            trials.begin_or_find_conflict(attempt, versions)
         };
         let mut next = seen.clone();
         // The queue of its own group usually lasts as long as the trial does.

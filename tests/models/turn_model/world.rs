@@ -412,13 +412,9 @@ impl World {
         });
         self.trials.remove_ended(seen, &views(scope, holders & !silent));
         let node = index.to_string();
-        let wanted = self.trials.needed_trial((&node, scope.groups[index], token), &versions());
-        let is_free =
-            wanted.as_ref().is_none_or(|wanted| self.trials.find_conflict(wanted).is_none());
-        if is_free {
-            self.trials.set_trial(&node, wanted);
-        }
-        is_free
+        self.trials
+            .begin_or_find_conflict((&node, scope.groups[index], token), &versions())
+            .is_none()
     }
 }
 

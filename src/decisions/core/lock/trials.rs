@@ -56,9 +56,24 @@ impl Trial {
 }
 
 impl FirstTrials {
+    /// Returns the trial of another machine that this `attempt` (node, group and token) has to wait for. If there
+    /// is none, begins one with the unconfirmed `versions`, in place of the node's earlier one.
+    pub fn begin_or_find_conflict(
+        &mut self,
+        attempt: (&str, &str, &str),
+        versions: &[NamedVersion],
+    ) -> Option<Trial> {
+        let ((node, ..), wanted) = (attempt, self.needed_trial(attempt, versions));
+        let conflict = wanted.as_ref().and_then(|wanted| self.find_conflict(wanted)).cloned();
+        if conflict.is_none() {
+            self.trials.retain(|old| old.node != node);
+            self.trials.extend(wanted);
+        }
+        conflict
+    }
+
     /// Returns the trial that `node` would begin with `versions`, or `None` if all are confirmed.
-    #[must_use]
-    pub fn needed_trial(
+    fn needed_trial(
         &self,
         (node, group, token): (&str, &str, &str),
         versions: &[NamedVersion],
@@ -79,8 +94,7 @@ impl FirstTrials {
     }
 
     /// Returns the trial of another machine that `wanted` has to wait for.
-    #[must_use]
-    pub fn find_conflict(&self, wanted: &Trial) -> Option<&Trial> {
+    fn find_conflict(&self, wanted: &Trial) -> Option<&Trial> {
         let others = || self.trials.iter().filter(|trial| trial.node != wanted.node);
         others()
             .find(|trial| !trial.versions.is_disjoint(&wanted.versions))
@@ -91,12 +105,6 @@ impl FirstTrials {
     /// reading of this value: a trial that has begun since may be missing in them.
     pub fn remove_ended(&mut self, seen: &Self, views: &GroupViews) {
         self.trials.retain(|trial| trial.holder(views).is_some() || !seen.trials.contains(trial));
-    }
-
-    /// Makes `trial` the one of `node`, in place of any earlier one.
-    pub fn set_trial(&mut self, node: &str, trial: Option<Trial>) {
-        self.trials.retain(|old| old.node != node);
-        self.trials.extend(trial);
     }
 
     /// Notes that `versions` work on `node`, as far as it has been trying them.
