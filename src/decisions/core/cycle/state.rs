@@ -384,6 +384,12 @@ impl State {
 }
 
 impl State {
+    /// Returns the staged plan, if it is the one of `job`.
+    pub(super) fn staged_plan_of(&self, job: &Job) -> Option<&Plan> {
+        let plan = self.staged.as_ref().map(|staged| &staged.plan);
+        plan.filter(|plan| Some(&plan.id) == job.plan.as_ref())
+    }
+
     /// Returns the progress of the `rebootctl run` request made by `caller`.
     #[must_use]
     pub fn run_command_progress(&self, caller: &RunCommandCallerId) -> RunCommandProgress {

@@ -16,11 +16,6 @@ fn booted_kernel(release: &str) -> NamedVersion {
     NamedVersion::new("kernel", release)
 }
 
-fn staged_plan_of<'a>(state: &'a State, job: &Job) -> Option<&'a Plan> {
-    let plan = state.staged.as_ref().map(|staged| &staged.plan);
-    plan.filter(|plan| Some(&plan.id) == job.plan.as_ref())
-}
-
 /// Binary packages, because a machine with only the library of a source does not try its server.
 fn versions_of(plan: &Plan) -> impl Iterator<Item = NamedVersion> {
     plan.whole_versions()
@@ -33,7 +28,7 @@ pub fn versions_to_try(state: &State, job: &Job) -> Vec<NamedVersion> {
     if job.is_rollback() || job.run_command_caller().is_some() {
         return Vec::new();
     }
-    let plan = staged_plan_of(state, job);
+    let plan = state.staged_plan_of(job);
     let mut versions: Vec<NamedVersion> = plan.into_iter().flat_map(versions_of).collect();
     if job.purpose != JobPurpose::Rehearsal {
         versions.extend(
@@ -67,7 +62,7 @@ pub fn proven_versions(state: &State, job: &Job, running: &str) -> Vec<NamedVers
     {
         return Vec::new();
     }
-    let packages = staged_plan_of(state, job).into_iter().flat_map(versions_of);
+    let packages = state.staged_plan_of(job).into_iter().flat_map(versions_of);
     let images = job.containers().into_iter().flat_map(|job| job.update.new_versions());
     packages.chain(images).chain([booted_kernel(running)]).collect()
 }

@@ -27,8 +27,7 @@ impl StateMachine<'_> {
         if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
             return;
         }
-        let staged = self.state.staged.as_ref().map(|staged| &staged.plan);
-        let plan = staged.filter(|plan| Some(&plan.id) == job.plan.as_ref());
+        let plan = self.state.staged_plan_of(job);
         let (has_suspects, has_earlier) = (!suspects.is_empty(), !earlier.is_empty());
         // An order for an urgent fix promises that its first failure stops all machines.
         let evidence = Some(evidence).filter(|_| has_suspects && !is_ordered);
