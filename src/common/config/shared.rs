@@ -30,7 +30,7 @@ use super::{
     layers::{ConfigFileLayer, SHIPPED_DEFAULTS_PATH},
     merge::{Merged, merge_layers},
     origin::ValueOrigin,
-    settings::{Settings, Strategy, denied_packages},
+    settings::{Settings, denied_packages},
     show::{EffectiveValue, ToConfigValue as _},
     suggest,
     windows::{build_freeze, build_window},
@@ -208,7 +208,7 @@ pub(crate) fn add_shared_settings(
     settings: &mut Settings,
     values: &mut Vec<EffectiveValue>,
 ) {
-    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
+    if !settings.is_in_fleet() {
         return;
     }
     let groups = &settings.lock.groups;

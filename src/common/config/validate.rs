@@ -153,7 +153,7 @@ fn check_alerts(found: &mut Conflicts<'_>, settings: &Settings) {
 }
 
 fn check_canaries(found: &mut Conflicts<'_>, settings: &Settings) {
-    let is_alone = !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock);
+    let is_alone = !settings.is_in_fleet();
     let help = "canaries need etcd or the hub: set strategy = \"etcd-lock\" or \"fleet-lock\"";
     for key in ["canary.follow", "canary.publish"] {
         found.refuse_if(is_alone, key, "needs another strategy", help);

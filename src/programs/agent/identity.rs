@@ -3,7 +3,7 @@
 
 use std::{path::Path, time::Duration};
 
-use lockkeeper_config::settings::{Settings, Strategy};
+use lockkeeper_config::settings::Settings;
 use lockkeeper_core::{
     cycle::{
         adopt::{AgentStartupFacts, adopt_state, determine_state_file_origin},
@@ -31,7 +31,7 @@ pub(super) async fn load_agent_state(
         boot: boot.clone(),
         random: node::random_hex_nonce()?,
         cloud_instance: node::cloud_instance_id().is_some(),
-        in_fleet: matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock),
+        in_fleet: settings.is_in_fleet(),
         now,
     };
     let stored = state_file::read_state_file::<State>(

@@ -114,6 +114,12 @@ impl LockSelection {
 }
 
 impl Settings {
+    /// Returns whether the machine takes turns with others, at etcd or a FleetLock server.
+    #[must_use]
+    pub fn is_in_fleet(&self) -> bool {
+        matches!(self.strategy, Strategy::EtcdLock | Strategy::FleetLock)
+    }
+
     /// Returns whether the machine looks between cycles whether it is in service.
     #[must_use]
     pub fn watches_service(&self) -> bool {

@@ -36,7 +36,7 @@ pub(super) fn store_of_fleet() -> Result<SlotStore, CliError> {
         return Ok(hub);
     }
     let settings = load_config(Path::new("/"))?.settings;
-    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock) {
+    if !settings.is_in_fleet() {
         return Err(CliError::Failed(
             "this machine shares no lock: run the command on a machine of the fleet".to_owned(),
         ));

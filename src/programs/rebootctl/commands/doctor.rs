@@ -169,10 +169,9 @@ async fn gather_local_doctor_facts(root: &Path, apt_config: Option<&Path>) -> Do
                 })
             }),
         new_defaults: find_new_defaults(&root.join("etc")),
-        ignores_outages: settings.as_ref().is_ok_and(|settings| {
-            matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock)
-                && !settings.fleet.keep_majority
-        }),
+        ignores_outages: settings
+            .as_ref()
+            .is_ok_and(|settings| settings.is_in_fleet() && !settings.fleet.keep_majority),
         unrunnable_checks: unrunnable_health_checks(root, &settings),
         unrunnable_hooks: hooks::unrunnable_hooks(root, settings.as_ref().ok()),
         half_linked_drains: drains::find_half_linked_drains(root),

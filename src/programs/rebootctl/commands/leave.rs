@@ -63,9 +63,7 @@ pub async fn run_leave_command(root: &Path) -> Result<(bool, &'static str), CliE
                 .to_owned(),
         ));
     }
-    if !matches!(settings.strategy, Strategy::EtcdLock | Strategy::FleetLock)
-        && settings.report_target() == ReportTarget::None
-    {
+    if !settings.is_in_fleet() && settings.report_target() == ReportTarget::None {
         return Ok((false, "this machine does not share a lock with other machines\n"));
     }
     let id = node::read_own_node_id().map_err(|error| CliError::from_error(&error))?;

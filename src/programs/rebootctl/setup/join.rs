@@ -66,9 +66,7 @@ pub(super) async fn plan_join(
             hub_access(string, args.credentials.cacert.as_deref(), &current.fleet_lock).await?
         }
         None if !args.endpoint.is_empty() => etcd_access(args)?,
-        None if matches!(current.strategy, Strategy::EtcdLock | Strategy::FleetLock) => {
-            LockAccess::default()
-        }
+        None if current.is_in_fleet() => LockAccess::default(),
         None => {
             let why =
                 "this machine takes no turns in a fleet: give a join string or --endpoint, too";

@@ -126,8 +126,7 @@ impl<'a> Machine<'a> {
         if self.is_first_setup() && !self.is_decided(AFTER_ROLLBACK, &settings) {
             settings.push(Setting::new(AFTER_ROLLBACK, AfterRollback::Continue.name()));
         }
-        let is_new_to_fleets = command == SetupCommand::Join
-            && !matches!(self.config.settings.strategy, Strategy::EtcdLock | Strategy::FleetLock);
+        let is_new_to_fleets = command == SetupCommand::Join && !self.config.settings.is_in_fleet();
         if (self.is_first_setup() || is_new_to_fleets) && !self.is_decided(KEEP_MAJORITY, &settings)
         {
             settings.push(Setting::new(KEEP_MAJORITY, true));
