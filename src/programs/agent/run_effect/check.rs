@@ -23,7 +23,6 @@ use crate::{
     canary,
     executor_calls::{ExecutorCallError, call_with_timeout, parse_executor_response},
     history::PackageNews,
-    in_service::look_at_services,
     input::DriverInput,
     notes::CheckNotes,
     published_channels, review,
@@ -45,9 +44,7 @@ pub(super) async fn check_for_updates(
     context.send_installed_packages().await;
     let look = async {
         if last == LastUpdateResult::Good {
-            let _ =
-                look_at_services((&context.bus, &context.inputs), context.watches_service, None)
-                    .await;
+            context.look_at_services().await;
         }
     };
     // Together, because each call takes 25 seconds to fail if the executor cannot start.

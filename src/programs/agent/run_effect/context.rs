@@ -9,7 +9,7 @@ use lockkeeper_config::settings::{
 use lockkeeper_core::{
     cycle::{
         config_test::ConfigTestScope, event::EffectOutcome, hook::HookPoint,
-        quarantine::QuarantineMemory,
+        quarantine::QuarantineMemory, service::ServiceReport,
     },
     error::format_error_chain,
     lock::semaphore::GroupViews,
@@ -27,7 +27,7 @@ use super::error::EffectError;
 use crate::{
     canary::{self, CanaryError, CanaryHealth, CanaryPublisher},
     executor_calls::ExecutorCallError,
-    hooks,
+    hooks, in_service,
     input::{DriverInput, read_clocks},
     network,
     omaha::OmahaHandle,
@@ -147,6 +147,13 @@ impl EffectContext {
         self.canary_publisher
             .publish_if_changed(&self.store, &self.groups, &self.node, verified, losses)
             .await
+    }
+
+    /// Asks the executor whether the machine is in service, and tells the driver. Returns `None` if that fails.
+    pub(super) async fn look_at_services(&self) -> Option<ServiceReport> {
+        in_service::look_at_services((&self.bus, &self.inputs), self.watches_service, None)
+            .await
+            .ok()
     }
 
     /// Sends the report on processes that use replaced files to the driver, for display only.

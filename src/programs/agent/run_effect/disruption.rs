@@ -63,7 +63,7 @@ pub(super) struct BlockerCheck {
 }
 
 impl BlockerCheck {
-    pub(super) fn new(state: &State, settings: &Settings, application: Application) -> Self {
+    pub(super) fn new(context: &EffectContext, state: &State, settings: &Settings) -> Self {
         let job = state.phase.job().cloned();
         let repairs = job.as_ref().is_some_and(|job| gate::needs_package_repair_step(state, job));
         Self {
@@ -71,7 +71,7 @@ impl BlockerCheck {
             job,
             broken: if repairs { BrokenPackagePolicy::Repair } else { BrokenPackagePolicy::Block },
             is_scheduled: !settings.windows.is_empty() || !settings.freezes.is_empty(),
-            application,
+            application: turn::build_application(context, state),
         }
     }
 }

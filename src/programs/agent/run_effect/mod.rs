@@ -44,7 +44,7 @@ use super::{
     omaha::OmahaHandle,
     publisher::NodeRecordPublisher,
 };
-use crate::{in_service::look_at_services, shared_settings::GroupReader};
+use crate::shared_settings::GroupReader;
 
 mod callers;
 mod channel;
@@ -212,8 +212,7 @@ impl EffectRunner {
                 );
             }
             Effect::Probe => {
-                let check =
-                    BlockerCheck::new(state, settings, turn::build_application(&context, state));
+                let check = BlockerCheck::new(&context, state, settings);
                 self.spawn_effect_task(
                     effect_name,
                     id,
@@ -221,8 +220,7 @@ impl EffectRunner {
                 );
             }
             Effect::Preflight => {
-                let check =
-                    BlockerCheck::new(state, settings, turn::build_application(&context, state));
+                let check = BlockerCheck::new(&context, state, settings);
                 self.spawn_effect_task(
                     effect_name,
                     id,
@@ -543,7 +541,7 @@ async fn confirm_update(
     )
     .await?;
     turn::confirm_versions(&context, proven).await;
-    let _ = look_at_services((&context.bus, &context.inputs), context.watches_service, None).await;
+    context.look_at_services().await;
     context.send_installed_packages().await;
     crate::review::send_review(&context.bus, &context.inputs).await;
     context.publish_canary_versions_or_log(LastUpdateResult::Good).await;

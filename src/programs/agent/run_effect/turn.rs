@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::{context::EffectContext, error::EffectError};
-use crate::{in_service::look_at_services, quarantine::STORE_TIMEOUT};
+use crate::quarantine::STORE_TIMEOUT;
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// The time that another machine gets to look at its services, besides two of its polls.
@@ -65,10 +65,9 @@ pub(super) async fn ask_holding_slot(
 ) -> Result<Option<BlockerProbeResult>, EffectError> {
     if !application.is_out_of_service {
         // This also shows the state machine a late failure from the last seconds.
-        let report =
-            look_at_services((&context.bus, &context.inputs), context.watches_service, None).await;
+        let report = context.look_at_services().await;
         application.is_out_of_service =
-            entitles_to_turn(report.ok().as_ref().and_then(Outage::of_report).as_ref());
+            entitles_to_turn(report.as_ref().and_then(Outage::of_report).as_ref());
     }
     application.token = Some(node::random_hex_nonce()?);
     let deadline = Instant::now() + 2 * context.store.roll_call_interval() + TIME_TO_ANSWER;
