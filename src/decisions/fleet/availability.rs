@@ -87,13 +87,10 @@ impl Member {
     #[must_use]
     pub fn way_past(&self) -> (&'static str, String) {
         match self.availability.outage.as_ref().map(|outage| outage.kind) {
-            Some(OutageKind::Silent) | None => {
-                let end_of_options = if self.id.starts_with('-') { "-- " } else { "" };
-                (
-                    "To go on without it, run on an administrator's machine",
-                    format!("rebootctl forget {end_of_options}{}", text::shell_quote(&self.id)),
-                )
-            }
+            Some(OutageKind::Silent) | None => (
+                "To go on without it, run on an administrator's machine",
+                format!("rebootctl forget {}", text::shell_operand(&self.id)),
+            ),
             Some(_) => (
                 "To go on although it stays so, run on that machine",
                 "rebootctl accept".to_owned(),

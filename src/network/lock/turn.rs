@@ -227,7 +227,7 @@ fn trial_objection(trial: &Trial, views: &GroupViews, is_known: bool) -> Objecti
     let mut why =
         format!("{name} is the first to try {versions}; this machine waits for the result");
     if holder.is_some_and(|holder| holder.overdue) {
-        let node = text::shell_quote(&trial.node);
+        let node = text::shell_operand(&trial.node);
         why = format!("{why}, which is overdue. If it is gone for good: `rebootctl unlock {node}`");
     }
     Objection { kind: CycleBlockerKind::FirstTrial, wait: Wait { why, is_brief: false } }

@@ -11,8 +11,8 @@ pub use self::{
     times::{TimeStyle, format_local_time, format_utc, localize_timestamps},
     untrusted::{
         ControlCharReplacement, abbreviated_list, is_terminal_control, replace_control_chars,
-        sanitize_and_truncate_line, sanitize_to_one_line, sanitized_prefix, shell_quote,
-        truncate_with_ellipsis,
+        sanitize_and_truncate_line, sanitize_to_one_line, sanitized_prefix, shell_operand,
+        shell_quote, truncate_with_ellipsis,
     },
 };
 

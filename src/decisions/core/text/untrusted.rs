@@ -96,9 +96,24 @@ pub fn shell_quote(word: &str) -> String {
     format!("'{}'", sanitize_and_truncate_line(word, 256).replace('\'', r"'\''"))
 }
 
+/// Like [`shell_quote`], for a last argument that must not be taken for an option.
+#[must_use]
+pub fn shell_operand(word: &str) -> String {
+    let end_of_options = if word.starts_with('-') { "-- " } else { "" };
+    format!("{end_of_options}{}", shell_quote(word))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_operand_is_never_an_option() {
+        assert_eq!(
+            ["web-1", "--all", "-a b"].map(shell_operand),
+            ["web-1", "-- --all", "-- '-a b'"]
+        );
+    }
 
     #[test]
     fn control_characters_are_replaced_unless_kept() {

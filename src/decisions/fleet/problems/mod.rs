@@ -200,11 +200,10 @@ fn add_overdue_holder<'a>(
         text,
     };
     let problem = add_symptom(found, &holder.node, &holder.name, symptom);
-    let end_of_options = if holder.node.starts_with('-') { "-- " } else { "" };
+
     problem.group = groups.first().copied();
     problem.advice = "If it is permanently gone, run on any machine of the fleet";
-    problem.command =
-        format!("rebootctl unlock {end_of_options}{}", text::shell_quote(&holder.node));
+    problem.command = format!("rebootctl unlock {}", text::shell_operand(&holder.node));
 }
 
 fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &'a GroupHalt) -> Problem<'a> {
