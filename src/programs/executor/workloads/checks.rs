@@ -38,15 +38,7 @@ const PREVIEW_HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// program has a fixed unit name.
 pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCheckResult> {
     let mut logged = context.health_check_lock.lock().await;
-    let checks = collect_health_checks(&context.config_root);
-    let (deadline, semaphore) =
-        (Instant::now() + TOTAL_HEALTH_CHECK_TIMEOUT, Semaphore::new(MAX_CONCURRENT_HEALTH_CHECKS));
-    let findings = join_all(checks.into_iter().map(|check| async {
-        // Acquiring cannot fail, because the semaphore is never closed.
-        let _permit = semaphore.acquire().await;
-        run_one_health_check(context, check, deadline).await
-    }));
-    let findings = findings.await;
+    let findings = run_few_at_a_time(context, collect_health_checks(&context.config_root)).await;
     let remarks: Vec<String> =
         check::optional_health_check_failures(&findings).into_iter().map(str::to_owned).collect();
     for remark in remarks.iter().filter(|remark| !logged.contains(remark)) {
@@ -58,11 +50,27 @@ pub(crate) async fn run_health_checks(context: &ExecutorContext) -> Vec<HealthCh
 
 /// Runs only the probes of the configuration. Returns `None` while that cannot be read.
 pub(super) async fn run_probes(context: &ExecutorContext) -> Option<Vec<HealthCheckResult>> {
-    let (_guard, deadline) =
-        (context.health_check_lock.lock().await, Instant::now() + TOTAL_HEALTH_CHECK_TIMEOUT);
+    let _guard = context.health_check_lock.lock().await;
     let settings = lockkeeper_config::load_config(&context.config_root).ok()?.settings;
-    let probes = settings.probes.into_iter().map(HealthCheck::Probe);
-    Some(join_all(probes.map(|probe| run_one_health_check(context, probe, deadline))).await)
+    Some(
+        run_few_at_a_time(context, settings.probes.into_iter().map(HealthCheck::Probe).collect())
+            .await,
+    )
+}
+
+/// The caller holds `health_check_lock`.
+async fn run_few_at_a_time(
+    context: &ExecutorContext,
+    checks: Vec<HealthCheck>,
+) -> Vec<HealthCheckResult> {
+    let (deadline, semaphore) =
+        (Instant::now() + TOTAL_HEALTH_CHECK_TIMEOUT, Semaphore::new(MAX_CONCURRENT_HEALTH_CHECKS));
+    let findings = join_all(checks.into_iter().map(|check| async {
+        // Acquiring cannot fail, because the semaphore is never closed.
+        let _permit = semaphore.acquire().await;
+        run_one_health_check(context, check, deadline).await
+    }));
+    findings.await
 }
 
 /// Returns the messages of required checks that already fail, and so would not be blamed on an
