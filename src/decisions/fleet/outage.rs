@@ -1,4 +1,4 @@
-//! What a machine says in its record about being in service between its cycles.
+//! The part of a machine's record that says whether it is in service between its cycles.
 
 use std::collections::BTreeSet;
 

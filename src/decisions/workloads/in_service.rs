@@ -26,12 +26,12 @@ pub enum Condition {
     Failed(String),
 }
 
-/// What the machine has been running, by the names of health reports. It outlasts a reboot.
+/// The workloads that the machine has been running, named as in health reports. This outlasts a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceMemory {
     pub schema: u32,
-    /// What has worked since it was last stopped, and the probes.
+    /// The probes, and the workloads that have worked since they were last stopped.
     pub expected: BTreeSet<String>,
     /// Since when each of those has not worked.
     pub down_since: BTreeMap<String, Timestamp>,

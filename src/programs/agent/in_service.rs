@@ -45,7 +45,7 @@ pub(super) async fn look_at_services(
     report
 }
 
-/// What systemd shows without the executor.
+/// The state of the services, as far as the agent can read it from systemd itself.
 #[derive(Clone, Default, PartialEq)]
 struct UnitSigns {
     failing: BTreeSet<String>,

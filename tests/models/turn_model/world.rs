@@ -95,7 +95,7 @@ struct Machine {
     phase: Phase,
     has_failed: bool,
     is_off: bool,
-    /// What the store has.
+    /// Its last report to the store.
     report: Report,
     /// A write that it has given up on, which may still arrive.
     late_write: Option<TrialWrite>,
