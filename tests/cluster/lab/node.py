@@ -7,7 +7,9 @@ loses no unsynced write (only a virtual machine can show that).
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import signal
 import subprocess
 import threading
@@ -184,6 +186,15 @@ class Node(Machine):
         """Host PIDs of a unit of the node; of the whole slice when `unit` is empty."""
         top = host.cgroups(self._run.id, self.name)[0]
         return host.processes(top / "payload" / below / unit)
+
+    def main_process(self, unit: str) -> int | None:
+        """Returns the host PID of a unit's main process. The others come and go: the agent runs dpkg-query, for example."""
+        own = self.enter("systemctl", "show", "--property=MainPID", "--value", unit).stdout.strip()
+        for pid in self.processes(unit):
+            with contextlib.suppress(OSError):
+                if re.search(rf"^NSpid:.*\t{own}$", Path(f"/proc/{pid}/status").read_text(encoding="utf-8"), re.MULTILINE):
+                    return pid
+        return None
 
     def journal(self, *args: str) -> str:
         """The node's journal, of every boot, read from its disk."""

@@ -77,13 +77,13 @@ def full_disk(lab: Lab, node: Node) -> None:
         f"chown lockkeeper: {STATE}; cp -a /run/state/. {STATE}/"
     )
     lab.configure(node, "reboot", interval="10m")
-    agent = node.processes("lockkeeperd.service")
+    agent = node.main_process("lockkeeperd.service")
     node.look()
     done = lambda: on(node, "3.0", ["lab-tool"]) and node.status()["phase"] == "steady"  # noqa: E731
     until("it is updated and in service", done, 60, seen=node.status)
     assert node.versions(["lab-net"]) == {"lab-net": "2.0"}, node.versions(["lab-net"])
     assert node.path("/var/lib/lab-fetched").exists()
-    assert node.processes("lockkeeperd.service") == agent, "the agent ended"
+    assert node.main_process("lockkeeperd.service") == agent, "the agent ended"
     node.script(
         f"systemctl stop lockkeeperd; rm {STATE}/ballast; rm -r /run/state; cp -a {STATE} /run/state; umount -l {STATE};"
         f"cp -a /run/state/. {STATE}/"

@@ -62,7 +62,7 @@ def unknown_strategy(lab: Lab, node: Node) -> None:
 
 def bad_configuration(node: Node, spoil: Callable[[str], str], wrong: str, meant: str) -> int:
     """Spoils the configuration and looks for what is said; the line that is wrong."""
-    agent = node.processes("lockkeeperd.service")
+    agent = node.main_process("lockkeeperd.service")
     text = spoil(node.path(CONFIG).read_text(encoding="utf-8"))
     node.write(CONFIG, text)
     checked = node.rebootctl("config", "check", check=False)
@@ -74,7 +74,7 @@ def bad_configuration(node: Node, spoil: Callable[[str], str], wrong: str, meant
     problem = until("status names the problem", lambda: node.status()["config_problem"], 10)
     assert wrong in problem, problem
     assert wrong in node.journal("-u", "lockkeeperd")
-    assert node.processes("lockkeeperd.service") == agent, "the agent goes on with what it had"
+    assert node.main_process("lockkeeperd.service") == agent, "the agent goes on with what it had"
     assert node.status()["strategy"] == "off"
     return next(number for number, row in enumerate(text.splitlines(), 1) if wrong in row)
 

@@ -57,8 +57,7 @@ def scenario(lab: Lab) -> None:
     node.write("/etc/lockkeeper/hooks.d/pre-apply/40-slow", SLOW, 0o755)
     for unit in ("lockkeeperd.service", "lockkeeper-executor.service"):
         until("a hook runs", lambda: node.path(BUSY).is_dir() or list_run(node), 60, 0.1)
-        [pid] = node.processes(unit)
-        host.kill(pid, signal.SIGKILL)
+        host.kill(node.main_process(unit), signal.SIGKILL)
         lab.say(f"{unit} killed in the midst of a hook")
     lab.wait_updated([node], "2.0", PACKAGES)
     assert not node.path(f"{TOLD}/twice").exists(), "a hook ran twice at a time"

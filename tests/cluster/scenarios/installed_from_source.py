@@ -152,9 +152,9 @@ def keeps_the_files_of_others(lab: Lab, node: Node) -> None:
     make(node, "install", "PREFIX=/usr/local")
     assert_refused(node, "already installed in /usr/local", "install")
     node.write(MOTD, "# mine\n")
-    agent = node.processes("lockkeeperd.service")
+    agent = node.main_process("lockkeeperd.service")
     make(node, "install", "PREFIX=/usr/local")
-    assert node.processes("lockkeeperd.service") not in ([], agent), "a second installation restarts the agent"
+    assert node.main_process("lockkeeperd.service") not in (None, agent), "a second installation restarts the agent"
     make(node, "uninstall")
     assert (node.read(CONFIG), node.read(MOTD)) == ('strategy = "off"\n', "# mine\n")
 

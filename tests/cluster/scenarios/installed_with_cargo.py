@@ -36,11 +36,11 @@ def scenario(lab: Lab) -> None:
     node.script("lockkeeper-hub --version")
     assert not init(node)["changed"]
 
-    agent = node.processes("lockkeeperd.service")
+    agent = node.main_process("lockkeeperd.service")
     node.script(f"echo newer >> {BIN}/lockkeeperd")
     assert init(node)["changed"]
     node.script(f"cmp {BIN}/lockkeeperd {INSTALLED}/lockkeeperd; rm -r /home/admin")
-    assert node.processes("lockkeeperd.service") not in ([], agent), "the newer agent runs"
+    assert node.main_process("lockkeeperd.service") not in (None, agent), "the newer agent runs"
     lab.say("a second run changed nothing, and a third installed a newer program")
 
     boot = node.boot_id

@@ -39,7 +39,7 @@ def scenario(lab: Lab) -> None:
     lab.configure(node, verify_timeout="15s")
     boot = node.boot_id
 
-    before, [agent] = pids(node), node.processes("lockkeeperd.service")
+    before, agent = pids(node), node.main_process("lockkeeperd.service")
     # A script counts as newer when it is by a whole second.
     node.script(f"sleep 2\n{REPLACE}")
     publish(lab, node, "2.0")
@@ -50,7 +50,7 @@ def scenario(lab: Lab) -> None:
     said = {verdict["code"]: verdict["text"] for verdict in node.explain()["also"]}
     expected = {"lab-library.service", "lab-script.service", "lockkeeperd.service", "init.scope"}
     assert expected <= words(said["restarted"]), said
-    assert [agent] != node.processes("lockkeeperd.service"), "the agent was not restarted"
+    assert agent != node.main_process("lockkeeperd.service"), "the agent was not restarted"
     assert node.script("readlink /proc/1/exe").strip() == PROGRAMS.split()[0], "systemd is the old one"
     assert "lab-never.service" in words(said["stale-left"]), said
     assert "reboot-unknown" not in said, said
