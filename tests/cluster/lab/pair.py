@@ -134,8 +134,8 @@ class Pair:
         boot = self.first.boot_id
         with self.watched():
             self.second.power_cut()
-            yield
             version = self.offer_reboot()
+            yield
             self.first.look()
             self.lab.say(self.await_verdict(self.first, "group-degraded", self.second.name))
             assert self.first.boot_id == boot and not on(self.first, version, KERNEL)

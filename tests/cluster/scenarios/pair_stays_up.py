@@ -1,11 +1,12 @@
 """A pair of real nginx servers at a hub is never down together: not after a crash that follows an update, which is rolled
-back by itself, and not while one is switched off, even after a proxy has answered 500 in the hub's place. When the partner
-is back, the update goes on. A machine moves to another group with one command, and keeps its rights.
+back by itself, and not while one is switched off, even if a proxy answers the queued one with 500 in the hub's place. When
+the partner is back, the update goes on. A machine moves to another group with one command, and keeps its rights.
 """
 
 from lab import hubs
 from lab.fleet import CONFIG, Lab, each
-from lab.pair import Pair
+from lab.pair import TIMEOUT, Pair
+from lab.wait import until
 
 BROKEN_PROXY = """
 events {}
@@ -36,5 +37,7 @@ def scenario(lab: Lab) -> None:
     with pair.second_switched_off():
         hub.write("/root/proxy.conf", BROKEN_PROXY)
         hub.script("systemctl stop lockkeeper-hub; systemd-run --unit=proxy --service-type=forking nginx -c /root/proxy.conf")
-        assert "is not an answer of the hub" in pair.first.status()["locks"][0]["error"]["text"]
+        pair.first.look()
+        until("the first asks the proxy for a slot", lambda: pair.first.phase() == "queued", TIMEOUT, 0.5, pair.verdicts)
+        lab.say(pair.await_verdict(pair.first, "lock-store-unreachable", "is not an answer of the hub"))
         hub.script("systemctl stop proxy; systemctl start lockkeeper-hub")
