@@ -16,6 +16,7 @@ use lockkeeper_lock::{
     NodeRecord, SlotStore,
     application::Application,
     fleetlock::{FleetLockServer, FleetLockStore, join::machine_token},
+    turn::{GROUP_POLL_INTERVAL, ROLL_CALL_INTERVAL},
 };
 use support::claims;
 use tokio::{
@@ -25,8 +26,7 @@ use tokio::{
 
 const TURNS: usize = 10;
 const TURN: Duration = Duration::from_secs(3);
-/// As in the agent.
-const GROUP_POLL: Duration = Duration::from_secs(60);
+
 /// So many machines are in the middle of their first requests at any time.
 const ARRIVING: usize = 200;
 
@@ -96,7 +96,7 @@ impl Machine {
             sleep(offset).await;
             loop {
                 let _ = self.store.view_groups_and_settings(&self.groups).await;
-                sleep(GROUP_POLL).await;
+                sleep(GROUP_POLL_INTERVAL).await;
             }
         };
         let reports = async {
@@ -108,8 +108,8 @@ impl Machine {
         let roll_calls = async {
             sleep(offset).await;
             loop {
-                let _ = self.store.read_roll_calls(&self.claim.node, &self.groups).await;
-                sleep(self.store.roll_call_interval()).await;
+                let _ = self.store.read_roll_calls(&self.groups).await;
+                sleep(ROLL_CALL_INTERVAL).await;
             }
         };
         tokio::select! { () = polls => {}, () = reports => {}, () = roll_calls => {} }
@@ -157,7 +157,7 @@ async fn main() {
                     .unwrap();
                 granted.send((Arc::clone(&machine), Instant::now())).unwrap();
             };
-            tokio::join!(wait, machine.live(GROUP_POLL * number / count));
+            tokio::join!(wait, machine.live(GROUP_POLL_INTERVAL * number / count));
         }));
     }
     drop(arriving.acquire_many(ARRIVING.try_into().unwrap()).await);

@@ -30,7 +30,10 @@ use crate::{
 const MAX_ROLL_CALLS: usize = 100;
 /// In a larger fleet, not all machines read all records when their window opens.
 const MAX_MACHINES_FOR_EARLY_CHECK: usize = 200;
-const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often an agent looks for roll calls.
+pub const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often an agent reads the state of its groups.
+pub const GROUP_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The latest roll call of each machine, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,12 +59,11 @@ impl SharedValue for FirstTrials {
 }
 
 impl RollCalls {
-    /// Returns the tokens of the calls that `node` has to answer.
+    /// Returns the tokens of the calls in any of `groups`.
     #[must_use]
-    pub fn tokens_for(&self, node: &str, groups: &[String]) -> BTreeSet<String> {
-        let calls = self.calls.iter().filter(|call| {
-            call.node != node && call.groups.iter().any(|group| groups.contains(group))
-        });
+    pub fn tokens_in(&self, groups: &[String]) -> BTreeSet<String> {
+        let calls =
+            self.calls.iter().filter(|call| call.groups.iter().any(|group| groups.contains(group)));
         calls.map(|call| call.token.clone()).collect()
     }
 }
@@ -73,8 +75,11 @@ impl SlotStore {
         &self,
         application: &Application,
     ) -> Result<Option<Objection>, LockStoreError> {
+        // That question only saves a turn in the queue, which is not worth its cost in a large fleet.
+        let is_early = application.token.is_none() && !application.has_waited;
         let etcd = match self {
             Self::Local(_) => return Ok(None),
+            Self::FleetLock(hub) if is_early && hub.has_large_fleet() => return Ok(None),
             Self::FleetLock(hub) => {
                 return Ok(hub
                     .ask_hub(HUB_TURN_URL_PATH, &TurnRequest::Apply(application.clone()))
@@ -83,7 +88,6 @@ impl SlotStore {
             }
             Self::Etcd(etcd) => etcd,
         };
-        let is_early = application.token.is_none() && !application.has_waited;
         if is_early && etcd.count_node_records().await? > MAX_MACHINES_FOR_EARLY_CHECK {
             return Ok(None);
         }
@@ -171,30 +175,33 @@ impl SlotStore {
         self.update_value(add).await.map(drop)
     }
 
-    /// Returns the tokens of the roll calls that `node` has to answer.
+    /// Returns the tokens of the roll calls in `groups`. A hub sends them with the state of a group. If its
+    /// fleet is large, they are those of the last regular poll, because each request costs it a connection.
     pub async fn read_roll_calls(
         &self,
-        node: &str,
         groups: &[String],
     ) -> Result<BTreeSet<String>, LockStoreError> {
         match self {
             Self::Local(_) => Ok(BTreeSet::new()),
-            Self::Etcd(_) => Ok(self.read_value::<RollCalls>().await?.0.tokens_for(node, groups)),
+            Self::Etcd(_) => Ok(self.read_value::<RollCalls>().await?.0.tokens_in(groups)),
             Self::FleetLock(hub) => {
-                let request =
-                    TurnRequest::RollCalls { node: node.to_owned(), groups: groups.to_vec() };
-                Ok(hub.ask_hub(HUB_TURN_URL_PATH, &request).await?.unwrap_or_default())
+                if !hub.has_large_fleet() {
+                    self.view_groups(groups).await?;
+                }
+                Ok(hub.last_roll_calls())
             }
         }
     }
 
-    /// Returns how often machines look for roll calls: less often at the hub of a large fleet.
+    /// Returns how long the other machines may take to see a roll call.
     #[must_use]
-    pub fn roll_call_interval(&self) -> Duration {
-        let Self::FleetLock(hub) = self else { return ROLL_CALL_INTERVAL };
-        let report = Duration::from_secs(hub.next_report_secs().unwrap_or_default().into());
-        // Each look costs the hub a connection, so there are only about two for each report.
-        (report / 2).saturating_sub(2 * ROLL_CALL_INTERVAL).max(ROLL_CALL_INTERVAL)
+    pub fn roll_call_delay(&self) -> Duration {
+        match self {
+            Self::FleetLock(hub) if hub.has_large_fleet() => {
+                GROUP_POLL_INTERVAL + 2 * ROLL_CALL_INTERVAL
+            }
+            _ => 2 * ROLL_CALL_INTERVAL,
+        }
     }
 
     /// Ends the first trial of those of `versions` that `node` has been trying.

@@ -40,7 +40,7 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::duplicates;
 use lockkeeper_host::{boot::boot_id, node};
-use lockkeeper_lock::{SlotStore, configured};
+use lockkeeper_lock::{SlotStore, configured, turn::GROUP_POLL_INTERVAL};
 use lockkeeper_systemd::{Systemd, this_boot::CurrentBootIdError};
 use lockkeeper_workloads::container_images::pull;
 use sd_notify::NotifyState;
@@ -69,9 +69,6 @@ use super::{
 };
 
 mod reload;
-
-/// How often the fleet's lock store is polled in the background.
-const LOCK_STORE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often the time zone and host name are polled, because the agent is not notified when they
 /// change.
@@ -501,8 +498,7 @@ impl Agent {
     /// Polls the fleet's lock store periodically, so that problems show up before a slot is needed.
     fn poll_lock_store_if_due(&mut self) {
         let at = read_clocks().mono;
-        let due =
-            self.last_store_poll.is_none_or(|last| at.since(last) >= LOCK_STORE_POLL_INTERVAL);
+        let due = self.last_store_poll.is_none_or(|last| at.since(last) >= GROUP_POLL_INTERVAL);
         // Without etcd, poll only for orders, and after a failure to notice when the group is resumed.
         let needs_store = self.settings.strategy == Strategy::EtcdLock
             || matches!(self.state.phase, Phase::Failed { .. });

@@ -10,6 +10,7 @@ use lockkeeper_api::executor::ExecutorProxy;
 use lockkeeper_core::{cycle::service::ServiceReport, error::format_error_chain};
 use lockkeeper_fleet::outage::OutageKind;
 use lockkeeper_host::clock;
+use lockkeeper_lock::turn::ROLL_CALL_INTERVAL;
 use lockkeeper_systemd::Systemd;
 use tokio::sync::{mpsc::UnboundedSender, watch};
 
@@ -107,22 +108,18 @@ pub(super) async fn answer_roll_calls(
     inputs: UnboundedSender<DriverInput>,
 ) {
     loop {
-        let (store, own, answered) = {
-            let AgentSnapshot { state, store, node, groups, watches_service, service, .. } =
+        let (store, groups, answered) = {
+            let AgentSnapshot { state, store, groups, watches_service, service, .. } =
                 &*snapshots.borrow();
             let is_asked = *watches_service && state.phase.job_holding_slot().is_none();
-            (
-                store.clone(),
-                is_asked.then(|| (node.clone(), groups.clone())),
-                service.answered.clone(),
-            )
+            (store.clone(), is_asked.then(|| groups.clone()), service.answered.clone())
         };
-        if let Some((node, groups)) = own
-            && let Ok(calls) = Box::pin(store.read_roll_calls(&node, &groups)).await
+        if let Some(groups) = groups
+            && let Ok(calls) = Box::pin(store.read_roll_calls(&groups)).await
             && !calls.is_subset(&answered)
         {
             let _ = look_at_services((&bus, &inputs), true, Some(calls)).await;
         }
-        tokio::time::sleep(store.roll_call_interval()).await;
+        tokio::time::sleep(ROLL_CALL_INTERVAL).await;
     }
 }

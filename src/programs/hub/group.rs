@@ -79,6 +79,7 @@ impl FleetLockRequestHandler {
             signature: None,
             slots_signature: None,
             holders,
+            roll_calls: self.roll_calls_in(group).await,
         })))
     }
 

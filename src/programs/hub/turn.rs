@@ -2,6 +2,7 @@
 //! clients, the hub checks their group when they request a slot.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -29,9 +30,8 @@ impl FleetLockRequestHandler {
         request: TurnRequest,
         role: &ClientRole,
     ) -> Result<HubResponse, HubResponse> {
-        let (TurnRequest::Apply(Application { node, .. })
-        | TurnRequest::RollCalls { node, .. }
-        | TurnRequest::Confirm { node, .. }) = &request;
+        let (TurnRequest::Apply(Application { node, .. }) | TurnRequest::Confirm { node, .. }) =
+            &request;
         if let Some(refusal) = role.refuse_unless_own_id(node) {
             return Err(refusal);
         }
@@ -46,16 +46,18 @@ impl FleetLockRequestHandler {
                 }
                 HubResponse::ok_with_json(&objection)
             }
-            TurnRequest::RollCalls { node, groups } => {
-                let read = async { Ok(Arc::new(self.store.read_value::<RollCalls>().await?.0)) };
-                HubResponse::ok_with_json(
-                    &self.roll_calls.get(RECENT, read).await?.tokens_for(node, groups),
-                )
-            }
+
             TurnRequest::Confirm { node, versions } => {
                 HubResponse::ok_with_json(&self.store.confirm_versions(node, versions).await?)
             }
         })
+    }
+
+    /// Returns the tokens of the roll calls in `group`. If they cannot be read, their callers keep waiting.
+    pub(super) async fn roll_calls_in(&self, group: &str) -> BTreeSet<String> {
+        let read = async { Ok(Arc::new(self.store.read_value::<RollCalls>().await?.0)) };
+        let calls = self.roll_calls.get(RECENT, read).await.unwrap_or_default();
+        calls.tokens_in(&[group.to_owned()])
     }
 
     async fn members(&self) -> Result<Arc<Vec<Member>>, HubResponse> {

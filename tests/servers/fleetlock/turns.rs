@@ -5,12 +5,13 @@ use std::{collections::BTreeSet, time::Duration};
 use lockkeeper_core::{cycle::blocker::CycleBlockerKind, packages::version::NamedVersion};
 use lockkeeper_fleet::{
     outage::{Availability, Outage, OutageKind},
-    record::NodeUpdateStatus,
+    record::{NodeTimings, NodeUpdateStatus},
 };
 use lockkeeper_host::clock;
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     application::{Application, Objection},
+    turn::GROUP_POLL_INTERVAL,
 };
 use support::{
     claims,
@@ -37,6 +38,7 @@ async fn report(
     let report = NodeUpdateStatus {
         groups: vec![group.to_owned()],
         availability: Some(Availability { keeps_majority: true, outage, answered }),
+        timings: NodeTimings { report: Some(60), ..NodeTimings::default() },
         ..NodeUpdateStatus::default()
     };
     let record = NodeRecord {
@@ -71,7 +73,7 @@ async fn a_pair_keeps_one_machine(store: &SlotStore) {
     let a = take_slot(store, ("a", "pair"), "nginx").await;
     assert!(ask(store, &a).await.unwrap().wait.is_brief, "an old report is not enough");
     let calls = eventually("the roll is called", || async {
-        Some(store.read_roll_calls("b", &a.groups).await.unwrap()).filter(|calls| !calls.is_empty())
+        Some(store.read_roll_calls(&a.groups).await.unwrap()).filter(|calls| !calls.is_empty())
     })
     .await;
 
@@ -116,6 +118,29 @@ async fn etcd_and_the_hub_keep_both_rules() {
         Box::pin(a_pair_keeps_one_machine(&store)).await;
         Box::pin(a_version_has_one_first_trial(&store, tried)).await;
     }
+}
+
+#[tokio::test]
+async fn in_a_large_fleet_a_roll_call_arrives_with_the_regular_poll() {
+    let (_dir, store) = database();
+    let url = serve(store, NO_DELAY_POLICY).await;
+    let (a, b) = (client(&url), client(&url));
+    // The hub knows the size of its fleet from the number of reports.
+    within("a large fleet", async {
+        while b.roll_call_delay() < GROUP_POLL_INTERVAL {
+            report(&b, ("b", "pair"), false, BTreeSet::new()).await;
+        }
+    })
+    .await;
+    let application = take_slot(&a, ("a", "pair"), "nginx").await;
+    let groups = &application.groups;
+    assert!(ask(&a, &application).await.unwrap().wait.is_brief);
+    assert!(b.read_roll_calls(groups).await.unwrap().is_empty(), "it has asked the hub");
+
+    b.view_groups_and_settings(groups).await.unwrap();
+    report(&b, ("b", "pair"), false, b.read_roll_calls(groups).await.unwrap()).await;
+    eventually("it goes on", || async { ask(&a, &application).await.is_none().then_some(()) })
+        .await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@
 //! instead.
 
 use std::{
+    collections::BTreeSet,
     hash::{BuildHasher as _, RandomState},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -87,6 +88,8 @@ struct ServerCache {
     next_report_secs: Option<u32>,
     /// The settings in the hub's last description of a group.
     settings: Option<SharedSettings>,
+    /// The tokens of the roll calls in that description.
+    roll_calls: BTreeSet<String>,
 }
 
 impl FleetLockStore {
@@ -100,6 +103,7 @@ impl FleetLockStore {
             hub_sends_notifications: false,
             next_report_secs: None,
             settings: None,
+            roll_calls: BTreeSet::new(),
         };
         Self {
             http: FleetLockClient::new(server),
@@ -359,11 +363,17 @@ impl FleetLockStore {
             return Ok(None);
         }
         let response = self.http.send_group_request(group, None, false).await?;
-        let (view, settings) = response.map(|response| (response.view, response.settings)).unzip();
         let mut cache = self.response_cache();
-        cache.groups_unsupported_since = view.is_none().then(Instant::now);
-        cache.settings = settings.flatten();
+        cache.groups_unsupported_since = response.is_none().then(Instant::now);
+        let parts =
+            response.map(|response| (response.view, (response.settings, response.roll_calls)));
+        let (view, rest) = parts.unzip();
+        (cache.settings, cache.roll_calls) = rest.unwrap_or_default();
         Ok(view)
+    }
+
+    pub(super) fn last_roll_calls(&self) -> BTreeSet<String> {
+        self.response_cache().roll_calls.clone()
     }
 
     pub(super) fn last_settings(&self) -> Option<SharedSettings> {

@@ -146,6 +146,11 @@ impl FleetLockStore {
         self.response_cache().next_report_secs
     }
 
+    /// Returns whether the hub has more than about 900 machines. It takes ten reports a second.
+    pub(crate) fn has_large_fleet(&self) -> bool {
+        self.next_report_secs().is_some_and(|secs| secs > 90)
+    }
+
     /// Returns whether the hub has reported that it sends the fleet's notifications.
     #[must_use]
     pub fn hub_sends_notifications(&self) -> bool {

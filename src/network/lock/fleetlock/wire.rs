@@ -1,7 +1,7 @@
 //! The paths, headers and JSON bodies of the FleetLock protocol and of lockkeeper's extensions to
 //! it. Shared by the client and the hub.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_core::{
     lock::{
@@ -212,6 +212,9 @@ pub struct QueryOrChangeGroupResponse {
     /// What each holder is doing, by node id, if that was requested.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holders: BTreeMap<String, HolderActivity>,
+    /// The tokens of the [roll calls](lockkeeper_fleet::availability) in the group.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub roll_calls: BTreeSet<String>,
 }
 
 /// The body of a request to [`HUB_NODE_RECORD_URL_PATH`], which publishes a node's record. It has no
@@ -266,8 +269,7 @@ pub enum QuarantineRequest {
 pub enum TurnRequest {
     /// The response is an [`Objection`](crate::application::Objection), or `null`.
     Apply(Application),
-    /// Asks for the tokens of the roll calls that `node` has to answer.
-    RollCalls { node: String, groups: Vec<String> },
+
     /// Reports the versions that have worked on `node`.
     Confirm { node: String, versions: Vec<NamedVersion> },
 }

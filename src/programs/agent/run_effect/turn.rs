@@ -20,7 +20,7 @@ use super::{context::EffectContext, error::EffectError};
 use crate::quarantine::STORE_TIMEOUT;
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// The time that another machine gets to look at its services, besides two of its polls.
+/// The time that another machine gets to look at its services, once it has seen the roll call.
 const TIME_TO_ANSWER: Duration = Duration::from_secs(25);
 
 /// Returns the application for the cycle that `state` is about to begin, without the machine's own condition.
@@ -70,7 +70,7 @@ pub(super) async fn ask_holding_slot(
             entitles_to_turn(report.as_ref().and_then(Outage::of_report).as_ref());
     }
     application.token = Some(node::random_hex_nonce()?);
-    let deadline = Instant::now() + 2 * context.store.roll_call_interval() + TIME_TO_ANSWER;
+    let deadline = Instant::now() + context.store.roll_call_delay() + TIME_TO_ANSWER;
     loop {
         match Box::pin(context.store.apply_for_turn(&application)).await? {
             Some(objection) if objection.wait.is_brief && Instant::now() < deadline => {
