@@ -47,7 +47,10 @@ impl FleetLockRequestHandler {
             with_holders,
         } = request;
         let group = client_params.group.as_str();
-        let mut view = self.view_group(group).await?;
+        let mut view = match self.room.shared_view(group).filter(|_| change.is_none()) {
+            Some(shared) => shared.get(RECENT, self.view_group(group)).await?,
+            None => self.view_group(group).await?,
+        };
         if let Some(change) = change {
             view = self.change_group(group, view, change, caller).await?;
         }

@@ -155,6 +155,13 @@ impl WaitingRoom {
         Some(QueuePlace { ahead, is_in_front: ahead < front, ticket_ttl, pause, last_change, view })
     }
 
+    /// Returns the reading of `group` that its clients share, if so many wait that it is large, and often asked for.
+    pub(super) fn shared_view(&self, group: &str) -> Option<Arc<Recent<LockGroupView>>> {
+        let state = self.lock();
+        let line = state.lines.get(group).filter(|line| line.places.len() > TICKETS_PER_GROUP.1)?;
+        Some(Arc::clone(&line.view))
+    }
+
     pub(super) fn note_view(&self, group: &str, view: &LockGroupView) {
         if let Some(line) = self.lock().lines.get_mut(group) {
             line.slots = view.slots.max as usize;

@@ -86,9 +86,17 @@ async fn only_the_front_of_a_long_line_is_in_the_store_and_all_keep_their_order(
         .map(|ticket| ticket["node"].as_str().unwrap());
     assert!(listed.map(|id| id.parse::<i32>().unwrap()).eq(0..250));
 
+    // The polls of so many clients share a reading of the group, but not beyond a change.
+    let holders = async || {
+        client(&url).view_groups(&["g".to_owned()]).await.unwrap()["g"].slots.holders.len()
+    };
+    assert_eq!(holders().await, 1);
+    unlock(&url, "holder", "g").await;
+    assert_eq!(holders().await, 0);
+
     // If the whole front gives up, the first who comes from further back does not leave the slot unused.
-    for id in (0..101).map(|id| id.to_string()).chain(["holder".to_owned()]) {
-        unlock(&url, &id, "g").await;
+    for id in 0..101 {
+        unlock(&url, &id.to_string(), "g").await;
     }
     assert_eq!(lock(&url, "249", "g").await.status, 200);
 }
