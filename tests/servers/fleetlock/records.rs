@@ -27,7 +27,7 @@ async fn put(endpoints: &[String], numbers: impl Iterator<Item = usize>, name: &
 }
 
 #[tokio::test]
-async fn a_reading_is_of_one_moment_and_the_next_parses_only_what_has_changed() {
+async fn a_reading_is_of_one_moment_and_shared_and_the_next_parses_only_what_has_changed() {
     let cluster = Cluster::start(1).await;
     let endpoints = cluster.endpoints();
     let access = EtcdConnectionSettings::insecure(&endpoints, Duration::from_secs(20));
@@ -45,7 +45,11 @@ async fn a_reading_is_of_one_moment_and_the_next_parses_only_what_has_changed() 
         }
         first.insert(relayed.node.clone(), Arc::clone(&relayed.record));
     });
-    visit.await.unwrap();
+    let mut shared = Vec::new();
+    let visit_meanwhile =
+        store.visit_client_records(|relayed| shared.push(relayed.record.name.clone()));
+    tokio::try_join!(biased; visit, visit_meanwhile).unwrap();
+    assert_eq!(shared, ["old"; MACHINES]);
     assert_eq!((first.len(), first["519"].name.as_str()), (MACHINES, "old"));
 
     cluster.client().await.delete("/p/clients/001", None).await.unwrap();

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::RandomState,
     sync::{Arc, OnceLock, atomic::AtomicUsize},
     time::Duration,
 };
@@ -18,7 +19,7 @@ use lockkeeper_core::lock::{
     history::{LockHistoryAction, LockHistoryEntry},
     semaphore::{GroupSemaphore, GroupViews, LockGroupView, SemaphoreRefusal},
 };
-use lockkeeper_fleet::{documents::DocumentId, record::RelayedRecord};
+use lockkeeper_fleet::record::RelayedRecord;
 use lockkeeper_host::clock;
 
 pub use self::{
@@ -47,6 +48,7 @@ mod backoff;
 mod certificates;
 mod changes;
 mod client;
+mod client_records;
 mod depart;
 mod documents;
 pub mod election;
@@ -101,8 +103,13 @@ struct EtcdTiming {
     heartbeat_ttl: Duration,
 }
 
-/// By key, each with the digest of its value. A revision would not do: it repeats after etcd is restored.
-type ParsedClientRecords = tokio::sync::Mutex<BTreeMap<Vec<u8>, (DocumentId, RelayedRecord)>>;
+/// The records of hubs' clients, from the last reading. It is empty if that has failed.
+#[derive(Debug, Default)]
+struct RecordCache {
+    hasher: RandomState,
+    /// By key, each with the hash of its value. A revision would not do: it repeats after etcd is restored.
+    records: tokio::sync::Mutex<BTreeMap<Vec<u8>, (u64, RelayedRecord)>>,
+}
 
 /// A lock store that keeps the fleet's semaphores in etcd.
 #[derive(Clone, Debug)]
@@ -117,7 +124,7 @@ pub struct EtcdStore {
     admission_cache: Arc<AcquiredSemaphoreCache>,
     /// How many records of new clients may be stored before they are counted again.
     room_for_clients: Arc<AtomicUsize>,
-    parsed_clients: Option<Arc<ParsedClientRecords>>,
+    record_cache: Option<Arc<RecordCache>>,
 }
 
 /// The result of one attempt to change semaphores with a guarded transaction.
@@ -158,7 +165,7 @@ impl EtcdStore {
             unconfirmed_admissions: Arc::default(),
             admission_cache: Arc::default(),
             room_for_clients: Arc::default(),
-            parsed_clients: None,
+            record_cache: None,
         }
     }
 
@@ -166,7 +173,7 @@ impl EtcdStore {
     /// changed. Parsing all takes half the time of a page.
     #[must_use]
     pub fn with_record_cache(mut self) -> Self {
-        self.parsed_clients = Some(Arc::default());
+        self.record_cache = Some(Arc::default());
         self
     }
 

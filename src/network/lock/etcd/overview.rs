@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use etcd_client::{GetOptions, KeyValue, PutOptions, Txn, TxnOp};
 use lockkeeper_core::lock::{history::LockHistoryEntry, semaphore::ETCD_MEMBERS_GROUP};
 use lockkeeper_fleet::{
-    documents::DocumentId,
     missing::MissingMachines,
     overview::{Fleet, FleetMachine},
     record::RelayedRecord,
@@ -61,32 +60,6 @@ impl EtcdStore {
             .map(|entry| entry.node)
             .collect();
         Ok(fleet)
-    }
-
-    pub(crate) async fn visit_client_records(
-        &self,
-        mut visit: impl FnMut(&RelayedRecord),
-    ) -> Result<(), LockStoreError> {
-        let prefix = self.keys.hub_client_records_prefix();
-        // A second reader does not wait for the cache.
-        let mut cache = self.parsed_clients.as_ref().and_then(|cache| cache.try_lock().ok());
-        let mut earlier = cache.as_deref_mut().map(std::mem::take).unwrap_or_default();
-        let parse = |kv: KeyValue| {
-            let Some(cache) = &mut cache else {
-                return parse_json_value_or_warn(&kv).iter().for_each(&mut visit);
-            };
-            let digest = DocumentId::of(kv.value_str().unwrap_or_default());
-            let known = earlier.remove(kv.key()).filter(|(known, _)| *known == digest);
-            let relayed = known.map(|(_, relayed)| relayed);
-            if let Some(relayed) = relayed.or_else(|| parse_json_value_or_warn(&kv)) {
-                visit(&relayed);
-                cache.insert(kv.key().to_vec(), (digest, relayed));
-            }
-        };
-        self.pool
-            .for_each_in_prefix(&prefix, NODE_RECORD_PAGE_SIZE, GetOptions::new(), parse)
-            .await?;
-        Ok(())
     }
 
     pub(crate) async fn count_client_records(&self) -> Result<usize, LockStoreError> {
@@ -183,7 +156,7 @@ impl EtcdStore {
     }
 }
 
-fn parse_json_value_or_warn<T: DeserializeOwned>(kv: &KeyValue) -> Option<T> {
+pub(super) fn parse_json_value_or_warn<T: DeserializeOwned>(kv: &KeyValue) -> Option<T> {
     let key = || String::from_utf8_lossy(kv.key());
     serde_json::from_slice(kv.value())
         .inspect_err(|error| tracing::warn!("cannot read {}: {error}", key()))

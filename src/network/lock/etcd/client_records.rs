@@ -1,0 +1,57 @@
+//! Reads the records that hubs store for their clients. In a large fleet that is most of the time of a
+//! page, so a hub keeps them parsed, and its concurrent readers share one reading.
+
+use std::{collections::BTreeMap, hash::BuildHasher as _};
+
+use etcd_client::{GetOptions, KeyValue};
+use lockkeeper_fleet::record::RelayedRecord;
+
+use super::{EtcdStore, NODE_RECORD_PAGE_SIZE, RecordCache, overview::parse_json_value_or_warn};
+use crate::error::LockStoreError;
+
+/// Fewer records are read again, which takes one request.
+const MIN_RECORDS_TO_SHARE: usize = 250;
+
+impl EtcdStore {
+    /// With a cache and many records, this may get them from a reading that was already under way.
+    pub(crate) async fn visit_client_records(
+        &self,
+        mut visit: impl FnMut(&RelayedRecord),
+    ) -> Result<(), LockStoreError> {
+        if let Some(RecordCache { hasher, records }) = self.record_cache.as_deref() {
+            if let Ok(mut cached) = records.try_lock() {
+                let (mut earlier, mut found) = (std::mem::take(&mut *cached), BTreeMap::new());
+                let parse_if_changed = |kv: KeyValue| {
+                    let hash = hasher.hash_one(kv.value());
+                    let known = earlier.remove(kv.key()).filter(|(known, _)| *known == hash);
+                    let relayed = known.map(|(_, relayed)| relayed);
+                    if let Some(relayed) = relayed.or_else(|| parse_json_value_or_warn(&kv)) {
+                        visit(&relayed);
+                        found.insert(kv.key().to_vec(), (hash, relayed));
+                    }
+                };
+                self.for_each_client_record(parse_if_changed).await?;
+                *cached = found;
+                return Ok(());
+            }
+            let cached = records.lock().await;
+            if cached.len() > MIN_RECORDS_TO_SHARE {
+                cached.values().for_each(|(_, relayed)| visit(relayed));
+                return Ok(());
+            }
+        }
+        self.for_each_client_record(|kv| parse_json_value_or_warn(&kv).iter().for_each(&mut visit))
+            .await
+    }
+
+    async fn for_each_client_record(
+        &self,
+        visit: impl FnMut(KeyValue),
+    ) -> Result<(), LockStoreError> {
+        let prefix = self.keys.hub_client_records_prefix();
+        Ok(self
+            .pool
+            .for_each_in_prefix(&prefix, NODE_RECORD_PAGE_SIZE, GetOptions::new(), visit)
+            .await?)
+    }
+}
