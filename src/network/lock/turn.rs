@@ -75,7 +75,7 @@ impl SlotStore {
         &self,
         application: &Application,
     ) -> Result<Option<Objection>, LockStoreError> {
-        // That question only saves a turn in the queue, which is not worth its cost in a large fleet.
+        // Asking before queueing only saves a turn in the queue, which is not worth its cost in a large fleet.
         let is_early = application.token.is_none() && !application.has_waited;
         let etcd = match self {
             Self::Local(_) => return Ok(None),
@@ -188,7 +188,7 @@ impl SlotStore {
                 if !hub.has_large_fleet() {
                     self.view_groups(groups).await?;
                 }
-                Ok(hub.last_roll_calls())
+                Ok(hub.last_roll_calls(groups))
             }
         }
     }

@@ -138,6 +138,7 @@ async fn in_a_large_fleet_a_roll_call_arrives_with_the_regular_poll() {
     assert!(b.read_roll_calls(groups).await.unwrap().is_empty(), "it has asked the hub");
 
     b.view_groups_and_settings(groups).await.unwrap();
+    b.view_groups(&["another".to_owned()]).await.unwrap();
     report(&b, ("b", "pair"), false, b.read_roll_calls(groups).await.unwrap()).await;
     eventually("it goes on", || async { ask(&a, &application).await.is_none().then_some(()) })
         .await;

@@ -7,7 +7,7 @@
 //! instead.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher as _, RandomState},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -88,8 +88,8 @@ struct ServerCache {
     next_report_secs: Option<u32>,
     /// The settings in the hub's last description of a group.
     settings: Option<SharedSettings>,
-    /// The tokens of the roll calls in that description.
-    roll_calls: BTreeSet<String>,
+    /// The tokens of the roll calls in its last description of each group.
+    roll_calls: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl FleetLockStore {
@@ -103,7 +103,7 @@ impl FleetLockStore {
             hub_sends_notifications: false,
             next_report_secs: None,
             settings: None,
-            roll_calls: BTreeSet::new(),
+            roll_calls: BTreeMap::new(),
         };
         Self {
             http: FleetLockClient::new(server),
@@ -365,15 +365,18 @@ impl FleetLockStore {
         let response = self.http.send_group_request(group, None, false).await?;
         let mut cache = self.response_cache();
         cache.groups_unsupported_since = response.is_none().then(Instant::now);
-        let parts =
-            response.map(|response| (response.view, (response.settings, response.roll_calls)));
-        let (view, rest) = parts.unzip();
-        (cache.settings, cache.roll_calls) = rest.unwrap_or_default();
-        Ok(view)
+        let Some(response) = response else {
+            cache.settings = None;
+            return Ok(None);
+        };
+        cache.settings = response.settings;
+        cache.roll_calls.insert(group.to_owned(), response.roll_calls);
+        Ok(Some(response.view))
     }
 
-    pub(super) fn last_roll_calls(&self) -> BTreeSet<String> {
-        self.response_cache().roll_calls.clone()
+    pub(super) fn last_roll_calls(&self, groups: &[String]) -> BTreeSet<String> {
+        let cache = self.response_cache();
+        groups.iter().filter_map(|group| cache.roll_calls.get(group)).flatten().cloned().collect()
     }
 
     pub(super) fn last_settings(&self) -> Option<SharedSettings> {
