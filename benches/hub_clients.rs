@@ -26,7 +26,6 @@ use tokio::{
 
 const TURNS: usize = 10;
 const TURN: Duration = Duration::from_secs(3);
-
 /// So many machines are in the middle of their first requests at any time.
 const ARRIVING: usize = 200;
 

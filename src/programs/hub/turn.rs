@@ -46,7 +46,6 @@ impl FleetLockRequestHandler {
                 }
                 HubResponse::ok_with_json(&objection)
             }
-
             TurnRequest::Confirm { node, versions } => {
                 HubResponse::ok_with_json(&self.store.confirm_versions(node, versions).await?)
             }

@@ -155,7 +155,7 @@ impl WaitingRoom {
         Some(QueuePlace { ahead, is_in_front: ahead < front, ticket_ttl, pause, last_change, view })
     }
 
-    /// Returns the reading of `group` that its clients share, if so many wait that it is large, and often asked for.
+    /// Returns the shared reading of `group` if its line is long. Many clients then poll it, and it has many tickets.
     pub(super) fn shared_view(&self, group: &str) -> Option<Arc<Recent<LockGroupView>>> {
         let state = self.lock();
         let line = state.lines.get(group).filter(|line| line.places.len() > TICKETS_PER_GROUP.1)?;

@@ -269,7 +269,6 @@ pub enum QuarantineRequest {
 pub enum TurnRequest {
     /// The response is an [`Objection`](crate::application::Objection), or `null`.
     Apply(Application),
-
     /// Reports the versions that have worked on `node`.
     Confirm { node: String, versions: Vec<NamedVersion> },
 }
