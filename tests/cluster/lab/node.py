@@ -7,9 +7,7 @@ loses no unsynced write (only a virtual machine can show that).
 
 from __future__ import annotations
 
-import contextlib
 import os
-import re
 import signal
 import subprocess
 import threading
@@ -190,11 +188,7 @@ class Node(Machine):
     def main_process(self, unit: str) -> int | None:
         """Returns the host PID of a unit's main process. The others come and go: the agent runs dpkg-query, for example."""
         own = self.enter("systemctl", "show", "--property=MainPID", "--value", unit).stdout.strip()
-        for pid in self.processes(unit):
-            with contextlib.suppress(OSError):
-                if re.search(rf"^NSpid:.*\t{own}$", Path(f"/proc/{pid}/status").read_text(encoding="utf-8"), re.MULTILINE):
-                    return pid
-        return None
+        return next((pid for pid in self.processes(unit) if inner_pids(str(pid))[:1] == [own]), None)
 
     def journal(self, *args: str) -> str:
         """The node's journal, of every boot, read from its disk."""
@@ -300,11 +294,16 @@ def way_in(leader: int) -> list[str]:
 
 def is_first_process(pid: str) -> bool:
     """Is this (a PID of the host) the first process of a node? (Of a container in a node: no.)"""
+    return inner_pids(pid) == ["1"]
+
+
+def inner_pids(pid: str) -> list[str]:
+    """Returns the PIDs that a process of the host has in its node, and in any container there."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
     except (FileNotFoundError, ProcessLookupError):
-        return False  # It has exited since it was listed, as nspawn's setup process does at every boot.
+        return []  # It has exited since it was listed, as nspawn's setup process does at every boot.
     for line in status.splitlines():
         if line.startswith("NSpid:"):
-            return line.split()[2:] == ["1"]
-    return False
+            return line.split()[2:]
+    return []
