@@ -50,7 +50,7 @@ def scenario(lab: Lab) -> None:
     said = {verdict["code"]: verdict["text"] for verdict in node.explain()["also"]}
     expected = {"lab-library.service", "lab-script.service", "lockkeeperd.service", "init.scope"}
     assert expected <= words(said["restarted"]), said
-    assert agent != node.main_process("lockkeeperd.service"), "the agent was not restarted"
+    assert agent and node.main_process("lockkeeperd.service") not in (None, agent), "the agent was not restarted"
     assert node.script("readlink /proc/1/exe").strip() == PROGRAMS.split()[0], "systemd is the old one"
     assert "lab-never.service" in words(said["stale-left"]), said
     assert "reboot-unknown" not in said, said
