@@ -1,10 +1,8 @@
 //! `doctor` findings about the etcd cluster that stores the lock: quorum, members, alarms, versions
 //! and size.
 
-use lockkeeper_core::{
-    lock::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader},
-    text::counted,
-};
+use lockkeeper_core::text::counted;
+use lockkeeper_fleet::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
 
 use super::{
     code::FindingCode,

@@ -5,12 +5,9 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
     cycle::verdict::Verdict,
-    lock::{
-        quorum::EtcdCluster,
-        semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
-    },
+    lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
 };
-use lockkeeper_fleet::{overview, record::RelayedRecord};
+use lockkeeper_fleet::{overview, quorum::EtcdCluster, record::RelayedRecord};
 
 use super::{drains::HalfLinkedDrain, updaters::OtherUpdaters};
 

@@ -229,9 +229,9 @@ fn rebootctl_group_options(store: &DoctorLockStoreFacts, group: &str) -> String 
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::lock::{
-        quorum::{EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus, RaftLeader},
-        semaphore::{GroupSemaphore, testing},
+    use lockkeeper_core::lock::semaphore::{GroupSemaphore, testing};
+    use lockkeeper_fleet::quorum::{
+        EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus, RaftLeader,
     };
 
     use super::{

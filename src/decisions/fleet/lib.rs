@@ -23,6 +23,7 @@ pub mod patch_state;
 pub mod pending;
 pub mod problems;
 mod quarantine;
+pub mod quorum;
 pub mod record;
 pub mod report;
 pub mod search;

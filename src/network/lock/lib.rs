@@ -15,13 +15,13 @@ use lockkeeper_core::{
     lock::{
         change::SemaphoreChange,
         history::LockHistoryEntry,
-        quorum::{EtcdCluster, EtcdLeadershipHandover},
         semaphore::{GroupViews, LockGroupView, LockSlotHolder},
     },
 };
 pub use lockkeeper_fleet::record::NodeRecord;
 use lockkeeper_fleet::{
     missing::{MachineSilence, MissingMachines},
+    quorum::{EtcdCluster, EtcdLeadershipHandover},
     record::{HolderActivity, RelayedRecord},
 };
 

@@ -3,10 +3,8 @@
 
 use std::net::IpAddr;
 
-use lockkeeper_core::{
-    health::Evidence,
-    lock::quorum::{EtcdCluster as ClusterStatus, EtcdLeadershipHandover},
-};
+use lockkeeper_core::health::Evidence;
+use lockkeeper_fleet::quorum::{EtcdCluster as ClusterStatus, EtcdLeadershipHandover};
 use lockkeeper_lock::SlotStore;
 use support::{etcd::Cluster, wait::eventually};
 

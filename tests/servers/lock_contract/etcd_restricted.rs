@@ -1,10 +1,8 @@
 //! Tests quorum checks on etcd releases that restrict status and membership calls to root. A denied
 //! call must not make a member count as unhealthy.
 
-use lockkeeper_core::{
-    health::Evidence,
-    lock::quorum::{EtcdCluster, EtcdLeadershipHandover, RaftLeader},
-};
+use lockkeeper_core::health::Evidence;
+use lockkeeper_fleet::quorum::{EtcdCluster, EtcdLeadershipHandover, RaftLeader};
 use lockkeeper_lock::SlotStore;
 use support::wait::eventually;
 

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use lockkeeper_core::lock::{
-    quorum::{
-        EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus,
-        EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
-    },
-    semaphore::{GroupSemaphore, LockGroupView},
-};
+use lockkeeper_core::lock::semaphore::{GroupSemaphore, LockGroupView};
 use lockkeeper_doctor::{
     DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
     FindingSeverity, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
     has_trouble,
+};
+use lockkeeper_fleet::quorum::{
+    EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus,
+    EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
 };
 
 const MIB: u64 = 1 << 20;

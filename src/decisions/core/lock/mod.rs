@@ -8,8 +8,6 @@ pub mod history;
 pub mod node_lookup;
 pub mod order;
 pub mod overdue;
-pub mod quorum;
-mod quorum_error;
 pub mod semaphore;
 pub mod trials;
 pub mod turn;

@@ -8,7 +8,7 @@ use std::{
 
 use etcd_client::Member;
 use futures_util::future::join_all;
-use lockkeeper_core::lock::quorum::EtcdMemberLocation;
+use lockkeeper_fleet::quorum::EtcdMemberLocation;
 use tokio::time::timeout;
 
 /// The machine that a URL points to, as seen from this machine.

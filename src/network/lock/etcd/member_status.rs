@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use etcd_client::{Client, GetOptions, ResponseHeader, StatusResponse};
 use futures_util::future::join_all;
-use lockkeeper_core::lock::quorum::{EtcdAlarm, EtcdMemberStatus, RaftLeader};
+use lockkeeper_fleet::quorum::{EtcdAlarm, EtcdMemberStatus, RaftLeader};
 
 use super::{
     client::{EtcdEndpointPool, MemberAccess},

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use etcd_client::{AlarmAction, AlarmType, MemberListResponse, ResponseHeader};
 use futures_util::future::join_all;
-use lockkeeper_core::lock::quorum::{
+use lockkeeper_fleet::quorum::{
     EtcdAlarm, EtcdCluster, EtcdMember, EtcdMemberStatusError, QueriedEtcdEndpoint, RaftLeader,
 };
 

@@ -6,10 +6,10 @@ use std::{net::IpAddr, time::Duration};
 use etcd_client::ResponseHeader;
 use lockkeeper_core::{
     health::Evidence,
-    lock::quorum::{
-        ClusterUnhealthy, EtcdCluster, EtcdLeadershipHandover, EtcdMember, MemberLocationUnknown,
-    },
     text::{self, DurationPrecision},
+};
+use lockkeeper_fleet::quorum::{
+    ClusterUnhealthy, EtcdCluster, EtcdLeadershipHandover, EtcdMember, MemberLocationUnknown,
 };
 use tokio::time::{sleep, timeout};
 

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use lockkeeper_core::lock::quorum::{
+use lockkeeper_fleet::quorum::{
     EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatusError, QueriedEtcdEndpoint,
 };
 

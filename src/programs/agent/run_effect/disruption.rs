@@ -19,10 +19,10 @@ use lockkeeper_core::{
     },
     error::format_error_chain,
     health::Evidence,
-    lock::quorum::EtcdLeadershipHandover,
     packages::{plan::PlanId, unfinished::BrokenPackagePolicy},
     reboot::kernel_trial::boot_check,
 };
+use lockkeeper_fleet::quorum::EtcdLeadershipHandover;
 use lockkeeper_host::{clock, command::FETCH_UNIT_PATTERN, node, power};
 use lockkeeper_lock::{
     LockStoreError, SlotStore, application::Application, etcd::recovery::recovery_halt_reason,

@@ -4,11 +4,14 @@
 //! a machine that hosts an etcd member goes down only while all voting members are healthy, and
 //! counts as back in service only when they are healthy again.
 
-use super::quorum_error::EtcdClusterFault;
-pub use super::quorum_error::{
+use lockkeeper_core::health::Evidence;
+
+use self::error::EtcdClusterFault;
+pub use self::error::{
     ClusterUnhealthy, EtcdMemberProblem, MemberLocationUnknown, QuorumPause,
 };
-use crate::health::Evidence;
+
+mod error;
 
 /// Maximum number of Raft log entries that a healthy voter may lag behind. etcd keeps this many for
 /// slow followers; a member that lags further needs a full snapshot first.

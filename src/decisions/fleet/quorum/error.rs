@@ -1,7 +1,7 @@
-//! The problems that [`super::quorum`] can find in an etcd cluster. Members appear in them under
+//! The problems that [the rules](super) can find in an etcd cluster. Members appear in them under
 //! their display names.
 
-use crate::text::counted;
+use lockkeeper_core::text::counted;
 /// Why an etcd member is unhealthy.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EtcdMemberProblem {
