@@ -8,13 +8,13 @@ use lockkeeper_core::reason::Reason;
 use super::{
     BaselineFact,
     observed::{
-        BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Site,
-        TcpReachability, TestContainerOutcome, TransportProtocol,
+        BaselineMeasurements, IpFamily, ListeningSocket, NetworkProbeTargets, NetworkState, Port,
+        Site, TcpReachability, TestContainerOutcome, TransportProtocol,
     },
     select::{count_tcp_ports, required_workload_of_unit},
     sockets::is_lasting_socket_path,
 };
-use crate::record::WorkloadRecord;
+use crate::{record::WorkloadRecord, unit::SystemdUnit};
 
 /// The result of comparing one fact.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -236,20 +236,32 @@ impl BaselineComparison<'_> {
         }))
     }
 
-    /// Returns a clause that names the unit which has taken a port of the stopped workload `owner`.
-    #[must_use]
-    pub fn describe_port_holder(&self, owner: &str) -> Option<String> {
-        self.record.baseline.iter().filter(|fact| fact.owning_workload() == Some(owner)).find_map(
-            |fact| {
+    /// Returns each port of the stopped workload `owner`, with the unit that has taken it, if any.
+    pub fn port_holders(&self, owner: &str) -> impl Iterator<Item = (Port, Option<&str>)> {
+        self.record
+            .baseline
+            .iter()
+            .filter(move |fact| fact.owning_workload() == Some(owner))
+            .filter_map(move |fact| {
                 let BaselineFact::Port { port, .. } = fact else { return None };
                 let holder = self.now.network.listeners.iter().find(|now| {
                     now.port == *port
                         && !["", "init.scope", owner].contains(&now.unit.as_str())
                         && !self.is_other_recorded_listener(now, owner)
-                })?;
-                Some(format!("{} now holds its port {port}", holder.unit))
-            },
-        )
+                });
+                Some((*port, holder.map(|holder| holder.unit.as_str())))
+            })
+    }
+
+    /// Returns the unit that has all ports of the stopped unit `owner`, if that no longer exists, or is an instance
+    /// that has given way to the plain unit of its name.
+    #[must_use]
+    pub fn successor_of(&self, owner: &SystemdUnit) -> Option<&str> {
+        let mut holders = self.port_holders(&owner.name).map(|(_, holder)| holder);
+        let first = holders.next()??;
+        let plain = owner.name.split_once('@').map(|(name, _)| format!("{name}.service"));
+        let has_gone = owner.load == "not-found" || plain.as_deref() == Some(first);
+        (has_gone && holders.all(|holder| holder == Some(first))).then_some(first)
     }
 }
 

@@ -220,8 +220,49 @@ fn a_stopped_workload_has_no_port_violation_but_its_port_holder_is_named() {
             .iter()
             .all(|fact| !matches!(comparison.judge_fact(fact), BaselineFactStatus::Violated(_)))
     );
-    let holder = comparison.describe_port_holder("web.service");
-    assert_eq!(holder.as_deref(), Some("other.service now holds its port 80/tcp"));
+    let holder = comparison
+        .port_holders("web.service")
+        .find_map(|(port, holder)| Some(format!("{port} {}", holder?)));
+    assert_eq!(holder.as_deref(), Some("80/tcp other.service"));
+}
+
+#[test]
+fn a_unit_has_a_successor_only_if_it_has_gone_and_another_has_all_its_ports() {
+    for (name, load, holder, takes_all, expected) in [
+        ("web.service", "not-found", "other.service", true, true),
+        ("web.service", "not-found", "other.service", false, false),
+        ("web.service", "loaded", "other.service", true, false),
+        ("web@-.service", "loaded", "web.service", true, true),
+        ("web@-.service", "loaded", "other.service", true, false),
+    ] {
+        let mut now = sample_server_measurements();
+        let mut record = workload_record_with_baseline(&now, &[]);
+        record.baseline.clear();
+        let ports: BTreeSet<_> = now.network.listeners.iter().map(|own| own.port).collect();
+        for port in ports {
+            record.baseline.push(BaselineFact::Port {
+                port,
+                owner: name.to_owned(),
+                public: true,
+                well_known: true,
+                owner_ports: 1,
+            });
+        }
+        now.network.listeners.truncate(if takes_all { usize::MAX } else { 1 });
+        now.network.listeners.iter_mut().for_each(|own| holder.clone_into(&mut own.unit));
+        let comparison =
+            BaselineComparison { record: &record, now: &now, running: &BTreeSet::new() };
+        let unit = crate::unit::SystemdUnit {
+            name: name.to_owned(),
+            load: load.to_owned(),
+            ..Default::default()
+        };
+        assert_eq!(
+            comparison.successor_of(&unit),
+            expected.then_some(holder),
+            "{name} {load} {holder}"
+        );
+    }
 }
 
 #[test]

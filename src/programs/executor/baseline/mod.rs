@@ -25,7 +25,11 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::helper_unit::measure_network;
-use crate::{context::ExecutorContext, workloads::config_test};
+use crate::{
+    context::ExecutorContext,
+    conversions::or_dbus_failed_error,
+    workloads::{config_test, record_file},
+};
 
 /// Whether taking the baseline may start test containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,8 +157,17 @@ pub(crate) async fn check_network_baseline(
     let owners: BTreeSet<&str> =
         record.baseline.iter().filter_map(BaselineFact::owning_workload).collect();
     for owner in owners.into_iter().filter(|owner| !running.contains(*owner)) {
-        let holder = comparison.describe_port_holder(owner);
-        report.port_holders.extend(holder.map(|clause| (owner.to_owned(), clause)));
+        let Some((port, holder)) =
+            comparison.port_holders(owner).find_map(|(port, holder)| Some((port, holder?)))
+        else {
+            continue;
+        };
+        report.port_holders.insert(owner.to_owned(), format!("{holder} now holds its port {port}"));
+        let units = context.systemd.read_units(&[owner.to_owned()]).await.unwrap_or_default();
+        if let Some(successor) = units.get(owner).and_then(|unit| comparison.successor_of(unit)) {
+            info!("{successor} has taken the place of {owner}");
+            let _ = or_dbus_failed_error(record_file::excuse_from_verification(context, &[owner]));
+        }
     }
     // If no container can start, a restart of the engine would take down those that still run.
     let isolated_engine = |violation: &BaselineViolation| match violation.fact {
