@@ -131,7 +131,8 @@ pub async fn remove_old_kernels(
         let status = hooks::run_dpkg_with_apt_hooks(layout, remove, &log.file).await?;
         tracing::info!(%status, "resumed the interrupted removal of kernels: {}", half_removed.join(", "));
     }
-    if repair::has_unfinished_dpkg_work(layout).await? {
+    // Other packages wait for a cycle, because their scripts may restart services.
+    if !kernels.being_removed.is_empty() && repair::has_unfinished_dpkg_work(layout).await? {
         repair::configure_pending(layout, &log.file).await?;
     }
     // Keep the old kernels while an unconfirmed plan may still have to be rolled back.
