@@ -41,6 +41,7 @@ use crate::{
 /// The maximum number of failed units whose journal output is quoted in a health report.
 const MAX_UNITS_WITH_JOURNAL_QUOTE: usize = 5;
 const PREVIOUS_ATTEMPT_AGE: Duration = Duration::from_secs(30);
+const PREVIOUS_ATTEMPT_LINES: usize = 4;
 
 /// Returns the workloads that are still starting, including users' workloads. Uses the workload
 /// record if there is one.
@@ -212,12 +213,16 @@ async fn last_journal_error_of_unit(context: &ExecutorContext, unit: &str) -> St
     )
 }
 
-/// In a restart loop, the latest attempt may have printed nothing yet, or may have been refused. The line
-/// before it can also be from the old version, so it counts only if it says that it is an error.
+/// In a restart loop, the latest attempt may have printed nothing yet, or may have been refused. The lines
+/// before it can also be from the old version, so they count only from one that says that it is an error.
 async fn error_of_previous_attempt(context: &ExecutorContext, unit: &str) -> String {
-    let line = context.systemd.unit_log_tail_since_start(unit, PREVIOUS_ATTEMPT_AGE, 1).await;
-    let error = line.as_deref().filter(|line| failure_reason::is_error_line(line));
-    failure_reason::extract_error_from_output(error.as_slice())
+    let tail = context
+        .systemd
+        .unit_log_tail_since_start(unit, PREVIOUS_ATTEMPT_AGE, PREVIOUS_ATTEMPT_LINES)
+        .await;
+    let lines = tail.iter().flat_map(|tail| tail.lines());
+    let error: Vec<&str> = lines.skip_while(|line| !failure_reason::is_error_line(line)).collect();
+    failure_reason::extract_error_from_output(&error)
 }
 
 /// Appends an error from the journal to the messages of the first failed units. Those messages move
