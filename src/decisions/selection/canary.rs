@@ -259,6 +259,12 @@ impl SoakedVersions {
         self.allowed.get(package).is_some_and(|versions| versions.contains(version))
     }
 
+    /// Returns whether canaries have published versions, but none of `package`.
+    pub(crate) fn lacks(&self, package: &str) -> bool {
+        let mut known = self.allowed.keys().chain(self.soaking_until.keys()).peekable();
+        known.peek().is_some() && known.all(|known| known != package)
+    }
+
     /// Returns when a version that is still soaking will be allowed.
     #[must_use]
     pub fn soak_end(&self, package: &str, version: &str) -> Option<Timestamp> {

@@ -19,7 +19,7 @@ use lockkeeper_releases::allowed::AllowedPackages;
 
 pub use self::candidate::CandidatePackage;
 use self::upgrade::DistroUpgrade;
-use crate::rules::ChangeRules;
+use crate::{canary::SoakedVersions, rules::ChangeRules};
 
 pub mod age;
 pub mod canary;
@@ -176,7 +176,7 @@ impl PackageSelectionRules {
             Some(KeepBackReason::new(KeepBackCode::Release, why.to_string()))
         };
         let by_common_rules = || {
-            let ChangeRules { min_age, data_steps, .. } = &self.common;
+            let ChangeRules { min_age, data_steps, canary, .. } = &self.common;
             let item = ChangeItem {
                 arch: Some(candidate.arch.to_owned()),
                 security: self.has_security_archive(candidate.releases),
@@ -185,11 +185,25 @@ impl PackageSelectionRules {
             let step = data_steps.known.find_step(&item.version(), &data_steps.installed);
             // A new dependency comes with the update that needs it.
             let age = min_age.as_ref().filter(|_| !candidate.is_new);
-            self.common.keep_back_reason(
+            let why = self.common.keep_back_reason(
                 &item,
                 age,
                 step.as_ref().map(|step| (step, &data_steps.admitted)),
-            )
+            )?;
+            // The canaries lack a new dependency only until they have its update.
+            let is_lacking = |(_, verified): &&(String, SoakedVersions)| {
+                !candidate.is_new && verified.lacks(&item.key(&item.new))
+            };
+            let Some((group, _)) =
+                canary.as_ref().filter(|_| why.code == KeepBackCode::Canary).filter(is_lacking)
+            else {
+                return Some(why);
+            };
+            let text = format!(
+                "no machine of {group} has {}, so its update waits until you install it on one",
+                item.name
+            );
+            Some(KeepBackReason { needs_person: true, ..KeepBackReason::new(why.code, text) })
         };
         self.origin_rejection(candidate.releases).or_else(by_release).or_else(by_common_rules)
     }

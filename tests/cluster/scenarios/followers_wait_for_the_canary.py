@@ -61,6 +61,14 @@ def scenario(lab: Lab) -> None:
     until("the follower has the staged version", lambda: on(late, "4.0", ["lab-tool"]), 120, 0.3, late.status)
     until("it says that it is behind", lambda: late.explain()["verdict"]["code"] == "canary-waits", 120, 0.3, late.explain)
 
+    # No canary has this package, so nothing would ever end the wait for it.
+    lab.offer("1.0", {"lab-own": Kind.PLAIN})
+    lab.install([late], ["lab-own"])
+    lab.offer("2.0", {"lab-own": Kind.PLAIN})
+    until("it needs a person", lambda: late.explain()["verdict"]["code"] == "update-waits", 120, 0.3, late.explain)
+    assert "no machine of canary has lab-own" in late.explain()["verdict"]["text"], late.explain()
+    late.script("dpkg --purge lab-own")
+
     # The canary is gone, as etcd shows it a minute later; the other follower has misspelt its group.
     canary.script(f"systemctl stop lockkeeperd; etcdctl del /lockkeeper/v1/alive/{canary.id}")
     lab.configure(followers[1], canary='follow = "canaries"')

@@ -10,11 +10,11 @@ use super::{
     gate,
     lock_verdicts::{group_halted_verdict, lock_store_unreachable_verdict, queued_verdict},
     package_verdicts::{
-        contained_changes_verdict, data_steps_verdict, denied_plan_verdict,
-        distribution_upgrade_verdict, failed_packages_verdict, no_space_verdict,
-        quarantined_verdict, refused_update_verdict, rollback_refused_verdict,
-        rolled_back_packages_verdict, security_kept_back_verdict, security_pending_verdict,
-        soak_wait_verdict, verdict_mentions_refused_update,
+        contained_changes_verdict, denied_plan_verdict, distribution_upgrade_verdict,
+        endless_wait_verdict, failed_packages_verdict, no_space_verdict, quarantined_verdict,
+        refused_update_verdict, rollback_refused_verdict, rolled_back_packages_verdict,
+        security_kept_back_verdict, security_pending_verdict, soak_wait_verdict,
+        verdict_mentions_refused_update,
     },
     policy::Policy,
     state::{
@@ -64,7 +64,7 @@ impl AgentExplanation {
 #[must_use]
 pub fn explain_agent_state(state: &State, policy: &Policy, now: Now) -> AgentExplanation {
     let verdict = main_verdict_for_phase(state, policy, now);
-    let waiting = [data_steps_verdict(state), state.changes.waiting_verdict()];
+    let waiting = [endless_wait_verdict(state), state.changes.waiting_verdict()];
     let mut also: Vec<Verdict> = [
         state.preparation.problem.clone(),
         policy.unreadable_settings.verdict(),
@@ -334,7 +334,7 @@ fn idle_phase_verdict(state: &State, policy: &Policy, now: Now) -> Verdict {
     if let Some(quarantined) = quarantined_verdict(state) {
         return quarantined;
     }
-    if let Some(waiting) = failed_packages_verdict(state).or_else(|| data_steps_verdict(state)) {
+    if let Some(waiting) = failed_packages_verdict(state).or_else(|| endless_wait_verdict(state)) {
         return waiting;
     }
     if let Some(unfinished) = &state.unfinished {

@@ -50,11 +50,11 @@ pub(super) fn failed_packages_verdict(state: &State) -> Option<Verdict> {
     (!entries.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
 }
 
-/// Reports the updates that convert data, and wait for approval. The verdict has no start time, so that
-/// it is a problem of the fleet at once.
-pub(super) fn data_steps_verdict(state: &State) -> Option<Verdict> {
+/// Reports the updates whose wait only a person can end. The verdict has no start time, so that it is a
+/// problem of the fleet at once.
+pub(super) fn endless_wait_verdict(state: &State) -> Option<Verdict> {
     let reasons = state.preparation.kept_back.iter().map(|kept| &kept.why);
-    let waiting = reasons.filter(|why| why.code == KeepBackCode::ConvertsData);
+    let waiting = reasons.filter(|why| why.code == KeepBackCode::ConvertsData || why.needs_person);
     let texts = Vec::from_iter(waiting.map(|why| &*why.text).collect::<BTreeSet<_>>());
     (!texts.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, texts.join("; ")))
 }

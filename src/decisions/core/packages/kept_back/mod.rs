@@ -23,12 +23,15 @@ pub struct KeepBackReason {
     /// If the version is quarantined, the id of its entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<String>,
+    /// The wait cannot end by itself, although others with this code do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_person: bool,
 }
 
 impl KeepBackReason {
     #[must_use]
     pub fn new(code: KeepBackCode, text: impl Into<Reason>) -> Self {
-        Self { code, text: text.into(), archive: None, quarantine: None }
+        Self { code, text: text.into(), archive: None, quarantine: None, needs_person: false }
     }
 }
 
