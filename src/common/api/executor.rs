@@ -432,6 +432,8 @@ interface! {
     fn report_service as "Service"(watches_all: bool) -> Json<ServiceReport>;
     /// Stops counting the named faults, until each has worked again.
     fn accept_faults as "AcceptFaults"(names: Vec<&str>);
+    /// Restarts those of the named services that are recorded, and that may be restarted for a library.
+    fn restart_services as "RestartRecorded"(names: Vec<&str>);
     /// Adds the services of a late failure to the workload record.
     fn expect_failed_services as "ExpectFailed"();
     /// Reboots through logind, if `boot_id` is still the current boot. `by_hand` marks an

@@ -1,6 +1,8 @@
 //! Results of probes and health checks, as the executor reports them to the agent. The cycle uses
 //! them to decide whether to proceed, and when to release the lock slot to the next node.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -58,9 +60,11 @@ pub struct HealthReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "ties")]
     pub suspect_packages: Vec<String>,
-    /// The sources of those packages, a kernel on trial, and the container images that have failed.
+    /// The sources of those packages, the most likely first, a kernel on trial, and the container images that have failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspects: Vec<NamedVersion>,
+    #[serde(default)]
+    pub details: Box<FailureDetails>,
     /// Whether the containers of the cycle's container update are healthy, whatever else fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub updated_containers_healthy: bool,
@@ -84,6 +88,22 @@ pub struct HealthReport {
     /// Set if what fails belongs to a change that was confirmed shortly before, and not to the job's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<Box<LateFailure>>,
+}
+
+/// What the executor knows of the failures, for [their consequence](crate::cycle::consequence).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureDetails {
+    /// The sources of the update's packages that the failing programs load, or that their packages depend on.
+    pub dependencies: Vec<NamedVersion>,
+    /// The units and containers that are missing, or whose ports are. Empty if the machine's network fails too.
+    pub workloads: BTreeSet<String>,
+    /// Those whose programs or units the update's packages have changed, or may have.
+    pub changed: BTreeSet<String>,
+    /// Those that had a configuration file newer than their process before the update.
+    pub edited: BTreeSet<String>,
+    /// The packages that have failed to install, and whose old version cannot be configured either.
+    pub unconfigured: BTreeSet<String>,
 }
 
 /// Confirmed updates that are rolled back together with the job that has rebooted into them.
@@ -114,6 +134,11 @@ impl HealthReport {
     /// unlike containers, checks and users' units.
     pub fn missing_units(&self) -> impl Iterator<Item = &String> {
         self.missing.iter().filter(|name| !name.contains(' '))
+    }
+
+    /// Returns whether each failure belongs to a workload or a check, and none to a hook or a package.
+    pub(crate) fn has_only_named_failures(&self) -> bool {
+        self.failing.len() <= self.missing.len()
     }
 
     /// Returns whether nothing is failing and no required workload is still starting.

@@ -2,7 +2,10 @@
 //! executor stores it on disk, and later uses it to restore the workloads and to verify the node's
 //! health.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use jiff::Timestamp;
 use lockkeeper_core::glob::matches_any_glob;
@@ -104,7 +107,13 @@ pub struct RecordedUnit {
     /// The executable of the unit's main process. `ExecStart=` may name only a wrapper.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<String>,
-    /// The id of that process. Known only while the record is being taken.
+    /// The libraries and scripts that the unit's processes had loaded.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub loaded: BTreeSet<String>,
+    /// A configuration file that was newer than the unit's process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edited: Option<String>,
+    /// The id of the main process. Known only while the record is being taken.
     #[serde(skip)]
     pub main_pid: Option<u32>,
     /// Why lockkeeper must not start the unit. `None` if it may.

@@ -3,7 +3,10 @@
 //! record would not list it as running.
 
 use jiff::{SignedDuration, Timestamp};
-use lockkeeper_core::text;
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    text,
+};
 
 use super::unit::{SystemdUnit, Units};
 
@@ -50,10 +53,50 @@ pub fn describe_jobs_delaying_update(
     units.filter_map(unit).chain(compose).collect()
 }
 
+/// Returns a verdict for each service that keeps every update waiting, and that no timeout will end.
+pub fn endless_start_verdicts(units: &Units, now: Timestamp) -> impl Iterator<Item = Verdict> {
+    let is_endless = move |unit: &&SystemdUnit| {
+        unit.is_workload()
+            && unit.has_no_start_timeout
+            && unit.active == "activating"
+            && unit.is_still_starting(Some(now))
+            && !unit.is_running_oneshot()
+            && !unit.has_timer()
+    };
+    units.values().filter(is_endless).map(|SystemdUnit { name, .. }| {
+let text = format!(
+"no update begins while {name} is starting, and it has no time limit: see what it waits for \
+             (`systemctl status {}`), stop it, or add it to workloads.ignore",
+text::shell_quote(name)
+);
+Verdict::new(VerdictCode::UpdateWaits, text)
+})
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{running_service, to_strings, unit_in_state, units_by_name};
+
+    #[test]
+    fn only_a_service_that_no_limit_ends_is_reported_at_once() {
+        let starting = |name: &str, kind: &str, has_no_start_timeout| SystemdUnit {
+            service_type: kind.to_owned(),
+            has_no_start_timeout,
+            ..unit_in_state(name, "activating", "start")
+        };
+        let units = units_by_name(&[
+            starting("backup.service", "oneshot", true),
+            starting("db.service", "notify", false),
+            starting("share.service", "notify", true),
+        ]);
+        let verdicts: Vec<Verdict> =
+            endless_start_verdicts(&units, Timestamp::UNIX_EPOCH).collect();
+        assert!(
+            matches!(&verdicts[..], [only] if only.text.contains("share.service") && only.since.is_none()),
+            "{verdicts:?}"
+        );
+    }
 
     #[test]
     fn waiting_is_limited_for_jobs_but_not_for_starting_services() {

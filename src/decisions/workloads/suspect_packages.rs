@@ -1,9 +1,15 @@
 //! Finds the packages of an update that may have caused a workload to fail. The result is added to
 //! the failure reason, and tells which failed units the update has changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use lockkeeper_core::packages::{plan::Plan, version::NamedVersion};
+use lockkeeper_core::{
+    packages::{
+        plan::{PackageChange, Plan},
+        version::NamedVersion,
+    },
+    reason::Reason,
+};
 
 use super::record::{RecordedUnit, Units};
 
@@ -14,183 +20,192 @@ const CONTAINER_ENGINE_PACKAGES: &[(&str, &[&str])] = &[
     ("(podman)", &["podman", "conmon", "crun", "runc", "netavark", "aardvark-dns"]),
 ];
 
-/// A program or unit file that a unit uses.
+/// A file that a unit uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileUsedByUnit {
     pub unit: String,
     pub path: String,
-    /// Whether this was the executable of the unit's main process before the update.
-    pub is_main_program: bool,
+    pub role: FileRole,
 }
 
-/// Returns the programs and unit files of `units`, so that the caller can look up which packages
-/// own them. The main programs, which only the record knows, come first.
+/// The closest tie comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileRole {
+    /// The executable of the unit's main process before the update.
+    MainProgram,
+    /// The unit file, or another of its programs and scripts.
+    Unit,
+    Library,
+}
+
+/// The files that some units use, and the packages that those belong to.
+#[derive(Clone, Debug, Default)]
+pub struct UnitFiles {
+    pub files: Vec<FileUsedByUnit>,
+    /// By path.
+    pub owners: BTreeMap<String, Vec<String>>,
+    /// The packages that the owners depend on, directly or not.
+    pub dependencies: BTreeSet<String>,
+}
+
+/// Returns the files of `units`, so that the caller can look up which packages own them.
 #[must_use]
 pub fn files_used_by_units(units: &Units, recorded: &[RecordedUnit]) -> Vec<FileUsedByUnit> {
     let mut files = Vec::new();
+    let mut add = |unit: &str, path: &str, role| {
+        files.push(FileUsedByUnit { unit: unit.to_owned(), path: path.to_owned(), role });
+    };
     for unit in recorded.iter().filter(|unit| units.contains_key(&unit.name)) {
-        if let Some(path) = unit.program.clone() {
-            files.push(FileUsedByUnit { unit: unit.name.clone(), path, is_main_program: true });
-        }
+        unit.program.iter().for_each(|path| add(&unit.name, path, FileRole::MainProgram));
+        unit.loaded.iter().for_each(|path| {
+            add(
+                &unit.name,
+                path,
+                if path.contains(".so") { FileRole::Library } else { FileRole::Unit },
+            );
+        });
     }
     for unit in units.values() {
         let commands = unit.exec_start_pre.iter().chain(&unit.exec_start);
         for path in commands.filter_map(|command| command.first()).chain([&unit.file]) {
-            let (unit, path) = (unit.name.clone(), path.clone());
-            files.push(FileUsedByUnit { unit, path, is_main_program: false });
+            add(&unit.name, path, FileRole::Unit);
         }
     }
     files.retain(|file| file.path.starts_with('/'));
+    files.sort_by_key(|file| file.role);
     files
 }
 
-/// Returns each package in `plan` that a `missing` workload depends on, with a message, starting with
-/// those that provide a main program. `files` are the files of the missing units, and `owners` maps
-/// their paths to the packages that own them.
-#[must_use]
-pub fn describe_suspect_packages(
-    missing: &[String],
-    files: &[FileUsedByUnit],
-    owners: &BTreeMap<String, Vec<String>>,
-    plan: &Plan,
-) -> Vec<(NamedVersion, String)> {
-    let (mut first, mut others) = (Vec::new(), Vec::new());
-    for package in &plan.packages {
-        let by_file =
-            files.iter().find(|file| is_file_owned_by_package(file, &package.name, owners));
-        let engine = CONTAINER_ENGINE_PACKAGES.iter().find(|(engine, packages)| {
-            packages.contains(&package.name.as_str())
-                && missing.iter().any(|name| name.ends_with(engine))
-        });
-        let relation = match (by_file, engine) {
-            (Some(file), _) => format!("provides {}", file.path),
-            (None, Some((engine, _))) => {
-                format!("is used to run {} containers", engine.trim_matches(['(', ')']))
-            }
-            (None, None) => continue,
-        };
-        let message =
-            format!("{} {}, which this update has installed, {relation}", package.name, package.to);
-        if by_file.is_some_and(|file| file.is_main_program) {
-            first.push((package.source_version(), message));
-        } else {
-            others.push((package.source_version(), message));
-        }
-    }
-    first.extend(others);
-    first
-}
-
-/// Returns the sorted names of the units for which a package in `plan` provides one of `files`.
-#[must_use]
-pub fn find_units_changed_by_plan(
-    files: &[FileUsedByUnit],
-    owners: &BTreeMap<String, Vec<String>>,
-    plan: &Plan,
-) -> Vec<String> {
-    let mut units: Vec<String> = files
-        .iter()
-        .filter(|file| {
+impl UnitFiles {
+    /// Returns each file that a package of `plan` provides, with that package.
+    fn replaced_by<'a>(
+        &'a self,
+        plan: &'a Plan,
+    ) -> impl Iterator<Item = (&'a FileUsedByUnit, &'a PackageChange)> {
+        self.files.iter().flat_map(move |file| {
+            let owners = self.owners.get(&file.path).map_or(&[][..], Vec::as_slice);
             plan.packages
                 .iter()
-                .any(|package| is_file_owned_by_package(file, &package.name, owners))
+                .filter(|package| owners.contains(&package.name))
+                .map(move |package| (file, package))
         })
-        .map(|file| file.unit.clone())
-        .collect();
-    units.sort_unstable();
-    units.dedup();
-    units
-}
+    }
 
-fn is_file_owned_by_package(
-    file: &FileUsedByUnit,
-    package: &str,
-    owners: &BTreeMap<String, Vec<String>>,
-) -> bool {
-    owners.get(&file.path).is_some_and(|names| names.iter().any(|name| name == package))
+    /// Returns the units for which `plan` replaces a file with this `role`, or a closer one.
+    #[must_use]
+    pub fn units_changed_by(&self, plan: &Plan, role: FileRole) -> BTreeSet<String> {
+        self.replaced_by(plan)
+            .filter(|(file, _)| file.role <= role)
+            .map(|(file, _)| file.unit.clone())
+            .collect()
+    }
+
+    /// Returns the packages of `plan` that the `missing` workloads consist of, or whose library their `errors`
+    /// name, each with a message. The most likely cause is first.
+    #[must_use]
+    pub fn direct_suspects(
+        &self,
+        plan: &Plan,
+        missing: &[String],
+        errors: &[Reason],
+    ) -> Vec<(NamedVersion, String)> {
+        let is_named = |file: &FileUsedByUnit| {
+            let name = file.path.rsplit('/').next().and_then(|name| name.split_once(".so"));
+            name.is_some_and(|(name, _)| {
+                errors.iter().any(|error| error.contains(&format!("{name}.so")))
+            })
+        };
+        let named = self.replaced_by(plan).filter(|(file, _)| is_named(file));
+        let own = self.replaced_by(plan).filter(|(file, _)| file.role != FileRole::Library);
+        let by_file =
+            named.chain(own).map(|(file, package)| (package, format!("provides {}", file.path)));
+        let engines = CONTAINER_ENGINE_PACKAGES
+            .iter()
+            .filter(|(engine, _)| missing.iter().any(|name| name.ends_with(engine)));
+        let by_engine = engines.flat_map(|(engine, names)| {
+            let relation = format!("is used to run {} containers", engine.trim_matches(['(', ')']));
+            let packages =
+                plan.packages.iter().filter(|package| names.contains(&package.name.as_str()));
+            packages.map(move |package| (package, relation.clone()))
+        });
+        let mut seen = BTreeSet::new();
+        let ties = by_file.chain(by_engine).filter(|(package, _)| seen.insert(&package.name));
+        ties.map(|(package @ PackageChange { name, to, .. }, relation)| {
+            (
+                package.source_version(),
+                format!("{name} {to}, which this update has installed, {relation}"),
+            )
+        })
+        .collect()
+    }
+
+    /// Returns the sources that `plan` upgrades, and that the units load or depend on.
+    #[must_use]
+    pub fn upgraded_dependencies(&self, plan: &Plan) -> Vec<NamedVersion> {
+        let needed =
+            plan.packages.iter().filter(|package| self.dependencies.contains(&package.name));
+        let all = self.replaced_by(plan).map(|(_, package)| package).chain(needed);
+        all.filter(|package| package.from.is_some()).map(PackageChange::source_version).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
     use lockkeeper_core::packages::plan::testing::sample_update_plan;
 
     use super::*;
-    use crate::{
-        record::WorkloadRecord,
-        unit::testing::{running_service, to_strings},
-    };
-
-    fn messages(suspects: Vec<(NamedVersion, String)>) -> Vec<String> {
-        let (versions, messages): (Vec<_>, Vec<_>) = suspects.into_iter().unzip();
-        assert!(
-            versions.iter().zip(&messages).all(|(one, text)| text.starts_with(&one.to_string()))
-        );
-        messages
-    }
-
-    fn sample_units_running_program(name: &str, program: &str) -> Units {
-        let mut unit = running_service(name);
-        unit.exec_start = vec![to_strings(&[program, "-g"])];
-        [(name.to_owned(), unit)].into()
-    }
+    use crate::testing::{record_of, running_service, to_strings, units_by_name};
 
     #[test]
-    fn package_is_suspect_if_it_owns_a_used_file_or_is_part_of_the_engine() {
-        let files = files_used_by_units(
-            &sample_units_running_program("web.service", "/usr/sbin/nginx"),
-            &[],
-        );
-        let owners = BTreeMap::from([("/usr/sbin/nginx".to_owned(), to_strings(&["nginx-core"]))]);
-        let suspects = |missing: &[&str], files: &[FileUsedByUnit], names: &[&str]| {
-            let plan = sample_update_plan(names);
-            messages(describe_suspect_packages(&to_strings(missing), files, &owners, &plan))
-        };
-        let nginx = "nginx-core 2, which this update has installed, provides /usr/sbin/nginx";
-        assert_eq!(suspects(&["web.service"], &files, &["libc6", "nginx-core"]), [nginx]);
-        assert_eq!(suspects(&["web.service"], &files, &["libc6", "docker.io"]), [""; 0]);
-        let docker =
-            "docker.io 2, which this update has installed, is used to run docker containers";
-        assert_eq!(suspects(&["container db (docker)"], &[], &["docker.io", "podman"]), [docker]);
-        assert_eq!(suspects(&[], &[], &["docker.io", "nginx-core"]), [""; 0]);
-        assert_eq!(
-            find_units_changed_by_plan(&files, &owners, &sample_update_plan(&["nginx-core"])),
-            ["web.service"]
-        );
-        assert_eq!(
-            find_units_changed_by_plan(&files, &owners, &sample_update_plan(&["libc6"])),
-            [""; 0]
-        );
-    }
-
-    #[test]
-    fn package_of_the_main_program_comes_before_that_of_the_wrapper() {
-        let units = sample_units_running_program("db.service", "/usr/bin/db-ctl");
-        let mut record = WorkloadRecord::new(String::new(), Timestamp::UNIX_EPOCH, &units, &[]);
+    fn suspects_are_ordered_by_their_tie_to_the_failure() {
+        let mut db = running_service("db.service");
+        db.exec_start = vec![to_strings(&["/usr/bin/db-ctl", "-g"])];
+        let mut record = record_of(&[db.clone()], &[]);
         record.units[0].program = Some("/usr/lib/db/server".to_owned());
-        let files = files_used_by_units(&units, &record.units);
-        let owners = BTreeMap::from([
-            ("/usr/bin/db-ctl".to_owned(), to_strings(&["db-common"])),
-            ("/usr/lib/db/server".to_owned(), to_strings(&["db-server"])),
-        ]);
-        let both = sample_update_plan(&["db-common", "db-server"]);
-        assert_eq!(
-            messages(describe_suspect_packages(
-                &to_strings(&["db.service"]),
-                &files,
-                &owners,
-                &both
-            )),
-            [
-                "db-server 2, which this update has installed, provides /usr/lib/db/server",
-                "db-common 2, which this update has installed, provides /usr/bin/db-ctl",
-            ]
-        );
-        assert_eq!(find_units_changed_by_plan(&files, &owners, &both), ["db.service"]);
-        assert_eq!(
-            find_units_changed_by_plan(&files, &owners, &sample_update_plan(&["db-server"])),
-            ["db.service"]
-        );
-        assert!(files_used_by_units(&Units::new(), &record.units).is_empty());
+        record.units[0].loaded = ["/usr/lib/libz.so.1.3".to_owned()].into();
+        let owners = [
+            ("/usr/bin/db-ctl", "wrapper"),
+            ("/usr/lib/db/server", "server"),
+            ("/usr/lib/libz.so.1.3", "zlib"),
+        ];
+        let used = UnitFiles {
+            files: files_used_by_units(&units_by_name(&[db]), &record.units),
+            owners: owners.map(|(path, name)| (path.to_owned(), to_strings(&[name]))).into(),
+            dependencies: ["perl".to_owned()].into(),
+        };
+        let names = |versions: Vec<NamedVersion>| {
+            versions.into_iter().map(|own| own.name).collect::<Vec<_>>().join(" ")
+        };
+        // The update, what is missing and its error; the direct suspects, the dependencies, and whether db is changed.
+        for (update, missing, error, expected) in [
+            ("wrapper server less", "db.service", "", ("server wrapper", "server wrapper", true)),
+            ("zlib perl less runc", "db.service", "", ("", "zlib perl", false)),
+            (
+                "server zlib",
+                "db.service",
+                "libz.so.1: invalid ELF header",
+                ("zlib server", "server zlib", true),
+            ),
+            ("docker.io podman", "container db (docker)", "", ("docker.io", "", false)),
+            ("less", "db.service", "libz.so.1: invalid ELF header", ("", "", false)),
+        ] {
+            let plan = sample_update_plan(&update.split(' ').collect::<Vec<_>>());
+            let (direct, ties): (Vec<_>, Vec<_>) = used
+                .direct_suspects(&plan, &to_strings(&[missing]), &[error.into()])
+                .into_iter()
+                .unzip();
+            assert!(
+                direct
+                    .iter()
+                    .zip(&ties)
+                    .all(|(one, tie)| tie.starts_with(&format!("{one}, which this update")))
+            );
+            let is_changed = used.units_changed_by(&plan, FileRole::Unit).contains("db.service");
+            assert_eq!(
+                (&*names(direct), &*names(used.upgraded_dependencies(&plan)), is_changed),
+                expected,
+                "{update}"
+            );
+        }
     }
 }

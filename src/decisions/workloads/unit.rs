@@ -76,6 +76,8 @@ pub struct SystemdUnit {
     pub main_pid: u32,
     /// Whether a signal has ended the service's last main process.
     pub was_killed: bool,
+    /// Whether systemd waits for ever for the service to start.
+    pub has_no_start_timeout: bool,
 }
 
 #[must_use]
@@ -198,6 +200,16 @@ impl SystemdUnit {
             "deactivating" => self.has_job,
             _ => false,
         }
+    }
+
+    /// Returns whether the unit exists and is down, and is neither a job nor started on demand.
+    #[must_use]
+    pub fn is_stopped_daemon(&self) -> bool {
+        let runs_at_times = self.service_type == "oneshot" || !self.triggered_by.is_empty();
+        self.load != "not-found"
+            && self.active != "active"
+            && !self.is_reloading()
+            && (self.is_failing() || !runs_at_times)
     }
 
     /// Returns whether systemd is waiting to restart the unit after a failure.

@@ -494,6 +494,11 @@ impl ExecutorMethods for AuthorizedCall {
         in_service::accept_faults(&self.context, &names).await
     }
 
+    async fn restart_services(&self, names: Vec<&str>) -> Result<(), Error> {
+        let _guard = self.workloads_lock.lock().await;
+        Ok(stale::restart_recorded_services(&self.context, &names).await?)
+    }
+
     async fn expect_failed_services(&self) -> Result<(), Error> {
         let _guard = self.workloads_lock.lock().await;
         Ok(late_failures::expect_failed_services(&self.context)?)

@@ -19,7 +19,7 @@ use crate::{
     reboot::{kernel_trial, soft, stale},
     rules::UpdateSettings,
     snaps,
-    workloads::config_test,
+    workloads::{config_test, forewarnings::find_forewarnings},
 };
 
 /// Checks for updates. The caller holds the lock of the packages.
@@ -71,6 +71,9 @@ pub async fn check(
     report.notes.extend(config_test_failure_verdicts(&failures).chain(kernel_notes));
     let plan = report.plan.as_ref();
     report.notes.extend(plan.and_then(|plan| kernel_trial::same_name_verdict(&layout, plan)));
+    report
+        .notes
+        .extend(or_dbus_failed_error(find_forewarnings(context, plan).await).unwrap_or_default());
     let stale = stale::report_stale_services(context).await;
     let way = soft::predict_reboot_method(context, &report.reboot, &stale).await;
     report.reboot = soft::combined_reboot_needed_evidence(context, report.reboot, &stale).await?;

@@ -1,6 +1,10 @@
 //! Implements the `PackageManager` trait for apt and dpkg.
 
-use std::{collections::BTreeMap, future::Future, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_config::settings::SnapshotBackend;
@@ -192,6 +196,10 @@ impl PackageManager for Apt<'_> {
         files: &'a [String],
     ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>> {
         owners::find_packages_owning_files(self.layout, files).boxed()
+    }
+
+    fn dependencies_of(&self, packages: BTreeSet<String>) -> PackageFuture<'_, BTreeSet<String>> {
+        owners::find_dependencies(self.layout, packages).boxed()
     }
 
     fn installed_files<'a>(

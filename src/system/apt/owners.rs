@@ -1,10 +1,10 @@
-//! Looks up which packages own a file, and which files a package has, with `dpkg-query`.
+//! Looks up which packages own a file, and which files and dependencies a package has, with `dpkg-query`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lockkeeper_host::layout::SystemPathLayout;
 
-use super::{AptError, apt_get};
+use super::{AptError, apt_get, control::dependency_package_names};
 
 /// Maps each of `files` to the packages that own it. Files that no package owns are omitted.
 pub async fn find_packages_owning_files(
@@ -26,6 +26,32 @@ pub(super) async fn list_package_files(
     let listed = apt_get::dpkg_query_command(layout).arg("-L").args(packages).output().await?;
     // A diversion adds a line such as "diverted by dash to: /bin/sh.distrib".
     Ok(listed.lines().filter_map(|line| Some(line[line.find('/')?..].to_owned())).collect())
+}
+
+/// Adds to `packages` all installed ones that they depend on, directly or not.
+pub(super) async fn find_dependencies(
+    layout: &SystemPathLayout,
+    packages: BTreeSet<String>,
+) -> Result<BTreeSet<String>, AptError> {
+    let relations =
+        apt_get::query_dpkg(layout, "${Package},${Provides}\t${Pre-Depends},${Depends}\n").await?;
+    Ok(with_dependencies(packages, &relations))
+}
+
+/// Each line of `relations` has a package and what it provides, a tab, and what it depends on.
+fn with_dependencies(mut names: BTreeSet<String>, relations: &str) -> BTreeSet<String> {
+    loop {
+        let count = names.len();
+        for (provided, needed) in relations.lines().filter_map(|line| line.split_once('\t')) {
+            if dependency_package_names(provided).any(|name| names.contains(name)) {
+                let own = dependency_package_names(provided).take(1);
+                names.extend(own.chain(dependency_package_names(needed)).map(str::to_owned));
+            }
+        }
+        if names.len() == count {
+            return names;
+        }
+    }
 }
 
 fn without_usr(file: &str) -> &str {
@@ -54,6 +80,14 @@ fn parse_dpkg_search_output(output: &str, files: &[String]) -> BTreeMap<String, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dependencies_are_followed_through_virtual_packages_and_cycles() {
+        let relations =
+            "lib,\t,impl\nimpl,api (= 2)\tlib:any (>= 1),\napp,\t,api | other\nless,\t,lib\n";
+        let found = with_dependencies(["app".to_owned()].into(), relations);
+        assert_eq!(Vec::from_iter(found), ["api", "app", "impl", "lib", "other"]);
+    }
 
     #[test]
     fn owner_is_found_with_and_without_the_usr_prefix() {

@@ -2,7 +2,12 @@
 //!
 //! [`PackageManager`] is the interface to both package managers. [`plans`] stores each plan and its progress.
 
-use std::{collections::BTreeMap, fmt, future::ready, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    future::ready,
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use lockkeeper_host::os_release::{read_distribution, running_distribution};
@@ -291,6 +296,11 @@ pub trait PackageManager: fmt::Debug + Send + Sync {
         &'a self,
         files: &'a [String],
     ) -> PackageFuture<'a, BTreeMap<String, Vec<String>>>;
+
+    /// Returns the installed packages that `packages` depend on, directly or not, as far as that is known.
+    fn dependencies_of(&self, packages: BTreeSet<String>) -> PackageFuture<'_, BTreeSet<String>> {
+        async move { Ok(packages) }.boxed()
+    }
 
     /// Returns the files and directories of installed `packages`, each given as `name:arch`, or
     /// `None` if this package manager cannot list them.

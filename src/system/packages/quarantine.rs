@@ -56,17 +56,27 @@ pub fn store_blamed_packages(
     Ok(state_file::write_state_file(&path, &BlamedPackages { schema: 1, names })?)
 }
 
+/// Returns the names of the packages that have made the installation of a plan fail.
+pub fn load_blamed_packages(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<Vec<String>, PackageError> {
+    let blamed: Option<BlamedPackages> =
+        state_file::read_state_file(&blamed_packages_path(layout, id), 1)?;
+    Ok(blamed.map(|blamed| blamed.names).unwrap_or_default())
+}
+
 /// Returns the sources of the plan's packages that have made its installation fail. `None` means that
 /// the machine is at fault: dpkg has blamed no package, or the installation was interrupted.
 pub fn suspects_of_failed_installation(
     layout: &SystemPathLayout,
     id: &PlanId,
 ) -> Result<Option<Vec<NamedVersion>>, PackageError> {
-    let path = blamed_packages_path(layout, id);
-    let blamed = state_file::read_state_file::<BlamedPackages>(&path, 1)?;
-    let attempts = plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)?;
-    match blamed.filter(|_| attempts <= 1) {
-        Some(blamed) => Ok(Some(plans::load_stored_plan(layout, id)?.sources_of(&blamed.names))),
-        None => Ok(None),
+    let blamed = load_blamed_packages(layout, id)?;
+    if blamed.is_empty()
+        || plans::load_transaction_attempts(layout, id, TransactionDirection::Apply)? > 1
+    {
+        return Ok(None);
     }
+    Ok(Some(plans::load_stored_plan(layout, id)?.sources_of(&blamed)))
 }

@@ -1,24 +1,28 @@
 //! Lists the files that would make a service stale if an update replaced them.
 
-use std::{collections::BTreeSet, fs, io, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::Path,
+};
 
 use super::{maps, script};
 
-/// Returns the programs, libraries and scripts that system services use. `proc` is the mount point
+/// Returns the programs, libraries and scripts that each system service uses. `proc` is the mount point
 /// of procfs.
 ///
 /// # Errors
 /// Fails if `proc` cannot be listed, or if a service's process cannot be inspected.
-pub fn list_files_used_by_services(proc: &Path) -> io::Result<BTreeSet<String>> {
-    let mut files = BTreeSet::new();
+pub fn list_files_used_by_services(proc: &Path) -> io::Result<BTreeMap<String, BTreeSet<String>>> {
+    let mut files = BTreeMap::new();
     for entry in fs::read_dir(proc)? {
         let entry = entry?;
         let proc_dir = entry.path();
         let is_process = entry.file_name().to_str().is_some_and(|name| name.parse::<u32>().is_ok());
-        if !is_process || !script::is_in_system_service(&proc_dir) {
+        let Some(unit) = is_process.then(|| script::system_service_of(&proc_dir)).flatten() else {
             continue;
-        }
-        match add_files_of_process(&proc_dir, &mut files) {
+        };
+        match add_files_of_process(&proc_dir, files.entry(unit).or_default()) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(error),
             // Any other error means that the process has exited.
             Ok(()) | Err(_) => {}
@@ -63,7 +67,7 @@ mod tests {
             std::os::unix::fs::symlink(program, dir.join("exe")).unwrap();
         }
         let files = list_files_used_by_services(proc.path()).unwrap();
-        let files: Vec<String> = files.into_iter().collect();
-        assert_eq!(files, ["/opt/shop/run.py", "/usr/bin/python3.11"]);
+        let expected = ["/opt/shop/run.py", "/usr/bin/python3.11"].map(str::to_owned).into();
+        assert_eq!(files, [("shop.service".to_owned(), expected)].into());
     }
 }

@@ -20,18 +20,16 @@ const SCRIPT_CHANGE_TIME_TOLERANCE: Duration = Duration::from_secs(2);
 const IGNORED_SCRIPT_DIRS: [&str; 4] = ["/tmp/", "/var/", "/run/", "/proc/"];
 
 /// Sessions and containers run in scopes, which an update never restarts.
-pub(super) fn is_in_system_service(proc_dir: &Path) -> bool {
+pub(super) fn system_service_of(proc_dir: &Path) -> Option<String> {
     cgroup::systemd_unit_of_process(proc_dir)
-        .is_some_and(|unit| unit.ends_with(".service") && !unit.starts_with("user@"))
+        .filter(|unit| unit.ends_with(".service") && !unit.starts_with("user@"))
 }
 
 /// Returns the path of the script that a service's interpreter runs. Only services are checked,
 /// because users control where paths in their sessions lead.
 pub(super) fn find_service_script(proc_dir: &Path, program: &Path) -> Option<PathBuf> {
     let options = interpreter_options(program.file_name()?.to_str()?)?;
-    if !is_in_system_service(proc_dir) {
-        return None;
-    }
+    system_service_of(proc_dir)?;
     let line = fs::read(proc_dir.join("cmdline")).ok()?;
     let script = absolute_script_path(proc_dir, find_script_argument(&line, &options)?)?;
     let is_ignored = IGNORED_SCRIPT_DIRS.iter().any(|dir| script.starts_with(dir));

@@ -541,6 +541,7 @@ pub(super) fn unit_from_dbus_properties(name: &str, properties: &DbusPropertyMap
         main_pid: properties.get_or_default("MainPID"),
         // `CLD_EXITED` is 1; the higher codes are for signals (waitid(2)).
         was_killed: properties.get_or_default::<i32>("ExecMainCode") > 1,
+        has_no_start_timeout: properties.get_or_default::<u64>("TimeoutStartUSec") == u64::MAX,
     }
 }
 

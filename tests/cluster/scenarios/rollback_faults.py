@@ -26,7 +26,7 @@ BAD_CONF = "/etc/nginx/conf.d/lab.conf"
 # Hangs once for each time that the file is created.
 HANG = "if rm /run/lab-hang 2> /dev/null; then sleep infinity; fi"
 REFUSES = "/run/lab-refuses"
-GOOD = f"rm -f {BAD_CONF}\n{HANG}\n[ ! -e {REFUSES} ]"
+GOOD = f"rm -f {BAD_CONF}\n{HANG}"
 BREAKS_SERVICES = f"""
 echo 'ssl_strict on;' > {BAD_CONF}
 systemctl restart nginx || true
@@ -42,7 +42,7 @@ sleep infinity
 
 def scenario(lab: Lab) -> None:
     [node] = lab.boot(["web-1"], members=0, with_workloads=False)
-    lab.repo.custom(APP, "1.0", postinst=GOOD)
+    lab.repo.custom(APP, "1.0", preinst=f"[ ! -e {REFUSES} ]", postinst=GOOD)
     lab.publish()
     lab.install([node], [APP])
     node.write("/etc/systemd/system/login.socket", "[Socket]\nListenStream=/run/login.sock\n")
@@ -100,7 +100,7 @@ def scripts_hang(lab: Lab, node: Node) -> None:
 
 
 def rollback_is_tried_again(lab: Lab, node: Node) -> None:
-    """The new version's postinst fails, and makes the previous version's fail too."""
+    """The new version's postinst fails, and makes the previous version's preinst fail."""
     lab.repo.custom(APP, "4.0", postinst=f"touch {REFUSES}; exit 1")
     lab.publish()
     node.look()

@@ -25,6 +25,7 @@ fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
         entry,
         since: wall(NOON),
         may_roll_back,
+        is_edited: false,
         change: None,
         converts: None,
     })))

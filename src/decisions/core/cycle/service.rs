@@ -42,6 +42,9 @@ pub struct LateFailure {
     pub since: Timestamp,
     /// It began soon after the update, no person has touched the service, and no data was converted.
     pub may_roll_back: bool,
+    /// A person has edited the service's configuration since the update, so nothing is quarantined.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_edited: bool,
     /// The change, unless it is a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<Change>>,

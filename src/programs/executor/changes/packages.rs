@@ -75,7 +75,13 @@ impl Updater for Packages {
         // Packages that an earlier update has changed too are now older than the plan knows them.
         let earlier = earlier::blamed_plans(context, id)?;
         let is_undone = |id| plans::has_rollback_started(&context.layout, id).unwrap_or(false);
-        if !(has_failed && earlier.iter().any(is_undone)) {
+        if has_failed {
+            poll.report.details.unconfigured =
+                or_dbus_package_error(apply::find_unconfigured(&context.layout, id).await)?;
+        }
+        if poll.report.details.unconfigured.is_empty()
+            && !(has_failed && earlier.iter().any(is_undone))
+        {
             let problems = apply::verify_plan_packages(&context.layout, id, poll.expected).await;
             poll.report
                 .failing

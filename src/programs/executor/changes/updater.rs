@@ -31,8 +31,16 @@ pub(crate) enum UndoCause {
 
 pub(crate) struct Failure {
     pub text: String,
-    /// It came soon after the update, and no person has touched the workload since.
-    pub is_like_failed_check: bool,
+    pub cause: LikelyCause,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LikelyCause {
+    /// The failure came soon after the update, and no person has touched the workload since.
+    Update,
+    /// A person has edited the workload's configuration since the update.
+    Configuration,
+    Unknown,
 }
 
 /// By the name of the workload.

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     changes::{
         store::ConfirmedChange,
-        updater::{Failure, Failures},
+        updater::{Failure, Failures, LikelyCause},
     },
     context::ExecutorContext,
     error::WorkloadError,
@@ -167,13 +167,17 @@ pub(super) async fn find_crashes(
             }
             let is_untouched = container.created <= Some(*at) && !own.any(|is_stop| is_stop);
             let failed_at = container.finished.filter(|_| !container.running).unwrap_or(now);
+            let is_soon = failed_at.duration_since(*at) <= AUTOMATIC_ROLLBACK_PERIOD;
             let failure = ContainerFailure { name: container.name, text, is_cause: true };
             found.insert(
                 name,
                 Failure {
                     text: describe_failure(&client, &failure).await,
-                    is_like_failed_check: is_untouched
-                        && failed_at.duration_since(*at) <= AUTOMATIC_ROLLBACK_PERIOD,
+                    cause: if is_untouched && is_soon {
+                        LikelyCause::Update
+                    } else {
+                        LikelyCause::Unknown
+                    },
                 },
             );
         }

@@ -1,6 +1,8 @@
 //! The `Apply` method: checks that a staged plan may still be installed, and runs its package
 //! transaction.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use lockkeeper_api::{error::Error, executor::InstallReport};
 use lockkeeper_apt::rollback::service_data;
@@ -163,6 +165,25 @@ pub(crate) fn unreadable_plan_report(
     }
 }
 
+fn is_rolled_back(layout: &SystemPathLayout, id: &PlanId) -> Result<bool, PackageError> {
+    Ok(plans::load_transaction_outcome(layout, id, TransactionDirection::Rollback)?
+        == Some(TransactionOutcome::Complete))
+}
+
+/// Returns the packages that have made the installation of a plan fail, and that its rollback has left unconfigured.
+pub(crate) async fn find_unconfigured(
+    layout: &SystemPathLayout,
+    id: &PlanId,
+) -> Result<BTreeSet<String>, PackageError> {
+    let mut blamed = quarantine::load_blamed_packages(layout, id)?;
+    if blamed.is_empty() || !is_rolled_back(layout, id)? {
+        return Ok(BTreeSet::new());
+    }
+    let broken = package_manager::detect_package_manager(layout)?.db_status().await?.broken;
+    blamed.retain(|name| broken.iter().any(|own| own.text.split(' ').next() == Some(name)));
+    Ok(blamed.into_iter().collect())
+}
+
 /// Returns one message for each problem with a plan's packages, for the `Verify` method. The
 /// transaction itself has already checked that exactly the plan was installed.
 pub async fn verify_plan_packages(
@@ -170,13 +191,18 @@ pub async fn verify_plan_packages(
     id: &PlanId,
     expected: ExpectedPlanState,
 ) -> Result<Vec<String>, PackageError> {
-    let plan = plans::load_stored_plan(layout, id)?;
+    let mut plan = plans::load_stored_plan(layout, id)?;
     if let Some(left) = lockkeeper_snapshots::snapshot_rollback_awaiting_reboot(layout).await? {
         let why =
             "the machine still runs on the root file system that was rolled back, and must reboot";
         return Ok(vec![format!("plan {left}: {why}")]);
     }
     let manager = package_manager::detect_package_manager(layout)?;
+    if is_rolled_back(layout, id)? {
+        // An administrator may have removed a package since.
+        let installed = manager.installed_sources().await?;
+        plan.packages.retain(|own| installed.iter().any(|now| now.binary.name == own.name));
+    }
     let problems = manager.plan_package_problems(&plan, expected).await?;
     Ok([service_data::find_displaced_data(layout, id), problems].concat())
 }

@@ -28,7 +28,7 @@ use crate::{
     cycle::confirm,
     error::WorkloadError,
     package_manager::detect_package_manager,
-    workloads::{attribution::attribute_failures_to_packages, record_file},
+    workloads::{attribution::Attribution, record_file},
 };
 
 const BLAME_SCHEMA: u32 = 1;
@@ -152,9 +152,8 @@ pub(crate) async fn blame_earlier_updates(
     } else {
         let (mut blamed, mut suspects) = (BTreeSet::new(), Vec::new());
         for UnbootedPlan { plan, .. } in &earlier {
-            let found =
-                attribute_failures_to_packages(context, &plan.id, &report.missing, &record.units);
-            let found = found.await.unwrap_or_default().suspects;
+            let found = Attribution::find(context, &plan.id, &report.missing, &record.units).await;
+            let found = found.map(|found| found.direct_suspects(&[])).unwrap_or_default();
             if !found.is_empty() || added_kernel_releases(plan).any(|added| Some(added) == kernel) {
                 blamed.insert(&plan.id);
             }
@@ -184,6 +183,9 @@ pub(crate) async fn blame_earlier_updates(
         state_file::write_state_file(&blame_path(&context.layout), &blame)?;
         blame
     };
+    if !blame.suspects.is_empty() {
+        report.details.changed.clone_from(&report.details.workloads);
+    }
     for (version, tie) in blame.suspects {
         report.suspects.push(version);
         report.suspect_packages.push(tie);

@@ -118,11 +118,29 @@ pub async fn restart_stale_services(
     self::report_stale_services(context).await
 }
 
+pub(crate) async fn restart_recorded_services(
+    context: &ExecutorContext,
+    names: &[&str],
+) -> Result<(), WorkloadError> {
+    let recorded =
+        record_file::load_workload_record(context)?.into_iter().flat_map(|record| record.units);
+    let names: Vec<String> =
+        recorded.map(|unit| unit.name).filter(|name| names.contains(&name.as_str())).collect();
+    restart_where_allowed(
+        context,
+        &names,
+        StaleRestartMode::Auto,
+        "that have failed with these versions before",
+    )
+    .await
+}
+
 /// Restarts those of the running services `names` that would be restarted if they were stale in `mode`.
 pub(crate) async fn restart_where_allowed(
     context: &ExecutorContext,
     names: &[String],
     mode: StaleRestartMode,
+    why: &str,
 ) -> Result<(), WorkloadError> {
     let services =
         names.iter().filter(|name| name.ends_with(".service") && *name != AGENT_SYSTEMD_UNIT);
@@ -135,7 +153,7 @@ pub(crate) async fn restart_where_allowed(
     let mut names: Vec<String> = allowed.map(|(name, _)| name.clone()).collect();
     let misconfigured = config_test::failing_config_tests_of_units(context, &names).await;
     names.retain(|name| !misconfigured.contains_key(name));
-    restart_units(context, &names, "after the rollback").await
+    restart_units(context, &names, why).await
 }
 
 /// Restarts units and waits for all of them. systemd determines the order.

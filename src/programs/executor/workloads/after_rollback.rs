@@ -14,7 +14,10 @@ use lockkeeper_host::clock;
 use lockkeeper_workloads::restore_policy::RestoreMode;
 use tracing::{info, warn};
 
-use super::{attribution::SuspectPackageCache, record_file};
+use super::{
+    attribution::{Attribution, SuspectPackageCache},
+    record_file,
+};
 use crate::{
     baseline::BaselineViolation, context::ExecutorContext, error::WorkloadError, reboot::stale,
 };
@@ -22,6 +25,7 @@ use crate::{
 /// How long an unhealthy workload may take to recover by itself, but at most a quarter of
 /// `verify.timeout`.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
+const AFTER_ROLLBACK: &str = "after the rollback";
 
 /// Returns the main process of each recorded service that has one.
 pub(crate) async fn main_processes(
@@ -44,13 +48,19 @@ pub(crate) async fn restart_services_of_update(
     let mut unchanged = main_processes(context).await?;
     unchanged.retain(|name, process| before.get(name) == Some(process));
     let names = services_of_update(context, unchanged.into_keys().collect()).await;
-    stale::restart_where_allowed(context, &names, context.services.restart).await
+    stale::restart_where_allowed(context, &names, context.services.restart, AFTER_ROLLBACK).await
 }
 
 /// Returns those of `services` whose program or unit file belongs to a rolled-back package.
 async fn services_of_update(context: &ExecutorContext, services: Vec<String>) -> Vec<String> {
     let Some(plan) = context.lock_restore_progress().rollback.clone() else { return Vec::new() };
-    SuspectPackageCache::default().get(context, &plan, &services).await.changed_units.clone()
+    let mut cache = SuspectPackageCache::default();
+    cache
+        .get(context, &plan, &services)
+        .await
+        .into_iter()
+        .flat_map(Attribution::changed_units)
+        .collect()
 }
 
 /// Remembers what a health check has found unhealthy, for [`restart_unhealthy_once`].
@@ -90,7 +100,7 @@ pub(crate) async fn restart_unhealthy_once(context: &ExecutorContext) -> Result<
     let required = record.units.iter().filter(|unit| unit.restore != RestoreMode::No);
     let units: Vec<String> =
         required.map(|unit| unit.name.clone()).filter(|name| due.contains(name)).collect();
-    stale::restart_where_allowed(context, &units, StaleRestartMode::Auto).await?;
+    stale::restart_where_allowed(context, &units, StaleRestartMode::Auto, AFTER_ROLLBACK).await?;
     let own =
         record.containers.iter().filter(|own| own.unit.is_none() && own.restore != RestoreMode::No);
     for container in own.filter(|own| due.contains(&own.to_string())) {

@@ -72,7 +72,7 @@ async fn plan_changes_unit(
     unit: &str,
 ) -> Result<bool, WorkloadError> {
     let plan = plans::load_stored_plan(&context.layout, id)?;
-    let (_, owners) = find_files_and_owners(context, &[unit.to_owned()], &[]).await?;
+    let owners = find_files_and_owners(context, &[unit.to_owned()], &[]).await?.owners;
     Ok(owners.values().any(|packages| config_test::plan_changes_any(&plan, packages)))
 }
 

@@ -1,9 +1,8 @@
 //! Charges a failing workload to the confirmed change that owns it: between cycles, and while a later change
 //! is being verified.
 
-use std::{collections::BTreeMap, fs, os::unix::fs::MetadataExt as _};
+use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use lockkeeper_api::error::Error;
 use lockkeeper_core::{
     change::{Change, ChangeItem},
@@ -16,20 +15,20 @@ use lockkeeper_core::{
     quarantine::QuarantineEntry,
 };
 use lockkeeper_host::clock;
-use lockkeeper_packages::plans;
 use lockkeeper_workloads::{
     in_service::ServiceMemory,
     late_failures::{AUTOMATIC_ROLLBACK_PERIOD, find_failing_services, has_failed_by_itself},
 };
 
 use super::{
-    attribution::attribute_failures_to_packages, record_file, service_memory::load_memory,
+    attribution::Attribution, edited_config::find_edited_file, record_file,
+    service_memory::load_memory,
 };
 use crate::{
     changes::{
         self,
         store::ConfirmedChange,
-        updater::{Failure, Failures},
+        updater::{Failure, Failures, LikelyCause},
         watched,
     },
     context::ExecutorContext,
@@ -76,17 +75,20 @@ pub(super) async fn report_late_failure(
     let mut found = Vec::new();
     for (newer, confirmed) in all.iter().enumerate().map(|(index, own)| (&all[..index], own)) {
         let ConfirmedChange { change, at, record, .. } = confirmed;
-        let is_edited = |file: &String| {
-            fs::metadata(file)
-                .ok()
-                .and_then(|file| Timestamp::from_second(file.ctime()).ok())
-                .is_some_and(|changed| changed > *at)
-        };
         let of_service = |(name, text): (String, String)| {
-            let is_like_failed_check = units.get(&name).is_some_and(|unit| {
-                has_failed_by_itself(unit, &events, *at) && !unit.config_files.iter().any(is_edited)
+            let unit = units.get(&name);
+            let edited = unit.and_then(|unit| {
+                find_edited_file(&context.layout.path_under_root("etc"), unit, *at)
             });
-            (name, Failure { text, is_like_failed_check })
+            let cause = match &edited {
+                Some(_) => LikelyCause::Configuration,
+                None if unit.is_some_and(|unit| has_failed_by_itself(unit, &events, *at)) => {
+                    LikelyCause::Update
+                }
+                None => LikelyCause::Unknown,
+            };
+            let edited = edited.map(|file| format!(", and {file} was edited after the update"));
+            (name, Failure { text: text + &edited.unwrap_or_default(), cause })
         };
         // An engine that does not answer is not the fault of an image.
         let mut failures = or_dbus_failed_error(
@@ -137,7 +139,7 @@ pub(crate) async fn find_owner(
                 .iter()
                 .find(|text| text.starts_with(name))
                 .map_or(name.clone(), ToString::to_string);
-            (name.clone(), Failure { text, is_like_failed_check: true })
+            (name.clone(), Failure { text, cause: LikelyCause::Update })
         };
         let mut failures: Failures = report.missing.iter().map(describe).collect();
         // These quote what the workload has printed.
@@ -177,16 +179,13 @@ async fn charge(
         )
     } else {
         let names: Vec<String> = failures.keys().cloned().collect();
-        let found = attribute_failures_to_packages(context, &change.id, &names, &record.units)
+        let found = Attribution::find(context, &change.id, &names, &record.units)
             .await
             .map_err(|error| Error::failed(&error))?;
-        failures.retain(|name, _| found.changed_units.contains(name));
-        let (suspects, ties): (_, Vec<_>) = found.suspects.into_iter().unzip();
-        (
-            suspects,
-            ties.into_iter().next(),
-            plans::load_stored_plan(&context.layout, &change.id).ok(),
-        )
+        let changed = found.changed_units();
+        failures.retain(|name, _| changed.contains(name));
+        let (suspects, ties): (_, Vec<_>) = found.direct_suspects(&[]).into_iter().unzip();
+        (suspects, ties.into_iter().next(), Some(found.plan))
     };
     let names: Vec<String> = failures.keys().cloned().collect();
     watched::note_failing(context, change, &names)?;
@@ -194,7 +193,8 @@ async fn charge(
         return Ok(None);
     }
     let may_roll_back =
-        change.converts.is_none() && failures.values().all(|own| own.is_like_failed_check);
+        change.converts.is_none() && failures.values().all(|own| own.cause == LikelyCause::Update);
+    let is_edited = failures.values().all(|own| own.cause == LikelyCause::Configuration);
     let texts: Vec<String> = failures.into_values().map(|own| own.text).chain(tie).collect();
     let reason = shorten_failure_reason(&texts.join("; ").into());
     let entry =
@@ -203,6 +203,7 @@ async fn charge(
         entry: QuarantineEntry { plan: Some(change.id.clone()), ..entry },
         since: clock::wall_clock_now(),
         may_roll_back,
+        is_edited,
         change: change.kind.is_contained().then(|| Box::new(change.clone())),
         converts: change.converts.clone(),
     };

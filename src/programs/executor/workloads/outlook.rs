@@ -16,7 +16,7 @@ use lockkeeper_workloads::{
     supervisor::SUPERVISOR_UNIT_NAME as SUPERVISOR_UNIT,
 };
 
-use super::{checks, record::add_main_processes, supervisor, users};
+use super::{checks, record::add_processes, supervisor, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     container_images::survey::describe_image_upkeep,
@@ -73,7 +73,7 @@ pub(crate) async fn predict_own_workloads_after_reboot(
     }
     let mut record =
         WorkloadRecord::new(boot::boot_id()?, clock::wall_clock_now(), &boot.units, &found.running);
-    add_main_processes(&mut record, &boot.units);
+    add_processes(context, &mut record, &boot.units);
     let record = context
         .apply_restore_exemptions(
             record.without_workloads_matching(&context.ignore).with_starters(&boot),

@@ -1,11 +1,12 @@
 //! The `Record` method: stores which units and containers are running before an update, so that
 //! they can be restored and verified afterwards.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::error::format_error_chain;
 use lockkeeper_host::{clock, processes, state_file};
+use lockkeeper_stale::in_use::list_files_used_by_services;
 use lockkeeper_workloads::{
     boot::BootDependencyGraph,
     check,
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub(crate) use super::users::StepAfterRecordRefresh;
-use super::{checks, record_file, stopped_since_record, users};
+use super::{checks, edited_config::find_edited_file, record_file, stopped_since_record, users};
 use crate::{
     baseline::{self, NetworkBaselinePurpose},
     context::{ExecutorContext, RestoreProgress},
@@ -161,15 +162,20 @@ async fn scan_running_workloads(
     let boot_id = context.systemd.current_boot_id().await?.0;
     let mut record =
         WorkloadRecord::new(boot_id, clock::wall_clock_now(), &boot.units, &found.running);
-    add_main_processes(&mut record, &boot.units);
+    add_processes(context, &mut record, &boot.units);
     Ok((record.with_starters(&boot).with_stopped_containers(found.stopped), boot))
 }
 
-/// Notes the main process of each service, and its program.
-pub(super) fn add_main_processes(record: &mut WorkloadRecord, units: &Units) {
+/// Notes the main process of each service, the files that it has loaded, and whether it has read its configuration.
+pub(super) fn add_processes(context: &ExecutorContext, record: &mut WorkloadRecord, units: &Units) {
+    let mut loaded = list_files_used_by_services(Path::new("/proc")).unwrap_or_default();
+    let etc = context.layout.path_under_root("etc");
     for unit in &mut record.units {
-        let pid = units.get(&unit.name).map(|now| now.main_pid).filter(|pid| *pid != 0);
-        (unit.program, unit.main_pid) = (pid.and_then(processes::executable_path), pid);
+        let Some(now) = units.get(&unit.name).filter(|now| now.main_pid != 0) else { continue };
+        (unit.program, unit.main_pid) =
+            (processes::executable_path(now.main_pid), Some(now.main_pid));
+        unit.loaded = loaded.remove(&unit.name).unwrap_or_default();
+        unit.edited = now.since.and_then(|since| find_edited_file(&etc, now, since));
     }
 }
 

@@ -40,6 +40,7 @@ async fn restart(context: &ExecutorContext, record: &WorkloadRecord) -> Result<(
                 context,
                 std::slice::from_ref(unit),
                 StaleRestartMode::Auto,
+                "whose sockets were replaced",
             )
             .await?;
         } else if let Some(client) = snapshot.clients.get(&own.engine) {

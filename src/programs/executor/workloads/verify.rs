@@ -1,6 +1,9 @@
 //! Checks that the node's workloads and health checks are as healthy as before the update.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lockkeeper_containers as containers;
 use lockkeeper_core::{
@@ -28,8 +31,12 @@ use lockkeeper_workloads::{
 use tracing::warn;
 
 use super::{
-    attribution::SuspectPackageCache, checks, observe::observe_with_stop_reasons, record_file,
-    restore::workloads_to_start, users,
+    attribution::{Attribution, SuspectPackageCache},
+    checks,
+    observe::observe_with_stop_reasons,
+    record_file,
+    restore::workloads_to_start,
+    users,
 };
 use crate::{
     baseline::{self, BaselineReport, BaselineViolation},
@@ -121,10 +128,12 @@ pub(crate) async fn verify_workloads_and_health_checks(
     plan: Option<&PlanId>,
 ) -> Result<(HealthReport, Vec<BaselineViolation>), WorkloadError> {
     let record = record_file::load_workload_record(context)?;
+    let mut edited = BTreeMap::new();
     let (mut all, baseline, known) = if let Some(record) = record {
         let record = context.apply_restore_exemptions(record).await;
         let all = verify_system_and_user_workloads(context, &record).await?;
         let baseline = baseline::check_network_baseline(context, &record, &all.running, plan).await;
+        edited.extend(record.units.into_iter().filter_map(|unit| Some((unit.name, unit.edited?))));
         (all, baseline, record.checks)
     } else {
         warn!(
@@ -135,6 +144,12 @@ pub(crate) async fn verify_workloads_and_health_checks(
         let all = WorkloadHealth { restarts, awaited, ..WorkloadHealth::default() };
         (all, BaselineReport::default(), Vec::new())
     };
+    let owners = baseline
+        .violations
+        .iter()
+        .map(|violation| violation.fact.owning_workload().map(str::to_owned));
+    let mut workloads: Option<BTreeSet<String>> =
+        owners.chain(all.missing.iter().cloned().map(Some)).collect();
     all.missing.extend(baseline.violations.iter().map(|violation| violation.fact.name()));
     all.failing.extend(baseline.violations.iter().map(|violation| violation.text.clone()));
     all.failing.extend(baseline.problems);
@@ -145,6 +160,9 @@ pub(crate) async fn verify_workloads_and_health_checks(
     if let Some(before) = before {
         let restarted =
             find_newly_restarted_workloads(&before, &all.restarts, &all.ignored_restarts);
+        if let Some(workloads) = &mut workloads {
+            workloads.extend(restarted.iter().map(|(name, _)| name.clone()));
+        }
         all.missing.extend(restarted.iter().map(|(name, _)| name.clone()));
         all.failing.extend(restarted.into_iter().map(|(_, sentence)| sentence));
     }
@@ -162,9 +180,15 @@ pub(crate) async fn verify_workloads_and_health_checks(
         ..HealthReport::default()
     };
     append_journal_errors_to_failures(context, &mut report).await;
-    for (owner, clause) in &baseline.port_holders {
+    report.details.workloads = workloads.unwrap_or_default();
+    edited.retain(|name, _| report.details.workloads.contains(name));
+    report.details.edited = edited.keys().cloned().collect();
+    let edited = edited
+        .into_iter()
+        .map(|(name, file)| (name, format!("{file} was edited after its last start")));
+    for (owner, clause) in baseline.port_holders.into_iter().chain(edited) {
         if let Some(text) =
-            report.failing.iter_mut().find(|text| is_message_about_workload(text, owner))
+            report.failing.iter_mut().find(|text| is_message_about_workload(text, &owner))
         {
             *text = text.clone().and(format!("; {clause}"));
         }
@@ -190,13 +214,25 @@ pub(crate) async fn attribute_failures_to_packages(
         BaselineFact::ContainerStart { engine } => Some(format!("a new container ({engine})")),
         fact => fact.owning_workload().map(Into::into),
     }));
-    for (source, message) in cache.get(context, plan, &affected).await.suspects.clone() {
-        report.suspects.push(source);
-        report.suspect_packages.push(message);
+    let found = cache.get(context, plan, &affected).await;
+    let changed = found.map(Attribution::changed_units).unwrap_or_default();
+    if let Some(found) = found {
+        (report.suspects, report.suspect_packages) =
+            found.direct_suspects(&report.failing).into_iter().unzip();
+        report.details.dependencies = found.used.upgraded_dependencies(&found.plan);
     }
-    let changed = &cache.get(context, plan, &affected).await.changed_units;
+    // What runs a user's workload is unknown, and a container depends only on its engine.
+    let is_changed = |name: &&String| {
+        let is_tied = if name.starts_with("container ") {
+            !report.suspects.is_empty()
+        } else {
+            name.contains(' ')
+        };
+        found.is_none() || is_tied || changed.contains(*name)
+    };
+    report.details.changed = report.details.workloads.iter().filter(is_changed).cloned().collect();
     let mut errors = Vec::new();
-    for unit in report.missing_units().filter(|unit| changed.contains(unit)) {
+    for unit in report.missing_units().filter(|unit| changed.contains(*unit)) {
         errors.push((unit.clone(), last_journal_error_of_unit(context, unit).await));
     }
     let lasting = violations.iter().filter(|violation| !violation.may_come_late);

@@ -2,7 +2,7 @@
 
 use lockkeeper_core::packages::plan::PackageChange;
 use lockkeeper_host::{command::HostCommand, layout::SystemPathLayout};
-use lockkeeper_packages::{TransactionRefusal, durable, rollback_plan::RestoreMethod};
+use lockkeeper_packages::{TransactionRefusal, durable, quarantine, rollback_plan::RestoreMethod};
 
 use super::prepared::PreparedRollback;
 use crate::{
@@ -88,12 +88,38 @@ fn describe_unrestored_package(now: &DpkgPackage, version: Option<&str>) -> Opti
     (Some(now.version.as_str()) != version).then(|| format!("{} is at {}", now.name, now.version))
 }
 
+/// If the script of a `blamed` package fails in its old version too, no rollback could do better. It then counts
+/// as installed, and so do the packages that only wait for it.
+fn excuse_unconfigurable(
+    installed: &mut [DpkgPackage],
+    blamed: &[String],
+    broken_before: &[String],
+) {
+    let has_failed = |package: &&DpkgPackage| {
+        package.status == "half-configured" && !broken_before.contains(&package.describe_state())
+    };
+    let mut failed = installed.iter().filter(has_failed).peekable();
+    if failed.peek().is_some() && failed.all(|package| blamed.contains(&package.name)) {
+        for package in installed
+            .iter_mut()
+            .filter(|package| package.is_broken() && package.status != "half-installed")
+        {
+            "installed".clone_into(&mut package.status);
+        }
+    }
+}
+
 /// Describes each way in which the packages still differ from their state before the plan.
 pub(super) async fn find_differences_after_rollback(
     layout: &SystemPathLayout,
     ready: &PreparedRollback,
 ) -> Result<Vec<String>, AptError> {
-    let installed = installed::query_dpkg_packages(layout).await?;
+    let mut installed = installed::query_dpkg_packages(layout).await?;
+    excuse_unconfigurable(
+        &mut installed,
+        &quarantine::load_blamed_packages(layout, &ready.plan.id)?,
+        &ready.rollback_plan.broken,
+    );
     let unsaved = &ready.retained.unsaved;
     let mut differences = Vec::new();
     if !unsaved.is_empty() {

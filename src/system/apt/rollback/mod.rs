@@ -103,13 +103,30 @@ pub async fn run_rollback(
         problems.unwrap_or_else(|error| vec![format_error_chain(&error)]),
     ]
     .concat();
-    if problems.is_empty() {
-        files.discard_copies();
-        return Ok(TransactionOutcome::Complete);
-    }
     let errors = log_errors::summarize_apt_log_errors(&ready.log.read_attempt_or_empty());
     let errors = if errors.is_empty() { errors } else { format!(" ({errors})") };
+    if problems.is_empty() {
+        files.discard_copies();
+        note_unconfigured_packages(layout, ready, &errors).await?;
+        return Ok(TransactionOutcome::Complete);
+    }
     Ok(TransactionOutcome::Failed { reason: format!("{}{errors}", problems.join("; ")) })
+}
+
+/// Makes it the first note of a complete rollback if a package's script fails in its old version too.
+async fn note_unconfigured_packages(
+    layout: &SystemPathLayout,
+    ready: &PreparedRollback,
+    errors: &str,
+) -> Result<(), AptError> {
+    let mut broken = installed::describe_broken(&installed::query_dpkg_packages(layout).await?);
+    broken.retain(|text| !ready.rollback_plan.broken.contains(text));
+    if broken.is_empty() {
+        return Ok(());
+    }
+    let note = format!("the old version fails too: {}{errors}", broken.join(", "));
+    let notes = [vec![note], plans::rollback_notes(layout, &ready.plan.id)].concat();
+    plans::set_rollback_notes(layout, &ready.plan.id, &notes)
 }
 
 /// Returns a sentence for each way in which the system still differs from its state before the plan.

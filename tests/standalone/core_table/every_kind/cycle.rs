@@ -176,6 +176,7 @@ fn late_failure(change: &Change, may_roll_back: bool) -> Box<LateFailure> {
         entry: entry_of(change),
         since: wall(NIGHT),
         may_roll_back,
+        is_edited: false,
         change: own,
         converts: change.converts.clone(),
     })

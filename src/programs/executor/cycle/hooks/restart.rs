@@ -79,5 +79,6 @@ async fn find_replaced_file_in_use(
     let files = tokio::task::spawn_blocking(|| list_files_used_by_services(Path::new("/proc")))
         .await?
         .map_err(|error| format!("cannot inspect the running services: {error}"))?;
+    let files = files.into_values().flatten().collect();
     Ok(RunningServices { units, files }.find_file_causing_restart(&replaced).map(str::to_owned))
 }

@@ -1,0 +1,46 @@
+//! Says with each check what the services would do to the next update.
+
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    glob::matches_any_glob,
+    packages::plan::Plan,
+};
+use lockkeeper_host::clock;
+use lockkeeper_workloads::{
+    record::{Units, WorkloadRecord},
+    running_jobs::endless_start_verdicts,
+    suspect_packages::FileRole,
+};
+
+use super::{attribution::find_files_and_owners, record::add_processes};
+use crate::{context::ExecutorContext, error::WorkloadError};
+
+/// Reports the services that may never finish starting, and those that `plan` restarts with a configuration
+/// that they have not read yet.
+pub(crate) async fn find_forewarnings(
+    context: &ExecutorContext,
+    plan: Option<&Plan>,
+) -> Result<Vec<Verdict>, WorkloadError> {
+    let (systemd, now) = (&context.systemd, clock::wall_clock_now());
+    let mut units: Units = if plan.is_some() {
+        systemd.workload_units().await?
+    } else {
+        systemd.transitioning_units().await?
+    };
+    units.retain(|name, _| !matches_any_glob(&context.ignore, name));
+    let mut verdicts: Vec<Verdict> = endless_start_verdicts(&units, now).collect();
+    let Some(plan) = plan else { return Ok(verdicts) };
+    let mut record = WorkloadRecord::new(String::new(), now, &units, &[]);
+    add_processes(context, &mut record, &units);
+    let edited =
+        || record.units.iter().filter_map(|unit| Some((&unit.name, unit.edited.as_ref()?)));
+    let names: Vec<String> = edited().map(|(name, _)| name.clone()).collect();
+    let restarted = find_files_and_owners(context, &names, &record.units)
+        .await?
+        .units_changed_by(plan, FileRole::Library);
+    verdicts.extend(edited().filter(|(name, _)| restarted.contains(*name)).map(|(name, file)| {
+        let text = format!("the next update restarts {name}, whose configuration file {file} is newer than its process");
+        Verdict::new(VerdictCode::StaleRestart, text)
+    }));
+    Ok(verdicts)
+}
