@@ -7,7 +7,7 @@ use std::rc::Rc;
 use lockkeeper_core::{
     cycle::{
         effect::{Effect, EffectId},
-        state::{Job, Phase, PhaseEffectStatus, PreparationTask, State},
+        state::{Job, NextAttempt, Phase, PhaseEffectStatus, PreparationTask, State},
         verdict::{Verdict, VerdictCode},
     },
     lock::semaphore::GroupHalt,
@@ -135,6 +135,9 @@ pub fn normalize_state(
     if state.phase.job_holding_slot().is_none() {
         state.changes.postponed.clear();
     }
+    // The wall clock stands still, so no window would ever follow.
+    state.next_attempt =
+        NextAttempt { cleared: state.next_attempt.cleared.take(), ..NextAttempt::default() };
     state.aborted_cycles = 0;
     state.hold_off = state.hold_off.take().filter(|hold_off| hold_off.until > now);
     if let Some(hold_off) = &mut state.hold_off {

@@ -402,7 +402,7 @@ impl Agent {
                 effect,
                 &self.settings,
                 &self.store,
-                &self.state,
+                (&self.state, &self.policy),
                 self.history.pending(),
             );
         }

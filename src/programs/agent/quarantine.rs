@@ -25,7 +25,7 @@ const CHECKS_BETWEEN_SWEEPS: u64 = 24;
 pub(super) fn describe(snapshot: &AgentSnapshot, stored: Option<Quarantine>) -> QuarantineDoc {
     let mut memory = snapshot.state.quarantine.clone();
     let Some(stored) = stored else {
-        return QuarantineDoc { local: memory.effective().entries, ..QuarantineDoc::default() };
+        return QuarantineDoc { local: memory.all().entries, ..QuarantineDoc::default() };
     };
     memory.observe_store(stored.clone(), &snapshot.node);
     QuarantineDoc { local: memory.local.entries, ..QuarantineDoc::from(stored) }

@@ -469,7 +469,7 @@ impl ControlMethods for AgentCallContext {
         let response = executor.list_denied_updates().await.map_err(error_to_dbus)?;
         let denials = response.parse().map_err(|e| dbus_failure(e.to_string()))?;
         let by = self.caller_user_name().await;
-        let known = self.snapshots.borrow().state.quarantine.effective();
+        let known = self.snapshots.borrow().state.quarantine.all();
         let lift = denials.find_denials_or_quarantined(&plans, &known, name);
         let lift = DenialsToLift { by, ..lift.map_err(|e| dbus_failure(e.to_string()))? };
         if !lift.quarantined.is_empty() {

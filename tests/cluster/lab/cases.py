@@ -83,7 +83,8 @@ class Cases:
         def ended() -> dict | None:
             state = node.state()
             phase = state["phase"]
-            assert "failed after the rollback" not in phase.get("reason", ""), phase["reason"]
+            reason = phase.get("reason", "")
+            assert "failed after the rollback" not in reason and "the old version fails too" not in reason, reason
             return state if phase["is"] == "steady" and state.get("last") != before.get("last") else None
 
         state = until("the cycle ends", ended, timeout, 0.3, lambda: node.state()["phase"])

@@ -73,10 +73,9 @@ def not_the_update(lab: Lab, node: Node) -> None:
     until("the update is found innocent", lambda: said in (lab.etcd.slots().get("halt") or {}).get("reason", ""), 150)
     assert on(node, "1.0", PACKAGES)
     before.assert_restored()
-    # After this check, the next one is an hour away.
-    node.look()
-    doc = json.loads(node.rebootctl("accept", "--json").stdout)
-    assert doc["resumed"] == ["default"], doc
+    until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 60)
+    assert "nothing is quarantined" in node.rebootctl("quarantine").stdout
+    node.rebootctl("resume")
     # The shop did not run this time, so nobody misses it.
     until("the update is installed after all", lambda: on(node, "2.0", PACKAGES), 120)
     until("the slot is given back", lambda: not lab.etcd.slots()["holders"], 60)

@@ -2,7 +2,6 @@
 with nothing half-installed, and says why. When the trouble is over, it goes on by itself.
 """
 
-import json
 
 from lab import machine_state
 from lab.fleet import CONFIG, Lab, on
@@ -77,7 +76,7 @@ class Case:
         self.clean()
 
     def rolled_back(self) -> str:
-        """Waits until the node has undone the update and denied it; what it says of it. The group goes on then."""
+        """Waits until the node has undone the update and halted its group; what it says of it."""
 
         def done() -> bool:
             last = self.node.status()["last_cycle"]
@@ -87,10 +86,6 @@ class Case:
         self.unchanged()
         [lock, *_] = self.node.status()["locks"]
         assert lock["halt"], lock
-        self.node.rebootctl("resume")
-        self.check()
-        also = json.dumps(self.node.status())
-        assert "denied" in also, also
         return lock["halt"]["reason"]
 
     def left_out(self) -> str:
@@ -300,7 +295,7 @@ def locked(case: Case) -> None:
 
 
 def full_at_unpack(case: Case) -> None:
-    """The file system that a package is unpacked to runs full: undone, and denied."""
+    """The file system that a package is unpacked to runs full: undone, and installed once there is room."""
     place = "/usr/share/lab-b"
     case.node.script(f"cp -a {place} /run/lab-b; mount -t tmpfs -o size=300k tmpfs {place}; cp -a /run/lab-b/. {place}/")
     before = machine_state.capture(case.node)
@@ -310,8 +305,7 @@ def full_at_unpack(case: Case) -> None:
     before.assert_restored()
     assert "No space left on device" in reason, reason
     case.node.script(f"umount {place}")
-    case.number += 1
-    case.offer()
+    case.node.rebootctl("resume")
     case.updated()
 
 

@@ -5,10 +5,11 @@ use lockkeeper_core::{
         blocker::{BlockerProbeResult, CycleBlockerKind},
         effect::{Effect, EffectId},
         event::{EffectOutcome, Event, RecheckHint},
+        gate,
         pending_changes::FoundChanges,
     },
     health::Evidence,
-    lock::semaphore::SemaphoreRefusal,
+    lock::semaphore::{GroupHalt, SemaphoreRefusal},
 };
 use support::builders::SELECTION_RULES_ID;
 
@@ -72,6 +73,9 @@ impl World {
                 Some(EffectOutcome::LeftQueue { held })
             }
             Effect::Release => {
+                if gate::ends_own_halt(&self.nodes[n].agent.state, self.policy(setup, n)) {
+                    self.slots = self.slots.retain_halts(GroupHalt::is_by_administrator);
+                }
                 if self.holds_slot(n) {
                     self.slots = self.slots.without_holder(&node_name(n));
                 }

@@ -200,7 +200,7 @@ fn the_new_images_return_only_if_they_were_healthy_and_the_old_ones_are_not() {
             let Phase::Failed { reason, .. } = &agent.state.phase else { panic!("not failed") };
             assert_eq!(
                 reason,
-                "the probe fails; failed after the rollback: the data is too new; returned to the new container images: they were healthy"
+                "the probe fails; the old version fails too: the data is too new; returned to the new container images: they were healthy"
             );
             assert_eq!(agent.answer(EffectOutcome::Halted), "check");
         }

@@ -73,6 +73,7 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("plan 0 quarantined", Event::QuarantineRead(quarantine::of_plan(0))),
         ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
         ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
+        ("service stopped", Event::ServicesStopped(["web.service".to_owned()].into())),
         ("images pulled", pulled(&["shop"])),
         ("old code unknown", Event::OldCode(None)),
         ("names matched", Event::NamesMatched(NamedPackages::default())),
@@ -105,11 +106,12 @@ pub fn checked(plan: Option<Plan>, reboot: Evidence) -> EffectOutcome {
 /// Returns every effect outcome, with its column name.
 pub fn outcomes() -> Vec<(&'static str, EffectOutcome)> {
     let text = |text: &str| text.to_owned();
-    let unhealthy = HealthReport {
+    let mut unhealthy = HealthReport {
         failing: vec![text("web.service is failed").into()],
         missing: vec![text("web.service")],
         ..HealthReport::default()
     };
+    unhealthy.details.workloads.insert(text("web.service"));
     let awaited = || {
         vec![StartingWorkload {
             text: text("db.service is activating (start)"),

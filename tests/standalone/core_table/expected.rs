@@ -156,8 +156,8 @@ const EXPECTED_STEPS: &[(&str, &str, &str, &[&str])] = &[
     ("returning, failed ten times", "failed", "returning", &[]),
     ("releasing, done", "failed", "releasing", &[]),
     ("releasing, done", "released", "steady", &[]),
-    // A workload that is still missing after a rollback and a reboot was not broken by the update.
-    ("undone, the same missing for ten minutes", "verified: failing", "failed", &["halt"]),
+    // A workload that is still missing after a rollback was not broken by the update.
+    ("undone, the same missing for ten minutes", "verified: failing", "confirming", &["confirm"]),
     // An admin accepts the machine's current state despite its failures.
     ("failed, not healthy, group halted", "accept", "confirming", &["confirm"]),
     ("undone, not healthy for ten minutes", "accept", "confirming", &["confirm"]),

@@ -54,7 +54,14 @@ fn with_quarantine_written(state: &State) -> State {
 
 fn report_with_failed_units(names: &[String]) -> HealthReport {
     let failing = names.iter().map(|name| format!("{name} is failed (exit-code)").into()).collect();
-    HealthReport { failing, missing: names.to_vec(), ..HealthReport::default() }
+    let mut report = HealthReport { failing, missing: names.to_vec(), ..HealthReport::default() };
+    report.details.workloads.extend(names.iter().cloned());
+    report
+}
+
+fn changed_by_update(mut report: HealthReport) -> HealthReport {
+    report.details.changed.clone_from(&report.details.workloads);
+    report
 }
 
 fn rolling_back_state(report: HealthReport) -> State {
@@ -99,26 +106,42 @@ fn failure_reason(state: &State) -> &str {
 }
 
 #[test]
-fn update_is_ruled_out_only_if_an_unrelated_failure_survives_exact_rollback_and_reboot() {
-    let shop = || report_with_failed_units(&["shop.service".to_owned()]);
-    let linked_to_update =
-        HealthReport { suspect_packages: vec!["shop 2 has /usr/bin/shop".to_owned()], ..shop() };
-    let mut with_hook = shop();
+fn update_is_cleared_only_if_the_same_unchanged_workloads_fail_with_the_old_versions() {
+    let failed = |names: &[&str]| {
+        report_with_failed_units(
+            &names.iter().map(|name| format!("{name}.service")).collect::<Vec<_>>(),
+        )
+    };
+    let shop = || failed(&["shop"]);
+    let (mut with_hook, mut edited, mut check) = (shop(), changed_by_update(shop()), shop());
     with_hook.failing.push("a hook failed".into());
-    for (case, first, notes, reboots, cleared) in [
-        ("the same after a reboot", shop(), None, true, true),
-        ("no reboot", shop(), None, false, false),
-        ("the update has the program", linked_to_update, None, true, false),
-        ("the rollback left a file", shop(), Some("/etc/shop.conf stays"), true, false),
-        ("more failed with the update", with_hook, None, true, false),
-        ("another unit", report_with_failed_units(&["web.service".to_owned()]), None, true, false),
+    edited.details.edited.clone_from(&edited.details.workloads);
+    check.details.workloads.clear();
+    for (case, reports, notes, reboots, cleared) in [
+        ("the same after a reboot", [shop(), shop()], None, true, true),
+        ("no reboot", [shop(), shop()], None, false, true),
+        ("the rollback left a file", [shop(), shop()], Some("/etc/shop.conf stays"), true, true),
+        ("the update has the program", [changed_by_update(shop()), shop()], None, true, false),
+        ("and its configuration was edited", [edited, shop()], None, false, true),
+        ("more failed with the update", [with_hook, shop()], None, true, false),
+        ("another unit", [failed(&["web"]), shop()], None, true, false),
+        ("one more after the rollback", [shop(), failed(&["db", "shop"])], None, true, false),
+        ("only a check", [check.clone(), check], None, true, false),
     ] {
-        let state = fail_update_and_rollback([first, shop()], notes, reboots);
-        let reason = failure_reason(&state);
-        assert_eq!(state.denied.is_empty(), cleared, "{case}: {reason}");
+        let state = fail_update_and_rollback(reports, notes, reboots);
         assert_eq!(
-            reason.contains("not the cause") || reason.contains("reboot"),
-            cleared,
+            (state.denied.is_empty(), state.quarantine.all().is_empty()),
+            (cleared, cleared),
+            "{case}"
+        );
+        let reason = if cleared {
+            &*state.rollback_notes.as_ref().unwrap().text
+        } else {
+            failure_reason(&state)
+        };
+        assert!(
+            reason.contains("he old version fails too")
+                && reason.contains("not the cause") == cleared,
             "{case}: {reason}"
         );
     }
@@ -134,7 +157,11 @@ fn finish_check_that_offers_the_plan(state: &mut State) {
 
 /// Ends a cycle that is in the phase `Confirming`, and returns the node's verdict.
 fn verdict_after_release(mut state: State) -> Verdict {
-    for outcome in [EffectOutcome::Confirmed, EffectOutcome::Undrained, EffectOutcome::Released] {
+    state = with_quarantine_written(&complete_effect(&state, EffectOutcome::Confirmed));
+    if matches!(state.phase, Phase::Failed { .. }) {
+        state = complete_effect(&state, EffectOutcome::Halted);
+    }
+    for outcome in [EffectOutcome::Undrained, EffectOutcome::Released] {
         state = with_quarantine_written(&complete_effect(&state, outcome));
     }
     explain_agent_state(&state, &policy("web-1"), state.entered).verdict
@@ -145,12 +172,12 @@ fn node_is_not_up_to_date_after_its_update_was_rolled_back() {
     let shop = || report_with_failed_units(&["shop.service".to_owned()]);
     // `accept` is the value of `--allow`, or `None` if the node becomes healthy instead.
     for (case, is_ruled_out, accept, expected) in [
-        ("ruled out as the cause, then accepted", true, Some(false), "checking"),
-        ("ruled out as the cause, then repaired", true, None, "checking"),
+        ("ruled out as the cause", true, None, "checking"),
         ("accepted with --allow", false, Some(true), "checking"),
         ("accepted", false, Some(false), "checking"),
     ] {
-        let mut state = fail_update_and_rollback([shop(), shop()], None, is_ruled_out);
+        let first = if is_ruled_out { shop() } else { changed_by_update(shop()) };
+        let mut state = fail_update_and_rollback([first, shop()], None, false);
         let at = after_verify_timeout(&state);
         finish_check_that_offers_the_plan(&mut state);
         state = if let Some(allow) = accept {
@@ -184,9 +211,9 @@ fn failure_reason_stays_short_and_keeps_the_error_when_many_units_fail() {
         EffectOutcome::RollbackFailed(("a 1 is unpacked; ".repeat(500) + "log: undo.log").into()),
     );
     assert!(failure_reason(&rollback_failed).ends_with("log: undo.log"));
-    let again = fail_update_and_rollback([report.clone(), report], None, false);
+    let again = fail_update_and_rollback([changed_by_update(report.clone()), report], None, false);
     assert!(
-        failure_reason(&again).ends_with("; failed after the rollback: the same failure"),
+        failure_reason(&again).ends_with("; the old version fails too: the same failure"),
         "{}",
         failure_reason(&again)
     );

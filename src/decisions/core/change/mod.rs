@@ -216,6 +216,18 @@ impl Change {
         self.release_version().into_iter().chain(items).collect()
     }
 
+    /// Returns each name that the change's versions may have in the quarantine.
+    pub(crate) fn spellings(&self) -> impl Iterator<Item = NamedVersion> {
+        self.release_version()
+            .into_iter()
+            .chain(self.installed_items().flat_map(ChangeItem::spellings))
+    }
+
+    /// Returns whether some of its items can be installed without the others.
+    pub(crate) fn is_divisible(&self) -> bool {
+        self.kind == ChangeKind::Packages && self.release.is_none()
+    }
+
     /// Lists every new version as kept back for the reason `why`.
     #[must_use]
     pub fn kept_back(&self, why: &KeepBackReason) -> Vec<KeptBackPackage> {

@@ -72,7 +72,8 @@ pub enum Effect {
     Confirm(Option<PlanId>),
     /// Run the hooks that put the node back into service, if the node was drained.
     Undrain,
-    /// Publish the "in service" status and release the lock slot.
+    /// Publish the "in service" status, [end the halt](super::gate::ends_own_halt) if its cause has ended,
+    /// and release the lock slot.
     Release,
     /// Halt the lock group, so that no other node starts an update.
     Halt(GroupHalt),

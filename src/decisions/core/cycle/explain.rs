@@ -219,17 +219,22 @@ fn describe_way_out_of_failure(
         return "it is about to be rolled back".to_owned();
     }
     let group = if halted { "is halted" } else { "is being halted" };
-    let advice = match gate::failed_plan_to_roll_back(state) {
-        _ if cause == FailureCause::Reboot => {
-            "reboot this machine with `systemctl reboot`, and run `rebootctl resume`"
-        }
-        Some(_) if job.converts.is_none() => &format!(
-            "repair this machine {ROLLBACK_OFFER}, then run `rebootctl resume`; or run `rebootctl accept` to keep it as it is"
-        ),
-        _ => {
-            "repair this machine and run `rebootctl resume`, or run `rebootctl accept` to keep it as it is"
-        }
+    let repair = match gate::failed_plan_to_roll_back(state) {
+        _ if cause == FailureCause::Reboot => "reboot this machine with `systemctl reboot`",
+        Some(_) if job.converts.is_none() => &format!("repair this machine {ROLLBACK_OFFER}"),
+        _ => "repair this machine",
     };
+    let then = if gate::is_halt_temporary(job, policy) {
+        "and the updates go on by themselves"
+    } else {
+        "then run `rebootctl resume`"
+    };
+    let accept = if cause == FailureCause::Reboot {
+        ""
+    } else {
+        "; or run `rebootctl accept` to keep it as it is"
+    };
+    let advice = format!("{repair}, {then}{accept}");
     let converts = job.converts.as_ref().filter(|_| job.rollback_result.is_none());
     let converts = converts.map(|step| format!("{step}, so it is not rolled back; "));
     format!("{}{SLOT_IS_KEPT} and the group {group} ({advice})", converts.unwrap_or_default())

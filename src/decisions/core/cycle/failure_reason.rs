@@ -47,6 +47,12 @@ pub fn shows_machine_fault(text: &str) -> bool {
     MACHINE_CAUSED_ERROR_MESSAGES.iter().any(|message| text.contains(message))
 }
 
+/// Returns whether dpkg says in `text` that a `prerm` script has failed. It gives up only if the scripts of both
+/// versions fail.
+pub(crate) fn shows_failed_prerm(text: &str) -> bool {
+    text.contains("pre-removal script") || text.contains("prerm maintainer script")
+}
+
 /// Returns `reason` as a single line of at most [`MAX_FAILURE_REASON_BYTES`].
 #[must_use]
 pub fn shorten_failure_reason(reason: &Reason) -> Reason {

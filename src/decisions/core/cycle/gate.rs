@@ -256,6 +256,25 @@ pub fn is_no_group_halted(state: &State) -> bool {
     views.is_some_and(|views| views.values().all(|view| view.slots.halt.is_none()))
 }
 
+/// Returns whether a halt for the failure of `job` ends once the machine is back in service.
+pub(crate) fn is_halt_temporary(job: &Job, policy: &Policy) -> bool {
+    match (&job.blame, &job.rollback_result) {
+        // Its caller would go on to the next machine.
+        _ if job.run_command_caller().is_some() => false,
+        _ if job.is_cleared || job.is_rollback() => policy.continues_after_rollback,
+        (Some(blame), _) => blame.is_contained,
+        (None, None) => job.plan.is_none() || policy.continues_after_rollback,
+        // Nothing keeps the other machines from what has failed here.
+        (None, Some(_)) => false,
+    }
+}
+
+/// Returns whether the machine ends its own halt before it releases its slot.
+#[must_use]
+pub fn ends_own_halt(state: &State, policy: &Policy) -> bool {
+    matches!(&state.phase, Phase::Releasing { job, .. } if job.has_halted && is_halt_temporary(job, policy))
+}
+
 /// Checks whether a cycle for `job` may start now. The error is the verdict that forbids it.
 pub fn may_begin_cycle(state: &State, policy: &Policy, now: Now, job: &Job) -> Result<(), Verdict> {
     may_stay_queued(state, policy, now, job)?;
@@ -302,6 +321,13 @@ pub fn may_stay_queued(state: &State, policy: &Policy, now: Now, job: &Job) -> R
     }
     if let Some(hold_off) = state.hold_off.as_ref().filter(|h| h.until > now.mono) {
         return Err(hold_off.why.clone());
+    }
+    let is_cleared = job.plan.is_some() && job.plan == state.next_attempt.cleared;
+    if let Some(at) = state.next_attempt.not_before.filter(|_| is_cleared && !job.immediate) {
+        let text = format!(
+            "the update was rolled back for a fault that it had not caused; it is tried again after {at:.0}, or after `rebootctl check`"
+        );
+        return Err(Verdict::new(VerdictCode::WindowClosed, text));
     }
     // A package repair may not need a reboot, so the reboot rate limit does not block it.
     if !needs_package_repair_step(state, job) {

@@ -45,10 +45,14 @@ pub struct Job {
     pub at_boot: bool,
     /// The result of rolling back the plan, once a rollback has been attempted.
     pub rollback_result: Option<RollbackResult>,
-    /// The workloads and checks that were down when the plan failed, for comparison after the
-    /// rollback. Empty if the failure could be linked to the plan.
+    /// The workloads that were down when the plan failed, for comparison after the rollback. Empty unless
+    /// they are [unchanged](super::consequence::Subject::Unchanged).
     pub missing: Vec<String>,
     pub halting: HaltPolicy,
+    /// The job has set a halt, or has tried to.
+    pub has_halted: bool,
+    /// The rollback has shown that the update was not the cause of the failure.
+    pub is_cleared: bool,
     /// Set when an administrator has accepted the machine despite failures.
     pub accepted: Option<FailureAcceptance>,
     /// The failed cycle that this job tries to recover from. The machine has been out of service
@@ -108,6 +112,10 @@ struct StoredJob {
     missing: Vec<String>,
     #[serde(default, skip_serializing_if = "is_false")]
     alone: bool,
+    #[serde(default, skip_serializing_if = "is_false")]
+    has_halted: bool,
+    #[serde(default, skip_serializing_if = "is_false")]
+    cleared: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     accepted: Option<FailureAcceptance>,
     #[serde(default, skip_serializing_if = "is_false")]
@@ -166,6 +174,8 @@ impl From<StoredJob> for Job {
             rollback_result: stored.undone,
             missing: stored.missing,
             halting: if stored.alone { HaltPolicy::IfRollbackFails } else { HaltPolicy::Always },
+            has_halted: stored.has_halted,
+            is_cleared: stored.cleared,
             accepted: stored.accepted,
             recovers_from: stored.cures,
             failed_kernel_boot: stored.failed_kernel_boot,
@@ -198,6 +208,8 @@ impl From<Job> for StoredJob {
             at_boot: job.at_boot,
             undone: job.rollback_result,
             missing: job.missing,
+            has_halted: job.has_halted,
+            cleared: job.is_cleared,
             accepted: job.accepted,
             cures: job.recovers_from,
             failed_kernel_boot: job.failed_kernel_boot,

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     packages::{kept_back::KeepBackCode, plan::PlanId},
+    quarantine::retry::Retry,
     reason::Reason,
 };
 
@@ -68,7 +69,9 @@ pub(super) fn quarantined_verdict(state: &State) -> Option<Verdict> {
     let kind =
         if waiting.iter().any(|kept| kept.security) { "a security update" } else { "an update" };
     let names = crate::text::abbreviated_list(names, MAX_NAMED_PACKAGES);
-    let text = first.why.text.after(format!("{kind} is kept back ({names}): "));
+    let retry = state.quarantine.retries.iter().find_map(Retry::describe);
+    let retry = retry.map(|retry| format!(", but {retry}")).unwrap_or_default();
+    let text = first.why.text.after(format!("{kind} is kept back ({names}){retry}: "));
     let entries = state.quarantine.entries();
     let awaited = entries
         .filter(|entry| waiting.iter().any(|kept| kept.why.quarantine.as_ref() == Some(&entry.id)));
@@ -107,7 +110,7 @@ pub(super) fn denied_plan_verdict(state: &State) -> Option<Verdict> {
         [state.preparation.offered.as_ref(), rolled_back.and_then(|last| last.plan.as_ref())];
     let ready = state.changes.available.ready.iter().map(|change| &change.id);
     plans.into_iter().flatten().chain(ready).find_map(|offered: &PlanId| {
-        let denied = state.denied.get(offered)?;
+        let denied = state.denied.get(offered).filter(|_| !state.quarantine.will_retry(offered))?;
         let id = offered.short();
         let failure = denied.reason.after(format!("{id} failed on this machine: "));
         let text = failure.and(format!(" (run `rebootctl allow {id}` to try it again)"));

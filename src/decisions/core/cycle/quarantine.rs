@@ -6,11 +6,18 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::policy::Policy;
+use super::{consequence::Attempt, policy::Policy};
 use crate::{
     change::Change,
-    packages::kept_back::{KeepBackReason, KeptBackPackage},
-    quarantine::{Quarantine, QuarantineChange, QuarantineEntry, status::QuarantineStatus},
+    packages::{
+        kept_back::{KeepBackReason, KeptBackPackage},
+        plan::PlanId,
+    },
+    quarantine::{
+        Quarantine, QuarantineChange, QuarantineEntry, QuarantinedVersion,
+        retry::{Progress, Retry, Versions},
+        status::QuarantineStatus,
+    },
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -24,14 +31,26 @@ pub struct QuarantineMemory {
     pub unwritten: Option<QuarantineChange>,
     /// The entries of which the last check has found newer versions installed.
     pub superseded: BTreeSet<String>,
+    /// The attempts to lift this machine's own entries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retries: Vec<Retry>,
 }
 
 /// Links a failed job to the entry that its failure has added to the quarantine.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Blame {
     pub entry: String,
     /// The evidence that names the suspects. `None` if the group must be halted in any case.
     pub evidence: Option<SuspectEvidence>,
+    /// The lock store has the entry, all machines obey it, and the settings let the group go on.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_contained: bool,
+    #[serde(skip_serializing_if = "Attempt::is_first")]
+    pub attempt: Attempt,
+    /// The suspects that were quarantined already, and were being tried again.
+    #[serde(skip_serializing_if = "Versions::is_empty")]
+    pub retried: Versions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -39,7 +58,7 @@ pub struct Blame {
 pub enum SuspectEvidence {
     /// dpkg has named the packages that it could not install in the running system.
     Script,
-    /// The suspects belong to what was unhealthy, or have failed in a boot.
+    /// The suspects may belong to what was unhealthy, or have failed in a boot.
     Health,
 }
 
@@ -67,16 +86,50 @@ impl QuarantineMemory {
         self.fleet.entries.iter().chain(&self.local.entries)
     }
 
-    /// Returns the entries that apply to this machine.
+    pub(crate) fn entry(&self, id: &str) -> Option<&QuarantineEntry> {
+        self.entries().find(|entry| entry.id == id)
+    }
+
+    #[must_use]
+    pub fn all(&self) -> Quarantine {
+        Quarantine { entries: self.entries().cloned().collect(), ..Quarantine::default() }
+    }
+
+    /// Returns the entries without the versions that this machine tries again.
     #[must_use]
     pub fn effective(&self) -> Quarantine {
-        Quarantine { entries: self.entries().cloned().collect(), ..Quarantine::default() }
+        let mut entries = self.all().entries;
+        for (retry, batch) in
+            self.retries.iter().filter_map(|retry| Some((retry, retry.on_trial()?)))
+        {
+            for entry in entries.iter_mut().filter(|entry| entry.id == retry.entry) {
+                entry.versions.retain(|version| !batch.contains(&version.named));
+            }
+        }
+        entries.retain(|entry| !entry.versions.is_empty());
+        Quarantine { entries, ..Quarantine::default() }
     }
 
     /// Returns why this machine must not install `change`, if anything in it is quarantined.
     #[must_use]
     pub fn refusal(&self, change: &Change) -> Option<KeepBackReason> {
-        self.fleet.refusal(change).or_else(|| self.local.refusal(change))
+        self.effective().refusal(change)
+    }
+
+    /// Returns whether this machine will try again by itself what has failed in `plan`.
+    pub(crate) fn will_retry(&self, plan: &PlanId) -> bool {
+        let open = self.retries.iter().filter(|retry| retry.describe().is_some());
+        open.filter_map(|retry| self.entry(&retry.entry))
+            .any(|entry| entry.plan.as_ref() == Some(plan))
+    }
+
+    /// Calls `visit` for each retry, with its entry, and drops those whose entry has ended.
+    pub(crate) fn update_retries(&mut self, mut visit: impl FnMut(&mut Retry, &QuarantineEntry)) {
+        let mut retries = std::mem::take(&mut self.retries);
+        retries.retain_mut(|retry| {
+            self.entry(&retry.entry).inspect(|entry| visit(retry, entry)).is_some()
+        });
+        self.retries = retries;
     }
 
     /// Evaluates the check at `checked`, which has found `kept_back`.
@@ -85,7 +138,24 @@ impl QuarantineMemory {
         kept_back: &[KeptBackPackage],
         checked: Option<Timestamp>,
     ) -> QuarantineStatus {
-        QuarantineStatus::after_check(self.entries(), kept_back, &self.superseded, checked)
+        // The executor does not see an entry that is all on trial, so it cannot say that its packages are gone.
+        let is_gone = |retry: &&Retry| {
+            let is_on_trial = |own: &QuarantinedVersion| {
+                !own.packages.is_empty()
+                    && retry.on_trial().is_some_and(|batch| batch.contains(&own.named))
+            };
+            retry.progress == Progress::NotOffered
+                && self
+                    .entry(&retry.entry)
+                    .is_some_and(|entry| entry.versions.iter().all(is_on_trial))
+        };
+        let gone = self.retries.iter().filter(is_gone).map(|retry| retry.entry.clone()).collect();
+        QuarantineStatus::after_check(
+            self.entries(),
+            kept_back,
+            &(&self.superseded | &gone),
+            checked,
+        )
     }
 
     /// Takes over what the store has. A failure of this `node` that is missing there, and was not
@@ -107,6 +177,11 @@ impl SuspectEvidence {
 }
 
 impl QuarantineReceipt {
+    pub(crate) fn has_cleared_lately(&self, change: &QuarantineChange) -> bool {
+        matches!((self, change), (Self::Stored { quarantine, .. }, QuarantineChange::Add(entry))
+            if quarantine.has_cleared_lately(entry))
+    }
+
     /// Returns whether the fleet is safe without a halt, now that the store has had `change`.
     pub(crate) fn contains_failure(
         &self,
@@ -116,12 +191,7 @@ impl QuarantineReceipt {
     ) -> bool {
         match (self, change) {
             (Self::Stored { quarantine, is_obeyed }, QuarantineChange::Add(entry)) => {
-                let is_second = quarantine.has_other_recent_failure(entry);
-                let has_limit = policy.continues_after_rollback;
-                *is_obeyed
-                    && !quarantine.was_lifted(&entry.id)
-                    && evidence.may_continue(policy)
-                    && !(has_limit && is_second)
+                *is_obeyed && quarantine.contains(entry) && evidence.may_continue(policy)
             }
             // There, a halt would mean keeping the slot, with no way to resume from elsewhere.
             (Self::Unsupported, _) => evidence == SuspectEvidence::Script,

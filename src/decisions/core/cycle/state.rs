@@ -1,7 +1,7 @@
 //! The agent's state, including the phases of the update cycle. All of it is persisted in the state
 //! file, except for fields marked `serde(skip)`, which only cache observations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -126,10 +126,12 @@ pub struct State {
     /// Set if the machine held no lock slot when it last went down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<UnplannedOutage>,
-    /// Plans that failed on this node. They are never retried automatically.
+    /// Plans that failed on this node.
     pub denied: BTreeMap<PlanId, DeniedPlan>,
     #[serde(default, skip_serializing_if = "QuarantineMemory::is_empty")]
     pub quarantine: QuarantineMemory,
+    #[serde(default, skip_serializing_if = "NextAttempt::is_empty")]
+    pub next_attempt: NextAttempt,
     /// The pause before the next attempt to start a cycle, and its reason.
     pub hold_off: Option<CycleStartDelay>,
     /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
@@ -282,6 +284,24 @@ pub struct DeniedPlan {
     pub quarantined: bool,
 }
 
+/// When the machine may try again what has failed here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NextAttempt {
+    /// The end of the window of the last failure. `None` once that has closed.
+    pub not_before: Option<Timestamp>,
+    /// The plan that was rolled back although it was not the cause.
+    pub cleared: Option<PlanId>,
+    /// How often a fault of the machine has outlasted an attempt.
+    pub faults: u32,
+}
+
+impl NextAttempt {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// An update whose installation was refused before anything was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RefusedUpdate {
@@ -374,6 +394,7 @@ impl State {
             outage: None,
             denied: BTreeMap::new(),
             quarantine: QuarantineMemory::default(),
+            next_attempt: NextAttempt::default(),
             hold_off: None,
             aborted_cycles: 0,
             startup_wait: WorkloadStartupWait::default(),
@@ -440,6 +461,29 @@ impl State {
     #[must_use]
     pub fn quarantine_status(&self) -> QuarantineStatus {
         self.quarantine.status(&self.preparation.kept_back, self.preparation.last_ok)
+    }
+
+    /// Returns the services that have failed with versions which the current job has installed again. They have
+    /// to be restarted, because they may read those only at their start.
+    #[must_use]
+    pub fn services_on_trial(&self) -> Vec<String> {
+        let job =
+            self.phase.job().filter(|job| job.rollback_result.is_none() && !job.is_contained());
+        let change = job.and_then(|job| self.change_of(job));
+        let is_tried = |batch| {
+            change.iter().flat_map(Change::spellings).any(|own| BTreeSet::contains(batch, &own))
+        };
+        let tried =
+            self.quarantine.retries.iter().filter(|retry| retry.on_trial().is_some_and(is_tried));
+        tried.flat_map(|retry| retry.services.clone()).collect()
+    }
+
+    /// Returns the failed plans that may be installed again, whatever the executor has noted about them.
+    #[must_use]
+    pub fn plans_to_try_again(&self) -> BTreeSet<PlanId> {
+        let due = self.quarantine.retries.iter().filter(|retry| retry.on_trial().is_some());
+        let plans = due.filter_map(|retry| self.quarantine.entry(&retry.entry)?.plan.clone());
+        plans.chain(self.next_attempt.cleared.clone()).collect()
     }
 
     /// Returns the outage to record when the agent starts with this state in `boot`. A reboot

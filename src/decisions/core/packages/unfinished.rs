@@ -70,6 +70,11 @@ impl UnfinishedPackages {
         self.lock_holder.clone().map(PackageRebootObstacle::Busy).or_else(broken)
     }
 
+    pub(crate) fn is_half_installed(&self, package: &str) -> bool {
+        let mut all = self.broken.iter().chain(&self.broken_before_boot);
+        all.any(|text| text.split(' ').next() == Some(package))
+    }
+
     /// Returns the package-related blockers to check before a cycle disturbs the node.
     #[must_use]
     pub fn blockers(&self, broken: BrokenPackagePolicy) -> [BlockerProbeResult; 3] {
@@ -122,6 +127,10 @@ impl PackageRepairTracker {
     #[must_use]
     pub(crate) fn is_repair_due(&self) -> bool {
         self.broken.iter().any(|broken| !self.tried.contains(broken))
+    }
+
+    pub(crate) fn forget_attempts(&mut self) {
+        self.tried.clear();
     }
 
     /// Records that a repair was attempted, whether or not it succeeded.

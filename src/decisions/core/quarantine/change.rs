@@ -21,7 +21,9 @@ const MAX_REASON_BYTES: usize = MAX_FAILURE_REASON_BYTES;
 const LIFTED_LIST_BYTES: usize = 100_000;
 /// The fewest digits with which an entry or a plan can be named.
 const MIN_ID_PREFIX: usize = 6;
-/// A failure this soon after another one halts the group.
+/// The reason of a lift after the old versions have failed too.
+pub(crate) const CLEARED: &str = "the update was not the cause";
+/// Versions that fail again this soon after they were cleared are not cleared a second time.
 const SECOND_FAILURE_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -79,17 +81,30 @@ impl Quarantine {
     fn with_entry(&self, entry: &QuarantineEntry) -> Result<Self, QuarantineRefusal> {
         entry.validate()?;
         let mut next = self.clone();
-        if self.contains(entry) || self.was_lifted(&entry.id) {
+        if self.was_lifted(&entry.id) {
             return Ok(next);
         }
         let mut new = entry.clone();
-        new.versions.retain(|version| self.entry_covering(&version.named).is_none());
-        let is_new_failure = entry.node.is_some() && new.versions.len() == entry.versions.len();
-        next.entries.push(new);
-        if is_new_failure {
-            next.failures =
-                self.failures.last().copied().into_iter().chain([entry.since]).collect();
+        if entry.node.is_none() {
+            // A machine may lift its own entries, so an administrator's takes their versions over.
+            for old in next.entries.iter_mut().filter(|old| old.node.is_some()) {
+                let is_taken = |old: &mut QuarantinedVersion| {
+                    entry.versions.iter().any(|new| new.covers(&old.named))
+                };
+                for taken in old.versions.extract_if(.., is_taken) {
+                    new.versions
+                        .iter_mut()
+                        .filter(|new| new.named == taken.named)
+                        .for_each(|new| new.clone_from(&taken));
+                }
+            }
+            next.entries.retain(|old| !old.versions.is_empty());
         }
+        if next.contains(entry) {
+            return Ok(next);
+        }
+        new.versions.retain(|version| next.entry_covering(&version.named).is_none());
+        next.entries.push(new);
         let bytes = serde_json::to_vec(&next.entries).map_or(usize::MAX, |json| json.len());
         if next.entries.len() > MAX_ENTRIES || bytes > MAX_QUARANTINE_BYTES - LIFTED_LIST_BYTES {
             return Err(QuarantineRefusal::Full);
@@ -138,7 +153,7 @@ impl Quarantine {
     }
 
     /// Returns the entries that `name` selects, each with only the selected versions. It is the id
-    /// of an entry or of its plan, a name, a version, `NAME=VERSION`, or an image's digest.
+    /// of an entry or of its plan, or else a list of names, versions, `NAME=VERSION` and digests of images.
     #[must_use]
     pub fn selected_by(&self, name: &str) -> Vec<QuarantineEntry> {
         let is_named = |entry: &&QuarantineEntry| {
@@ -150,9 +165,10 @@ impl Quarantine {
         let named: Vec<&NamedVersion> = named.map(|version| &version.named).collect();
         let select = |entry: &QuarantineEntry| {
             let mut entry = entry.clone();
-            entry
-                .versions
-                .retain(|version| named.contains(&&version.named) || version.is_selected_by(name));
+            entry.versions.retain(|version| {
+                named.contains(&&version.named)
+                    || name.split(' ').any(|word| version.is_selected_by(word))
+            });
             (!entry.versions.is_empty()).then_some(entry)
         };
         self.entries.iter().filter_map(select).collect()
@@ -162,14 +178,16 @@ impl Quarantine {
         self.lifted.iter().any(|lifted| lifted.id == id)
     }
 
-    /// Returns whether other versions have failed within a week of those in `entry`.
-    pub(crate) fn has_other_recent_failure(&self, entry: &QuarantineEntry) -> bool {
-        let holders =
-            entry.versions.iter().filter_map(|version| self.entry_covering(&version.named));
-        let same: Vec<Timestamp> = holders.chain([entry]).map(|entry| entry.since).collect();
-        let is_recent =
-            |other: &Timestamp| entry.since.duration_since(*other).abs() < SECOND_FAILURE_PERIOD;
-        self.failures.iter().any(|other| !same.contains(other) && is_recent(other))
+    /// Returns whether any version of `entry` was cleared in the week before it has failed.
+    pub(crate) fn has_cleared_lately(&self, entry: &QuarantineEntry) -> bool {
+        let is_recent = |lifted: &&LiftedEntry| {
+            lifted.reason == CLEARED
+                && entry.since.duration_since(lifted.at) < SECOND_FAILURE_PERIOD
+        };
+        let mut cleared = self.lifted.iter().filter(is_recent);
+        cleared.any(|lifted| {
+            entry.shown_versions().any(|own| lifted.versions.contains(&own.to_string()))
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::{
-    change::{Change, ChangeItem},
+    change::Change,
     digest::encode_hex,
     packages::{
         kept_back::{KeepBackCode, KeepBackReason},
@@ -37,7 +37,7 @@ pub struct Quarantine {
     pub entries: Vec<QuarantineEntry>,
     /// The entries that were lifted or have ended lately, oldest first.
     pub lifted: Vec<LiftedEntry>,
-    /// When machines added their last two entries.
+    /// When machines added their last two entries. Only version 0.3 uses this.
     pub failures: Vec<Timestamp>,
 }
 
@@ -124,12 +124,7 @@ impl Quarantine {
     /// Returns why `change` must not be installed, if anything in it is quarantined.
     #[must_use]
     pub fn refusal(&self, change: &Change) -> Option<KeepBackReason> {
-        let items = change.installed_items().flat_map(ChangeItem::spellings);
-        change
-            .release_version()
-            .into_iter()
-            .chain(items)
-            .find_map(|version| self.keep_back_reason(&version))
+        change.spellings().find_map(|version| self.keep_back_reason(&version))
     }
 }
 
@@ -172,6 +167,10 @@ impl QuarantineEntry {
             }
         }
         self
+    }
+
+    pub(crate) fn named_versions(&self) -> BTreeSet<NamedVersion> {
+        self.versions.iter().map(|version| version.named.clone()).collect()
     }
 
     /// Returns the versions that are shown to people.

@@ -1,6 +1,7 @@
 //! The quarantine: versions that no machine installs, because they have failed on one or an
 //! administrator says so. The lock store keeps one for all groups.
 
+pub(crate) use self::change::CLEARED;
 pub use self::{
     change::{Lift, QuarantineChange, QuarantineRefusal},
     entries::{
@@ -11,6 +12,7 @@ pub use self::{
 
 mod change;
 mod entries;
+pub mod retry;
 pub mod status;
 #[cfg(test)]
 mod tests;

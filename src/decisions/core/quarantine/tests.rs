@@ -179,7 +179,7 @@ proptest! {
 }
 
 #[test]
-fn one_version_is_one_entry_and_one_failure_on_any_number_of_machines() {
+fn one_version_is_one_entry_on_any_number_of_machines() {
     let failure = |node: &str, secs, versions: &[(&str, &str)]| QuarantineEntry {
         id: format!("entry-of-{node}"),
         node: Some(node.to_owned()),
@@ -188,12 +188,18 @@ fn one_version_is_one_entry_and_one_failure_on_any_number_of_machines() {
     };
     let (first, second) = (failure("a", 1, &[("redis", "2")]), failure("b", 2, &[("redis", "2")]));
     let once = add(&Quarantine::default(), first).unwrap();
-    assert_eq!(add(&once, second.clone()).unwrap(), once);
-    assert!(!once.has_other_recent_failure(&second));
+    assert_eq!(add(&once, second).unwrap(), once);
 
     let wider = add(&once, failure("c", 3, &[("redis", "2"), ("curl", "8")])).unwrap();
-    assert_eq!((wider.entries[1].summary().as_str(), wider.failures.len()), ("curl 8", 1));
-    assert!(wider.has_other_recent_failure(&failure("d", 4, &[("nginx", "2")])));
+    assert_eq!(wider.entries[1].summary(), "curl 8");
+
+    let by_person = add(&wider, entry(&[("redis", "2")])).unwrap();
+    let authors = by_person.entries.iter().map(|entry| (entry.node.as_deref(), entry.summary()));
+    assert!(
+        authors.eq([(Some("c"), "curl 8".to_owned()), (None, "redis 2".to_owned())]),
+        "a person's entry takes over"
+    );
+    assert_eq!(lift(&by_person, "curl=8 redis=2").entries, []);
 }
 
 #[test]

@@ -424,7 +424,9 @@ impl FleetLockStore {
             }
         }
         let changed = self.http.query_or_change_group(group, Some(change.clone())).await?;
-        if change.op == SemaphoreAdminOp::Resume && self.retained_slot(group)?.is_some() {
+        let ends_halt =
+            matches!(change.op, SemaphoreAdminOp::Resume | SemaphoreAdminOp::EndHalt(_));
+        if ends_halt && self.retained_slot(group)?.is_some() {
             self.clear_retained_slot()?;
             return Ok(changed.unwrap_or_default());
         }

@@ -13,6 +13,7 @@ use lockkeeper_core::{
         event::{EffectOutcome, Event},
         gate,
         hook::HookPoint,
+        policy::Policy,
         state::{CycleOutcome, Phase, State},
         versions::proven_versions,
     },
@@ -136,7 +137,7 @@ impl EffectRunner {
         effect: Effect,
         settings: &Arc<Settings>,
         store: &Arc<SlotStore>,
-        state: &State,
+        (state, policy): (&State, &Policy),
         pending: &PendingUpdates,
     ) {
         let context = EffectContext {
@@ -182,7 +183,11 @@ impl EffectRunner {
                 };
                 let staged = staging::StagingContents::of_staged(state, pending);
                 let pull_wait = container_images::pull_wait(state);
-                Box::pin(check::check_for_updates(context, last, staged, only, pull_wait))
+                let plans = state.plans_to_try_again();
+                Box::pin(async move {
+                    context.prepare_retries(&plans).await;
+                    check::check_for_updates(context, last, staged, only, pull_wait).await
+                })
             }
             Effect::Stage(plan) => {
                 let contents = staging::StagingContents::of(state, &plan, pending);
@@ -222,7 +227,7 @@ impl EffectRunner {
             Effect::Restore => {
                 let plan =
                     state.phase.job_holding_slot().and_then(|job| job.system_plan().cloned());
-                Box::pin(restore_workloads(context, plan))
+                Box::pin(restore_workloads(context, plan, state.services_on_trial()))
             }
             Effect::Verify(plan) => {
                 let rolled_back =
@@ -240,7 +245,7 @@ impl EffectRunner {
             Effect::Release => {
                 let was_down =
                     !matches!(state.phase, Phase::Releasing { ended: CycleOutcome::Aborted, .. });
-                Box::pin(release_lock_slot(context, was_down))
+                Box::pin(release_lock_slot(context, was_down, gate::ends_own_halt(state, policy)))
             }
             Effect::Halt(halt) => Box::pin(halt_lock_groups(context, halt)),
             Effect::Quarantine { mut change, survey } => {
@@ -341,15 +346,23 @@ async fn record_workloads(mut context: EffectContext, mends_failure: bool) -> Ef
     Ok(EffectOutcome::Recorded)
 }
 
-/// Restores the recorded workloads. Services that still use replaced files are restarted first, so
-/// that the restore can start any that fail to come back.
-async fn restore_workloads(context: EffectContext, plan: Option<PlanId>) -> EffectResult {
+/// Restores the recorded workloads. Services that still use replaced files or are `on_trial` are restarted
+/// first, so that the restore can start any that fail to come back.
+async fn restore_workloads(
+    context: EffectContext,
+    plan: Option<PlanId>,
+    on_trial: Vec<String>,
+) -> EffectResult {
     let executor = context.executor_proxy().await?;
     if let Some(plan) = plan {
         let call = executor.restart_stale_services(plan.as_str());
         let stale =
             none_if_unknown_method(query_with_timeout(SERVICE_RESTART_TIMEOUT, call).await)?;
         context.send_stale_process_report(stale);
+    }
+    if !on_trial.is_empty() {
+        let call = executor.restart_services(on_trial.iter().map(String::as_str).collect());
+        call_with_timeout(SERVICE_RESTART_TIMEOUT, call).await?;
     }
     // The timeout covers starting units and containers, and waiting for the containers to become
     // healthy.

@@ -1,5 +1,7 @@
 //! Carries the quarantine between the lock store, the state machine and the executor.
 
+use std::collections::BTreeSet;
+
 use lockkeeper_api::Json;
 use lockkeeper_core::{
     cycle::{
@@ -7,17 +9,22 @@ use lockkeeper_core::{
         quarantine::QuarantineReceipt,
     },
     error::format_error_chain,
+    packages::plan::PlanId,
     quarantine::QuarantineChange,
     text,
 };
 use lockkeeper_fleet::pending::PendingUpdates;
 use lockkeeper_lock::LockStoreError;
+use lockkeeper_selection::denied::{DenialsToLift, DeniedUpdates};
+use lockkeeper_systemd::Systemd;
+use lockkeeper_workloads::unit::SystemdUnit;
 use tracing::{info, warn};
 
 use super::context::{EffectContext, EffectResult, ensure_node_record_published};
 use crate::{
     executor_calls::{
         ExecutorCallError, QUICK_EXECUTOR_CALL_TIMEOUT, call_with_timeout, none_if_unknown_method,
+        quick_query,
     },
     input::DriverInput,
     quarantine::STORE_TIMEOUT,
@@ -31,6 +38,39 @@ impl EffectContext {
             let _ = self.inputs.send(DriverInput::Event(Event::QuarantineRead(stored)));
         }
         Ok(())
+    }
+
+    /// Tells the state machine which services its retries still wait for, and has the executor forget that
+    /// `plans` have failed, which it notes for a channel's releases and for system images.
+    pub(super) async fn prepare_retries(&self, plans: &BTreeSet<PlanId>) {
+        let retries = self.quarantine.retries.iter();
+        let names: Vec<String> = retries.flat_map(|retry| retry.services.clone()).collect();
+        if !names.is_empty()
+            && let Ok(units) = Systemd::new(self.bus.clone()).read_units(&names).await
+        {
+            let stopped =
+                units.into_values().filter(SystemdUnit::is_stopped_daemon).map(|unit| unit.name);
+            let _ = self.inputs.send(DriverInput::Event(Event::ServicesStopped(stopped.collect())));
+        }
+        for plan in plans {
+            if let Err(error) = self.allow_in_executor(plan).await {
+                warn!("cannot allow {} again: {}", plan.short(), format_error_chain(&error));
+            }
+        }
+    }
+
+    async fn allow_in_executor(&self, plan: &PlanId) -> Result<(), ExecutorCallError> {
+        let executor = self.executor_proxy().await?;
+        let denials: DeniedUpdates = quick_query(executor.list_denied_updates()).await?;
+        let Ok(DenialsToLift { releases, plans, .. }) =
+            denials.find_denials_to_lift(&[plan.clone()].into(), plan.as_str())
+        else {
+            return Ok(());
+        };
+        // What an administrator has rolled back stays denied.
+        let lift = DenialsToLift { releases, plans, ..DenialsToLift::default() };
+        let lift = Json::new(&lift).map_err(ExecutorCallError::Argument)?;
+        call_with_timeout(QUICK_EXECUTOR_CALL_TIMEOUT, executor.allow_denied_updates(lift)).await
     }
 
     /// Hands the newest quarantine to the executor. An outage of the store stops neither a check nor a

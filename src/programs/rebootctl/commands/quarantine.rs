@@ -122,7 +122,9 @@ pub(super) async fn add(
     let entry = QuarantineEntry::new(versions, plan, author, clock::wall_clock_now())
         .with_image_ids(changes);
     let summary = sanitize_to_one_line(&entry.summary());
-    if entry.versions.iter().all(|version| before.keep_back_reason(&version.named).is_some()) {
+    let mut lasting = before.clone();
+    lasting.entries.retain(|entry| entry.node.is_none());
+    if lasting.contains(&entry) {
         return Ok((false, format!("{summary} is quarantined already\n")));
     }
     let text = format!("{summary} is now quarantined; `{}` lifts that\n", entry.lift_command());

@@ -55,6 +55,9 @@ impl StateMachine<'_> {
         if job.rollback_result.is_none() {
             self.state.changes.forget(&job);
         }
+        if !has_failed && job.purpose == JobPurpose::Update {
+            self.note_success_for_retries(&job);
+        }
         match self.following_job(&job).filter(|_| !has_failed) {
             Some(next) => {
                 self.clear_completed_job(&job);

@@ -309,17 +309,15 @@ impl StateMachine<'_> {
                 let image = self.state.change_of(&job).iter().flat_map(Change::suspects).collect();
                 self.fail_installation(job, reason, SuspectEvidence::Health, image);
             }
-            EffectOutcome::ApplyRefused(reason) => {
-                self.fail_cycle(job, FailureCause::Apply, reason);
-            }
-            EffectOutcome::ApplyFailed(reason) => self.fail_cycle(job, FailureCause::Apply, reason),
+            EffectOutcome::ApplyRefused(reason) => self.fail_unexplained_installation(job, reason),
+            EffectOutcome::ApplyFailed(reason) => self.fail_unexplained_installation(job, reason),
             EffectOutcome::Failed(error) if attempts >= MAX_APPLY_ATTEMPTS => {
-                self.fail_cycle(job, FailureCause::Apply, error);
+                self.fail_unexplained_installation(job, error);
             }
             EffectOutcome::Failed(error) => self.retry_effect(error),
             other if attempts >= MAX_APPLY_ATTEMPTS => {
                 let reason = format!("unexpected result of the installation: {}", other.name());
-                self.fail_cycle(job, FailureCause::Apply, reason);
+                self.fail_unexplained_installation(job, reason);
             }
             other => self.handle_unexpected_outcome(&other),
         }
@@ -331,7 +329,7 @@ impl StateMachine<'_> {
     pub(crate) fn fail_if_attempts_exhausted(&mut self) {
         match self.state.phase.clone() {
             Phase::Applying { job, attempts: orders } if orders >= MAX_APPLY_ATTEMPTS => {
-                self.fail_cycle(job, FailureCause::Apply, format!("interrupted {orders} times"));
+                self.fail_unexplained_installation(job, format!("interrupted {orders} times"));
             }
             Phase::Undoing { attempts: orders, .. } if orders >= MAX_ROLLBACK_ATTEMPTS => {
                 self.fail_rollback(ROLLBACK_INCOMPLETE, format!("interrupted {orders} times"));

@@ -125,14 +125,17 @@ impl StateMachine<'_> {
             Phase::Confirming { job } => Some(Effect::Confirm(job.plan.clone())),
             Phase::Returning { .. } => Some(Effect::Undrain),
             Phase::Releasing { .. } => Some(Effect::Release),
-            Phase::Failed { job, reason, halted: false, .. } => Some(Effect::Halt(GroupHalt {
-                reason: reason.clone(),
-                by: Author::Client(self.policy.name.clone()),
-                since: now.wall,
-                release: job.plan.as_ref().map(ToString::to_string),
-                expires: None,
-                node: None,
-            })),
+            Phase::Failed { job, reason, halted: false, .. } => {
+                job.has_halted = true;
+                Some(Effect::Halt(GroupHalt {
+                    reason: reason.clone(),
+                    by: Author::Client(self.policy.name.clone()),
+                    since: now.wall,
+                    release: job.plan.as_ref().map(ToString::to_string),
+                    expires: None,
+                    node: None,
+                }))
+            }
             Phase::Failed { job, halted: true, .. } => Some(Effect::Verify(job.plan.clone())),
         }
     }

@@ -1,15 +1,18 @@
 //! The transitions for a failed node: deciding whether the update caused the failure, recovering
 //! with a newer update, and `rebootctl accept`.
 
-use super::{StateMachine, phase_from_failed_cycle};
+use super::{StateMachine, phase_from_failed_cycle, quarantine::Suspects};
 use crate::{
     cycle::{
+        consequence::{Consequence, OldVersions, Subject, consequence_of},
         failure_reason, gate,
-        quarantine::SuspectEvidence,
+        quarantine::{Blame, SuspectEvidence},
         state::{DeniedPlan, FailedCycle, FailureAcceptance, FailureCause, HaltPolicy, Job, Phase},
+        verdict::{Verdict, VerdictCode},
     },
     health::HealthReport,
     packages::version::NamedVersion,
+    quarantine::CLEARED,
     reason::Reason,
     reboot::kernel_trial::KernelTrialStatus,
 };
@@ -17,7 +20,7 @@ use crate::{
 /// The most bytes of a failure reason that may be spent on the evidence that links the failure to
 /// the update.
 const MAX_UPDATE_EVIDENCE_BYTES: usize = 180;
-const UPDATE_NOT_THE_CAUSE: &str = ". It also fails after a reboot with the previous packages, so the update is not the cause: it does not survive a reboot";
+const UPDATE_NOT_THE_CAUSE: &str = ". The old version fails too, so the update is not the cause";
 
 impl StateMachine<'_> {
     /// Denies the job's plan and enters the `Failed` phase, in which the node keeps its lock slot
@@ -32,20 +35,19 @@ impl StateMachine<'_> {
         // An overdue reboot may still happen and install the plan, so keep `at_boot` in that case.
         job.at_boot &= cause == FailureCause::Reboot;
         job.recovers_from = None;
+        let is_experiment = cause == FailureCause::Health && !job.is_rollback();
         let (reason, halted) = match &mut job.rollback_result {
             None => (reason, false),
             Some(undone) => {
                 // Store this in the job, so that an unpublished halt is still due after a reboot.
                 undone.halted &= job.halting == HaltPolicy::Always;
                 job.blame.iter_mut().for_each(|blame| blame.evidence = None);
-                (
-                    failure_reason::join_failure_reasons(
-                        &undone.reason,
-                        "failed after the rollback",
-                        &reason,
-                    ),
-                    undone.halted,
-                )
+                let link = if is_experiment && undone.complete {
+                    "the old version fails too"
+                } else {
+                    "failed after the rollback"
+                };
+                (failure_reason::join_failure_reasons(&undone.reason, link, &reason), undone.halted)
             }
         };
         self.deny_plan(&job, &reason);
@@ -76,19 +78,43 @@ impl StateMachine<'_> {
         suspects: Vec<NamedVersion>,
     ) {
         self.fail_cycle(job, FailureCause::Apply, reason);
-        self.quarantine_failure(evidence, suspects, Vec::new());
+        let likely = suspects.len();
+        self.quarantine_failure(
+            evidence,
+            Suspects { direct: suspects, likely, ..Suspects::default() },
+        );
+    }
+
+    /// Fails an installation for which no package is known to be at fault. The group can go on only if none
+    /// of the update reaches another machine, or if this one has a fault of its own.
+    pub(super) fn fail_unexplained_installation(&mut self, job: Job, reason: impl Into<Reason>) {
+        let reason = reason.into();
+        let is_machine_fault = failure_reason::shows_machine_fault(&reason);
+        self.fail_cycle(job, FailureCause::Apply, reason);
+        if self.policy.continues_after_rollback && !is_machine_fault {
+            self.quarantine_failure(SuspectEvidence::Health, Suspects::default());
+        }
     }
 
     /// Quarantines what may have made the machine unhealthy, unless that is a fault of its own.
     pub(super) fn quarantine_unhealthy_update(&mut self, report: HealthReport) {
-        if !report.failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
-            let earlier = report.earlier.map(|earlier| earlier.versions).unwrap_or_default();
-            self.quarantine_failure(SuspectEvidence::Health, report.suspects, earlier);
+        if report.failing.iter().any(|text| failure_reason::shows_machine_fault(text)) {
+            return;
         }
+        let is_service = |name: &String| name.ends_with(".service") && !name.contains(' ');
+        let suspects = Suspects {
+            // A failed kernel has several sources, of which none may be started again.
+            likely: if report.kernel.is_some() { report.suspects.len() } else { 1 },
+            direct: report.suspects,
+            dependencies: report.details.dependencies,
+            earlier: report.earlier.map(|earlier| earlier.versions).unwrap_or_default(),
+            services: report.details.workloads.into_iter().filter(is_service).collect(),
+        };
+        self.quarantine_failure(SuspectEvidence::Health, suspects);
     }
 
-    /// Fails the cycle because the node did not become healthy in time. If the update was not the
-    /// cause, its plan is allowed again.
+    /// Fails the cycle because the node did not become healthy in time, unless this was after a rollback, and
+    /// clears the update.
     pub(super) fn fail_unhealthy(&mut self, mut job: Job, mut report: HealthReport) {
         let is_unjudged = job.rollback_result.is_none() && job.blame.is_none();
         if let Some(failure) = report.owner.take_if(|_| job.is_contained() && is_unjudged) {
@@ -119,47 +145,86 @@ impl StateMachine<'_> {
         if let Some(failure) = report.owner.take_if(|_| may_move_on) {
             return self.fail_owner(job, *failure);
         }
-        if is_kernel_on_trial || !self.is_failure_unrelated_to_update(&job, &report.missing) {
-            let reason = health_failure_reason(&report, "");
-            // A failure that names no workload cannot be compared with the failures after the
-            // rollback.
-            let all_named = report.failing.len() <= report.missing.len();
-            if job.rollback_result.is_none() {
-                job.missing = if all_named && report.suspect_packages.is_empty() {
-                    report.missing.clone()
-                } else {
-                    Vec::new()
-                };
-            }
-            self.fail_cycle(job, FailureCause::Health, reason);
-            return self.quarantine_unhealthy_update(report);
+        if job.rollback_result.is_none() {
+            job.missing = unchanged_workloads(&job, &report);
+        } else if !is_kernel_on_trial {
+            self.evaluate_rollback(&mut job, &report);
         }
-        self.acquit_update(&mut job, &self.policy.name, "the update was not the cause");
-        let reason = health_failure_reason(&report, UPDATE_NOT_THE_CAUSE);
-        // Publish the halt again: the existing one still blames the update.
-        let halted = false;
-        self.enter_phase(Phase::Failed {
-            job,
-            cause: FailureCause::Health,
-            reason,
-            halted,
-            healthy_since: None,
-        });
+        let Some(undone) =
+            job.rollback_result.as_mut().filter(|_| job.is_cleared && !is_kernel_on_trial)
+        else {
+            self.fail_cycle(job, FailureCause::Health, health_failure_reason(&report, ""));
+            return self.quarantine_unhealthy_update(report);
+        };
+        undone.reason = health_failure_reason(&report, UPDATE_NOT_THE_CAUSE);
+        // A halt that has been published still blames the update, so it is published again.
+        undone.halted &= job.halting == HaltPolicy::IfRollbackFails;
+        let notes = self
+            .state
+            .rollback_notes
+            .take()
+            .filter(|notes| !notes.text.contains(UPDATE_NOT_THE_CAUSE));
+        let text = undone
+            .reason
+            .clone()
+            .and(notes.map(|notes| notes.text.after("; ")).unwrap_or_default());
+        self.state.rollback_notes =
+            Some(Verdict::new(VerdictCode::RollbackNotes, text).with_start_time(self.now.wall));
+        self.enter_phase(Phase::Confirming { job });
     }
 
-    /// Returns whether every workload that was down after the update is also down in a fresh boot
-    /// after an exact rollback. Without that boot, the failure could be a leftover of the update.
-    fn is_failure_unrelated_to_update(&self, job: &Job, missing: &[String]) -> bool {
-        // A rollback resets the reboot history, so any recorded reboot came after the rollback.
-        let rebooted = self.state.reboots.last.is_some();
-        job.rollback_result
-            .as_ref()
-            .is_some_and(|undone| undone.complete && undone.cause == FailureCause::Health)
-            && self.state.rollback_notes.is_none()
-            && rebooted
-            && job.system_plan().is_some()
-            && !job.missing.is_empty()
-            && job.missing.iter().all(|name| missing.contains(name))
+    /// Draws the [consequence](consequence_of) of a failure whose rollback has led to `report`.
+    pub(super) fn evaluate_rollback(&mut self, job: &mut Job, report: &HealthReport) {
+        let Some(undone) = job.rollback_result.as_ref().filter(|undone| undone.complete) else {
+            return;
+        };
+        if job.plan.is_none() || job.is_rollback() || job.is_cleared {
+            return;
+        }
+        let is_stuck = self.policy.continues_after_rollback
+            && failure_reason::shows_failed_prerm(&undone.reason);
+        let subject = if is_stuck
+            || (job.blame.is_none() && failure_reason::shows_machine_fault(&undone.reason))
+        {
+            Subject::Machine
+        } else if !job.missing.is_empty()
+            && report.has_only_named_failures()
+            && report.details.workloads.iter().eq(&job.missing)
+        {
+            Subject::Unchanged
+        } else {
+            Subject::Changed
+        };
+        let works = report.is_healthy() && report.details.unconfigured.is_empty() && !is_stuck;
+        let Blame { entry: id, attempt, retried, .. } = job.blame.clone().unwrap_or_default();
+        let consequence = consequence_of(
+            subject,
+            if works { OldVersions::Work } else { OldVersions::FailToo },
+            attempt,
+        );
+        if consequence == Consequence::Clear {
+            self.acquit_update(job, &self.policy.name, CLEARED);
+            (job.is_cleared, self.state.next_attempt.cleared) = (true, job.plan.clone());
+        }
+        if subject == Subject::Machine {
+            self.wait_after_machine_fault();
+        }
+        self.state.quarantine.update_retries(|retry, entry| {
+            if retry.entry != id && entry.named_versions().is_disjoint(&retried) {
+                return;
+            }
+            // A package whose trigger has failed does not keep others from being installed.
+            let is_own = |name: &&String| {
+                entry.versions.iter().any(|version| version.packages.contains(name))
+            };
+            retry.unconfigured =
+                report.details.unconfigured.iter().filter(is_own).cloned().collect();
+            match consequence {
+                Consequence::Clear | Consequence::Narrow => {}
+                Consequence::RetryAfterRepair => retry.reopen(entry, &retried),
+                Consequence::GiveUp => retry.give_up(&retried),
+            }
+        });
     }
 
     /// Starts to roll back the plan of a failed job. `halted`: the group is halted, or need not be.
@@ -205,6 +270,12 @@ impl StateMachine<'_> {
         if accepted.allow {
             self.acquit_update(&mut job, &accepted.by, "the machine was accepted with --allow");
         }
+        // With an accepted check, another attempt would succeed whatever the versions do.
+        let entry = job.blame.as_ref().map(|blame| &blame.entry);
+        self.state
+            .quarantine
+            .retries
+            .retain(|retry| Some(&retry.entry) != entry || !retry.services.is_empty());
         // An accepted failure must not halt the group, so mark the halt as done.
         if let Some(undone) = &mut job.rollback_result {
             undone.halted = true;
@@ -230,6 +301,25 @@ impl StateMachine<'_> {
             self.enter_phase(Phase::Preflight { job });
         }
     }
+}
+
+/// Returns the failing workloads of `report`, if nothing else fails and they are all [unchanged](Subject::Unchanged).
+fn unchanged_workloads(job: &Job, report: &HealthReport) -> Vec<String> {
+    let is_changed = |name: &String| match &job.change {
+        // A container may depend on the data of another one.
+        Some(change) => {
+            name.contains(' ')
+                || change.item_restarting(name).is_some()
+                || !report.suspects.is_empty()
+        }
+        None => {
+            job.is_booted_on_trial()
+                || (report.details.changed.contains(name) && !report.details.edited.contains(name))
+        }
+    };
+    let are_unchanged =
+        report.has_only_named_failures() && !report.details.workloads.iter().any(is_changed);
+    report.details.workloads.iter().filter(|_| are_unchanged).cloned().collect()
 }
 
 /// Builds the reason for a failed health verification: the kernel on trial, the first failures,

@@ -12,7 +12,7 @@ use crate::{
         service::{LateFailure, OpenLateFailure},
         state::{CycleOutcome, FailureCause, Job, JobPurpose},
     },
-    quarantine::QuarantineEntry,
+    quarantine::{QuarantineEntry, retry::Retry},
 };
 
 impl StateMachine<'_> {
@@ -107,7 +107,8 @@ impl StateMachine<'_> {
         let job =
             Job { purpose: JobPurpose::Update, always_reboot: false, immediate: false, ..job };
         self.fail_cycle(job, FailureCause::Health, entry.reason.clone());
-        self.blame_failed_job(entry, Some(SuspectEvidence::Health), true);
+        let retry = Retry::idle(&entry);
+        self.blame_failed_job(entry, SuspectEvidence::Health, retry);
     }
 }
 

@@ -13,6 +13,7 @@ mod preparation;
 mod quarantine;
 mod reboot;
 mod request;
+mod retry;
 mod rollback;
 mod verify;
 
@@ -136,6 +137,7 @@ impl<'a> StateMachine<'a> {
             }
             Event::QuarantineLifted(lift) => self.lift_quarantine(&lift),
             Event::QuarantineSuperseded(entries) => self.state.quarantine.superseded = entries,
+            Event::ServicesStopped(names) => self.note_stopped_services(&names),
             Event::RollBack(request) => self.request_rollback(request),
             Event::Accept(accepted) => self.accept_failures(accepted),
             Event::Command(command_event) => self.handle_run_command_event(command_event),
@@ -224,6 +226,7 @@ self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY })
     /// Makes the transitions that need no event, and issues the effects that are due.
     pub(crate) fn advance_without_event(&mut self) {
         self.update_reboot_deferral();
+        self.review_retries();
         self.plan_again_if_quarantined();
         self.review_late_failure();
         self.review_found_changes();
@@ -341,6 +344,7 @@ self.ignore_event(if is_deferred { ONLY_REBOOT_LEFT } else { NOTHING_TO_APPLY })
             self.state.hold_off = None;
         }
         self.state.aborted_cycles = 0;
+        self.state.next_attempt.not_before = None;
     }
 
     fn ignore_event(&mut self, reason: &str) {

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 
 use super::{Effect, EffectOutcome, PreparationTask, StateMachine};
 use crate::{
+    change::Change,
     cycle::{
         event::RecheckHint,
         policy::Policy,
@@ -132,6 +133,7 @@ impl StateMachine<'_> {
             self.state.reboots.observe_installed_packages(installed);
         }
         self.state.repairs.observe_packages(scan);
+        self.note_configured_packages(scan);
         let since = self.state.unfinished.as_ref().and_then(|before| before.since);
         let since = since.unwrap_or(self.now.wall);
         self.state.unfinished =
@@ -152,8 +154,10 @@ impl StateMachine<'_> {
             Evidence::Yes { .. } | Evidence::Unknown { .. } => {}
         }
         self.set_reboot_evidence(reboot);
+        let offer = plan.as_ref().map(Change::from);
         let is_quarantined =
-            plan.as_ref().is_some_and(|plan| self.keep_back_if_quarantined(&plan.into()));
+            offer.as_ref().is_some_and(|offer| self.keep_back_if_quarantined(offer));
+        self.note_offer_for_retries(offer.as_ref());
         self.forget_passed_failures();
         match plan {
             Some(plan) if is_quarantined || self.state.denied.contains_key(&plan.id) => {

@@ -1,73 +1,130 @@
 //! The transitions of the [quarantine](crate::quarantine): adding what has failed, writing that to
 //! the lock store, and planning again without quarantined versions.
 
+use std::collections::BTreeSet;
+
 use super::{Effect, Phase, PhaseEffectStatus, StateMachine};
 use crate::{
     change::Change,
     cycle::{
+        consequence::Attempt,
         failure_reason, gate,
         quarantine::{Blame, QuarantineReceipt, SuspectEvidence},
         request::InstallRequest,
-        state::{HaltPolicy, Job},
+        state::{FailureCause, HaltPolicy, Job},
     },
     packages::{kept_back::KeepBackReason, version::NamedVersion},
-    quarantine::{Lift, QuarantineChange, QuarantineEntry},
+    quarantine::{
+        Lift, QuarantineChange, QuarantineEntry,
+        retry::{Retry, Versions},
+    },
 };
 
+/// What is known about the cause of a failure before its rollback.
+#[derive(Default)]
+pub(super) struct Suspects {
+    /// The versions that have failed themselves, or whose programs have.
+    pub direct: Vec<NamedVersion>,
+    /// How many of them, from the first, are not tried again unless the others fail without them.
+    pub likely: usize,
+    pub dependencies: Vec<NamedVersion>,
+    /// The versions of earlier updates that have taken effect with the job's reboot.
+    pub earlier: Vec<NamedVersion>,
+    pub services: BTreeSet<String>,
+}
+
 impl StateMachine<'_> {
-    /// Quarantines the suspects of the failure that the machine has just entered, or else all that
-    /// its update has changed and the `earlier` versions. A job does so only for its first failure.
-    pub(super) fn quarantine_failure(
-        &mut self,
-        evidence: SuspectEvidence,
-        suspects: Vec<NamedVersion>,
-        earlier: Vec<NamedVersion>,
-    ) {
-        let is_ordered = self.current_order().is_some();
+    /// Quarantines the suspects of the failure that the machine has just entered, or else all that its
+    /// update has changed. A job does so only for its first failure.
+    pub(super) fn quarantine_failure(&mut self, evidence: SuspectEvidence, suspects: Suspects) {
         let Phase::Failed { job, reason, .. } = &self.state.phase else { return };
         if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
             return;
         }
-        let (plan, change) = (self.state.staged_plan_of(job), self.state.change_of(job));
-        let (has_suspects, has_earlier) = (!suspects.is_empty(), !earlier.is_empty());
-        // An order for an urgent fix promises that its first failure stops all machines.
-        let evidence = Some(evidence).filter(|_| has_suspects && !is_ordered);
-        let versions = if has_suspects {
-            suspects
-        } else {
-            change.iter().flat_map(Change::suspects).chain(earlier).collect()
-        };
+        let Suspects { direct, likely, dependencies, earlier, services } = suspects;
+        let change = self.state.change_of(job);
+        let is_divisible = change.as_ref().is_none_or(Change::is_divisible);
+        let likely: Versions = direct.iter().take(likely).cloned().collect();
+        let evidence = if direct.is_empty() { SuspectEvidence::Health } else { evidence };
+        let mut versions: Versions = direct.into_iter().collect();
+        // Without a rollback, nothing would ever clear them.
+        if is_divisible && gate::can_roll_back(self.policy, job, FailureCause::Health) {
+            versions.extend(dependencies);
+        }
+        if versions.is_empty() {
+            versions.extend(change.iter().flat_map(Change::suspects));
+        }
+        versions.extend(earlier);
         if versions.is_empty() {
             return;
         }
-        let reason = failure_reason::shorten_failure_reason(reason);
+        let author = (&*self.policy.name, failure_reason::shorten_failure_reason(reason));
+        let plan = self.state.staged_plan_of(job);
         let entry = QuarantineEntry {
             node: Some(self.policy.node.clone()),
             plan: job.plan.clone(),
-            ..QuarantineEntry::new(versions, plan, (&self.policy.name, &reason), self.now.wall)
+            ..QuarantineEntry::new(versions, plan, author, self.now.wall).with_image_ids(&change)
         };
-        let mut known = self.state.quarantine.effective();
-        known.entries.push(entry.clone());
-        let is_covered = has_suspects
-            || has_earlier
-            || change.as_ref().is_some_and(|change| known.refusal(change).is_some());
-        self.blame_failed_job(entry.with_image_ids(&change), evidence, is_covered);
+        let retry = match (is_divisible && entry.versions.len() > 1, likely.is_empty()) {
+            (true, _) => Retry::narrowing(&entry, &likely),
+            // Something else may have failed for a while. If the group is halted, a person looks at that.
+            (false, true) if self.policy.continues_after_rollback => Retry::as_a_whole(&entry),
+            (false, _) => Retry::idle(&entry),
+        };
+        let needs_reboot = self.state.reboots.last.is_some();
+        self.blame_failed_job(entry, evidence, retry.expecting(services, needs_reboot));
     }
 
-    /// Makes `entry` the result of the failure that the machine has just entered. `is_covered`: the entry
-    /// keeps the failed plan from being installed again.
+    /// Makes `entry` the result of the failure that the machine has just entered. Versions that were being
+    /// tried again stay in their own entry.
     pub(super) fn blame_failed_job(
         &mut self,
-        entry: QuarantineEntry,
-        evidence: Option<SuspectEvidence>,
-        is_covered: bool,
+        mut entry: QuarantineEntry,
+        evidence: SuspectEvidence,
+        retry: Retry,
     ) {
+        // An order for an urgent fix promises that its first failure stops all machines.
+        let evidence = Some(evidence).filter(|_| self.current_order().is_none());
+        self.wait_for_next_window();
+        let Phase::Failed { job, .. } = &self.state.phase else { return };
+        let is_divisible = self.state.change_of(job).is_none_or(|change| change.is_divisible());
         let Phase::Failed { job, .. } = &mut self.state.phase else { return };
-        job.blame = Some(Blame { entry: entry.id.clone(), evidence });
-        self.state.quarantine.local.entries.push(entry.clone());
-        self.state.quarantine.unwritten = Some(QuarantineChange::Add(entry));
+        let (memory, suspects) = (&mut self.state.quarantine, entry.named_versions());
+        let (mut retried, mut earlier_entry) = (Versions::new(), None);
+        memory.update_retries(|retry, own| {
+            let tried = retry.note_failure(own, &suspects);
+            if !is_divisible {
+                retry.give_up(&tried);
+            }
+            if !tried.is_empty() {
+                earlier_entry = Some(own.clone());
+            }
+            retried.extend(tried);
+        });
+        entry.versions.retain(|version| !retried.contains(&version.named));
+        if let Some(earlier) = earlier_entry.filter(|_| entry.versions.is_empty()) {
+            entry = earlier;
+        } else {
+            memory.local.entries.push(entry.clone());
+            memory.retries.retain(|old| old.entry != entry.id);
+            memory.retries.push(retry);
+        }
+        let attempt = match (retried.is_empty(), job.plan == self.state.next_attempt.cleared.take())
+        {
+            (false, _) => Attempt::Retry,
+            (true, true) if job.plan.is_some() => Attempt::AfterClearing,
+            (true, _) => Attempt::First,
+        };
+        job.blame = Some(Blame {
+            entry: entry.id.clone(),
+            evidence,
+            is_contained: false,
+            attempt,
+            retried,
+        });
+        memory.unwritten = Some(QuarantineChange::Add(entry));
         if let Some(denied) = job.plan.as_ref().and_then(|plan| self.state.denied.get_mut(plan)) {
-            denied.quarantined = is_covered;
+            denied.quarantined = true;
         }
     }
 
@@ -78,10 +135,14 @@ impl StateMachine<'_> {
         }
         if let Some(blame) = &mut job.blame {
             blame.evidence = None;
-            let lift = Lift::new(&blame.entry, (by, reason), self.now.wall);
-            self.lift_quarantine(&lift);
-            self.state.quarantine.unwritten = Some(QuarantineChange::Lift(lift));
+            self.lift_own_versions(Lift::new(&blame.entry, (by, reason), self.now.wall));
         }
+    }
+
+    /// Lifts versions here at once, and in the lock store before the slot is released.
+    pub(super) fn lift_own_versions(&mut self, lift: Lift) {
+        self.lift_quarantine(&lift);
+        self.state.quarantine.unwritten = Some(QuarantineChange::Lift(lift));
     }
 
     pub(super) fn lift_quarantine(&mut self, lift: &Lift) {
@@ -111,11 +172,19 @@ impl StateMachine<'_> {
         if let QuarantineReceipt::Stored { quarantine, .. } = receipt {
             self.state.quarantine.observe_store(quarantine.clone(), &self.policy.node);
         }
-        let Phase::Failed { job, cause, reason, .. } = self.state.phase.clone() else { return };
-        let is_contained = |evidence| receipt.contains_failure(&change, evidence, self.policy);
-        if job.plan.is_none() || !job.evidence().is_some_and(is_contained) {
+        let Phase::Failed { job, cause, reason, .. } = &mut self.state.phase else { return };
+        let Some(blame) = &mut job.blame else { return };
+        if blame.attempt == Attempt::First && receipt.has_cleared_lately(&change) {
+            blame.attempt = Attempt::AfterClearing;
+        }
+        let is_contained = blame
+            .evidence
+            .is_some_and(|evidence| receipt.contains_failure(&change, evidence, self.policy));
+        blame.is_contained |= is_contained;
+        if job.plan.is_none() || !is_contained {
             return;
         }
+        let (job, cause, reason) = (job.clone(), *cause, reason.clone());
         let mut job = Job { halting: HaltPolicy::IfRollbackFails, ..job };
         if self.can_roll_back(&job, cause) {
             self.begin_undoing(job, cause, reason, true);

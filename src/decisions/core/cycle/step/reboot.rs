@@ -46,6 +46,9 @@ impl StateMachine<'_> {
             other => return self.handle_unexpected_outcome(&other),
         };
         if job.plan.is_none() {
+            if self.awaits_configuration() {
+                self.wait_after_machine_fault();
+            }
             self.state.repairs.record_attempt();
         }
         // The last reboot was made for all of these reasons, and a later check found that it did

@@ -63,6 +63,7 @@ impl StateMachine<'_> {
         if healthy {
             let since = healthy_since.unwrap_or(self.now.mono);
             if self.now.mono.since(since) >= self.policy.verify_settle {
+                self.evaluate_rollback(&mut job, &report);
                 return self.enter_phase(Phase::Confirming { job });
             }
             self.state.phase = Phase::Verifying { job, healthy_since: Some(since), failing };
@@ -100,7 +101,7 @@ impl StateMachine<'_> {
 
     pub(super) fn handle_outcome_while_failed(
         &mut self,
-        job: Job,
+        mut job: Job,
         cause: FailureCause,
         outcome: EffectOutcome,
     ) {
@@ -132,6 +133,7 @@ impl StateMachine<'_> {
         // Keep the lock slot while a requested reboot may still happen, even if the node is
         // healthy.
         if settled && cause != FailureCause::Reboot {
+            self.evaluate_rollback(&mut job, &report);
             return self.enter_phase(Phase::Confirming { job });
         }
         self.state.startup_wait.record_poll(report.awaited, self.now.mono);
@@ -172,6 +174,9 @@ impl StateMachine<'_> {
     fn record_halt_published(&mut self, mut job: Job, cause: FailureCause, reason: Reason) {
         if let Some(undone) = &mut job.rollback_result {
             undone.halted = true;
+        }
+        if job.is_cleared && cause != FailureCause::Reboot {
+            return self.return_to_service(job);
         }
         // Discard the lock store snapshot, which may predate the halt.
         self.state.store.view = None;

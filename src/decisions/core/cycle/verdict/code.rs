@@ -74,8 +74,8 @@ verdict_codes! {
     /// `"wait"`. So nothing is checked or staged. lockkeeper retries every five minutes, or every
     /// `check.interval` if that is less.
     Metered = "metered", Transient;
-    /// The available update failed on this machine before, so it is not retried automatically. To
-    /// allow it, run `rebootctl allow` with the plan's first digits.
+    /// The available update failed on this machine before. To try it again, run `rebootctl allow` with
+/// the plan's first digits.
     Denied = "denied", NeedsAction;
     /// An update is kept back, because its version is in the [quarantine](quarantine.md).
     /// Everything else is installed. The text says who has put it there, why, and how to lift that.
@@ -95,8 +95,8 @@ verdict_codes! {
     RollbackRefused = "rollback-refused", Warning;
     /// An update needs you, and the text says why: it [converts data](data.md), a hook or dpkg has
     /// refused it, [container images](container-images.md) or [snaps](snaps.md) cannot be
-    /// installed, `packages.origins` matches no archive, or the version failed here before
-    /// lockkeeper 0.3. Other updates go on.
+    /// installed, `packages.origins` matches no archive, no [canary](canaries.md) has the package, a
+/// service is starting without a time limit, or the version failed here before lockkeeper 0.3.
     UpdateWaits = "update-waits", Warning;
     /// The agent cannot write its state. The machine stays as it is, and nothing begins until there
     /// is space.
@@ -147,8 +147,8 @@ verdict_codes! {
 
     // # In addition to the others
 
-    /// These services use files that were replaced. They are restarted at the end of the next
-    /// update. See [restarts](restarts.md).
+    /// These services use files that were replaced, or have a configuration file newer than their process.
+/// They are restarted with the next update. See [restarts](restarts.md).
     StaleRestart = "stale-restart", None;
     /// These services use files that were replaced, and cannot be restarted. So they are a reason
     /// for a reboot.
@@ -329,8 +329,9 @@ verdict_codes! {
     /// The machine is waiting for a slot. The text says who holds the slots.
     Queued = "queued", None;
     /// The group is halted after a failed update, or by an administrator. No machine gets a slot
-    /// until `rebootctl resume`.
-    Halted = "halted", NeedsAction;
+    /// until `rebootctl resume`, or until a failed machine's halt [ends by
+/// itself](quarantine.md#going-on-without-a-halt).
+Halted = "halted", NeedsAction;
     /// The lock store cannot be reached, or has no quorum. Nothing begins until it is back.
     LockStoreUnreachable = "lock-store-unreachable", NeedsAction;
 
