@@ -99,6 +99,7 @@ pub fn policy(node: &str) -> Policy {
     Policy {
         mode: Mode::Active,
         schedule: nightly_schedule(),
+        catches_up: false,
         reboots: RebootSchedule::WithUpdates,
         reboot_overdue_after: Duration::from_secs(14 * 24 * 3600),
         livepatch_limit: Duration::ZERO,

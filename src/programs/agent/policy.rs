@@ -8,6 +8,7 @@ pub fn policy_from_settings(settings: &Settings, node: &str, name: &str) -> Poli
     Policy {
         mode: if settings.strategy == Strategy::Off { Mode::Off } else { Mode::Active },
         schedule: settings.maintenance_schedule(),
+        catches_up: settings.schedule.catch_up,
         unreadable_settings: settings.unreadable.clone(),
         reboots: settings.reboot.when.schedule(settings.maintenance_schedule()),
         reboot_overdue_after: settings.reboot.overdue_after,

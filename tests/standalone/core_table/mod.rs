@@ -12,6 +12,7 @@
     reason = "test helpers may panic, print, always return a value and have many flags"
 )]
 
+mod catch_up;
 mod clones;
 mod containers;
 mod coverage;

@@ -136,7 +136,7 @@ impl Settings {
     #[must_use]
     pub fn maintenance_schedule(&self) -> MaintenanceSchedule {
         let (windows, freezes) = (self.windows.clone(), self.freezes.clone());
-        let ScheduleSettings { spread, min_remaining } = self.schedule;
+        let ScheduleSettings { spread, min_remaining, .. } = self.schedule;
         MaintenanceSchedule { windows, freezes, spread, min_remaining }
     }
 

@@ -442,8 +442,12 @@ fn maintenance_window_status(
         return None;
     }
     let release = job.plan.as_ref().map_or("", |plan| plan.as_str());
-    Some(
-        deferral::schedule_of_pending_work(state, policy, now)
-            .status_at(now.wall, policy.staggered_start_position(release)),
-    )
+    let status = deferral::schedule_of_pending_work(state, policy, now)
+        .status_at(now.wall, policy.staggered_start_position(release));
+    let catches_up = policy.catches_up
+        && state.catches_up_until.is_some_and(|until| now.wall < until)
+        && job.plan.is_some()
+        && !(job.at_boot || job.must_reboot || job.always_reboot);
+    Some(status)
+        .filter(|status| !catches_up || matches!(status, MaintenanceWindowStatus::Frozen { .. }))
 }

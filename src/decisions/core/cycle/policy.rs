@@ -40,6 +40,8 @@ pub struct Policy {
     pub mode: Mode,
     /// The maintenance windows and freezes.
     pub schedule: MaintenanceSchedule,
+    /// Whether a machine that was off during a window installs its updates after the boot.
+    pub catches_up: bool,
     pub unreadable_settings: UnreadableSettings,
     pub reboots: RebootSchedule,
     /// How long a reboot may be pending before it is a problem; zero for no limit.

@@ -132,6 +132,9 @@ pub struct State {
     pub quarantine: QuarantineMemory,
     #[serde(default, skip_serializing_if = "NextAttempt::is_empty")]
     pub next_attempt: NextAttempt,
+    /// Until when updates may be installed outside the windows, because the machine was off during the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catches_up_until: Option<Timestamp>,
     /// The pause before the next attempt to start a cycle, and its reason.
     pub hold_off: Option<CycleStartDelay>,
     /// How many consecutive cycles drained the node and were then aborted. Drives the exponential
@@ -395,6 +398,7 @@ impl State {
             denied: BTreeMap::new(),
             quarantine: QuarantineMemory::default(),
             next_attempt: NextAttempt::default(),
+            catches_up_until: None,
             hold_off: None,
             aborted_cycles: 0,
             startup_wait: WorkloadStartupWait::default(),

@@ -10,6 +10,7 @@ pub const TIMER_UNIT: &str = "apt-daily-upgrade.timer";
 pub struct UpgradeTimer {
     pub(super) calendars: Vec<String>,
     pub(super) random_delay_secs: u64,
+    pub(super) is_persistent: bool,
 }
 
 /// One time of day at which the timer elapses.
@@ -32,6 +33,10 @@ impl UpgradeTimer {
             match (key.trim(), value.trim()) {
                 ("OnCalendar", "") => timer.calendars.clear(),
                 ("OnCalendar", value) => timer.calendars.push(value.to_owned()),
+                ("Persistent", value) => {
+                    timer.is_persistent =
+                        ["1", "yes", "true", "on"].contains(&&*value.to_lowercase());
+                }
                 ("RandomizedDelaySec", value) => {
                     timer.random_delay_secs = parse_seconds(value).unwrap_or(0);
                 }

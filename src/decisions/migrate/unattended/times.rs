@@ -46,6 +46,13 @@ pub(super) fn translate_schedule_options(
     for window in windows {
         translation.add_setting("window", window, &from);
     }
+    if timer.is_persistent {
+        translation.add_setting(
+            "schedule.catch_up",
+            "true".to_owned(),
+            &format!("{TIMER_UNIT} (Persistent=true)"),
+        );
+    }
 }
 
 /// Returns the lines of a `[[window]]` for each of the timer's `starts` that falls on one of `days`.
@@ -148,6 +155,16 @@ mod tests {
         ] {
             let window = translate(timer, options).setting_value("window");
             assert_eq!(window.replace('"', "").replace('\n', " "), expected);
+        }
+    }
+
+    #[test]
+    fn a_persistent_timer_catches_up() {
+        for (line, expected) in
+            [("Persistent=true", "true"), ("Persistent=yes\nPersistent=no", ""), ("", "")]
+        {
+            let translation = translate(&format!("OnCalendar=6:00\n{line}"), &[]);
+            assert_eq!(translation.setting_value("schedule.catch_up"), expected);
         }
     }
 
