@@ -12,6 +12,7 @@ mod core_model;
 mod core_properties;
 mod kernels;
 mod lock_model;
+mod progress_model;
 mod turn_model;
 mod verdicts_fit;
 mod windows;
