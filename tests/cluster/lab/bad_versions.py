@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
+from pathlib import Path
 
 from . import manual
 from .fleet import Lab, each
 from .node import Node
-from .real_packages import Deb, RealPackages, with_fault
+from .real_packages import Deb, RealPackages, with_fault, with_other_library
+from .repo import SERVICE_UNIT, START_SERVICE
 from .wait import PATIENCE, until
 
 KIND = "web-server"
@@ -26,9 +28,9 @@ TIMEOUT = 900
 
 
 class WebServers:
-    """Booted machines that have lockkeeper's packages in /root/build. They check for updates when one is offered."""
+    """Booted machines that have lockkeeper's packages in /root/build. They check when an update is offered, and every `interval`."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, interval: str = "") -> None:
         self.lab = lab
         self.packages = RealPackages(KIND, lab.say)
         self.nodes = [lab.node(f"web-{number}", KIND, fresh=True) for number in (1, 2, 3)]
@@ -41,9 +43,17 @@ class WebServers:
                 node.path(f"/etc/systemd/system/{unit}").unlink()
             manual.give(node, lab.deb)
             node.write("/etc/lockkeeper/conf.d/50-short.toml", SHORT_TIMES)
+            if interval:
+                node.write("/etc/lockkeeper/conf.d/60-often.toml", f'check = {{ interval = "{interval}", spread = "0s" }}\n')
             node.start()
         each(self.nodes, Node.wait_up)
         each(self.nodes, lambda node: node.script("apt-get -q update; apt-get -qy install /root/build/lockkeeper_*.deb", timeout=300))
+
+    def join_hub(self) -> None:
+        first, *others = self.nodes
+        first.script("apt-get -qy install /root/build/lockkeeper-hub_*.deb", timeout=300)
+        [join] = re.findall(r"rebootctl join lockkeeper://\S+", first.script(f"lockkeeper-hub init --join --address {first.address}"))
+        each(others, lambda node: node.script(join))
 
     def bad_nginx_stops_at_one_machine(self) -> None:
         """Its postinst fails, because the program cannot start. Nobody helps."""
@@ -56,17 +66,12 @@ class WebServers:
         self._fixed_version_reaches_all("nginx")
 
     def bad_redis_stops_at_one_machine(self) -> None:
-        """It installs, and fails the health check. As the second failure in a week, it halts the group."""
+        """It installs, and fails the health check. Its libraries are suspects too, until they have worked without it."""
         redis = self._raised("redis-server", 1)
         good = self.packages.raised(self._good_updates().values(), 2)
         self._offer(good | redis, "redis-tools", "/usr/bin/redis-check-rdb")
-        reason = until("the group is halted", self._halt_reason, TIMEOUT, 1, self._verdicts)
-        assert "redis-server.service" in reason, reason
-        until("the slot is free", lambda: not self.nodes[0].status()["locks"][0]["holders"], TIMEOUT, 1, self._verdicts)
-        said = self.nodes[0].rebootctl("resume").stdout
-        self.lab.say(said.strip())
-        assert "stays quarantined; `rebootctl quarantine lift redis`" in said, said
         first = self._await_all_but(good, redis, "redis-server")
+        assert not self._halt_reason(), self._halt_reason()
         self._assert_everybody_is_told(first, "redis")
         self._fixed_version_reaches_all("redis-server")
 
@@ -80,10 +85,83 @@ class WebServers:
         assert not any(node.status()["locks"][0]["halt"] for node in self.nodes)
         self._fixed_version_reaches_all("redis-server")
 
+    def bad_library_stops_at_one_machine(self) -> None:
+        """Redis loads it, but its error does not name it."""
+        jemalloc, good = self._raised("libjemalloc2", 1), self._good_updates()
+        [library] = self.nodes[0].path("/usr/lib").glob("*-linux-gnu/libjemalloc.so.2")
+        inside = f"/usr/lib/{library.parent.name}/{library.name}"
+        broken = with_other_library(jemalloc["libjemalloc2"], inside, (b"libm.so.6", b"libx.so.6"), self.lab.dir)
+        self._offer(good | {"libjemalloc2": Deb.read(broken)})
+        first = self._await_all_but(good, jemalloc, "libjemalloc2")
+        [entry] = self._entries()
+        assert [version["name"] for version in entry["versions"]] == ["jemalloc"] and not self._halt_reason(), entry
+        failures = first.journal("-u", "lockkeeperd").count("→ undoing")
+        self.lab.say(f"{first.name} has rolled back {failures} times")
+        assert 1 <= failures <= 4
+        self._fixed_version_reaches_all("libjemalloc2")
+
+    def typo_holds_no_fix_back(self) -> None:
+        """Redis starts with neither version on the first machine, whose configuration was edited after its start."""
+        node, redis = self.nodes[0], self._raised("redis-server", 1)
+        upgrade = f" {self.packages.installed['redis-server'].version} {redis['redis-server'].version}\n"
+        node.script("echo 'maxmemroy 1gb' >> /etc/redis/redis.conf")
+        node.rebootctl("halt", "--reason", "until the warning is read")
+        self._publish(deb.file for deb in redis.values())
+        node.rebootctl("check")
+        assert any("/etc/redis/redis.conf is newer" in verdict["text"] for verdict in node.verdicts()), node.verdicts()
+        node.rebootctl("resume")
+        until("it is cleared", lambda: "is not the cause" in str(node.verdicts()), TIMEOUT, 1, self._verdicts)
+        assert "maxmemroy" in str(node.verdicts()), node.verdicts()
+        until("nothing is quarantined", lambda: not self._entries(), 60, 1, self._verdicts)
+        until("it is installed again", lambda: node.read("/var/log/dpkg.log").count(upgrade) == 2 * len(redis), TIMEOUT, 1, self._verdicts)
+        node.script("sed -i /maxmemroy/d /etc/redis/redis.conf; systemctl reset-failed; systemctl restart redis-server")
+        self._await_installed(redis, {"up-to-date"})
+        assert not self._entries() and not self._halt_reason()
+
+    def damaged_data_stops_at_one_machine(self) -> None:
+        """Neither version starts with what the new one has written. Each time, somebody restores the data."""
+        start = "/bin/sh -c '/usr/bin/lab-db && exec sleep infinity'"
+        unit = SERVICE_UNIT.format(name="lab-db", start=start).encode()
+
+        def build(version: str, first_step: str) -> None:
+            program = f"#!/bin/sh\n{first_step}\n! grep damaged /var/lib/lab-db >&2\n".encode()
+            files = {"/usr/bin/lab-db": program, "/lib/systemd/system/lab-db.service": unit}
+            self.lab.repo.files("lab-db", version, files, postinst=START_SERVICE.format(name="lab-db"))
+            self.lab.repo.publish()
+
+        def unpacked() -> list[int]:
+            return [node.read("/var/log/dpkg.log").count(" upgrade lab-db:all 1.0 2.0") for node in self.nodes]
+
+        build("1.0", "touch /var/lib/lab-db")
+        self.lab.install(self.nodes, ["lab-db"])
+        build("2.0", "echo 'error: the data is damaged' > /var/lib/lab-db")
+        each(self.nodes, Node.look)
+        for attempt in (1, 2):
+            until(
+                "both versions fail",
+                lambda attempt=attempt: sum(unpacked()) == attempt and "the old version fails too" in self._halt_reason(),
+                TIMEOUT,
+                1,
+                self._verdicts,
+            )
+            assert "the data is damaged" in self._halt_reason() and self._entries(), self._halt_reason()
+            [node] = [node for node in self.nodes if node.phase() == "failed"]
+            node.script(": > /var/lib/lab-db; systemctl restart lab-db")
+        until("the halt ends", lambda: not self._halt_reason() and node.phase() == "steady", TIMEOUT, 1, self._verdicts)
+        each(self.nodes, lambda node: node.rebootctl("check"))
+        assert sorted(unpacked()) == [0, 0, 2] and not any(node.status()["staged"] for node in self.nodes), unpacked()
+
+    def _entries(self) -> list[dict]:
+        return json.loads(self.nodes[0].rebootctl("quarantine", "--json").stdout)["entries"]
+
+    def _publish(self, files: Iterable[Path]) -> None:
+        self.lab.repo.replace_all(files)
+        self.lab.repo.publish()
+
     def _good_updates(self) -> dict[str, Deb]:
         """Debian's updates. If it has too few, the programs of the base are raised."""
         installed = self.packages.installed
-        bad = {installed[name].source for name in ("nginx", "redis-server")}
+        bad = {installed[name].source for name in ("nginx", "redis-server", "libjemalloc2")}
         good = {name: deb for name, deb in self.packages.updates.items() if deb.source not in bad}
         for name, deb in installed.items():
             if len(good) < GOOD_UPDATES and deb.source not in bad and name not in good:
@@ -96,8 +174,7 @@ class WebServers:
     def _offer(self, updates: dict[str, Deb], broken: str = "", program: str = "", *scope: str) -> None:
         fault = f'echo "{program}: cannot start" >&2; exit 1'
         files = (with_fault(deb, program, fault, self.lab.dir) if name == broken else deb.file for name, deb in updates.items())
-        self.lab.repo.replace_all(files)
-        self.lab.repo.publish()
+        self._publish(files)
         # All of them stage the bad version before the first has tried it.
         self.nodes[0].rebootctl("halt", "--reason", "until all have staged", *scope)
         each(self.nodes, lambda node: node.run("rebootctl", "check", timeout=TIMEOUT))

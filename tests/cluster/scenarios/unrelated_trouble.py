@@ -1,5 +1,6 @@
 """On a single machine that was set up with `init --yes`, trouble that no update has caused delays it at most: a timer's
-job that fails or takes long, a forgotten debconf program, a halt. Once that has ended, the update goes in by itself.
+job that fails or takes long, a forgotten debconf program, a halt, a service that cannot start with any version. Once that
+has ended, the update goes in by itself.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ UNITS = {
     "ddns.service": "[Service]\nExecStart=/usr/bin/false\nRestart=on-failure\nRestartSec=1s\n",
     "ddns.timer": "[Timer]\nOnActiveSec=0\nOnUnitInactiveSec=2s\nAccuracySec=1ms\n",
     "backup.service": f"[Service]\nEnvironment=LD_PRELOAD={LIBRARY}\nExecStart=/bin/sh -c 'until rm /run/lab-done; do sleep 0.5; done'\n",
+    "shop.service": f"[Service]\nEnvironment=LD_PRELOAD={LIBRARY}\nExecStartPre=test ! -e /var/outage\nExecStart=sleep infinity\n"
+    "[Install]\nWantedBy=multi-user.target\n",
     "backup.timer": "[Timer]\nOnActiveSec=0\nAccuracySec=1ms\n",
 }
 
@@ -47,6 +50,13 @@ class Server:
         until(f"it waits for {cause}", lambda: cause in self.node.explain()["verdict"]["text"], 30, 0.5, self.node.explain)
         assert not on(self.node, f"{self.version}.0", ["lab-lib"])
 
+    def has_said(self, text: str) -> None:
+        until(f"it says {text}", lambda: text in str(self.node.verdicts()), 150, 0.5, self.node.explain)
+
+    def is_unhindered(self) -> None:
+        until("nothing is quarantined", lambda: "nothing is quarantined" in self.node.rebootctl("quarantine").stdout, 30, 1)
+        assert not self.node.status()["locks"][0]["halt"], self.node.status()["locks"]
+
     def is_updated(self) -> None:
         node = self.node
         until("it is updated", lambda: on(node, f"{self.version}.0", ["lab-lib"]) and node.phase() == "steady", 90, 0.5, node.explain)
@@ -61,6 +71,7 @@ def scenario(lab: Lab) -> None:
         backup_is_awaited,
         backup_is_not_restarted,
         debconf_is_locked,
+        service_fails_with_both_versions,
     ]
     for case in cases:
         case(server, server.node)
@@ -110,3 +121,14 @@ def debconf_is_locked(server: Server, node: Node) -> None:
     server.waits_for("holds /var/cache/debconf/config.dat")
     node.script("systemctl stop forgotten")
     server.is_updated()
+
+
+def service_fails_with_both_versions(server: Server, node: Node) -> None:
+    """It is restarted for the library, while something that it needs is down."""
+    node.script("systemctl start shop; touch /var/outage")
+    server.offer()
+    server.has_said("The old version fails too, so the update is not the cause")
+    server.is_updated()
+    server.is_unhindered()
+    server.has_said("out-of-service")
+    node.script("rm /var/outage; systemctl restart shop")
