@@ -7,9 +7,7 @@
 use lockkeeper_core::health::Evidence;
 
 use self::error::EtcdClusterFault;
-pub use self::error::{
-    ClusterUnhealthy, EtcdMemberProblem, MemberLocationUnknown, QuorumPause,
-};
+pub use self::error::{ClusterUnhealthy, EtcdMemberProblem, MemberLocationUnknown, QuorumPause};
 
 mod error;
 
