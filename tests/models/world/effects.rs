@@ -195,7 +195,7 @@ impl World {
         match (setup.implementation.admit)(&self.slots, &self.claim(n)) {
             Ok(slots) => {
                 self.slots = slots;
-                self.machine_mut(n).quarantined = self.quarantined_releases(setup);
+                self.machine_mut(n).quarantined = self.releases_forbidden_on(setup, n);
                 self.queue.retain(|waiter| *waiter != n);
                 self.set_outcome(n, id, EffectOutcome::SlotGranted);
             }

@@ -10,8 +10,8 @@ use lockkeeper_core::{
     quarantine::{Quarantine, QuarantineChange},
 };
 
-use super::{ModelResult, World, WorldConfig};
-use crate::machine::release_by_version;
+use super::{ModelResult, World, WorldConfig, node_name};
+use crate::machine::{release_by_version, version_of_plan};
 
 impl World {
     /// Returns the versions of the releases that the store has in its quarantine.
@@ -21,6 +21,16 @@ impl World {
             .filter(|(_, release)| self.quarantine.refusal(&release.change()).is_some())
             .map(|(version, _)| version)
             .collect()
+    }
+
+    /// Leaves out of those the releases that have failed on node `n` itself, and that it is due to try again.
+    pub(super) fn releases_forbidden_on(&self, setup: &WorldConfig, n: usize) -> BTreeSet<u32> {
+        let retried = self.nodes[n].agent.state.plans_to_try_again();
+        let own = self.quarantine.entries.iter().filter(|entry| entry.node == Some(node_name(n)));
+        let plans =
+            own.filter_map(|entry| entry.plan.as_ref().filter(|plan| retried.contains(*plan)));
+        &self.quarantined_releases(setup)
+            - &plans.map(|plan| version_of_plan(&setup.releases, plan)).collect()
     }
 
     /// Plays the executor, which does not reboot into a kernel that the agent knows to be quarantined,
