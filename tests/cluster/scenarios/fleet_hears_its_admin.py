@@ -100,6 +100,8 @@ def etcd_set_up_anew(lab: Lab, front: Node, first: Node, second: Node) -> None:
     both = {first.address, second.address}
     until("nginx is told of both", lambda: upstream(front) == both, 30)
     front.script("systemctl enable --quiet --now nginx.service")
+    # An agent that has not read etcd since a `resume` would put that halt back.
+    each([front, first, second], Node.status)
     front.script("systemctl stop etcd; rm -r /var/lib/etcd/default; systemctl start etcd")
     until("etcd is there, and empty", lab.etcd.healthy, 30)
     lab.offer("2.0", PACKAGES)
