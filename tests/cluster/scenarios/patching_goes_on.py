@@ -87,9 +87,8 @@ def trigger_fails(server: Server, node: Node) -> None:
     server.lab.repo.custom("lab-index", "1.0", postinst="[ ! -e /var/stuck ]")
     server.lab.publish()
     server.lab.install([node], ["lab-index"])
-    node.script(
-        "echo 'interest lab-reindex' > /var/lib/dpkg/info/lab-index.triggers; echo lab-index > /var/lib/dpkg/triggers/lab-reindex; touch /var/stuck"
-    )
+    node.write("/var/lib/dpkg/info/lab-index.triggers", "interest lab-reindex\n")
+    node.script("echo lab-index > /var/lib/dpkg/triggers/lab-reindex; touch /var/stuck")
     server.offer("dpkg-trigger --no-await lab-reindex")
     server.has_said("lab-index 1.0 is half-configured")
     await_version(node, "lab-lib", f"{server.version}.0")
