@@ -1,5 +1,7 @@
 //! Executes the agents' in-flight effects, injects faults into them, and delivers their outcomes.
 
+use std::rc::Rc;
+
 use lockkeeper_core::{
     cycle::{
         blocker::{BlockerProbeResult, CycleBlockerKind},
@@ -13,7 +15,9 @@ use lockkeeper_core::{
 };
 use support::builders::SELECTION_RULES_ID;
 
-use super::{EffectFault, InFlightEffect, ModelResult, World, WorldConfig, node_name, violation};
+use super::{
+    EffectFault, InFlightEffect, ModelResult, Node, World, WorldConfig, node_name, violation,
+};
 use crate::{
     machine::{release_by_version, version_of_plan},
     normalize,
@@ -73,7 +77,14 @@ impl World {
                 Some(EffectOutcome::LeftQueue { held })
             }
             Effect::Release => {
-                if gate::ends_own_halt(&self.nodes[n].agent.state, self.policy(setup, n)) {
+                // One halt stands for those of all nodes.
+                let has_halted = |node: &&Rc<Node>| {
+                    node.agent.state.phase.job().is_some_and(|job| job.has_halted)
+                };
+                let is_only_own = self.nodes.iter().filter(has_halted).count() == 1;
+                if is_only_own
+                    && gate::ends_own_halt(&self.nodes[n].agent.state, self.policy(setup, n))
+                {
                     self.slots = self.slots.retain_halts(GroupHalt::is_by_administrator);
                 }
                 if self.holds_slot(n) {

@@ -263,9 +263,8 @@ pub(crate) fn is_halt_temporary(job: &Job, policy: &Policy) -> bool {
         _ if job.run_command_caller().is_some() => false,
         _ if job.is_cleared || job.is_rollback() => policy.continues_after_rollback,
         (Some(blame), _) => blame.is_contained,
-        (None, None) => job.plan.is_none() || policy.continues_after_rollback,
-        // Nothing keeps the other machines from what has failed here.
-        (None, Some(_)) => false,
+        // Otherwise, nothing keeps the other machines from what has failed here.
+        (None, undone) => job.plan.is_none() && undone.is_none(),
     }
 }
 

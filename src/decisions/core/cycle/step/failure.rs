@@ -102,9 +102,15 @@ impl StateMachine<'_> {
             return;
         }
         let is_service = |name: &String| name.ends_with(".service") && !name.contains(' ');
+        // The kernel's sources follow those of the workloads.
+        let before_kernel = match report.kernel {
+            Some(KernelTrialStatus::FellBack { .. }) => 0,
+            Some(KernelTrialStatus::Running { .. }) => report.suspect_packages.len(),
+            None => report.suspects.len(),
+        };
         let suspects = Suspects {
-            // A failed kernel has several sources, of which none may be started again.
-            likely: if report.kernel.is_some() { report.suspects.len() } else { 1 },
+            likely: 1,
+            kernel: report.suspects.iter().skip(before_kernel).cloned().collect(),
             direct: report.suspects,
             dependencies: report.details.dependencies,
             earlier: report.earlier.map(|earlier| earlier.versions).unwrap_or_default(),

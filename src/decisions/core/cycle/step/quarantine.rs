@@ -27,6 +27,8 @@ pub(super) struct Suspects {
     pub direct: Vec<NamedVersion>,
     /// How many of them, from the first, are not tried again unless the others fail without them.
     pub likely: usize,
+    /// Those that belong to a kernel which has failed its trial. It is never started again.
+    pub kernel: Versions,
     pub dependencies: Vec<NamedVersion>,
     /// The versions of earlier updates that have taken effect with the job's reboot.
     pub earlier: Vec<NamedVersion>,
@@ -41,7 +43,7 @@ impl StateMachine<'_> {
         if job.blame.is_some() || job.rollback_result.is_some() || job.is_rollback() {
             return;
         }
-        let Suspects { direct, likely, dependencies, earlier, services } = suspects;
+        let Suspects { direct, likely, kernel, dependencies, earlier, services } = suspects;
         let change = self.state.change_of(job);
         let is_divisible = change.as_ref().is_none_or(Change::is_divisible);
         let likely: Versions = direct.iter().take(likely).cloned().collect();
@@ -65,12 +67,13 @@ impl StateMachine<'_> {
             plan: job.plan.clone(),
             ..QuarantineEntry::new(versions, plan, author, self.now.wall).with_image_ids(&change)
         };
-        let retry = match (is_divisible && entry.versions.len() > 1, likely.is_empty()) {
+        let mut retry = match (is_divisible && entry.versions.len() > 1, likely.is_empty()) {
             (true, _) => Retry::narrowing(&entry, &likely),
             // Something else may have failed for a while. If the group is halted, a person looks at that.
             (false, true) if self.policy.continues_after_rollback => Retry::as_a_whole(&entry),
             (false, _) => Retry::idle(&entry),
         };
+        retry.give_up(&kernel);
         let needs_reboot = self.state.reboots.last.is_some();
         self.blame_failed_job(entry, evidence, retry.expecting(services, needs_reboot));
     }
