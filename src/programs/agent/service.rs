@@ -509,7 +509,9 @@ impl ControlMethods for AgentCallContext {
             .apply_semaphore_change(&group, &change)
             .await
             .map_err(lock_store_error_to_dbus)?;
-        let documents = [before.unwrap_or_default(), after].map(|view| {
+        // Otherwise the agent would put a lifted halt back into a store that is lost in the next minute.
+self.refresh_from_lock_store().await;
+let documents = [before.unwrap_or_default(), after].map(|view| {
             LockGroupDoc::from_group_view(&group, &view, Some(read_clocks().wall), |_| {
                 HolderActivity::default()
             })
