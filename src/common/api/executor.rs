@@ -69,6 +69,9 @@ pub struct UpdateCheckReport {
     /// The entries of the quarantine of which newer versions are installed.
     #[serde(default)]
     pub superseded: BTreeSet<String>,
+    /// The entries of the quarantine whose own versions are installed.
+    #[serde(default)]
+    pub installed: BTreeSet<String>,
 }
 
 /// The reply to `Review`: how the updates that are installed have turned out.

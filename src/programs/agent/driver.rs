@@ -395,6 +395,12 @@ impl Agent {
             &self.publisher,
             &self.sender,
         );
+        quarantine::lift_proven_entries_after_check(
+            (&old, &self.state),
+            &self.policy.name,
+            &self.store,
+            &self.sender,
+        );
         for (id, effect) in self.state_writer.take_ready_effects(&self.state, step.effects) {
             debug!("effect {}: {}", id.0, effect.name());
             self.runner.start_effect(

@@ -1,5 +1,5 @@
 //! The agent's work on the quarantine outside a cycle: listing and changing it for administrators,
-//! and ending the entries that every machine has left behind.
+//! and ending the entries that every machine has left behind, or whose versions work after all.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use lockkeeper_api::agent::QuarantineDoc;
 use lockkeeper_core::{
     cycle::{event::Event, state::State},
     error::format_error_chain,
-    quarantine::{Quarantine, QuarantineChange},
+    quarantine::{Lift, Quarantine, QuarantineChange},
 };
 use lockkeeper_lock::{LockStoreError, SlotStore};
 use tokio::sync::mpsc::UnboundedSender;
@@ -44,6 +44,30 @@ pub(super) async fn apply_change(
                 lockkeeper-hub 0.3 or later. `packages.deny` keeps a package back on one machine";
             LockStoreError::Unusable { message: message.to_owned() }
         }),
+    }
+}
+
+/// Lifts the entries whose versions work here after all, if a check has ended between the states `old` and `new`.
+pub(super) fn lift_proven_entries_after_check(
+    (old, new): (&State, &State),
+    name: &str,
+    store: &Arc<SlotStore>,
+    inputs: &UnboundedSender<DriverInput>,
+) {
+    let Some(at) = new.preparation.last_ok.filter(|at| Some(*at) != old.preparation.last_ok) else {
+        return;
+    };
+    for retry in new.quarantine.retries.iter().filter(|retry| retry.is_proven(at)) {
+        let lift = Lift::new(&retry.entry, (name, "it has worked for a day"), at);
+        let (store, inputs) = (Arc::clone(store), inputs.clone());
+        tokio::spawn(Box::pin(async move {
+            // After an error, the next check tries again.
+            for event in
+                apply_change(&store, QuarantineChange::Lift(lift)).await.unwrap_or_default()
+            {
+                let _ = inputs.send(DriverInput::Event(event));
+            }
+        }));
     }
 }
 

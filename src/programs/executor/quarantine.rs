@@ -49,7 +49,7 @@ pub(crate) async fn replace_copy(context: &ExecutorContext, new: Quarantine) -> 
     or_dbus_package_error(quarantine::store_quarantine(&context.layout, &new))
 }
 
-/// Adds to a check's report the entries that newer versions have superseded here.
+/// Adds to a check's report the entries that are installed here, or that newer versions have superseded.
 pub(crate) async fn complete_check_report(
     context: &ExecutorContext,
     report: &mut UpdateCheckReport,
@@ -60,6 +60,7 @@ pub(crate) async fn complete_check_report(
     }
     let manager = package_manager::detect_package_manager(&context.layout)?;
     let installed = manager.installed_sources().await?;
+    report.installed = quarantine.installed_entries(&installed);
     report.superseded = quarantine.superseded_entries(&installed, |a, b| manager.is_newer(a, b));
     Ok(())
 }

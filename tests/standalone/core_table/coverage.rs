@@ -65,6 +65,7 @@ fn event_index(event: &Event) -> usize {
         Event::NamesMatched(_) => 22,
         Event::LateFailure(_) => 23,
         Event::ServicesStopped(_) => 24,
+        Event::QuarantineInstalled(_) => 25,
     }
 }
 
@@ -138,7 +139,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        25,
+        26,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
 }

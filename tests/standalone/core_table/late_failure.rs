@@ -10,9 +10,9 @@ use lockkeeper_core::{
         step::step,
     },
     packages::version::NamedVersion,
-    quarantine::QuarantineEntry,
+    quarantine::{Quarantine, QuarantineEntry},
 };
-use support::builders::{NOON, idle_state, plan, policy, staged_state, wall};
+use support::builders::{NOON, idle_state, now, plan, policy, staged_state, wall};
 
 use super::rollback::{complete_effect, explanation_text, handle_event, noon, probed};
 
@@ -26,6 +26,7 @@ fn failure_of(suspect: &str, may_roll_back: bool) -> Event {
         since: wall(NOON),
         may_roll_back,
         is_edited: false,
+        services: ["web.service".to_owned()].into(),
         change: None,
         converts: None,
     })))
@@ -92,5 +93,35 @@ fn only_an_update_that_replaces_the_suspect_begins() {
             handle_event(&state, Event::Admin(AdminRequest::Apply)).ignored.is_none(),
             begins
         );
+    }
+}
+
+#[test]
+fn a_version_is_proven_once_its_service_has_run_with_it_for_a_day() {
+    let mut failed = handle_event(&idle_state(noon()), failure_of("web", false)).state;
+    let entry = failed.late_failure.as_ref().unwrap().failure.entry.clone();
+    let stored = Quarantine { entries: vec![entry.clone()], ..Quarantine::default() };
+    failed = handle_event(&failed, Event::QuarantineRead(stored)).state;
+    failed.old_code = Some([].into());
+    let runs = || Event::ServicesStopped([].into());
+    let installed = || Event::QuarantineInstalled([entry.id.clone()].into());
+    let ended = || Event::LateFailure(None);
+    for (case, events, is_proven) in [
+        ("repaired", vec![ended(), runs(), installed()], true),
+        ("still crashing", vec![runs(), installed()], false),
+        ("only stopped", vec![ended(), installed()], false),
+        ("downgraded", vec![ended(), runs(), Event::QuarantineInstalled([].into())], false),
+        (
+            "failed again",
+            vec![ended(), runs(), installed(), failure_of("web", false), ended()],
+            false,
+        ),
+    ] {
+        let state = events.into_iter().fold(failed.clone(), |state, event| {
+            step(&state, &policy("web-1"), now(NOON, 0), event).state
+        });
+        let found =
+            [23, 24].map(|hours| state.quarantine.retries[0].is_proven(wall(NOON + hours * 3600)));
+        assert_eq!(found, [false, is_proven], "{case}");
     }
 }

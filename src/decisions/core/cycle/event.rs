@@ -47,6 +47,8 @@ pub enum Event {
     QuarantineLifted(Lift),
     /// An update check has found that the machine has newer versions than these quarantine entries.
     QuarantineSuperseded(BTreeSet<String>),
+    /// An update check has found that the machine has the very versions of these entries.
+    QuarantineInstalled(BTreeSet<String>),
     /// These services, of those that [retries](crate::quarantine::retry) wait for, do not run.
     ServicesStopped(BTreeSet<String>),
     /// An administrator requests the rollback of the last confirmed update.

@@ -45,6 +45,9 @@ pub struct LateFailure {
     /// A person has edited the service's configuration since the update, so nothing is quarantined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_edited: bool,
+    /// The services that fail; empty if anything else does.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub services: BTreeSet<String>,
     /// The change, unless it is a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<Change>>,

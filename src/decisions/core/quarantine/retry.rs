@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::entries::QuarantineEntry;
@@ -10,6 +11,9 @@ use crate::{packages::version::NamedVersion, text};
 
 /// Two failures find the bad version in any entry. The third is for the rest, which may have another one.
 pub const MAX_RETRY_FAILURES: u8 = 3;
+
+/// Services that have run for this long with the versions that have failed have failed for another reason.
+const PROOF_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 
 pub type Versions = BTreeSet<NamedVersion>;
 
@@ -30,6 +34,9 @@ pub struct Retry {
     /// The versions that are not tried again: they have failed by themselves, or were replaced.
     settled: Versions,
     failures: u8,
+    /// Since when the services have run with all versions of the entry, outside an attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    working_since: Option<Timestamp>,
 }
 
 /// How far the first batch has come.
@@ -148,6 +155,20 @@ impl Retry {
         tried
     }
 
+    /// Takes note of whether the entry's versions `are_in_use` at a check.
+    pub(crate) fn note_use(&mut self, are_in_use: bool, now: Timestamp) {
+        let works = are_in_use
+            && !self.services.is_empty()
+            && self.stopped.is_empty()
+            && self.settled.is_empty();
+        self.working_since = works.then(|| self.working_since.unwrap_or(now));
+    }
+
+    #[must_use]
+    pub fn is_proven(&self, now: Timestamp) -> bool {
+        self.working_since.is_some_and(|since| now.duration_since(since) >= PROOF_PERIOD)
+    }
+
     /// Tries the `inconclusive` versions again, and all that are not known to be bad.
     pub(crate) fn reopen(&mut self, entry: &QuarantineEntry, inconclusive: &Versions) {
         self.settled = &self.settled - inconclusive;
@@ -161,9 +182,15 @@ impl Retry {
 
     /// Says what the machine will try again, and what that waits for.
     pub(crate) fn describe(&self) -> Option<String> {
-        let batch = self.batches.first().filter(|_| self.has_attempts_left())?;
         let list =
             |names: &BTreeSet<String>| text::abbreviated_list(names.iter().map(String::as_str), 3);
+        if self.working_since.is_some() {
+            return Some(format!(
+                "this machine lifts the quarantine once {} has run for a day",
+                list(&self.services)
+            ));
+        }
+        let batch = self.batches.first().filter(|_| self.has_attempts_left())?;
         let when = match self.progress {
             Progress::NotOffered => return None,
             Progress::Installed => "with its next reboot".to_owned(),

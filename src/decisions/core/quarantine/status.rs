@@ -63,4 +63,13 @@ impl Quarantine {
         let ended = self.entries.iter().filter(|entry| entry.versions.iter().all(is_superseded));
         ended.map(|entry| entry.id.clone()).collect()
     }
+
+    /// Returns the entries of which a machine with these packages has all versions.
+    #[must_use]
+    pub fn installed_entries(&self, installed: &[InstalledPackage]) -> BTreeSet<String> {
+        let is_installed =
+            |bad: &QuarantinedVersion| installed.iter().any(|own| own.source == bad.named);
+        let found = self.entries.iter().filter(|entry| entry.versions.iter().all(is_installed));
+        found.map(|entry| entry.id.clone()).collect()
+    }
 }

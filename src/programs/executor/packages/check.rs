@@ -69,6 +69,7 @@ pub async fn check_for_package_updates(
         none_installed: named.as_ref().is_some_and(|named| named.packages.is_empty()),
         named,
         superseded: BTreeSet::new(),
+        installed: BTreeSet::new(),
         stale: None,
         release: None,
         notes,

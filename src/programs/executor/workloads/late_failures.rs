@@ -204,6 +204,11 @@ async fn charge(
         since: clock::wall_clock_now(),
         may_roll_back,
         is_edited,
+        services: if change.kind.is_contained() {
+            [].into()
+        } else {
+            names.iter().cloned().collect()
+        },
         change: change.kind.is_contained().then(|| Box::new(change.clone())),
         converts: change.converts.clone(),
     };

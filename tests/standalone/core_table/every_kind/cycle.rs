@@ -177,6 +177,7 @@ fn late_failure(change: &Change, may_roll_back: bool) -> Box<LateFailure> {
         since: wall(NIGHT),
         may_roll_back,
         is_edited: false,
+        services: [].into(),
         change: own,
         converts: change.converts.clone(),
     })

@@ -47,6 +47,24 @@ impl StateMachine<'_> {
         if state.phase.job_holding_slot().is_some() {
             return;
         }
+        if let Some(OpenLateFailure { failure, .. }) = &state.late_failure {
+            let retries = &mut state.quarantine.retries;
+            match retries.iter_mut().find(|retry| retry.entry == failure.entry.id) {
+                Some(retry) => retry.note_use(false, self.now.wall),
+                None if state
+                    .quarantine
+                    .fleet
+                    .entries
+                    .iter()
+                    .any(|entry| entry.id == failure.entry.id) =>
+                {
+                    retries.push(
+                        Retry::idle(&failure.entry).expecting(failure.services.clone(), false),
+                    );
+                }
+                None => {}
+            }
+        }
         let is_enabled = |failure: &LateFailure| {
             self.policy.rolls_back(failure.kind()) && self.policy.mode == Mode::Active
         };

@@ -137,6 +137,7 @@ impl<'a> StateMachine<'a> {
             }
             Event::QuarantineLifted(lift) => self.lift_quarantine(&lift),
             Event::QuarantineSuperseded(entries) => self.state.quarantine.superseded = entries,
+            Event::QuarantineInstalled(entries) => self.note_installed_entries(&entries),
             Event::ServicesStopped(names) => self.note_stopped_services(&names),
             Event::RollBack(request) => self.request_rollback(request),
             Event::Accept(accepted) => self.accept_failures(accepted),

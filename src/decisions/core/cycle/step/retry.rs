@@ -7,7 +7,7 @@ use super::StateMachine;
 use crate::{
     change::Change,
     cycle::{
-        deferral,
+        deferral, gate,
         policy::RebootSchedule,
         state::{Job, NextAttempt},
     },
@@ -85,6 +85,17 @@ impl StateMachine<'_> {
 
     pub(super) fn note_stopped_services(&mut self, names: &BTreeSet<String>) {
         self.change_retries(|retry, _| retry.stopped = &retry.services & names);
+    }
+
+    pub(super) fn note_installed_entries(&mut self, installed: &BTreeSet<String>) {
+        let old_code = gate::packages_with_old_code(&self.state)
+            .filter(|_| self.state.phase.job_holding_slot().is_none());
+        self.state.quarantine.update_retries(|retry, entry| {
+            let mut packages = entry.versions.iter().flat_map(|version| &version.packages);
+            let is_new =
+                old_code.as_ref().is_some_and(|old| !packages.any(|name| old.contains_key(name)));
+            retry.note_use(is_new && installed.contains(&entry.id), self.now.wall);
+        });
     }
 
     pub(super) fn note_configured_packages(&mut self, scan: &UnfinishedPackages) {
