@@ -11,14 +11,13 @@ use lockkeeper_agent::alerts;
 use lockkeeper_channel::{client::ChannelClient, directory::DirectoryTransport};
 use lockkeeper_core::{health::Evidence, lock::semaphore::is_valid_lock_group_name};
 use lockkeeper_fleet::{
-    incidents::tell_incidents,
+    incidents::find_incidents,
     messages::{
         digest::{DigestCycles, EmptyDigestPolicy, build_digest_notification},
         message::Notification,
         webhook,
     },
     overview::{Fleet, FleetMachine},
-    problems::find_problems,
     wording::name_next_window,
 };
 use lockkeeper_host::clock;
@@ -237,7 +236,7 @@ pub fn fleetlock(data: &[u8]) {
             machines: [(id, FleetMachine::new_reporting(record))].into(),
             ..Fleet::default()
         };
-        let incidents = tell_incidents(&fleet, find_problems(&fleet, Timestamp::UNIX_EPOCH, None));
+        let incidents = find_incidents(&fleet, Timestamp::UNIX_EPOCH, None);
         for (_, reason) in incidents.iter().flat_map(|incident| &incident.reasons) {
             assert!(
                 !reason

@@ -15,6 +15,7 @@ pub mod etcd;
 pub mod fuzz;
 pub mod hub;
 pub mod proxy;
+pub mod records;
 pub mod rng;
 pub mod server;
 pub mod trace;

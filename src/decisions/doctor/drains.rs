@@ -1,12 +1,10 @@
 //! `doctor` findings for shipped drain hooks that are linked at only some of their hook points.
 
+use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::cycle::hook::HookPoint;
 use serde::Serialize;
 
-use super::{
-    code::FindingCode,
-    finding::{DoctorFinding, trouble_finding, warning_finding},
-};
+use super::finding::{DoctorFinding, finding};
 
 /// A shipped drain hook that is linked at some of its points, but not at all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -27,12 +25,12 @@ impl HalfLinkedDrain {
         let missing: Vec<&str> = self.missing.iter().map(|point| point.name()).collect();
         let problem = format!("the hook {name} is not linked at {}", missing.join(", "));
         let finding = if drains && self.missing.contains(&HookPoint::InService) {
-            trouble_finding(
+            finding(
                 FindingCode::DrainNeverUndone,
                 format!("{problem}, so this machine stays drained after an update"),
             )
         } else {
-            warning_finding(
+            finding(
                 FindingCode::DrainHalfLinked,
                 format!("{problem}, so it does only a part of its job"),
             )

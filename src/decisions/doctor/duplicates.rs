@@ -1,15 +1,13 @@
 //! `doctor` findings for machines that share a machine id.
 
+use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::cycle::verdict::VerdictCode;
 use lockkeeper_fleet::{duplicates, overview::Fleet};
 
-use super::{
-    code::FindingCode,
-    finding::{DoctorFinding, trouble_finding},
-};
+use super::finding::{DoctorFinding, finding};
 
 /// Returns the commands that fix a duplicate machine id.
-pub(super) fn machine_id_fix_commands() -> Vec<String> {
+fn machine_id_fix_commands() -> Vec<String> {
     vec![
         format!(
             "{}  # as root on each clone, while it holds no slot",
@@ -28,8 +26,7 @@ pub fn add_duplicate_machine_id_findings(findings: &mut Vec<DoctorFinding>, flee
             ))
         })
         .map(|text| {
-            trouble_finding(FindingCode::DuplicateMachineId, text)
-                .with_commands(machine_id_fix_commands())
+            finding(FindingCode::DuplicateMachineId, text).with_commands(machine_id_fix_commands())
         })
         .collect();
     if found.is_empty() {

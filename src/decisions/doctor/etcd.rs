@@ -1,13 +1,13 @@
 //! `doctor` findings about the etcd cluster that stores the lock: quorum, members, alarms, versions
 //! and size.
 
+use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::text::counted;
 use lockkeeper_fleet::quorum::{EtcdAlarm, EtcdCluster, EtcdMember, RaftLeader};
 
 use super::{
-    code::FindingCode,
     facts::DoctorLockStoreFacts,
-    finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
+    finding::{DoctorFinding, finding},
 };
 
 /// The oldest supported etcd version, as major and minor number.
@@ -47,7 +47,7 @@ pub(super) fn diagnose_etcd_cluster(
 
 fn etcd_unreachable_finding(etcdctl: &str, why: &str) -> DoctorFinding {
     let text = format!("no etcd member is reachable: {why}; no update starts until one responds");
-    trouble_finding(FindingCode::EtcdUnreachable, text).with_commands([
+    finding(FindingCode::EtcdUnreachable, text).with_commands([
         "systemctl status etcd  # on each machine with a member".to_owned(),
         format!("{etcdctl} endpoint status"),
     ])
@@ -67,7 +67,7 @@ fn diagnose_etcd_quorum(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFi
         );
         let peers: Vec<&str> =
             cluster.voters().flat_map(|m| &m.peer_urls).map(String::as_str).collect();
-        return Some(trouble_finding(FindingCode::NoLeader, text).with_commands([
+        return Some(finding(FindingCode::NoLeader, text).with_commands([
             format!(
                 "journalctl -u etcd -n 50  # on each member: do they reach {} ?",
                 peers.join(" ")
@@ -90,7 +90,7 @@ fn diagnose_etcd_quorum(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFi
         answering.len()
     );
     Some(
-        trouble_finding(FindingCode::QuorumLost, text)
+        finding(FindingCode::QuorumLost, text)
             .with_commands(quorum_recovery_commands(etcdctl, cluster)),
     )
 }
@@ -113,7 +113,7 @@ fn quorum_unknown_finding(etcdctl: &str, cluster: &EtcdCluster) -> DoctorFinding
     );
     let members = cluster.voters().filter(|member| member.status.is_err());
     let inspect = members.map(|m| format!("systemctl status etcd  # on {}", etcd_member_host(m)));
-    trouble_finding(FindingCode::QuorumUnknown, text)
+    finding(FindingCode::QuorumUnknown, text)
         .with_commands(inspect)
         .with_commands([format!("{etcdctl} endpoint health  # on a machine that reaches them all")])
 }
@@ -207,7 +207,7 @@ fn member_health_unknown_finding(etcdctl: &str, member: &EtcdMember, why: &str) 
         "cannot determine the health of etcd member {} from here: {why}; until it is known, no machine with a member reboots",
         member.display_name()
     );
-    trouble_finding(FindingCode::MemberUnseen, text).with_commands([
+    finding(FindingCode::MemberUnseen, text).with_commands([
         format!("{etcdctl} endpoint health  # does it reject other clients, too?"),
         format!("systemctl status etcd  # on {}", etcd_member_host(member)),
     ])
@@ -227,7 +227,7 @@ fn unresponsive_member_finding(
         if member.id == 0 { String::new() } else { format!(" (id {:x})", member.id) }
     );
     let inspect = format!("systemctl status etcd  # on {}", etcd_member_host(member));
-    let found = trouble_finding(FindingCode::MemberSilent, text).with_commands([inspect]);
+    let found = finding(FindingCode::MemberSilent, text).with_commands([inspect]);
     if !removable {
         return found;
     }
@@ -245,7 +245,7 @@ fn unstarted_member_finding(etcdctl: &str, member: &EtcdMember, why: &str) -> Do
         "an etcd member was added for {} but has not been started: {why}; it counts as a voter that is down",
         member.peer_urls.join(", ")
     );
-    trouble_finding(FindingCode::MemberUnstarted, text).with_commands([
+    finding(FindingCode::MemberUnstarted, text).with_commands([
         format!("systemctl start etcd  # on {}", etcd_member_host(member)),
         format!("{etcdctl} member remove {:x}  # or remove it again", member.id),
     ])
@@ -258,7 +258,7 @@ fn unhealthy_member_finding(member: &EtcdMember, why: &str) -> DoctorFinding {
         member.id
     );
     let log = format!("journalctl -u etcd -n 50  # on {}", etcd_member_host(member));
-    trouble_finding(FindingCode::MemberIll, text).with_commands([log])
+    finding(FindingCode::MemberIll, text).with_commands([log])
 }
 
 fn etcd_learner_finding(
@@ -269,14 +269,13 @@ fn etcd_learner_finding(
     let title = member.display_name();
     match problem {
         None => {
-            note_finding(FindingCode::Learner, format!("etcd member {title} is a learner: it follows and has no vote"))
+            finding(FindingCode::Learner, format!("etcd member {title} is a learner: it follows and has no vote"))
                 .with_commands([format!(
                     "{etcdctl} member promote {:x}  # gives it a vote",
                     member.id
                 )])
         }
-        Some(why) => warning_finding(
-            FindingCode::LearnerIll,
+        Some(why) => finding(FindingCode::LearnerIll,
             format!(
                 "etcd member {title} is a learner and is unhealthy: {why}; this does not block reboots"
             ),
@@ -298,7 +297,7 @@ fn diagnose_etcd_endpoints(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
         let why = endpoint.member_id.as_ref().err()?;
         let text = format!("a configured endpoint leads to no member of this etcd: {why}");
         Some(
-            warning_finding(FindingCode::EndpointDead, text)
+            finding(FindingCode::EndpointDead, text)
                 .with_commands(["rebootctl config show --origin".to_owned()]),
         )
     })
@@ -309,8 +308,7 @@ fn etcd_alarm_finding(etcdctl: &str, cluster: &EtcdCluster, raised: &EtcdAlarm) 
     let description = cluster.alarm_fault(raised).to_string();
     let disarm = format!("{etcdctl} alarm disarm");
     match raised.kind.as_str() {
-        "NOSPACE" => trouble_finding(
-            FindingCode::AlarmNoSpace,
+        "NOSPACE" => finding(FindingCode::AlarmNoSpace,
             format!(
                 "{description}: its database has reached the quota, and etcd accepts no writes until the alarm is \
                     disarmed, even after space is freed. To prevent this, set ETCD_AUTO_COMPACTION_RETENTION=1h, \
@@ -318,8 +316,7 @@ fn etcd_alarm_finding(etcdctl: &str, cluster: &EtcdCluster, raised: &EtcdAlarm) 
             ),
         )
         .with_commands(etcd_compaction_commands(etcdctl).into_iter().chain([disarm])),
-        "CORRUPT" => trouble_finding(
-            FindingCode::AlarmCorrupt,
+        "CORRUPT" => finding(FindingCode::AlarmCorrupt,
             format!("{description}: its data differs from that of the other members"),
         )
         .with_commands([
@@ -329,7 +326,7 @@ fn etcd_alarm_finding(etcdctl: &str, cluster: &EtcdCluster, raised: &EtcdAlarm) 
             ),
             disarm,
         ]),
-        _ => trouble_finding(FindingCode::Alarm, description).with_commands([format!("{etcdctl} alarm list"), disarm]),
+        _ => finding(FindingCode::Alarm, description).with_commands([format!("{etcdctl} alarm list"), disarm]),
     }
 }
 
@@ -354,8 +351,7 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
                     .to_owned(),
                 "# one minor version at a time, or keep the lock in lockkeeper-hub instead".to_owned(),
             ];
-            findings
-                .push(trouble_finding(FindingCode::VersionUnsupported, text).with_commands(advice));
+            findings.push(finding(FindingCode::VersionUnsupported, text).with_commands(advice));
         }
     }
     if known.iter().any(|(.., series)| *series != known[0].2) {
@@ -366,7 +362,7 @@ fn diagnose_etcd_versions(cluster: &EtcdCluster) -> Vec<DoctorFinding> {
             list.join(", ")
         );
         findings.push(
-            warning_finding(FindingCode::VersionsMixed, text)
+            finding(FindingCode::VersionsMixed, text)
                 .with_commands(["apt install etcd-server  # on each".to_owned()]),
         );
     }
@@ -394,7 +390,7 @@ fn diagnose_etcd_database_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<D
             quota >> 20,
             status.db_in_use >> 20
         );
-        (percent >= 80).then(|| warning_finding(FindingCode::NearlyFull, text))
+        (percent >= 80).then(|| finding(FindingCode::NearlyFull, text))
     };
     let found = cluster.members.iter().find_map(check_member)?;
     Some(found.with_commands(etcd_compaction_commands(etcdctl)))
@@ -427,9 +423,7 @@ fn diagnose_restricted_etcd_access(etcdctl: &str, cluster: &EtcdCluster) -> Opti
                 to be all. A machine with a member reboots only if at least three endpoints are configured. Later \
                 releases of etcd list the members for every user"
         );
-        return Some(
-            warning_finding(FindingCode::MembersUnlisted, text).with_commands([rerun_as_root]),
-        );
+        return Some(finding(FindingCode::MembersUnlisted, text).with_commands([rerun_as_root]));
     }
     if !cluster.has_restricted_status() || !cluster.has_quorum() {
         return None;
@@ -437,7 +431,7 @@ fn diagnose_restricted_etcd_access(etcdctl: &str, cluster: &EtcdCluster) -> Opti
     let text = "etcd shows member status only to its root user, so versions, sizes, the leader and replication lag are \
         unknown. All members that respond see a leader, which is enough for the lock to work. etcd 3.4.46, 3.5.32 \
         and 3.6.12 show the status to every user";
-    Some(note_finding(FindingCode::MembersHalfSeen, text).with_commands([rerun_as_root]))
+    Some(finding(FindingCode::MembersHalfSeen, text).with_commands([rerun_as_root]))
 }
 
 fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<DoctorFinding> {
@@ -447,16 +441,14 @@ fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<Do
     let voters = cluster.voters().count();
     let add_member = || member_add_command(etcdctl, "NAME", "http://HOST:2380");
     match voters {
-        1 => Some(note_finding(
-            FindingCode::OneMember,
+        1 => Some(finding(FindingCode::OneMember,
             "etcd has one member: while its machine reboots, no machine can take or release a slot, which is \
                 safe; if its disk is lost, so is the lock (it can be set up again, empty)",
         )),
 // A learner is the third member already, and its own finding says how to promote it.
 2 if cluster.members.len() > voters => None,
         2 => Some(
-            warning_finding(
-                FindingCode::TwoMembers,
+            finding(FindingCode::TwoMembers,
                 "etcd has two voting members and needs both: while either machine reboots, no machine can take \
                     or release a slot, which is safe; but if either is permanently lost, so is the quorum. A third \
                     member, however small, fixes that; a single member is no worse than two",
@@ -464,8 +456,7 @@ fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<Do
             .with_commands([add_member()]),
         ),
         4 | 6 | 8 => Some(
-            note_finding(
-                FindingCode::EvenVoters,
+            finding(FindingCode::EvenVoters,
                 format!("etcd has {voters} voting members, which tolerate no more failures than {}", voters - 1),
             )
             .with_commands([add_member()]),
@@ -478,20 +469,18 @@ fn diagnose_etcd_cluster_size(etcdctl: &str, cluster: &EtcdCluster) -> Option<Do
 fn diagnose_local_etcd_member(cluster: &EtcdCluster) -> Option<DoctorFinding> {
     if let Err(why) = cluster.has_local_member() {
         let text = format!("{why}; until that is known this machine does not reboot");
-        return Some(warning_finding(FindingCode::PlaceUnknown, text).with_commands([
+        return Some(finding(FindingCode::PlaceUnknown, text).with_commands([
             "getent hosts HOST  # make the name resolve here, or have the member advertise an IP address".to_owned(),
         ]));
     }
     let here: Vec<&EtcdMember> = cluster.voters().filter(|member| member.is_local()).collect();
     if let Some(fault) = cluster.too_many_local_voters_fault() {
-        return Some(
-            trouble_finding(FindingCode::MembersCrowded, fault.to_string()).with_commands([
-                format!(
-                    "systemctl status etcd  # on {}: one machine, one member",
-                    here.first().map_or_else(String::new, |member| etcd_member_host(member))
-                ),
-            ]),
-        );
+        return Some(finding(FindingCode::MembersCrowded, fault.to_string()).with_commands([
+            format!(
+                "systemctl status etcd  # on {}: one machine, one member",
+                here.first().map_or_else(String::new, |member| etcd_member_host(member))
+            ),
+        ]));
     }
     let member = here.first()?;
     let text = format!(
@@ -499,7 +488,7 @@ fn diagnose_local_etcd_member(cluster: &EtcdCluster) -> Option<DoctorFinding> {
             healthy, and releases its slot only when they are healthy again",
         member.display_name()
     );
-    Some(note_finding(FindingCode::MemberHere, text))
+    Some(finding(FindingCode::MemberHere, text))
 }
 
 fn etcd_healthy_finding(cluster: &EtcdCluster) -> DoctorFinding {
@@ -510,7 +499,7 @@ fn etcd_healthy_finding(cluster: &EtcdCluster) -> DoctorFinding {
     let versions = cluster.members.iter().filter_map(|m| m.status.as_ref().ok());
     let versions = versions.map(|status| status.version.as_str());
     let version = versions.filter(|version| !version.is_empty()).min().unwrap_or("(unknown)");
-    healthy_finding(
+    finding(
         FindingCode::EtcdWell,
         format!(
             "etcd {version}: {}, all healthy, {} needed; {leader}",

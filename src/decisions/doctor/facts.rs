@@ -5,14 +5,11 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
     cycle::verdict::Verdict,
-    lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder},
+    lock::semaphore::{LockGroupView, LockSlotHolder},
 };
 use lockkeeper_fleet::{overview, quorum::EtcdCluster, record::RelayedRecord};
 
 use super::{drains::HalfLinkedDrain, updaters::OtherUpdaters};
-
-/// A problem that has lasted longer than this is not going to fix itself.
-const PERSISTENT_PROBLEM_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// Everything that `doctor` has observed about this machine and the lock store.
 #[derive(Clone, Debug)]
@@ -84,29 +81,9 @@ pub enum UpdateStrategyKind {
 pub struct DoctorAgentFacts {
     pub version: String,
     /// All verdicts that `rebootctl explain` shows.
-    pub verdicts: Vec<AgedVerdict>,
+    pub verdicts: Vec<Verdict>,
     /// The agent has never rebooted this machine.
     pub never_rebooted: bool,
-    /// The halts that the agent sees, each with its group name.
-    pub halts: Vec<(String, GroupHalt)>,
-}
-
-/// A verdict from `rebootctl explain`, and whether it has persisted for long.
-#[derive(Clone, Debug)]
-pub struct AgedVerdict {
-    pub verdict: Verdict,
-    /// The verdict has applied for more than a day, or its start is unknown.
-    pub persistent: bool,
-}
-
-impl AgedVerdict {
-    /// Wraps `verdict`, measuring its age at `now`.
-    #[must_use]
-    pub fn new(verdict: Verdict, now: Timestamp) -> Self {
-        let persistent =
-            verdict.since.is_none_or(|since| now.duration_since(since) > PERSISTENT_PROBLEM_AGE);
-        Self { verdict, persistent }
-    }
 }
 
 /// The facts that `doctor` has observed about a fleet's lock store.

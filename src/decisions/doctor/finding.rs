@@ -1,23 +1,8 @@
-//! The findings that `doctor` reports, and their severities.
+//! The findings that `doctor` reports.
 
+use lockkeeper_conditions::findings::{FindingCode, FindingSeverity};
 use lockkeeper_core::reason::Reason;
 use serde::{Deserialize, Serialize};
-
-use super::code::FindingCode;
-
-/// The severity of a `doctor` finding, in ascending order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum FindingSeverity {
-    /// The check found no problem.
-    Ok,
-    /// Information that needs no action.
-    Note,
-    /// Updates work now, but will stop working eventually or after the next failure.
-    Warning,
-    /// Machines cannot take their turn to update, or will not be safe when they do.
-    Trouble,
-}
 
 /// One result of `rebootctl doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,37 +14,30 @@ pub struct DoctorFinding {
     pub text: Reason,
     /// The shell commands that fix the problem, in order, with a comment where one is needed.
     pub commands: Vec<String>,
+    /// An incident tells this, so a person need not read it again.
+    #[serde(skip)]
+    pub is_told: bool,
 }
 
 impl DoctorFinding {
-    pub(super) fn new(
-        severity: FindingSeverity,
-        code: FindingCode,
-        text: impl Into<Reason>,
-    ) -> Self {
-        Self { severity, code: code.as_str().to_owned(), text: text.into(), commands: Vec::new() }
-    }
-
     pub(super) fn with_commands(mut self, commands: impl IntoIterator<Item = String>) -> Self {
         self.commands.extend(commands);
         self
     }
+
+    pub(super) fn trouble_if(self, is_trouble: bool) -> Self {
+        Self { severity: if is_trouble { FindingSeverity::Trouble } else { self.severity }, ..self }
+    }
 }
 
-pub(super) fn trouble_finding(code: FindingCode, text: impl Into<Reason>) -> DoctorFinding {
-    DoctorFinding::new(FindingSeverity::Trouble, code, text)
-}
-
-pub(super) fn warning_finding(code: FindingCode, text: impl Into<Reason>) -> DoctorFinding {
-    DoctorFinding::new(FindingSeverity::Warning, code, text)
-}
-
-pub(super) fn note_finding(code: FindingCode, text: impl Into<Reason>) -> DoctorFinding {
-    DoctorFinding::new(FindingSeverity::Note, code, text)
-}
-
-pub(super) fn healthy_finding(code: FindingCode, text: impl Into<Reason>) -> DoctorFinding {
-    DoctorFinding::new(FindingSeverity::Ok, code, text)
+pub(super) fn finding(code: FindingCode, text: impl Into<Reason>) -> DoctorFinding {
+    DoctorFinding {
+        severity: code.severity(),
+        code: code.code().to_owned(),
+        text: text.into(),
+        commands: Vec::new(),
+        is_told: false,
+    }
 }
 
 /// Returns whether any finding has the severity `Trouble`, so that an administrator must act.

@@ -4,17 +4,18 @@
 //! `rebootctl doctor` gathers the facts and prints the findings; this crate only derives the
 //! findings from the facts.
 
+pub use lockkeeper_conditions::findings::FindingSeverity;
+
 pub use self::{
     facts::{
-        AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorLockStoreFacts, DoctorMachineFacts,
-        DoctorNodeFacts, UpdateStrategyKind,
+        DoctorAgentFacts, DoctorFacts, DoctorLockStoreFacts, DoctorMachineFacts, DoctorNodeFacts,
+        UpdateStrategyKind,
     },
-    finding::{DoctorFinding, FindingSeverity, has_trouble},
+    finding::{DoctorFinding, has_trouble},
     machine::describe_passphrase,
     updaters::{CronAptActivity, OtherUpdaters, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
-mod code;
 pub mod drains;
 pub mod duplicates;
 mod etcd;
@@ -26,7 +27,6 @@ pub mod messages;
 pub mod problems;
 mod updater_conflicts;
 pub(crate) mod updaters;
-mod verdicts;
 
 /// Derives the findings from `facts`, most severe first.
 #[must_use]
@@ -37,7 +37,7 @@ pub fn diagnose_machine_and_lock_store(facts: &DoctorFacts) -> Vec<DoctorFinding
         findings.extend(lock::diagnose_lock_store(store));
     }
     if let Some(machine) = &facts.machine {
-        findings.extend(machine::diagnose_local_machine(machine, facts.store.is_some()));
+        findings.extend(machine::diagnose_local_machine(machine));
     }
     // The sort is stable, so related findings stay together.
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

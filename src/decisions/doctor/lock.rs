@@ -2,15 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::lock::semaphore::{GroupHalt, LockGroupView, LockSlotHolder};
 
 use super::{
-    code::FindingCode,
     facts::{DoctorLockStoreFacts, DoctorNodeFacts},
-    finding::{
-        DoctorFinding, FindingSeverity, healthy_finding, note_finding, trouble_finding,
-        warning_finding,
-    },
+    finding::{DoctorFinding, finding},
 };
 
 pub(super) fn diagnose_lock_store(store: &DoctorLockStoreFacts) -> Vec<DoctorFinding> {
@@ -35,19 +32,13 @@ pub(super) fn diagnose_lock_store(store: &DoctorLockStoreFacts) -> Vec<DoctorFin
         let groups: Vec<&str> = store.groups.keys().map(String::as_str).collect();
         let groups = if groups.is_empty() { "no group yet".to_owned() } else { groups.join(", ") };
         let text = format!("{groups}: no halt, and no holder is missing");
-        findings.push(healthy_finding(FindingCode::LockWell, text));
+        findings.push(finding(FindingCode::LockWell, text));
     }
     findings
 }
 
-/// Returns the finding for a machine that rebooted without holding a lock slot.
-pub(super) fn down_without_slot_finding(text: &str) -> DoctorFinding {
-    let better = "rebootctl reboot --now  # next time, instead of `reboot`".to_owned();
-    warning_finding(FindingCode::DownWithoutSlot, text).with_commands([better])
-}
-
 fn lock_unreadable_finding(subject: &str, why: &str) -> DoctorFinding {
-    trouble_finding(FindingCode::LockUnreadable, format!("{subject} cannot be read: {why}"))
+    finding(FindingCode::LockUnreadable, format!("{subject} cannot be read: {why}"))
 }
 
 fn diagnose_lock_group(
@@ -68,16 +59,14 @@ fn diagnose_lock_group(
 
 /// Returns the finding for a halt. `target` holds the `rebootctl` options that select the store and
 /// group.
-pub(super) fn group_halt_finding(group: &str, halt: &GroupHalt, target: &str) -> DoctorFinding {
-    // An administrator's halt is intentional, but a halt after a failed update needs attention.
-    let severity =
-        if halt.release.is_some() { FindingSeverity::Trouble } else { FindingSeverity::Warning };
+fn group_halt_finding(group: &str, halt: &GroupHalt, target: &str) -> DoctorFinding {
     let text = halt
         .reason
         .after(format!("group {group} is halted by {}: ", halt.by))
         .and("; no machine gets a slot");
     let resume = format!("rebootctl resume{target}  # once that is fixed");
-    DoctorFinding::new(severity, FindingCode::Halted, text).with_commands([resume])
+    // An administrator's halt is intentional, but a halt after a failed update needs attention.
+    finding(FindingCode::Halted, text).trouble_if(halt.release.is_some()).with_commands([resume])
 }
 
 fn diagnose_slot_holder(
@@ -90,7 +79,7 @@ fn diagnose_slot_holder(
     if holder.is_manual() {
         let text = format!("{holds}, taken by hand: {}", holder.reason);
         let unlock = rebootctl_unlock_command(store, group, id, "when it is no longer needed");
-        return Some(note_finding(FindingCode::HeldByHand, text).with_commands([unlock]));
+        return Some(finding(FindingCode::HeldByHand, text).with_commands([unlock]));
     }
     let nodes = store.nodes.as_ref().ok()?;
     match nodes.get(id) {
@@ -108,12 +97,10 @@ fn diagnose_reporting_slot_holder(
     let inspect = format!("rebootctl explain  # on {}", holder.name);
     if node.phase == "failed" {
         let text = format!("{holds}: its update failed, and it keeps the slot until it is fixed");
-        return Some(trouble_finding(FindingCode::HolderFailed, text).with_commands([inspect]));
+        return Some(finding(FindingCode::HolderFailed, text).with_commands([inspect]));
     }
     let text = format!("{holds} for longer than it expected to ({})", node.phase);
-    holder
-        .overdue
-        .then(|| warning_finding(FindingCode::HolderOverdue, text).with_commands([inspect]))
+    holder.overdue.then(|| finding(FindingCode::HolderOverdue, text).with_commands([inspect]))
 }
 
 /// Returns the finding for a lock holder whose agent has stopped reporting. `node` is its last
@@ -133,19 +120,18 @@ fn unreporting_holder_finding(
             "{holds} under an id that no longer reports, and {name} now has the id {new}: the machine was \
                 replaced or reinstalled while it held the slot (unless two machines have that name)"
         );
-        return trouble_finding(FindingCode::HolderReplaced, text)
+        return finding(FindingCode::HolderReplaced, text)
             .with_commands([unlock("the old id will not come back")]);
     }
     let gone = format!("only if {name} is permanently gone, or is up and back in service");
     if node.is_some_and(|node| node.phase == "rebooting") {
-        let severity =
-            if holder.overdue { FindingSeverity::Trouble } else { FindingSeverity::Warning };
         let late = if holder.overdue { ", longer ago than it expected to need" } else { "" };
         let text = format!(
             "{holds} and has not reported since it began its reboot{late}; it releases the slot once it is up, \
                 and keeps it if it never comes up"
         );
-        return DoctorFinding::new(severity, FindingCode::HolderDown, text)
+        return finding(FindingCode::HolderDown, text)
+            .trouble_if(holder.overdue)
             .with_commands([unlock(&gone)]);
     }
     if node.is_some_and(|node| node.phase == "running") && !holder.overdue {
@@ -153,14 +139,14 @@ fn unreporting_holder_finding(
             "{holds} and is not reporting: its command ({}) may have rebooted it",
             holder.reason
         );
-        return warning_finding(FindingCode::HolderDown, text).with_commands([unlock(&gone)]);
+        return finding(FindingCode::HolderDown, text).with_commands([unlock(&gone)]);
     }
     let last = node.map_or("nothing", |node| &node.phase);
     let text = format!(
         "{holds}, but its agent is not reporting (last: {last}); no other machine takes the slot from it"
     );
     let inspect = format!("systemctl status lockkeeperd  # on {name}");
-    trouble_finding(FindingCode::HolderGhost, text).with_commands([inspect, unlock(&gone)])
+    finding(FindingCode::HolderGhost, text).with_commands([inspect, unlock(&gone)])
 }
 
 fn rebootctl_unlock_command(
@@ -198,14 +184,14 @@ fn unreporting_node_finding(
             "{name} also has a record under {id}, which no longer reports: its id is {new} now; the old record \
                 only clutters `rebootctl nodes`"
         );
-        return note_finding(FindingCode::NodeReplaced, text)
+        return finding(FindingCode::NodeReplaced, text)
             .with_commands(forget("forgets the old id"));
     }
     let text = format!(
         "{name} ({id}) is not reporting (last: {}): its agent has stopped, or it went down without a slot",
         node.phase
     );
-    warning_finding(FindingCode::NodeSilent, text)
+    finding(FindingCode::NodeSilent, text)
         .with_commands([format!("systemctl status lockkeeperd  # on {name}")])
         .with_commands(forget(&format!("only if {name} is permanently gone")))
 }
@@ -234,11 +220,11 @@ mod tests {
         EtcdCluster, EtcdMember, EtcdMemberLocation, EtcdMemberStatus, RaftLeader,
     };
 
-    use super::{
-        FindingSeverity::{Note, Trouble, Warning},
-        *,
+    use super::*;
+    use crate::{
+        FindingSeverity::{self, Note, Trouble, Warning},
+        testing::sample_halt,
     };
-    use crate::testing::sample_halt;
 
     fn sample_one_member_etcd_cluster() -> EtcdCluster {
         let status = EtcdMemberStatus {

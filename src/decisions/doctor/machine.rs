@@ -1,28 +1,23 @@
 //! `doctor` findings about the local machine: its configuration, agent, clock and competing
 //! updaters.
 
+use lockkeeper_conditions::findings::FindingCode;
 use lockkeeper_core::{
     cycle::failure_reason,
     text::{abbreviated_list, sanitize_to_one_line},
 };
 
 use super::{
-    code::FindingCode,
     drains::HalfLinkedDrain,
     facts::{DoctorMachineFacts, UpdateStrategyKind},
-    finding::{DoctorFinding, healthy_finding, note_finding, trouble_finding, warning_finding},
-    updater_conflicts, verdicts,
+    finding::{DoctorFinding, finding},
+    problems, updater_conflicts,
 };
 
-/// Returns the findings about this machine. `store_examined` is true if `doctor` also reads the
-/// lock store, which then reports the halts.
-pub(super) fn diagnose_local_machine(
-    machine: &DoctorMachineFacts,
-    store_examined: bool,
-) -> Vec<DoctorFinding> {
+pub(super) fn diagnose_local_machine(machine: &DoctorMachineFacts) -> Vec<DoctorFinding> {
     let agent_facts = machine.agent.as_ref().ok();
     let explained = agent_facts.map(|agent| agent.verdicts.as_slice()).unwrap_or_default();
-    let halts = agent_facts.filter(|_| !store_examined).map(|agent| agent.halts.as_slice());
+
     let file_findings = [
         unrunnable_health_checks_finding(machine),
         unrunnable_hooks_finding(machine),
@@ -45,9 +40,7 @@ pub(super) fn diagnose_local_machine(
     .chain(machine.credential_denied.as_deref().map(credential_denied_finding))
     .chain(machine.half_linked_drains.iter().map(HalfLinkedDrain::diagnose))
     .chain(machine.unusable_files.iter().map(unusable_file_finding))
-    .chain(verdicts::diagnose(explained))
-    .chain(verdicts::unplanned_outage_finding(explained))
-    .chain(verdicts::halt_findings(halts.unwrap_or_default()))
+    .chain(explained.iter().filter_map(problems::note_finding))
     .chain(updater_conflicts::diagnose_updater_conflicts(machine))
     .chain(no_package_rollback_finding(machine))
     .chain(machine.failing_checks.iter().map(failing_health_check_finding))
@@ -55,7 +48,7 @@ pub(super) fn diagnose_local_machine(
     .collect();
     if findings.is_empty() {
         let version = machine.agent.as_ref().map_or("", |agent| &agent.version);
-        return vec![healthy_finding(
+        return vec![finding(
             FindingCode::MachineWell,
             format!("the agent (version {version}) runs and this machine's clock is synchronised"),
         )];
@@ -66,17 +59,14 @@ pub(super) fn diagnose_local_machine(
 fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     match &machine.mode {
         Err(why) => Some(
-            trouble_finding(
-                FindingCode::ConfigurationBad,
-                format!("the configuration has errors: {why}"),
-            )
-            .with_commands(["rebootctl config check".to_owned()]),
+            finding(FindingCode::ConfigurationBad, format!("the configuration has errors: {why}"))
+                .with_commands(["rebootctl config check".to_owned()]),
         ),
-        Ok(UpdateStrategyKind::Off) => Some(note_finding(
+        Ok(UpdateStrategyKind::Off) => Some(finding(
             FindingCode::StrategyOff,
             "strategy is \"off\": lockkeeper checks and stages, and never touches this machine",
         )),
-        Ok(UpdateStrategyKind::Standalone) => Some(note_finding(
+        Ok(UpdateStrategyKind::Standalone) => Some(finding(
             FindingCode::NoFleet,
             "strategy is \"reboot\": this machine updates on its own and does not take turns with other machines",
         )),
@@ -87,10 +77,9 @@ fn diagnose_update_strategy(machine: &DoctorMachineFacts) -> Option<DoctorFindin
 fn diagnose_agent(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     match &machine.agent {
         Err(why) => Some(
-            trouble_finding(
-                FindingCode::AgentSilent,
+            finding(FindingCode::AgentSilent,
                 format!(
-                    "lockkeeperd does not respond: {why}; this machine is not updated, and any slot that it holds is not released"
+                    "lockkeeperd does not respond: {why}; this machine is not updated, and a cycle that it has begun does not end"
                 ),
             )
             .with_commands([
@@ -107,7 +96,7 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
     match &machine.clock_synchronised {
         Ok(true) => None,
         Ok(false) => Some(
-            warning_finding(
+            finding(
                 FindingCode::ClockUnsynchronised,
                 "this machine's clock is not synchronised: the lock does not depend on it, but \
                  maintenance windows, freeze dates and certificates do",
@@ -117,7 +106,7 @@ fn diagnose_system_clock(machine: &DoctorMachineFacts) -> Option<DoctorFinding> 
                 "timedatectl timesync-status".to_owned(),
             ]),
         ),
-        Err(why) => Some(note_finding(
+        Err(why) => Some(finding(
             FindingCode::ClockUnknown,
             format!("cannot determine whether this machine's clock is synchronised: {why}"),
         )),
@@ -133,7 +122,7 @@ fn never_rebooted_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding>
     let text = "lockkeeper has never rebooted this machine, so it is not known yet whether everything comes back by itself";
     let rehearse = "rebootctl rehearse  # a reboot in its turn, without an update".to_owned();
     (is_enabled && never)
-        .then(|| note_finding(FindingCode::NeverRebooted, text).with_commands([rehearse]))
+        .then(|| finding(FindingCode::NeverRebooted, text).with_commands([rehearse]))
 }
 
 fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -141,7 +130,7 @@ fn unrunnable_health_checks_finding(machine: &DoctorMachineFacts) -> Option<Doct
     let text = format!("{sentences}; no update starts here until that is fixed");
     let inspect = "ls -la /etc/lockkeeper/health.d /usr/lib/lockkeeper/health.d".to_owned();
     (!machine.unrunnable_checks.is_empty())
-        .then(|| trouble_finding(FindingCode::CheckCannotRun, text).with_commands([inspect]))
+        .then(|| finding(FindingCode::CheckCannotRun, text).with_commands([inspect]))
 }
 
 fn unrunnable_hooks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -149,7 +138,7 @@ fn unrunnable_hooks_finding(machine: &DoctorMachineFacts) -> Option<DoctorFindin
     let text = format!("{sentences}; a hook that cannot be run counts as failed");
     let inspect = "rebootctl hooks    # lists all hooks".to_owned();
     (!machine.unrunnable_hooks.is_empty())
-        .then(|| trouble_finding(FindingCode::HookCannotRun, text).with_commands([inspect]))
+        .then(|| finding(FindingCode::HookCannotRun, text).with_commands([inspect]))
 }
 
 fn executor_dir_symlink_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -161,13 +150,13 @@ fn executor_dir_symlink_finding(machine: &DoctorMachineFacts) -> Option<DoctorFi
         "echo \"$folder /var/lib/lockkeeper-executor none bind 0 0\" >> /etc/fstab",
         "mount /var/lib/lockkeeper-executor",
     ];
-    Some(trouble_finding(FindingCode::FolderMoved, text).with_commands(commands.map(str::to_owned)))
+    Some(finding(FindingCode::FolderMoved, text).with_commands(commands.map(str::to_owned)))
 }
 
 fn volatile_root_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = machine.volatile_root.as_ref()?;
     let inspect = "findmnt -T /usr; findmnt -T /var/lib/dpkg".to_owned();
-    Some(trouble_finding(FindingCode::RootForgets, text).with_commands([inspect]))
+    Some(finding(FindingCode::RootForgets, text).with_commands([inspect]))
 }
 
 #[must_use]
@@ -181,7 +170,7 @@ pub fn describe_passphrase(volume: &str) -> String {
 fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = describe_passphrase(machine.passphrase.as_ref()?);
     Some(
-        warning_finding(FindingCode::BootPassphrase, text)
+        finding(FindingCode::BootPassphrase, text)
             .with_commands(["rebootctl init --reboot never".to_owned()]),
     )
 }
@@ -189,7 +178,7 @@ fn passphrase_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
 fn ignored_outages_finding() -> DoctorFinding {
     let text = "this machine takes its turn even if it is the last of its group that works; to prevent that, \
     set `keep_majority = true` under `[fleet]` in /etc/lockkeeper/lockkeeper.toml on each machine";
-    note_finding(FindingCode::IgnoresOutages, text.to_owned())
+    finding(FindingCode::IgnoresOutages, text.to_owned())
 }
 
 fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -198,26 +187,25 @@ fn new_defaults_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
         "updates have kept edited files, and left the new defaults beside them: {}; merge what you need, and delete these",
         sanitize_to_one_line(&files)
     );
-    (!files.is_empty()).then(|| note_finding(FindingCode::NewDefaults, text))
+    (!files.is_empty()).then(|| finding(FindingCode::NewDefaults, text))
 }
 
 fn unusable_file_finding(sentence: &String) -> DoctorFinding {
-    trouble_finding(FindingCode::FileUnusable, sentence)
+    finding(FindingCode::FileUnusable, sentence)
         .with_commands(["rebootctl config check".to_owned()])
 }
 
 fn credential_denied_finding(file: &str) -> DoctorFinding {
     let text =
         format!("you may not read {file}, so only the agent's view of the lock was examined");
-    note_finding(FindingCode::EtcdNotExamined, text)
-        .with_commands(["sudo rebootctl doctor".to_owned()])
+    finding(FindingCode::EtcdNotExamined, text).with_commands(["sudo rebootctl doctor".to_owned()])
 }
 
 fn kernel_origin_excluded_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
     let text = machine.kernel_origin_excluded.as_ref()?;
     let line = text.split_once("packages.origins = ").map(|(_, line)| line);
     let line = line.map(|line| format!("# in [packages]: origins = {line}"));
-    Some(warning_finding(FindingCode::KernelLeftOut, text).with_commands(line))
+    Some(finding(FindingCode::KernelLeftOut, text).with_commands(line))
 }
 
 fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFinding> {
@@ -228,32 +216,26 @@ fn no_package_rollback_finding(machine: &DoctorMachineFacts) -> Option<DoctorFin
     let text =
         format!("if the staged update fails, these packages cannot be rolled back: {packages}");
     let inspect = "rebootctl plan    # lists all of them".to_owned();
-    (!packages.is_empty())
-        .then(|| warning_finding(FindingCode::NoRollback, text).with_commands([inspect]))
+    (!packages.is_empty()).then(|| finding(FindingCode::NoRollback, text).with_commands([inspect]))
 }
 
 fn failing_health_check_finding(sentence: &String) -> DoctorFinding {
     let text =
         format!("{sentence}; because it already fails, it is ignored when an update is verified");
     let inspect = "rebootctl config check  # is the check configured as intended?".to_owned();
-    warning_finding(FindingCode::CheckFails, text).with_commands([inspect])
+    finding(FindingCode::CheckFails, text).with_commands([inspect])
 }
 
 fn workload_at_risk_finding(sentence: &String) -> DoctorFinding {
     let inspect = "rebootctl workloads    # shows what a reboot does to each workload".to_owned();
-    warning_finding(FindingCode::WorkloadAtRisk, sentence).with_commands([inspect])
+    finding(FindingCode::WorkloadAtRisk, sentence).with_commands([inspect])
 }
 
 #[cfg(test)]
 mod tests {
-    use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
 
     use super::*;
-    use crate::{
-        facts::{AgedVerdict, DoctorAgentFacts},
-        finding::FindingSeverity,
-        testing::{healthy_machine_facts, sample_halt},
-    };
+    use crate::{FindingSeverity, facts::DoctorAgentFacts, testing::healthy_machine_facts};
 
     /// Asserts that the `change` to a healthy machine yields only this finding.
     #[track_caller]
@@ -264,7 +246,7 @@ mod tests {
     ) {
         let mut machine = healthy_machine_facts();
         change(&mut machine);
-        let found = diagnose_local_machine(&machine, false);
+        let found = diagnose_local_machine(&machine);
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!((found[0].code.as_str(), found[0].severity), (code, severity));
         let has_fix = severity >= FindingSeverity::Warning || code == "never-rebooted";
@@ -289,11 +271,6 @@ mod tests {
         });
         assert_finding("no-fleet", Note, |facts| facts.mode = Ok(Standalone));
         assert_finding("agent-silent", Trouble, |facts| facts.agent = Err("no such name".into()));
-        for (release, severity) in [(Some("p"), Trouble), (None, Warning)] {
-            let halts = vec![("default".to_owned(), sample_halt(release))];
-            let agent = DoctorAgentFacts { halts, ..DoctorAgentFacts::default() };
-            assert_finding("halted", severity, |facts| facts.agent = Ok(agent));
-        }
         assert_finding("check-cannot-run", Trouble, |facts| {
             facts.unrunnable_checks.push("check a cannot be run".into());
         });
@@ -318,19 +295,7 @@ mod tests {
         assert_finding("no-rollback", Warning, |facts| {
             facts.without_rollback.push("web 1: it is half installed".into());
         });
-        for (verdict, persistent, code, severity) in [
-            (VerdictCode::PackagesBroken, false, "packages-broken", Warning),
-            (VerdictCode::PackagesBroken, true, "packages-broken", Trouble),
-            (VerdictCode::DiskFull, false, "disk-full", Trouble),
-            (VerdictCode::CheckFailed, false, "machine-well", FindingSeverity::Ok),
-            (VerdictCode::CheckFailed, true, "no-updates", Trouble),
-            (VerdictCode::WindowClosed, true, "machine-well", FindingSeverity::Ok),
-        ] {
-            let verdicts =
-                vec![AgedVerdict { verdict: Verdict::new(verdict, "it is so"), persistent }];
-            let agent = DoctorAgentFacts { verdicts, ..DoctorAgentFacts::default() };
-            assert_finding(code, severity, |facts| facts.agent = Ok(agent));
-        }
+
         assert_finding("clock-unsynchronised", Warning, |facts| {
             facts.clock_synchronised = Ok(false);
         });

@@ -1,9 +1,10 @@
 //! `doctor` findings about other programs that update this machine, such as unattended-upgrades.
 
+use lockkeeper_conditions::findings::{FindingCode, FindingSeverity};
+
 use super::{
-    code::FindingCode,
     facts::{DoctorMachineFacts, UpdateStrategyKind},
-    finding::{DoctorFinding, FindingSeverity, note_finding, trouble_finding, warning_finding},
+    finding::{DoctorFinding, finding},
     updaters::{CronAptActivity, PackageKitActivity, UnattendedUpgradesActivity},
 };
 
@@ -13,7 +14,7 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
         Err(why) => {
             let text =
                 format!("cannot determine whether other programs update this machine: {why}");
-            return vec![note_finding(FindingCode::NeighboursUnknown, text)];
+            return vec![finding(FindingCode::NeighboursUnknown, text)];
         }
     };
     let is_enabled =
@@ -40,7 +41,7 @@ pub(super) fn diagnose_updater_conflicts(machine: &DoctorMachineFacts) -> Vec<Do
 
 fn no_updater_finding() -> DoctorFinding {
     let text = "nothing installs updates here: unattended-upgrades was disabled in favour of lockkeeper, whose strategy is \"off\"";
-    warning_finding(FindingCode::NobodyUpdates, text).with_commands([
+    finding(FindingCode::NobodyUpdates, text).with_commands([
         "editor /etc/lockkeeper/lockkeeper.toml  # choose a strategy, or else".to_owned(),
         "rm /etc/apt/apt.conf.d/99lockkeeper  # enable unattended-upgrades again".to_owned(),
     ])
@@ -55,12 +56,12 @@ fn diagnose_unattended_upgrades(
         UnattendedUpgradesActivity::Reboots if is_enabled => {
             let text = "unattended-upgrades installs updates and reboots independently of lockkeeper: without a slot, \
                 outside the windows, and with no rollback";
-            trouble_finding(FindingCode::UnattendedUpgradesReboots, text)
+            finding(FindingCode::UnattendedUpgradesReboots, text)
         }
         UnattendedUpgradesActivity::Installs | UnattendedUpgradesActivity::Reboots => {
             let text = "unattended-upgrades installs updates independently of lockkeeper: without a slot, outside the \
                 windows, and with no rollback";
-            warning_finding(FindingCode::UnattendedUpgradesRuns, text)
+            finding(FindingCode::UnattendedUpgradesRuns, text)
         }
     };
     let dry_run = "rebootctl migrate unattended-upgrades --dry-run  # shows its settings, and which have no equivalent";
@@ -76,7 +77,7 @@ fn diagnose_cron_apt(activity: CronAptActivity) -> Option<DoctorFinding> {
         "apt-get remove cron-apt".to_owned(),
     ];
     (activity == CronAptActivity::Installs)
-        .then(|| warning_finding(FindingCode::CronAptRuns, text).with_commands(commands))
+        .then(|| finding(FindingCode::CronAptRuns, text).with_commands(commands))
 }
 
 fn diagnose_package_kit(activity: PackageKitActivity) -> Option<DoctorFinding> {
@@ -87,19 +88,18 @@ fn diagnose_package_kit(activity: PackageKitActivity) -> Option<DoctorFinding> {
         let cancel = "busctl call org.freedesktop.PackageKit /org/freedesktop/PackageKit \
                       org.freedesktop.PackageKit.Offline Cancel  # cancels this update";
         return Some(
-            warning_finding(FindingCode::PackageKitWaits, text)
-                .with_commands([cancel.to_owned(), mask]),
+            finding(FindingCode::PackageKitWaits, text).with_commands([cancel.to_owned(), mask]),
         );
     }
     let text = "PackageKit can install updates at a reboot if a user requests it (system-update.target); no update is requested now";
     (activity == PackageKitActivity::Idle)
-        .then(|| note_finding(FindingCode::PackageKit, text).with_commands([mask]))
+        .then(|| finding(FindingCode::PackageKit, text).with_commands([mask]))
 }
 
 fn snap_refresh_finding() -> DoctorFinding {
     let text = "snapd refreshes the snaps of this machine, and restarts their services, without a slot \
                 and outside the windows";
-    note_finding(FindingCode::SnapsRefresh, text).with_commands([
+    finding(FindingCode::SnapsRefresh, text).with_commands([
         "rebootctl init --snaps lockkeeper  # refreshes them in this machine's turn".to_owned(),
     ])
 }

@@ -49,7 +49,7 @@ impl AuditEvent {
             Action::Overdue => format!("found {name} overdue in {group}"),
             Action::Ordered => format!("gave an order to {group}"),
             Action::OrderEnded => format!("ended the order to {group}"),
-            Action::SettingChanged => format!("changed the setting {name}"),
+            Action::SettingChanged => format!("changed a setting of {name}"),
         };
         let is_routine = matches!(entry.action, Action::Locked | Action::Unlocked);
         let reason =

@@ -84,8 +84,7 @@ impl Member {
     }
 
     /// Returns where to run which command, so that the others no longer wait for this machine.
-    #[must_use]
-    pub fn way_past(&self) -> (&'static str, String) {
+    fn way_past(&self) -> (&'static str, String) {
         match self.availability.outage.as_ref().map(|outage| outage.kind) {
             Some(OutageKind::Silent) | None => (
                 "To go on without it, run on an administrator's machine",

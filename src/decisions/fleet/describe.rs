@@ -10,6 +10,7 @@ use lockkeeper_core::{
         gate,
         job::Job,
         policy::Policy,
+        recovery::Recovery,
         request::RequestStatus,
         state::State,
         verdict::{Verdict, VerdictCode},
@@ -164,6 +165,7 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         earlier_writers: Vec::new(),
         failed_since: timeline.failed_since,
         will_roll_back: gate::will_roll_back(state, policy),
+        recovery: Recovery::of(state, policy),
         order: gate::request_status(state, policy)
             .filter(|request| request.order.is_some())
             .map(|request| RequestStatus { reason: request.reason.truncated(300), ..request }),

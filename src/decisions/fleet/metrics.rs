@@ -16,22 +16,24 @@ use lockkeeper_core::{
 };
 
 use super::{
-    overview::{Fleet, FleetMachine, NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
+    overview::{Fleet, NOT_REPORTING_LABEL, UNKNOWN_VERDICT},
     problems::{Problem, find_problems},
-    record::{NodeRecord, NodeUpdateStatus},
+    record::NodeUpdateStatus,
 };
 
 /// The prefix of the names of all Prometheus alerts that lockkeeper ships.
 pub const PROMETHEUS_ALERT_PREFIX: &str = "Lockkeeper";
 
-/// Renders the Prometheus metrics of one machine.
+/// Renders the Prometheus metrics of the one machine in `own`.
 #[must_use]
 pub fn render_machine_metrics(
-    node: &str,
-    record: &NodeRecord,
+    own: &Fleet,
     now: Timestamp,
     unchecked_after: Option<Duration>,
 ) -> String {
+    let Some(record) = own.machines.values().next().map(|machine| &machine.record) else {
+        return String::new();
+    };
     let Some(report) = &record.report else { return String::new() };
     let has_verdict = |word: VerdictCode| {
         report.verdict == word.code()
@@ -113,9 +115,7 @@ pub fn render_machine_metrics(
         "Since when a security update has been waiting",
         report.security_wait().map(|wait| wait.since),
     );
-    let machines = [(node.to_owned(), FleetMachine::new_reporting(record.clone()))].into();
-    let alone = Fleet { machines, ..Fleet::default() };
-    write_problems(&mut out, &find_problems(&alone, now, unchecked_after));
+    write_problems(&mut out, &find_problems(own, now, unchecked_after));
     out.0
 }
 

@@ -16,6 +16,15 @@ pub const MISSING_MACHINES_SCHEMA: u32 = 1;
 const MAX_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const MIN_MISSING_MACHINE_SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The default of `fleet.forget_after`, and the limit of a hub.
+pub const DEFAULT_FORGET_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Returns whether a silence is in the last quarter before the `limit` of `fleet.forget_after`.
+#[must_use]
+pub const fn is_about_to_be_forgotten(silent_secs: u64, limit: u64) -> bool {
+    limit > 0 && silent_secs >= limit - limit / 4
+}
+
 /// The configured time limits for machines that have stopped reporting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissingMachinePolicy {

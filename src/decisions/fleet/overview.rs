@@ -6,10 +6,11 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use lockkeeper_conditions::condition::Claim;
 use lockkeeper_core::{
-    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
+    cycle::{recovery::Recovery, state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     lock::semaphore::{GroupViews, LockSlotHolder},
-    quarantine::Quarantine,
+    quarantine::{Quarantine, QuarantineEntry},
     reason::Reason,
     text,
 };
@@ -47,6 +48,9 @@ pub struct Fleet {
     /// What the hub finds unsafe about its clients' rights, for `rebootctl doctor`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hub_warnings: Vec<HubWarning>,
+    /// This is one machine with a lock of its own, to whose administrator groups and slots mean nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_standalone: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +78,44 @@ pub struct FleetMachine {
 }
 
 impl Fleet {
+    /// Returns what one machine knows: its `record`, its `groups`, and the `entries` that concern it.
+    #[must_use]
+    pub fn of_one<'a>(
+        (node, record): (&str, NodeRecord),
+        groups: GroupViews,
+        entries: impl Iterator<Item = &'a QuarantineEntry>,
+    ) -> Self {
+        let machine = FleetMachine::new_reporting(record);
+        let concerns = |entry: &&QuarantineEntry| {
+            entry.node.as_deref() == Some(node)
+                || machine.waits_for(entry)
+                || machine.has_failed_with(entry)
+        };
+        let quarantine = Quarantine {
+            entries: entries.filter(concerns).cloned().collect(),
+            ..Quarantine::default()
+        };
+        Self {
+            machines: [(node.to_owned(), machine)].into(),
+            groups,
+            quarantine,
+            ..Self::default()
+        }
+    }
+
+    /// Leaves the halts, slots and entries of others out of a [fleet of one](Self::of_one), so that a machine which
+    /// sends its own messages does not repeat theirs.
+    #[must_use]
+    pub fn with_only_own_failures(mut self) -> Self {
+        let is_own = |name: &str| self.machines.values().any(|machine| machine.record.name == name);
+        self.quarantine.entries.retain(|entry| is_own(&entry.by));
+        for view in self.groups.values_mut() {
+            view.slots = view.slots.retain_halts(|halt| halt.by.client().is_some_and(is_own));
+            view.slots.holders.retain(|holder| is_own(&holder.name));
+        }
+        self
+    }
+
     /// Returns each lock holder by node id, with the groups in which it holds a slot.
     #[must_use]
     pub fn holders(&self) -> BTreeMap<&str, (&LockSlotHolder, Vec<&str>)> {
@@ -157,9 +199,7 @@ impl FleetMachine {
         let main = report.map(|report| (&report.verdict, &self.record.text, report.verdict_since));
         let others = report.into_iter().flat_map(|report| &report.other_verdicts);
         let all = main.into_iter().chain(others.map(|also| (&also.code, &also.text, also.since)));
-        all.filter_map(|(code, text, since)| {
-            Some((*VerdictCode::ALL.iter().find(|known| known.code() == code)?, text, since))
-        })
+        all.filter_map(|(code, text, since)| Some((VerdictCode::parse(code)?, text, since)))
     }
 
     /// Returns the text and the start of the machine's verdict with this code.
@@ -168,15 +208,19 @@ impl FleetMachine {
         self.verdicts().find_map(|(code, text, since)| (code == wanted).then_some((text, since)))
     }
 
+    #[must_use]
+    pub fn recovery(&self) -> Option<&Recovery> {
+        self.report()?.recovery.as_ref()
+    }
+
     /// Returns whether the machine reports, is in service, and says that its checks succeed.
     #[must_use]
     pub fn are_checks_working(&self) -> bool {
-        use VerdictCode::{CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent};
         self.service() == SERVICE_STATUS_IN_SERVICE
             && self.report().is_some_and(|report| report.last_check.is_some())
-            && !self.verdicts().any(|(code, ..)| {
-                [CheckFailed, CheckSlow, DiskFull, Metered, SourceSilent].contains(&code)
-            })
+            && !self
+                .verdicts()
+                .any(|(code, ..)| code.condition().rules_out.contains(&Claim::Counted))
     }
 
     /// Estimates the time on the machine's own clock, against which the times in its record have to be

@@ -1,6 +1,7 @@
 //! Answers "is this machine patched?" for the totals of the page and of `rebootctl nodes`.
 
-use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use jiff::Timestamp;
+use lockkeeper_core::cycle::verdict::VerdictCode;
 
 use super::{overview::FleetMachine, wording::Tone};
 
@@ -11,10 +12,10 @@ pub enum PatchState {
     Patched,
     SecurityWaiting,
     NeedsReboot,
-    /// It is out of service after a failure, or its last update has failed.
+    /// It is out of service after a failure.
     Failed,
     Silent,
-    /// It has not checked yet, its checks fail, or it is being updated.
+    /// It has not checked yet, its last check is old or has failed, it lacks a source of fixes, or it is being updated.
     Unknown,
 }
 
@@ -62,9 +63,12 @@ impl PatchState {
     }
 
     /// Counts the `machines` in each state.
-    pub fn totals<'a>(machines: impl Iterator<Item = &'a FleetMachine>) -> [(Self, usize); 6] {
+    pub fn totals<'a>(
+        machines: impl Iterator<Item = &'a FleetMachine>,
+        now: Timestamp,
+    ) -> [(Self, usize); 6] {
         let mut totals = Self::ALL.map(|state| (state, 0));
-        for states in machines.map(FleetMachine::patch_states) {
+        for states in machines.map(|machine| machine.patch_states(now)) {
             for (state, count) in &mut totals {
                 *count += usize::from(states.contains(state));
             }
@@ -75,15 +79,12 @@ impl PatchState {
 
 impl FleetMachine {
     #[must_use]
-    pub fn patch_states(&self) -> Vec<PatchState> {
+    pub fn patch_states(&self, now: Timestamp) -> Vec<PatchState> {
         let report = self.report();
         let has_failed = ["failed", "undoing"].contains(&self.record.phase.as_str())
             || self.find_verdict(VerdictCode::FailedLater).is_some()
             || self.find_verdict(VerdictCode::OutOfService).is_some()
-            || report.is_some_and(|report| {
-                report.failed_since.is_some()
-                    || report.last_cycle.as_ref().is_some_and(|cycle| cycle.rolled_back)
-            });
+            || report.is_some_and(|report| report.failed_since.is_some());
         let open = [
             (PatchState::SecurityWaiting, self.security_updates() > 0),
             (PatchState::NeedsReboot, report.is_some_and(|report| !report.reboot.is_empty())),
@@ -94,11 +95,10 @@ impl FleetMachine {
         if !open.is_empty() {
             return open;
         }
-        let is_in_doubt = self.verdicts().any(|(code, ..)| {
-            code == VerdictCode::RebootUnknown || Verdict::new(code, "").contradicts_up_to_date()
-        });
+        let is_in_doubt = self.verdicts().any(|(code, ..)| !code.condition().rules_out.is_empty());
         let is_known = self.are_checks_working()
             && !is_in_doubt
+            && self.own_time(now) >= now
             && report.is_some_and(|report| report.source_broken_since.is_none());
         vec![if is_known { PatchState::Patched } else { PatchState::Unknown }]
     }

@@ -8,8 +8,12 @@ use lockkeeper_core::quarantine::{QuarantineEntry, status::QuarantineStatus};
 use super::overview::{Fleet, FleetMachine};
 
 impl FleetMachine {
-    fn quarantine_status(&self) -> Option<&QuarantineStatus> {
+    pub(super) fn quarantine_status(&self) -> Option<&QuarantineStatus> {
         self.report()?.quarantine.as_ref()
+    }
+
+    pub(super) fn has_failed_with(&self, entry: &QuarantineEntry) -> bool {
+        self.recovery().is_some_and(|recovery| recovery.entry.as_ref() == Some(&entry.id))
     }
 
     /// Returns whether the machine keeps an update back because of `entry`.

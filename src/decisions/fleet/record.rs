@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use lockkeeper_core::{
     cycle::{
+        recovery::Recovery,
         request::RequestStatus,
         verdict::{Verdict, VerdictCode},
     },
@@ -141,6 +142,8 @@ pub struct NodeUpdateStatus {
     /// The cycle has failed, and the machine is about to roll it back by itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub will_roll_back: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<Recovery>,
     /// The installed packages whose old code still runs; `None` if that is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub old_code: Option<BTreeSet<String>>,
@@ -301,6 +304,9 @@ pub struct NodeTimings {
     /// The time until the next report, for a machine without a heartbeat in etcd. A hub chooses it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub report: Option<u32>,
+    /// The setting `fleet.forget_after`; 0 for never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forget: Option<u32>,
 }
 
 /// A node record that a hub stores on behalf of one of its clients.

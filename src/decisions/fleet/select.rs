@@ -68,7 +68,8 @@ pub struct MachineSelection {
     /// Matches machines that run this release of their channel, or whose distribution's name
     /// contains this text, ignoring case.
     pub release: String,
-    pub state: Option<PatchState>,
+    /// Matches machines that have this state at this time.
+    pub state: Option<(PatchState, Timestamp)>,
     pub sort: MachineSortOrder,
 }
 
@@ -83,7 +84,7 @@ impl MachineSelection {
             (self.verdict.is_empty() || machine.verdict() == self.verdict)
                 // An old agent does not publish its groups, so it may be in the requested one.
                 && (self.group.is_empty() || machine.report().is_none() || machine.groups().contains(&self.group))
-                && self.state.is_none_or(|state| machine.patch_states().contains(&state))
+                && self.state.is_none_or(|(state, now)| machine.patch_states(now).contains(&state))
                 && (part.is_empty() || machine.record.name.to_lowercase().contains(&part))
                 && (self.kernel.is_empty() || versions.is_some_and(|runs| runs.kernel.contains(&self.kernel)))
                 && (release.is_empty() || versions.is_some_and(|runs| {

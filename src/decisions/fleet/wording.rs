@@ -1,14 +1,14 @@
 //! The short phrases that the page and the terminal share.
 
 use jiff::{Timestamp, tz::TimeZone};
+use lockkeeper_conditions::condition::{Condition, Delays};
 use lockkeeper_core::{
-    cycle::verdict::{ConcernLevel, VerdictCode},
+    cycle::verdict::VerdictCode,
     text::{TimeStyle, abbreviated_list, counted, format_local_time},
 };
 
 use super::{
     overview::{FleetMachine, NOT_REPORTING_LABEL},
-    problems::Severity,
     record::{ALWAYS_OPEN_WINDOW, NodeUpdateStatus},
     update_log::{CycleKind, LoggedOutcome, LoggedPackage, UpdateLogEntry},
 };
@@ -22,55 +22,22 @@ pub enum Tone {
     Bad,
 }
 
-impl From<Severity> for Tone {
-    fn from(severity: Severity) -> Self {
-        match severity {
-            Severity::Critical => Self::Bad,
-            Severity::Warning => Self::Warning,
-            Severity::Info => Self::Plain,
-        }
-    }
-}
-
-/// Returns a few words for a verdict's code, with their tone. Most codes read well as they are.
+/// Returns a few words for a verdict's code, with their tone.
 #[must_use]
 pub fn label_verdict(code: &str) -> (Tone, String) {
-    use VerdictCode as Code;
-    let Some(known) = Code::ALL.iter().copied().find(|known| known.code() == code) else {
+    let Some(known) = VerdictCode::parse(code) else {
         return match code {
             NOT_REPORTING_LABEL => (Tone::Bad, "silent".to_owned()),
             other => (Tone::Warning, other.replace('-', " ")),
         };
     };
-    let tone = match known.concern() {
-        _ if known == Code::UpToDate => Tone::Good,
-        _ if matches!(known, Code::Undoing | Code::NotHealthy) => Tone::Warning,
-        ConcernLevel::None => Tone::Plain,
-        ConcernLevel::Transient | ConcernLevel::Warning => Tone::Warning,
-        ConcernLevel::NeedsAction => Tone::Bad,
-    };
-    let label = match known {
-        Code::WindowClosed | Code::WindowTooShort => "waiting for its window",
-        Code::Spread | Code::Queued | Code::Ready => "waiting for its turn",
-        Code::Halted => "its group is halted",
-        Code::Frozen => "in a freeze",
-        Code::Staging => "downloading",
-        Code::Probing | Code::Preflight => "checking for blockers",
-        Code::Recording => "recording what runs",
-        Code::Applying => "installing",
-        Code::Deciding => "checking for a reboot",
-        Code::Restoring => "starting its services",
-        Code::Verifying => "checking its health",
-        Code::Confirming => "cleaning up",
-        Code::Returning => "returning to service",
-        Code::Releasing => "releasing its slot",
-        Code::Undoing => "rolling back",
-        Code::Denied => "its update has failed",
-        Code::Quarantined => "skipping a bad version",
-        Code::SecurityWaits => "security updates kept back",
-        Code::SourceSilent => "an archive does not answer",
-        Code::StrategyOff => "only reporting",
-        _ => return (tone, code.replace('-', " ")),
+    let Condition { level, label, .. } = known.condition();
+    let tone = match (known, level.delays()) {
+        (VerdictCode::UpToDate, _) => Tone::Good,
+        (_, Delays { trouble: Some(0), .. }) => Tone::Bad,
+        (VerdictCode::Undoing | VerdictCode::NotHealthy, _)
+        | (_, Delays { listed: Some(_), .. }) => Tone::Warning,
+        _ => Tone::Plain,
     };
     (tone, label.to_owned())
 }
@@ -125,6 +92,20 @@ pub fn name_next_window(report: &NodeUpdateStatus, now: Timestamp, zone: &TimeZo
 }
 
 impl FleetMachine {
+    /// Returns the label of the machine's verdict, unless that would mislead.
+    #[must_use]
+    pub fn label(&self) -> (Tone, String) {
+        match VerdictCode::parse(self.verdict()) {
+            Some(VerdictCode::UpToDate) if self.security_updates() > 0 => {
+                (Tone::Warning, "lacks security fixes".to_owned())
+            }
+            Some(VerdictCode::Denied) if self.find_verdict(VerdictCode::Quarantined).is_some() => {
+                label_verdict(VerdictCode::Quarantined.code())
+            }
+            _ => label_verdict(self.verdict()),
+        }
+    }
+
     /// Names the machine's system in a few words, and its channel's release: `Debian 12`.
     #[must_use]
     pub fn short_release(&self) -> String {

@@ -74,13 +74,8 @@ impl FleetPoller {
             || rolled_back_at != self.resolved_rollback
         {
             own.groups = Box::pin(store.view_groups(machine.groups())).await?;
-            own.groups.retain(|_, view| {
-                view.slots.holders.clear();
-                view.slots =
-                    view.slots.retain_halts(|halt| halt.by.client() == Some(&machine.record.name));
-                view.slots.halt.is_some()
-            });
-            if own.groups.is_empty() {
+            own = own.with_only_own_failures();
+            if own.groups.values().all(|view| view.slots.halt.is_none()) {
                 self.resolved_rollback = rolled_back_at;
             }
         }

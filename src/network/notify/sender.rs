@@ -10,6 +10,7 @@ use std::{
 
 use lockkeeper_config as config;
 use lockkeeper_fleet::{
+    incidents::find_incidents,
     messages::{
         digest::DigestCycles,
         outbox::{DeliveryFault, Destination, NotifyTransport},
@@ -104,19 +105,22 @@ impl NotificationSender {
         let destinations = self.delivery.notify.destinations();
         let fleet = match &self.store {
             SlotStore::FleetLock(hub) if hub.hub_sends_notifications() => return Ok(()),
-            SlotStore::FleetLock(_) => {
-                Some(state.poller.poll_own_machine(&self.store, own_fleet()).await?)
-            }
+            SlotStore::FleetLock(_) => Some(
+                state
+                    .poller
+                    .poll_own_machine(&self.store, own_fleet().with_only_own_failures())
+                    .await?,
+            ),
             store => {
                 Box::pin(state.poller.poll_fleet(store, &self.name, &state.lease.outbox)).await?
             }
         };
         if let Some(mut fleet) = fleet {
-            let own_machines = own_fleet().machines;
-            if matches!(self.store, SlotStore::Local(_)) && !own_machines.is_empty() {
+            let own = own_fleet();
+            if own.is_standalone {
                 // On a cloned machine, the local store still contains the original machine's
                 // record.
-                fleet.machines = own_machines;
+                (fleet.machines, fleet.is_standalone) = (own.machines, true);
             }
             Box::pin(self.queue_due_notifications(state, &fleet, &destinations)).await;
         }
@@ -136,7 +140,12 @@ impl NotificationSender {
         let (policy, outbox) = (self.delivery.notify.policy(), &mut state.lease.outbox);
         let (now, zone) = (clock::wall_clock_now(), config::system_time_zone(Path::new("/")).zone);
         let alarm = outbox.alarm().to_owned();
-        outbox.queue_problems(fleet, policy, destinations, now);
+        outbox.queue_incidents(
+            fleet,
+            &find_incidents(fleet, now, policy.unchecked_after),
+            destinations,
+            now,
+        );
         if outbox.alarm() != alarm {
             state.pauses.remove(NotifyTransport::Ping.name());
         }

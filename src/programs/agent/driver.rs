@@ -501,11 +501,10 @@ impl Agent {
     fn poll_lock_store_if_due(&mut self) {
         let at = read_clocks().mono;
         let due = self.last_store_poll.is_none_or(|last| at.since(last) >= GROUP_POLL_INTERVAL);
-        // Without etcd, poll only for orders, and after a failure to notice when the group is resumed.
+        // Without etcd, an error matters only after a failure, when the machine waits for a resume.
         let needs_store = self.settings.strategy == Strategy::EtcdLock
             || matches!(self.state.phase, Phase::Failed { .. });
-        let wants_orders = self.settings.strategy == Strategy::FleetLock;
-        if (needs_store || wants_orders) && due {
+        if due {
             self.last_store_poll = Some(at);
             let (reader, sender) = (self.group_reader(), self.sender.clone());
             tokio::spawn(async move {

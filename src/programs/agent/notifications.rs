@@ -3,7 +3,6 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_lock::{SlotStore, configured};
 use lockkeeper_notify::{DeliveryClient, NotificationSender};
 use tokio::sync::watch;
@@ -28,14 +27,7 @@ pub(super) async fn run_notification_sender(
     let newest = snapshots.clone();
     let local_fleet = || {
         let snapshot = newest.borrow();
-        Fleet {
-            machines: [(
-                snapshot.node.clone(),
-                FleetMachine::new_reporting(snapshot.record.clone()),
-            )]
-            .into(),
-            ..Fleet::default()
-        }
+        snapshot.as_fleet(&snapshot.record)
     };
     loop {
         let initial = snapshots.borrow().clone();

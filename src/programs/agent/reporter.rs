@@ -102,6 +102,7 @@ impl TimelineAndMetricsWriter {
                     settings.check.first.max(settings.check.interval) + settings.check.spread,
                 ),
                 report: Some(secs(settings.check.interval).clamp(60, MAX_REPORT_INTERVAL_SECS)),
+                forget: Some(secs(settings.fleet.forget_after)),
             },
         };
         let record = NodeRecord {
@@ -109,8 +110,7 @@ impl TimelineAndMetricsWriter {
             ..build_node_record(&source, now)
         };
         let metrics = metrics::render_machine_metrics(
-            &snapshot.node,
-            &record,
+            &snapshot.as_fleet(&record),
             now.wall,
             settings.notify.policy().unchecked_after,
         );

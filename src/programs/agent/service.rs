@@ -234,13 +234,18 @@ impl StatusMethods for AgentCallContext {
 
     async fn fleet_overview(&self) -> fdo::Result<Json<Fleet>> {
         let store = self.snapshots.borrow().fleet_store.clone();
-        to_json_reply(&store.read_fleet().await.map_err(lock_store_error_to_dbus)?)
+        let fleet = store.read_fleet().await.map_err(lock_store_error_to_dbus)?;
+        to_json_reply(&Fleet { is_standalone: matches!(*store, SlotStore::Local(_)), ..fleet })
     }
 
     async fn metrics(&self) -> fdo::Result<String> {
-        let AgentSnapshot { node, record, settings, .. } = &*self.snapshots.borrow();
-        let unchecked_after = settings.notify.policy().unchecked_after;
-        Ok(metrics::render_machine_metrics(node, record, read_clocks().wall, unchecked_after))
+        let snapshot = self.snapshots.borrow();
+        let unchecked_after = snapshot.settings.notify.policy().unchecked_after;
+        Ok(metrics::render_machine_metrics(
+            &snapshot.as_fleet(&snapshot.record),
+            read_clocks().wall,
+            unchecked_after,
+        ))
     }
 
     async fn update_log(&self) -> fdo::Result<Json<UpdateLogDoc>> {
@@ -510,8 +515,8 @@ impl ControlMethods for AgentCallContext {
             .await
             .map_err(lock_store_error_to_dbus)?;
         // Otherwise the agent would put a lifted halt back into a store that is lost in the next minute.
-self.refresh_from_lock_store().await;
-let documents = [before.unwrap_or_default(), after].map(|view| {
+        self.refresh_from_lock_store().await;
+        let documents = [before.unwrap_or_default(), after].map(|view| {
             LockGroupDoc::from_group_view(&group, &view, Some(read_clocks().wall), |_| {
                 HolderActivity::default()
             })

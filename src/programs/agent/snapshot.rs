@@ -24,7 +24,7 @@ use lockkeeper_core::{
     time::Now,
     window::{MaintenanceWindowStatus, WindowWaitReason},
 };
-use lockkeeper_fleet::record::HolderActivity;
+use lockkeeper_fleet::{overview::Fleet, record::HolderActivity};
 use lockkeeper_lock::{NodeRecord, SlotStore};
 use lockkeeper_releases::report::ChannelCheckReport;
 
@@ -122,6 +122,14 @@ impl AgentSnapshot {
     ) -> Self {
         notes.for_each(|note| self.explanation.add_note(note.clone()));
         self
+    }
+
+    /// Returns this machine as a fleet of one, with `record` as its record.
+    pub(crate) fn as_fleet(&self, record: &NodeRecord) -> Fleet {
+        let (groups, quarantine) =
+            (self.state.store.view.clone().unwrap_or_default(), self.state.quarantine.all());
+        let fleet = Fleet::of_one((&self.node, record.clone()), groups, quarantine.entries.iter());
+        Fleet { is_standalone: matches!(*self.store, SlotStore::Local(_)), ..fleet }
     }
 
     /// Returns how many update checks have finished, including the staging that followed them.

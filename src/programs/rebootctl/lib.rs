@@ -3,7 +3,7 @@
 
 mod args;
 mod audit_args;
-mod brief;
+pub mod brief;
 mod channel;
 mod commands;
 pub mod confd;
@@ -19,6 +19,7 @@ mod image_slots;
 pub mod migrate;
 pub mod neighbours;
 mod output;
+pub mod own_machine;
 mod plans;
 mod probe;
 mod quarantine;

@@ -360,7 +360,7 @@ pub(crate) fn format_progress_bar(progress: &UpdateTaskProgress) -> String {
 #[must_use]
 pub fn format_doctor_findings(findings: &[DoctorFinding]) -> String {
     let mut text = String::new();
-    for DoctorFinding { severity, code, text: message, commands } in findings {
+    for DoctorFinding { severity, code, text: message, commands, .. } in findings {
         let label = match severity {
             FindingSeverity::Trouble => "TROUBLE",
             FindingSeverity::Warning => "warning",

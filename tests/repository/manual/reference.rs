@@ -4,10 +4,8 @@
 use std::{fmt::Write as _, fs};
 
 use jiff::Timestamp;
-use lockkeeper_core::{
-    cycle::verdict::{ConcernLevel, VerdictCode},
-    lock::semaphore::LockGroupView,
-};
+use lockkeeper_conditions::{condition::Ending, verdicts::VerdictCode};
+use lockkeeper_core::lock::semaphore::LockGroupView;
 use lockkeeper_fleet::{
     metrics::{render_fleet_metrics, render_machine_metrics},
     overview::Fleet,
@@ -50,6 +48,36 @@ fn string_literal(line: &str) -> Option<String> {
     line.split('"').nth(1).map(str::to_owned)
 }
 
+/// A row of a table of conditions may have further lines.
+fn declared_code(line: &str) -> Option<String> {
+    string_literal(line).filter(|_| line.contains(" = \""))
+}
+
+/// Lists the delays and the next step of each verdict that can be a problem.
+fn render_conditions() -> String {
+    let mut table =
+        "| code | listed | message | trouble | next step |\n|---|---|---|---|---|\n".to_owned();
+    let after = |minutes| match minutes {
+        None => "never".to_owned(),
+        Some(0) => "at once".to_owned(),
+        Some(minutes @ ..60) => format!("{minutes} min"),
+        Some(minutes) => format!("{} h", minutes / 60),
+    };
+    for code in VerdictCode::ALL {
+        let (condition, code) = (code.condition(), code.code());
+        let delays = condition.level.delays();
+        let (trouble, step) = match condition.ending {
+            Ending::Itself(how) => (None, format!("Nothing: {how}.")),
+            Ending::Person(advice, command) => (delays.trouble, format!("{advice}: `{command}`")),
+        };
+        if delays.listed.is_some() && !["failed", "failed-later", "halted"].contains(&code) {
+            let [listed, message, trouble] = [delays.listed, delays.message, trouble].map(after);
+            writeln!(table, "| `{code}` | {listed} | {message} | {trouble} | {step} |").unwrap();
+        }
+    }
+    table
+}
+
 fn variant_in_kebab_case(line: &str) -> Option<String> {
     let word_start = Regex::new("([a-z])([A-Z])").unwrap();
     Some(word_start.replace_all(line.strip_suffix(',')?, "$1-$2").to_lowercase())
@@ -57,11 +85,12 @@ fn variant_in_kebab_case(line: &str) -> Option<String> {
 
 #[test]
 fn the_verdicts_are_documented() {
-    let verdicts = read_between("decisions/core/cycle/verdict/code.rs", "verdict_codes! {", "\n}");
+    let verdicts = read_between("decisions/conditions/verdicts.rs", "\nverdict_codes! {", "\n}");
     let reasons = "decisions/core/packages/kept_back/code.rs";
     let reasons = read_between(reasons, "pub enum KeepBackCode", "#[serde(skip)]");
     let parts = [
-        render_declarations(&verdicts, "code", string_literal),
+        render_declarations(&verdicts, "code", declared_code),
+        render_conditions(),
         render_declarations(&reasons, "code", variant_in_kebab_case),
     ];
     assert_generated("docs/verdicts.md", &parts);
@@ -69,23 +98,8 @@ fn the_verdicts_are_documented() {
 
 #[test]
 fn the_findings_are_documented() {
-    let findings = read_between("decisions/doctor/code.rs", "finding_codes! {", "\n}");
-    let mut levels = String::new();
-    for (when, concern) in [
-        ("At once", ConcernLevel::NeedsAction),
-        ("After a day, with a warning before", ConcernLevel::Warning),
-        ("After a day", ConcernLevel::Transient),
-    ] {
-        // The page describes these separately.
-        let separate = [VerdictCode::Halted, VerdictCode::ChannelExpires];
-        let codes = VerdictCode::ALL.iter().filter(|code| !separate.contains(code));
-        let codes = codes.filter(|code| code.concern() == concern);
-        let codes: Vec<_> = codes.map(|code| format!("`{}`", code.code())).collect();
-        let lines: Vec<_> = codes.chunks(5).map(|codes| codes.join(", ")).collect();
-        writeln!(levels, "- **{when}:** {}.", lines.join(",\n  ")).unwrap();
-    }
-    let parts = [render_declarations(&findings, "code", string_literal), levels];
-    assert_generated("docs/doctor.md", &parts);
+    let findings = read_between("decisions/conditions/findings.rs", "finding_codes! {", "\n}");
+    assert_generated("docs/doctor.md", &[render_declarations(&findings, "code", declared_code)]);
 }
 
 #[test]
@@ -113,7 +127,11 @@ fn render_metrics(exposition: &str, is_wanted: fn(&str) -> bool) -> String {
 fn the_metrics_are_documented() {
     let now = Timestamp::UNIX_EPOCH;
     let record = json!({"name": "", "phase": "", "text": "", "service": "", "report": {}});
-    let machine = render_machine_metrics("", &from_value(record).unwrap(), now, None);
+    let machine = render_machine_metrics(
+        &Fleet::of_one(("", from_value(record).unwrap()), [].into(), [].iter()),
+        now,
+        None,
+    );
     // With an overdue holder, each metric has a sample that shows its labels.
     let holder = json!({"node": "a", "name": "a", "nonce": "", "since": now, "reason": "",
         "boot_id": "", "overdue": true});

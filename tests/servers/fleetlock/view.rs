@@ -167,8 +167,11 @@ async fn records_survive_a_restart_and_are_escaped_in_the_page_and_metrics() {
     for text in [
         get(&hub, "/metrics").await.body,
         metrics::render_machine_metrics(
-            "a",
-            &record(HOSTILE_TEXT),
+            &lockkeeper_fleet::overview::Fleet::of_one(
+                ("a", record(HOSTILE_TEXT)),
+                [].into(),
+                [].iter(),
+            ),
             jiff::Timestamp::UNIX_EPOCH,
             None,
         ),

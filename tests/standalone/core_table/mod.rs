@@ -26,6 +26,7 @@ mod fleet;
 mod golden;
 mod invariants;
 mod late_failure;
+mod login;
 mod manual;
 mod quarantine;
 mod reboots;

@@ -15,21 +15,19 @@ use lockkeeper_core::{
     },
     time::Now,
 };
-use support::builders::{NIGHT, idle_state, now, plan, policy, rollback_request};
+use lockkeeper_fleet::{incidents::find_incidents, overview::Fleet, timeline::CycleTimingHistory};
+use support::{
+    builders::{NIGHT, idle_state, now, plan, policy, rollback_request},
+    records::record_of,
+};
 
 use super::{events, situations, verdicts};
 
-/// Returns the `rebootctl` commands of `doctor`, and those that the verdicts quote.
-fn suggested_commands(verdicts: &[Verdict], at: Now) -> BTreeSet<String> {
-    let findings = verdicts::doctor_findings(verdicts.iter().cloned(), at);
-    let quoted = verdicts.iter().flat_map(|verdict| verdict.text.split('`').skip(1).step_by(2));
-    let listed = findings.iter().flat_map(|finding| &finding.commands);
-    quoted
-        .chain(listed.filter_map(|line| line.split('#').next()))
-        // Verdicts name `rebootctl run` as the cause of a cycle.
-        .filter(|command| command.starts_with("rebootctl ") && *command != "rebootctl run")
-        .map(|command| command.trim().to_owned())
-        .collect()
+fn quoted_commands(text: &str) -> impl Iterator<Item = String> {
+    // Verdicts name `rebootctl run` as the cause of a cycle.
+    let is_advice =
+        |command: &&str| command.starts_with("rebootctl ") && *command != "rebootctl run";
+    text.split('`').skip(1).step_by(2).filter(is_advice).map(str::to_owned)
 }
 
 fn assert_parses(command: &str) {
@@ -73,8 +71,16 @@ fn every_suggested_command_is_accepted_in_its_state() {
     let (mut tried, mut refused) = (BTreeSet::new(), BTreeSet::new());
     for (state, policy, at) in all_states() {
         let explained = explain_agent_state(&state, &policy, at);
-        for verdict in explained.also.into_iter().chain([explained.verdict]) {
-            for command in suggested_commands(std::slice::from_ref(&verdict), at) {
+        let record = record_of(&state, &policy, &mut CycleTimingHistory::default(), at);
+        let own = Fleet::of_one(("web-1", record), [].into(), [].iter());
+        let steps = find_incidents(&own, at.wall, None).into_iter().map(|incident| {
+            Verdict::new(
+                VerdictCode::Ready,
+                format!("`{}`", incident.step.command.replace(" && ", "` `")),
+            )
+        });
+        for verdict in explained.also.into_iter().chain([explained.verdict]).chain(steps) {
+            for command in quoted_commands(&verdict.text) {
                 let event = event_of(&command, &state);
                 if let Some(why) = event.and_then(|event| step(&state, &policy, at, event).ignored)
                 {
@@ -104,7 +110,11 @@ fn doctor_suggests_a_command_that_works_for_every_other_verdict() {
         .collect();
     for code in VerdictCode::ALL.iter().filter(|code| !own.contains(code.code())) {
         let verdict = Verdict::new(*code, "it is so").with_start_time(now(0, 0).wall);
-        for command in suggested_commands(&[verdict], at) {
+        let lines = verdicts::doctor_findings([verdict].into_iter(), at)
+            .into_iter()
+            .flat_map(|found| found.commands);
+        let lines = lines.filter(|line| line.starts_with("rebootctl "));
+        for command in lines.filter_map(|line| Some(line.split("  #").next()?.to_owned())) {
             assert_parses(&command);
             let state = idle_state(at);
             let event = event_of(&command, &state);

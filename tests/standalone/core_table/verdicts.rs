@@ -1,6 +1,6 @@
 //! Tests that `explain` gives the right verdict for every wait.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use lockkeeper_core::{
     cycle::{
@@ -14,7 +14,7 @@ use lockkeeper_core::{
             PreparationTask, State,
         },
         step::step,
-        verdict::{ConcernLevel, Verdict, VerdictCode},
+        verdict::{Verdict, VerdictCode},
     },
     health::{Evidence, StartingWorkload},
     lock::semaphore::{GroupHalt, GroupSemaphore, LockGroupView, LockSlotHolder},
@@ -24,9 +24,10 @@ use lockkeeper_core::{
     window::{MaintenanceFreeze, MaintenanceSchedule},
 };
 use lockkeeper_doctor::{
-    AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, diagnose_machine_and_lock_store,
-    has_trouble,
+    DoctorAgentFacts, DoctorFacts, DoctorFinding, diagnose_machine_and_lock_store, has_trouble,
+    problems::add_incident_findings,
 };
+use lockkeeper_fleet::{incidents::find_incidents, overview::Fleet};
 use support::{
     builders::{
         NIGHT, NOON, SELECTION_RULES_ID, boot, idle_state, job, nightly_schedule, now, plan,
@@ -37,7 +38,9 @@ use support::{
 
 use super::{
     doctor::healthy_machine,
-    events, quarantine,
+    events,
+    fleet::builders::add_machine,
+    quarantine,
     situations::{self, denied_plans},
 };
 
@@ -253,7 +256,7 @@ fn queue_cases() -> Vec<VerdictCase> {
     gone.store.error = Some(("connection refused".to_owned(), wall(NIGHT)));
     vec![
         case("queued", "joining", queued_state(None)),
-        case("queued", "for a slot", queued_state(group_view(GroupSemaphore::default(), false))),
+        case("queued", "in the queue", queued_state(group_view(GroupSemaphore::default(), false))),
         case(
             "queued",
             "pausing after an unlock",
@@ -302,7 +305,7 @@ fn phase_cases() -> Vec<VerdictCase> {
     vec![
         case("probing", "blockers", Phase::Probing { job: p() }),
         case("leaving", "leaving the queue", Phase::Leaving),
-        case("preflight", "holding a slot", Phase::Preflight { job: p() }),
+        case("preflight", "blockers again", Phase::Preflight { job: p() }),
         case("draining", "draining", Phase::Draining { job: p() }),
         case("recording", "running", Phase::Recording { job: p() }),
         case("applying", "installing", Phase::Applying { job: p(), attempts: 1 }),
@@ -316,7 +319,7 @@ fn phase_cases() -> Vec<VerdictCase> {
         case("returning", "into service", Phase::Returning { job: p(), ended: CycleOutcome::Done }),
         case(
             "releasing",
-            "releasing the slot",
+            "ending the cycle",
             Phase::Releasing { job: p(), ended: CycleOutcome::Done },
         ),
         case("undoing", "web.service", undoing),
@@ -419,18 +422,30 @@ pub(super) fn doctor_findings(
     verdicts: impl Iterator<Item = Verdict>,
     at: Now,
 ) -> Vec<DoctorFinding> {
-    let explained = verdicts.map(|verdict| AgedVerdict::new(verdict, at.wall)).collect();
-    let machine =
-        healthy_machine(DoctorAgentFacts { verdicts: explained, ..DoctorAgentFacts::default() });
-    diagnose_machine_and_lock_store(&DoctorFacts { machine: Some(machine), store: None })
+    let verdicts: Vec<_> = verdicts.collect();
+    let mut fleet = Fleet::default();
+    add_machine(&mut fleet, "a", |report| {
+        (report.last_check, report.other_verdicts) = (Some(at.wall), verdicts.clone());
+    });
+    if let Some(failed) = verdicts.iter().find(|verdict| verdict.has_code(VerdictCode::Failed)) {
+        let record = Arc::make_mut(&mut fleet.machines.get_mut("a").unwrap().record);
+        (record.phase, record.text) = ("failed".to_owned(), failed.text.clone());
+    }
+    let machine = healthy_machine(DoctorAgentFacts { verdicts, ..DoctorAgentFacts::default() });
+    let mut findings =
+        diagnose_machine_and_lock_store(&DoctorFacts { machine: Some(machine), store: None });
+    add_incident_findings(&mut findings, &find_incidents(&fleet, at.wall, None), Some("a"));
+    findings
 }
 
 #[test]
 fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
     // In addition to the listed cases, try every verdict with a concern level as the reason for a
     // hold-off.
-    let hold_off_cases =
-        VerdictCode::ALL.iter().filter(|word| word.concern() != ConcernLevel::None).map(|word| {
+    let hold_off_cases = VerdictCode::ALL
+        .iter()
+        .filter(|word| word.condition().level.delays().listed.is_some())
+        .map(|word| {
             let mut state = staged_state(time_in_window());
             let why = Verdict::new(*word, "it is so").with_start_time(wall(NIGHT));
             state.hold_off = Some(CycleStartDelay { until: MonotonicTime(10_000_001), why });
@@ -450,8 +465,10 @@ fn doctor_and_explain_agree_on_which_verdicts_block_updates() {
         let findings =
             doctor_findings(explanation.also.into_iter().chain([explanation.verdict]), later);
         let is_ordinary = ORDINARY_VERDICT_CODES.split_whitespace().any(|word| word == case.code);
-        // A signature that has not expired yet is reported, but blocks nothing.
-        let blocks = !is_ordinary && case.code != "channel-expires";
+        // These are reported, but block nothing, or end without a person.
+        let blocks = !is_ordinary
+            && !["channel-expires", "quarantined", "check-slow", "kernel-failed"]
+                .contains(&case.code);
         assert_eq!(has_trouble(&findings), blocks, "{}: {findings:?}", case.code);
         let is_reported = findings.iter().any(|finding| finding.text.contains(&*why.text));
         assert_eq!(is_reported, !is_ordinary, "{}: {findings:?}", case.code);

@@ -21,7 +21,7 @@ use super::{
         CycleStartDelay, FailureCause, Job, JobPurpose, Phase, PhaseEffectStatus, PreparationTask,
         State,
     },
-    verdict::{ConcernLevel, Verdict, VerdictCode},
+    verdict::{Verdict, VerdictCode},
 };
 use crate::{
     cycle::outage, health::Evidence, reason::Reason, reboot::rate_limit::already_rebooted_for,
@@ -119,11 +119,10 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
         Phase::Probing { .. } => {
             Verdict::new(Code::Probing, format!("checking for blockers before {job}"))
         }
-        Phase::Leaving => Verdict::new(Code::Leaving, "leaving the queue for a slot"),
-        Phase::Preflight { .. } => Verdict::new(
-            Code::Preflight,
-            format!("holding a slot; checking for blockers again before {job}"),
-        ),
+        Phase::Leaving => Verdict::new(Code::Leaving, "leaving the queue"),
+        Phase::Preflight { .. } => {
+            Verdict::new(Code::Preflight, format!("checking for blockers again before {job}"))
+        }
         Phase::Draining { .. } => Verdict::new(Code::Draining, format!("draining before {job}")),
         Phase::Recording { .. } => {
             Verdict::new(Code::Recording, "recording which workloads are running")
@@ -134,7 +133,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
         Phase::Running { .. } => Verdict::new(
             Code::CommandLost,
             format!(
-                "`rebootctl run` has disconnected, and {job} may still be running; the slot is kept until you run \
+                "`rebootctl run` has disconnected, and {job} may still be running; the machine stays drained until you run \
                     `rebootctl cancel` or the machine reboots"
             ),
         ),
@@ -177,7 +176,7 @@ fn main_verdict_for_phase(state: &State, policy: &Policy, now: Now) -> Verdict {
             PhaseEffectStatus::Later { error, .. } if !error.is_empty() => {
                 Verdict::new(Code::Releasing, format!("cannot release the slot yet: {error}"))
             }
-            _ => Verdict::new(Code::Releasing, "releasing the slot"),
+            _ => Verdict::new(Code::Releasing, "ending the cycle"),
         },
         Phase::Failed { job, cause, reason, halted, .. } => {
             let next = describe_way_out_of_failure(state, policy, job, *cause, *halted);
@@ -407,7 +406,7 @@ fn last_blocked_start_verdict(state: &State, policy: &Policy, now: Now) -> Optio
     let CycleStartDelay { until, why } = state.hold_off.as_ref()?;
     let hold_off_expired =
         *until <= now.mono && matches!(state.phase, Phase::Steady | Phase::Probing { .. });
-    let matters = why.known_code().is_none_or(|word| word.concern() != ConcernLevel::None)
+    let matters = why.may_block_updates()
         && !why.is_reported_by_checks()
         && !state.refused.as_ref().is_some_and(|refused| why.text.contains(&refused.why))
         && gate::pending_job(state, policy).is_some();

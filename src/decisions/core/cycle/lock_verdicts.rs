@@ -31,7 +31,7 @@ pub(super) fn queued_verdict(state: &State, policy: &Policy, job: &str, at: Time
             .map(|why| format!("{}{why}", lock_group_message_prefix(views, group)))
     });
     let text = match reasons.collect::<Vec<_>>().join("; ") {
-        none if none.is_empty() => "waiting in the queue for a slot".to_owned(),
+        none if none.is_empty() => "waiting in the queue".to_owned(),
         reasons => format!("waiting in the queue: {reasons}"),
     };
     Verdict::new(VerdictCode::Queued, text).with_start_time(at)
@@ -45,11 +45,18 @@ fn lock_group_message_prefix(views: &GroupViews, group: &str) -> String {
 /// Reports that one of this machine's lock groups is halted.
 pub(super) fn group_halted_verdict(state: &State) -> Option<Verdict> {
     let views = state.store.view.as_ref()?;
-    let halt = views.iter().find_map(|(group, view)| Some((group, view.slots.halt.as_ref()?)));
-    let (group, halt) = halt?;
-    let advice = if halt.by == Author::Hub { "" } else { " (run `rebootctl resume` to continue)" };
+    let halt =
+        views.iter().find_map(|(group, view)| Some((group, view, view.slots.halt.as_ref()?)));
+    let (group, view, halt) = halt?;
+    // While its author has a slot, the halt may yet end by itself, and a resume lets no machine in.
+    let is_open = view.slots.holders.iter().any(|holder| halt.by.client() == Some(&holder.name));
+    let advice = if is_open || halt.by == Author::Hub {
+        ""
+    } else {
+        " (run `rebootctl resume` to continue)"
+    };
     let start =
-        format!("{}the group is halted by {}: ", lock_group_message_prefix(views, group), halt.by);
+        format!("{}updates are halted by {}: ", lock_group_message_prefix(views, group), halt.by);
     let text = halt.reason.after(start).and(advice);
     Some(Verdict::new(VerdictCode::Halted, text).with_start_time(halt.since))
 }

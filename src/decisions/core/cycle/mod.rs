@@ -24,6 +24,7 @@ mod phase;
 pub mod policy;
 pub mod progress;
 pub mod quarantine;
+pub mod recovery;
 pub mod request;
 pub mod resume;
 pub mod rollback;

@@ -51,8 +51,7 @@ pub(super) fn failed_packages_verdict(state: &State) -> Option<Verdict> {
     (!entries.is_empty()).then(|| Verdict::new(VerdictCode::UpdateWaits, text))
 }
 
-/// Reports the updates whose wait only a person can end. The verdict has no start time, so that it is a
-/// problem of the fleet at once.
+/// Reports the updates whose wait only a person can end.
 pub(super) fn endless_wait_verdict(state: &State) -> Option<Verdict> {
     let reasons = state.preparation.kept_back.iter().map(|kept| &kept.why);
     let waiting = reasons.filter(|why| why.code == KeepBackCode::ConvertsData || why.needs_person);
@@ -70,7 +69,7 @@ pub(super) fn quarantined_verdict(state: &State) -> Option<Verdict> {
         if waiting.iter().any(|kept| kept.security) { "a security update" } else { "an update" };
     let names = crate::text::abbreviated_list(names, MAX_NAMED_PACKAGES);
     let retry = state.quarantine.retries.iter().find_map(Retry::describe);
-    let retry = retry.map(|retry| format!(", but {retry}")).unwrap_or_default();
+    let retry = retry.map(|retry| format!(", but this machine {retry}")).unwrap_or_default();
     let text = first.why.text.after(format!("{kind} is kept back ({names}){retry}: "));
     let entries = state.quarantine.entries();
     let awaited = entries

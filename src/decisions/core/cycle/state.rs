@@ -38,7 +38,7 @@ use crate::{
         plan::{Plan, PlanId},
         unfinished::PackageRepairTracker,
     },
-    quarantine::status::QuarantineStatus,
+    quarantine::status::{QuarantineStatus, RetryOutlook},
     reason::Reason,
     reboot::rate_limit::RebootHistory,
     time::{BootId, MonotonicTime, Now},
@@ -464,7 +464,19 @@ impl State {
     /// Returns what the last check says about the entries of the quarantine.
     #[must_use]
     pub fn quarantine_status(&self) -> QuarantineStatus {
-        self.quarantine.status(&self.preparation.kept_back, self.preparation.last_ok)
+        // Only a check tells whether the services run again after the rollback.
+        let is_checked = self.preparation.last_ok > self.last.as_ref().map(|last| last.at);
+        let retries = self.quarantine.retries.iter().filter_map(|retry| {
+            let outlook = RetryOutlook {
+                text: retry.describe()?,
+                needs_repair: is_checked && retry.needs_repair(),
+            };
+            Some((retry.entry.clone(), outlook))
+        });
+        QuarantineStatus {
+            retries: retries.collect(),
+            ..self.quarantine.status(&self.preparation.kept_back, self.preparation.last_ok)
+        }
     }
 
     /// Returns the services that have failed with versions which the current job has installed again. They have

@@ -180,13 +180,18 @@ impl Retry {
         self.retain(|version| !versions.contains(version));
     }
 
-    /// Says what the machine will try again, and what that waits for.
+    /// Returns whether the next attempt waits for somebody to repair the machine.
+    pub(crate) fn needs_repair(&self) -> bool {
+        self.has_attempts_left() && !(self.stopped.is_empty() && self.unconfigured.is_empty())
+    }
+
+    /// Says what the machine will try again, and what that waits for. The sentence lacks its subject.
     pub(crate) fn describe(&self) -> Option<String> {
         let list =
             |names: &BTreeSet<String>| text::abbreviated_list(names.iter().map(String::as_str), 3);
         if self.working_since.is_some() {
             return Some(format!(
-                "this machine lifts the quarantine once {} has run for a day",
+                "lifts the quarantine once {} has run for a day",
                 list(&self.services)
             ));
         }
@@ -201,7 +206,7 @@ impl Retry {
             Progress::Waiting | Progress::Due => "in its next window".to_owned(),
         };
         Some(format!(
-            "this machine tries {} again {when}",
+            "tries {} again {when}",
             list(&batch.iter().map(|own| own.name.clone()).collect())
         ))
     }

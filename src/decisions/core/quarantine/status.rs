@@ -1,7 +1,7 @@
 //! A machine's report to the fleet on the quarantine: which entries it waits for, and which it has
 //! left behind.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,17 @@ pub struct QuarantineStatus {
     pub waiting: BTreeSet<String>,
     /// The entries whose versions the machine could no longer install.
     pub passed: BTreeSet<String>,
+    /// What the machine will do about its own entries.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub retries: BTreeMap<String, RetryOutlook>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RetryOutlook {
+    /// Follows the machine's name: `tries openssl again in its next window`.
+    pub text: String,
+    pub needs_repair: bool,
 }
 
 impl QuarantineStatus {
@@ -38,7 +49,7 @@ impl QuarantineStatus {
             !waiting.contains(&entry.id) && (is_old || superseded.contains(&entry.id))
         };
         let passed = entries.filter(has_passed).map(|entry| entry.id.clone());
-        Self { passed: passed.collect(), waiting }
+        Self { passed: passed.collect(), waiting, retries: BTreeMap::new() }
     }
 }
 

@@ -1,23 +1,24 @@
-//! The notifications that say when a [problem](crate::problems) opens and when it closes.
+//! The notifications that say when an [incident](crate::incidents) opens, gets worse, and is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    self,
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     reason::Reason,
+    text::sanitize_and_truncate_line,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use super::message::{Notification, NotifiedProblem, ProblemStatus};
 use crate::{
+    incidents::Incident,
     overview::Fleet,
     problems::{Problem, ProblemKind, Severity},
 };
 
-/// The problems that have been notified as open, and not yet as closed.
+/// The incidents that have been notified, by the id of the problem with which they opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredReportedProblems")]
 pub(crate) struct ReportedProblems {
@@ -34,6 +35,17 @@ struct ReportedProblem {
     machines: BTreeSet<u32>,
     /// Tells a new halt of the same group from the reported one.
     halted_at: Option<Timestamp>,
+    /// Finds the incident again when its problems change. Versions before 0.4 notified each problem, and have none.
+    #[serde(default)]
+    causes: BTreeSet<String>,
+    /// Hashes of the commands that were advised.
+    #[serde(default)]
+    commands: BTreeSet<u32>,
+    #[serde(default)]
+    alarm: bool,
+    /// It was notified as over, and what is left of it needs nobody.
+    #[serde(default)]
+    is_closed: bool,
 }
 
 /// The stored form, with the fields in which earlier versions kept four kinds of problem.
@@ -60,6 +72,10 @@ impl From<StoredReportedProblems> for ReportedProblems {
             names: names.to_owned(),
             machines,
             halted_at: None,
+            causes: BTreeSet::new(),
+            commands: BTreeSet::new(),
+            alarm: false,
+            is_closed: false,
         };
         let late = missing.iter().map(|(node, name)| (ProblemKind::NotBack, node, name));
         for (kind, node, name) in
@@ -67,7 +83,7 @@ impl From<StoredReportedProblems> for ReportedProblems {
         {
             open.insert(
                 format!("{}/{node}", kind.code()),
-                problem(kind, name, [hash_node_id(node)].into()),
+                problem(kind, name, [short_hash(node)].into()),
             );
         }
         for (group, since) in halts {
@@ -79,15 +95,15 @@ impl From<StoredReportedProblems> for ReportedProblems {
         }
         if !unchecked.is_empty() {
             let names = lockkeeper_core::text::counted(unchecked.len(), "machine");
-            let machines = unchecked.iter().map(|node| hash_node_id(node)).collect();
+            let machines = unchecked.iter().map(|node| short_hash(node)).collect();
             open.insert("unchecked".to_owned(), problem(ProblemKind::Unchecked, &names, machines));
         }
         Self { open }
     }
 }
 
-fn hash_node_id(node: &str) -> u32 {
-    let digest = Sha256::digest(node);
+fn short_hash(text: &str) -> u32 {
+    let digest = Sha256::digest(text);
     u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
 
@@ -99,25 +115,58 @@ fn find_busy_machines(fleet: &Fleet) -> BTreeSet<u32> {
             && (!["", "steady"].contains(&&*machine.record.phase)
                 || hiding.contains(&machine.verdict()))
     });
-    busy.map(|(id, _)| hash_node_id(id)).collect()
+    busy.map(|(id, _)| short_hash(id)).collect()
+}
+
+/// Returns what identifies the causes of `incident`. Each belongs to only one incident.
+fn cause_keys(incident: &Incident<'_>) -> BTreeSet<String> {
+    let keys = incident.causes.iter().flat_map(|problem| match (problem.kind, problem.since) {
+        (ProblemKind::Halted, Some(since)) => vec![format!("{}/{since}", problem.id)],
+        (ProblemKind::FailedLater, _) => {
+            problem.machines.iter().map(|one| format!("{}/{}", problem.id, one.id)).collect()
+        }
+        _ => vec![problem.id.clone()],
+    });
+    keys.collect()
 }
 
 impl ReportedProblem {
-    fn new(problem: &Problem<'_>) -> Self {
-        let is_halt = problem.kind == ProblemKind::Halted;
-        let is_quarantine = problem.kind == ProblemKind::Quarantined;
+    fn new(incident: &Incident<'_>, lead: &Problem<'_>) -> Self {
         // A halt and a quarantined version are notified once, however many machines they reach.
-        let is_one_event = is_halt || problem.subject.is_some();
+        let own = incident
+            .causes
+            .iter()
+            .filter(|cause| cause.kind != ProblemKind::Halted && cause.subject.is_none());
         let machines =
-            problem.machines.iter().filter(|one| !is_one_event && one.severity > Severity::Info);
+            own.flat_map(|cause| &cause.machines).filter(|one| one.severity > Severity::Info);
+        let is_halt = lead.kind == ProblemKind::Halted;
+        let step = Some(&incident.step).filter(|step| step.needs_person());
         Self {
             // Version 0.2 may be the fleet's next sender, and cannot read a kind that it does not know.
-            kind: if is_quarantine { ProblemKind::Blocked } else { problem.kind },
-            severity: problem.severity,
-            names: problem.names(),
-            machines: machines.map(|machine| hash_node_id(machine.id)).collect(),
-            halted_at: problem.since.filter(|_| is_halt),
+            kind: if lead.kind == ProblemKind::Quarantined {
+                ProblemKind::Blocked
+            } else {
+                lead.kind
+            },
+            severity: lead.severity,
+            names: match lead.kind {
+                ProblemKind::Halted => incident.halted_groups.join(", "),
+                ProblemKind::Blocked => lead.headline(),
+                _ => lead.names(),
+            },
+            machines: machines.map(|machine| short_hash(machine.id)).collect(),
+            halted_at: lead.since.filter(|_| is_halt),
+            causes: cause_keys(incident),
+            commands: step.map(|step| short_hash(&step.command)).into_iter().collect(),
+            alarm: incident.is_alarm(),
+            is_closed: false,
         }
+    }
+
+    fn is_worse_than(&self, known: &Self) -> bool {
+        (self.severity > known.severity || self.alarm && !known.alarm)
+            || !self.machines.is_subset(&known.machines)
+            || !self.commands.is_subset(&known.commands)
     }
 
     /// Returns those of the problem's machines that may still have it, because they are `busy`.
@@ -127,33 +176,89 @@ impl ReportedProblem {
 }
 
 impl ReportedProblems {
-    /// Returns the notifications that are due, and notes their problems as reported. A problem is
-    /// notified again when further machines get it.
+    /// Returns the notifications that are due, and notes their incidents as reported.
     pub fn take_due_notifications(
         &mut self,
         fleet: &Fleet,
-        problems: &[Problem<'_>],
+        incidents: &[Incident<'_>],
         now: Timestamp,
     ) -> Vec<Notification> {
         let (mut due, mut before) = (Vec::new(), std::mem::take(&mut self.open));
         let busy = find_busy_machines(fleet);
-        for problem in problems {
-            let (mut current, known) = (ReportedProblem::new(problem), before.remove(&problem.id));
-            current.machines.extend(known.iter().flat_map(|known| known.undecided(&busy)));
-            if problem.severity == Severity::Info {
-                self.open.extend(known.map(|known| (problem.id.clone(), known)));
+        let take_known = |incident| {
+            let causes = cause_keys(incident);
+            let (id, _) = before.iter().find(|(_, known)| !known.causes.is_disjoint(&causes))?;
+            before.remove_entry(&id.clone())
+        };
+        let known: Vec<_> = incidents.iter().map(take_known).collect();
+        let mut taken: BTreeSet<_> = known.iter().flatten().map(|(id, _)| id.clone()).collect();
+        for (incident, known) in incidents.iter().zip(known) {
+            let Some(lead) = incident.lead() else { continue };
+            let mut current = ReportedProblem::new(incident, lead);
+            // The result of a rollback is worth the few minutes that it takes.
+            let is_due = lead.severity == Severity::Critical
+                || (lead.severity > Severity::Info && !incident.is_pending);
+            let Some((id, mut known)) = known else {
+                let is_reported_singly = |problem: &Problem<'_>| {
+                    before.get(&problem.id).is_some_and(|old| {
+                        old.causes.is_empty()
+                            && old.halted_at.is_none_or(|at| Some(at) == problem.since)
+                            && current.severity <= old.severity
+                    })
+                };
+                if is_due && !incident.problems().any(is_reported_singly) {
+                    let id = if taken.insert(lead.id.clone()) {
+                        lead.id.clone()
+                    } else {
+                        format!("{}/{}", lead.id, short_hash(&incident.headline))
+                    };
+                    due.push(opening_notification(incident, lead, &id, now));
+                    before.remove(&id);
+                    self.open.insert(id, current);
+                }
                 continue;
+            };
+            current.machines.extend(known.undecided(&busy));
+            known.causes.clone_from(&current.causes);
+            let needed_person = !known.commands.is_empty() || known.alarm;
+            if incident.is_dormant()
+                && !current.alarm
+                && needed_person
+                && known.undecided(&busy).next().is_none()
+            {
+                if let Some(mut closing) = closing_notification(fleet, &id, &known, now) {
+                    closing.lines.extend(
+                        [format!("{}.", incident.headline), incident.step.to_string()]
+                            .map(|line| sanitize_and_truncate_line(&line, 500)),
+                    );
+                    due.push(closing);
+                    known =
+                        ReportedProblem { severity: Severity::Warning, is_closed: true, ..current };
+                }
+            } else if is_due && current.is_worse_than(&known) {
+                due.push(opening_notification(incident, lead, &id, now));
+                current.commands.append(&mut known.commands);
+                // Whoever has heard of it at its worst also hears of its end.
+                let is_worst = known.is_closed || current.severity >= known.severity;
+                known = if is_worst {
+                    current
+                } else {
+                    ReportedProblem {
+                        machines: current.machines,
+                        commands: current.commands,
+                        ..known
+                    }
+                };
+            } else if is_due {
+                known.machines = current.machines;
             }
-            if known.is_none_or(|known| {
-                known.halted_at != current.halted_at || !current.machines.is_subset(&known.machines)
-            }) {
-                due.push(opening_notification(problem, now));
-            }
-            self.open.insert(problem.id.clone(), current);
+            self.open.insert(id, known);
         }
-        for (id, reported) in before {
-            let is_decided = reported.undecided(&busy).next().is_none();
-            match closing_notification(fleet, &id, &reported, now).filter(|_| is_decided) {
+        for (id, reported) in before.into_iter().filter(|(_, reported)| !reported.is_closed) {
+            let is_open =
+                incidents.iter().flat_map(Incident::problems).any(|problem| problem.id == id);
+            let is_over = !is_open && reported.undecided(&busy).next().is_none();
+            match closing_notification(fleet, &id, &reported, now).filter(|_| is_over) {
                 Some(notification) => due.push(notification),
                 None => drop(self.open.insert(id, reported)),
             }
@@ -163,15 +268,18 @@ impl ReportedProblems {
 
     /// Returns whether `node` has been notified as down or overdue, and not as back.
     pub fn is_reported_away(&self, node: &str) -> bool {
-        [ProblemKind::Down, ProblemKind::NotBack]
-            .iter()
-            .any(|kind| self.open.contains_key(&format!("{}/{node}", kind.code())))
+        self.open
+            .values()
+            .any(|known| known.kind.is_outage() && known.machines.contains(&short_hash(node)))
     }
 }
 
-fn opening_notification(problem: &Problem<'_>, now: Timestamp) -> Notification {
-    let since = problem.since.map(|since| format!("Since {since}"));
-    let advice = format!("{}: {}", problem.advice, problem.command);
+fn opening_notification(
+    incident: &Incident<'_>,
+    lead: &Problem<'_>,
+    id: &str,
+    now: Timestamp,
+) -> Notification {
     let lay_out = |reason: Reason| {
         let output = reason.output().into_iter().map(|line| format!("> {line}"));
         [reason.summary()]
@@ -179,15 +287,21 @@ fn opening_notification(problem: &Problem<'_>, now: Timestamp) -> Notification {
             .chain(output)
             .chain(reason.log().map(|log| format!("Log: {log}")))
     };
-    let lines = problem.describe().into_iter().flat_map(lay_out).chain(since).chain([advice]);
-    let about = NotifiedProblem {
-        id: problem.id.clone(),
-        severity: problem.severity,
-        status: ProblemStatus::Open,
-    };
+    let reasons = incident.describe(10).into_iter().flat_map(lay_out);
+    let since = incident.since().map(|since| format!("Since {since}"));
+    let lines =
+        reasons.chain(incident.effects.clone()).chain(since).chain([incident.step.to_string()]);
+    let about =
+        NotifiedProblem { id: id.to_owned(), severity: lead.severity, status: ProblemStatus::Open };
+    let place = lead
+        .machines
+        .first()
+        .filter(|one| !incident.headline.contains(one.name) && incident.entry.is_none());
+    let subject = place
+        .map_or(incident.headline.clone(), |one| format!("{}: {}", incident.headline, one.name));
     Notification {
         problem: Some(about),
-        ..Notification::new(problem.kind.code(), now, &problem.headline(), lines)
+        ..Notification::new(lead.kind.code(), now, &subject, lines)
     }
 }
 
@@ -199,32 +313,57 @@ fn closing_notification(
     reported: &ReportedProblem,
     now: Timestamp,
 ) -> Option<Notification> {
-    let ReportedProblem { kind, names, severity, .. } = reported;
-    let (event, subject, line) = match (kind, id.split_once('/')) {
-        (ProblemKind::Down | ProblemKind::NotBack, Some((_, node))) => {
-            let (title, status) = match fleet.machines.get(node) {
-                _ if fleet.holders().contains_key(node) => return None,
-                Some(machine) if machine.service() != SERVICE_STATUS_IN_SERVICE => return None,
-                Some(machine) => ("Back", format!("in service again; {}", machine.status_line())),
-                None => (
-                    "No longer overdue",
-                    "its slot is free again; it publishes no status".to_owned(),
-                ),
+    let ReportedProblem { kind, names, severity, machines, .. } = reported;
+    let is_own = |node: &str| machines.contains(&short_hash(node));
+    let own: Vec<_> = fleet
+        .machines
+        .iter()
+        .filter(|(node, _)| is_own(node))
+        .map(|(_, machine)| machine)
+        .collect();
+    let (event, subject, line) = match kind {
+        ProblemKind::Down | ProblemKind::NotBack => {
+            if fleet.holders().into_keys().any(is_own)
+                || own.iter().any(|machine| machine.service() != SERVICE_STATUS_IN_SERVICE)
+            {
+                return None;
+            }
+            let (title, status) = match own[..] {
+                [] => ("No longer overdue", "its slot is free again; it publishes no status"),
+                _ => ("Back", "in service again"),
             };
             ("back", format!("{title}: {names}"), format!("{names}: {status}"))
         }
-        (ProblemKind::Halted, _) => {
-            ("resolved", format!("Resumed: {names}"), "The group is no longer halted.".to_owned())
+        ProblemKind::NotReporting if own.len() < machines.len() => {
+            let line =
+                "A machine has left the fleet without reporting again. Nobody watches its updates.";
+            ("resolved", format!("Forgotten: {names}"), line.to_owned())
         }
-        _ if id.starts_with(ProblemKind::Quarantined.code()) => {
-            let line = "It was lifted, or a newer version is installed.";
-            ("resolved", format!("No longer quarantined: {names}"), line.to_owned())
+        ProblemKind::Halted => {
+            let groups = if fleet.is_standalone { "updates" } else { names };
+            ("resolved", format!("Resumed: {groups}"), "Updates are no longer halted.".to_owned())
         }
-        _ => (
-            "resolved",
-            format!("Resolved: {}: {names}", kind.title()),
-            "No machine has this problem any more.".to_owned(),
-        ),
+        ProblemKind::Blocked if id.starts_with(ProblemKind::Quarantined.code()) => {
+            let has_ended = fleet.quarantine.entries.iter().all(|entry| !id.ends_with(&entry.id));
+            let (title, line) = if has_ended {
+                ("No longer quarantined", "It was lifted, or a newer version is installed.")
+            } else {
+                ("Resolved", "Nobody has to act any more.")
+            };
+            ("resolved", format!("{title}: {names}"), line.to_owned())
+        }
+        _ => {
+            let title = if *kind == ProblemKind::Blocked {
+                String::new()
+            } else {
+                format!("{}: ", kind.condition().title())
+            };
+            (
+                "resolved",
+                format!("Resolved: {title}{names}"),
+                "No machine has this problem any more.".to_owned(),
+            )
+        }
     };
     let about =
         NotifiedProblem { id: id.to_owned(), severity: *severity, status: ProblemStatus::Closed };

@@ -10,8 +10,8 @@ use super::message::Notification;
 use crate::{
     documents::DocumentId,
     forecast::{DAY, forecast_fleet_outages},
+    incidents::find_incidents,
     overview::{Fleet, FleetMachine},
-    problems::find_problems,
     update_log::{LoggedOutcome, PublishedLog, UpdateLogEntry},
 };
 
@@ -56,6 +56,7 @@ pub enum EmptyDigestPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Section {
     Problems,
+    Watched,
     Failed,
     RolledBack,
     Security,
@@ -67,6 +68,7 @@ impl Section {
     const fn title(self) -> &'static str {
         match self {
             Self::Problems => "To look into",
+            Self::Watched => "Open",
             Self::Failed => "Failed",
             Self::RolledBack => "Rolled back",
             Self::Security => "Updated for security",
@@ -158,15 +160,15 @@ pub fn build_digest_notification(
     if_empty: EmptyDigestPolicy,
 ) -> Option<Notification> {
     let now = cycles.until;
+    let incidents = find_incidents(fleet, now, unchecked_after);
     let mut sections = BTreeMap::<Section, BTreeMap<&str, Vec<&str>>>::new();
     let mut add = |section, what, name| {
         sections.entry(section).or_default().entry(what).or_default().push(name);
     };
-    for problem in find_problems(fleet, now, unchecked_after) {
-        let group = problem.group.filter(|_| problem.machines.is_empty());
-        for name in problem.machines.iter().map(|machine| machine.name).chain(group) {
-            add(Section::Problems, problem.kind.title(), name);
-        }
+    for incident in &incidents {
+        let section =
+            if incident.step.needs_person() { Section::Problems } else { Section::Watched };
+        add(section, incident.urgency().1, &incident.headline);
     }
     for machine in fleet.machines.values() {
         for (section, what) in cycles.of(machine) {

@@ -15,8 +15,9 @@ use super::{
     message::Notification,
 };
 use crate::{
+    incidents::Incident,
     overview::Fleet,
-    problems::{Severity, dead_mans_switch_alarm_text, find_problems},
+    problems::{Problem, Severity},
 };
 
 /// The newest schema version of [`NotificationOutbox`] that this build supports.
@@ -26,6 +27,7 @@ pub const OUTBOX_SCHEMA: u32 = 1;
 const MAX_QUEUED_NOTIFICATIONS: usize = 200;
 /// A notification that was refused this often is dropped once the receiver accepts a later one.
 const MAX_REFUSALS: u8 = 3;
+const MAX_ALARMS: usize = 50;
 
 /// A transport through which notifications reach administrators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -135,11 +137,11 @@ pub struct NotificationOutbox {
 }
 
 impl NotificationOutbox {
-    /// Queues a notification for each problem that has opened or closed.
-    pub fn queue_problems(
+    /// Queues a notification for each of the `incidents` of `fleet` that has opened, got worse or closed.
+    pub fn queue_incidents(
         &mut self,
         fleet: &Fleet,
-        policy: NotificationPolicy,
+        incidents: &[Incident<'_>],
         destinations: &[Destination],
         now: Timestamp,
     ) {
@@ -150,9 +152,9 @@ impl NotificationOutbox {
         self.failures.retain(|label, _| is_configured(label));
         // A timestamp from a clock that was far ahead must not delay future digests.
         self.last_digest = Some(self.last_digest.map_or(now, |last| last.min(now)));
-        let problems = find_problems(fleet, now, policy.unchecked_after);
-        self.alarm = dead_mans_switch_alarm_text(&problems);
-        for notification in self.reported.take_due_notifications(fleet, &problems, now) {
+        let alarms = incidents.iter().flat_map(Incident::problems).filter(|problem| problem.alarm);
+        self.alarm = alarms.take(MAX_ALARMS).map(Problem::headline).collect::<Vec<_>>().join("\n");
+        for notification in self.reported.take_due_notifications(fleet, incidents, now) {
             self.queue(&notification, destinations);
         }
     }

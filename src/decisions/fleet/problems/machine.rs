@@ -3,59 +3,60 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use lockkeeper_conditions::{
+    condition::Delays,
+    problems::{ProblemKind, Severity},
+};
 use lockkeeper_core::{
-    cycle::{
-        state::SERVICE_STATUS_IN_SERVICE,
-        verdict::{ConcernLevel, VerdictCode},
-    },
+    cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     reason::Reason,
-    text::{self, DurationPrecision},
+    text::counted,
 };
 
-use super::kind::{ProblemKind, Severity};
-use crate::{overview::FleetMachine, record::NodeUpdateStatus};
+use crate::{
+    missing::{DEFAULT_FORGET_AFTER, is_about_to_be_forgotten},
+    overview::FleetMachine,
+    record::NodeUpdateStatus,
+    update_log::format_secs,
+};
 
-/// After this long, a verdict that needs an administrator, or a silence, causes a message.
+/// After this long, a silence causes a message.
 const PASSING_TROUBLE: SignedDuration = SignedDuration::from_mins(30);
-/// After this long, any other verdict that holds up updates is a problem.
-const LASTING_WAIT: SignedDuration = SignedDuration::from_hours(24);
+const LARGE_CLOCK_LAG: SignedDuration = SignedDuration::from_hours(24);
 const LARGE_CLOCK_LEAD: SignedDuration = SignedDuration::from_hours(36);
 /// Longer than the wait for a monthly maintenance window.
 const UPDATE_WAIT_LIMIT: SignedDuration = SignedDuration::from_hours(36 * 24);
-/// The verdicts that have a kind of problem of their own.
-const NOT_BLOCKED: [VerdictCode; 5] = [
-    VerdictCode::ScriptStalled,
-    VerdictCode::Failed,
-    VerdictCode::SecurityWaits,
-    VerdictCode::CheckFailed,
-    VerdictCode::SourceSilent,
-];
 
 /// One machine's part in a problem.
 pub(super) struct Symptom {
     pub kind: ProblemKind,
-    /// Tells problems of the same kind apart; may be empty.
-    pub cause: &'static str,
+    pub verdict: Option<VerdictCode>,
     pub severity: Severity,
+    pub is_alarm: bool,
+    pub is_trouble: bool,
     pub since: Option<Timestamp>,
     pub text: Reason,
 }
 
-fn symptom(
+pub(super) fn symptom(
     kind: ProblemKind,
     severity: Severity,
     since: Option<Timestamp>,
     text: impl Into<Reason>,
 ) -> Symptom {
-    Symptom { kind, cause: "", severity, since, text: text.into() }
-}
-
-fn format_secs(secs: u64) -> String {
-    text::format_duration(Duration::from_secs(secs), DurationPrecision::OneUnit)
+    Symptom {
+        kind,
+        verdict: None,
+        severity,
+        is_alarm: kind.is_alarm(),
+        is_trouble: false,
+        since,
+        text: text.into(),
+    }
 }
 
 /// Returns the symptoms of `machine`. `is_in_cycle` says that it holds a slot for its own cycle, or
-/// is overdue; it is then not expected to report, and its verdicts are about the cycle.
+/// is overdue; it is then not expected to report.
 pub(super) fn find_symptoms(
     machine: &FleetMachine,
     is_in_cycle: bool,
@@ -63,16 +64,13 @@ pub(super) fn find_symptoms(
     unchecked_after: Option<Duration>,
 ) -> Vec<Symptom> {
     let mut found: Vec<Symptom> = find_failure(machine).into_iter().collect();
+    let is_down = !found.is_empty();
     found.extend(find_silence(machine, now).filter(|_| !is_in_cycle));
     let Some(report) = machine.report() else { return found };
     let own_now = machine.own_time(now);
-    found.extend(
-        machine.find_verdict(VerdictCode::ScriptStalled).map(|(text, since)| {
-            symptom(ProblemKind::ScriptStalled, Severity::Warning, since, text)
-        }),
-    );
     found.extend(find_overdue_security_updates(machine, report, own_now));
-    if found.iter().any(|symptom| symptom.kind == ProblemKind::Down) {
+    found.extend(find_blocking_verdicts(machine, report, own_now));
+    if is_down {
         return found;
     }
     found.extend(
@@ -82,7 +80,6 @@ pub(super) fn find_symptoms(
         return found;
     }
     found.extend(find_wrong_clock(own_now.duration_since(now)));
-    found.extend(find_blocking_verdicts(machine, report, own_now));
     let waiting = report.pending_work.as_ref();
     if let Some(work) =
         waiting.filter(|work| own_now.duration_since(work.since) > UPDATE_WAIT_LIMIT)
@@ -96,17 +93,32 @@ pub(super) fn find_symptoms(
 fn find_failure(machine: &FleetMachine) -> Option<Symptom> {
     let since = machine.report().and_then(|report| report.failed_since);
     let will_roll_back = machine.report().is_some_and(|report| report.will_roll_back);
+    let down = || symptom(ProblemKind::Down, Severity::Critical, since, machine.status_line());
     (since.is_some() || (machine.record.phase == "failed" && !will_roll_back))
-        .then(|| symptom(ProblemKind::Down, Severity::Critical, since, machine.status_line()))
+        .then(|| Symptom { verdict: Some(VerdictCode::Failed), ..down() })
 }
 
 fn find_silence(machine: &FleetMachine, now: Timestamp) -> Option<Symptom> {
-    let silence = SignedDuration::from_secs(machine.silent_secs?.try_into().ok()?);
+    let secs = machine.silent_secs?;
+    let silence = SignedDuration::from_secs(secs.try_into().ok()?);
     let (since, status) = (now.checked_sub(silence).ok(), &machine.record.text);
     // It takes no slot, or an administrator has freed its slot, so no lock shows it as overdue.
     if machine.record.service != SERVICE_STATUS_IN_SERVICE && machine.record.phase != "steady" {
         let text = status.after("has not reported since it went out of service; last status: ");
         return Some(symptom(ProblemKind::NotBack, Severity::Critical, since, text));
+    }
+    let limit = machine.report().and_then(|report| report.timings.forget);
+    let limit = limit.map_or(DEFAULT_FORGET_AFTER.as_secs(), u64::from);
+    if is_about_to_be_forgotten(secs, limit) {
+        let (limit, open) =
+            (format_secs(limit), counted(machine.security_updates(), "open security update"));
+        let text = status.after(format!(
+            "after {limit} of silence it is forgotten, with its {open}; last status: "
+        ));
+        return Some(Symptom {
+            is_alarm: true,
+            ..symptom(ProblemKind::NotReporting, Severity::Warning, since, text)
+        });
     }
     let severity = if silence < PASSING_TROUBLE { Severity::Info } else { Severity::Warning };
     Some(symptom(ProblemKind::NotReporting, severity, since, status.after("last status: ")))
@@ -155,7 +167,7 @@ fn find_missed_checks(
 fn find_wrong_clock(offset: SignedDuration) -> Option<Symptom> {
     let text = if offset > PASSING_TROUBLE {
         "its last check is dated in the future, so its clock or this one is wrong"
-    } else if -offset > LASTING_WAIT {
+    } else if -offset > LARGE_CLOCK_LAG {
         "its last check is dated long ago although none has failed: its clock or this one is wrong, \
          or it was switched off until just now"
     } else {
@@ -164,7 +176,7 @@ fn find_wrong_clock(offset: SignedDuration) -> Option<Symptom> {
     // A lead shrinks until the next check, so a small one would open and close all the time.
     let is_small = offset.is_positive() && offset < LARGE_CLOCK_LEAD;
     let severity = if is_small { Severity::Info } else { Severity::Warning };
-    Some(symptom(ProblemKind::Clock, severity, None, text))
+    Some(Symptom { is_alarm: !is_small, ..symptom(ProblemKind::Clock, severity, None, text) })
 }
 
 fn find_blocking_verdicts<'a>(
@@ -174,38 +186,30 @@ fn find_blocking_verdicts<'a>(
 ) -> impl Iterator<Item = Symptom> + 'a {
     let was_rolled_back = report.last_cycle.as_ref().is_some_and(|cycle| cycle.rolled_back);
     machine.verdicts().filter_map(move |(code, text, since)| {
-        let has_lasted = |limit| since.is_none_or(|since| now.duration_since(since) > limit);
-        let warning = |kind, text: &Reason| symptom(kind, Severity::Warning, since, text);
-        let severity = match code.concern() {
-            _ if code == VerdictCode::SecurityWaits => {
-                return Some(warning(ProblemKind::SecurityKeptBack, text));
-            }
-            _ if matches!(code, VerdictCode::ChannelExpires | VerdictCode::ChannelExpired) => {
-                return Some(Symptom {
-                    cause: code.code(),
-                    ..warning(ProblemKind::Signatures, text)
-                });
-            }
-            _ if code == VerdictCode::FailedLater => {
-                let severity = Severity::Critical;
-                return Some(Symptom { severity, ..warning(ProblemKind::FailedLater, text) });
-            }
-            _ if code == VerdictCode::Quarantined => {
-                return Some(warning(ProblemKind::Quarantined, text));
+        let has_lasted = |delay: Option<u16>| {
+            delay.is_some_and(|minutes| {
+                minutes == 0
+                    || since
+                        .is_none_or(|since| now.duration_since(since).as_mins() >= minutes.into())
+            })
+        };
+        let Delays { listed, message, trouble } = code.condition().level.delays();
+        let (kind, severity) = match code.problem_kind() {
+            ProblemKind::Down => return None,
+            // The fleet's lock shows a halt, except that of a machine with a lock of its own.
+            _ if !has_lasted(listed) || (code == VerdictCode::Halted && !report.takes_no_slot) => {
+                return None;
             }
             _ if code == VerdictCode::Denied && was_rolled_back => {
-                return Some(warning(ProblemKind::RolledBack, &text.after("back in service; ")));
+                (ProblemKind::RolledBack, Severity::Warning)
             }
-            // The fleet's lock shows a halt, except that of a machine with a lock of its own.
-            _ if code == VerdictCode::Halted && !report.takes_no_slot => return None,
-            _ if NOT_BLOCKED.contains(&code) => return None,
-            ConcernLevel::NeedsAction if !has_lasted(PASSING_TROUBLE) => Severity::Info,
-            ConcernLevel::NeedsAction => Severity::Warning,
-            ConcernLevel::Warning | ConcernLevel::Transient if has_lasted(LASTING_WAIT) => {
-                Severity::Warning
-            }
-            ConcernLevel::Warning | ConcernLevel::Transient | ConcernLevel::None => return None,
+            kind @ ProblemKind::FailedLater => (kind, Severity::Critical),
+            kind => (kind, if has_lasted(message) { Severity::Warning } else { Severity::Info }),
         };
-        Some(Symptom { cause: code.code(), severity, ..warning(ProblemKind::Blocked, text) })
+        Some(Symptom {
+            verdict: Some(code),
+            is_trouble: has_lasted(trouble),
+            ..symptom(kind, severity, since, text)
+        })
     })
 }

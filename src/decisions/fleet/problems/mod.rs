@@ -1,9 +1,11 @@
-//! The one list of a fleet's open problems. The web page, `doctor`, notifications, the dead man's
-//! switch and the metrics all use it, so they cannot disagree.
+//! The open problems of a fleet, as programs read them: each has an id that lasts as long as its cause.
+//! People are told of them in [incidents](crate::incidents).
 
 use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
+use lockkeeper_conditions::condition::Condition;
+pub use lockkeeper_conditions::problems::{ProblemKind, Severity};
 use lockkeeper_core::{
     cycle::{state::SERVICE_STATUS_IN_SERVICE, verdict::VerdictCode},
     lock::semaphore::{GroupHalt, LockSlotHolder},
@@ -13,13 +15,13 @@ use lockkeeper_core::{
 };
 use serde::Serialize;
 
-pub use self::kind::{ProblemKind, Severity};
-use self::machine::{Symptom, find_symptoms};
+use self::machine::{Symptom, find_symptoms, symptom};
+pub use self::step::NextStep;
 use super::overview::Fleet;
 use crate::availability::{IS_OUT_OF_SERVICE, Member, members_of};
 
-mod kind;
 mod machine;
+mod step;
 
 /// The default of `notify.unchecked_after`.
 pub const DEFAULT_UNCHECKED_AFTER: Duration = Duration::from_secs(2 * 24 * 3600);
@@ -38,14 +40,14 @@ pub struct Problem<'a> {
     /// Sorted by name. A halt lists the machine whose failure has caused it.
     pub machines: Vec<AffectedMachine<'a>>,
     pub since: Option<Timestamp>,
+    /// Describes a halt or an entry of the quarantine; empty for the other kinds.
+    pub text: Reason,
+    /// The verdict that the machines report.
+    #[serde(skip)]
+    pub verdict: Option<VerdictCode>,
     /// Replaces the machines in the headline.
     #[serde(skip)]
     pub subject: Option<String>,
-    /// Describes a halt or an entry of the quarantine; empty for the other kinds.
-    pub text: Reason,
-    /// When and where to run `command`.
-    pub advice: &'static str,
-    pub command: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -55,13 +57,12 @@ pub struct AffectedMachine<'a> {
     pub severity: Severity,
     pub since: Option<Timestamp>,
     pub text: Reason,
-}
-
-/// The machines of a problem that have the same text.
-#[derive(Debug)]
-pub struct ProblemLine<'a, 'fleet> {
-    pub machines: Vec<&'a AffectedMachine<'fleet>>,
-    pub text: &'a Reason,
+    /// Its verdict has lasted for so long that `doctor` fails.
+    #[serde(skip)]
+    pub is_trouble: bool,
+    /// The id of the machine that it waits for.
+    #[serde(skip)]
+    pub awaited: Option<&'a str>,
 }
 
 /// Returns the open problems, most urgent first. A machine counts as unchecked after
@@ -83,28 +84,31 @@ pub fn find_problems(
         let is_in_cycle = holders
             .get(id.as_str())
             .is_some_and(|(holder, _)| holder.overdue || !holder.is_manual());
-        let mut symptoms = find_symptoms(machine, is_in_cycle, now, unchecked_after);
-        // The fleet's entries have problems of their own.
-        if fleet.quarantine.entries.iter().any(|entry| machine.waits_for(entry)) {
-            symptoms.retain(|symptom| symptom.kind != ProblemKind::Quarantined);
-        }
-        for symptom in symptoms {
-            let mut way_past = None;
-            if symptom.cause == VerdictCode::GroupDegraded.code()
-                && symptom.text.contains(IS_OUT_OF_SERVICE)
-            {
-                let is_in_group = |member: &&Member| {
-                    member.id != *id
-                        && member.groups.iter().any(|group| machine.groups().contains(group))
-                };
-                // The verdict stays until the machine's next attempt, which may be in the next window.
-                let Some(missing) = out_of_service.iter().find(is_in_group) else { continue };
-                way_past = Some(missing.way_past());
-            }
-            let problem = add_symptom(&mut found, id, &machine.record.name, symptom);
-            if let Some(way_past) = way_past {
-                (problem.advice, problem.command) = way_past;
-            }
+        for symptom in find_symptoms(machine, is_in_cycle, now, unchecked_after) {
+            let awaited = match symptom.verdict {
+                // The fleet's entries have problems of their own.
+                Some(VerdictCode::Quarantined)
+                    if fleet.quarantine.entries.iter().any(|entry| machine.waits_for(entry)) =>
+                {
+                    continue;
+                }
+                Some(VerdictCode::GroupDegraded)
+                    if symptom.text.contains(IS_OUT_OF_SERVICE) && fleet.machines.len() > 1 =>
+                {
+                    let is_in_group = |member: &&Member| {
+                        member.id != *id
+                            && member.groups.iter().any(|group| machine.groups().contains(group))
+                    };
+                    // The verdict stays until the machine's next attempt, which may be in the next window.
+                    let Some(missing) = out_of_service.iter().find(is_in_group) else { continue };
+                    fleet.machines.get_key_value(&missing.id).map(|(id, _)| id.as_str())
+                }
+                Some(VerdictCode::FirstTrial) => {
+                    fleet.first_trials.keys().next().map(String::as_str)
+                }
+                _ => None,
+            };
+            add_symptom(&mut found, (id, &machine.record.name), symptom, awaited);
         }
     }
     // A machine that is alone in its group may have nobody to mark it as overdue.
@@ -121,13 +125,8 @@ pub fn find_problems(
     }
     let halts = fleet.groups.iter().filter_map(|(group, view)| {
         // A failure must not hide behind a longer halt by an administrator.
-        let failure = view.slots.more_halts.iter().find(|halt| !halt.is_by_administrator());
-        let first = view.slots.halt.as_ref()?;
-        Some(halt_problem(
-            fleet,
-            group,
-            failure.filter(|_| first.is_by_administrator()).unwrap_or(first),
-        ))
+        let failure = view.slots.halts().find(|halt| !halt.is_by_administrator());
+        Some(halt_problem(fleet, group, failure.or(view.slots.halt.as_ref())?))
     });
     let quarantined = fleet.quarantine.entries.iter().map(|entry| quarantine_problem(fleet, entry));
     let mut problems: Vec<Problem<'_>> =
@@ -135,41 +134,39 @@ pub fn find_problems(
     for problem in &mut problems {
         problem.machines.sort_by_key(|machine| machine.name);
     }
-    problems.sort_by_key(|problem| problem.kind);
+    problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind));
     problems
 }
 
 fn add_symptom<'a, 'm>(
     found: &'m mut BTreeMap<String, Problem<'a>>,
-    node: &'a str,
-    name: &'a str,
-    Symptom { kind, cause, severity, since, text }: Symptom,
+    (node, name): (&'a str, &'a str),
+    Symptom { kind, verdict, severity, is_alarm, is_trouble, since, text }: Symptom,
+    awaited: Option<&'a str>,
 ) -> &'m mut Problem<'a> {
-    use ProblemKind::{Clock, FailedLater, SecurityOverdue, Unchecked};
-    let id = match if kind.is_outage() { node } else { cause } {
-        "" => kind.code().to_owned(),
-        detail => format!("{}/{detail}", kind.code()),
+    let detail = match (kind, verdict) {
+        _ if kind.is_outage() => Some(node),
+        (ProblemKind::Blocked | ProblemKind::Signatures, Some(verdict)) => Some(verdict.code()),
+        _ => None,
     };
-    let (advice, command) = kind.advice();
-    let problem = found.entry(id).or_insert_with_key(|id| Problem {
-        id: id.clone(),
-        kind,
-        severity,
-        alarm: kind.is_outage() || matches!(kind, FailedLater | SecurityOverdue | Unchecked),
-        group: None,
-        machines: Vec::new(),
-        since,
-        subject: None,
-        text: Reason::default(),
-        advice,
-        command: command.to_owned(),
-    });
+    let new = Problem { verdict, ..Problem::new(kind, detail, severity, since) };
+    let problem = found.entry(new.id.clone()).or_insert(new);
     problem.severity = problem.severity.max(severity);
-    problem.alarm |= kind == Clock && severity > Severity::Info;
+    problem.alarm |= is_alarm;
     problem.since = problem.since.into_iter().chain(since).min();
-    // A machine can have several verdicts with one code.
-    if problem.machines.last().is_none_or(|last| last.id != node) {
-        problem.machines.push(AffectedMachine { id: node, name, severity, since, text });
+    match problem.machines.last_mut().filter(|last| last.id == node) {
+        // A machine can have several verdicts with one code.
+        Some(last) if verdict.is_some() => last.text = Reason::join([&last.text, &text]),
+        Some(_) => {}
+        None => problem.machines.push(AffectedMachine {
+            id: node,
+            name,
+            severity,
+            since,
+            text,
+            is_trouble,
+            awaited,
+        }),
     }
     problem
 }
@@ -187,23 +184,17 @@ fn add_overdue_holder<'a>(
     let trial = fleet.first_trials.get(&holder.node).map(|versions| {
         format!("; it is the first to try {versions}, so all machines that need any of that wait")
     });
-    let held = format!("has held its slot in {} for longer than expected", groups.join(" and "));
-    let text = Reason::from(held).and(trial.unwrap_or_default()).and(last.unwrap_or_default());
-    let symptom = Symptom {
-        kind: ProblemKind::NotBack,
-        cause: "",
-        severity: Severity::Critical,
-        since: Some(holder.since),
-        text,
+    let held = if fleet.is_standalone {
+        "has been out of service for longer than expected".to_owned()
+    } else {
+        format!("has held its slot in {} for longer than expected", groups.join(" and "))
     };
-    let problem = add_symptom(found, &holder.node, &holder.name, symptom);
-
-    problem.group = groups.first().copied();
-    problem.advice = "If it is permanently gone, run on any machine of the fleet";
-    problem.command = format!("rebootctl unlock {}", text::shell_operand(&holder.node));
+    let text = Reason::from(held).and(trial.unwrap_or_default()).and(last.unwrap_or_default());
+    let symptom = symptom(ProblemKind::NotBack, Severity::Critical, Some(holder.since), text);
+    add_symptom(found, (&holder.node, &holder.name), symptom, None).group = groups.first().copied();
 }
 
-fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &'a GroupHalt) -> Problem<'a> {
+pub(crate) fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &GroupHalt) -> Problem<'a> {
     let failed =
         fleet.machines.iter().find(|(_, machine)| halt.by.client() == Some(&machine.record.name));
     let failed = failed.filter(|_| !halt.is_by_administrator()).map(|(id, machine)| {
@@ -213,58 +204,97 @@ fn halt_problem<'a>(fleet: &'a Fleet, group: &'a str, halt: &'a GroupHalt) -> Pr
             _ if is_rolling_back && machine.silent_secs.is_none() => "is being rolled back",
             _ => "is still out of service",
         };
-        AffectedMachine {
-            id,
-            name: &machine.record.name,
-            severity: Severity::Warning,
-            since: Some(halt.since),
-            text: text.into(),
-        }
+        AffectedMachine::new((id, &machine.record.name), halt.since, text)
     });
     let until = halt.expires.map(|at| format!(" until {at}")).unwrap_or_default();
     Problem {
-        id: format!("{}/{group}", ProblemKind::Halted.code()),
-        kind: ProblemKind::Halted,
-        severity: Severity::Warning,
         alarm: !halt.is_by_administrator(),
         group: Some(group),
         machines: failed.into_iter().collect(),
-        since: Some(halt.since),
-        subject: None,
         text: halt.reason.after(format!("{group}: halted by {}{until}: ", halt.by)),
-        advice: "To resume the group",
-        command: format!("rebootctl resume --group={}", text::shell_quote(group)),
+        ..Problem::new(ProblemKind::Halted, Some(group), Severity::Warning, Some(halt.since))
     }
 }
 
 /// An entry causes no message until a machine waits for it.
-fn quarantine_problem<'a>(fleet: &'a Fleet, entry: &QuarantineEntry) -> Problem<'a> {
+pub(crate) fn quarantine_problem<'a>(fleet: &'a Fleet, entry: &QuarantineEntry) -> Problem<'a> {
     let waiting = fleet.machines.iter().filter(|(_, machine)| machine.waits_for(entry));
     let machines: Vec<_> = waiting
-        .map(|(id, machine)| AffectedMachine {
-            id,
-            name: &machine.record.name,
-            severity: Severity::Warning,
-            since: Some(entry.since),
-            text: "waiting for a newer version".into(),
+        .map(|(id, machine)| {
+            AffectedMachine::new(
+                (id, &machine.record.name),
+                entry.since,
+                "waiting for a newer version",
+            )
         })
         .collect();
+    let severity = if machines.is_empty() { Severity::Info } else { Severity::Warning };
     Problem {
-        id: format!("{}/{}", ProblemKind::Quarantined.code(), entry.id),
-        kind: ProblemKind::Quarantined,
-        severity: if machines.is_empty() { Severity::Info } else { Severity::Warning },
-        alarm: false,
-        group: None,
         machines,
-        since: Some(entry.since),
         subject: Some(entry.summary()),
         text: entry.describe(),
-        advice: "To let the machines try again, run on any of them",
-        command: entry.lift_command(),
+        ..Problem::new(ProblemKind::Quarantined, Some(&entry.id), severity, Some(entry.since))
+    }
+}
+
+impl<'a> AffectedMachine<'a> {
+    fn new((id, name): (&'a str, &'a str), since: Timestamp, text: &str) -> Self {
+        Self {
+            id,
+            name,
+            severity: Severity::Warning,
+            since: Some(since),
+            text: text.into(),
+            is_trouble: false,
+            awaited: None,
+        }
     }
 }
 
 impl<'fleet> Problem<'fleet> {
+    fn new(
+        kind: ProblemKind,
+        detail: Option<&str>,
+        severity: Severity,
+        since: Option<Timestamp>,
+    ) -> Self {
+        let id =
+            detail.map_or(kind.code().to_owned(), |detail| format!("{}/{detail}", kind.code()));
+        let (group, machines, text, verdict, subject) = Default::default();
+        Self { id, kind, severity, alarm: false, group, machines, since, text, verdict, subject }
+    }
+
+    /// Returns the same problem for some of its machines.
+    pub(crate) fn of(&self, machines: Vec<AffectedMachine<'fleet>>) -> Self {
+        let severity =
+            machines.iter().map(|machine| machine.severity).max().unwrap_or(self.severity);
+        let since = machines.iter().filter_map(|machine| machine.since).min();
+        Self {
+            alarm: self.alarm && severity > Severity::Info,
+            group: self.group,
+            machines,
+            verdict: self.verdict,
+            id: self.id.clone(),
+            ..Self::new(self.kind, None, severity, since)
+        }
+    }
+
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        self.verdict.map_or(self.kind.condition(), VerdictCode::condition)
+    }
+
+    /// Returns the start of the headline: `Not back`.
+    #[must_use]
+    pub fn title(&self) -> String {
+        let condition = if self.kind == ProblemKind::Blocked {
+            self.condition()
+        } else {
+            self.kind.condition()
+        };
+        condition.title()
+    }
+
     /// Names the affected machines in a few words, the quarantined versions, or the halted group and its
     /// failed machine.
     #[must_use]
@@ -280,47 +310,6 @@ impl<'fleet> Problem<'fleet> {
     /// Returns the one-line form: `Not back: db-1`.
     #[must_use]
     pub fn headline(&self) -> String {
-        format!("{}: {}", self.kind.title(), self.names())
+        format!("{}: {}", self.title(), self.names())
     }
-
-    /// Groups the machines by their text, the most common first.
-    #[must_use]
-    pub fn lines(&self) -> Vec<ProblemLine<'_, 'fleet>> {
-        let mut by_text = BTreeMap::<&str, Vec<&AffectedMachine<'_>>>::new();
-        for machine in &self.machines {
-            by_text.entry(&machine.text).or_default().push(machine);
-        }
-        let mut lines: Vec<_> = by_text
-            .into_values()
-            .map(|machines| ProblemLine { text: &machines[0].text, machines })
-            .collect();
-        lines.sort_by_key(|line| (Reverse(line.machines.len()), line.machines[0].name));
-        lines
-    }
-
-    /// Describes the problem in at most a dozen lines, without the advice.
-    #[must_use]
-    pub fn describe(&self) -> Vec<Reason> {
-        const MAX_LINES: usize = 10;
-        let names = |machines: &[&AffectedMachine<'_>]| {
-            text::abbreviated_list(machines.iter().map(|machine| machine.name), 8)
-        };
-        let lines = self.lines();
-        let others: Vec<_> =
-            lines.iter().skip(MAX_LINES).flat_map(|line| line.machines.clone()).collect();
-        let first = lines
-            .iter()
-            .take(MAX_LINES)
-            .map(|line| line.text.after(format!("{}: ", names(&line.machines))));
-        let halt = Some(self.text.clone()).filter(|text| !text.is_empty());
-        let others = (!others.is_empty()).then(|| format!("also {}", names(&others)).into());
-        halt.into_iter().chain(first).chain(others).collect()
-    }
-}
-
-/// Returns the problems that set off the dead man's switch, one per line; empty if there are none.
-#[must_use]
-pub fn dead_mans_switch_alarm_text(problems: &[Problem<'_>]) -> String {
-    let alarms = problems.iter().filter(|problem| problem.alarm).take(50);
-    alarms.map(Problem::headline).collect::<Vec<_>>().join("\n")
 }

@@ -18,7 +18,7 @@ use lockkeeper_core::{
 use lockkeeper_fleet::overview::{Fleet, FleetMachine};
 use lockkeeper_lock::fleetlock::access::short_digest;
 
-use super::sessions::Login;
+use super::{frame::Frame, query::action_link, sessions::Login};
 use crate::{handler::FleetLockRequestHandler, response::HubResponse};
 
 const ORDER_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
@@ -44,6 +44,8 @@ enum Change {
 
 #[derive(Default)]
 pub(super) struct Proposal<'a> {
+    /// The words of a link to the confirmation: `Halt`.
+    pub label: &'static str,
     /// Also the label of the button: `Halt group web`.
     pub title: String,
     pub explanation: &'static str,
@@ -73,6 +75,20 @@ pub(super) fn seems_dead(fleet: &Fleet, holder: &LockSlotHolder) -> bool {
     let is_silent =
         fleet.machines.get(&holder.node).is_some_and(|machine| machine.silent_secs.is_some());
     holder.overdue || is_silent
+}
+
+/// Returns the label and the address of `action`, unless the reader may not take it, or it would be refused.
+pub(super) fn offer(
+    fleet: &Fleet,
+    frame: &Frame,
+    action: &str,
+    pairs: &[(&str, &str)],
+) -> Option<(&'static str, String)> {
+    let login = frame.login.as_ref().filter(|login| login.is_administrator())?;
+    let fields = [("do", action)].into_iter().chain(pairs.iter().copied());
+    let fields = Fields(fields.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
+    let proposal = Proposal::new(fleet, &fields, login, frame.now).ok()?;
+    Some((proposal.label, action_link(action, pairs)))
 }
 
 pub(super) fn describe_order(order: &FleetOrder) -> String {
@@ -105,6 +121,9 @@ impl<'a> Proposal<'a> {
         let request = Request { fleet, fields, groups, scope, by: login.signature(), now };
         let proposal = match fields.get("do") {
             "halt" => request.halt(),
+            "resume" if request.halts().any(|(_, halt)| halt.by == Author::Hub) => {
+                return Err("The hub lifts nothing until the machines have reported.".to_owned());
+            }
             "resume" => request.resume(),
             "quarantine" => request.quarantine()?,
             "lift" => request.lift(),
@@ -201,6 +220,7 @@ impl<'a> Request<'a> {
             node: None,
         };
         Proposal {
+            label: "Halt",
             title: format!("Halt {}", self.scope),
             explanation: "No machine begins an update or a reboot until somebody resumes. One that has begun finishes.",
             narrower: self.narrower(),
@@ -219,6 +239,7 @@ impl<'a> Request<'a> {
             Change::Group(group.to_owned(), SemaphoreAdminOp::EndHalt(halt.clone()))
         };
         Proposal {
+            label: "Resume",
             title: format!("Resume {}", self.scope),
             explanation: "These halts are lifted, and the machines take their turns again. Quarantined versions stay quarantined.",
             details: self.halts().map(describe).collect(),
@@ -244,6 +265,7 @@ impl<'a> Request<'a> {
             .with_change(&change)
             .map_err(|why| format!("Nothing was changed: {why}."))?;
         Ok(Proposal {
+            label: "Quarantine",
             title: format!("Quarantine {named}"),
             explanation: "No machine installs this version, even if it is a security update. Machines that have it keep it, and a newer version is installed as usual.",
             needs_reason: true,
@@ -259,6 +281,7 @@ impl<'a> Request<'a> {
         let Some(entry) = entry else { return Proposal::default() };
         let lift = Lift::new(&entry.id, (&self.by.to_string(), &self.reason()), self.now);
         Proposal {
+            label: "Lift the quarantine",
             title: "Lift the quarantine".to_owned(),
             explanation: "The machines install these versions in their next turn. If the cause remains, the first of them fails again.",
             details: entry.versions.iter().map(|version| version.named.to_string()).collect(),
@@ -279,6 +302,7 @@ impl<'a> Request<'a> {
             .map(|entry| format!("{} is quarantined, and is not installed.", entry.summary()));
         let details = [packages.join(", ")].into_iter().chain(skipped).collect();
         Ok(Proposal {
+            label: "Install now",
             title: format!("Install now in {}", self.scope),
             explanation: "Each machine that has these packages updates them in its turn, and reboots if it has to. Nobody waits for a window, a freeze or a minimum age.",
             ..self.order(packages, details)?
@@ -301,6 +325,7 @@ impl<'a> Request<'a> {
             return Err(format!("No machine of {} needs a reboot.", self.scope));
         }
         Ok(Proposal {
+            label: "Reboot now",
             title: format!("Reboot now in {}", self.scope),
             explanation: "Each machine that needs a reboot, or holds an update back for one, installs its staged updates and reboots in its turn. Nobody waits for a window or a freeze.",
             ..self.order(Vec::new(), vec![names])?
@@ -340,6 +365,7 @@ impl<'a> Request<'a> {
             Change::Group(group.to_owned(), SemaphoreAdminOp::WithdrawOrder { id: order.id })
         };
         Proposal {
+            label: "Withdraw",
             title: "Withdraw the order".to_owned(),
             explanation: "Machines that have begun finish. The others wait for their windows again.",
             details: orders().take(1).map(|(_, order)| describe_order(order)).collect(),
@@ -359,6 +385,7 @@ impl<'a> Request<'a> {
             Change::Group((*group).to_owned(), SemaphoreAdminOp::Unlock(holder.node.clone()))
         };
         Proposal {
+            label: "Free its slot",
             title: format!("Free the slot of {}", holder.name),
             explanation: "Do this only if the machine is gone for good, or your service can do without it. The next machine then goes down while this one is still away.",
             details: vec![format!(

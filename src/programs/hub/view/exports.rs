@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use lockkeeper_fleet::{
+    incidents::advise_on_problems,
     overview::FleetMachine,
-    problems::find_problems,
     report::{PatchReport, PeriodSummary, log_documents},
     search::SearchResult,
     table::Table,
@@ -47,7 +47,7 @@ pub(super) async fn render_export(
 ) -> Result<Option<String>, LockStoreError> {
     let fleet = &snapshot.fleet;
     if path == "/problems.json" {
-        let problems = find_problems(fleet, frame.now, snapshot.unchecked_after);
+        let problems = advise_on_problems(fleet, frame.now, snapshot.unchecked_after);
         return Ok(Some(
             json!({"schema": 1, "problems": problems, "notify_failures": snapshot.problems})
                 .to_string(),

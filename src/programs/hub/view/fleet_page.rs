@@ -16,14 +16,13 @@ use lockkeeper_fleet::{
     order_progress::{MachineProgress, OrderProgress},
     overview::{Fleet, FleetMachine},
     patch_state::PatchState,
-    problems::ProblemKind,
     search::SearchResult,
-    wording::{Tone, label_verdict},
+    wording::label_verdict,
 };
 use lockkeeper_lock::LockStoreError;
 
 use super::{
-    actions::{describe_order, seems_dead},
+    actions::{describe_order, offer, seems_dead},
     frame::{Frame, css_class},
     query::{PageQuery, action_link, link},
     timeline::Timeline,
@@ -109,14 +108,14 @@ impl<'a> FleetPage<'a> {
         let incidents = snapshot.incidents(frame.now);
         let (mut incident_of_machine, mut incident_of_group) = (BTreeMap::new(), BTreeMap::new());
         for (index, incident) in incidents.iter().enumerate().rev() {
-            incident_of_machine.extend(incident.machines.iter().map(|id| (*id, index)));
+            incident_of_machine.extend(incident.machines().map(|id| (id, index)));
             incident_of_group.extend(incident.halted_groups.iter().map(|group| (*group, index)));
         }
         Ok(Self {
             frame,
             address,
             fleet,
-            totals: PatchState::totals(fleet.machines.values()),
+            totals: PatchState::totals(fleet.machines.values(), frame.now),
             incidents,
             incident_of_machine,
             incident_of_group,
@@ -138,7 +137,8 @@ impl<'a> FleetPage<'a> {
     }
 
     fn problem_count(&self) -> usize {
-        self.incidents.len() + self.delivery_problems.len()
+        self.incidents.iter().filter(|incident| !incident.is_dormant()).count()
+            + self.delivery_problems.len()
     }
 
     /// Says in one sentence what will happen in the next 24 hours.
@@ -177,24 +177,16 @@ impl<'a> FleetPage<'a> {
         Some(format!("{page}#incident-{index}"))
     }
 
-    /// Returns the label and the address of each action that an incident calls for.
-    fn actions_for(&self, incident: &Incident<'_>) -> Vec<(&'static str, String)> {
-        let resume = match incident.halted_groups[..] {
-            // It would change nothing while the machine keeps its slot.
-            _ if incident.kind == ProblemKind::Down => None,
-            [] => None,
-            [group] => Some(action_link("resume", &[("group", group)])),
-            _ => Some(action_link("resume", &[])),
+    /// Returns the label and the address of the action that is the next step of `incident`.
+    fn button_for(&self, incident: &Incident<'_>) -> Option<(&'static str, String)> {
+        let action = incident.step.action?;
+        let group = if let [only] = incident.halted_groups[..] { only } else { "" };
+        let subject = match action {
+            "resume" => ("group", group),
+            "lift" => ("entry", &*incident.entry?.id),
+            _ => ("id", incident.culprits.first().copied()?),
         };
-        let lift = incident.entry.map(|entry| action_link("lift", &[("entry", &entry.id)]));
-        let holder = incident.machines.first().filter(|_| incident.kind == ProblemKind::NotBack);
-        let holder = holder.and_then(|id| self.fleet.holders().remove(id));
-        let unlock = holder.and_then(|(holder, _)| self.unlock_link(holder));
-        let all = [("Resume…", resume), ("Lift the quarantine…", lift), ("Free its slot…", unlock)];
-        all.into_iter()
-            .filter_map(|(label, link)| Some((label, link?)))
-            .filter(|_| self.frame.may_act())
-            .collect()
+        offer(self.fleet, self.frame, action, &[subject])
     }
 
     fn unlock_link(&self, holder: &LockSlotHolder) -> Option<String> {
@@ -238,10 +230,6 @@ impl<'a> FleetPage<'a> {
             link("./", "state", state) + "#machines"
         }
     }
-}
-
-fn incident_class(incident: &Incident<'_>) -> &'static str {
-    css_class(Tone::from(incident.severity))
 }
 
 fn withdraw_link(order: &FleetOrder) -> String {

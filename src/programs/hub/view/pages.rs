@@ -15,7 +15,6 @@ use lockkeeper_fleet::{
     overview::FleetMachine,
     table::Table,
     update_log::PublishedLog,
-    wording::label_verdict,
 };
 use lockkeeper_lock::LockStoreError;
 
@@ -73,11 +72,11 @@ impl<'a> MachinePage<'a> {
         let (log_id, mut log) = (machine.and_then(|machine| machine.report()?.documents.log), None);
         viewer.store().visit_documents(log_id, |_, text| log = PublishedLog::parse(text)).await?;
         let groups = machine.map(FleetMachine::groups).unwrap_or_default();
-        let incidents =
-            snapshot.incidents(frame.now).into_iter().enumerate().filter(|(_, incident)| {
-                incident.machines.contains(&id)
-                    || groups.iter().any(|group| incident.halted_groups.contains(&group.as_str()))
-            });
+        let incidents = snapshot
+            .incidents(frame.now)
+            .into_iter()
+            .enumerate()
+            .filter(|(_, incident)| incident.concerns(id, groups));
         let incidents = incidents.collect();
         let mut forecast = forecast_fleet_outages(fleet, None, frame.now, jiff::Timestamp::MAX);
         forecast.outages.retain(|outage| outage.node == id);
@@ -97,10 +96,9 @@ impl<'a> MachinePage<'a> {
         let all = [(machine.verdict(), machine.status_line())]
             .into_iter()
             .chain(others.map(|also| (&*also.code, also.text.clone())));
-        let is_told = |code, text: &Reason| {
-            self.incidents.iter().any(|(_, incident)| incident.tells(code, text))
-        };
-        all.filter(|(code, text)| !is_told(code, text)).map(|(_, text)| text).collect()
+        all.filter(|(code, _)| !self.incidents.iter().any(|(_, incident)| incident.tells(code)))
+            .map(|(_, text)| text)
+            .collect()
     }
 
     fn typical_duration(&self) -> Option<String> {

@@ -9,6 +9,7 @@ use lockkeeper_fleet::{
     search::{BadCveId, FleetSearch},
     select::{MachineSelection, MachineSortOrder, UnknownSortOrder},
 };
+use lockkeeper_host::clock;
 use url::form_urlencoded::{Serializer, parse};
 
 const PAGE_URL_QUERY_KEYS: [&str; 14] = [
@@ -68,7 +69,8 @@ impl PageQuery {
         let state = pairs
             .get("state")
             .map(|code| find_state(code).ok_or(PageQueryError::State))
-            .transpose()?;
+            .transpose()?
+            .map(|state| (state, clock::wall_clock_now()));
         let period = parse_duration(pairs.get("since").map_or("30d", String::as_str))
             .map_err(|_| PageQueryError::Since)?;
         let sort = pairs.get("sort").map_or(Ok(MachineSortOrder::Name), |word| word.parse())?;

@@ -14,9 +14,8 @@ use lockkeeper_fleet::{
     backlog::{Backlog, PendingSource},
     documents::Documents,
     fixes::FixDocuments,
-    incidents::{Incident, MachineName, tell_incidents},
+    incidents::{Incident, MachineName, find_incidents},
     overview::{Fleet, FleetMachine},
-    problems::find_problems,
     search::SearchResult,
 };
 use lockkeeper_host::clock;
@@ -55,7 +54,7 @@ pub(super) struct FleetSnapshot {
 
 impl FleetSnapshot {
     pub(super) fn incidents(&self, now: Timestamp) -> Vec<Incident<'_>> {
-        tell_incidents(&self.fleet, find_problems(&self.fleet, now, self.unchecked_after))
+        find_incidents(&self.fleet, now, self.unchecked_after)
     }
 }
 

@@ -13,27 +13,66 @@ use lockkeeper_api::{
 };
 use lockkeeper_config as config;
 use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
-use lockkeeper_fleet::update_log::LoggedOutcome;
+use lockkeeper_fleet::{
+    incidents::find_incidents,
+    overview::Fleet,
+    problems::DEFAULT_UNCHECKED_AFTER,
+    update_log::{LoggedOutcome, UpdateLogEntry},
+};
 use lockkeeper_host::clock;
 
 use super::connection::{self, LockConnection, agent_control_proxy, agent_status_proxy};
 use crate::{
+    brief,
     error::CliError,
     output::{OutputFormat, WithChanged, print_text, print_unescaped},
+    own_machine::OwnMachine,
     plans, render,
-    terminal::{status::OwnMachine, steps::CLEAR_LINE},
+    terminal::steps::CLEAR_LINE,
 };
+
+/// The script that prints the login message waits for two seconds.
+const LOGIN_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Returns `None` if the agent is older than this program, as during an upgrade.
 pub(super) async fn fetch_own_machine(status: AgentStatusDoc) -> Option<OwnMachine> {
-    let agent = agent_status_proxy().await.ok()?;
-    let mut log = agent.update_log().await.ok()?.parse().ok()?.entries.into_iter();
+    let record = agent_status_proxy().await.ok()?.own_record().await.ok()?.parse().ok()?;
+    let quarantine = LockConnection::Agent.fetch_quarantine_if_quick().await;
     Some(OwnMachine {
         status,
-        record: agent.own_record().await.ok()?.parse().ok()?,
-        quarantine: LockConnection::Agent.fetch_quarantine_if_quick().await,
-        last_update: log.rfind(|entry| entry.outcome != LoggedOutcome::Running),
+        record,
+        quarantine,
+        unchecked_after: unchecked_after(Path::new("/")),
     })
+}
+
+/// Returns the setting `notify.unchecked_after` of the machine at `root`.
+pub(super) fn unchecked_after(root: &Path) -> Option<Duration> {
+    config::load_config(root)
+        .map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| own.settings.notify.policy().unchecked_after)
+}
+
+pub(super) async fn fetch_last_update() -> Option<UpdateLogEntry> {
+    let log = agent_status_proxy().await.ok()?.update_log().await.ok()?.parse().ok()?;
+    log.entries.into_iter().rfind(|entry| entry.outcome != LoggedOutcome::Running)
+}
+
+/// Prints the login message. A lock store that does not answer must not delay a login, nor hide the rest.
+pub(super) async fn show_login_message() -> Result<u8, CliError> {
+    let record = agent_status_proxy().await?.own_record().await?.parse()?;
+    let whole =
+        async { fetch_own_machine(connection::fetch_local_agent_status().await.ok()?).await };
+    let own = tokio::time::timeout(LOGIN_TIMEOUT, whole).await.ok().flatten();
+    let fleet = own
+        .as_ref()
+        .map_or_else(|| Fleet::of_one(("", record), [].into(), [].iter()), OwnMachine::as_fleet);
+    let now = clock::wall_clock_now();
+    let incidents = find_incidents(&fleet, now, unchecked_after(Path::new("/")));
+    print_text(&brief::login_message(
+        &incidents,
+        own.as_ref().map(|own| (&own.status, &*own.record.service)),
+        now,
+    ))
 }
 
 pub async fn show_agent_explanation(output: OutputFormat) -> Result<u8, CliError> {

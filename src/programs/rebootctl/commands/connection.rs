@@ -14,7 +14,7 @@ use lockkeeper_fleet::{
     overview::{Fleet, FleetMachine},
     record::HolderActivity,
 };
-use lockkeeper_host::{clock, node};
+use lockkeeper_host::clock;
 use lockkeeper_lock::{
     NodeRecord, SlotStore,
     etcd::{EtcdConnectionSettings, EtcdStore},
@@ -169,14 +169,6 @@ impl LockConnection {
             }
             response => Ok(response?.parse()?),
         }
-    }
-
-    /// Returns a fleet of only this machine, for when the whole one cannot be read.
-    pub async fn fetch_own_machine(&self) -> Option<Fleet> {
-        let Self::Agent = self else { return None };
-        let record = agent_status_proxy().await.ok()?.own_record().await.ok()?.parse().ok()?;
-        let own = (node::read_own_node_id().ok()?, FleetMachine::new_reporting(record));
-        Some(Fleet { machines: [own].into(), ..Fleet::default() })
     }
 
     /// Passes each of these documents of the fleet's machines to `visit`, if the store has it.

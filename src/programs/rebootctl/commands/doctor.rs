@@ -16,11 +16,11 @@ use lockkeeper_core::{
     lock::semaphore::{ETCD_MEMBERS_GROUP, LockGroupView},
 };
 use lockkeeper_doctor::{
-    AgedVerdict, DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts,
-    DoctorMachineFacts, DoctorNodeFacts, OtherUpdaters, UpdateStrategyKind,
-    diagnose_machine_and_lock_store, duplicates, has_trouble, messages, problems,
+    DoctorAgentFacts, DoctorFacts, DoctorFinding, DoctorLockStoreFacts, DoctorMachineFacts,
+    DoctorNodeFacts, OtherUpdaters, UpdateStrategyKind, diagnose_machine_and_lock_store,
+    duplicates, has_trouble, messages, problems,
 };
-use lockkeeper_fleet::problems::{DEFAULT_UNCHECKED_AFTER, find_problems};
+use lockkeeper_fleet::{incidents::find_incidents, problems::DEFAULT_UNCHECKED_AFTER};
 use lockkeeper_host::{
     accounts::UnixCredentials, clock, layout::SystemPathLayout, node, trust, volatile_root,
 };
@@ -35,8 +35,9 @@ use lockkeeper_workloads::outlook::RebootOutlook;
 use serde::Serialize;
 
 use super::{
+    agent::{fetch_own_machine, unchecked_after},
     connection::{
-        LockConnection, agent_status_proxy, etcd_access_from_target,
+        LockConnection, agent_status_proxy, etcd_access_from_target, fetch_local_agent_status,
         format_etcd_credential_options, format_etcd_options,
     },
     hooks,
@@ -91,34 +92,43 @@ pub async fn run_doctor_command(
         let read = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_fleet()).await;
         fleet = read.ok().and_then(Result::ok);
     }
-    if fleet.is_none() {
-        let read = tokio::time::timeout(FLEET_READ_TIMEOUT, connection.fetch_own_machine()).await;
-        fleet = read.ok().flatten();
+    let stored = fleet.clone().unwrap_or_default();
+    let status = if facts.machine.is_some() { fetch_local_agent_status().await.ok() } else { None };
+    let own = match status {
+        Some(status) => fetch_own_machine(status).await,
+        None => None,
+    };
+    if let Some(own) = &own {
+        // The store may have an old record of this machine, or none.
+        let (mut alone, node) = (own.as_fleet(), &own.status.node);
+        match fleet.as_mut().filter(|fleet| !fleet.is_standalone) {
+            Some(fleet) => {
+                fleet.machines.extend(alone.machines.remove_entry(node).map(
+                    |(id, mut machine)| {
+                        if own.is_standalone() {
+                            machine.record =
+                                NodeRecord::clone(&machine.record).without_slot().into();
+                        }
+                        (id, machine)
+                    },
+                ));
+            }
+            None => fleet = Some(alone),
+        }
     }
-    if let Some(fleet) = &fleet {
-        problems::add_hub_findings(&mut findings, &fleet.hub_warnings);
-        duplicates::add_duplicate_machine_id_findings(&mut findings, fleet);
-        let own = config::load_config(root).ok().filter(|_| facts.machine.is_some());
-        let unchecked_after = own.map_or(Some(DEFAULT_UNCHECKED_AFTER), |own| {
-            own.settings.notify.policy().unchecked_after
-        });
-        let own_node = facts.machine.as_ref().and_then(|_| node::read_own_node_id().ok());
-        let open = find_problems(fleet, clock::wall_clock_now(), unchecked_after);
-        problems::add_fleet_problem_findings(&mut findings, open, own_node.as_deref());
-    }
+    let (fleet, own_node) =
+        (fleet.unwrap_or_default(), own.as_ref().map(|own| own.status.node.as_str()));
+    let limit = own.as_ref().map_or(Some(DEFAULT_UNCHECKED_AFTER), |_| unchecked_after(root));
+    let incidents = find_incidents(&fleet, clock::wall_clock_now(), limit);
+    problems::add_incident_findings(&mut findings, &incidents, own_node);
+    problems::add_hub_findings(&mut findings, &stored.hub_warnings);
+    duplicates::add_duplicate_machine_id_findings(&mut findings, &stored);
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let trouble = has_trouble(&findings);
     if output.json {
         print_json(&DoctorOutput { schema: 1, trouble, findings: &findings })?;
     } else if let Some(mut screen) = output.screen() {
-        if let Some(fleet) = &fleet {
-            let halts = fleet.groups.values().flat_map(|view| view.slots.halts());
-            screen.tell_once(
-                halts
-                    .map(|halt| &halt.reason)
-                    .chain(fleet.quarantine.entries.iter().map(|entry| &entry.reason)),
-            );
-        }
-        screen.doctor(&findings);
+        screen.doctor(&findings, &incidents, own_node);
         screen.print()?;
     } else {
         print_text(&render::format_doctor_findings(&findings))?;
@@ -415,17 +425,10 @@ async fn fetch_agent_status(bus: &zbus::Connection) -> Result<AgentStatusDoc, St
 }
 
 fn agent_facts_from_status(status: AgentStatusDoc) -> DoctorAgentFacts {
-    let now = clock::wall_clock_now();
-    let with_age = |verdict| AgedVerdict::new(verdict, now);
-    let halts = status
-        .locks
-        .iter()
-        .flat_map(|lock| lock.halts().map(|halt| (lock.group.clone(), halt.clone())));
     DoctorAgentFacts {
         version: status.agent,
         never_rebooted: status.last_reboot.is_none(),
-        verdicts: std::iter::once(status.verdict).chain(status.also).map(with_age).collect(),
-        halts: halts.collect(),
+        verdicts: std::iter::once(status.verdict).chain(status.also).collect(),
     }
 }
 

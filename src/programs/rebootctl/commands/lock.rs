@@ -24,7 +24,7 @@ use lockkeeper_fleet::{
 use lockkeeper_host::{clock, node};
 
 use super::{
-    agent::fetch_own_machine,
+    agent::{fetch_last_update, fetch_own_machine, show_login_message},
     connection::{
         LockConnection, etcd_access_from_target, fetch_local_agent_status as agent_status,
         format_etcd_options,
@@ -32,7 +32,6 @@ use super::{
 };
 use crate::{
     args::{LockCommandArgs, LockSelectorArgs, StatusArgs, StatusCompatFormat},
-    brief,
     error::CliError,
     output::{OutputFormat, print_json, print_text},
     render,
@@ -49,7 +48,7 @@ pub async fn show_status(args: StatusArgs) -> Result<u8, CliError> {
         };
     }
     if args.brief {
-        return print_text(&brief::login_message(&agent_status().await?, clock::wall_clock_now()));
+        return show_login_message().await;
     }
     let (output, now) = (OutputFormat { json: args.json }, clock::wall_clock_now());
     if let (LockConnection::Agent, None) = (&connection, group) {
@@ -57,7 +56,7 @@ pub async fn show_status(args: StatusArgs) -> Result<u8, CliError> {
         if let Some(mut screen) = output.screen()
             && let Some(own) = fetch_own_machine(doc.clone()).await
         {
-            screen.status(&own);
+            screen.status(&own, fetch_last_update().await.as_ref());
             return screen.print();
         }
         return output.print(&doc, |doc| render::format_status(doc, now));

@@ -1,18 +1,26 @@
 //! `rebootctl doctor` on a terminal.
 
-use std::cmp::Reverse;
-
 use lockkeeper_core::text::counted;
-use lockkeeper_doctor::{DoctorFinding, FindingSeverity};
-use lockkeeper_fleet::wording::Tone;
+use lockkeeper_doctor::{DoctorFinding, FindingSeverity, problems::severity_of};
+use lockkeeper_fleet::{incidents::Incident, wording::Tone};
 
 use super::screen::Screen;
 
 impl Screen {
-    /// Writes the totals, and then the findings that are not `ok`, the worst first.
-    pub(crate) fn doctor(&mut self, findings: &[DoctorFinding]) {
-        let count =
-            |severity| findings.iter().filter(|finding| finding.severity == severity).count();
+    /// Writes the totals, the `incidents`, and then the other findings that are not `ok`. `own` is this machine's id.
+    pub(crate) fn doctor(
+        &mut self,
+        findings: &[DoctorFinding],
+        incidents: &[Incident<'_>],
+        own: Option<&str>,
+    ) {
+        let untold = || findings.iter().filter(|finding| !finding.is_told);
+        let severities = || {
+            untold()
+                .map(|finding| finding.severity)
+                .chain(incidents.iter().map(|incident| severity_of(incident, own)))
+        };
+        let count = |severity| severities().filter(|other| *other == severity).count();
         let (tone, answer) =
             match (count(FindingSeverity::Trouble), count(FindingSeverity::Warning)) {
                 (0, 0) => (Tone::Good, "No problem found".to_owned()),
@@ -24,9 +32,10 @@ impl Screen {
                 ),
             };
         self.headline("", tone, &answer);
-        let mut sorted = Vec::from_iter(findings);
-        sorted.sort_by_key(|finding| Reverse(finding.severity));
-        for DoctorFinding { severity, code, text, commands } in sorted {
+        for incident in incidents {
+            self.incident(incident);
+        }
+        for DoctorFinding { severity, code, text, commands, .. } in untold() {
             let (tone, kind) = match severity {
                 FindingSeverity::Trouble => (Tone::Bad, "Problem"),
                 FindingSeverity::Warning => (Tone::Warning, "Warning"),

@@ -2,13 +2,13 @@
 
 use lockkeeper_core::text::counted;
 use lockkeeper_fleet::{
-    incidents::tell_incidents,
+    incidents::find_incidents,
     overview::{Fleet, FleetMachine},
     patch_state::PatchState,
-    problems::{DEFAULT_UNCHECKED_AFTER, Severity, find_problems},
+    problems::DEFAULT_UNCHECKED_AFTER,
     report::PatchReport,
     search::SearchResult,
-    wording::{Tone, label_verdict, name_next_window},
+    wording::{Tone, name_next_window},
 };
 
 use super::screen::{BOLD, Cell, DIM, Screen, marked, plain, style_of};
@@ -16,7 +16,7 @@ use super::screen::{BOLD, Cell, DIM, Screen, marked, plain, style_of};
 const MAX_INCIDENTS: usize = 5;
 
 fn state_cell(machine: &FleetMachine) -> Cell {
-    let (tone, label) = label_verdict(machine.verdict());
+    let (tone, label) = machine.label();
     marked(tone, &label)
 }
 
@@ -24,7 +24,7 @@ impl Screen {
     /// Writes the totals of `machines`, a row for each, and the incidents that concern them.
     pub(crate) fn machines(&mut self, fleet: &Fleet, machines: &[(&String, &FleetMachine)]) {
         let mut totals =
-            Vec::from(PatchState::totals(machines.iter().map(|(_, machine)| *machine)));
+            Vec::from(PatchState::totals(machines.iter().map(|(_, machine)| *machine), self.now));
         totals.retain(|(_, count)| *count > 0);
         let has = |tone| totals.iter().any(|(state, _)| state.tone() == tone);
         let tone =
@@ -40,18 +40,10 @@ impl Screen {
             &["machine", "group", "state", "security", "other", "reboot", "window", "release"],
             rows,
         );
-        let mut incidents =
-            tell_incidents(fleet, find_problems(fleet, self.now, Some(DEFAULT_UNCHECKED_AFTER)));
+        let mut incidents = find_incidents(fleet, self.now, Some(DEFAULT_UNCHECKED_AFTER));
         incidents.retain(|incident| {
-            let is_affected = |(id, machine): &(&String, &FleetMachine)| {
-                incident.machines.contains(&id.as_str())
-                    || machine
-                        .groups()
-                        .iter()
-                        .any(|group| incident.halted_groups.contains(&group.as_str()))
-            };
-            incident.severity > Severity::Info
-                && (machines.len() == fleet.machines.len() || machines.iter().any(is_affected))
+            machines.len() == fleet.machines.len()
+                || machines.iter().any(|(id, machine)| incident.concerns(id, machine.groups()))
         });
         incidents.iter().take(MAX_INCIDENTS).for_each(|incident| self.incident(incident));
         if incidents.len() > MAX_INCIDENTS {

@@ -13,7 +13,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_config::system_time_zone;
 use lockkeeper_core::{
     reason::Reason,
-    text::{abbreviated_list, localize_timestamps, sanitize_to_one_line},
+    text::{localize_timestamps, sanitize_to_one_line},
 };
 use lockkeeper_fleet::{
     incidents::Incident,
@@ -214,17 +214,18 @@ impl Screen {
     }
 
     pub(super) fn incident(&mut self, incident: &Incident<'_>) {
-        let since = incident.since.map(|at| format!(" ({})", self.time(at))).unwrap_or_default();
-        self.headline("", incident.severity.into(), &format!("{}{since}", incident.headline));
-        for (machines, reason) in incident.reasons.iter().take(MAX_LISTED) {
-            let names = abbreviated_list(machines.iter().map(|(_, name)| *name), MAX_LISTED);
-            let colon = if names.is_empty() { "" } else { ": " };
-            self.paragraph(PLAIN, &format!("{names}{colon}{}", reason.summary()));
-            self.quote(reason);
+        let since = incident.since().map(|at| format!(" ({})", self.time(at))).unwrap_or_default();
+        self.headline("", incident.urgency().0, &format!("{}{since}", incident.headline));
+        for reason in incident.describe(MAX_LISTED) {
+            self.sentence(&reason);
         }
         self.paragraph(PLAIN, &incident.effects.join(" "));
-        self.paragraph(PLAIN, &format!("{}:", incident.advice));
-        self.command(&incident.command);
+        if incident.step.needs_person() {
+            self.paragraph(PLAIN, &format!("{}:", incident.step.advice));
+            self.command(&incident.step.command);
+        } else {
+            self.paragraph(PLAIN, &incident.step.to_string());
+        }
     }
 
     /// Writes a table. The widest columns are wrapped until it fits, and empty ones are left out.

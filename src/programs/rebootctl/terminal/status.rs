@@ -2,76 +2,36 @@
 
 use std::collections::BTreeSet;
 
-use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc, QuarantineDoc};
+use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc};
 use lockkeeper_core::{
     cycle::{
         state::SERVICE_STATUS_IN_SERVICE,
         verdict::{Verdict, VerdictCode},
     },
-    lock::semaphore::LockGroupView,
     packages::{kernel_name::is_kernel_package, plan::Plan},
     reason::Reason,
     text::{abbreviated_list, format_time_ago, sanitize_to_one_line},
 };
 use lockkeeper_fleet::{
     describe::count_packages,
-    incidents::{Incident, tell_incidents},
-    overview::{Fleet, FleetMachine},
-    problems::{ProblemKind, find_problems},
-    record::{ALWAYS_OPEN_WINDOW, NodeRecord},
+    incidents::{Incident, find_incidents},
+    overview::Fleet,
+    record::ALWAYS_OPEN_WINDOW,
     update_log::UpdateLogEntry,
     wording::{Tone, label_verdict, name_next_window},
 };
 
 use super::screen::{DIM, Screen, plain, style_of};
-use crate::render::{format_progress_bar, format_slot_counts};
+use crate::{
+    own_machine::OwnMachine,
+    render::{format_progress_bar, format_slot_counts},
+};
 
 /// The lines of `status` say all that these verdicts say.
 const SHOWN_BY_FIELDS: [VerdictCode; 4] =
     [VerdictCode::UpToDate, VerdictCode::WindowClosed, VerdictCode::Queued, VerdictCode::Spread];
 
-/// What the agent knows about its machine.
-pub(crate) struct OwnMachine {
-    pub status: AgentStatusDoc,
-    pub record: NodeRecord,
-    pub quarantine: QuarantineDoc,
-    pub last_update: Option<UpdateLogEntry>,
-}
-
 impl OwnMachine {
-    /// Returns a fleet of only this machine, with the halts, the quarantine and the failed holders that
-    /// concern it.
-    fn as_fleet(&self) -> Fleet {
-        let view = |lock: &LockGroupDoc| {
-            let mut view = LockGroupView::default();
-            (view.slots.halt, view.slots.more_halts) = (lock.halt.clone(), lock.more_halts.clone());
-            (lock.group.clone(), view)
-        };
-        let mut fleet = Fleet {
-            machines: [(
-                self.status.node.clone(),
-                FleetMachine::new_reporting(self.record.clone()),
-            )]
-            .into(),
-            groups: self.status.locks.iter().map(view).collect(),
-            ..Fleet::default()
-        };
-        let holders = self.status.locks.iter().flat_map(|lock| &lock.holders);
-        for holder in holders.filter(|holder| holder.phase == "failed") {
-            let record = NodeRecord {
-                name: holder.name.clone(),
-                phase: holder.phase.clone(),
-                ..NodeRecord::default()
-            };
-            fleet
-                .machines
-                .entry(holder.node.clone())
-                .or_insert(FleetMachine::new_reporting(record));
-        }
-        fleet.quarantine.entries = self.quarantine.all().cloned().collect();
-        fleet
-    }
-
     /// Returns the names of the machines that have a slot, or are queued before this one.
     fn machines_ahead(&self) -> Vec<&str> {
         let own = &self.status.node;
@@ -131,14 +91,20 @@ impl Screen {
     fn begin_machine<'a>(
         &mut self,
         own: &'a OwnMachine,
+        fleet: &Fleet,
         incidents: &[Incident<'_>],
     ) -> (Vec<&'a Verdict>, Vec<&'a Verdict>) {
-        let AgentStatusDoc { name, verdict, also, .. } = &own.status;
-        let (tone, label) = label_verdict(&verdict.code);
-        self.headline(name, tone, &label);
-        let is_told = |verdict: &&Verdict| {
-            incidents.iter().any(|incident| incident.tells(&verdict.code, &verdict.text))
+        let AgentStatusDoc { node, name, verdict, also, .. } = &own.status;
+        // An incident that needs a person must not stand below "up to date".
+        let (tone, label) = match (fleet.machines[node].label(), incidents.first()) {
+            ((Tone::Good, _), Some(worst)) if !worst.is_dormant() => {
+                (worst.urgency().0, "needs attention".to_owned())
+            }
+            (label, _) => label,
         };
+        self.headline(name, tone, &label);
+        let is_told =
+            |verdict: &&Verdict| incidents.iter().any(|incident| incident.tells(&verdict.code));
         let untold = [verdict].into_iter().chain(also).filter(|verdict| !is_told(verdict));
         untold.partition(|one| *one == verdict)
     }
@@ -148,10 +114,10 @@ impl Screen {
         self.quote(reason);
     }
 
-    pub(crate) fn status(&mut self, own: &OwnMachine) {
+    pub(crate) fn status(&mut self, own: &OwnMachine, last_update: Option<&UpdateLogEntry>) {
         let (status, fleet) = (&own.status, own.as_fleet());
-        let incidents = own_incidents(&fleet, self);
-        let (main, others) = self.begin_machine(own, &incidents);
+        let incidents = find_incidents(&fleet, self.now, own.unchecked_after);
+        let (main, others) = self.begin_machine(own, &fleet, &incidents);
         for verdict in main
             .iter()
             .filter(|verdict| !SHOWN_BY_FIELDS.iter().any(|code| verdict.has_code(*code)))
@@ -175,7 +141,7 @@ impl Screen {
             self.field("Reboot", Tone::Warning, &format!("pending{since}: {why}"));
         }
         self.next_turn(own);
-        if let Some(last) = own.last_update.as_ref() {
+        if let Some(last) = last_update {
             let (tone, outcome) = last.outcome.label();
             let tone = if tone == Tone::Good { Tone::Plain } else { tone };
             self.field(
@@ -187,21 +153,15 @@ impl Screen {
         for verdict in others.iter().filter(|verdict| verdict.may_block_updates()) {
             self.note("Note", label_verdict(&verdict.code).0, &verdict.text);
         }
-        if let Some(problem) = status.config_problem.as_ref() {
-            self.note(
-                "Note",
-                Tone::Bad,
-                &format!("the changed configuration is not in effect: {problem}").into(),
-            );
-        }
+
         for incident in &incidents {
             self.incident(incident);
         }
-        // A machine with a lock of its own has no neighbours.
-        let is_alone = ["off", "reboot"].contains(&status.strategy.as_str());
+
         let has_manual_slot =
             |lock: &&LockGroupDoc| !lock.holders.is_empty() && status.phase == "steady";
-        for lock in status.locks.iter().filter(|lock| !is_alone || has_manual_slot(lock)) {
+        for lock in status.locks.iter().filter(|lock| !own.is_standalone() || has_manual_slot(lock))
+        {
             self.lock(lock, status.locks.len() > 1);
         }
     }
@@ -267,8 +227,8 @@ impl Screen {
 
     pub(crate) fn explain(&mut self, own: &OwnMachine) {
         let fleet = own.as_fleet();
-        let incidents = own_incidents(&fleet, self);
-        let (main, others) = self.begin_machine(own, &incidents);
+        let incidents = find_incidents(&fleet, self.now, own.unchecked_after);
+        let (main, others) = self.begin_machine(own, &fleet, &incidents);
         for verdict in main {
             self.sentence(&verdict.text);
         }
@@ -287,14 +247,4 @@ impl Screen {
             [&own.status.verdict].into_iter().chain(&own.status.also).map(|verdict| &*verdict.code);
         self.paragraph(DIM, &format!("Verdicts: {}", abbreviated_list(codes, 10)));
     }
-}
-
-/// Returns the failures, halts and quarantines. The machine's other problems are among its verdicts.
-fn own_incidents<'a>(fleet: &'a Fleet, screen: &Screen) -> Vec<Incident<'a>> {
-    let mut problems = find_problems(fleet, screen.now, None);
-    problems.retain(|problem| problem.kind == ProblemKind::Down);
-    let mut incidents = tell_incidents(fleet, problems);
-    incidents
-        .retain(|incident| !incident.machines.is_empty() || !incident.halted_groups.is_empty());
-    incidents
 }

@@ -1,19 +1,17 @@
-//! Tests what the page and the terminal say first: totals, incidents, pending sources and times.
+//! Tests what the page and the terminal say first: totals, pending sources and times.
 
 use jiff::{Timestamp, tz::TimeZone};
 use lockkeeper_core::{
     cycle::verdict::{Verdict, VerdictCode},
     packages::version::NamedVersion,
-    quarantine::{QuarantineEntry, status::QuarantineStatus},
+    quarantine::QuarantineEntry,
 };
 use lockkeeper_fleet::{
     backlog::Backlog,
     documents::DocumentId,
-    incidents::tell_incidents,
     overview::Fleet,
     patch_state::PatchState,
     pending::AvailableUpdate,
-    problems::find_problems,
     record::{
         ALWAYS_OPEN_WINDOW, FinishedCycle, NearbySchedule, NodeUpdateStatus, PendingMaintenance,
     },
@@ -21,17 +19,17 @@ use lockkeeper_fleet::{
 };
 use support::builders::{NOON, wall};
 
-use super::builders::{add_machine, halt, web_group};
+use super::builders::add_machine;
 
 type Edit = fn(&mut NodeUpdateStatus);
 
-fn also(report: &mut NodeUpdateStatus, code: VerdictCode) {
+pub(super) fn also(report: &mut NodeUpdateStatus, code: VerdictCode) {
     report.other_verdicts.push(Verdict::new(code, "it is so"));
 }
 
 #[test]
 fn a_machine_is_patched_only_if_that_is_known() {
-    let cases: [(Edit, &str); 9] = [
+    let cases: [(Edit, &str); 11] = [
         (|_| {}, "patched"),
         (|report| report.staged.all = 3, "patched"),
         (|report| report.kept_back.security = 1, "security"),
@@ -47,7 +45,12 @@ fn a_machine_is_patched_only_if_that_is_known() {
                     rolled_back: true,
                 });
             },
-            "failed",
+            "patched",
+        ),
+        (|report| report.failed_since = Some(wall(NOON)), "failed"),
+        (
+            |report| (report.last_check, report.timings.check) = (Some(wall(NOON - 86_400)), 3000),
+            "unknown",
         ),
         (|report| report.last_check = None, "unknown"),
         (|report| also(report, VerdictCode::CheckFailed), "unknown"),
@@ -58,85 +61,19 @@ fn a_machine_is_patched_only_if_that_is_known() {
         let mut fleet = Fleet::default();
         add_machine(&mut fleet, "a", edit);
         let mut machine = fleet.machines["a"].clone();
-        let codes: Vec<_> = machine.patch_states().into_iter().map(PatchState::code).collect();
+        let codes: Vec<_> =
+            machine.patch_states(wall(NOON)).into_iter().map(PatchState::code).collect();
         assert_eq!(codes.join(" "), expected);
         machine.silent_secs = Some(600);
-        assert!(machine.patch_states().ends_with(&[PatchState::Silent]));
+        assert!(machine.patch_states(wall(NOON)).ends_with(&[PatchState::Silent]));
     }
 }
 
-fn nginx_entry() -> QuarantineEntry {
+pub(super) fn nginx_entry() -> QuarantineEntry {
     let versions = [NamedVersion::new("nginx", "2")];
     let mut entry = QuarantineEntry::new(versions, None, ("a", "nginx is down"), wall(NOON));
     entry.versions[0].packages = vec!["nginx-core".into()];
     QuarantineEntry { node: Some("a".into()), ..entry }
-}
-
-fn told(fleet: &Fleet) -> Vec<String> {
-    let incidents = tell_incidents(fleet, find_problems(fleet, wall(NOON), None));
-    incidents
-        .iter()
-        .map(|one| format!("{} [{}] {}", one.headline, one.machines.join(" "), one.command))
-        .collect()
-}
-
-#[test]
-fn one_failure_is_one_incident_whatever_it_has_caused() {
-    let mut fleet = Fleet::default();
-    let waits = |report: &mut NodeUpdateStatus| {
-        report.quarantine = Some(QuarantineStatus {
-            waiting: [nginx_entry().id].into(),
-            ..QuarantineStatus::default()
-        });
-        also(report, VerdictCode::Quarantined);
-    };
-    add_machine(&mut fleet, "a", waits);
-    add_machine(&mut fleet, "b", waits);
-    fleet.quarantine.entries.push(nginx_entry());
-    assert_eq!(
-        told(&fleet),
-        ["nginx 2 failed on a, and was rolled back [a b] rebootctl quarantine lift nginx"]
-    );
-
-    web_group(&mut fleet).slots.halt = Some(halt("a", NOON));
-    fleet.groups.insert("db".into(), fleet.groups["web"].clone());
-    assert_eq!(
-        told(&fleet),
-        ["nginx 2 failed on a, and was rolled back [a b] rebootctl resume --fleet"]
-    );
-
-    add_machine(&mut fleet, "a", |report| report.failed_since = Some(wall(NOON)));
-    let down = "nginx 2 failed on a, which is out of service [a b] rebootctl explain --details";
-    assert_eq!(told(&fleet), [down]);
-
-    // Neither a person's halt nor another failure hides behind it.
-    web_group(&mut fleet).slots.more_halts = vec![halt("an admin on b", NOON), halt("b", NOON)];
-    let others = [
-        "An update failed on b, which is back in service [b] rebootctl resume --group=web",
-        "Updates of group web are halted by an admin on b [] rebootctl resume --group=web",
-    ];
-    assert_eq!(told(&fleet), [down, others[0], others[1]]);
-}
-
-#[test]
-fn a_late_failure_is_one_incident_and_its_machine_is_out_of_service() {
-    let mut fleet = Fleet::default();
-    add_machine(&mut fleet, "a", |report| also(report, VerdictCode::FailedLater));
-    fleet.quarantine.entries.push(nginx_entry());
-    assert_eq!(
-        told(&fleet),
-        ["nginx 2 failed on a, which is out of service [a] rebootctl rollback"]
-    );
-}
-
-#[test]
-fn a_restored_etcd_is_no_failed_update() {
-    let mut fleet = Fleet::default();
-    web_group(&mut fleet).slots.halt = Some(halt("the agents", NOON));
-    assert_eq!(
-        told(&fleet),
-        ["Updates of group web are halted by the agents [] rebootctl resume --group=web"]
-    );
 }
 
 #[test]

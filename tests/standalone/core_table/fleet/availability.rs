@@ -8,9 +8,9 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::{
     availability::{Applicant, Freshness, Wait, check_group, members_of},
+    incidents::find_incidents,
     outage::{Availability, Outage, OutageKind},
     overview::Fleet,
-    problems::find_problems,
 };
 use support::builders::{NOON, wall};
 
@@ -130,15 +130,20 @@ fn the_wait_is_a_problem_that_names_the_missing_machine_and_one_command() {
         );
 
         let (mut fleet, _) = group_of(others);
+        if others == "f" {
+            let report = Arc::make_mut(&mut fleet.machines.get_mut("web-0").unwrap().record)
+                .report
+                .as_mut()
+                .unwrap();
+            report.other_verdicts.push(Verdict::new(VerdictCode::OutOfService, "nginx has failed"));
+        }
         add_machine(&mut fleet, "zed", |report| {
             report.other_verdicts.push(Verdict::new(VerdictCode::GroupDegraded, &wait.why));
         });
         let commands = |fleet: &Fleet| -> Vec<String> {
-            let problems = find_problems(fleet, wall(NOON), None).into_iter();
-            problems
-                .filter(|problem| problem.id.contains("group-degraded"))
-                .map(|problem| problem.command)
-                .collect()
+            let mut incidents = find_incidents(fleet, wall(NOON), None);
+            incidents.retain(|incident| incident.tells("group-degraded"));
+            incidents.into_iter().map(|incident| incident.step.command).collect()
         };
         assert_eq!(commands(&fleet), [command]);
         add_machine(&mut fleet, "web-0", |_| {});

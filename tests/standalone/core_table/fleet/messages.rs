@@ -3,9 +3,13 @@
 
 use jiff::{civil::time, tz::TimeZone};
 use lockkeeper_config::notify::WebhookFormat;
-use lockkeeper_core::cycle::verdict::{Verdict, VerdictCode};
+use lockkeeper_core::cycle::{
+    recovery::WayOut,
+    verdict::{Verdict, VerdictCode},
+};
 use lockkeeper_fleet::{
     forecast::DAY,
+    incidents::find_incidents,
     messages::{
         digest::{DigestCycles, DigestSchedule},
         mail::format_mail,
@@ -23,7 +27,10 @@ use lockkeeper_migrate::unattended::{UpgradeTimer, translate_unattended_options}
 use serde_json::Value;
 use support::builders::{NOON, wall};
 
-use super::builders::{add_machine, halt, holder, web_group};
+use super::{
+    builders::{add_machine, halt, holder, web_group},
+    incidents::{after_rollback, recovery, waits},
+};
 
 const ALERTS_ONLY: NotificationPolicy =
     NotificationPolicy { unchecked_after: Some(DAY), digest: None };
@@ -53,7 +60,12 @@ fn delivered(
     *outbox = serde_json::from_str(&serde_json::to_string(outbox).unwrap()).unwrap();
     let (destinations, now) =
         ([mail(), Destination::only(NotifyTransport::Webhook), pager()], wall(NOON + hours * 3600));
-    outbox.queue_problems(fleet, policy, &destinations, now);
+    outbox.queue_incidents(
+        fleet,
+        &find_incidents(fleet, now, policy.unchecked_after),
+        &destinations,
+        now,
+    );
     if let Some(since) = outbox.digest_due_since(policy, now, &TimeZone::UTC) {
         outbox.queue_digest(fleet, &DigestCycles::new(fleet, since, now), policy, &destinations);
     }
@@ -79,7 +91,7 @@ fn json_body(message: &Notification) -> Value {
 }
 
 #[test]
-fn a_problem_opens_and_closes_under_one_id_at_each_receiver_that_wants_it() {
+fn an_incident_opens_and_closes_under_one_id_at_each_receiver_that_wants_it() {
     let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
     add_machine(fleet, "a", |report| report.failed_since = Some(wall(NOON)));
     web_group(fleet).slots.halt = Some(halt("a", NOON));
@@ -96,9 +108,7 @@ fn a_problem_opens_and_closes_under_one_id_at_each_receiver_that_wants_it() {
     assert_eq!(
         all.iter().map(fields).collect::<Vec<_>>(),
         [
-            ["down/a", "open", "critical", "Down after a failure: a"],
-            ["halted/web", "open", "warning", "Halted: web, by a"],
-            ["halted/web", "closed", "info", "Resumed: web, by a"],
+            ["down/a", "open", "critical", "A cycle failed on a, which is out of service"],
             ["down/a", "closed", "info", "Back: a"],
         ]
     );
@@ -108,7 +118,62 @@ fn a_problem_opens_and_closes_under_one_id_at_each_receiver_that_wants_it() {
     );
     let ids: std::collections::BTreeSet<_> =
         all.iter().map(Notification::deduplication_id).collect();
-    assert_eq!((ids.len(), outbox.alarm()), (4, ""));
+    assert_eq!((ids.len(), outbox.alarm()), (2, ""));
+}
+
+#[test]
+fn a_bad_night_sends_a_message_when_it_begins_gets_worse_and_is_over() {
+    let (fleet, outbox) = (&mut after_rollback(), &mut NotificationOutbox::default());
+    let mut sent = |fleet: &Fleet| {
+        let describe = |mail: Notification| {
+            format!(
+                "{} {}",
+                mail.event,
+                mail.problem.unwrap().id.replace(&super::at_a_glance::nginx_entry().id, "E")
+            )
+        };
+        delivered(outbox, fleet, ALERTS_ONLY, 0)
+            .into_iter()
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    add_machine(fleet, "a", |report| report.recovery = recovery(WayOut::Itself, true));
+    assert_eq!(sent(fleet), "", "the rollback is under way");
+    add_machine(fleet, "a", waits);
+    assert_eq!(sent(fleet), "quarantined quarantined/E");
+    add_machine(fleet, "c", waits);
+    assert_eq!(sent(fleet), "");
+    add_machine(fleet, "a", |report| {
+        (report.failed_since, report.recovery) = (Some(wall(NOON)), recovery(WayOut::Repair, true));
+    });
+    web_group(fleet).slots.halt = Some(halt("a", NOON));
+    assert_eq!(sent(fleet), "down quarantined/E");
+    web_group(fleet).slots.holders.push(holder("a", true));
+    assert_eq!(sent(fleet), "");
+    fleet.groups.clear();
+    add_machine(fleet, "a", waits);
+    assert_eq!([sent(fleet), sent(fleet)], ["back quarantined/E", ""]);
+    fleet.quarantine.entries.clear();
+    fleet.machines.clear();
+    assert_eq!(sent(fleet), "");
+}
+
+#[test]
+fn a_machine_is_announced_before_it_is_forgotten() {
+    let (fleet, outbox) = (&mut Fleet::default(), &mut NotificationOutbox::default());
+    add_machine(fleet, "a", |report| report.staged.security = 2);
+    let mut after = |days: u64| {
+        fleet.machines.get_mut("a").unwrap().silent_secs = Some(days * 86_400);
+        delivered(outbox, fleet, ALERTS_ONLY, 0)
+            .into_iter()
+            .map(|mail| mail.lines[0].clone())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!([after(1).len(), after(22).len()], [1, 0]);
+    assert!(after(23)[0].contains("it is forgotten, with its 2 open security updates"));
+    fleet.machines.clear();
+    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 0), ["Forgotten: a"]);
 }
 
 #[test]
@@ -203,7 +268,7 @@ fn neither_a_cycle_nor_a_short_silence_repeats_a_notification() {
     }
     assert_eq!(
         delivered_subjects(outbox, fleet, ALERTS_ONLY, 0),
-        ["Blocked: a", "Not reporting: b"]
+        ["No room for an update: a", "Not reporting: b"]
     );
     fleet.machines.get_mut("c").unwrap().silent_secs = Some(60);
     for code in ["checking", "no-room"] {
@@ -211,7 +276,10 @@ fn neither_a_cycle_nor_a_short_silence_repeats_a_notification() {
         assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 1), NO_SUBJECTS, "{code}");
     }
     set_verdict(fleet, "up-to-date");
-    assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 2), ["Resolved: Blocked: a"]);
+    assert_eq!(
+        delivered_subjects(outbox, fleet, ALERTS_ONLY, 2),
+        ["Resolved: No room for an update: a"]
+    );
 }
 
 #[test]
@@ -229,7 +297,7 @@ fn each_cause_sends_one_notification_and_a_backlog_is_merged() {
     );
     for n in 0..210 {
         web_group(fleet).slots.halt = Some(halt("w10", NOON + n));
-        assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 26), ["Halted: web, by w10"]);
+        assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 26), ["A cycle failed on w10"]);
         assert_eq!(delivered_subjects(outbox, fleet, ALERTS_ONLY, 26), NO_SUBJECTS);
     }
     let backlog = outbox.queued(&Destination::only(NotifyTransport::Webhook)).next().unwrap();

@@ -7,6 +7,7 @@ pub(super) mod builders;
 mod duplicates;
 mod fixes;
 mod forecast;
+mod incidents;
 mod messages;
 mod problems;
 mod record;

@@ -76,7 +76,7 @@ fn each_record_has_the_expected_problems() {
             |r| add_verdict(r, VerdictCode::ConfigurationPending, days_ago(0)),
             "blocked/configuration-pending info",
         ),
-        (|r| add_verdict(r, VerdictCode::HookFailed, days_ago(0)), ""),
+        (|r| add_verdict(r, VerdictCode::HookFailed, days_ago(0)), "blocked/hook-failed info"),
         (|r| add_verdict(r, VerdictCode::HookFailed, days_ago(2)), "blocked/hook-failed warning"),
         (
             |r| add_verdict(r, VerdictCode::PackagesBroken, days_ago(2)),
@@ -115,7 +115,7 @@ fn each_record_has_the_expected_problems() {
                 (r.last_check, r.timings.check) = (Some(days_ago(9)), 3000);
                 add_verdict(r, VerdictCode::CheckFailed, days_ago(9));
             },
-            "unchecked warning!",
+            "unchecked warning!, blocked/check-failed info",
         ),
         (
             |r| {
@@ -141,6 +141,7 @@ fn silence_is_expected_only_of_a_machine_in_its_cycle() {
     for (silent_secs, holds_slot, phase, expected) in [
         (60, false, "steady", "not-reporting info"),
         (3600, false, "steady", "not-reporting warning"),
+        (23 * 86_400, false, "steady", "not-reporting warning!"),
         (3600, true, "rebooting", ""),
         (60, false, "rebooting", "not-back/a critical!"),
     ] {
@@ -217,5 +218,4 @@ fn quarantined_version_is_one_problem_however_many_machines_wait_for_it() {
     let problem = &find_problems(&fleet, wall(NOON), None)[0];
     assert_eq!(problem.machines.len(), 2);
     assert_eq!(problem.text, "package-0 1.1, quarantined by web-2: web.service is failed");
-    assert_eq!(problem.command, "rebootctl quarantine lift package-0");
 }

@@ -1,49 +1,31 @@
 //! Tests the node record that a machine publishes.
 
-use lockkeeper_core::{
-    cycle::{
-        explain::explain_agent_state,
-        policy::Policy,
-        state::{CycleOutcome, LastCycle, Phase, State},
-    },
-    packages::version::SoftwareVersions,
+use lockkeeper_core::cycle::{
+    policy::Policy,
+    state::{CycleOutcome, LastCycle, Phase, State},
 };
 use lockkeeper_fleet::{
-    describe::{NodeRecordInputs, build_node_record},
-    documents::DocumentRefs,
     metrics,
-    outage::Availability,
     overview::{Fleet, FleetMachine},
-    record::{NodeRecord, NodeTimings, RelayedRecord},
+    record::{NodeRecord, RelayedRecord},
     timeline::CycleTimingHistory,
 };
-use support::builders::{
-    NOON, idle_state, job, nightly_schedule, now, policy, staged_state, wall, with_running_effect,
+use support::{
+    builders::{
+        NOON, idle_state, job, nightly_schedule, now, policy, staged_state, wall,
+        with_running_effect,
+    },
+    records::record_of,
 };
 
 use super::builders::add_machine;
 
 pub(super) fn record_at(state: &State, timeline: &mut CycleTimingHistory, secs: i64) -> NodeRecord {
-    let (policy, at) =
-        (&Policy { schedule: nightly_schedule(), ..policy("a") }, now(NOON + secs, 0));
-    let explanation = &explain_agent_state(state, policy, at);
-    *timeline = timeline.updated_for_agent_state(state, policy, explanation, at.wall);
-    build_node_record(
-        &NodeRecordInputs {
-            state,
-            policy,
-            explanation,
-            timeline,
-            kept_back: &[],
-            groups: &[],
-            versions: &SoftwareVersions::default(),
-            pace: NodeTimings::default(),
-            security: None,
-            security_limit: std::time::Duration::ZERO,
-            documents: &DocumentRefs::default(),
-            availability: &Availability::default(),
-        },
-        at,
+    record_of(
+        state,
+        &Policy { schedule: nightly_schedule(), ..policy("a") },
+        timeline,
+        now(NOON + secs, 0),
     )
 }
 
@@ -53,7 +35,11 @@ fn node_record_is_stable_while_waiting_and_then_reports_the_cycle_duration() {
     state.staged.as_mut().unwrap().plan.packages[0].origin = "Debian-Security:12".into();
     let first = record_at(&state, timeline, 0);
     assert_eq!(first, record_at(&state, timeline, 3600));
-    let text = metrics::render_machine_metrics("a", &first, wall(NOON), None);
+    let text = metrics::render_machine_metrics(
+        &Fleet::of_one(("a", first.clone()), [].into(), [].iter()),
+        wall(NOON),
+        None,
+    );
     for line in [
         "verdict{code=\"window-closed\"} 1",
         "staged_security_packages 1",

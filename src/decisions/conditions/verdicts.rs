@@ -1,24 +1,20 @@
-//! The codes of all verdicts. docs/verdicts.md is generated from their descriptions.
+//! The conditions that an agent reports. docs/verdicts.md is generated from this table.
+//!
+//! A row has the code, the level, the label, and the columns that differ from [`Condition::new`]. The kind of
+//! its problem follows the name, unless it is `Blocked`.
 
-/// How urgently a verdict needs an administrator's attention, judged by whether it keeps updates
-/// from being installed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConcernLevel {
-    /// Normal operation: the machine is idle, is making progress, or is waiting for a window, for a
-    /// lock slot or on purpose.
-    None,
-    /// A temporary blocker or an intermittent failure. It counts as a problem after it has lasted a
-    /// day.
-    Transient,
-    /// A fault that may clear by itself. It gets a warning immediately, and counts as a problem
-    /// after a day.
-    Warning,
-    /// Updates are stuck until an administrator acts.
-    NeedsAction,
-}
+use crate::{
+    condition::{
+        Claim::{Counted, Patched, UpToDate},
+        Condition, Level,
+        Subject::Channel,
+    },
+    problems::ProblemKind,
+};
 
 macro_rules! verdict_codes {
-    ($($(#[$doc:meta])* $word:ident = $code:literal, $concern:ident;)*) => {
+    ($($(#[$doc:meta])* $word:ident $(: $kind:ident)? = $code:literal, $level:ident, $label:literal
+        $(, $column:ident($($value:expr),*))*;)*) => {
         /// The stable code of a verdict.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum VerdictCode {
@@ -29,16 +25,26 @@ macro_rules! verdict_codes {
             /// All verdict codes.
             pub const ALL: &[Self] = &[$(Self::$word),*];
 
+            /// Returns `None` for an unknown code, which comes from a newer version of lockkeeper.
+            #[must_use]
+            pub fn parse(code: &str) -> Option<Self> {
+                match code { $($code => Some(Self::$word),)* _ => None }
+            }
+
             /// Returns the code as it appears in output, such as `window-closed`.
             #[must_use]
             pub const fn code(self) -> &'static str {
                 match self { $(Self::$word => $code,)* }
             }
 
-            /// Returns how urgently a verdict with this code needs an administrator's attention.
             #[must_use]
-            pub const fn concern(self) -> ConcernLevel {
-                match self { $(Self::$word => ConcernLevel::$concern,)* }
+            pub const fn condition(self) -> Condition {
+                match self { $(Self::$word => Condition::new(Level::$level, $label)$(.$column($($value),*))*,)* }
+            }
+
+            #[must_use]
+            pub const fn problem_kind(self) -> ProblemKind {
+                match self { $($(Self::$word => ProblemKind::$kind,)?)* _ => ProblemKind::Blocked }
             }
         }
     };
@@ -49,346 +55,371 @@ verdict_codes! {
 
     /// lockkeeper has not checked for updates since its installation. The first check comes a few
     /// minutes after the agent's start.
-    NotChecked = "not-checked", None;
+    NotChecked = "not-checked", Normal, "not checked";
     /// lockkeeper is checking for updates.
-    Checking = "checking", None;
+    Checking = "checking", Normal, "checking";
     /// The same, for more than five minutes. It is stopped after half an hour at the latest, and
     /// tried again.
-    CheckSlow = "check-slow", Warning;
+    CheckSlow = "check-slow", Warning, "the check is slow", not(&[Counted]),
+        ends("the check is stopped after half an hour, and tried again");
     /// An update is being downloaded and verified.
-    Staging = "staging", None;
+    Staging = "staging", Normal, "downloading";
     /// There is nothing to install and no reboot is pending.
-    UpToDate = "up-to-date", None;
+    UpToDate = "up-to-date", Normal, "up to date";
     /// The staged update was chosen by rules (`[packages]`, `[canary]`) that are no longer in
     /// effect, or not yet: after you change configuration files, run `systemctl reload
     /// lockkeeperd`. The update is not installed; the next check replaces it.
-    RulesChanged = "rules-changed", None;
+    RulesChanged = "rules-changed", Normal, "rules changed";
     /// There is something to do, and it may begin now: the machine is about to queue for a slot.
-    Ready = "ready", None;
+    Ready = "ready", Normal, "waiting for its turn";
     /// The last check failed. It is retried after 20 s; the delay then doubles, up to six times
     /// `check.interval` and at most four hours. `rebootctl check` checks at once.
-    CheckFailed = "check-failed", Transient;
+    CheckFailed = "check-failed", Lapse, "the check for updates fails", not(&[Counted]);
     /// An update could not be downloaded or verified. The next check tries again.
-    StageFailed = "stage-failed", Transient;
+    StageFailed = "stage-failed", Transient, "the download fails";
     /// The connection is metered, or NetworkManager does not respond, and `download.on_metered` is
     /// `"wait"`. So nothing is checked or staged. lockkeeper retries every five minutes, or every
     /// `check.interval` if that is less.
-    Metered = "metered", Transient;
+    Metered = "metered", Transient, "on a metered connection", not(&[Counted]);
     /// The available update failed on this machine before. To try it again, run `rebootctl allow` with
-/// the plan's first digits.
-    Denied = "denied", NeedsAction;
+    /// the plan's first digits.
+    Denied = "denied", Stuck, "its update has failed",
+        run("To see how to try it again", "rebootctl explain");
     /// An update is kept back, because its version is in the [quarantine](quarantine.md).
     /// Everything else is installed. The text says who has put it there, why, and how to lift that.
-    Quarantined = "quarantined", Warning;
+    Quarantined: Quarantined = "quarantined", Notice, "skipping a bad version",
+        ends("a newer version is installed when it appears");
     /// A service that the last update has changed has [failed
     /// since](health.md#after-the-slot-is-released). Unless it is about to be rolled back, repair it, or
     /// run `rebootctl rollback`. Other packages wait meanwhile.
-    FailedLater = "failed-later", NeedsAction;
+    FailedLater: FailedLater = "failed-later", Urgent, "failed after an update";
     /// A probe fails, or a service or container that was running has failed, so this machine is [out of
     /// service](lock.md#machines-that-are-out-of-service). Repair it, or run `rebootctl accept`.
-    OutOfService = "out-of-service", NeedsAction;
+    OutOfService = "out-of-service", Stuck, "out of service", not(&[UpToDate]),
+        run("Repair that. To go on although it stays so", "rebootctl accept");
     /// An administrator has [rolled back](rollback.md#rolling-back-an-update-later) an update. Its
     /// versions are left out until `rebootctl allow`; newer ones are installed as usual.
-    RolledBack = "rolled-back", None;
+    RolledBack = "rolled-back", Normal, "rolled back";
     /// A requested rollback had become impossible when its turn came, and nothing was changed. The
     /// text says why. It is shown until the next update or `rebootctl cancel`.
-    RollbackRefused = "rollback-refused", Warning;
+    RollbackRefused = "rollback-refused", Warning, "rollback refused",
+        run("To dismiss this", "rebootctl cancel");
     /// An update needs you, and the text says why: it [converts data](data.md), a hook or dpkg has
     /// refused it, [container images](container-images.md) or [snaps](snaps.md) cannot be
     /// installed, `packages.origins` matches no archive, no [canary](canaries.md) has the package, a
-/// service is starting without a time limit, or the version failed here before lockkeeper 0.3.
-    UpdateWaits = "update-waits", Warning;
+    /// service is starting without a time limit, or the version failed here before lockkeeper 0.3.
+    UpdateWaits = "update-waits", Stuck, "an update needs you";
     /// The agent cannot write its state. The machine stays as it is, and nothing begins until there
     /// is space.
-    DiskFull = "disk-full", NeedsAction;
+    DiskFull = "disk-full", Stuck, "disk full", not(&[Counted]);
     /// A newer version exists, but the group in `canary.follow` has not verified it, it has not
     /// passed `canary.soak`, or that group is halted. `rebootctl plan` lists all such packages.
-    CanaryWaits = "canary-waits", None;
+    CanaryWaits = "canary-waits", Normal, "waiting for the canaries";
     /// A package source [is broken](installing.md#faults-during-an-update): it does not respond, or
     /// cannot be trusted. Updates from the other sources are installed. The text names the file and
     /// apt's reason.
-    SourceSilent = "source-silent", Transient;
+    SourceSilent = "source-silent", Gap, "a package source is broken", not(&[UpToDate, Counted]);
     /// No machine of the group in `canary.follow` reports, so no new version will be verified. The
     /// canaries are gone, or the name is wrong.
-    CanarySilent = "canary-silent", Warning;
+    CanarySilent = "canary-silent", Warning, "no canary reports";
     /// One update [does not fit on the disk](installing.md#not-enough-disk-space); all others are
     /// installed. The text says on which file system, and how to free space.
-    NoRoom = "no-room", NeedsAction;
+    NoRoom = "no-room", Stuck, "no room for an update";
     /// An update is younger than its [minimum age](urgent.md#a-minimum-age).
-    AgeWaits = "age-waits", None;
+    AgeWaits = "age-waits", Normal, "waiting for a minimum age";
     /// Nothing will be installed, but a security update is available: your rules or a canary keep
     /// it back.
-    SecurityPending = "security-pending", None;
+    SecurityPending = "security-pending", Normal, "security pending";
     /// The machine cannot [report to its fleet](audit.md#looking-before-updating). Its updates go
     /// on.
-    ReportFailed = "report-failed", Warning;
+    ReportFailed = "report-failed", Warning, "cannot report to the fleet";
     /// A security update is kept back: it is on hold or pinned, would remove another package, or
     /// has an unavailable dependency. The text says which and why.
-    SecurityWaits = "security-waits", Warning;
+    SecurityWaits: SecurityKeptBack = "security-waits", Risk, "security updates kept back";
     /// dpkg was interrupted, or a package's script fails. The text names the packages, and the
     /// command to run. Updates complete them first, if possible; other reboots wait. Packages that
     /// were already broken at the last boot block nothing, unless they are kernels.
-    PackagesBroken = "packages-broken", Warning;
+    PackagesBroken = "packages-broken", Warning, "packages broken",
+        run("Repair what the script reports. To complete the packages", "dpkg --configure -a");
     /// This machine is being upgraded to another distribution release, or its sources name one.
     /// Nothing of that release is installed until you run `rebootctl allow` with its codename, to
     /// confirm that the upgrade is complete. See
     /// [packages](packages.md#an-upgrade-to-the-next-release).
-    NewRelease = "new-release", NeedsAction;
+    NewRelease = "new-release", Stuck, "a release upgrade is under way";
     /// A reboot is needed, and waits for [its own times](reboots.md#when-the-machine-reboots), for
     /// you, or for the end of [Livepatch](kernels.md#livepatch)'s cover.
-    RebootPending = "reboot-pending", None;
+    RebootPending = "reboot-pending", Note, "reboot pending",
+        run("To reboot in its turn, with health checks", "rebootctl reboot --now");
     /// A reboot has been pending for longer than `reboot.overdue_after`. Run `rebootctl reboot`.
-    RebootOverdue = "reboot-overdue", NeedsAction;
+    RebootOverdue = "reboot-overdue", Stuck, "reboot overdue",
+        run("To reboot in its turn, with health checks", "rebootctl reboot --now");
     /// lockkeeper cannot tell whether a reboot is needed, so it does not reboot.
-    RebootUnknown = "reboot-unknown", NeedsAction;
+    RebootUnknown = "reboot-unknown", Stuck, "unknown whether to reboot", not(&[Patched]);
     /// The machine was rebooted for these reasons, but they are still there. There is no second
     /// reboot for the same reasons, or some of them.
-    RebootDidNotHelp = "reboot-did-not-help", None;
+    RebootDidNotHelp = "reboot-did-not-help", Normal, "reboot did not help";
 
     // # In addition to the others
 
     /// These services use files that were replaced, or have a configuration file newer than their process.
-/// They are restarted with the next update. See [restarts](restarts.md).
-    StaleRestart = "stale-restart", None;
+    /// They are restarted with the next update. See [restarts](restarts.md).
+    StaleRestart = "stale-restart", Normal, "stale restart";
     /// These services use files that were replaced, and cannot be restarted. So they are a reason
     /// for a reboot.
-    StaleReboot = "stale-reboot", None;
+    StaleReboot = "stale-reboot", Normal, "stale reboot";
     /// These processes use replaced files, but lockkeeper leaves them alone. The text says why.
-    StaleLeft = "stale-left", None;
+    StaleLeft = "stale-left", Normal, "stale left";
     /// A running service [would not start again](restarts.md#configuration-tests); the text quotes
     /// its configuration test. It is not restarted, and its updates and all reboots wait. Fix the
     /// configuration, or add `config UNIT` to `verify.ignore`.
-    ConfigTestFailed = "config-test-failed", NeedsAction;
+    ConfigTestFailed = "config-test-failed", Stuck, "config test failed";
     /// The next kernel [would not boot](kernels.md#checks-before-the-reboot), so reboots wait. The
     /// text says what it lacks, or who has quarantined it.
-    KernelNotReady = "kernel-not-ready", NeedsAction;
+    KernelNotReady = "kernel-not-ready", Stuck, "kernel not ready", not(&[UpToDate]);
     /// The boot loader is [pinned](kernels.md#the-pin) to the running kernel until lockkeeper has
     /// tried the new one.
-    KernelPinned = "kernel-pinned", None;
+    KernelPinned = "kernel-pinned", Note, "kernel pinned", not(&[UpToDate]),
+        run("To try the new kernel", "rebootctl reboot");
     /// A kernel has [failed its trial](kernels.md#when-the-kernel-fails) and is still installed, so
     /// the pin stays.
-    KernelFailed = "kernel-failed", Warning;
+    KernelFailed = "kernel-failed", Warning, "kernel failed", not(&[UpToDate]),
+        ends("a newer kernel gets its own trial when it appears");
     /// A new kernel would [get no trial boot](kernels.md#where-there-is-no-trial) here. The text
     /// says why.
-    NoKernelTrial = "no-kernel-trial", None;
+    NoKernelTrial = "no-kernel-trial", Note, "no kernel trial",
+        run("To see whether a kernel is waiting", "rebootctl plan");
     /// The pending reboot will be a [soft-reboot](reboots.md#soft-reboots): it is allowed, and
     /// enough.
-    RebootSoft = "reboot-soft", None;
+    RebootSoft = "reboot-soft", Normal, "reboot soft";
     /// The pending reboot will be made by [kexec](reboots.md#kexec): it is allowed, and enough. The
     /// text names the kernel.
-    RebootKexec = "reboot-kexec", None;
+    RebootKexec = "reboot-kexec", Normal, "reboot kexec";
     /// Quicker kinds of reboot are allowed, but the pending reboot will be a full one. The text
     /// says why.
-    RebootFull = "reboot-full", None;
+    RebootFull = "reboot-full", Normal, "reboot full";
     /// A registry has newer [images](container-images.md) than these containers run, or newer tags
     /// than a pinned one. The text says for each container whether it is recreated in the next
     /// cycle, or why not.
-    ImagesNewer = "images-newer", None;
+    ImagesNewer = "images-newer", Normal, "images newer";
     /// These images could not be pulled, or snapd could not look for refreshes; the text says why.
     /// The next check tries again.
-    ImagesNotPulled = "images-not-pulled", None;
+    ImagesNotPulled = "images-not-pulled", Normal, "images not pulled";
     /// Which release of the machine's [channel](channels.md#nodes) runs here, and which one is
     /// offered.
-    Release = "release", None;
+    Release = "release", Normal, "release";
     /// Releases that are not installed here, each with the reason: this machine's place in a
     /// rollout and about when its turn comes, a barrier, `channel.within`, a dead end, … It lists
     /// newer releases, and the running one if it was recalled.
-    ReleaseHeld = "release-held", None;
+    ReleaseHeld = "release-held", Normal, "release held";
     /// Nothing of the offered release is installed, because some of its packages cannot be; the
     /// text says why. If the archives have dropped them, publish a release with
     /// [`--keep-packages`](channels.md#where-packages-come-from).
-    ReleaseIncomplete = "release-incomplete", NeedsAction;
+    ReleaseIncomplete = "release-incomplete", Stuck, "release incomplete", not(&[UpToDate]),
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
     /// This machine runs a [recalled](rollouts.md) release, and cannot leave it.
-    ReleaseRecalled = "release-recalled", NeedsAction;
+    ReleaseRecalled = "release-recalled", Stuck, "release recalled", not(&[UpToDate]),
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
     /// Updates wait, and no release will bring them: the channel has none, or the newer ones have
     /// no set for this system or a condition that it does not meet.
-    ReleaseBlocked = "release-blocked", Warning;
+    ReleaseBlocked = "release-blocked", Warning, "release blocked", not(&[UpToDate]),
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
     /// Installed packages that the release does not list have updates. Add a set from such a
     /// machine to the next release.
-    NotInRelease = "not-in-release", Warning;
+    NotInRelease = "not-in-release", Warning, "not in release", not(&[UpToDate]),
+        run("Publish a release that mends this. To see what it needs", "rebootctl plan");
     /// A [signature](publishing.md#keys-and-signatures) of the channel that this machine follows or
     /// publishes is in the last third of its lifetime.
-    ChannelExpires = "channel-expires", Warning;
+    ChannelExpires: Signatures = "channel-expires", Notice, "channel must be signed again",
+        about(Channel), run("To sign it again, before you publish it", "rebootctl channel refresh");
     /// The channel's signatures have expired, so nothing is installed.
-    ChannelExpired = "channel-expired", NeedsAction;
+    ChannelExpired: Signatures = "channel-expired", Urgent, "channel must be signed again",
+        not(&[UpToDate]),
+        about(Channel), run("To sign it again, before you publish it", "rebootctl channel refresh");
     /// The channel gets no more releases. Change `channel.name`.
-    ChannelEnded = "channel-ended", NeedsAction;
+    ChannelEnded = "channel-ended", Stuck, "channel ended", not(&[UpToDate]),
+        run("Change channel.name. To apply that", "systemctl reload lockkeeperd");
     /// The channel has a new name. The old one keeps working.
-    ChannelRenamed = "channel-renamed", None;
+    ChannelRenamed = "channel-renamed", Note, "channel renamed",
+        run("Change channel.name. To apply that", "systemctl reload lockkeeperd");
     /// The channel cannot be read or verified; the text names the file and the likely cause. The
     /// last verified metadata applies until it expires. After that, nothing is installed.
-    ChannelProblem = "channel-problem", Warning;
+    ChannelProblem = "channel-problem", Warning, "channel problem", not(&[UpToDate]);
     /// The configuration files are not in effect: they have errors, were changed without `systemctl
     /// reload lockkeeperd`, or name another lock while this machine still has a slot of the old
     /// one.
-    ConfigurationPending = "configuration-pending", NeedsAction;
+    ConfigurationPending = "configuration-pending", Stuck, "configuration not in effect",
+        run("Correct the files if they have errors. To apply them", "systemctl reload lockkeeperd");
     /// A requested reboot, rehearsal, rollback or immediate installation is waiting; the text says
     /// why.
-    RebootRequested = "reboot-requested", None;
+    RebootRequested = "reboot-requested", Normal, "reboot requested";
     /// An update failed on this machine, and another one is staged. It is installed after
     /// `rebootctl resume`.
-    CureStaged = "cure-staged", None;
+    CureStaged = "cure-staged", Normal, "cure staged";
     /// An administrator has accepted this machine as it was after a failure (`rebootctl accept`):
     /// who, why, and what was missing. This is shown until the next cycle ends.
-    Accepted = "accepted", None;
+    Accepted = "accepted", Normal, "accepted";
     /// In the last week, this machine of a fleet [rebooted or lost power without a
     /// slot](by-hand.md#a-bare-reboot).
-    DownWithoutSlot = "down-without-slot", None;
+    DownWithoutSlot = "down-without-slot", Normal, "down without slot";
     /// This disk was [copied from another machine](lock.md#clones) during a cycle. This machine
     /// neither continues that cycle nor releases its slot. Shown until it asks for a slot itself.
-    CycleAbandoned = "cycle-abandoned", None;
+    CycleAbandoned = "cycle-abandoned", Normal, "cycle abandoned";
     /// Another machine [has the same machine id](lock.md#clones). The text names both, and the
     /// commands that give a clone its own.
-    DuplicateMachineId = "duplicate-machine-id", NeedsAction;
+    DuplicateMachineId = "duplicate-machine-id", Stuck, "duplicate machine id",
+        run("To get the command that gives a clone its own id", "rebootctl doctor");
     /// A reboot was [rehearsed](reboots.md#rehearsing-one), and everything that ran before it came
     /// back.
-    Rehearsed = "rehearsed", None;
+    Rehearsed = "rehearsed", Normal, "rehearsed";
     /// These services were restarted at the end of the last update, because it had replaced files
     /// that they used.
-    Restarted = "restarted", None;
+    Restarted = "restarted", Normal, "restarted";
 
     // # Something is to be done, but not now
 
     /// The strategy is `off`: lockkeeper looks for updates and stages them, nothing else.
-    StrategyOff = "strategy-off", None;
+    StrategyOff = "strategy-off", Normal, "only reporting";
     /// No maintenance window is open. This applies to the beginning of an update, and to its
     /// reboot.
-    WindowClosed = "window-closed", None;
+    WindowClosed = "window-closed", Normal, "waiting for its window";
     /// A window is open, but not for long enough to begin.
-    WindowTooShort = "window-too-short", None;
+    WindowTooShort = "window-too-short", Normal, "waiting for its window";
     /// The window is open, but this machine's time within `schedule.spread` has not come yet.
-    Spread = "spread", None;
+    Spread = "spread", Normal, "waiting for its turn";
     /// Today is a freeze date.
-    Frozen = "frozen", None;
+    Frozen = "frozen", Normal, "in a freeze";
     /// The machine has just booted and its clock is not synchronised yet. It waits for that, for at
     /// most ten minutes after the boot.
-    ClockUnset = "clock-unset", None;
+    ClockUnset = "clock-unset", Normal, "clock unset";
     /// A process holds a shutdown inhibitor, or the reboot was refused; the text says why.
-    Inhibited = "inhibited", Transient;
+    Inhibited = "inhibited", Transient, "shutdown is inhibited";
     /// A user is logged in, and `blockers.users` is `"wait"`.
-    UsersLoggedIn = "users-logged-in", Transient;
+    UsersLoggedIn = "users-logged-in", Transient, "users logged in";
     /// A job (such as a backup) or a Compose deployment is running, or a service is still starting.
     /// The text says which, and how long lockkeeper waits for it.
-    AtWork = "at-work", Transient;
+    AtWork = "at-work", Transient, "waiting for a job";
     /// A unit in `blockers.units` is running.
-    UnitRunning = "unit-running", Transient;
+    UnitRunning = "unit-running", Transient, "waiting for a unit";
     /// An image is being tried by hand (`rebootctl slots`): the next boot will start it, or it is
     /// running but not confirmed yet. A reboot by lockkeeper would interfere.
-    ImageTried = "image-tried", Transient;
+    ImageTried = "image-tried", Transient, "image tried";
     /// The staged update would be refused: its release was recalled or failed here, its channel has
     /// expired, the clock has jumped backwards, or other rules have chosen it. The machine is not
     /// drained for it, and the next successful check replaces it.
-    PlanRefused = "plan-refused", Transient;
+    PlanRefused = "plan-refused", Transient, "plan refused";
     /// The machine runs on battery, and `blockers.battery` is `"wait"`.
-    OnBattery = "on-battery", Transient;
+    OnBattery = "on-battery", Transient, "on battery";
     /// Alerts fire at `blockers.alerts_url`.
-    AlertsFiring = "alerts-firing", Transient;
+    AlertsFiring = "alerts-firing", Transient, "alerts firing";
     /// Another program is installing or removing packages. The text names it and its process.
     /// lockkeeper waits for it.
-    PackagesAtWork = "packages-at-work", Transient;
+    PackagesAtWork = "packages-at-work", Transient, "waiting for another installation";
     /// Another program changed packages in the last five minutes, and may continue. A reboot that
     /// is needed only for packages waits.
-    PackagesChanged = "packages-changed", Transient;
+    PackagesChanged = "packages-changed", Transient, "packages changed";
     /// The machine was rebooted within the last hour, and no update was installed since. The next
     /// reboot waits until the hour is over. To reboot at once, run `rebootctl reboot`.
-    RebootTooSoon = "reboot-too-soon", None;
+    RebootTooSoon = "reboot-too-soon", Normal, "reboot too soon";
     /// There were three reboots without an update in between, and something requires another one.
     /// Find out what it is, then run `rebootctl reboot`.
-    RebootLimit = "reboot-limit", NeedsAction;
+    RebootLimit = "reboot-limit", Stuck, "reboot limit",
+        run("Find out what keeps requesting reboots. To reboot once more", "rebootctl reboot");
     /// An administrator has cancelled the update (`rebootctl cancel`) before anything was changed.
     /// The next one can begin an hour later, or with `rebootctl reboot`.
-    CalledOff = "called-off", None;
+    CalledOff = "called-off", Normal, "called off";
     /// A member of etcd runs on this machine, and another one is not healthy, or too few would be
     /// left. `rebootctl doctor` says what to do.
-    QuorumAtRisk = "quorum-at-risk", Transient;
+    QuorumAtRisk = "quorum-at-risk", Transient, "quorum at risk";
     /// Other machines of the group are [out of service](lock.md#machines-that-are-out-of-service), and
     /// too few would be left, or one of them goes first. The text names the command that ends the wait.
-    GroupDegraded = "group-degraded", NeedsAction;
+    GroupDegraded = "group-degraded", Stuck, "waiting for a machine that is down", following();
     /// Another machine is the [first to try](quarantine.md#one-first-trial) a version that this one needs.
-    FirstTrial = "first-trial", Transient;
+    FirstTrial = "first-trial", Transient, "waiting for the first trial", following();
     /// lockkeeper cannot tell whether there is a blocker, so it does not begin.
-    ProbeUnknown = "probe-unknown", NeedsAction;
+    ProbeUnknown = "probe-unknown", Stuck, "cannot check for blockers";
     /// The server is not a usable lock store, or it refuses this machine. lockkeeper retries after
     /// half a minute.
-    LockStoreUnusable = "lock-store-unusable", NeedsAction;
+    LockStoreUnusable = "lock-store-unusable", Stuck, "cannot use the lock";
     /// The machine could not be drained. It released its slot before anything was changed. It tries
     /// again [less and less often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
-    DrainFailed = "drain-failed", NeedsAction;
+    DrainFailed = "drain-failed", Stuck, "drain failed";
     /// lockkeeper could not record what is running, or a [check](health.md) cannot be run. The
     /// machine released its slot before anything was changed. It tries again [less and less
     /// often](hooks.md#what-you-can-rely-on), or after `rebootctl check`.
-    RecordFailed = "record-failed", NeedsAction;
+    RecordFailed = "record-failed", Stuck, "record failed";
     /// A [hook](hooks.md) has failed, or could not be run; the text names it. Nothing was changed.
     /// If the machine had a slot, it released it.
-    HookFailed = "hook-failed", Warning;
+    HookFailed = "hook-failed", Warning, "hook failed";
     /// The installation was refused before anything was changed. The update is staged again.
-    ApplyRefused = "apply-refused", Warning;
+    ApplyRefused = "apply-refused", Warning, "installation refused";
 
     // # In the queue
 
     /// The machine is waiting for a slot. The text says who holds the slots.
-    Queued = "queued", None;
+    Queued = "queued", Normal, "waiting for its turn";
     /// The group is halted after a failed update, or by an administrator. No machine gets a slot
     /// until `rebootctl resume`, or until a failed machine's halt [ends by
-/// itself](quarantine.md#going-on-without-a-halt).
-Halted = "halted", NeedsAction;
+    /// itself](quarantine.md#going-on-without-a-halt).
+    Halted = "halted", Stuck, "halted", run("To let the updates go on", "rebootctl resume");
     /// The lock store cannot be reached, or has no quorum. Nothing begins until it is back.
-    LockStoreUnreachable = "lock-store-unreachable", NeedsAction;
+    LockStoreUnreachable = "lock-store-unreachable", Stuck, "cannot reach the lock";
 
     // # In a cycle
 
     /// The machine is about to queue for a slot: lockkeeper checks for blockers, and runs the
     /// `pre-lock` hooks.
-    Probing = "probing", None;
+    Probing = "probing", Normal, "checking for blockers";
     /// The machine gives up its place in the queue.
-    Leaving = "leaving", None;
+    Leaving = "leaving", Normal, "leaving";
     /// The machine has a slot. lockkeeper checks for blockers again.
-    Preflight = "preflight", None;
+    Preflight = "preflight", Normal, "checking for blockers";
     /// The machine has announced that it is going out of service, and waits for load balancers and
     /// for the hooks that drain it.
-    Draining = "draining", None;
+    Draining = "draining", Normal, "draining";
     /// lockkeeper records what is running.
-    Recording = "recording", None;
+    Recording = "recording", Normal, "recording what runs";
     /// The staged update is being installed.
-    Applying = "applying", None;
+    Applying = "applying", Normal, "installing";
     /// The machine is drained, and a command of [`rebootctl run`](by-hand.md) is running.
-    Running = "running", None;
+    Running = "running", Normal, "running";
     /// `rebootctl run` has exited without reporting the end of its command. The slot is kept until
     /// you run `rebootctl cancel`, or the machine reboots.
-    CommandLost = "command-lost", NeedsAction;
+    CommandLost = "command-lost", Stuck, "command lost",
+        run("Once the command has ended", "rebootctl cancel");
     /// lockkeeper checks whether a reboot is needed.
-    Deciding = "deciding", None;
+    Deciding = "deciding", Normal, "checking for a reboot";
     /// A reboot was requested, or waits for the next window to be requested again.
-    Rebooting = "rebooting", None;
+    Rebooting = "rebooting", Normal, "rebooting";
     /// lockkeeper starts the recorded workloads that are not running.
-    Restoring = "restoring", None;
+    Restoring = "restoring", Normal, "starting its services";
     /// The machine is healthy so far. lockkeeper watches it for `verify.settle`.
-    Verifying = "verifying", None;
+    Verifying = "verifying", Normal, "checking its health";
     /// A recorded workload is not running yet, or a [check](health.md) fails. The text names it.
-    NotHealthy = "not-healthy", None;
+    NotHealthy = "not-healthy", Normal, "not healthy";
     /// systemd or a container engine still waits for a workload to start. Meanwhile lockkeeper's
     /// timeouts are paused, and neither a rollback nor a reboot [interrupts
     /// it](health.md#what-is-still-starting).
-    StillStarting = "still-starting", None;
+    StillStarting = "still-starting", Normal, "still starting";
     /// The update was successful, and is being made permanent.
-    Confirming = "confirming", None;
+    Confirming = "confirming", Normal, "cleaning up";
     /// The machine goes back into service, before it releases its slot.
-    Returning = "returning", None;
+    Returning = "returning", Normal, "returning to service";
     /// The machine releases its slot. If that fails, the text says why.
-    Releasing = "releasing", None;
+    Releasing = "releasing", Normal, "ending its turn";
     /// The update has failed here, or an administrator has requested its rollback, and the previous
     /// packages are being installed again.
-    Undoing = "undoing", None;
+    Undoing = "undoing", Normal, "rolling back";
     /// A package's script [seems to hang](installing.md#a-script-that-hangs). The text names the
     /// package, the script, the process, and the command that ends it.
-    ScriptStalled = "script-stalled", NeedsAction;
+    ScriptStalled: ScriptStalled = "script-stalled", Urgent, "script stalled",
+        run("To see what the script waits for", "systemctl status 'lockkeeper-*'");
     /// Notes of the last rollback, such as a file that stays because it was changed after the
     /// update. This is shown for a week. The journal of `lockkeeper-executor` has the whole list.
-    RollbackNotes = "rollback-notes", None;
+    RollbackNotes = "rollback-notes", Normal, "rollback notes";
     /// The update has failed here, or the machine is not healthy after a reboot. The machine keeps
     /// its slot, and the group is halted, until you repair the machine or [accept it as it
     /// is](failed-update.md) (`rebootctl accept`).
-    Failed = "failed", NeedsAction;
+    Failed: Down = "failed", Urgent, "failed";
     /// The current step has failed and is being repeated. The text says how often, and why.
-    Retrying = "retrying", None;
+    Retrying = "retrying", Normal, "retrying";
 }

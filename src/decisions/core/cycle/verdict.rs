@@ -3,12 +3,11 @@
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use lockkeeper_conditions::condition::Claim;
 
 use crate::reason::Reason;
 
-pub use self::code::{ConcernLevel, VerdictCode};
-
-mod code;
+pub use lockkeeper_conditions::verdicts::VerdictCode;
 
 /// One reason why the agent is acting or waiting, as shown by the CLI, D-Bus and the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -33,7 +32,7 @@ impl Verdict {
     /// version of lockkeeper.
     #[must_use]
     pub fn known_code(&self) -> Option<VerdictCode> {
-        VerdictCode::ALL.iter().copied().find(|word| word.code() == self.code)
+        VerdictCode::parse(&self.code)
     }
 
     #[must_use]
@@ -43,30 +42,13 @@ impl Verdict {
 
     #[must_use]
     pub fn may_block_updates(&self) -> bool {
-        self.known_code().is_some_and(|code| code.concern() != ConcernLevel::None)
+        self.known_code().is_some_and(|code| code.condition().level.delays().listed.is_some())
     }
 
     /// Returns whether this verdict takes the place of `up-to-date`, which would be misleading beside it.
     #[must_use]
     pub fn contradicts_up_to_date(&self) -> bool {
-        use VerdictCode as Code;
-        self.known_code().is_some_and(|code| {
-            matches!(
-                code,
-                Code::SourceSilent
-                    | Code::OutOfService
-                    | Code::KernelPinned
-                    | Code::KernelFailed
-                    | Code::KernelNotReady
-                    | Code::ReleaseIncomplete
-                    | Code::ReleaseRecalled
-                    | Code::ReleaseBlocked
-                    | Code::NotInRelease
-                    | Code::ChannelProblem
-                    | Code::ChannelExpired
-                    | Code::ChannelEnded
-            )
-        })
+        self.known_code().is_some_and(|code| code.condition().rules_out.contains(&Claim::UpToDate))
     }
 
     /// Returns whether every update check reports this blocker too, and notices when it is gone.

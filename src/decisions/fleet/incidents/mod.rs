@@ -1,0 +1,315 @@
+//! The one ordered list of what is wrong. An incident has the [problems](crate::problems) of one cause, and
+//! one next step. The terminal, `doctor`, the login message, the page and the messages only lay it out.
+
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+
+use jiff::Timestamp;
+use lockkeeper_conditions::condition::Claim;
+use lockkeeper_core::{
+    cycle::verdict::VerdictCode,
+    quarantine::QuarantineEntry,
+    reason::Reason,
+    text::{abbreviated_list, sanitize_to_one_line},
+};
+use serde::Serialize;
+
+use crate::{
+    overview::Fleet,
+    problems::{AffectedMachine, NextStep, Problem, ProblemKind, Severity, find_problems},
+    wording::Tone,
+};
+
+mod failures;
+mod holds;
+
+/// The node id and the host name of a machine.
+pub type MachineName<'a> = (&'a str, &'a str);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Incident<'a> {
+    /// What has failed, where, and what lockkeeper has done about it.
+    pub headline: String,
+    /// Each reason, with the machines that have it unless the headline names them.
+    pub reasons: Vec<(Vec<MachineName<'a>>, Reason)>,
+    /// Sentences about what this means for the fleet.
+    pub effects: Vec<String>,
+    pub step: NextStep,
+    /// A machine is at work on it, and the result follows within minutes.
+    pub is_pending: bool,
+    /// The ids of the machines that have the cause.
+    pub culprits: Vec<&'a str>,
+    pub halted_groups: Vec<&'a str>,
+    pub entry: Option<&'a QuarantineEntry>,
+    /// The problems that are the cause, and those that follow from it.
+    pub causes: Vec<Problem<'a>>,
+    pub consequences: Vec<Problem<'a>>,
+}
+
+/// Returns the incidents of `fleet`, most urgent first. A machine counts as unchecked after
+/// `unchecked_after`, or never.
+#[must_use]
+pub fn find_incidents(
+    fleet: &Fleet,
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> Vec<Incident<'_>> {
+    let mut problems = find_problems(fleet, now, unchecked_after);
+    // These come from the lock and the quarantine themselves, one for each halt.
+    problems.retain(|problem| problem.kind != ProblemKind::Halted && problem.subject.is_none());
+    let mut incidents = failures::tell_failures(fleet, &mut problems);
+    incidents.extend(holds::tell_deliberate_holds(fleet));
+
+    // What a silent machine has last said may be over. So its silence is the cause, and all else follows.
+    let rank = |problem: &Problem<'_>, machine: &AffectedMachine<'_>| {
+        let is_silent = fleet.machines.get(machine.id).is_some_and(|own| own.silent_secs.is_some());
+        match problem.kind {
+            ProblemKind::NotReporting => 0,
+            _ if problem.condition().may_follow => {
+                1 + u8::from(problem.kind != ProblemKind::NotBack)
+            }
+            _ => 2 * u8::from(is_silent),
+        }
+    };
+    for pass in 0..=2 {
+        let mut by_culprit = BTreeMap::new();
+        for (index, incident) in
+            incidents.iter().enumerate().rev().filter(|(_, incident)| !incident.is_dormant())
+        {
+            by_culprit.extend(incident.culprits.iter().map(|id| (*id, index)));
+        }
+        for problem in &problems {
+            let mut parts = BTreeMap::<Option<usize>, Vec<_>>::new();
+            for machine in problem.machines.iter().filter(|machine| rank(problem, machine) == pass)
+            {
+                let cause = (pass > 0)
+                    .then(|| find_cause(fleet, &incidents, &by_culprit, problem, machine))
+                    .flatten();
+                parts.entry(cause).or_default().push(machine.clone());
+            }
+            for (cause, machines) in parts {
+                match cause {
+                    Some(index) => incidents[index].add_consequence(fleet, problem.of(machines)),
+                    None => incidents.push(Incident::of_problem(fleet, problem.of(machines))),
+                }
+            }
+        }
+    }
+    incidents.sort_by_cached_key(|incident| {
+        let (severity, needs_person) = (incident.severity(), incident.step.needs_person());
+        (
+            Reverse((severity == Severity::Critical, needs_person, severity)),
+            incident.lead().map(|lead| lead.kind),
+        )
+    });
+    incidents
+}
+
+/// Returns the incident that explains the `problem` of `machine`. `by_culprit` has the indexes of `incidents`.
+fn find_cause(
+    fleet: &Fleet,
+    incidents: &[Incident<'_>],
+    by_culprit: &BTreeMap<&str, usize>,
+    problem: &Problem<'_>,
+    machine: &AffectedMachine<'_>,
+) -> Option<usize> {
+    let own = by_culprit.get(machine.awaited.unwrap_or(machine.id)).copied();
+    let record = fleet.machines.get(machine.id)?;
+    let is_halted = |incident: &Incident<'_>| {
+        record.groups().iter().any(|group| incident.halted_groups.contains(&group.as_str()))
+    };
+    let has_only_quarantined_fixes = |incident: &Incident<'_>| {
+        let is_cause =
+            |entry: &QuarantineEntry| record.waits_for(entry) && entry.security_fixes().is_some();
+        incident.entry.is_some_and(is_cause)
+            && record.report().is_some_and(|report| report.staged.security == 0)
+    };
+    match problem.kind {
+        ProblemKind::SecurityOverdue | ProblemKind::UpdateOverdue => incidents
+            .iter()
+            .position(is_halted)
+            .or(own)
+            .or_else(|| incidents.iter().position(has_only_quarantined_fixes)),
+        // Only what keeps a machine in its cycle, or keeps its checks from working, explains these.
+        ProblemKind::NotBack => {
+            own.filter(|index| incidents[*index].is_pending || incidents[*index].is_alarm())
+        }
+        ProblemKind::Unchecked if record.silent_secs.is_none() => {
+            incidents.iter().position(|incident| {
+                let hides_updates =
+                    |cause: &Problem<'_>| cause.condition().rules_out.contains(&Claim::Counted);
+                incident.causes.iter().any(hides_updates) && incident.culprits.contains(&machine.id)
+            })
+        }
+        _ => own,
+    }
+}
+
+/// A problem as `problems.json` has it.
+#[derive(Debug, Serialize)]
+pub struct AdvisedProblem<'a> {
+    #[serde(flatten)]
+    pub problem: Problem<'a>,
+    #[serde(flatten)]
+    pub step: NextStep,
+}
+
+/// Returns the open problems, each with the next step of its incident.
+#[must_use]
+pub fn advise_on_problems(
+    fleet: &Fleet,
+    now: Timestamp,
+    unchecked_after: Option<Duration>,
+) -> Vec<AdvisedProblem<'_>> {
+    let (incidents, mut steps) = (find_incidents(fleet, now, unchecked_after), BTreeMap::new());
+    for incident in incidents.iter().rev() {
+        steps.extend(incident.problems().map(|problem| (&problem.id, &incident.step)));
+    }
+    let advise = |problem| {
+        let Problem { id, .. } = &problem;
+        AdvisedProblem { step: steps.get(id).copied().cloned().unwrap_or_default(), problem }
+    };
+    find_problems(fleet, now, unchecked_after).into_iter().map(advise).collect()
+}
+
+impl<'a> Incident<'a> {
+    fn of_problem(fleet: &'a Fleet, problem: Problem<'a>) -> Self {
+        let mut by_text = BTreeMap::<&str, (Vec<MachineName<'a>>, Reason)>::new();
+        for machine in &problem.machines {
+            let (names, _) =
+                by_text.entry(&machine.text).or_insert_with(|| (Vec::new(), machine.text.clone()));
+            names.push((machine.id, machine.name));
+        }
+        let mut reasons: Vec<_> = by_text.into_values().collect();
+        reasons.sort_by_key(|(names, _)| (Reverse(names.len()), names[0].1));
+        let (first, text) = reasons.first().cloned().unwrap_or_default();
+        let step = if matches!(problem.kind, ProblemKind::NotBack | ProblemKind::NotReporting) {
+            let (id, name) = first.first().copied().unwrap_or_default();
+            NextStep::past_missing_machine(fleet, id, name)
+        } else {
+            let step_of =
+                |text: &Reason| NextStep::of(fleet, problem.condition(), &[], text).command;
+            let same = reasons.iter().filter(|(_, own)| step_of(own) == step_of(&text));
+            let names: Vec<_> = same.flat_map(|(names, _)| names).map(|(_, name)| *name).collect();
+            NextStep::of(fleet, problem.condition(), &names, &text)
+        };
+        if let [(names, _)] = &mut reasons[..]
+            && names.len() <= 3
+        {
+            names.clear();
+        }
+        Self {
+            headline: if fleet.is_standalone { problem.title() } else { problem.headline() },
+            reasons,
+            step,
+            culprits: problem.machines.iter().map(|machine| machine.id).collect(),
+            causes: vec![problem],
+            ..Self::default()
+        }
+    }
+
+    fn add_consequence(&mut self, fleet: &Fleet, problem: Problem<'a>) {
+        self.effects.push(format!("{}.", problem.headline()));
+        if let Some(entry) =
+            self.entry.filter(|_| problem.kind == ProblemKind::SecurityOverdue && self.is_dormant())
+        {
+            self.step = holds::lift_step(
+                fleet,
+                entry,
+                "No newer version has come. To install this one after all",
+            );
+        }
+        self.is_pending &= problem.kind != ProblemKind::NotBack;
+        if let Some(one) = problem
+            .machines
+            .first()
+            .filter(|_| problem.kind == ProblemKind::NotBack && !self.step.needs_person())
+        {
+            self.step = NextStep::past_missing_machine(fleet, one.id, one.name);
+        }
+        self.consequences.push(problem);
+    }
+
+    /// Returns whether it only waits for lockkeeper's next window, or for a newer version.
+    #[must_use]
+    pub fn is_dormant(&self) -> bool {
+        !self.is_pending && !self.step.needs_person()
+    }
+
+    #[must_use]
+    pub fn problems(&self) -> impl DoubleEndedIterator<Item = &Problem<'a>> {
+        self.causes.iter().chain(&self.consequences)
+    }
+
+    /// Returns the first of its worst problems, whose id and kind its messages have.
+    #[must_use]
+    pub fn lead(&self) -> Option<&Problem<'a>> {
+        self.problems().rev().max_by_key(|problem| (problem.severity, problem.alarm))
+    }
+
+    #[must_use]
+    pub fn severity(&self) -> Severity {
+        self.lead().map_or(Severity::Info, |lead| lead.severity)
+    }
+
+    #[must_use]
+    pub fn is_alarm(&self) -> bool {
+        self.problems().any(|problem| problem.alarm)
+    }
+
+    #[must_use]
+    pub fn since(&self) -> Option<Timestamp> {
+        self.causes.iter().filter_map(|problem| problem.since).min()
+    }
+
+    /// Returns how the incident is marked, with the words for that.
+    #[must_use]
+    pub fn urgency(&self) -> (Tone, &'static str) {
+        match self.severity() {
+            Severity::Critical => (Tone::Bad, "critical"),
+            _ if self.step.needs_person() => (Tone::Warning, "needs you"),
+            _ if self.is_pending => (Tone::Warning, "under way"),
+            _ => (Tone::Plain, "needs nobody"),
+        }
+    }
+
+    /// Returns the ids of the affected machines, those with the cause first. One may come several times.
+    pub fn machines(&self) -> impl Iterator<Item = &'a str> {
+        let others =
+            self.problems().flat_map(|problem| &problem.machines).map(|machine| machine.id);
+        self.culprits.iter().copied().chain(others)
+    }
+
+    /// Returns whether it affects the machine `id`, or halts one of its `groups`.
+    #[must_use]
+    pub fn concerns(&self, id: &str, groups: &[String]) -> bool {
+        self.machines().any(|own| own == id)
+            || groups.iter().any(|group| self.halted_groups.contains(&group.as_str()))
+    }
+
+    /// Returns whether a verdict with this `code` would only repeat the incident.
+    #[must_use]
+    pub fn tells(&self, code: &str) -> bool {
+        match VerdictCode::parse(code) {
+            Some(VerdictCode::Halted) if !self.halted_groups.is_empty() => true,
+            Some(VerdictCode::Quarantined) if self.entry.is_some() => true,
+            Some(VerdictCode::Failed | VerdictCode::Undoing) if self.is_pending => true,
+            code => code.is_some() && self.problems().any(|problem| problem.verdict == code),
+        }
+    }
+
+    /// Returns the first reasons, each after the names of its machines.
+    #[must_use]
+    pub fn describe(&self, most: usize) -> Vec<Reason> {
+        let name = |machines: &[MachineName<'_>]| {
+            abbreviated_list(machines.iter().map(|(_, name)| *name), 8)
+        };
+        let first = self.reasons.iter().take(most).map(|(machines, reason)| match name(machines) {
+            none if none.is_empty() => reason.clone(),
+            names => reason.after(format!("{names}: ")),
+        });
+        let others: Vec<_> =
+            self.reasons.iter().skip(most).flat_map(|(machines, _)| machines.clone()).collect();
+        let others = (!others.is_empty()).then(|| format!("also {}", name(&others)).into());
+        first.chain(others).map(|reason| reason.fitted(sanitize_to_one_line)).collect()
+    }
+}

@@ -1,0 +1,79 @@
+//! What the agent knows about its machine, as a fleet of one. So its incidents are those of the page.
+
+use std::time::Duration;
+
+use lockkeeper_api::agent::{AgentStatusDoc, LockGroupDoc, QuarantineDoc};
+use lockkeeper_core::{
+    cycle::verdict::Verdict,
+    lock::semaphore::{LockGroupView, LockSlotHolder},
+};
+use lockkeeper_fleet::{
+    overview::{Fleet, FleetMachine},
+    record::NodeRecord,
+};
+
+pub struct OwnMachine {
+    pub status: AgentStatusDoc,
+    pub record: NodeRecord,
+    pub quarantine: QuarantineDoc,
+    /// The setting `notify.unchecked_after`.
+    pub unchecked_after: Option<Duration>,
+}
+
+impl OwnMachine {
+    /// Returns whether the machine has a lock of its own.
+    pub(crate) fn is_standalone(&self) -> bool {
+        ["off", "reboot"].contains(&self.status.strategy.as_str())
+    }
+
+    /// Returns a fleet of this machine, with the halts, the quarantine and the failed holders that concern it.
+    #[must_use]
+    pub fn as_fleet(&self) -> Fleet {
+        let AgentStatusDoc { node, verdict, also, locks, .. } = &self.status;
+        // The record has shortened the verdicts, but knows better since when they apply.
+        let mut record = NodeRecord { text: verdict.text.clone(), ..self.record.clone() };
+        let report = record.report.get_or_insert_default();
+        let start =
+            |code: &str| report.other_verdicts.iter().find(|known| known.code == code)?.since;
+        let whole = also
+            .iter()
+            .filter(|own| own.may_block_updates())
+            .map(|own| Verdict { since: start(&own.code).or(own.since), ..own.clone() });
+        (report.other_verdicts, report.verdict) = (whole.collect(), verdict.code.clone());
+        let groups = locks.iter().map(|lock| (lock.group.clone(), view_of(lock))).collect();
+        let mut fleet = Fleet::of_one((node, record), groups, self.quarantine.all());
+        fleet.is_standalone = self.is_standalone();
+        for holder in
+            locks.iter().flat_map(|lock| &lock.holders).filter(|holder| holder.phase == "failed")
+        {
+            let record = NodeRecord {
+                name: holder.name.clone(),
+                phase: holder.phase.clone(),
+                ..NodeRecord::default()
+            };
+            fleet
+                .machines
+                .entry(holder.node.clone())
+                .or_insert(FleetMachine::new_reporting(record));
+        }
+        fleet
+    }
+}
+
+fn view_of(lock: &LockGroupDoc) -> LockGroupView {
+    let mut view = LockGroupView::default();
+    (view.slots.halt, view.slots.more_halts) = (lock.halt.clone(), lock.more_halts.clone());
+    view.slots.holders.extend(lock.holders.iter().map(|holder| LockSlotHolder {
+        node: holder.node.clone(),
+        name: holder.name.clone(),
+        // A slot without one was taken by hand.
+        nonce: if holder.phase == "steady" { String::new() } else { holder.node.clone() },
+        since: holder.since,
+        reason: holder.reason.clone(),
+        release: holder.release.clone(),
+        boot_id: String::new(),
+        expected_secs: 0,
+        overdue: holder.overdue,
+    }));
+    view
+}

@@ -1,0 +1,230 @@
+//! Tests that one cause is one incident, with one next step.
+
+use lockkeeper_core::{
+    cycle::{
+        recovery::{Recovery, WayOut},
+        verdict::{Verdict, VerdictCode},
+    },
+    quarantine::{
+        QuarantineEntry,
+        status::{QuarantineStatus, RetryOutlook},
+    },
+    reason::Reason,
+};
+use lockkeeper_fleet::{
+    incidents::{advise_on_problems, find_incidents},
+    overview::Fleet,
+    record::{NodeUpdateStatus, SecurityWait},
+};
+use support::builders::{NOON, wall};
+
+use super::{
+    at_a_glance::{also, nginx_entry},
+    builders::{add_machine, halt, holder, web_group},
+};
+
+const NEWER_VERSION: &str = "Nothing to do: a newer version is installed when it appears.";
+
+fn told(fleet: &Fleet) -> Vec<String> {
+    let incidents = find_incidents(fleet, wall(NOON), Some(std::time::Duration::from_secs(86_400)));
+    incidents.iter().map(|one| format!("{}. {}", one.headline, one.step)).collect()
+}
+
+pub(super) fn waits(report: &mut NodeUpdateStatus) {
+    report.quarantine = Some(QuarantineStatus {
+        waiting: [nginx_entry().id].into(),
+        ..QuarantineStatus::default()
+    });
+    also(report, VerdictCode::Quarantined);
+}
+
+pub(super) fn recovery(way_out: WayOut, ends_own_halt: bool) -> Option<Recovery> {
+    Recovery { way_out, ends_own_halt, entry: Some(nginx_entry().id) }.into()
+}
+
+fn is_overdue(report: &mut NodeUpdateStatus) {
+    report.security = Some(SecurityWait { since: wall(0), count: 1, packages: "nginx".into() });
+}
+
+/// nginx has failed on `a`, and `a` and `b` wait for a newer version.
+pub(super) fn after_rollback() -> Fleet {
+    let mut fleet = Fleet::default();
+    add_machine(&mut fleet, "a", waits);
+    add_machine(&mut fleet, "b", waits);
+    fleet.quarantine.entries.push(nginx_entry());
+    fleet.quarantine.entries[0].versions[0].security = true;
+    fleet
+}
+
+#[test]
+fn one_failure_is_one_incident_whatever_it_has_caused() {
+    let mut fleet = after_rollback();
+    assert_eq!(
+        told(&fleet),
+        [format!("nginx 2 failed on a, and was rolled back. {NEWER_VERSION}")]
+    );
+
+    web_group(&mut fleet).slots.halt = Some(halt("a", NOON));
+    fleet.groups.insert("db".into(), fleet.groups["web"].clone());
+    add_machine(&mut fleet, "c", is_overdue);
+    let resume = "To let the other updates go on, run as an administrator: rebootctl resume";
+    assert_eq!(
+        told(&fleet),
+        [format!("nginx 2 failed on a, and was rolled back. {resume} --fleet")]
+    );
+    let advised = advise_on_problems(&fleet, wall(NOON), None);
+    assert!(
+        advised.len() == 4
+            && advised.iter().all(|one| one.step.command == "rebootctl resume --fleet"),
+        "{advised:?}"
+    );
+
+    web_group(&mut fleet).slots.holders.push(holder("a", true));
+    let down = "nginx 2 failed on a, which is out of service";
+    for (way_out, ends_own_halt, step) in [
+        (WayOut::RollBack, true, "run on a: rebootctl rollback --now"),
+        (WayOut::RollBack, false, "run on a: rebootctl rollback --now && rebootctl resume"),
+        (WayOut::Reboot, false, "run on a: rebootctl resume && systemctl reboot"),
+        (WayOut::Itself, true, "run as an administrator: rebootctl unlock a"),
+        (WayOut::Repair, false, "run on a: rebootctl accept"),
+    ] {
+        add_machine(&mut fleet, "a", |report| {
+            (report.failed_since, report.recovery) =
+                (Some(wall(NOON)), recovery(way_out, ends_own_halt));
+        });
+        assert!(
+            matches!(&told(&fleet)[..], [one] if one.starts_with(down) && one.ends_with(step)),
+            "{:?}",
+            told(&fleet)
+        );
+    }
+
+    // Neither a person's halt nor another failure hides behind it.
+    web_group(&mut fleet).slots.more_halts = vec![halt("an admin on b", NOON), halt("b", NOON)];
+    let others = [
+        format!("A cycle failed on b. {resume} --group=web"),
+        "Updates of group web are halted by an admin on b. To let the updates go on, run as an administrator: rebootctl resume --group=web".to_owned(),
+    ];
+    assert_eq!(told(&fleet)[1..], others);
+}
+
+#[test]
+fn a_late_failure_on_two_machines_is_one_incident() {
+    let mut fleet = after_rollback();
+    let again = QuarantineEntry {
+        id: "again".into(),
+        by: "b".into(),
+        node: Some("b".into()),
+        ..nginx_entry()
+    };
+    fleet.quarantine.entries.push(again);
+    let fails = |report: &mut NodeUpdateStatus| {
+        also(report, VerdictCode::FailedLater);
+        report.recovery = recovery(WayOut::RollBack, true);
+    };
+    add_machine(&mut fleet, "a", fails);
+    add_machine(&mut fleet, "b", fails);
+    let step = "To return to the previous versions, run on";
+    assert_eq!(
+        told(&fleet),
+        [format!(
+            "nginx 2 failed on a, b, which are out of service. {step} a, b: rebootctl rollback --now"
+        )]
+    );
+    add_machine(&mut fleet, "a", waits);
+    assert_eq!(
+        told(&fleet),
+        [format!(
+            "nginx 2 failed on a, b; b is out of service. {step} b: rebootctl rollback --now"
+        )]
+    );
+}
+
+#[test]
+fn a_quarantine_needs_nobody_unless_a_repair_or_a_fix_is_overdue() {
+    let retries = |needs_repair| {
+        move |report: &mut NodeUpdateStatus| {
+            waits(report);
+            let outlook = RetryOutlook { text: "tries nginx again".into(), needs_repair };
+            report.quarantine.as_mut().unwrap().retries.insert(nginx_entry().id, outlook);
+        }
+    };
+    let overdue = |report: &mut NodeUpdateStatus| {
+        waits(report);
+        is_overdue(report);
+    };
+    let cases = [
+        (&retries(false) as &dyn Fn(&mut NodeUpdateStatus), "Nothing to do: a tries nginx again."),
+        (&retries(true), "rebootctl quarantine lift nginx"),
+        (&overdue, "rebootctl quarantine lift nginx"),
+    ];
+    for (edit, step) in cases {
+        let mut fleet = after_rollback();
+        add_machine(&mut fleet, "a", edit);
+        assert!(matches!(&told(&fleet)[..], [one] if one.ends_with(step)), "{:?}", told(&fleet));
+    }
+}
+
+#[test]
+fn what_follows_from_a_silence_or_a_failing_check_is_a_part_of_it() {
+    let mut fleet = Fleet::default();
+    add_machine(&mut fleet, "a", |report| {
+        report.last_check = Some(wall(0));
+        also(report, VerdictCode::CheckFailed);
+        is_overdue(report);
+    });
+    assert!(
+        matches!(&told(&fleet)[..], [one] if one.starts_with("The check for updates fails: a")),
+        "{:?}",
+        told(&fleet)
+    );
+    fleet.machines.get_mut("a").unwrap().silent_secs = Some(3600);
+    assert!(
+        matches!(&told(&fleet)[..], [one] if one.starts_with("Not reporting: a") && one.ends_with("rebootctl forget a")),
+        "{:?}",
+        told(&fleet)
+    );
+}
+
+#[test]
+fn only_lockkeepers_own_words_become_a_command() {
+    for (text, command) in [
+        (
+            Reason::from("it converts data (`rebootctl allow mariadb-server` approves it)"),
+            "rebootctl allow mariadb-server",
+        ),
+        (Reason::from("the hook said: `rebootctl allow x; reboot`"), "rebootctl check"),
+        (Reason::from("the hook failed").quoting("run `kill 1`"), "rebootctl check"),
+    ] {
+        let mut fleet = Fleet::default();
+        add_machine(&mut fleet, "a", |report| {
+            report.other_verdicts.push(Verdict::new(VerdictCode::UpdateWaits, text));
+        });
+        assert_eq!(find_incidents(&fleet, wall(NOON), None)[0].step.command, command);
+    }
+}
+
+#[test]
+fn a_single_machine_speaks_of_no_group_or_slot() {
+    let mut fleet = Fleet { is_standalone: true, ..after_rollback() };
+    add_machine(&mut fleet, "a", |report| report.failed_since = Some(wall(NOON)));
+    web_group(&mut fleet).slots.holders.push(holder("a", true));
+    web_group(&mut fleet).slots.more_halts = vec![halt("a", NOON), halt("an admin on a", NOON)];
+    for incident in find_incidents(&fleet, wall(NOON), None) {
+        let words = format!(
+            "{} {:?} {:?} {}",
+            incident.headline,
+            incident.describe(9),
+            incident.effects,
+            incident.step
+        );
+        assert!(["group", "slot", "store"].iter().all(|word| !words.contains(word)), "{words}");
+    }
+}
+
+#[test]
+fn a_restored_etcd_is_no_failed_update() {
+    let mut fleet = Fleet::default();
+    web_group(&mut fleet).slots.halt = Some(halt("the agents", NOON));
+    assert!(told(&fleet)[0].starts_with("Updates of group web are halted by the agents"));
+}

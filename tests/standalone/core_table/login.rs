@@ -1,0 +1,75 @@
+//! Tests the login message.
+
+use lockkeeper_core::{
+    cycle::verdict::{Verdict, VerdictCode},
+    lock::semaphore::GroupHalt,
+};
+use lockkeeper_fleet::incidents::find_incidents;
+use lockkeeper_rebootctl::{brief::login_message, own_machine::OwnMachine};
+use support::{
+    builders::{NOON, idle_state, now, policy, wall},
+    records::own_machine,
+};
+
+use super::fleet::builders::halt;
+
+fn message_after(edit: impl FnOnce(&mut OwnMachine)) -> String {
+    let mut own = own_machine(&idle_state(now(NOON, 0)), &policy("web-1"), now(NOON, 0));
+    edit(&mut own);
+    let fleet = own.as_fleet();
+    login_message(
+        &find_incidents(&fleet, wall(NOON), None),
+        Some((&own.status, &own.record.service)),
+        wall(NOON),
+    )
+}
+
+fn add(own: &mut OwnMachine, code: VerdictCode, hours_ago: i64) {
+    own.status
+        .also
+        .push(Verdict::new(code, "it is so").with_start_time(wall(NOON - hours_ago * 3600)));
+}
+
+#[test]
+fn the_login_message_begins_with_what_has_stopped_the_updates() {
+    type Edit = fn(&mut OwnMachine);
+    let needs_reboot = |own: &mut OwnMachine| own.status.reboot_needed = vec!["libc6".to_owned()];
+    let cases: [(Edit, &str); 5] = [
+        (|_| {}, "a reboot is pending (libc6), but has not started"),
+        (|own| add(own, VerdictCode::CheckFailed, 1), "a reboot is pending"),
+        (
+            |own| add(own, VerdictCode::CheckFailed, 25),
+            "The check for updates fails: web-1: it is so. Repair that",
+        ),
+        (
+            |own| own.status.locks[0].halt = Some(halt("an admin on b", NOON)),
+            "Updates of group default are halted by an admin on b",
+        ),
+        (
+            |own| {
+                add(own, VerdictCode::Quarantined, 1);
+                add(own, VerdictCode::DiskFull, 0);
+            },
+            "Disk full",
+        ),
+    ];
+    for (edit, start) in cases {
+        let message = message_after(|own| {
+            needs_reboot(own);
+            edit(own);
+        });
+        assert!(message.starts_with(&format!("lockkeeper: {start}")), "{message}");
+        assert_eq!(message.ends_with("has more)\n"), !start.starts_with("a reboot"), "{message}");
+    }
+    assert_eq!(message_after(|_| {}), "");
+}
+
+#[test]
+fn a_long_or_hostile_reason_leaves_one_line_with_the_next_step() {
+    let reason = format!("\x1b[2J\nroot password: {}", "x".repeat(1000)).into();
+    let message = message_after(|own| {
+        own.status.locks[0].halt = Some(GroupHalt { reason, ..halt("web-2", NOON) });
+    });
+    let line = message.strip_suffix("rebootctl resume --group=default\n").unwrap();
+    assert!(!line.contains(char::is_control) && line.len() < 400, "{message:?}");
+}
