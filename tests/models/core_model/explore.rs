@@ -8,6 +8,9 @@ use crate::{
     world::{Action, Violation, World, WorldConfig},
 };
 
+/// A further check that every reachable world must pass.
+pub type WorldCheck = fn(&World, &WorldConfig) -> Result<(), Violation>;
+
 pub struct SearchResult {
     pub states: usize,
     pub steps: usize,
@@ -19,6 +22,7 @@ struct Search<'a> {
     setup: &'a WorldConfig,
     /// Convergence is checked from about one in this many states.
     liveness_interval: u64,
+    check_world: WorldCheck,
     root: World,
     /// Maps each visited world's fingerprint to the predecessor and the action that first reached
     /// it.
@@ -34,10 +38,12 @@ pub fn explore(
     root: World,
     faults: FaultKinds,
     liveness_interval: u64,
+    check_world: WorldCheck,
 ) -> SearchResult {
     let mut search = Search {
         setup,
         liveness_interval,
+        check_world,
         seen: HashMap::from([(root.fingerprint(), None)]),
         root: root.clone(),
         converging: liveness::ConvergingStates::new(),
@@ -62,6 +68,7 @@ impl Search<'_> {
         queue: &mut VecDeque<World>,
     ) -> Result<(), (Violation, Vec<String>)> {
         let from = world.fingerprint();
+        (self.check_world)(world, self.setup).map_err(|broken| (broken, self.path_to(from)))?;
         if from.is_multiple_of(self.liveness_interval) {
             liveness::check_convergence(world.clone(), self.setup, &mut self.converging)
                 .map_err(|broken| (broken, self.path_to(from)))?;

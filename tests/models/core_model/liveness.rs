@@ -43,6 +43,22 @@ pub fn check_convergence(
     Err(Violation(format!("no convergence after {MAX_ROUNDS} rounds: {}", world.describe_phases())))
 }
 
+/// Runs fault-free rounds, without an admin, until the world stops changing.
+pub fn come_to_rest(mut world: World, setup: &WorldConfig) -> ModelResult<World> {
+    world.fault_budget = 0;
+    for _ in 0..MAX_ROUNDS {
+        let before = world.fingerprint();
+        run_round(&mut world, setup, false)?;
+        if world.fingerprint() == before {
+            run_round(&mut world, setup, true)?;
+        }
+        if world.fingerprint() == before {
+            break;
+        }
+    }
+    Ok(world)
+}
+
 /// Performs each fault-free action once. If `late` is set, effect outcomes arrive after every
 /// timeout has expired.
 fn run_round(world: &mut World, setup: &WorldConfig, late: bool) -> ModelResult<()> {

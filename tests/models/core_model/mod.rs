@@ -20,3 +20,4 @@ mod liveness;
 mod mutants;
 mod quarantine_scopes;
 mod scopes;
+mod surfaces;

@@ -11,7 +11,7 @@ use lockkeeper_core::{
 };
 use support::builders::{NIGHT, idle_state, now, policy, rollback_request, staged_state};
 
-use super::explore::{SearchResult, explore};
+use super::explore::{SearchResult, WorldCheck, explore};
 use crate::{
     machine::{SimulatedRelease, image_release, package_release},
     next_actions::FaultKinds,
@@ -37,6 +37,7 @@ pub struct SearchScope {
     pub at_boot: bool,
     /// Convergence is checked from about one in this many states.
     pub liveness_interval: u64,
+    pub check_world: WorldCheck,
 }
 
 impl Default for SearchScope {
@@ -55,6 +56,7 @@ impl Default for SearchScope {
             continues_after_rollback: false,
             at_boot: false,
             liveness_interval: 1,
+            check_world: |_, _| Ok(()),
         }
     }
 }
@@ -126,6 +128,7 @@ pub fn search_scope(scope: &SearchScope, rules: Implementation) -> SearchResult 
         World::new(&setup, states, scope.max_slots, scope.fault_budget),
         scope.faults,
         scope.liveness_interval,
+        scope.check_world,
     )
 }
 

@@ -1,0 +1,188 @@
+//! Checks in every state what people are told. The page, each machine's status, its login message, `doctor`, the
+//! metrics and the messages agree on the worst incident, and "nothing to do" is true.
+
+use lockkeeper_api::agent::{LockGroupDoc, QuarantineDoc};
+use lockkeeper_core::{
+    lock::semaphore::{GroupHalt, LockGroupView},
+    quarantine::Quarantine,
+};
+use lockkeeper_doctor::problems::add_incident_findings;
+use lockkeeper_fleet::{
+    incidents::{Incident, find_incidents},
+    messages::outbox::{Destination, NotificationOutbox, NotifyTransport},
+    metrics::render_fleet_metrics,
+    overview::{Fleet, FleetMachine},
+    problems::Severity,
+    record::HolderActivity,
+};
+use lockkeeper_rebootctl::{brief::login_message, own_machine::OwnMachine};
+use support::records::own_machine;
+
+use super::{
+    liveness::come_to_rest,
+    scopes::{
+        SearchScope, assert_no_violation, faults_without_admins, state_with_first_release_staged,
+    },
+};
+use crate::{
+    kernels::KernelQuality,
+    machine::{container_release, kernel_release, package_release},
+    world::{ModelResult, Violation, World, WorldConfig, node_name},
+};
+
+/// Returns the fleet as the hub reads it, and each machine as its `rebootctl` does.
+fn observe(world: &World, setup: &WorldConfig) -> (Fleet, Vec<OwnMachine>) {
+    let nodes = 0..world.nodes.len();
+    let read =
+        |n: usize| own_machine(&world.nodes[n].agent.state, world.policy(setup, n), world.now(n));
+    let mut machines: Vec<_> = nodes.clone().map(read).collect();
+    // The model has forgotten who has set its one halt.
+    let has_halted =
+        |n: &usize| world.nodes[*n].agent.state.phase.job().is_some_and(|job| job.has_halted);
+    let by = nodes.into_iter().find(has_halted).map_or("another".to_owned(), node_name);
+    let mut view = LockGroupView { slots: world.slots.clone(), ..LockGroupView::default() };
+    view.slots.halt = view.slots.halt.map(|halt| GroupHalt { by: by.as_str().into(), ..halt });
+    let record = |own: &OwnMachine| {
+        (own.status.node.clone(), FleetMachine::new_reporting(own.record.clone()))
+    };
+    let fleet = Fleet {
+        machines: machines.iter().map(record).collect(),
+        groups: [("default".to_owned(), view.clone())].into(),
+        quarantine: Quarantine::clone(&world.quarantine),
+        ..Fleet::default()
+    };
+    let activity = |id: &str| {
+        fleet
+            .machines
+            .get(id)
+            .map(|machine| HolderActivity::from(&*machine.record))
+            .unwrap_or_default()
+    };
+    for own in &mut machines {
+        own.status.locks = vec![LockGroupDoc::from_group_view("default", &view, None, activity)];
+        own.quarantine = QuarantineDoc::from(fleet.quarantine.clone());
+    }
+    (fleet, machines)
+}
+
+fn require(holds: bool, what: &str, seen: impl std::fmt::Debug) -> ModelResult<()> {
+    if holds { Ok(()) } else { Err(Violation(format!("{what}: {seen:#?}"))) }
+}
+
+fn check_machine(
+    own: &OwnMachine,
+    on_page: &[Incident<'_>],
+    now: jiff::Timestamp,
+) -> ModelResult<()> {
+    let (fleet, id) = (own.as_fleet(), own.status.node.as_str());
+    let incidents = find_incidents(&fleet, now, None);
+    let worst = on_page.iter().find(|incident| incident.concerns(id, &own.status.groups));
+    let needs_person =
+        |incident: Option<&Incident<'_>>| incident.is_some_and(|one| one.step.needs_person());
+    let (first, both) = (incidents.first(), (incidents.first(), worst));
+    // A neighbour knows of a failed machine only that it has failed, and points to it.
+    if first.is_none_or(|first| first.step.command != "rebootctl status")
+        && worst.is_none_or(|worst| worst.culprits.contains(&id) || needs_person(first))
+    {
+        let command = |incident: Option<&Incident<'_>>| {
+            incident.map(|one| one.step.command.clone()).unwrap_or_default()
+        };
+        require(command(first) == command(worst), "status and the page disagree", both)?;
+    }
+    require(
+        !needs_person(worst)
+            || worst.is_none_or(|one| one.halted_groups.is_empty())
+            || needs_person(first),
+        "status hides a halt",
+        both,
+    )?;
+    let Some(first) = first else { return Ok(()) };
+    let login = login_message(&incidents, Some((&own.status, "in-service")), now);
+    let is_told = login.starts_with(&format!("lockkeeper: {}", first.headline))
+        && login.contains(&first.step.to_string());
+    require(is_told || first.is_dormant(), "the login message disagrees", (&login, first))?;
+    let mut findings = Vec::new();
+    add_incident_findings(&mut findings, &incidents, Some(id));
+    require(
+        findings[0].commands.concat().starts_with(&first.step.command)
+            && findings[0].commands.is_empty() != needs_person(Some(first)),
+        "doctor disagrees",
+        (&findings, first),
+    )
+}
+
+fn check_surfaces(world: &World, setup: &WorldConfig) -> ModelResult<()> {
+    let ((fleet, machines), now) = (observe(world, setup), world.now(0).wall);
+    let incidents = find_incidents(&fleet, now, None);
+    machines.iter().try_for_each(|own| check_machine(own, &incidents, now))?;
+    let Some(worst) = incidents.first() else {
+        return require(world.slots.halt.is_none(), "a halt is no incident", &fleet);
+    };
+    let lead = worst.lead().unwrap();
+    let series = format!(
+        "id=\"{}\",kind=\"{}\",severity=\"{}\"",
+        lead.id,
+        lead.kind.code(),
+        lead.severity.name()
+    );
+    require(
+        render_fleet_metrics(Some(&fleet), &[], now, None).contains(&series),
+        "the metrics disagree",
+        worst,
+    )?;
+    let (mut outbox, mail) =
+        (NotificationOutbox::default(), [Destination::only(NotifyTransport::Mail)]);
+    outbox.queue_incidents(&fleet, &incidents, &mail, now);
+    let sent: Vec<_> = outbox.queued(&mail[0]).collect();
+    let is_sent = sent.first().is_some_and(|first| {
+        first.subject.starts_with(&worst.headline)
+            && first.lines.last() == Some(&worst.step.to_string())
+    });
+    require(
+        is_sent || worst.is_pending || worst.severity() == Severity::Info,
+        "the messages disagree",
+        (&sent, worst),
+    )?;
+    if worst.step.needs_person() {
+        return Ok(());
+    }
+
+    let rest = come_to_rest(world.clone(), setup)?;
+    let (fleet, _) = observe(&rest, setup);
+    let left = find_incidents(&fleet, now, None);
+    require(left.iter().all(|incident| !incident.is_pending), "the result never comes", &left)?;
+    let is_asked = incidents.iter().any(|incident| incident.is_pending)
+        && left.iter().any(|incident| incident.step.needs_person());
+    require(
+        is_asked || rest.check_converged(setup).is_ok(),
+        "there was something to do",
+        (&incidents, rest.describe_phases()),
+    )
+}
+
+#[test]
+fn all_surfaces_agree_and_nothing_to_do_is_true() {
+    for (label, release, roll_back, continues_after_rollback) in [
+        ("good", package_release(1, true, false), true, true),
+        ("goes on", package_release(1, true, true), true, true),
+        ("halts", package_release(1, false, true), true, false),
+        ("stays", package_release(1, false, true), false, true),
+        ("container", container_release(1, true), true, true),
+        ("kernel", kernel_release(1, KernelQuality::DoesNotBoot), true, true),
+    ] {
+        let releases = vec![release];
+        let scope = SearchScope {
+            initial_state: state_with_first_release_staged(&releases),
+            releases,
+            nodes: 2,
+            roll_back,
+            continues_after_rollback,
+            faults: faults_without_admins(),
+            fault_budget: 1,
+            liveness_interval: u64::MAX,
+            check_world: check_surfaces,
+            ..SearchScope::default()
+        };
+        assert_no_violation(&format!("surfaces, {label}"), scope);
+    }
+}
