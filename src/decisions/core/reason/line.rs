@@ -4,7 +4,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Part, Reason};
-use crate::text::sanitize_and_truncate_line;
+use crate::text::{mask_secrets, sanitize_and_truncate_line};
 
 const QUOTE_START: &str = ": “";
 const QUOTE_END: &str = "”";
@@ -13,13 +13,13 @@ const LOG_START: &str = "; log: ";
 const LOG_ENDS: [&str; 4] = [";", ", ", " (", ")"];
 
 impl Reason {
-    /// Appends a program's `output`, whose lines are joined by semicolons, if there is any.
+    /// Appends a program's `output`, whose lines are joined by semicolons, if there is any. Its secrets are masked.
     #[must_use]
     pub fn quoting(self, output: &str) -> Self {
         if output.is_empty() {
             return self;
         }
-        let output = output.replace(['“', '”'], "\"");
+        let output = mask_secrets(output).replace(['“', '”'], "\"");
         self.with_part(&format!("{QUOTE_START}{output}{QUOTE_END}"), output_part(&output))
     }
 
@@ -114,6 +114,7 @@ mod tests {
             assert_eq!(reason.output(), ["bad \"port\"", "exiting"]);
             assert_eq!(reason.log().as_deref(), Some("/log"));
         }
+        assert_eq!(Reason::default().quoting("token=abc").output(), ["token=***"]);
         let old = "web is down: bad port";
         assert_eq!(Reason::from_stored_line(old).summary(), old);
     }

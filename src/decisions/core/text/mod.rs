@@ -1,6 +1,7 @@
 //! Formatting of times, durations and untrusted text, shared by all of lockkeeper's programs.
 
 mod durations;
+mod secrets;
 mod times;
 mod untrusted;
 
@@ -8,6 +9,7 @@ pub use self::{
     durations::{
         DURATION_UNITS, DurationPrecision, format_duration, format_elapsed, format_time_ago,
     },
+    secrets::mask_secrets,
     times::{TimeStyle, format_local_time, format_utc, localize_timestamps},
     untrusted::{
         ControlCharReplacement, abbreviated_list, is_terminal_control, replace_control_chars,
