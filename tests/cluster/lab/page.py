@@ -70,14 +70,14 @@ def is_accessible(browser: Browser) -> None:
 
 
 def log_in(browser: Browser, printed: str) -> str:
-    """Logs in with what `lockkeeper-hub grant` has `printed`, and returns the page's address."""
+    """Logs in with what `lockkeeper-hub grant` has `printed`, and returns the page's address for that login."""
     url, name, password = (re.search(rf"^{key}: (\S+)$", printed, re.MULTILINE)[1] for key in ("Page", "Name", "Password"))
     browser.call("Security.setIgnoreCertificateErrors", ignore=True)
     browser.open(url)
     browser.fill(name=name, password=password)
     browser.press("Log in")
     assert browser.texts("#login span")[0].startswith(name), browser.texts("body")
-    return url.removesuffix("login")
+    return browser.value("location.href")
 
 
 def kept_to_itself(browser: Browser, address: str) -> None:

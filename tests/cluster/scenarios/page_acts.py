@@ -41,7 +41,7 @@ def scenario(lab: Lab) -> None:
         browser.call("Emulation.setScriptExecutionDisabled", value=True)
         url = page.log_in(browser, bob)
         a_viewer_changes_nothing(browser, url, node)
-        page.log_in(browser, alice)
+        url = page.log_in(browser, alice)
         forged_requests_change_nothing(browser, url, node)
         halts_by_keyboard_and_resumes(browser, url, node)
         quarantines_and_lifts(browser, url, node)
@@ -278,14 +278,18 @@ def logins_end(browser: Browser, url: str, node: Node, granted: str) -> None:
     browser.open(url)
     [cookie] = [one for one in browser.call("Network.getCookies")["cookies"] if one["name"] == "lockkeeper-session"]
     assert cookie["httpOnly"] and cookie["secure"], cookie
+    others = browser.call("Network.getCookies", urls=[f"https://{node.address}:8443/", f"https://{node.address}:8443/s-0/"])["cookies"]
+    assert "lockkeeper-session" not in [one["name"] for one in others], "another application on the host gets the session"
+    browser.open(re.sub(r"s-\w+/$", "history", url))
+    until("a bookmark leads to the login", lambda: browser.value("location.href") == f"{url}history" and browser.texts("#login span"), 10)
     browser.press("Log out")
     page.is_accessible(browser)
-    browser.call("Network.setCookie", name=cookie["name"], value=cookie["value"], url=url)
+    browser.call("Network.setCookie", name=cookie["name"], value=cookie["value"], url=url, path=cookie["path"])
     browser.open(url)
     browser.fill(name="alice", password="wrong")
     browser.press("Log in")
     assert browser.texts("[role=alert]") == ["The password is wrong."]
-    page.log_in(browser, granted)
+    url = page.log_in(browser, granted)
     hubs.run(node, "revoke", "alice")
     browser.open(url)
     assert browser.texts("h1") == ["Log in"]

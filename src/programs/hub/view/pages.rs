@@ -264,6 +264,8 @@ impl ActionPage<'_> {
 #[derive(Template)]
 #[template(path = "login.html")]
 pub(super) struct LoginPage<'a> {
+    /// The relative address to which the form is sent.
+    pub action: &'a str,
     pub frame: &'a Frame,
     pub problem: &'a str,
 }

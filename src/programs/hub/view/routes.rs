@@ -21,7 +21,9 @@ use super::{
     pages::{ActionPage, ErrorPage, HistoryPage, LoginPage, MachinePage, ReportPage, UpdatesPage},
     query::PageQuery,
     responses::{PageError, PageResponse, TEXT_CONTENT_TYPE, html, redirect, respond, with_header},
-    sessions::{Login, SESSION_COOKIE, cookie, session_cookie},
+    sessions::{
+        FORM_COOKIE, Login, SESSION_COOKIE, cookie, new_scope, session_cookies, without_scope,
+    },
     viewer::CachedFleetReader,
 };
 use crate::{
@@ -30,7 +32,8 @@ use crate::{
 };
 
 /// The URL path, content type and content of each static file.
-const STATIC_FILES: [(&str, &str, &str); 3] = [
+const STATIC_FILES: [(&str, &str, &str); 4] = [
+    ("/session.js", "text/javascript; charset=utf-8", include_str!("../templates/session.js")),
     ("/style.css", "text/css; charset=utf-8", include_str!("../templates/style.css")),
     ("/refresh.js", "text/javascript; charset=utf-8", include_str!("../templates/refresh.js")),
     ("/icon.svg", "image/svg+xml", include_str!("../templates/icon.svg")),
@@ -64,9 +67,10 @@ pub(crate) async fn serve_page_or_metrics(
     let hub_zone = config::system_time_zone(Path::new("/")).zone;
     let zone = cookie(&head.headers, ZONE_COOKIE).and_then(|name| TimeZone::get(name).ok());
     let now = clock::wall_clock_now();
-    let shows_notice = head.uri.path() == "/";
+    let path = without_scope(head.uri.path());
+    let shows_notice = path == "/";
     let frame = Frame {
-        path: head.uri.path().to_owned(),
+        path: path.to_owned(),
         now,
         zone: zone.unwrap_or_else(|| hub_zone.clone()),
         hub_zone,
@@ -80,7 +84,7 @@ pub(crate) async fn serve_page_or_metrics(
     Box::pin(visit.answer(body, read_timeout)).await.unwrap_or_else(
         |PageError { status, title, text }| {
             if status == StatusCode::FORBIDDEN {
-                log_refusal(connection.peer, None, head.uri.path(), &text);
+                log_refusal(connection.peer, None, path, &text);
             }
             html(status, &ErrorPage { frame: &visit.frame, status, title, text: &text })
         },
@@ -93,7 +97,7 @@ impl Visit<'_> {
         body: Incoming,
         read_timeout: Duration,
     ) -> Result<PageResponse, PageError> {
-        let (path, frame) = (self.head.uri.path(), &self.frame);
+        let (path, frame) = (&*self.frame.path, &self.frame);
         let is_read = [Method::GET, Method::HEAD].contains(&self.head.method);
         let is_form = self.head.method == Method::POST && FORM_PATHS.contains(&path);
         if let Some((_, kind, content)) =
@@ -108,7 +112,7 @@ impl Visit<'_> {
             ));
         }
         if is_read && path == "/login" {
-            return Ok(html(StatusCode::OK, &LoginPage { frame, problem: "" }));
+            return self.login_form(StatusCode::OK, "");
         }
         if is_form && path == "/login" {
             return self.log_in(&self.read_form(body, read_timeout).await?);
@@ -118,7 +122,7 @@ impl Visit<'_> {
             if authorization.is_some() {
                 log_refusal(self.connection.peer, None, path, "the page's password is wrong");
             }
-            return Ok(self.ask_to_log_in(""));
+            return self.ask_to_log_in("");
         }
         let _busy = self.connection.keep_open();
         let query = self.head.uri.query().unwrap_or_default();
@@ -144,10 +148,18 @@ impl Visit<'_> {
 
     /// Programs, and browsers that have a password in the address, need the challenge of HTTP Basic. It
     /// would open a dialog above the form, so a browser that has used the form before does not get it.
-    fn ask_to_log_in(&self, problem: &str) -> PageResponse {
-        let scheme = if self.session.is_some() || !problem.is_empty() { "Bearer" } else { "Basic" };
-        let form = html(StatusCode::UNAUTHORIZED, &LoginPage { frame: &self.frame, problem });
-        with_header(form, WWW_AUTHENTICATE, &format!("{scheme} realm=\"lockkeeper\""))
+    fn ask_to_log_in(&self, problem: &str) -> Result<PageResponse, PageError> {
+        let is_known = self.session.or(cookie(&self.head.headers, FORM_COOKIE)).is_some();
+        let scheme = if is_known || !problem.is_empty() { "Bearer" } else { "Basic" };
+        let form = self.login_form(StatusCode::UNAUTHORIZED, problem)?;
+        Ok(with_header(form, WWW_AUTHENTICATE, &format!("{scheme} realm=\"lockkeeper\"")))
+    }
+
+    /// Each form leads to a new directory, because another application may have chosen the present one.
+    fn login_form(&self, status: StatusCode, problem: &str) -> Result<PageResponse, PageError> {
+        let up = if self.frame.path == self.head.uri.path() { "" } else { "../" };
+        let action = &format!("{up}{}/login", new_scope().map_err(cannot_log_in)?);
+        Ok(html(status, &LoginPage { frame: &self.frame, problem, action }))
     }
 
     async fn read_form(&self, body: Incoming, read_timeout: Duration) -> Result<Fields, PageError> {
@@ -166,15 +178,16 @@ impl Visit<'_> {
         let (sessions, password) = (&self.viewer.sessions, form.get("password"));
         let Some(caller) = self.secrets.page_user(password.as_bytes()) else {
             log_refusal(self.connection.peer, None, "/login", "the page's password is wrong");
-            return Ok(self.ask_to_log_in("The password is wrong."));
+            return self.ask_to_log_in("The password is wrong.");
         };
         sessions.end(self.session.unwrap_or_default());
-        let id = sessions.begin(caller, form.get("name"), self.frame.now).map_err(|error| {
-            PageError::new(StatusCode::INTERNAL_SERVER_ERROR, "Cannot log in", error.to_string())
-        })?;
+        let id = sessions.begin(caller, form.get("name"), self.frame.now).map_err(cannot_log_in)?;
         let is_secure = self.secrets.tls.is_some()
             || self.head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-        Ok(with_header(redirect("./"), SET_COOKIE, &session_cookie(&id, is_secure)))
+        let cookies = session_cookies(&id, is_secure);
+        Ok(cookies
+            .iter()
+            .fold(redirect("./"), |response, one| with_header(response, SET_COOKIE, one)))
     }
 
     fn administrator(&self) -> Result<&Login, PageError> {
@@ -191,7 +204,7 @@ impl Visit<'_> {
                 "The form does not belong to your login. Nothing was changed.",
             ));
         }
-        if self.head.uri.path() == "/logout" {
+        if self.frame.path == "/logout" {
             self.viewer.sessions.end(session);
             return Ok(redirect("login"));
         }
@@ -301,4 +314,8 @@ impl Visit<'_> {
 
 fn not_possible(why: String) -> PageError {
     PageError::new(StatusCode::CONFLICT, "Not possible", why)
+}
+
+fn cannot_log_in(error: impl std::fmt::Display) -> PageError {
+    PageError::new(StatusCode::INTERNAL_SERVER_ERROR, "Cannot log in", error.to_string())
 }

@@ -24,6 +24,9 @@ use crate::{
 };
 
 pub(super) const SESSION_COOKIE: &str = "lockkeeper-session";
+/// Marks a browser that should get the login form. It has no secret, so it covers the whole host.
+pub(super) const FORM_COOKIE: &str = "lockkeeper-form";
+const SCOPE_PREFIX: &str = "s-";
 const SESSIONS_SCHEMA: u32 = 1;
 const SESSION_LIFETIME: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// One more login ends the oldest session of the same password.
@@ -169,9 +172,25 @@ pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> 
     pairs.find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-/// Returns the `Set-Cookie` header. Without `Path`, the cookie covers the page wherever a proxy serves
-/// it. It outlives its session, and then marks a browser that should get the login form.
-pub(super) fn session_cookie(id: &str, is_secure: bool) -> String {
-    let secure = if is_secure { "; Secure" } else { "" };
-    format!("{SESSION_COOKIE}={id}; Max-Age={}; HttpOnly; SameSite=Lax{secure}", 365 * 24 * 3600)
+/// Returns a new directory for a login. Cookies ignore ports, so only a path that no other application on the
+/// host knows keeps the cookie from it.
+pub(super) fn new_scope() -> Result<String, NodeError> {
+    Ok(format!("{SCOPE_PREFIX}{}", random_hex_nonce()?))
+}
+
+/// Returns `path` without the directory of a login.
+pub(super) fn without_scope(path: &str) -> &str {
+    let rest = path.strip_prefix('/').and_then(|rest| rest.strip_prefix(SCOPE_PREFIX));
+    let rest = rest.map(|rest| rest.trim_start_matches(|letter: char| letter.is_ascii_hexdigit()));
+    rest.filter(|rest| rest.starts_with('/')).unwrap_or(path)
+}
+
+/// Returns the `Set-Cookie` headers. Without `Path`, the session's cookie covers the directory to which the form
+/// was sent, wherever a proxy serves the page.
+pub(super) fn session_cookies(id: &str, is_secure: bool) -> [String; 2] {
+    let (secure, secs) = (if is_secure { "; Secure" } else { "" }, SESSION_LIFETIME.as_secs());
+    [
+        format!("{SESSION_COOKIE}={id}; Max-Age={secs}; HttpOnly; SameSite=Lax{secure}"),
+        format!("{FORM_COOKIE}=1; Max-Age={}; Path=/; SameSite=Lax", 365 * 24 * 3600),
+    ]
 }
