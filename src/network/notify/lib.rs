@@ -2,6 +2,7 @@
 //! run the same sender, in a background task that no update waits for.
 
 mod delivery;
+mod fallback;
 mod outbox_lease;
 mod poller;
 mod sender;

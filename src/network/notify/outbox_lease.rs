@@ -31,19 +31,17 @@ impl<'a> OutboxLease<'a> {
         file: &'a Path,
         name: &str,
     ) -> Result<Self, LockStoreError> {
-        let (storage, outbox) = match store {
-            SlotStore::Etcd(etcd) => (
-                OutboxStorage::Etcd(
-                    etcd,
-                    Box::pin(etcd.campaign_for_notification_sender(name)).await?,
-                ),
-                etcd.read_notification_outbox().await?,
-            ),
-            SlotStore::Local(_) | SlotStore::FleetLock(_) => {
-                (OutboxStorage::File(file), read_outbox(file))
-            }
-        };
+        let SlotStore::Etcd(etcd) = store else { return Ok(Self::of_file(file)) };
+        let storage =
+            OutboxStorage::Etcd(etcd, Box::pin(etcd.campaign_for_notification_sender(name)).await?);
+        let outbox = etcd.read_notification_outbox().await?;
         Ok(Self { saved: outbox.clone(), outbox, storage })
+    }
+
+    /// Loads an outbox that only this process uses.
+    pub(super) fn of_file(file: &'a Path) -> Self {
+        let outbox = read_outbox(file);
+        Self { saved: outbox.clone(), outbox, storage: OutboxStorage::File(file) }
     }
 
     /// Extends the lease, and returns whether this process remains the only sender during the next

@@ -22,7 +22,10 @@ use lockkeeper_lock::{DocumentDir, LockStoreError, SlotStore};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use super::{delivery::DeliveryClient, outbox_lease::OutboxLease, poller::FleetPoller};
+use super::{
+    delivery::DeliveryClient, fallback::raise_alarms, outbox_lease::OutboxLease,
+    poller::FleetPoller,
+};
 
 /// Interval between two polls of the locks.
 const LOCK_STORE_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -68,7 +71,8 @@ impl NotificationSender {
     /// stores that do not list the other machines.
     pub async fn run(self, own_fleet: impl Fn() -> Fleet) -> Infallible {
         if self.delivery.notify.destinations().is_empty() {
-            return std::future::pending().await;
+            let file = self.outbox_file.with_extension("alarms.json");
+            return Box::pin(raise_alarms(&self.store, self.delivery, &file, own_fleet)).await;
         }
         if matches!(self.store, SlotStore::FleetLock(_)) {
             // Wait for the hub's response to the first node record, which says whether the hub

@@ -10,13 +10,14 @@ use lockkeeper_core::{
 };
 use lockkeeper_fleet::missing::{
     MachineSilence, MissingMachineAction, MissingMachinePolicy, decide_missing_machine_action,
+    is_about_to_be_forgotten,
 };
 use lockkeeper_lock::{LockStoreError, NodeRecord, SlotStore};
 use tokio::{
     sync::{OnceCell, watch},
     time::timeout,
 };
-use tracing::{debug, info, warn};
+use tracing::{debug, error, info, warn};
 use zbus::Connection;
 
 use super::snapshot::AgentSnapshot;
@@ -71,7 +72,15 @@ impl MissingMachineScan<'_> {
             let holders: Vec<&LockSlotHolder> = held.iter().map(|(_, holder)| *holder).collect();
             let groups: Vec<String> = held.iter().map(|(group, _)| (*group).clone()).collect();
             match decide_missing_machine_action(&self.rules, silence.secs, &holders) {
-                MissingMachineAction::Keep => {}
+                MissingMachineAction::Keep => {
+                    let limit = self.rules.forget_after.unwrap_or_default().as_secs();
+                    if is_about_to_be_forgotten(silence.secs, limit) {
+                        error!(
+                            "{node} has not reported for {} s, and is forgotten after {limit} s",
+                            silence.secs
+                        );
+                    }
+                }
                 MissingMachineAction::Forget => {
                     if self.store.forget_missing_node(node, silence).await? {
                         info!(

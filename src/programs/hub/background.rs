@@ -44,16 +44,16 @@ pub async fn send_test_notifications(
 
 /// Spawns the background tasks. A hub with neither a web page nor notifications needs none.
 pub fn spawn_background_tasks(hub: &HubSettings, store: &SlotStore) {
-    let mut sender = hub.notification_outbox_path().map(|outbox_file| NotificationSender {
+    if hub.notification_outbox_path().is_none() && hub.view.is_none() {
+        return;
+    }
+    let mut sender = Some(NotificationSender {
         store: store.clone(),
         delivery: notification_delivery_client(hub),
-        outbox_file,
+        outbox_file: hub.embedded_path.with_extension("outbox.json"),
         name: Author::Hub.into(),
         own_documents: None,
     });
-    if sender.is_none() && hub.view.is_none() {
-        return;
-    }
     let (store, expected) = (store.clone(), hub.expected);
     let mut watch = OverdueWatch::resume(hub.embedded_path.with_extension("holders.json"));
     tokio::spawn(async move {

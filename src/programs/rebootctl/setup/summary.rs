@@ -47,7 +47,11 @@ pub(super) fn describe_messages(config: &LoadedConfig) -> String {
     let notify = &config.settings.notify;
     let mut receivers = notify.mail_to.clone();
     receivers.extend(notify.all_webhooks().next().map(|_| "webhook".to_owned()));
-    if receivers.is_empty() { "none".to_owned() } else { receivers.join(", ") }
+    if receivers.is_empty() {
+        "alarms in the journal, and to root if mail works".to_owned()
+    } else {
+        receivers.join(", ")
+    }
 }
 
 pub(super) fn describe_settings(config: &LoadedConfig) -> String {
