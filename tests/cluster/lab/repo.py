@@ -75,7 +75,7 @@ class Repo:
         self._gpg = directory / "gpg"
         self._lock = threading.Lock()
         self._signer = "archive"
-        self.release = {"Origin": "Lab", "Label": "Lab", "Suite": "lab", "Codename": "lab"}  # what it says of itself
+        self.release = {"Origin": "Lab", "Label": "Lab", "Suite": "lab", "Codename": "lab-security"}  # what it says of itself
         self.index_requests: list[str] = []  # addresses that fetched the index, in order
         (self._tree / "pool").mkdir(parents=True)
         self._gpg.mkdir(mode=0o700)

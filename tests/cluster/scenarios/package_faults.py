@@ -166,8 +166,8 @@ def not_an_origin(case: Case) -> None:
     case.check()
     for command in ("config check", "doctor"):
         said = case.node.rebootctl(*command.split(), check=False).stdout
-        assert f"{KERNEL} comes from" in " ".join(said.split()) and '"o=Lab,n=lab"]' in said, said
-    case.configure(origins='["o=Lab,n=lab"]')
+        assert f"{KERNEL} comes from" in " ".join(said.split()) and '"o=Lab,n=lab-security"]' in said, said
+    case.configure(origins='["o=Lab,n=lab-security"]')
     case.updated()
     case.configure()
 

@@ -71,7 +71,9 @@ impl DebianHost {
     /// Runs a check, and returns the planned changes and the texts of its warnings.
     async fn changes_and_warnings(&self) -> (Vec<String>, Vec<String>) {
         let report = self.check().await.unwrap();
-        let notes = report.notes.iter().map(|note| note.text.to_string()).collect();
+        // This machine has no security archive.
+        let notes = report.notes.iter().filter(|note| note.code != "no-security-source");
+        let notes = notes.map(|note| note.text.to_string()).collect();
         (report.plan.as_ref().map(version_changes).unwrap_or_default(), notes)
     }
 
