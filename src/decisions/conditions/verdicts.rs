@@ -119,6 +119,10 @@ verdict_codes! {
     /// cannot be trusted. Updates from the other sources are installed. The text names the file and
     /// apt's reason.
     SourceSilent = "source-silent", Gap, "a package source is broken", not(&[UpToDate, Counted]);
+    /// This machine has [no source of security fixes](packages.md#a-source-of-security-fixes), so it is
+    /// not known to be patched. The text names what is missing.
+    NoSecuritySource = "no-security-source", Risk, "no source of security fixes",
+        not(&[UpToDate, Counted]);
     /// No machine of the group in `canary.follow` reports, so no new version will be verified. The
     /// canaries are gone, or the name is wrong.
     CanarySilent = "canary-silent", Warning, "no canary reports";

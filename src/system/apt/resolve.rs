@@ -1,5 +1,8 @@
 //! Turns apt's proposed upgrade into a plan: an exact set of package versions with digests.
 
+use std::fs;
+
+use jiff::tz::TimeZone;
 use lockkeeper_config::settings::{PhasedUpdatePolicy, UnusedPolicy};
 use lockkeeper_core::{
     change::Change,
@@ -7,7 +10,7 @@ use lockkeeper_core::{
     error::format_error_chain,
     packages::plan::{PackageChange, Plan},
 };
-use lockkeeper_host::layout::SystemPathLayout;
+use lockkeeper_host::{clock, layout::SystemPathLayout};
 use lockkeeper_packages::{ResolvedUpdates, SelectionCriteria};
 use lockkeeper_selection::{PackageSelectionRules, age::YoungVersion};
 
@@ -57,18 +60,25 @@ pub async fn resolve_plan(
     Ok(ResolvedUpdates { plan: Some(rest), kept_back: [whole.kept_back, later].concat(), ..whole })
 }
 
-async fn warn_if_no_archive_is_allowed(
+/// Warns if the machine's archives can bring it no fixes, or, while it `is_idle`, no updates at all.
+async fn warn_of_missing_archives(
     layout: &SystemPathLayout,
     rules: &PackageSelectionRules,
+    is_idle: bool,
 ) -> Result<Option<Verdict>, AptError> {
-    if !rules.needs_origins() {
-        return Ok(None);
-    }
     let archives = releases::query_configured_archives(layout).await?;
-    let is_unmatched =
-        !archives.is_empty() && !archives.values().any(|own| rules.allows_archive(&own.release));
-    let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
-    Ok(is_unmatched.then(|| Verdict::new(VerdictCode::UpdateWaits, text)))
+    let archives: Vec<_> = archives.into_values().map(|own| own.release).collect();
+    if is_idle && !archives.is_empty() && !archives.iter().any(|own| rules.allows_archive(own)) {
+        let text = "packages.origins matches none of this machine's archives, so no update can be installed: compare it with `apt-cache policy`";
+        return Ok(Some(Verdict::new(VerdictCode::UpdateWaits, text)));
+    }
+    let table = layout.path_under_root("usr/share/distro-info").join(rules.support_table_name());
+    let (support, today) = (
+        fs::read_to_string(table).unwrap_or_default(),
+        TimeZone::UTC.to_datetime(clock::wall_clock_now()).date(),
+    );
+    let missing = rules.missing_security_source(&archives, &support, today);
+    Ok(missing.map(|text| Verdict::new(VerdictCode::NoSecuritySource, text)))
 }
 
 async fn resolve_under_rules(
@@ -119,8 +129,11 @@ async fn resolve_under_rules(
     });
     let too_young = too_young.collect();
     let kept_back = reasons::explain_kept_back(&search).await?;
-    let is_idle = plan.is_none() && request.release.is_none();
-    let warning = if is_idle { warn_if_no_archive_is_allowed(layout, rules).await? } else { None };
+    // A channel's publisher chooses the versions.
+    let warning = match request.release {
+        None => warn_of_missing_archives(layout, rules, plan.is_none()).await?,
+        Some(_) => None,
+    };
     let found = ResolvedUpdates { plan, kept_back, too_young, named: None, warning };
     if only.is_empty() {
         return Ok(found);
