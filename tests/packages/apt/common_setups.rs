@@ -386,3 +386,40 @@ async fn every_update_of_apt_get_upgrade_is_planned_or_explained_in_each_setup()
         host.system.apt_mark(&["unhold", "base", "own"]);
     }
 }
+
+#[tokio::test]
+async fn a_machine_needs_the_security_archive_of_a_supported_release() {
+    let host = DebianHost::new();
+    let missing = async || {
+        let notes = host.check().await.unwrap().notes;
+        notes
+            .iter()
+            .filter(|note| note.code == "no-security-source")
+            .map(|note| note.text.to_string())
+            .collect::<String>()
+    };
+    assert!(missing().await.ends_with("bookworm-security: add it to apt's sources"));
+    let archive = |codename| {
+        Archive::with_release_fields(
+            &release_fields("Debian", codename),
+            &[Package::new("fix", "1.0")],
+        )
+    };
+    let (of_other_release, own) = (archive("bullseye-security"), archive("bookworm-security"));
+    host.system.add_source("old", &of_other_release);
+    assert!(missing().await.contains("bookworm-security"));
+    host.system.add_source("security", &own);
+    assert_eq!(missing().await, "");
+    for (end, expected) in [
+        ("2999-01-01", ""),
+        (
+            "2020-01-01",
+            "bookworm has had no security fixes since 2020-01-01: upgrade to a newer release",
+        ),
+    ] {
+        let table =
+            format!("version,codename,series,eol,eol-lts\n12,Bookworm,bookworm,2019-01-01,{end}\n");
+        host.system.write("usr/share/distro-info/debian.csv", &table);
+        assert_eq!(missing().await, expected);
+    }
+}
