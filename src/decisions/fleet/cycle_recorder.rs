@@ -115,6 +115,7 @@ impl OpenCycle {
             out_of_service_secs: None,
             outcome: LoggedOutcome::Running,
             reason: Reason::default(),
+            undone: None,
         };
         entry.sort_packages();
         Self { entry, boot: state.boot_id.clone(), is_logged: false, is_confirmed: false }

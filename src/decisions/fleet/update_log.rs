@@ -1,7 +1,11 @@
 //! The entries of a machine's update log, and the part of the log that it publishes to the fleet.
 //! [`super::cycle_recorder`] writes the entries.
 
-use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_core::{
@@ -42,6 +46,30 @@ pub struct UpdateLogEntry {
     pub outcome: LoggedOutcome,
     /// Why the cycle failed; empty if it did not.
     pub reason: Reason,
+    /// When a later cycle rolled this update back. [`Rollbacks`] sets it when the log is read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undone: Option<Timestamp>,
+}
+
+/// Takes the fixes out of the entries whose update a later cycle has rolled back.
+#[derive(Debug, Default)]
+pub struct Rollbacks(BTreeMap<PlanId, Timestamp>);
+
+impl Rollbacks {
+    /// Must see the entries newest first.
+    pub fn apply(&mut self, entry: &mut UpdateLogEntry) {
+        let Some(plan) = &entry.plan else { return };
+        if entry.is_installed_update() {
+            entry.undone = self.0.remove(plan);
+        } else if entry.outcome == LoggedOutcome::RolledBack
+            || (entry.kind, entry.outcome) == (CycleKind::Rollback, LoggedOutcome::Done)
+        {
+            self.0.insert(plan.clone(), entry.began);
+        }
+        if entry.undone.is_some() {
+            entry.packages.iter_mut().for_each(|package| package.cves.clear());
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +179,7 @@ impl UpdateLogEntry {
     pub fn is_installed_update(&self) -> bool {
         matches!(self.kind, CycleKind::Update | CycleKind::Image)
             && matches!(self.outcome, LoggedOutcome::Done | LoggedOutcome::Accepted)
+            && self.undone.is_none()
     }
 
     #[must_use]
@@ -180,7 +209,13 @@ impl UpdateLogEntry {
         let down = self
             .out_of_service_secs
             .map(|secs| format!(", out of service for {}", format_secs(secs)));
-        format!("{} ({}){rebooted}{}", self.kind.name(), self.subject, down.unwrap_or_default())
+        let undone = self.undone.map(|at| format!(", rolled back at {at:.0}")).unwrap_or_default();
+        format!(
+            "{} ({}){rebooted}{}{undone}",
+            self.kind.name(),
+            self.subject,
+            down.unwrap_or_default()
+        )
     }
 
     /// Lists the first packages with their new versions, or else the subject.

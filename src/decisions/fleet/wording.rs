@@ -158,6 +158,8 @@ impl UpdateLogEntry {
             some => format!(", {some} for security"),
         };
         let has_rebooted = self.rebooted && self.kind != CycleKind::Reboot;
+        let security =
+            if self.undone.is_some() { ", later rolled back".to_owned() } else { security };
         format!("{what}{security}{}", if has_rebooted { ", rebooted" } else { "" })
     }
 

@@ -17,7 +17,7 @@ use lockkeeper_fleet::{
     documents::{DocumentId, DocumentRefs, MAX_DOCUMENT_BYTES, split_inventory},
     fixes::list_installed_fixes,
     pending::{CvesByPackage, PendingUpdates},
-    update_log::{CycleKind, PUBLISHED_LOG_PERIOD, PublishedLog, UpdateLogEntry},
+    update_log::{CycleKind, LoggedOutcome, PUBLISHED_LOG_PERIOD, PublishedLog, UpdateLogEntry},
 };
 use lockkeeper_host::state_file;
 use lockkeeper_lock::{DocumentDir, configured};
@@ -124,13 +124,15 @@ impl UpdateHistory {
     }
 
     fn log_entry(&mut self, mut entry: UpdateLogEntry) {
-        if entry.kind == CycleKind::Rollback {
-            let update = self
-                .log
-                .read()
-                .flatten()
-                .find(|earlier| earlier.plan == entry.plan && earlier.is_installed_update());
-            entry.packages = update.map(reverse_packages).unwrap_or_default();
+        // After a late failure, or one that came with a reboot, the plan is that of an earlier cycle.
+        let is_late = entry.packages.is_empty() && entry.outcome == LoggedOutcome::RolledBack;
+        if entry.kind == CycleKind::Rollback || is_late {
+            let is_update = |earlier: &UpdateLogEntry| {
+                earlier.plan == entry.plan
+                    && (earlier.is_installed_update() || earlier.undone.is_some())
+            };
+            entry.packages =
+                self.log.read().flatten().find(is_update).map(reverse_packages).unwrap_or_default();
         }
         if let Err(error) = self.log.write(&entry) {
             warn!("cannot write the update log: {}", format_error_chain(&error));

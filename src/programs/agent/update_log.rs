@@ -8,7 +8,7 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use lockkeeper_api::agent::UpdateLogDoc;
 use lockkeeper_core::error::format_error_chain;
-use lockkeeper_fleet::update_log::{UPDATE_LOG_SCHEMA, UpdateLogEntry};
+use lockkeeper_fleet::update_log::{Rollbacks, UPDATE_LOG_SCHEMA, UpdateLogEntry};
 use lockkeeper_host::state_file::{self, StateFileError};
 use tracing::warn;
 
@@ -50,8 +50,13 @@ impl UpdateLogFiles {
 
     /// Reads the entries one by one, newest first.
     pub(super) fn read(&self) -> impl Iterator<Item = Result<UpdateLogEntry, StateFileError>> {
-        self.list().into_iter().filter_map(|(_, path)| {
-            state_file::read_state_file(&path, UPDATE_LOG_SCHEMA).transpose()
+        let mut rollbacks = Rollbacks::default();
+        self.list().into_iter().filter_map(move |(_, path)| {
+            let mut entry = state_file::read_state_file(&path, UPDATE_LOG_SCHEMA).transpose()?;
+            if let Ok(entry) = &mut entry {
+                rollbacks.apply(entry);
+            }
+            Some(entry)
         })
     }
 

@@ -191,3 +191,30 @@ fn the_digest_and_the_report_cover_every_cycle() {
     .to_csv();
     assert!(csv.contains("\r\n'=a,'=a,") && csv.ends_with(",2,1,1,7260,7260,240,0\r\n"), "{csv}");
 }
+
+#[test]
+fn a_rollback_takes_the_fixes_out_of_the_update_that_it_undoes() {
+    let entry = |kind: &str, outcome: &str| -> UpdateLogEntry {
+        let package = serde_json::json!({"name": "libc6", "arch": "all", "to": "2", "security": true, "cves": ["CVE-2026-1"]});
+        let entry = serde_json::json!({"schema": 1, "began": wall(NOON), "kind": kind, "plan": support::builders::plan(0).id,
+            "subject": "", "packages": [package], "rebooted": false, "outcome": outcome, "reason": ""});
+        serde_json::from_value(entry).unwrap()
+    };
+    let installed = || entry("update", "done");
+    for (mut newest_first, counts) in [
+        (vec![entry("rollback", "done"), installed()], false),
+        (vec![entry("update", "rolled-back"), installed()], false),
+        (vec![entry("rollback", "aborted"), installed()], true),
+        (vec![entry("update", "rolled-back"), installed(), installed()], true),
+    ] {
+        let mut rollbacks = lockkeeper_fleet::update_log::Rollbacks::default();
+        for entry in &mut *newest_first {
+            rollbacks.apply(entry);
+        }
+        let oldest = newest_first.last().unwrap();
+        assert_eq!(
+            [oldest.is_installed_update(), !oldest.packages[0].cves.is_empty()],
+            [counts; 2]
+        );
+    }
+}
