@@ -39,6 +39,7 @@ pub fn record_of(
         pace: NodeTimings::default(),
         security: None,
         security_limit: std::time::Duration::ZERO,
+        keep_rollback: std::time::Duration::ZERO,
         documents: &DocumentRefs::default(),
         availability: &Availability::default(),
     };

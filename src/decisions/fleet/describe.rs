@@ -9,7 +9,7 @@ use lockkeeper_core::{
         explain::AgentExplanation,
         gate,
         job::Job,
-        policy::Policy,
+        policy::{Mode, Policy},
         recovery::Recovery,
         request::RequestStatus,
         state::State,
@@ -65,6 +65,8 @@ pub struct NodeRecordInputs<'a> {
     pub security: Option<&'a SecurityWait>,
     /// The setting `fleet.security_limit`.
     pub security_limit: Duration,
+    /// The setting `packages.keep_rollback`.
+    pub keep_rollback: Duration,
     pub documents: &'a DocumentRefs,
     pub availability: &'a Availability,
 }
@@ -176,6 +178,8 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         security_limit: Some(inputs.security_limit.as_secs()),
         documents: inputs.documents.clone(),
         takes_no_slot: false,
+        takes_orders: policy.accepts_orders && policy.mode == Mode::Active,
+        rollback: find_rollback(inputs),
         quarantine: Some(state.quarantine_status()),
         availability: Some(inputs.availability.clone()),
     };
@@ -190,6 +194,23 @@ pub fn build_node_record(inputs: &NodeRecordInputs<'_>, now: Now) -> NodeRecord 
         report: Some(Box::new(report)),
         ..NodeRecord::default()
     }
+}
+
+fn find_rollback(
+    NodeRecordInputs { state, timeline, keep_rollback, .. }: &NodeRecordInputs<'_>,
+) -> Option<(PlanId, Timestamp)> {
+    if let Some(job) = state.phase.job_holding_slot() {
+        let failed = gate::failed_plan_to_roll_back(state).filter(|_| job.converts.is_none())?;
+        return Some((failed.clone(), Timestamp::MAX));
+    }
+    if let Some(open) = &state.late_failure {
+        return Some((
+            open.failure.entry.plan.clone().filter(|_| open.failure.converts.is_none())?,
+            Timestamp::MAX,
+        ));
+    }
+    let (plan, confirmed) = timeline.reversible.clone()?;
+    Some((plan, confirmed.checked_add(*keep_rollback).ok()?))
 }
 
 /// The result changes only once a day.

@@ -84,7 +84,8 @@ impl OrderProgress {
                 None => *old != new,
                 Some(_) => new.outcome.is_some() && old.answer != new.answer,
             });
-            if group.is_none_or(is_member) && is_news {
+            let is_meant = order.machine.as_ref().is_none_or(|only| only.node == *id);
+            if group.is_none_or(is_member) && is_meant && is_news {
                 changed.insert(id.clone());
                 self.0.insert(id.clone(), new);
             }

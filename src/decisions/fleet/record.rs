@@ -10,7 +10,7 @@ use lockkeeper_core::{
         request::RequestStatus,
         verdict::{Verdict, VerdictCode},
     },
-    packages::version::SoftwareVersions,
+    packages::{plan::PlanId, version::SoftwareVersions},
     quarantine::status::QuarantineStatus,
     reason::Reason,
     text::counted,
@@ -160,6 +160,12 @@ pub struct NodeUpdateStatus {
     /// How far the machine has got with the fleet's latest order.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub order: Option<RequestStatus>,
+    /// The machine carries out orders for itself alone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_orders: bool,
+    /// The update that it could roll back, and until when.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<(PlanId, Timestamp)>,
     /// Set if the machine obeys the fleet's quarantine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<QuarantineStatus>,

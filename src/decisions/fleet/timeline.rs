@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use lockkeeper_core::{
+    change::Restarts,
     cycle::{
         explain::AgentExplanation,
         gate,
@@ -13,6 +14,7 @@ use lockkeeper_core::{
         state::{Phase, SERVICE_STATUS_IN_SERVICE, State},
         verdict::Verdict,
     },
+    packages::plan::PlanId,
     text,
 };
 use serde::{Deserialize, Serialize};
@@ -37,6 +39,9 @@ pub struct CycleTimingHistory {
     took: Vec<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) failed_since: Option<Timestamp>,
+    /// The last confirmed update, if it could be rolled back without a loss of data, and its time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) reversible: Option<(PlanId, Timestamp)>,
     /// When each verdict that may block updates was first seen, by code.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     concerns: BTreeMap<String, Timestamp>,
@@ -60,6 +65,16 @@ impl CycleTimingHistory {
             && !gate::will_roll_back(state, policy)
         {
             next.failed_since.get_or_insert(now);
+        }
+        if let Phase::Confirming { job } = &state.phase
+            && job.plan.is_some()
+        {
+            let is_final = job.is_rollback()
+                || job.rollback_result.is_some()
+                || job.converts.is_some()
+                || job.kind.restarts() == Restarts::Machine;
+            next.reversible =
+                job.plan.clone().filter(|_| !is_final).map(|plan| (plan, state.entered.wall));
         }
         let verdicts = explanation.also.iter().chain([&explanation.verdict]);
         next.concerns = verdicts

@@ -302,6 +302,12 @@ impl Agent {
         if let Event::Store(Ok(views)) = &event {
             self.mark_overdue_holders(views, now.mono);
             self.end_expired_halts(views, now.mono);
+            orders::take_own_order(
+                views,
+                (&self.policy.node, &self.state),
+                &self.bus,
+                &self.sender,
+            );
         }
         let is_effect_done = matches!(event, Event::Done { .. });
         let step = step(&self.state, &self.policy, now, event);

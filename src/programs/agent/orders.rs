@@ -1,24 +1,71 @@
-//! Stops the fleet's order when it fails on this machine. The halt of this machine's
-//! groups would not stop the other groups.
+//! Turns an order for only this machine into a request, and stops the fleet's order when it fails here.
 
 use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use lockkeeper_core::{
-    cycle::state::{Phase, State},
+    cycle::{
+        event::{AdminRequest, Event},
+        request::InstallRequest,
+        state::{Phase, State},
+    },
     error::format_error_chain,
     lock::{
         author::Author,
         change::{SemaphoreAdminOp, SemaphoreChange},
+        order::{MachineAction, MachineOrder},
+        semaphore::GroupViews,
     },
 };
+use lockkeeper_host::clock;
 use lockkeeper_lock::{LockStoreError, SlotStore};
+use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
+
+use super::{
+    input::DriverInput,
+    rollback::{build_rollback_request, preview_rollback},
+};
 
 const WITHDRAW_ATTEMPTS: u32 = 20;
 const WITHDRAW_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Withdraws the order in the background if its cycle has failed between the states `old` and `new`.
+/// Passes a new order for the machine `node` in `views` to the state machine, in the background.
+pub(super) fn take_own_order(
+    views: &GroupViews,
+    (node, state): (&str, &State),
+    bus: &zbus::Connection,
+    inputs: &UnboundedSender<DriverInput>,
+) {
+    let mut orders = views.values().filter_map(|view| view.slots.order.as_deref());
+    let own = orders.find_map(|order| {
+        let is_new =
+            order.expires > clock::wall_clock_now() && !state.seen_orders.contains(&order.id);
+        Some((order.id, order.machine.clone().filter(|machine| is_new && machine.node == node)?))
+    });
+    let Some((id, MachineOrder { action, .. })) = own else { return };
+    let (bus, state, inputs) = (bus.clone(), state.clone(), inputs.clone());
+    tokio::spawn(Box::pin(async move {
+        let request = match action {
+            MachineAction::Apply => {
+                Ok(Event::Install(InstallRequest { packages: Vec::new(), order: None }))
+            }
+            MachineAction::Reboot => Ok(Event::Admin(AdminRequest::Reboot { now: true })),
+            MachineAction::Rollback(plan) => {
+                preview_rollback(&bus, &state, plan.as_str()).await.and_then(|preview| {
+                    let request =
+                        build_rollback_request(preview, plan.as_str(), (true, false), "an order");
+                    request.map(Event::RollBack).map_err(|why| why.to_string())
+                })
+            }
+        };
+        let _ =
+            inputs.send(DriverInput::Event(Event::Ordered { id, request: request.map(Box::new) }));
+    }));
+}
+
+/// Withdraws the order in the background if its cycle has failed between the states `old` and `new`. The halt
+/// of this machine's groups would not stop the others.
 pub(super) fn withdraw_order_after_failure(
     old: &State,
     new: &State,

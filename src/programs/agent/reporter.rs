@@ -92,6 +92,7 @@ impl TimelineAndMetricsWriter {
             },
             security: security.as_ref(),
             security_limit: settings.fleet.security_limit,
+            keep_rollback: settings.packages.keep_rollback,
             documents: history.documents(),
             availability: &snapshot.service.availability(settings.watches_service()),
             pace: NodeTimings {

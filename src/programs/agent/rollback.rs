@@ -7,7 +7,12 @@ use jiff::Timestamp;
 use lockkeeper_api::{executor::ExecutorProxy, rollback::RollbackPreview};
 use lockkeeper_core::{
     change::{Change, SYSTEM},
-    cycle::rollback::{RollbackRequest, choose_change},
+    cycle::{
+        gate,
+        rollback::{RollbackRequest, choose_change},
+        state::State,
+    },
+    error::format_error_chain,
     packages::plan::PlanId,
     text,
 };
@@ -35,9 +40,27 @@ pub(super) enum RollbackRefusal {
     ConvertsData(String),
 }
 
+/// Previews the rollback that `name` means in `state`, or says why there can be none.
+pub(super) async fn preview_rollback(
+    bus: &Connection,
+    state: &State,
+    name: &str,
+) -> Result<RollbackPreview, String> {
+    if let Some(why) = gate::rollback_refusal(state) {
+        return Err(why.to_owned());
+    }
+    let failed = gate::failed_plan_to_roll_back(state);
+    let late = state.late_failure.as_ref().and_then(|open| open.failure.entry.plan.as_ref());
+    let name = late.filter(|_| name.is_empty() && failed.is_none()).map_or(name, PlanId::as_str);
+    let last = state.last.as_ref().and_then(|last| last.plan.as_ref());
+    fetch_rollback_preview(bus, failed, (name, last))
+        .await
+        .map_err(|error| format_error_chain(&error))
+}
+
 /// Asks the executor which changes a rollback would make: that of the `failed` plan, or else that of the
 /// confirmed update which `name` and `last` [choose](choose_change).
-pub(super) async fn fetch_rollback_preview(
+async fn fetch_rollback_preview(
     bus: &Connection,
     failed: Option<&PlanId>,
     (name, last): (&str, Option<&PlanId>),

@@ -149,20 +149,7 @@ impl AgentCallContext {
 
     async fn rollback_preview(&self, name: &str) -> fdo::Result<RollbackPreview> {
         let state = self.snapshots.borrow().state.clone();
-        let failed = gate::failed_plan_to_roll_back(&state);
-        if let Some(why) = gate::rollback_refusal(&state) {
-            return Err(dbus_failure(why));
-        }
-        let late = state.late_failure.as_ref().and_then(|open| open.failure.entry.plan.as_ref());
-        let name =
-            late.filter(|_| name.is_empty() && failed.is_none()).map_or(name, PlanId::as_str);
-        rollback::fetch_rollback_preview(
-            &self.bus,
-            failed,
-            (name, state.last.as_ref().and_then(|last| last.plan.as_ref())),
-        )
-        .await
-        .map_err(error_to_dbus)
+        rollback::preview_rollback(&self.bus, &state, name).await.map_err(dbus_failure)
     }
 
     /// Applies `change` to the quarantine of the lock store and of this machine.

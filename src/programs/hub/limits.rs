@@ -123,7 +123,9 @@ pub(super) fn check_change(
             }
         }
         SemaphoreAdminOp::Order(order)
-            if !order.is_reboot() && !is_valid_package_list(&order.packages) =>
+            if order.machine.is_none()
+                && !order.is_reboot()
+                && !is_valid_package_list(&order.packages) =>
         {
             return Err(beyond_limit(
                 "an order names 1 to 50 packages, without versions or patterns".to_owned(),

@@ -63,6 +63,7 @@ async fn halts_reasons_orders_and_groups_have_limits() {
         id: Timestamp::UNIX_EPOCH,
         packages: vec!["a".to_owned(); 51],
         expires: Timestamp::MAX,
+        machine: None,
     };
     assert!(
         refusal(&admin, change(SemaphoreAdminOp::Order(order))).await.contains("1 to 50 packages")

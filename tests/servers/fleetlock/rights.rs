@@ -81,6 +81,7 @@ fn order() -> SemaphoreAdminOp {
         id: Timestamp::UNIX_EPOCH,
         packages,
         expires: Timestamp::MAX,
+        machine: None,
     })
 }
 

@@ -66,6 +66,7 @@ fn event_index(event: &Event) -> usize {
         Event::LateFailure(_) => 23,
         Event::ServicesStopped(_) => 24,
         Event::QuarantineInstalled(_) => 25,
+        Event::Ordered { .. } => 26,
     }
 }
 
@@ -139,7 +140,7 @@ fn table_covers_every_variant() {
     assert_all_covered(
         "event",
         events::all_events(events::STALE_EFFECT_ID).iter().map(|(_, e)| event_index(e)),
-        26,
+        27,
     );
     assert_all_covered("outcome", events::outcomes().iter().map(|(_, o)| outcome_index(o)), 30);
 }

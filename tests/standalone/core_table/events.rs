@@ -74,6 +74,13 @@ pub fn external_events() -> Vec<(&'static str, Event)> {
         ("lifted", Event::QuarantineLifted(Lift::new("package-0", ("alice", ""), wall(NIGHT)))),
         ("superseded", Event::QuarantineSuperseded([quarantine::entry_for_plan(0).id].into())),
         ("installed", Event::QuarantineInstalled([quarantine::entry_for_plan(0).id].into())),
+        (
+            "refused order",
+            Event::Ordered {
+                id: jiff::Timestamp::UNIX_EPOCH,
+                request: Err("it cannot".to_owned()),
+            },
+        ),
         ("service stopped", Event::ServicesStopped(["web.service".to_owned()].into())),
         ("images pulled", pulled(&["shop"])),
         ("old code unknown", Event::OldCode(None)),

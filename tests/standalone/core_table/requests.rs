@@ -38,7 +38,12 @@ struct Agent {
 }
 
 fn order() -> FleetOrder {
-    FleetOrder { id: wall(NOON), packages: vec!["openssl".into()], expires: wall(NOON + 60) }
+    FleetOrder {
+        id: wall(NOON),
+        packages: vec!["openssl".into()],
+        expires: wall(NOON + 60),
+        machine: None,
+    }
 }
 
 fn store_with(order: Option<FleetOrder>) -> Event {

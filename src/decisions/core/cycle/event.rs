@@ -39,6 +39,8 @@ pub enum Event {
     Admin(AdminRequest),
     /// An administrator requests a check, and the installation of what it finds.
     Install(InstallRequest),
+    /// An order for only this machine has come, and stands for this `request`, or cannot be carried out.
+    Ordered { id: Timestamp, request: Result<Box<Self>, String> },
     /// An administrator allows a failed plan to be tried again.
     Allow(PlanId),
     /// The lock store's quarantine has been read.

@@ -4,6 +4,8 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::packages::plan::PlanId;
+
 const MAX_PACKAGES: usize = 50;
 const MAX_NAME_BYTES: usize = 128;
 
@@ -16,9 +18,33 @@ pub struct FleetOrder {
     pub packages: Vec<String>,
     /// No machine begins after this time, by its own clock.
     pub expires: Timestamp,
+    /// Set if the order is for only one machine of the group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<MachineOrder>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct MachineOrder {
+    pub node: String,
+    pub action: MachineAction,
+}
+
+/// Each does what the command of the same name does with `--now`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MachineAction {
+    Apply,
+    Reboot,
+    Rollback(PlanId),
 }
 
 impl FleetOrder {
+    /// Its list of packages is invalid, so that agents before 0.4, which would all take it, refuse it.
+    #[must_use]
+    pub fn for_machine(machine: MachineOrder, id: Timestamp, expires: Timestamp) -> Self {
+        Self { id, packages: vec!["(for one machine)".to_owned()], expires, machine: Some(machine) }
+    }
+
     /// Returns whether the order is to reboot the machines that have a reboot pending.
     #[must_use]
     pub const fn is_reboot(&self) -> bool {

@@ -353,6 +353,7 @@ impl<'a> Request<'a> {
                 id: self.now,
                 packages,
                 expires,
+                machine: None,
             })),
             ..Proposal::default()
         })

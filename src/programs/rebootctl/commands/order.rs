@@ -104,8 +104,12 @@ async fn give_order(args: ApplyArgs) -> Result<u8, CliError> {
     let standing = stored
         .filter(|order| !order.is_reboot() && order.packages == args.packages && order.expires > id)
         .max_by_key(|order| order.id);
-    let order =
-        standing.cloned().unwrap_or(FleetOrder { id, packages: args.packages.clone(), expires });
+    let order = standing.cloned().unwrap_or(FleetOrder {
+        id,
+        packages: args.packages.clone(),
+        expires,
+        machine: None,
+    });
     let subject =
         if order.is_reboot() { "pending reboots".to_owned() } else { order.packages.join(", ") };
     let change = build_admin_lock_change(SemaphoreAdminOp::Order(order.clone()), subject)?;

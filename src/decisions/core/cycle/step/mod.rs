@@ -128,6 +128,7 @@ impl<'a> StateMachine<'a> {
             }
             Event::Admin(request) => self.handle_admin_request(request),
             Event::Install(request) => self.request_installation(request),
+            Event::Ordered { id, request } => self.take_own_order(id, request),
             Event::Allow(plan) => match gate::allow_refusal(&self.state) {
                 Some(why) => self.ignore_event(why),
                 None => drop(self.state.denied.remove(&plan)),

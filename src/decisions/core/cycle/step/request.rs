@@ -1,10 +1,14 @@
 //! Follows an administrator's request to its outcome, and carries out requests to install after a
 //! check, which may come from the fleet's orders.
 
+use jiff::Timestamp;
+
 use super::{LATE_FAILURE_FIRST, NAMED_PACKAGES_FIRST, ONLY_REBOOT_LEFT, StateMachine};
 use crate::{
     cycle::{
-        deferral, gate,
+        deferral,
+        event::Event,
+        gate,
         request::{InstallRequest, NOT_FIXED, RequestOutcome, TrackedRequest},
         state::{CycleOutcome, Job, Phase, PreparationTask},
     },
@@ -20,6 +24,7 @@ use crate::{
 
 /// More than a machine has groups.
 const REMEMBERED_ORDERS: usize = 32;
+const NO_ORDERS: &str = "fleet.accept_orders is false";
 
 impl StateMachine<'_> {
     /// Starts to track a request that has just been accepted.
@@ -212,21 +217,41 @@ impl StateMachine<'_> {
             self.end_order("the order was withdrawn");
         }
         let is_new = |order: &&FleetOrder| {
-            order.expires > self.now.wall && !self.state.seen_orders.contains(&order.id)
+            order.machine.is_none()
+                && order.expires > self.now.wall
+                && !self.state.seen_orders.contains(&order.id)
         };
         let new = orders().filter(is_new).min_by_key(|order| order.id);
         let Some(order) = new.filter(|_| !gate::has_pending_request(&self.state)) else { return };
+        let taken = self.take_order(order);
+        self.note_order(order.id, taken);
+    }
+
+    pub(super) fn take_own_order(&mut self, id: Timestamp, request: Result<Box<Event>, String>) {
+        if !self.state.seen_orders.contains(&id) {
+            let allowed = self.policy.accepts_orders.then_some(()).ok_or(NO_ORDERS.to_owned());
+            let taken = allowed.and(request).and_then(|request| {
+                self.handle_event(*request);
+                self.ignored.take().map_or(Ok(()), Err)
+            });
+            self.note_order(id, taken.map_err(|why| (RequestOutcome::Refused, why)));
+        }
+    }
+
+    /// Remembers the order `id`, and reports under that id how its request goes, or how it has ended at once.
+    fn note_order(&mut self, id: Timestamp, taken: Result<(), (RequestOutcome, String)>) {
         self.state.seen_orders.truncate(REMEMBERED_ORDERS - 1);
-        self.state.seen_orders.insert(0, order.id);
-        if let Err((outcome, reason)) = self.take_order(order) {
-            self.state.tracked_request = Some(TrackedRequest {
+        self.state.seen_orders.insert(0, id);
+        if let Err((outcome, reason)) = taken {
+            let ended = TrackedRequest {
                 outcome: Some(outcome),
                 has_ended: true,
                 reason: reason.into(),
-                order: Some(order.id),
                 ..TrackedRequest::default()
-            });
+            };
+            self.state.tracked_request = Some(ended);
         }
+        self.state.tracked_request.iter_mut().for_each(|tracked| tracked.order = Some(id));
     }
 
     /// Turns `order` into a request, or returns how it has ended at once.
@@ -234,7 +259,7 @@ impl StateMachine<'_> {
         let refuse_if = |why: Option<&str>| {
             why.map_or(Ok(()), |why| Err((RequestOutcome::Refused, why.to_owned())))
         };
-        refuse_if((!self.policy.accepts_orders).then_some("fleet.accept_orders is false"))?;
+        refuse_if((!self.policy.accepts_orders).then_some(NO_ORDERS))?;
         if !order.is_reboot() {
             let request =
                 InstallRequest { packages: order.packages.clone(), order: Some(order.clone()) };
